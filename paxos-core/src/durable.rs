@@ -160,6 +160,7 @@ impl WriteBatch {
     /// Vouches that this batch and every earlier one of its group are on stable storage, and
     /// survive the loss of power. The only maker of a proof: to audit an adapter, look for its
     /// calls of this.
+    #[inline]
     pub fn into_durable(self) -> Durable {
         Durable { origin: self.origin, through: self.sequence }
     }

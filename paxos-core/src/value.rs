@@ -29,6 +29,7 @@ pub enum Value {
 
 impl Value {
     /// The bytes that this value takes in messages and in the log, without framing.
+    #[inline]
     pub fn encoded_len(&self) -> usize {
         match self {
             Self::Noop => 0,
@@ -223,6 +224,7 @@ impl Batch {
     }
 
     /// The bytes of the batch, made at the first call and shared from then on.
+    #[inline]
     pub fn encoded(&self) -> &Bytes {
         self.0.memo.encoded.get_or_init(|| codec::encode_batch(self.clock(), self.commands()))
     }

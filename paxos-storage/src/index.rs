@@ -66,18 +66,27 @@ impl Group {
     }
 
     /// Takes note of a record with the value of a slot.
+    #[expect(clippy::inline_always, reason = "the place stays in registers")]
+    #[inline(always)]
     pub(crate) fn place(&mut self, slot: Slot, place: Place, segments: &mut Segments) {
         self.top = self.top.max(slot);
         if slot <= self.trimmed {
             return;
         }
         let entry = self.places.entry(slot);
-        let old = *entry;
         segments.gain(place);
-        if old.holds == Holds::Nothing {
+        if entry.holds == Holds::Nothing {
             *entry = place;
-            return;
+        } else {
+            self.place_again(slot, place, segments);
         }
+    }
+
+    /// The same where something was noted of the slot before.
+    #[cold]
+    fn place_again(&mut self, slot: Slot, place: Place, segments: &mut Segments) {
+        let entry = self.places.entry(slot);
+        let old = *entry;
         if (old.holds, place.holds) == (Holds::Chosen, Holds::Accepted) {
             self.later_votes.insert(slot, place);
         } else {
@@ -387,6 +396,7 @@ impl Segments {
         self.list.len() > 1 && self.list[0].live == 0
     }
 
+    #[inline]
     fn gain(&mut self, place: Place) {
         let segment = self.get(place.sequence);
         segment.live += 1;

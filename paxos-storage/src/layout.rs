@@ -390,7 +390,8 @@ pub(crate) const fn record_len(payload: usize) -> usize {
 }
 
 /// Appends a record; returns its checksum.
-#[inline]
+#[expect(clippy::inline_always, reason = "the header stays in registers")]
+#[inline(always)]
 pub(crate) fn put_record(out: &mut Vec<u8>, salt: u32, head: &RecordHead, payload: &[u8]) -> u32 {
     let start = out.len();
     let len = u32::try_from(payload.len()).expect("a value is far below 4 GiB");
@@ -399,28 +400,28 @@ pub(crate) fn put_record(out: &mut Vec<u8>, salt: u32, head: &RecordHead, payloa
         promised.map_or((0, 0), |ballot| (ballot.round(), ballot.leader().number()));
     let (previous_kind, previous_slot) = bytes_of(head.previous);
     let unsynced = u32::try_from(head.lsn - head.synced_lsn).expect("a call has fewer records");
-    let mut bytes = [0; RECORD_HEADER_LEN];
-    bytes[4..8].copy_from_slice(&len.to_le_bytes());
-    bytes[8] = head.kind.byte();
-    bytes[9] = head.value_kind;
-    bytes[10..12].copy_from_slice(&VERSION.to_le_bytes());
-    bytes[12..16].copy_from_slice(&head.epoch.to_le_bytes());
-    bytes[16..24].copy_from_slice(&head.lsn.to_le_bytes());
-    bytes[24..28].copy_from_slice(&unsynced.to_le_bytes());
-    bytes[28..32].copy_from_slice(&head.facts.to_le_bytes());
-    bytes[32..40].copy_from_slice(&head.group.to_le_bytes());
-    bytes[40..48].copy_from_slice(&head.slot.to_le_bytes());
-    bytes[48..56].copy_from_slice(&round.to_le_bytes());
-    bytes[56..58].copy_from_slice(&leader.to_le_bytes());
-    bytes[58] = u8::from(promised.is_some());
-    bytes[59] = previous_kind;
-    bytes[60..64].copy_from_slice(&head.boot.to_le_bytes());
-    bytes[64..72].copy_from_slice(&head.told.committed.number().to_le_bytes());
-    bytes[72..80].copy_from_slice(&head.told.top.number().to_le_bytes());
-    bytes[80..88].copy_from_slice(&head.told.clock.millis().to_le_bytes());
-    bytes[88..96].copy_from_slice(&previous_slot.to_le_bytes());
-    bytes[96..].copy_from_slice(&head.told.records.to_le_bytes());
-    out.extend_from_slice(&bytes);
+    let halves = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
+    let ([version_0, version_1], [leader_0, leader_1]) =
+        (VERSION.to_le_bytes(), leader.to_le_bytes());
+    let kinds = [head.kind.byte(), head.value_kind, version_0, version_1];
+    let ballot = [leader_0, leader_1, u8::from(promised.is_some()), previous_kind];
+    // In whole words, and in place: a processor that reads back what it has just stored in smaller parts waits for it.
+    let words: [u64; RECORD_HEADER_LEN / 8] = [
+        halves(0, len),
+        halves(u32::from_le_bytes(kinds), head.epoch),
+        head.lsn,
+        halves(unsynced, head.facts),
+        head.group,
+        head.slot,
+        round,
+        halves(u32::from_le_bytes(ballot), head.boot),
+        head.told.committed.number(),
+        head.told.top.number(),
+        head.told.clock.millis(),
+        previous_slot,
+        head.told.records,
+    ];
+    out.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
     out.extend_from_slice(payload);
     out.extend_from_slice(&[0; 8]);
     out.truncate(start + record_len(payload.len()));

@@ -90,18 +90,23 @@ impl Places {
     }
 
     /// The same, to be changed.
+    #[inline]
     pub(crate) fn entry(&mut self, slot: Slot) -> &mut Place {
         let (page, at) = split(slot);
         let found = match self.0.back() {
             // Nearly always.
-            Some((last, _)) if *last == page => Ok(self.0.len() - 1),
-            _ => self.find(page),
+            Some((last, _)) if *last == page => self.0.len() - 1,
+            _ => self.find_or_add(page),
         };
-        let found = found.unwrap_or_else(|free| {
+        &mut self.0[found].1[at]
+    }
+
+    #[cold]
+    fn find_or_add(&mut self, page: u64) -> usize {
+        self.find(page).unwrap_or_else(|free| {
             self.0.insert(free, (page, Box::new([Place::NONE; PAGE_SLOTS as usize])));
             free
-        });
-        &mut self.0[found].1[at]
+        })
     }
 
     /// What was noted of slots from this one on, in rising order.

@@ -39,6 +39,10 @@ pub(crate) struct Writer {
     others: BTreeMap<GroupId, Told>,
 }
 
+#[expect(
+    clippy::inline_always,
+    reason = "a header that is handed on through memory costs as much as its checksum"
+)]
 impl Writer {
     /// Of a life that goes on after this record.
     pub(crate) fn new(boot: u32, groups: &BTreeMap<GroupId, Group>, end: End) -> Self {
@@ -86,7 +90,6 @@ impl Writer {
     }
 
     /// Adds a record, and a copy of it if it is a fact; returns its offset in the segment.
-    #[inline]
     pub(crate) fn put(&mut self, subject: Subject, payload: &[u8]) -> u64 {
         if subject.kind.is_fact() {
             self.facts += 1;
@@ -96,6 +99,7 @@ impl Writer {
     }
 
     /// Adds a record that this life, or an earlier one, decided.
+    #[inline(always)]
     pub(crate) fn put_of(&mut self, boot: u32, subject: Subject, payload: &[u8]) -> u64 {
         let Subject { kind, value_kind, epoch, slot, ballot } = subject;
         let head = RecordHead {
@@ -176,17 +180,20 @@ impl Writer {
     }
 
     /// Adds a record with a value; returns where in the segment it stands, and its length.
+    #[inline(always)]
     fn put_value(&mut self, subject: Subject, value: &Value) -> (u64, usize) {
         let subject = Subject { value_kind: value_kind(value), ..subject };
-        let offset = match value {
-            Value::Noop => self.put(subject, &[]),
-            Value::Membership(membership) => self.put(subject, &encode_membership(membership)),
-            Value::Batch(batch) => self.put(subject, batch.encoded()),
+        let payload: &[u8] = match value {
+            Value::Noop => &[],
+            Value::Membership(membership) => &encode_membership(membership),
+            Value::Batch(batch) => batch.encoded(),
         };
+        let offset = self.put_of(self.boot, subject, payload);
         (offset, (self.end.offset - offset) as usize)
     }
 }
 
+#[inline]
 fn write_len(write: &Write) -> usize {
     match write {
         Write::Promised(_) | Write::Committed(_) | Write::Trimmed(_) => record_len(0),

@@ -642,3 +642,6 @@ impl Pacemaker {
         Some((ballot, heartbeat.committed))
     }
 }
+
+#[cfg(test)]
+mod tests;

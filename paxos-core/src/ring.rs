@@ -113,3 +113,20 @@ impl<T> SlotRing<T> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ring_has_no_empty_ends() {
+        let mut ring = SlotRing::new();
+        for slot in [5, 3, 9] {
+            ring.insert(Slot::new(slot), ());
+        }
+        assert_eq!(ring.items.len(), 7);
+        ring.remove(Slot::new(9));
+        ring.drop_through(Slot::new(3));
+        assert_eq!((ring.items.len(), ring.last()), (1, Some(Slot::new(5))));
+    }
+}

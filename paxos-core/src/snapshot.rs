@@ -137,6 +137,7 @@ mod tests {
                 let second = second.min(image.len());
                 let mut hasher = ImageHasher::new();
                 hasher.update(&image[..first]);
+                assert_eq!(hasher.is_empty(), first == 0);
                 hasher.update(&image[first..second]);
                 hasher.update(&image[second..]);
                 assert_eq!((hasher.finish(), hasher.len()), (digest(&image), 100));

@@ -128,10 +128,8 @@ impl Leases {
     /// This replica is to confirm a round. Rule R6: not while it grants a lease to another leader, or to
     /// a higher ballot. Returns whether it may.
     pub(super) fn grant(&mut self, ballot: Ballot, round: u64, now: Time) -> bool {
-        let Some(duration) = self.duration else {
-            return true;
-        };
-        let until = now.after(duration);
+        // Where leases were turned off nothing new is granted, and what was granted binds as before.
+        let until = now.after(self.duration.unwrap_or_default());
         let running = self.grant.as_mut().filter(|grant| now < grant.until);
         match running {
             // Rounds may come out of their order; the time runs from the last that came, and terms that have

@@ -101,7 +101,7 @@ impl SessionTable {
         if count > bounds.sessions_max {
             return Err(TableError::Field("count"));
         }
-        let mut table = Self { bounds, clock, due, uses, ..Self::new(bounds) };
+        let mut table = Self { clock, due, uses, ..Self::new(bounds) };
         for _ in 0..count {
             let id = SessionId::new(rest.try_get_u128_le().map_err(|_| TableError::Length)?);
             let session = read_session(rest, &table)?;

@@ -307,3 +307,23 @@ fn what_is_salvaged_is_what_a_leader_would_have_adopted() {
     assert_eq!(kept, bed.applied);
     assert!(!matches!(bed.sent.first(), Some((_, Body::Prepare(_)))), "there is nobody to ask");
 }
+
+#[test]
+fn commands_that_close_many_sessions_have_a_number_each() {
+    let mut founding = Founding::begin(blank(1, &members(3, 8)), None).unwrap();
+    let openings = (1..=3000).map(|session| in_kind(opening(SessionId::new(session)), ""));
+    founding.fill(batch(1, openings.collect()));
+    let writes = founding.finish().1.unwrap();
+    let mut numbers = Vec::new();
+    for (_, value) in chosen(writes.writes()).skip(1) {
+        let Value::Batch(closings) = value else { panic!("{value:?} closes nothing") };
+        numbers.extend(closings.commands().iter().map(|command| command.request.number()));
+    }
+    assert_eq!(numbers, Vec::from_iter(1..=3000));
+}
+
+#[test]
+fn a_snapshot_is_of_the_group_that_is_founded_on_it() {
+    let (first, group) = (members(3, 8), GroupId::new(9));
+    assert_eq!(founded(&snapshot(4, &first), group, &first).group, group);
+}

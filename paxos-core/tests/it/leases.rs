@@ -161,6 +161,18 @@ fn r7_a_lease_is_of_those_who_govern_the_next_slot() {
     assert_eq!(bed.replica.counters().lease_reads, 2);
 }
 
+/// The old voters may stop once the new ones hold their slots: a round that waits for them would wait for ever.
+#[test]
+fn a_round_of_voters_who_are_needed_no_more_is_asked_of_the_new_ones() {
+    let (mut bed, own) = leader_before_others();
+    bed.receive(id(4), promise(own, 2, slot(1), Vec::new()));
+    let waits = bed.replica.read(bed.now).unwrap();
+    bed.receive(id(2), accepted(own, 2, 8));
+    beat(&mut bed, 8);
+    confirm(&mut bed, own, &[4]);
+    assert_eq!(bed.reads_ready, [(waits, slot(8))]);
+}
+
 /// Rule R1, whatever lease there is: what the voters to come name may have been chosen and told.
 #[test]
 fn r1_a_lease_serves_no_read_before_what_new_voters_name_is_committed() {

@@ -189,6 +189,92 @@ fn s5_replies_that_are_kept_decide_nothing() {
     assert_eq!(keeps.reply_bytes(), 0);
 }
 
+/// What a short reply costs.
+const REPLY: usize = 40;
+const TIGHT: Bounds = Bounds {
+    sessions_max: 1,
+    runs_max: 2,
+    replies_max: 3,
+    reply_bytes_max: 3 * REPLY,
+    table_bytes_max: 3 * REPLY,
+};
+
+/// At all of its bounds, and at the last moment of its one session: 1100. It has applied 2, 3 and 6, out of order.
+fn brimming() -> SessionTable {
+    let mut table = SessionTable::new(TIGHT);
+    table.begin(clock(1000));
+    table.open(id(1), TTL);
+    for request in [2, 6, 3] {
+        assert_eq!(table.decide(id(1), number(request), number(2)), Verdict::Apply);
+        table.keep(id(1), number(request), &[request as u8]);
+    }
+    table.begin(clock(1100));
+    table
+}
+
+/// Or a cluster whose table is full would make snapshots that nobody can restore.
+#[test]
+fn a_table_at_its_bounds_is_read_and_one_beyond_is_not() {
+    let table = brimming();
+    assert_eq!(SessionTable::decode(table.encode(), table.bounds()).as_ref(), Ok(&table));
+    assert_eq!(table.bounds(), TIGHT);
+    let less = 3 * REPLY - 1;
+    for bounds in
+        [Bounds { reply_bytes_max: less, ..TIGHT }, Bounds { table_bytes_max: less, ..TIGHT }]
+    {
+        let error = SessionTable::decode(table.encode(), bounds).unwrap_err();
+        assert_eq!(error.to_string(), "impossible value in field replies of a session");
+    }
+}
+
+#[test]
+fn times_and_runs_that_no_table_has_are_refused() {
+    let (clock, due, acknowledged, first_run, second_run) = (2, 10, 70, 82, 98);
+    for (at, value, field) in [
+        (clock, 999_u64, "used_at"),
+        (clock, 1101, "used_at"),
+        (due, 1101, "used_at"),
+        (acknowledged, 3, "runs"),
+        (first_run, 4, "runs"),
+        (second_run, 4, "runs"),
+    ] {
+        let mut bytes = brimming().encode_without_replies().to_vec();
+        bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
+        assert_eq!(
+            SessionTable::decode(bytes.into(), TIGHT),
+            Err(TableError::Field(field)),
+            "{value} at {at}"
+        );
+    }
+}
+
+#[test]
+fn replies_are_counted_until_they_are_acknowledged_or_expire() {
+    let mut table = brimming();
+    let kept = |table: &SessionTable| {
+        [2, 3, 6].map(|request| Some(table.reply(id(1), number(request))?[0]))
+    };
+    assert_eq!((kept(&table), table.reply_bytes()), ([Some(2), Some(3), Some(6)], 3 * REPLY));
+    assert_eq!(table.decide(id(1), number(3), number(3)), Verdict::Repeated);
+    assert_eq!((kept(&table), table.reply_bytes()), ([None, Some(3), Some(6)], 2 * REPLY));
+    assert!(!table.is_empty());
+    table.begin(clock(1201));
+    assert_eq!((table.is_empty(), table.reply_bytes()), (true, 0));
+}
+
+#[test]
+fn a_session_without_replies_has_none_to_give_way() {
+    let mut table = SessionTable::new(Bounds { table_bytes_max: REPLY, ..bounds() });
+    for session in 1..=3 {
+        table.open(id(session), TTL);
+    }
+    for session in [2, 3] {
+        ask(&mut table, session, 1);
+        table.keep(id(session), number(1), b"a");
+    }
+    assert_eq!([2, 3].map(|session| table.reply(id(session), number(1)).is_some()), [false, true]);
+}
+
 #[test]
 fn a_table_survives_its_bytes_and_other_bytes_are_refused() {
     let mut table = table(&[]);

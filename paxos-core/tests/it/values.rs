@@ -6,7 +6,7 @@ use bytes::Bytes;
 use paxos_core::ballot::Ballot;
 use paxos_core::config::{Config, PAGE_BYTES_LIMIT};
 use paxos_core::ids::{ClientId, Incarnation, LogClock, ReplicaId, RequestNumber, Slot, Time};
-use paxos_core::value::{Batch, Command};
+use paxos_core::value::{Batch, Command, Level};
 use proptest::prelude::{any, proptest};
 use proptest::{prop_assert, prop_assert_eq};
 
@@ -131,4 +131,13 @@ fn a_config_out_of_bounds_names_its_field() {
 fn a_heartbeat_interval_that_overflows_is_refused_not_a_panic() {
     let config = Config { heartbeat_interval: Duration::MAX, ..Config::default() };
     assert_eq!(config.check().map_err(|error| error.field), Err("heartbeat_interval"));
+}
+
+#[test]
+fn a_level_covers_another_in_both_of_its_numbers() {
+    let (machine, library) = (Level::known(2), Level { library: 1, machine: 0 });
+    assert!(!machine.covers(library) && !library.covers(machine));
+    let both = machine.join(library);
+    assert!(both.covers(machine) && both.covers(library));
+    assert_eq!(both.to_string(), "1 of the library and 2 of the state machine");
 }

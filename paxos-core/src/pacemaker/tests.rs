@@ -1,0 +1,140 @@
+//! Timers and heartbeats, where a cluster shows no more than a slower election.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+use super::*;
+use crate::membership::LeaseTerms;
+
+const OWN: ReplicaId = ReplicaId::new(1);
+const PEER: ReplicaId = ReplicaId::new(2);
+const THIRD: ReplicaId = ReplicaId::new(3);
+const LIFE: Incarnation = Incarnation::new(1, 0);
+
+fn at(millis: u64) -> Time {
+    Time::from_nanos(millis * 1_000_000)
+}
+
+fn three() -> Membership {
+    Membership::voters_only([OWN, PEER, THIRD]).unwrap()
+}
+
+/// With the default timers: heartbeats each 100 ms, elections after 500 to 750 ms.
+fn start(membership: &Membership) -> Pacemaker {
+    Pacemaker::new(&Config::default(), &Roster::recovered(membership, &[]), OWN, LIFE, 7, at(0))
+}
+
+/// Of a peer that reaches a quorum, and has heard the first heartbeat.
+fn heartbeat(sequence: u64) -> Heartbeat {
+    Heartbeat {
+        sequence,
+        echoes: vec![Echo { peer: OWN, incarnation: LIFE, sequence: 1 }],
+        promised: None,
+        leader: None,
+        connectivity: Connectivity::Quorum,
+        committed: Slot::ZERO,
+        durable: Slot::ZERO,
+        held: Slot::ZERO,
+        released: 0,
+        priority: Priority::default(),
+    }
+}
+
+/// The end of the range that hasty elections are drawn from, in milliseconds rounded up to 50.
+fn longest_haste(pacemaker: &mut Pacemaker) -> u64 {
+    let draw = |_| {
+        pacemaker.disarm(Timer::Election);
+        pacemaker.hasten_election(at(0));
+        pacemaker.deadlines[Timer::Election as usize].unwrap().nanos() / 1_000_000
+    };
+    (0..2000).map(draw).max().unwrap().next_multiple_of(50)
+}
+
+#[test]
+fn candidates_that_are_outbid_leave_time_for_a_slow_disk() {
+    let mut pacemaker = start(&three());
+    pacemaker.note_campaign(at(0));
+    pacemaker.note_written(at(600));
+    // The jitter; then the time of the disk, doubled each time, up to twice `disk_stall`.
+    for range in [250, 1200, 2400, 4000, 4000] {
+        assert_eq!(longest_haste(&mut pacemaker), 100 + range);
+        pacemaker.note_outbid();
+    }
+    pacemaker.note_peace();
+    assert_eq!(longest_haste(&mut pacemaker), 350);
+}
+
+#[test]
+fn a_pause_is_a_heartbeat_that_is_late_by_more_than_an_election_timeout() {
+    let pacemaker = start(&three());
+    assert_eq!([500, 501].map(|now| pacemaker.was_paused(at(now))), [false, true]);
+}
+
+#[test]
+fn heartbeats_are_remembered_as_long_as_their_echo_counts() {
+    let mut pacemaker = start(&three());
+    for (now, kept) in [(0, 1), (500, 2), (501, 2), (2000, 1)] {
+        pacemaker.next_pulse(at(now));
+        assert_eq!(pacemaker.sent.len(), kept, "at {now} ms");
+    }
+}
+
+#[test]
+fn an_echo_connects_the_life_that_gave_it() {
+    let mut pacemaker = start(&three());
+    pacemaker.next_pulse(at(0));
+    pacemaker.on_heartbeat(PEER, LIFE, &heartbeat(1), at(1));
+    let deaf = Heartbeat { echoes: Vec::new(), ..heartbeat(2) };
+    for (life, connected) in [(LIFE, true), (Incarnation::new(2, 0), false)] {
+        pacemaker.on_heartbeat(PEER, life, &deaf, at(2));
+        assert_eq!(pacemaker.is_connected(PEER, at(2)), connected);
+    }
+}
+
+#[test]
+fn a_peer_that_votes_no_more_is_no_heir() {
+    let mut pacemaker = start(&three());
+    pacemaker.next_pulse(at(0));
+    pacemaker.on_heartbeat(PEER, LIFE, &heartbeat(1), at(1));
+    assert!(pacemaker.is_fit(PEER, at(1)));
+    let others = Membership::voters_only([OWN, THIRD]).unwrap();
+    pacemaker.set_peers(&[PEER, THIRD], &Roster::recovered(&others, &[]));
+    assert!(pacemaker.is_connected(PEER, at(1)) && !pacemaker.is_fit(PEER, at(1)));
+}
+
+#[test]
+fn nobody_vouches_for_a_leader_that_says_it_reaches_too_few() {
+    let (mut pacemaker, leader) = (start(&three()), Some(Ballot::new(1, THIRD)));
+    pacemaker.next_pulse(at(0));
+    pacemaker.on_heartbeat(PEER, LIFE, &Heartbeat { leader, ..heartbeat(1) }, at(1));
+    assert!(pacemaker.is_vouched(at(1)));
+    let own_word = Heartbeat { leader, connectivity: Connectivity::Partial, ..heartbeat(1) };
+    pacemaker.on_heartbeat(THIRD, LIFE, &own_word, at(1));
+    assert!(!pacemaker.is_vouched(at(1)));
+}
+
+/// It has granted [`PEER`] a lease from 1,000 to 1,400 ms.
+fn grantor() -> Pacemaker {
+    let terms = LeaseTerms::new(Duration::from_millis(400), 1000).unwrap();
+    let mut pacemaker = start(&three().with_lease(terms));
+    assert!(pacemaker.grant_lease(Ballot::new(1, PEER), 1, at(1000)));
+    pacemaker
+}
+
+#[test]
+fn a_grantor_campaigns_soon_after_its_grant() {
+    let mut pacemaker = grantor();
+    pacemaker.arm_election_after_grants(at(1100));
+    assert_eq!([1399, 1650].map(|now| pacemaker.take_due(Timer::Election, at(now))), [false, true]);
+}
+
+/// A storm found a voter that confirmed the next leader within its grant, as leases had been turned off meanwhile.
+/// The lease was over by then (R13), so nothing stale could be read; but R6 makes no such exception.
+#[test]
+fn r6_a_grant_binds_after_leases_were_turned_off() {
+    let mut pacemaker = grantor();
+    pacemaker.set_peers(&[PEER, THIRD], &Roster::recovered(&three(), &[]));
+    assert!(!pacemaker.has_leases());
+    let next = Ballot::new(2, THIRD);
+    assert_eq!([1399, 1400].map(|now| pacemaker.grant_lease(next, 1, at(now))), [false, true]);
+    assert!(!pacemaker.withholds_from(PEER, at(1400)), "nothing new is granted");
+}

@@ -591,10 +591,12 @@ impl<W: Waiter> Driver<W> {
             Some(ballot) => {
                 tracing::info!(replica = %self.id, leader = %ballot.leader(), %ballot, "follows");
             }
-            None if self.leader.is_some() => tracing::warn!(
-                replica = %self.id,
-                "lost its leader: until a majority is up and connected nothing is served"
-            ),
+            None if self.leader.is_some() && self.shared.closing() == Closing::No => {
+                tracing::warn!(
+                    replica = %self.id,
+                    "lost its leader: until a majority is up and connected nothing is served"
+                )
+            }
             None => tracing::info!(replica = %self.id, "knows no leader"),
         }
         self.reads.give_up_on(|asked| leader.map(Ballot::leader) != Some(asked));

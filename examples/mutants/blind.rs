@@ -43,7 +43,7 @@ pub(crate) fn read(list: &Path, dir: &Path) -> Result<Vec<Mutant>, String> {
             // One that runs for ever is noticed.
             kind: Kind::Liveness,
             layers: if file.starts_with("paxos-core") {
-                vec![Layer::Rules, Layer::SeedsCore]
+                vec![Layer::Rules, Layer::Properties, Layer::Codec, Layer::SeedsCore]
             } else if file.starts_with("paxos-storage") {
                 vec![Layer::Log]
             } else {

@@ -13,12 +13,16 @@ pub(crate) enum Layer {
     Compile,
     /// The tests of the protocol's rules, histories and scripts.
     Rules,
+    /// Parts of the core against a plain account of them, in all small cases or in random ones.
+    Properties,
     /// The tests of the bytes of messages and values.
     Codec,
     /// Random runs of clusters on simple disks.
     SeedsCore,
-    /// Ten times as many of them, half of them with leases, in a release build.
-    SeedsMany,
+    /// Ten times as many storms, half of them with leases, in a release build.
+    Storms,
+    /// Storms over whole nodes, likewise.
+    StormsNode,
     /// Random runs of clusters on the real log over a simulated file system.
     SeedsLog,
     /// Random runs of whole nodes.
@@ -43,12 +47,14 @@ pub(crate) enum Layer {
     Quic,
 }
 
-const ALL: [Layer; 16] = [
+const ALL: [Layer; 18] = [
     Layer::Compile,
     Layer::Rules,
+    Layer::Properties,
     Layer::Codec,
     Layer::SeedsCore,
-    Layer::SeedsMany,
+    Layer::Storms,
+    Layer::StormsNode,
     Layer::SeedsLog,
     Layer::SeedsNode,
     Layer::Model,
@@ -67,9 +73,11 @@ impl fmt::Display for Layer {
         f.write_str(match self {
             Self::Compile => "compile",
             Self::Rules => "rules",
+            Self::Properties => "properties",
             Self::Codec => "codec",
             Self::SeedsCore => "seeds-core",
-            Self::SeedsMany => "seeds-many",
+            Self::Storms => "storms",
+            Self::StormsNode => "storms-node",
             Self::SeedsLog => "seeds-log",
             Self::SeedsNode => "seeds-node",
             Self::Model => "model",
@@ -149,24 +157,26 @@ const NO_RULES: [&str; 9] = [
     "golden::",
     "fuzz::",
 ];
+const PROPERTIES: [&str; 6] = [
+    "quorum::weights_intersect",
+    "quorum::counts_intersect",
+    "quorum::sets_intersect",
+    "sessions::the_table_decides",
+    "single::changes_of_a_register",
+    "single::one_value_is_chosen",
+];
 /// These take a hundred times as long as all other rules together.
-const SLOW: [&str; 17] = [
+const SLOW: [&str; 11] = [
     "presets::",
     "elections::e12_a_cluster",
     "rejoin::a_replica_isolated",
     "salvage::b6_what_was_chosen",
-    "quorum::weights_intersect",
-    "quorum::counts_intersect",
-    "quorum::sets_intersect",
     "flow::a_follower_at",
-    "sessions::the_table_decides",
     "config::no_message_takes",
     "leases::a_lease_outlives",
     "changes::r46_one_three_five",
     "changes::r47_no_seed",
     "history::n10_quorums_intersect",
-    "single::changes_of_a_register",
-    "single::one_value_is_chosen",
     "agreement::a_digest_tells",
 ];
 
@@ -183,7 +193,7 @@ pub(crate) struct Tests {
     /// The programs of the package, as cargo is told.
     pub(crate) which: &'static [&'static str],
     only: &'static [&'static str],
-    skipped: &'static [&'static str],
+    skipped: &'static [&'static [&'static str]],
     /// Those of them that take seconds: they run when all others have passed.
     slow: &'static [&'static str],
     pub(crate) seeds: u64,
@@ -203,25 +213,34 @@ impl Layer {
                 let words = ["--depth", "node", "--seeds", &count].map(str::to_owned).to_vec();
                 return Work::Example { name: "simulate", release: false, words };
             }
-            Self::SeedsMany => {
-                let count = (seeds * MANY).to_string();
-                let words = ["--leases", "500", "--seeds", &count].map(str::to_owned).to_vec();
-                return Work::Example { name: "simulate", release: true, words };
-            }
+            Self::Storms => return storms("core", seeds * MANY),
+            Self::StormsNode => return storms("node", seeds),
             Self::Model => return world("s", None),
             Self::ModelMembers => return world("s3", Some(STATES_MAX)),
             Self::ModelReads => return world("r", Some(STATES_MAX)),
             Self::ModelLeases => return world("l", Some(STATES_MAX)),
             Self::ModelWalks => return world("w", None),
-            Self::Rules => Tests { skipped: &NO_RULES, slow: &SLOW, ..of(core, both) },
+            Self::Rules => {
+                Tests { skipped: &[&NO_RULES, &PROPERTIES], slow: &SLOW, ..of(core, both) }
+            }
+            Self::Properties => Tests { only: &PROPERTIES, ..of(core, it) },
             Self::Codec => Tests { only: &BYTES, ..of(core, it) },
             Self::SeedsCore => Tests { only: &[SEEDS_OF_CORE], seeds, ..of(core, it) },
             Self::SeedsLog => Tests { only: &[SEEDS_OF_LOG], seeds, ..of(log, it) },
-            Self::Log => Tests { skipped: &[SEEDS_OF_LOG], ..of(log, both) },
+            Self::Log => Tests { skipped: &[&[SEEDS_OF_LOG]], ..of(log, both) },
             Self::HostUnit => of("multi-paxos", &["--lib"]),
             Self::Host => of("multi-paxos", it),
             Self::Quic => of("paxos-transport-quic", both),
         })
+    }
+}
+
+fn storms(depth: &str, seeds: u64) -> Work {
+    let words = format!("--profile storm --leases 500 --depth {depth} --seeds {seeds}");
+    Work::Example {
+        name: "simulate",
+        release: true,
+        words: words.split(' ').map(str::to_owned).collect(),
     }
 }
 
@@ -240,7 +259,8 @@ impl Tests {
         let skip = |names: &[&'static str]| -> Vec<&'static str> {
             names.iter().flat_map(|name| ["--skip", *name]).collect()
         };
-        let mut quick: Vec<&str> = [self.only, &skip(self.skipped), &skip(self.slow)].concat();
+        let mut quick: Vec<&str> =
+            [self.only, &skip(&self.skipped.concat()), &skip(self.slow)].concat();
         if self.seeds > 0 {
             // What a seed says is read while others run on.
             quick.push("--nocapture");

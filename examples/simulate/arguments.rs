@@ -10,7 +10,7 @@ use crate::depth::Depth;
 pub(crate) const USAGE: &str = "\
 simulate [--seeds N] [--first-seed S] [--threads T] [--replicas-max R] [--commands C] [--no-codec]
          [--leases L]
-         [--depth core|log|node] [--profile uniform|swarm|directed|mixed]
+         [--depth core|log|node] [--profile uniform|swarm|directed|storm|mixed]
          [--speed] [--ledger FILE [--block N]]
 simulate --presets | --preset NAME [--seeds N] [--first-seed S] [--threads T] [--depth core|log|node]
                   how long clusters of 3 and 5 do not serve when some of their links break
@@ -21,7 +21,8 @@ simulate --seed N [--preset NAME] [--trace] [--print-hash] [--trace-out FILE] [-
 --depth log     on the write-ahead log, over disks that lose any sector that was not synced
 --depth node    whole nodes with clients and a state machine, on such logs
 --profile P     how faults are drawn: every kind (uniform), a random few (swarm), scripts aimed at
-                hard places (directed), or each of them in turn (mixed, the default)
+                hard places (directed), a short one every few round trips (storm), or each of
+                them in turn (mixed, the default)
 
 --leases L      how many clusters of a thousand have leases (300)
 --speed         the standard seeds: 5 replicas, 200 commands, every kind of fault, one thread

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::session::Bounds;
 use paxos_core::sim::linear::{History, OperationId, Outcome};
-use paxos_core::sim::{Act, Birth, Fleet, Host, Options, Rng, Tally};
+use paxos_core::sim::{Act, Birth, Fleet, Host, Options, Rng, Tally, Temper};
 use paxos_core::value::Command;
 
 use super::host::{Common, SimHost};
@@ -112,6 +112,7 @@ pub(super) struct SimFleet<M: StateMachine> {
     setting: Arc<Setting<M>>,
     common: Common<M>,
     election_timeout: Duration,
+    temper: Temper,
     /// Whom clients can ask.
     reached: Vec<ReplicaId>,
     /// What is asked for, apart from when and where.
@@ -280,7 +281,10 @@ where
         let mut rng = Rng::new(options.seed ^ 0x00f1_ee70);
         let full = if rng.chance(300) { rng.between(1, 100) as u32 } else { 0 };
         let full = Arc::new(AtomicU32::new(if usual { 0 } else { full }));
-        let drawn = draw_options(&mut rng);
+        let mut drawn = draw_options(&mut rng);
+        if options.temper == Temper::Hurried && rng.chance(600) {
+            drawn.session_ttl = rng.duration(Duration::from_millis(40), Duration::from_millis(200));
+        }
         let node_options = if usual { NodeOptions::default() } else { drawn };
         let codec = Arc::clone(&setting.codec);
         // With few clients nothing ever waits for another; with many, queues and windows fill.
@@ -315,6 +319,7 @@ where
             },
             setting,
             election_timeout: options.election_timeout(),
+            temper: options.temper,
             reached: (1..=options.replicas).map(ReplicaId::new).collect(),
             rng,
             groups: Some(Rng::new(options.seed ^ 0x0600_9605))
@@ -341,7 +346,8 @@ where
     /// A client of this node, if it is up, that waits for some time.
     fn door(&mut self, at: ReplicaId) -> Option<Client<Watched<M>>> {
         let place = self.places[usize::from(at.number()) - 1].as_ref()?;
-        let patience = self.election_timeout * self.rng.between(1, PATIENCE_MAX) as u32;
+        let most = if self.temper == Temper::Hurried { 2 } else { PATIENCE_MAX };
+        let patience = self.election_timeout * self.rng.between(1, most) as u32;
         Some(place.client.clone().with_timeout(patience))
     }
 

@@ -251,6 +251,11 @@ impl<M: StateMachine> SimHost<M> {
             // Nobody waits for what comes of it.
             Stimulus::Transfer(to) => drop(self.shared.hand_over(Some(to))),
             Stimulus::Moved(member) => self.moves(member),
+            Stimulus::Campaign => {
+                self.clock.show();
+                self.driver.replica.campaign_now(self.shared.clock.now());
+                self.shared.nudge();
+            }
             Stimulus::Start | Stimulus::Asked => {}
         }
     }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::{ReplicaId, SessionId, Slot};
 use paxos_core::session::SessionTable;
 use paxos_core::value::{Command, CommandKind, Value};
 
@@ -65,6 +65,8 @@ struct State<M: StateMachine> {
     /// Those that were restored from a snapshot in this life, which holds no replies.
     restored: BTreeSet<ReplicaId>,
     entries: BTreeMap<u64, Entry>,
+    /// The sessions that were ever opened.
+    opened: BTreeSet<SessionId>,
     /// The highest number given, and that of the next command to be encoded.
     last: u64,
     current: u64,
@@ -113,6 +115,11 @@ impl<M: StateMachine> State<M> {
         let (mut numbers, mut commands) = (Vec::new(), Vec::new());
         self.referee.begin(batch.clock());
         for command in batch.commands() {
+            if let CommandKind::OpenSession { session, .. } = command.kind
+                && !self.opened.insert(session)
+            {
+                return self.fail(|| format!("{slot} opens {session:?} a second time (S6)"));
+            }
             if !self.referee.applies(command) {
                 continue;
             }
@@ -169,6 +176,7 @@ impl<M: StateMachine> Ledger<M> {
             applied: BTreeMap::new(),
             restored: BTreeSet::new(),
             entries: BTreeMap::new(),
+            opened: BTreeSet::new(),
             last: 0,
             current: 0,
             reached: Slot::ZERO,

@@ -356,3 +356,17 @@ impl Replica {
         }
     }
 }
+
+#[cfg(feature = "sim")]
+impl Replica {
+    /// For simulations: campaigns whatever timers and heartbeats say, as safety rests on neither. Does nothing where
+    /// rule M8, X3, R6 or R9 forbids a campaign.
+    pub fn campaign_now(&mut self, now: crate::ids::Time) {
+        self.advance_time(now);
+        if !self.halted && self.may_campaign() && !self.withholds_from(self.outbox.replica()) {
+            self.step_down();
+            self.campaign(None);
+            self.settle();
+        }
+    }
+}

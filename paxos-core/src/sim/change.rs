@@ -7,6 +7,7 @@
 use super::cluster::Cluster;
 use super::host::{Process, Stimulus};
 use super::marks::Mark;
+use super::options::Temper;
 use super::rng::Rng;
 use super::suffer::seat;
 use crate::ids::ReplicaId;
@@ -55,8 +56,12 @@ impl Cluster {
             .zip(&self.nodes)
             .find(|(number, node)| !node.placed && !membership.contains(ReplicaId::new(*number)));
         let fresh = fresh.map(|(number, _)| Member::new(ReplicaId::new(number)));
+        let is_rash = self.options.temper == Temper::Hurried && bits.is_multiple_of(3);
         let change = match self.options.lease {
             Some(terms) if bits.is_multiple_of(5) => Some(draw_lease(terms, bits / 5)),
+            Some(_) | None if is_rash => {
+                Some(draw_upheaval(&membership, fresh, &mut Rng::new(bits)))
+            }
             Some(_) | None => draw_change(&membership, fresh, bits),
         };
         let Some(change) = change else { return };
@@ -93,6 +98,14 @@ impl Cluster {
         }
     }
 
+    /// Whom a bare replica would have its transport send away must be needed no more. Rule M11.
+    pub(super) fn check_farewell(&mut self, id: ReplicaId) {
+        let Some(Process::Replica(replica)) = &self.nodes[seat(id)].process else { return };
+        if let Some(([.., last], message)) = replica.farewell() {
+            self.check.removed(last.id, message.origin.epoch);
+        }
+    }
+
     /// A replica has stopped, as a later membership goes on without it. It stays down.
     pub(super) fn is_removed(&mut self, id: ReplicaId) {
         self.totals.removals += 1;
@@ -126,10 +139,19 @@ fn draw_change(membership: &Membership, fresh: Option<Member>, bits: u64) -> Opt
             Change::Quorums(QuorumRule::accepting(count, accept))
         }
         8 => Change::Quorums(QuorumRule::Majority),
-        _ => {
-            let everybody = membership.members().cloned();
-            let voters = everybody.filter(|_| rng.chance(600)).take(VOTERS_WANTED).collect();
-            Change::Set { voters, observers: Vec::new(), rule: QuorumRule::Majority }
-        }
+        _ => draw_upheaval(membership, None, &mut rng),
     })
+}
+
+/// Any of the members vote. Who joins in the same step knows other voters than those of the slots before; it has a
+/// key, as a membership remembers none without of those who leave.
+fn draw_upheaval(membership: &Membership, fresh: Option<Member>, rng: &mut Rng) -> Change {
+    let voters =
+        membership.members().filter(|_| rng.chance(600)).take(VOTERS_WANTED).cloned().collect();
+    let keyed = |member: Member| Member { keys: vec![[member.id.number() as u8; 32]], ..member };
+    Change::Set {
+        voters,
+        observers: fresh.map(keyed).into_iter().collect(),
+        rule: QuorumRule::Majority,
+    }
 }

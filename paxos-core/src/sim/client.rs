@@ -8,7 +8,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::cluster::{Cluster, Due};
-use super::options::Options;
+use super::options::{Options, Temper};
 use super::rng::Rng;
 use super::suffer::seat;
 use crate::ids::{ClientId, ReplicaId, RequestNumber, Slot, Time};
@@ -215,7 +215,11 @@ impl Cluster {
             }
         }
         if !self.clients[place].is_done() {
-            let pause_max = if self.under_faults { 250 } else { 40 };
+            let pause_max = match self.options.temper {
+                _ if !self.under_faults => 40,
+                Temper::Hurried => 70,
+                Temper::Leisurely => 250,
+            };
             let pause = Duration::from_millis(self.rng.between(5, pause_max));
             self.queue(now.after(pause), Due::Client(place));
         }

@@ -8,7 +8,7 @@
 
 use core::fmt::Debug;
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::rng::Rng;
@@ -44,6 +44,8 @@ pub enum DiskFault {
     Hang(Duration),
     /// A bit of the log, or of what names it, is another.
     Rot,
+    /// One of the newest values is unreadable, and the next start says which. Only while the process is down.
+    LostValue,
     /// A bit of a snapshot, or of what names it, is another; of the log where there is none.
     RotSnapshot,
     /// A write of some time ago never reached the device: what stood there before is there again.
@@ -85,7 +87,7 @@ impl DiskFault {
             | Self::Space
             | Self::Slow(_)
             | Self::Hang(_) => Harm::Passing,
-            Self::Rot => Harm::Loss,
+            Self::Rot | Self::LostValue => Harm::Loss,
             Self::RotSnapshot | Self::LostWrite | Self::StrayWrite => Harm::Damage,
             Self::Lie | Self::RollBack => Harm::Amnesia,
         }
@@ -146,6 +148,7 @@ pub struct SimDisk {
     promised: Option<Ballot>,
     votes: BTreeMap<Slot, (Ballot, Value)>,
     chosen: BTreeMap<Slot, Value>,
+    lost: BTreeSet<Slot>,
     committed: Slot,
     trimmed: Slot,
     clock: LogClock,
@@ -165,6 +168,7 @@ impl SimDisk {
             promised: None,
             votes: BTreeMap::new(),
             chosen: BTreeMap::new(),
+            lost: BTreeSet::new(),
             committed: Slot::ZERO,
             trimmed: Slot::ZERO,
             clock: LogClock::default(),
@@ -188,10 +192,12 @@ impl SimDisk {
             Write::Accepted { slot, ballot, value } => {
                 self.promised = self.promised.max(Some(*ballot));
                 self.read_clock(value);
+                self.lost.remove(slot);
                 self.votes.insert(*slot, (*ballot, value.clone()));
             }
             Write::Chosen { slot, value } => {
                 self.read_clock(value);
+                self.lost.remove(slot);
                 self.chosen.insert(*slot, value.clone());
             }
             Write::Committed(slot) => self.committed = self.committed.max(*slot),
@@ -202,12 +208,21 @@ impl SimDisk {
                 self.trimmed = self.trimmed.max(*slot);
                 self.votes = self.votes.split_off(&self.trimmed.next());
                 self.chosen = self.chosen.split_off(&self.trimmed.next());
+                self.lost = self.lost.split_off(&self.trimmed.next());
             }
             Write::Peer { peer, incarnation } => {
                 self.peers.insert(*peer, *incarnation);
             }
             Write::Refused { by, remembered } => self.refused = Some((*by, *remembered)),
         }
+    }
+
+    /// Loses what stands in one of the last few slots, if anything does.
+    fn lose_value(&mut self, rng: &mut Rng) -> bool {
+        let last = self.votes.keys().next_back().max(self.chosen.keys().next_back());
+        let slot = Slot::new(last.map_or(0, |last| last.number()).saturating_sub(rng.below(4)));
+        let (vote, chosen) = (self.votes.remove(&slot), self.chosen.remove(&slot));
+        (vote.is_some() || chosen.is_some()) && self.lost.insert(slot)
     }
 
     fn read_clock(&mut self, value: &Value) {
@@ -245,7 +260,7 @@ impl Storage for SimDisk {
             chosen: (self.chosen.range(above..))
                 .map(|(slot, value)| (*slot, value.clone()))
                 .collect(),
-            lost: Vec::new(),
+            lost: self.lost.iter().copied().collect(),
             clock: self.clock,
             peers: self.peers.iter().map(|(id, life)| (*id, *life)).collect(),
             governs: self.governs.clone(),
@@ -293,7 +308,8 @@ impl Storage for SimDisk {
             values.push(value.clone());
             slot = slot.next();
         }
-        Ok(Loaded { values, trimmed: self.trimmed })
+        let trimmed = if self.lost.contains(&range.from) { range.from } else { self.trimmed };
+        Ok(Loaded { values, trimmed })
     }
 
     fn room(&self) -> Room {
@@ -331,6 +347,7 @@ impl CrashStorage for SimDisk {
             }
             DiskFault::Slow(by) => self.troubles.slow = by,
             DiskFault::Hang(by) => self.troubles.hang = by,
+            DiskFault::LostValue => return self.lose_value(rng),
             DiskFault::StrayRead
             | DiskFault::Full
             | DiskFault::Space

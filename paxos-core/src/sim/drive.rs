@@ -12,7 +12,7 @@ use crate::codec;
 use crate::durable::{WriteBatch, WriteSequence};
 use crate::ids::{ReplicaId, Slot, Time};
 use crate::message::{Body, Message};
-use crate::output::{Glance, Halt, LoadTicket, Output, Recipients};
+use crate::output::{Glance, Halt, LoadTicket, Output, Recipients, Role};
 use crate::port::LoadRange;
 use crate::replica::Replica;
 use crate::trace::{Delivery, Event, Packet, Sealed};
@@ -76,6 +76,9 @@ impl Cluster {
                         return self.turn(id, Stimulus::Timer);
                     }
                     self.input(id, Replica::handle_timeout);
+                    if self.options.newcomers > 0 {
+                        self.check_farewell(id);
+                    }
                 }
             }
             Due::Applied(..) => {
@@ -182,6 +185,11 @@ impl Cluster {
             return;
         };
         self.check.observed(id, &glance);
+        if glance.role == Role::Leader
+            && let Some(until) = self.lease_of(id)
+        {
+            self.check.lease_is_granted(id, glance.committed, until);
+        }
         self.notice(id, &glance);
         if self.trouble.is_lurking() {
             self.cue_settled(id);
@@ -275,9 +283,16 @@ impl Cluster {
 
     pub(super) fn check_sent(&mut self, from: ReplicaId, to: Option<ReplicaId>, message: &Message) {
         let proposer = self.node(from).process.as_ref();
-        let proposer = proposer.filter(|_| matches!(message.body, Body::Accept(_)));
+        let proposer =
+            proposer.filter(|_| matches!(message.body, Body::Accept(_) | Body::Confirm(_)));
         let committed = proposer.map_or(Slot::ZERO, Process::committed);
         self.check.sent(from, message, committed);
+        if let Body::Confirm(confirm) = &message.body {
+            let at = self.node(from).clock.local(self.now);
+            self.check.sent_confirm(from, confirm.round, committed, at);
+        } else if let (Body::Surveyed(surveyed), Some(to)) = (&message.body, to) {
+            self.check.answers(from, to, surveyed.asker);
+        }
         if self.options.lease.is_some() {
             let at = self.node(from).clock.local(self.now);
             self.check.keeps_grant(from, message, at);

@@ -169,6 +169,14 @@ pub enum Fault {
     Transfer(ReplicaId),
     /// Whoever leads is asked to change the membership, in a way that these bits draw from what it is.
     Change(u64),
+    /// A replica gives up what it leads or follows, and campaigns at once, as if its timers were wrong. Only what
+    /// safety rests on holds it back.
+    Campaign(Target),
+    /// So many messages of a thousand arrive a second time, within this time.
+    Echo(u32, Duration),
+    /// A process loses its power and one of the newest values on its disk, and starts again at once. Nothing happens
+    /// where the others might not make up for it.
+    LoseRecord(Target),
 }
 
 /// What a fault is, without its parts: to count.
@@ -195,11 +203,14 @@ pub enum FaultKind {
     Disk,
     Transfer,
     Change,
+    Campaign,
+    Echo,
+    LoseRecord,
 }
 
 impl FaultKind {
     /// Every kind.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 23] = [
         Self::Crash,
         Self::CrashAll,
         Self::Pause,
@@ -220,6 +231,9 @@ impl FaultKind {
         Self::Disk,
         Self::Transfer,
         Self::Change,
+        Self::Campaign,
+        Self::Echo,
+        Self::LoseRecord,
     ];
 
     /// The kind of this fault.
@@ -245,6 +259,9 @@ impl FaultKind {
             Fault::Disk(..) => Self::Disk,
             Fault::Transfer(_) => Self::Transfer,
             Fault::Change(_) => Self::Change,
+            Fault::Campaign(_) => Self::Campaign,
+            Fault::Echo(..) => Self::Echo,
+            Fault::LoseRecord(_) => Self::LoseRecord,
         }
     }
 

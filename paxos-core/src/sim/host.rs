@@ -70,6 +70,8 @@ pub enum Stimulus {
     Transfer(ReplicaId),
     /// An operator says that this member has another address.
     Moved(ReplicaId),
+    /// Its replica is to campaign at once: [`Replica::campaign_now`].
+    Campaign,
 }
 
 /// What a host did in its turn.

@@ -296,7 +296,7 @@ impl Cluster {
     /// Trims a log behind a snapshot of which the replica was told: a tail stays, and sometimes what
     /// connected peers lack. Older snapshots go, sometimes.
     fn trim_behind(&mut self, id: ReplicaId, made: Slot) {
-        let (tail, holds) = (self.rng.below(12), self.rng.chance(500));
+        let (tail, holds) = (self.rng.below(self.options.tail_max + 1), self.rng.chance(500));
         let removes = self.rng.chance(500);
         let Some(glance) = self.glance(id) else { return };
         let node = self.node_mut(id);
@@ -423,6 +423,9 @@ impl Cluster {
                 Ok(mut known) => {
                     if let Some(newest) = known.pop().filter(|meta| meta.slot > above) {
                         self.say(id, from, Parcel::Offer(newest));
+                    } else if self.check.has_rotted(id) {
+                        // Its log lost a slot that its state machine has: a node makes one then (protocol.md §19).
+                        self.snapshot(id);
                     }
                 }
                 Err(error) => self.image_failed(id, error),
@@ -536,6 +539,10 @@ impl Cluster {
         let Some(replica) = node.process.as_mut().and_then(Process::replica) else { return };
         let led = replica.role();
         let joined = replica.governs_above(replica.committed()).is_none();
+        if node.applying && replica.accepts_snapshot(meta).is_ok() {
+            // A host takes in all that is ready before it drains: values that this makes room for wait in the outbox.
+            replica.handle_applied(node.applied, local);
+        }
         match replica.install(meta, local) {
             Ok(()) => {
                 let slot = meta.slot;

@@ -209,6 +209,7 @@ impl Cluster {
         self.totals.damage_borne += u64::from(!recovered.lost.is_empty());
         self.watch.started(id, &recovered, applied);
         self.check.recovered(id, &recovered, applied, bytes_max);
+        self.check.sits_out(id, self.node(id).clock.local(now));
         self.observe(|observer| observer.started(id, &recovered, applied));
         self.audit(id, &recovered);
         let node = &mut self.nodes[usize::from(id.number()) - 1];

@@ -81,7 +81,7 @@ pub(super) struct Core {
 }
 
 impl Core {
-    pub(super) const fn holds(&self, id: ReplicaId) -> bool {
+    pub(super) fn holds(&self, id: ReplicaId) -> bool {
         self.members.contains(seat(id))
     }
 }

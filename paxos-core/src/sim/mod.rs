@@ -48,6 +48,7 @@ mod settings;
 mod shelf;
 mod spots;
 mod stage;
+mod storm;
 mod suffer;
 pub mod suite;
 mod trace;
@@ -67,7 +68,7 @@ pub use host::{Act, Birth, Effect, Ending, Fleet, Host, Moment, Stimulus, Tally}
 pub use kind::Kind;
 pub use marks::{Mark, Marks};
 pub use network::{Fate, Flap, Network, Rule, Shape, Weather};
-pub use options::{Machine, Options};
+pub use options::{Machine, Options, Temper};
 pub use plan::{Plan, Profile, UnknownProfile};
 pub use play::{PlayError, play, play_on};
 pub use preset::{Case, Preset, UnknownPreset};

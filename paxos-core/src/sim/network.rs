@@ -158,6 +158,8 @@ pub struct Network {
     ways: Vec<Way>,
     rules: Vec<Rule>,
     delays: Vec<(Rule, Duration)>,
+    /// How many messages of a thousand arrive a second time, and within what time.
+    echo: Option<(u32, Duration)>,
     /// For each kind, how many pass before one is lost for certain.
     lose_after: [Option<u32>; Kind::ALL.len()],
     /// For each kind, how many pass before one is repeated for certain.
@@ -179,6 +181,7 @@ impl Network {
             ways: vec![Way::default(); replicas * replicas],
             rules: Vec::new(),
             delays: Vec::new(),
+            echo: None,
             lose_after: [None; Kind::ALL.len()],
             repeat_after: [None; Kind::ALL.len()],
             rng,
@@ -188,6 +191,11 @@ impl Network {
     /// Changes the weather.
     pub fn set_weather(&mut self, weather: Weather) {
         self.weather = weather;
+    }
+
+    /// Lets so many messages of a thousand arrive a second time, within this time.
+    pub fn set_echo(&mut self, share: u32, within: Duration) {
+        self.echo = Some((share, within));
     }
 
     /// Loses one message of this kind, and repeats one, after a few of them.
@@ -283,6 +291,7 @@ impl Network {
         self.clear_rules();
         self.ways.fill(Way::default());
         self.weather = Weather::CALM;
+        self.echo = None;
         self.lose_after = [None; Kind::ALL.len()];
         self.repeat_after = [None; Kind::ALL.len()];
     }
@@ -406,7 +415,12 @@ impl Network {
         if repeat(self) || self.rng.chance(weather.duplication) {
             return Fate::Twice(first, held + self.delay(weather));
         }
-        Fate::Once(first)
+        match self.echo {
+            Some((share, within)) if self.rng.chance(share) => {
+                Fate::Twice(first, self.rng.duration(first, first + within))
+            }
+            Some(_) | None => Fate::Once(first),
+        }
     }
 
     fn delay(&mut self, weather: Weather) -> Duration {

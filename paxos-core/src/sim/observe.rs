@@ -30,6 +30,8 @@ pub(super) struct Observer {
     verdict: Option<Verdict>,
     places: Vec<Place>,
     saw_replacement: bool,
+    /// Whose disks ever called a slot lost.
+    damaged: BTreeSet<ReplicaId>,
     /// Batches of hosts.
     witnessed: BTreeSet<u128>,
     /// Memberships that were described.
@@ -102,6 +104,7 @@ impl Observer {
             verdict: None,
             places: (0..places).map(|_| Place::default()).collect(),
             saw_replacement: false,
+            damaged: BTreeSet::new(),
             witnessed: BTreeSet::new(),
             described: BTreeSet::new(),
             values: Vec::new(),
@@ -267,6 +270,9 @@ impl Observer {
             Entry { slot: slot.number(), report: Report::Unknown { up_to } }
         }));
         if !recovered.lost.is_empty() {
+            self.damaged.insert(id);
+        }
+        if self.damaged.contains(&id) {
             // The vote beside a chosen value may be lost alone.
             let voted = |at: Slot| recovered.votes.iter().any(|vote| vote.slot == at);
             let alone = recovered.chosen.iter().filter(|(slot, _)| !voted(*slot));

@@ -17,6 +17,15 @@ pub enum Machine {
     Durable,
 }
 
+/// How clients and the operator ask while there are faults.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Temper {
+    /// A few times a second.
+    Leisurely,
+    /// Several times as often, at whole nodes in sessions that soon expire, and for changes of much at once.
+    Hurried,
+}
+
 /// How a cluster is built. Start from [`Options::new`].
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -50,12 +59,16 @@ pub struct Options {
     pub machine: Machine,
     /// Whether bare replicas make snapshots now and then, and trim their logs behind them.
     pub trim: bool,
+    /// How many slots of a snapshot they keep in their logs at most.
+    pub tail_max: u64,
     /// Whether messages travel as bytes through the codec, or as they are.
     pub codec: bool,
     /// The most commands that a client sends at once: at least 1.
     pub commands_max: u64,
     /// The most bytes of a command's payload: at least 8.
     pub payload_max: u64,
+    /// How clients and the operator ask while there are faults.
+    pub temper: Temper,
     /// How many events the trace remembers, beside a hash of all; none if it needs neither.
     pub trace_capacity: Option<usize>,
 }
@@ -78,9 +91,11 @@ impl Options {
             clock_skew: 0,
             machine: Machine::Volatile,
             trim: false,
+            tail_max: 11,
             codec: true,
             commands_max: 3,
             payload_max: 31,
+            temper: Temper::Leisurely,
             trace_capacity: Some(400),
         }
     }

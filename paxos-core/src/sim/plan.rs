@@ -19,6 +19,7 @@ use super::rng::Rng;
 use super::run::Limits;
 use super::settings::draw_options;
 use super::spots::Spot;
+use super::storm;
 use crate::ids::{ReplicaId, Time};
 use crate::quorum::QuorumRule;
 
@@ -31,14 +32,18 @@ pub enum Profile {
     Swarm,
     /// A short script of faults aimed at a place known to be hard: a [`Spot`].
     Directed,
-    /// Of ten seeds, four are uniform, four swarm and two directed.
+    /// A small cluster, and a short fault every few round trips: campaigns that wait for no timer, messages that
+    /// come again much later, records that are lost while they matter.
+    Storm,
+    /// One seed in five is a storm. Of ten others, four are uniform, four swarm and two directed.
     #[default]
     Mixed,
 }
 
 impl Profile {
     /// Every profile.
-    pub const ALL: [Self; 4] = [Self::Uniform, Self::Swarm, Self::Directed, Self::Mixed];
+    pub const ALL: [Self; 5] =
+        [Self::Uniform, Self::Swarm, Self::Directed, Self::Storm, Self::Mixed];
 }
 
 impl fmt::Display for Profile {
@@ -47,6 +52,7 @@ impl fmt::Display for Profile {
             Self::Uniform => "uniform",
             Self::Swarm => "swarm",
             Self::Directed => "directed",
+            Self::Storm => "storm",
             Self::Mixed => "mixed",
         })
     }
@@ -99,13 +105,22 @@ impl Plan {
     pub fn new(seed: u64, limits: &Limits) -> Self {
         let mut rng = Rng::new(seed ^ 0x00fa_0175);
         let profile = match limits.profile {
+            // Drawn apart, so that what other seeds mean does not depend on it.
+            Profile::Mixed if Rng::new(seed ^ 0x0057_0a31).chance(200) => Profile::Storm,
             Profile::Mixed => match rng.below(10) {
                 0..=3 => Profile::Uniform,
                 4..=7 => Profile::Swarm,
                 _ => Profile::Directed,
             },
-            Profile::Uniform | Profile::Swarm | Profile::Directed => limits.profile,
+            Profile::Uniform | Profile::Swarm | Profile::Directed | Profile::Storm => {
+                limits.profile
+            }
         };
+        if profile == Profile::Storm {
+            let options = storm::draw_cluster(seed, limits, &mut rng);
+            let (faults, end) = storm::draw_faults(&options, &mut rng);
+            return Self { options, faults, forced: Vec::new(), end, doomed: Vec::new(), profile };
+        }
         if profile == Profile::Directed {
             return Self::at_spot(seed, limits, Spot::of(seed, &mut rng));
         }
@@ -213,10 +228,14 @@ mod tests {
         let limits = Limits::default();
         let count =
             |wanted| (0..1000).filter(|seed| Plan::new(*seed, &limits).profile == wanted).count();
-        let counts = [Profile::Uniform, Profile::Swarm, Profile::Directed].map(count);
-        assert!((350..450).contains(&counts[0]), "{counts:?}");
-        assert!((350..450).contains(&counts[1]), "{counts:?}");
-        assert!((150..250).contains(&counts[2]), "{counts:?}");
+        for (profile, share) in [
+            (Profile::Uniform, 320),
+            (Profile::Swarm, 320),
+            (Profile::Directed, 160),
+            (Profile::Storm, 200),
+        ] {
+            assert!(count(profile).abs_diff(share) < 50, "{profile}: {}", count(profile));
+        }
     }
 
     #[test]
@@ -236,7 +255,7 @@ mod tests {
 
     #[test]
     fn every_kind_of_fault_is_in_the_plans_of_each_scheduler() {
-        for profile in [Profile::Uniform, Profile::Swarm, Profile::Directed] {
+        for profile in Profile::ALL {
             let limits = Limits { profile, ..Limits::default() };
             let mut seen = [0; FaultKind::ALL.len()];
             for seed in 0..400 {
@@ -251,7 +270,12 @@ mod tests {
                     kind,
                     FaultKind::Cut | FaultKind::Heal | FaultKind::Clog | FaultKind::Link
                 );
+                let stormy =
+                    matches!(kind, FaultKind::Campaign | FaultKind::Echo | FaultKind::LoseRecord);
                 let expected = match profile {
+                    Profile::Mixed => true,
+                    Profile::Storm => stormy || aimed,
+                    _ if stormy => false,
                     Profile::Directed => {
                         !general
                             && !matches!(
@@ -259,7 +283,7 @@ mod tests {
                                 FaultKind::Disk | FaultKind::CutFor | FaultKind::Change
                             )
                     }
-                    Profile::Uniform | Profile::Swarm | Profile::Mixed => !aimed,
+                    Profile::Uniform | Profile::Swarm => !aimed,
                 };
                 assert!(!expected || seen[kind.index()] > 0, "{profile}: no {kind}");
             }

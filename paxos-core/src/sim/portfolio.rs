@@ -119,18 +119,13 @@ pub(super) fn draw_uniform(options: &Options, end: Time, rng: &mut Rng) -> Vec<(
 /// A random few families, with weights of this run's own.
 pub(super) fn draw_swarm(options: &Options, end: Time, rng: &mut Rng) -> Vec<(Time, Fault)> {
     let mut draw = Draw::new(options, end, rng);
-    let heavy = |rng: &mut Rng| 1 << rng.below(6);
     for weight in &mut draw.weights {
         *weight = heavy(draw.rng);
     }
     if draw.rng.chance(500) {
         draw.weather_at(Time::ZERO);
     }
-    let rng = &mut *draw.rng;
-    let mut weights = Feature::ALL.map(|_| if rng.chance(400) { heavy(rng) } else { 0 });
-    if weights.iter().sum::<u64>() == 0 {
-        weights[rng.below(weights.len() as u64) as usize] = 1;
-    }
+    let weights: [u64; Feature::ALL.len()] = swarm_weights(draw.rng);
     for _ in 0..draw.rng.between(2, 16) {
         let feature = Feature::ALL[weighted(&weights, draw.rng)];
         draw.add(feature);
@@ -138,7 +133,21 @@ pub(super) fn draw_swarm(options: &Options, end: Time, rng: &mut Rng) -> Vec<(Ti
     draw.faults
 }
 
-fn weighted(weights: &[u64], rng: &mut Rng) -> usize {
+fn heavy(rng: &mut Rng) -> u64 {
+    1 << rng.below(6)
+}
+
+/// Weights of which most are zero, and not all.
+pub(super) fn swarm_weights<const N: usize>(rng: &mut Rng) -> [u64; N] {
+    let mut weights = [(); N].map(|()| if rng.chance(400) { heavy(rng) } else { 0 });
+    if weights.iter().sum::<u64>() == 0 {
+        weights[rng.below(N as u64) as usize] = 1;
+    }
+    weights
+}
+
+/// The place of one of the weights, drawn by them.
+pub(super) fn weighted(weights: &[u64], rng: &mut Rng) -> usize {
     let mut drawn = rng.below(weights.iter().sum());
     for (place, weight) in weights.iter().enumerate() {
         if drawn < *weight {

@@ -7,7 +7,7 @@ use super::cluster::Cluster;
 use super::host::Process;
 use super::marks::Mark;
 use crate::ballot::Ballot;
-use crate::ids::{Epoch, ReplicaId, Slot};
+use crate::ids::{Epoch, ReplicaId, Slot, Time};
 use crate::output::{QuorumReadLoss, ReadError, ReadTicket};
 use crate::trace::Event;
 
@@ -51,6 +51,10 @@ impl Cluster {
             self.watch.meet(Mark::ReadsShared);
         }
         self.totals.reads_ready += waiting as u64;
+        self.check.point_is_promised(id, point);
+        if self.lease_of(id).is_none() {
+            self.check.point_is_answered(id, ReadKind::Led, through, point);
+        }
         self.check.reads_ready(id, ReadKind::Led, through, point);
         self.log(id, &Event::ReadsReady { through: through.number(), point });
     }
@@ -85,6 +89,7 @@ impl Cluster {
                 self.watch.meet(Mark::QuorumReadWaited);
             }
         }
+        self.check.point_is_answered(id, ReadKind::Quorum, through, point);
         self.check.reads_ready(id, ReadKind::Quorum, through, point);
         self.log(id, &Event::QuorumReadsReady { through: through.number(), point });
     }
@@ -103,6 +108,13 @@ impl Cluster {
         self.totals.quorum_reads_lost += waiting as u64;
         self.check.reads_lost(id, ReadKind::Quorum, through);
         self.log(id, &Event::QuorumReadsLost { through: through.number(), reason });
+    }
+
+    /// Until when a bare replica relies on a lease, if it does now.
+    pub(super) fn lease_of(&self, id: ReplicaId) -> Option<Time> {
+        let node = self.node(id);
+        let Some(Process::Replica(replica)) = &node.process else { return None };
+        replica.lease_until().filter(|until| node.clock.local(self.now) < *until)
     }
 
     /// A value was chosen: whoever holds a lease by its own clock leads at that ballot or a higher one.

@@ -165,6 +165,10 @@ fn course(cluster: &mut Cluster, plan: &Plan, limits: &Limits) {
     cluster.under_faults = true;
     for (at, fault) in &plan.faults {
         cluster.run_until(*at);
+        if cluster.violation().is_some() {
+            // The trace ends with what broke it.
+            break;
+        }
         cluster.suffer(fault);
     }
     cluster.run_until(plan.end);

@@ -45,6 +45,7 @@ impl Cluster {
     pub(super) fn deliver(&mut self, id: ReplicaId, from: ReplicaId, packet: Packet) {
         if self.fleet.is_none() {
             let Some(message) = packet.into_message() else { return };
+            self.check.heard(id, &message);
             self.observe(|observer| observer.delivered(from, id, &message));
             return self.input(id, |replica, now| replica.handle_message(from, message, now));
         }
@@ -52,6 +53,7 @@ impl Cluster {
             Packet::Encoded(sealed) => {
                 let message = codec::decode(sealed.bytes().clone());
                 let message = message.expect("what one replica encodes every replica decodes");
+                self.check.heard(id, &message);
                 self.observe(|observer| observer.delivered(from, id, &message));
                 (Channel::Core, sealed.bytes().clone())
             }

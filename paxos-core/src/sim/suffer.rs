@@ -11,11 +11,13 @@ use core::time::Duration;
 use super::cluster::Cluster;
 use super::disk::{DiskFault, Harm};
 use super::fault::{Ambush, Blow, Cue, Fact, Fault, FaultKind, Side, Target};
+use super::host::Stimulus;
 use super::node::Directory;
 use crate::ids::ReplicaId;
 use crate::membership::Membership;
 use crate::output::{Halt, Role};
 use crate::quorum::VoterSet;
+use crate::replica::Replica;
 use crate::trace::Event;
 
 /// What waits to strike, and what cannot be made good any more.
@@ -47,6 +49,11 @@ impl Trouble {
         !self.ambushes.is_empty()
     }
 
+    /// Whether some disk is lost, or is going to be.
+    fn is_any_lost(&self) -> bool {
+        [self.wiped, self.damaged, self.copies, self.doomed].iter().any(|lost| !lost.is_empty())
+    }
+
     /// Forgets what waits for its moment.
     pub(super) fn disarm(&mut self) {
         self.ambushes.clear();
@@ -56,7 +63,7 @@ impl Trouble {
 impl Cluster {
     /// Lets a fault happen.
     pub fn suffer(&mut self, fault: &Fault) {
-        self.remark(format!("{fault:?}"));
+        self.trace.push_with(self.now, None, || Event::Note { text: format!("{fault:?}") });
         self.totals.faults[FaultKind::of(fault).index()] += 1;
         match fault {
             Fault::Crash(whom, down) => {
@@ -95,6 +102,8 @@ impl Cluster {
             Fault::Disk(id, fault) => self.suffer_disk(*id, *fault),
             Fault::Transfer(to) => self.ask_to_make_way(*to),
             Fault::Change(bits) => self.ask_for_change(*bits),
+            Fault::Campaign(whom) => self.force_campaign(*whom),
+            Fault::LoseRecord(whom) => self.lose_record(*whom),
             Fault::Cut(_)
             | Fault::CutFor(..)
             | Fault::Heal
@@ -103,8 +112,30 @@ impl Cluster {
             | Fault::Link(..)
             | Fault::Drop(_)
             | Fault::Delay(..)
+            | Fault::Echo(..)
             | Fault::Pass => self.suffer_network(fault),
         }
+    }
+
+    fn force_campaign(&mut self, whom: Target) {
+        match self.find(whom).filter(|id| self.node(*id).paused_until <= self.now) {
+            Some(id) if self.fleet.is_some() => self.turn(id, Stimulus::Campaign),
+            Some(id) => self.input(id, Replica::campaign_now),
+            None => {}
+        }
+    }
+
+    /// One replica at a time lacks something, among members that stay and are both quorums without it.
+    fn lose_record(&mut self, whom: Target) {
+        let Some(id) = self.find(whom) else { return };
+        let are_others_whole = !self.trouble.is_any_lost() && !self.check.does_any_lack(id);
+        if self.options.newcomers > 0 || !are_others_whole || !self.may_damage(id) {
+            return;
+        }
+        self.crash(id);
+        self.trouble.rotten = true;
+        self.strike(id, DiskFault::LostValue);
+        self.restart(id);
     }
 
     fn suffer_disk(&mut self, id: ReplicaId, fault: DiskFault) {
@@ -116,8 +147,7 @@ impl Cluster {
             return;
         }
         // What a flipped bit took the others have to know: no disk is lost besides.
-        let Trouble { wiped, damaged, copies, doomed, .. } = &self.trouble;
-        let is_any_lost = [wiped, damaged, copies, doomed].iter().any(|lost| !lost.is_empty());
+        let is_any_lost = self.trouble.is_any_lost();
         let is_loss = harm == Harm::Loss;
         if is_loss && is_any_lost || costs && !is_loss && self.trouble.rotten {
             return;
@@ -154,6 +184,7 @@ impl Cluster {
             }
             Fault::Drop(rule) => self.network.add_rule(*rule),
             Fault::Delay(rule, delay) => self.network.add_delay(*rule, *delay),
+            Fault::Echo(share, within) => self.network.set_echo(*share, *within),
             Fault::Pass => self.network.clear_rules(),
             Fault::Crash(..)
             | Fault::CrashAll(_)
@@ -165,6 +196,8 @@ impl Cluster {
             | Fault::Disk(..)
             | Fault::Transfer(_)
             | Fault::Change(_)
+            | Fault::Campaign(_)
+            | Fault::LoseRecord(_)
             | Fault::Wipe(..) => unreachable!("only the network is left: {fault:?}"),
         }
     }

@@ -131,3 +131,21 @@ fn a_trace_tells_what_happened_and_does_not_change_it() {
     assert_eq!(silent.trace.records().len(), 0);
     assert_eq!(told.trace.to_string().lines().count(), 100);
 }
+
+/// A leader saw a slot chosen behind a gap, and was elected again by a voter that had lost its vote there. It knew the
+/// value, which settles the doubt (P5); the monitor had forgotten that it knew.
+#[test]
+fn what_an_earlier_reign_saw_chosen_settles_a_doubt() {
+    let limits = Limits { profile: Profile::Storm, leases: 500, ..Limits::default() };
+    assert_eq!(run_seed(1446, &limits).violation, None);
+}
+
+/// A leader that was outbid was sent the chosen value by a new life of a peer, whose heartbeats it had not heard, and
+/// dropped it (D7). The monitor took it for learned, and the leader for one that breaks P8, or V1.
+#[test]
+fn a_value_that_was_dropped_deposes_nobody() {
+    let limits = Limits { profile: Profile::Storm, leases: 500, ..Limits::default() };
+    for seed in [2148, 4118] {
+        assert_eq!(run_seed(seed, &limits).violation, None);
+    }
+}

@@ -321,6 +321,8 @@ impl CrashStorage for SimWal {
             // A disk that loses power stops lying.
             DiskFault::Lie => return false,
             DiskFault::RollBack => return self.roll_back(),
+            // Files know bits, and no values.
+            DiskFault::LostValue => return false,
         }
         true
     }

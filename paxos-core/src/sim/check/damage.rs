@@ -54,6 +54,14 @@ impl Held {
         }
     }
 
+    pub(super) fn life_of(&self, peer: ReplicaId) -> Option<Incarnation> {
+        self.peers.get(&peer).copied()
+    }
+
+    pub(super) fn chosen(&self, slot: Slot) -> Option<&Value> {
+        self.chosen.get(&slot)
+    }
+
     fn saw(&mut self, value: &Value) {
         if let Value::Batch(batch) = value {
             self.clock = self.clock.max(batch.clock());

@@ -1,6 +1,7 @@
 //! What the observer makes of writes, proofs, crashes and recoveries.
 
 use super::damage::Held;
+use super::round::Rounds;
 use super::snapshot::newest_of;
 use super::{Check, Invariant, place_of};
 use crate::ballot::Ballot;
@@ -48,6 +49,11 @@ impl Check {
                 let holds = Some(*ballot) >= promised;
                 self.require(holds, Invariant::VoteAtPromise, || {
                     format!("{by} votes at {ballot} in {slot} after promising {promised:?}")
+                });
+                let agrees =
+                    self.replica(by).held.chosen(*slot).is_none_or(|chosen| chosen == value);
+                self.require(agrees, Invariant::ChosenStable, || {
+                    format!("{by} votes in {slot} against what its log holds as chosen")
                 });
                 if ballot.leader() == by {
                     self.use_ballot(*ballot, by);
@@ -171,10 +177,14 @@ impl Check {
         replica.applied = applied;
         replica.reads.clear();
         replica.quorum_reads.clear();
-        replica.released = 0;
+        replica.rounds = Rounds::default();
+        replica.formatted = Some(recovered.format.membership.epoch());
+        replica.began = (recovered.committed, applied);
+        replica.is_refused = false;
         replica.state = state;
         replica.window_bytes_max = window_bytes_max;
         replica.held.begin(recovered);
+        replica.lost_once.extend(&recovered.lost);
         replica.harms.remove(&Harm::Amnesia);
         self.require_stable("a replica starts");
     }
@@ -209,7 +219,9 @@ impl Check {
             let votes = history.votes.iter().filter(|v| v.voters.contains(seat));
             let highest = votes.map(|vote| vote.ballot).max();
             let found = recovered.votes.iter().find(|vote| vote.slot == *slot);
-            let settled = super::damage::settles(recovered, *slot);
+            let is_repaired = self.replicas[seat].lost_once.contains(slot)
+                && recovered.chosen.iter().any(|(at, _)| at == slot);
+            let settled = is_repaired || super::damage::settles(recovered, *slot);
             if found.map(|vote| vote.ballot) < highest && !wiped && !settled {
                 lost = Some(*slot);
             }

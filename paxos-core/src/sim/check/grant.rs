@@ -5,96 +5,122 @@
 //! in whichever life, whose rounds it confirms in this one (protocol.md R6, R8 and R9).
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
-use super::{Check, Invariant};
+use super::{Check, Invariant, place_of};
 use crate::ballot::Ballot;
-use crate::ids::{Incarnation, ReplicaId, Time};
-use crate::membership::LeaseTerms;
-use crate::message::{Body, Confirmed, Message};
+use crate::ids::{Incarnation, ReplicaId, Slot, Time};
+use crate::membership::{LeaseTerms, Membership};
+use crate::message::{Body, Confirmed, Message, Origin};
 
 /// What a replica granted last in one life.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Grant {
+struct Grant {
     /// The life of the grantor.
     by: Option<Incarnation>,
     ballot: Ballot,
     round: u64,
-    /// The life of the leader that used the ballot.
-    life: Option<Incarnation>,
+    /// The boot counter of the leader that used the ballot.
+    boot: u32,
     /// By the grantor's own clock, which goes on while it is down.
-    at: Time,
+    until: Time,
 }
 
-impl Check {
-    /// A message left a replica when its clock showed this.
-    pub fn keeps_grant(&mut self, by: ReplicaId, message: &Message, at: Time) {
-        match &message.body {
-            Body::Heartbeat(heartbeat) => self.gives_up(by, heartbeat.released),
-            Body::Transfer(transfer) => self.gives_up(by, transfer.released),
-            Body::Promise(promise) => self.require_free(by, promise.ballot, at, "promises"),
-            Body::Prepare(prepare) => self.require_free(by, prepare.ballot, at, "raises"),
-            Body::Confirmed(confirmed) => self.grants(by, confirmed, at),
-            Body::Accept(_)
-            | Body::Accepted(_)
-            | Body::Reject(_)
-            | Body::Commit(_)
-            | Body::Fetch(_)
-            | Body::Fetched(_)
-            | Body::Refused(_)
-            | Body::Removed(_)
-            | Body::Confirm(_)
-            | Body::Survey(_)
-            | Body::Surveyed(_) => {}
+/// What binds a replica.
+#[derive(Debug, Default)]
+pub(super) struct Grants {
+    /// Of this life, and of those before it.
+    given: Vec<Grant>,
+    /// The highest round that it was told is given up, by leader and boot counter.
+    released: BTreeMap<(ReplicaId, u32), u64>,
+    /// Until when this life elects nobody.
+    sits_out_until: Time,
+}
+
+impl Grants {
+    /// The replica is told that a peer relies on no round of its own up to this one.
+    pub(super) fn release(&mut self, by: Origin, through: u64) {
+        if through > 0 {
+            let released = self.released.entry((by.replica, by.incarnation.boot())).or_default();
+            *released = through.max(*released);
         }
     }
 
-    fn gives_up(&mut self, by: ReplicaId, through: u64) {
-        let leader = self.replica(by);
-        leader.released = leader.released.max(through);
+    /// Forgets those whose time is over, and those that the holder, or a later life of it, has given up.
+    fn expire(&mut self, at: Time) {
+        self.given.retain(|grant| {
+            let holder = grant.ballot.leader();
+            let mut said = self.released.range((holder, grant.boot)..=(holder, u32::MAX));
+            at < grant.until && said.all(|(_, through)| *through < grant.round)
+        });
+    }
+}
+
+impl Check {
+    /// A replica that was just recovered starts when its clock shows this. Rule R9.
+    pub fn sits_out(&mut self, by: ReplicaId, at: Time) {
+        let (recorded, applied) = self.replica(by).began;
+        let lasts = self.grant_lasts(by, recorded.max(applied));
+        self.replica(by).grants.sits_out_until = at.after(lasts);
+    }
+
+    /// A message left a replica when its clock showed this.
+    pub fn keeps_grant(&mut self, by: ReplicaId, message: &Message, at: Time) {
+        if let Body::Promise(promise) = &message.body {
+            self.require_free(by, promise.ballot, at, "promises");
+        } else if let Body::Prepare(prepare) = &message.body {
+            self.require_free(by, prepare.ballot, at, "raises");
+        } else if let Body::Confirmed(confirmed) = &message.body {
+            self.grants(by, confirmed, at);
+        }
     }
 
     fn grants(&mut self, by: ReplicaId, confirmed: &Confirmed, at: Time) {
         let Confirmed { ballot, round } = *confirmed;
-        let own = self.replica(by).life;
-        let mut running = self.running(by, at);
+        let boot = self.ballots.get(&ballot).map_or(0, |life| life.boot());
+        let until = at.after(self.grant_lasts(by, self.replicas[place_of(by)].committed));
+        let replica = self.replica(by);
+        let (own, grants) = (replica.life, &mut replica.grants);
+        grants.expire(at);
         // What it granted before it started it does not know. R9 has it elect nobody meanwhile, and whoever was
         // elected without it may be confirmed.
-        for grant in running.extract_if(.., |grant| grant.by == own) {
-            let follows = grant.ballot.leader() == ballot.leader() && grant.ballot <= ballot;
+        let before = grants.given.pop_if(|grant| grant.by == own);
+        let mut grant = Grant { by: own, ballot, round, boot, until };
+        if let Some(before) = before.filter(|before| before.ballot == ballot) {
+            // A round that comes late takes nothing back.
+            (grant.round, grant.until) = (round.max(before.round), until.max(before.until));
+        }
+        grants.given.push(grant);
+        if let Some(Grant { ballot: held, .. }) = before {
+            let follows = held.leader() == ballot.leader() && held <= ballot;
             self.require(follows, Invariant::GrantsKept, || {
-                format!("{by} grants {ballot} a lease while it grants one to {}", grant.ballot)
+                format!("{by} grants {ballot} a lease while it grants one to {held}")
             });
         }
-        let life = self.ballots.get(&ballot).copied();
-        running.push(Grant { by: own, ballot, round, life, at });
-        self.replica(by).grants = running;
     }
 
     /// A ballot above that of a lease is nobody else's business while it lasts.
     fn require_free(&mut self, by: ReplicaId, ballot: Ballot, at: Time, what: &str) {
-        for grant in self.running(by, at) {
-            let free = ballot < grant.ballot || ballot.leader() == grant.ballot.leader();
-            self.require(free, Invariant::GrantsKept, || {
-                format!("{by} {what} {ballot} while it grants {} a lease", grant.ballot)
-            });
-        }
+        let grants = &mut self.replica(by).grants;
+        grants.expire(at);
+        let forbids = |held: &Ballot| *held < ballot && held.leader() != ballot.leader();
+        let why = match grants.given.iter().map(|grant| grant.ballot).find(forbids) {
+            Some(held) => format!("while it grants {held} a lease"),
+            None if at < grants.sits_out_until => "within a lease of its start".to_owned(),
+            None => return,
+        };
+        self.fail(Invariant::GrantsKept, || format!("{by} {what} {ballot} {why}"));
     }
 
-    /// What this replica granted and lasts for certain: neither its time is over, nor did its holder ever say
-    /// that it gave it up, whether or not the grantor has heard of that.
-    fn running(&mut self, by: ReplicaId, at: Time) -> Vec<Grant> {
-        let Some(lasts) = self.shortest_lease() else { return Vec::new() };
-        let mut grants = self.replica(by).grants.clone();
-        grants.retain(|grant| {
-            let holder = self.replica(grant.ballot.leader());
-            at.since(grant.at) < lasts && holder.life == grant.life && holder.released < grant.round
-        });
-        grants
-    }
-
-    /// Whoever grants takes the longest lease of the memberships that it knows: this long at least, if there is any.
-    fn shortest_lease(&self) -> Option<Duration> {
-        let terms = self.governs.iter().map(|(_, membership)| membership.lease());
-        terms.map(|terms| terms.map_or(Duration::ZERO, LeaseTerms::duration)).min()
+    /// For how long a replica with this prefix grants at least: by the longest terms of the open slots (R13). One
+    /// that joins may know none of these, and goes by some membership of the cluster.
+    fn grant_lasts(&self, by: ReplicaId, committed: Slot) -> Duration {
+        let lasts = |of: &Membership| of.lease().map_or(Duration::ZERO, LeaseTerms::duration);
+        let open =
+            [committed.next(), committed.plus(self.window())].map(|slot| self.governing(slot));
+        let formatted = self.replicas[place_of(by)].formatted;
+        let known = open.into_iter().filter(|membership| Some(membership.epoch()) >= formatted);
+        let shortest = || self.governs.iter().map(|(_, membership)| lasts(membership)).min();
+        known.map(|membership| lasts(membership)).max().or_else(shortest).unwrap_or_default()
     }
 }

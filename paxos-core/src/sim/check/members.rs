@@ -19,8 +19,12 @@ impl Check {
 
     /// Who governs a slot, if nothing is chosen that says otherwise later.
     pub fn governing(&self, slot: Slot) -> &Arc<Membership> {
-        let span = self.governs.iter().rev().find(|(from, _)| *from <= slot);
-        &span.unwrap_or(&self.governs[0]).1
+        &self.span_of(slot).1
+    }
+
+    /// The same, with the first slot that it governs.
+    pub(super) fn span_of(&self, slot: Slot) -> &(Slot, Arc<Membership>) {
+        self.governs.iter().rev().find(|(from, _)| *from <= slot).unwrap_or(&self.governs[0])
     }
 
     /// The newest membership that governs from some slot on.

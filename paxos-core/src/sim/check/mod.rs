@@ -8,9 +8,11 @@
 mod damage;
 mod disk;
 mod grant;
+mod lives;
 mod log;
 mod members;
 mod read;
+mod round;
 mod sent;
 mod snapshot;
 mod violation;
@@ -24,12 +26,11 @@ pub(super) use read::ReadKind;
 pub use violation::{Invariant, Violation};
 
 use self::damage::Held;
-use self::grant::Grant;
+use self::grant::Grants;
 use crate::ballot::Ballot;
 use crate::durable::{Write, WriteSequence};
-use crate::ids::{ClientId, Incarnation, LogClock, ReplicaId, RequestNumber, Slot};
+use crate::ids::{ClientId, Epoch, Incarnation, LogClock, ReplicaId, RequestNumber, Slot};
 use crate::membership::Membership;
-use crate::output::ReadTicket;
 use crate::quorum::VoterSet;
 use crate::sim::disk::Harm;
 use crate::snapshot::SnapshotMeta;
@@ -80,20 +81,26 @@ struct ReplicaHistory {
     state: u64,
     /// The slot of its newest durable snapshot.
     snapshot: Slot,
-    /// The reads that wait in this life, and what anybody knew to be committed when each was asked.
-    reads: VecDeque<(ReadTicket, Slot)>,
+    /// The reads that wait in this life.
+    reads: VecDeque<read::Read>,
     /// The same of quorum reads.
-    quorum_reads: VecDeque<(ReadTicket, Slot)>,
-    /// The lease that it granted last, in this life and in those before it.
-    grants: Vec<Grant>,
-    /// The highest round of its own that it said in this life it relies on no more.
-    released: u64,
+    quorum_reads: VecDeque<read::Read>,
+    rounds: round::Rounds,
+    grants: Grants,
+    /// The epoch that its directory was formatted with.
+    formatted: Option<Epoch>,
+    /// The prefix that was on record when this life began, and what its state machine included then.
+    began: (Slot, Slot),
+    /// A peer has told this life that it forgot something.
+    is_refused: bool,
     window_bytes_max: usize,
     /// Its directory was taken away, and with it votes that it made.
     wiped: bool,
     /// The promise that went with it.
     promised_once: Option<Ballot>,
     held: Held,
+    /// The slots that it ever called lost: their votes stay lost when the chosen values are back.
+    lost_once: BTreeSet<Slot>,
     /// What the faults ordered for its disk may do. A lie counts until the next start.
     harms: BTreeSet<Harm>,
     /// It said that it is damaged, or was left off, and never answers again.

@@ -19,8 +19,17 @@ pub enum ReadKind {
     Quorum,
 }
 
-/// Reads that wait, and what anybody knew to be committed when each was asked.
-type Waiting = VecDeque<(ReadTicket, Slot)>;
+/// A read that waits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Read {
+    ticket: ReadTicket,
+    /// What anybody knew to be committed when it was asked.
+    known: Slot,
+    /// The first round that began after that.
+    round: u64,
+}
+
+type Waiting = VecDeque<Read>;
 
 impl ReadKind {
     fn of(self, replica: &mut ReplicaHistory) -> &mut Waiting {
@@ -30,7 +39,7 @@ impl ReadKind {
         }
     }
 
-    const fn words(self) -> &'static str {
+    pub(super) const fn words(self) -> &'static str {
         match self {
             Self::Led => "read",
             Self::Quorum => "quorum read",
@@ -41,14 +50,25 @@ impl ReadKind {
 impl Check {
     /// A replica takes a read.
     pub fn read_asked(&mut self, by: ReplicaId, kind: ReadKind, ticket: ReadTicket) {
-        let known = self.known;
-        kind.of(self.replica(by)).push_back((ticket, known));
+        let (known, round) = (self.known, self.replica(by).rounds.next(kind));
+        kind.of(self.replica(by)).push_back(Read { ticket, known, round });
+    }
+
+    /// The first round that may serve all reads up to this one.
+    pub(super) fn first_round_for(
+        &mut self,
+        by: ReplicaId,
+        kind: ReadKind,
+        through: ReadTicket,
+    ) -> Option<u64> {
+        let reads = kind.of(self.replica(by));
+        reads.iter().rfind(|read| read.ticket <= through).map(|read| read.round)
     }
 
     /// How many reads up to this one wait.
     pub fn reads_waiting(&mut self, by: ReplicaId, kind: ReadKind, through: ReadTicket) -> usize {
         let reads = kind.of(self.replica(by));
-        reads.iter().take_while(|(ticket, _)| *ticket <= through).count()
+        reads.iter().take_while(|read| read.ticket <= through).count()
     }
 
     /// A replica names the read point of every read up to this one.
@@ -58,7 +78,7 @@ impl Check {
         self.require(!waiting.is_empty(), Invariant::ReadsFresh, || {
             format!("{by} answers a {} that nobody asked, {}", kind.words(), through.number())
         });
-        for (ticket, known) in waiting {
+        for Read { ticket, known, .. } in waiting {
             self.require(point >= known, Invariant::ReadsFresh, || {
                 let (kind, number) = (kind.words(), ticket.number());
                 format!("{kind} {number} of {by} at {point}; {known} was known when it was asked")
@@ -80,7 +100,7 @@ impl Check {
 
     fn settle_reads(&mut self, by: ReplicaId, kind: ReadKind, through: ReadTicket) -> Waiting {
         let reads = kind.of(self.replica(by));
-        let settled = reads.iter().take_while(|(ticket, _)| *ticket <= through).count();
+        let settled = reads.iter().take_while(|read| read.ticket <= through).count();
         reads.drain(..settled).collect()
     }
 }

@@ -1,15 +1,31 @@
-//! What the observer makes of messages that leave.
+//! What the observer makes of messages that leave, and arrive.
 
 use super::{Check, Invariant, place_of};
 use crate::ballot::Ballot;
 use crate::ids::{ReplicaId, Slot};
-use crate::message::{Accept, Accepted, Body, Fetched, Message, Prepare, Promise, SlotState};
+use crate::message::{
+    Accept, Accepted, Body, Fetched, Heartbeat, Message, Prepare, Promise, SlotState, Transfer,
+};
 use crate::quorum::VoterSet;
 use crate::value::Value;
 
 impl Check {
+    /// A message is handed to a replica.
+    pub fn heard(&mut self, by: ReplicaId, message: &Message) {
+        if let Body::Heartbeat(Heartbeat { released, .. })
+        | Body::Transfer(Transfer { released, .. }) = message.body
+        {
+            self.replica(by).grants.release(message.origin, released);
+        } else if let Body::Refused(refused) = message.body {
+            self.heard_refusal(by, message.origin, refused);
+        } else {
+            self.heard_answer(by, message);
+        }
+    }
+
     /// A message left a replica whose committed prefix is `committed`.
     pub fn sent(&mut self, by: ReplicaId, message: &Message, committed: Slot) {
+        self.speaks(by);
         match &message.body {
             Body::Prepare(prepare) => self.sent_prepare(by, prepare),
             Body::Promise(promise) => self.sent_promise(by, promise),
@@ -24,12 +40,17 @@ impl Check {
                 self.require(heartbeat.durable <= durable, Invariant::DurableBeforeSent, || {
                     format!("{by} says its disk holds votes up to {}", heartbeat.durable)
                 });
-                let held = self.replica(by).durable_committed;
+                let replica = self.replica(by);
+                // What is lost and not applied is not held, whatever is on record (M6).
+                let lacks = replica.held.lost.iter().find(|slot| **slot > replica.began.1);
+                let held =
+                    lacks.map_or(Slot::MAX, |slot| slot.previous()).min(replica.durable_committed);
                 self.require(heartbeat.held <= held, Invariant::DurableBeforeSent, || {
                     format!("{by} says its disk knows the prefix to {}", heartbeat.held)
                 });
             }
             Body::Fetched(fetched) => self.sent_fetched(by, fetched),
+            Body::Survey(survey) => self.sent_survey(by, survey.round),
             Body::Surveyed(surveyed) => {
                 self.require_prefix(by, surveyed.committed, "announces");
                 let (voted, highest) = (self.replica(by).durable_vote, surveyed.highest);
@@ -42,8 +63,7 @@ impl Check {
             | Body::Refused(_)
             | Body::Removed(_)
             | Body::Confirm(_)
-            | Body::Confirmed(_)
-            | Body::Survey(_) => {}
+            | Body::Confirmed(_) => {}
         }
     }
 
@@ -63,6 +83,10 @@ impl Check {
         let ballot = promise.ballot;
         self.require_promise(by, ballot, "Promise");
         self.require_prefix(by, promise.committed, "promises");
+        let recorded = self.replica(by).began.0;
+        self.require(promise.committed >= recorded, Invariant::PromiseComplete, || {
+            format!("{by} promises {ballot} before it has its recorded prefix to {recorded} again")
+        });
         // What a replica says that lost its memory is refused by all, and counted by nobody here.
         if self.is_wiped(by) {
             return;

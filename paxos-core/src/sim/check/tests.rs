@@ -11,7 +11,7 @@ use crate::message::{
     Accept, Accepted, Body, Commit, Connectivity, Fetched, Heartbeat, Message, Origin, Prepare,
     Promise, PromiseEntry, SlotState,
 };
-use crate::output::{Glance, Proposed, Role, Status};
+use crate::output::{Glance, Proposed, ReadTicket, Role, Status};
 use crate::port::{Format, Recovered, RecoveredVote, Start};
 use crate::sim::Batches;
 use crate::value::{Batch, Command};
@@ -19,6 +19,7 @@ use crate::value::{Batch, Command};
 mod damage;
 mod grants;
 mod members;
+mod rounds;
 mod snapshots;
 
 const fn id(number: u16) -> ReplicaId {
@@ -124,6 +125,10 @@ impl World {
         self.check.submitted(&command(request));
         let leader = ballot.leader();
         self.check.proposed(leader, &[command(request)], proposed);
+    }
+
+    fn hear(&mut self, replica: u16, from: u16, body: impl Into<Body>) {
+        self.check.heard(id(replica), &Message { origin: Self::origin(from), body: body.into() });
     }
 
     fn send(&mut self, replica: u16, body: impl Into<Body>) {

@@ -60,6 +60,10 @@ pub enum Invariant {
     Refinement,
     /// A read point is at or above all that anybody knew to be committed when the read was asked.
     ReadsFresh,
+    /// A read point, and a lease, rest on answers of the quorums that govern the next slot.
+    ReadsFounded,
+    /// A life that was told that it forgot something says nothing more.
+    RefusedStops,
     /// While a leader holds a lease by its clock, nothing is chosen above its ballot.
     LeasesDisjoint,
     /// Whoever confirmed a round promises nobody else, and raises no ballot, until its grant ends.
@@ -97,6 +101,8 @@ impl fmt::Display for Invariant {
             Self::ChosenStable => "what is chosen stays on enough disks",
             Self::DamageNamed => "damage is named, and never used or dropped",
             Self::SnapshotFirst => "a durable snapshot before a trim, and one image for a slot",
+            Self::ReadsFounded => "read points and leases rest on quorums",
+            Self::RefusedStops => "a life that is refused stops",
             Self::ReadsFresh => "reads are fresh",
             Self::LeasesDisjoint => "leases never overlap",
             Self::GrantsKept => "whoever grants a lease keeps to it",

@@ -149,6 +149,11 @@ impl Monitor {
         // answered by one before anybody could tell, is judged by what is chosen alone.
         let is_followed = self.replicas.iter().all(|(_, replica)| !replica.replaced);
         for slot in before + 1..=through {
+            if self.replica(at).memory.offered.remove(&slot)
+                && let Some(value) = self.chosen(slot)
+            {
+                self.learned(at, slot, value);
+            }
             let rule = if is_followed { self.why_not(at, slot) } else { None };
             let chosen = self.chosen.contains_key(&slot);
             require(chosen && rule.is_none(), rule.unwrap_or(Rule::L1), Invariant::S13, || {
@@ -160,6 +165,18 @@ impl Monitor {
         memory.committed = through;
         memory.known = memory.known.split_off(&(through + 1));
         Ok(())
+    }
+
+    /// L1: what a replica saw chosen behind a gap in its last reign it still knows in the next.
+    pub(super) fn recall_counted(&mut self, at: Acceptor) {
+        let memory = &self.replicas.of(at).memory;
+        let Some(last) = memory.reigns.last().and_then(|ballot| self.campaigns.get(ballot)) else {
+            return;
+        };
+        let mut slots: Vec<u64> =
+            last.proposals.range(memory.committed + 1..).map(|(slot, _)| *slot).collect();
+        slots.retain(|slot| self.why_not(at, *slot).is_none());
+        self.replica(at).memory.known.extend(slots);
     }
 
     /// The rule by which `at` has no reason to believe that `slot` is chosen; `None` if it has one.

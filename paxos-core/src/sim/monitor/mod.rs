@@ -121,6 +121,8 @@ struct Memory {
     watermarks: BTreeMap<Ballot, u64>,
     /// Slots above the prefix whose chosen value was delivered as such.
     known: BTreeSet<u64>,
+    /// The same, in a message that it may have dropped.
+    offered: BTreeSet<u64>,
     /// Slots above the prefix in which its disk lost votes, and up to which ballot (X2).
     doubts: BTreeMap<u64, Ballot>,
     reigns: Vec<Ballot>,
@@ -375,6 +377,7 @@ impl Monitor {
     fn delivered(&mut self, from: Acceptor, life: Life, to: Acceptor, message: &Message<'_>) {
         let event = self.events;
         let votes = self.replica(from).is_life_of_voter(life);
+        let is_newest = self.replica(from).newest == Some(life);
         let receiver = self.replica(to);
         let remembered = receiver.disk.lives.get(from).copied();
         let heard = remembered == Some(life);
@@ -409,8 +412,14 @@ impl Monitor {
                 // What one life said earlier may come later.
                 let said = receiver.memory.trims.entry(from).or_insert((life, trimmed));
                 *said = if said.0 == life { (life, said.1.max(trimmed)) } else { (life, trimmed) };
+                // A page may be dropped that leaves a gap, or is of a life that has not told what it holds (D7).
+                let is_taken = heard && is_newest && first <= receiver.memory.committed + 1;
                 for (slot, value) in (first..).zip(values) {
-                    self.learned(to, slot, *value);
+                    if is_taken {
+                        self.learned(to, slot, *value);
+                    } else {
+                        self.replica(to).memory.offered.insert(slot);
+                    }
                 }
             }
             Message::Heartbeat { committed, leader, .. } => {

@@ -93,6 +93,7 @@ impl Monitor {
             let committed = self.replica(at).memory.committed;
             self.may_campaign(at, ballot, committed)?;
         }
+        self.recall_counted(at);
         let own = self.replicas.of(at);
         let life = own.life.unwrap_or(Life { directory: 0, boot: 0, start: 0 });
         let promised = own.disk.promised;

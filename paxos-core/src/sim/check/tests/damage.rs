@@ -167,3 +167,29 @@ fn a_copy_of_an_earlier_life_counts_for_nothing() {
     assert_eq!(world.check.chosen(slot(1)), Some(&value(1)));
     world.assert_whole();
 }
+
+/// A storm had a replica fetch what it had lost, and crash before that was on record as committed. The observer
+/// missed the vote.
+#[test]
+fn a_lost_vote_is_not_missed_once_the_chosen_value_is_back() {
+    let mut world = World::new();
+    world.choose(1, slot(1));
+    world.check.disk_struck(id(2), Harm::Loss);
+    let promised = world.check.durable_promised(id(2));
+    let damaged = Recovered { promised, lost: vec![slot(1)], ..world.recovered(2, 2) };
+    world.recover(2, &damaged);
+    let repaired =
+        Recovered { promised, chosen: vec![(slot(1), value(1))], ..world.recovered(2, 3) };
+    world.recover(2, &repaired);
+    world.assert_whole();
+}
+
+#[test]
+fn a_vote_against_a_value_on_record_as_chosen_is_seen() {
+    let mut world = World::new();
+    world.choose(1, slot(1));
+    world.write_durably(3, Write::Chosen { slot: slot(1), value: value(1) });
+    world.assert_whole();
+    world.vote(3, slot(1), ballot(9, 1), &value(2));
+    world.assert_broken(Invariant::ChosenStable);
+}

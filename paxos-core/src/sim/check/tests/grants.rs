@@ -32,7 +32,7 @@ fn granted() -> World {
     world
 }
 
-fn promise(ballot: Ballot) -> Promise {
+pub(super) fn promise(ballot: Ballot) -> Promise {
     let committed = Slot::ZERO;
     Promise { ballot, committed, from: slot(1), through: Slot::MAX, entries: Vec::new() }
 }
@@ -83,12 +83,12 @@ fn a_grant_that_is_not_kept_is_seen() {
         world.assert_whole();
         // Its holder may give it up; not by a word about earlier rounds.
         let mut world = granted();
-        world.say(1, heartbeat(6), 5);
-        world.say(1, heartbeat(7), 5);
+        world.hear(2, 1, heartbeat(6));
+        world.hear(2, 1, heartbeat(7));
         breach(&mut world, 1399);
         world.assert_whole();
         let mut world = granted();
-        world.say(1, heartbeat(6), 5);
+        world.hear(2, 1, heartbeat(6));
         breach(&mut world, 1399);
         world.assert_broken(Invariant::GrantsKept);
     }
@@ -98,5 +98,15 @@ fn a_grant_that_is_not_kept_is_seen() {
     world.say(2, promise(ballot(0, 3)), 1302);
     world.assert_whole();
     world.say(2, promise(RIVAL), 1600);
+    world.assert_broken(Invariant::GrantsKept);
+}
+
+#[test]
+fn a_start_that_sits_nothing_out_is_seen() {
+    let mut world = granted();
+    world.check.sits_out(id(3), Time::ZERO);
+    world.say(3, promise(HELD), 400);
+    world.assert_whole();
+    world.say(3, promise(HELD), 399);
     world.assert_broken(Invariant::GrantsKept);
 }

@@ -1,0 +1,79 @@
+//! The observer has teeth for rounds: what too few have answered does not stand.
+
+use core::time::Duration;
+
+use super::grants::promise;
+use super::*;
+use crate::ids::Time;
+use crate::membership::LeaseTerms;
+use crate::message::{Confirmed, Refused, Survey, Surveyed};
+
+const OWN: Ballot = ballot(2, 1);
+
+impl World {
+    fn assert_founded(&self, stands: bool) {
+        if stands {
+            self.assert_whole();
+        } else {
+            self.assert_broken(Invariant::ReadsFounded);
+        }
+    }
+}
+
+#[test]
+fn a_point_without_a_round_of_its_own_is_seen() {
+    let read = ReadTicket::new(1);
+    for (ballot, round, stands) in [(OWN, 2, true), (OWN, 1, false), (ballot(1, 1), 2, false)] {
+        let mut world = World::new();
+        world.hear(1, 3, promise(OWN));
+        world.check.sent_confirm(id(1), 1, Slot::ZERO, Time::ZERO);
+        world.check.read_asked(id(1), ReadKind::Led, read);
+        world.hear(1, 2, Confirmed { ballot, round });
+        world.check.point_is_answered(id(1), ReadKind::Led, read, Slot::ZERO);
+        world.assert_founded(stands);
+    }
+    for (boot, round, stands) in [(1, 2, true), (1, 1, false), (0, 2, false)] {
+        let mut world = World::new();
+        world.send(1, Survey { round: 1 });
+        world.check.read_asked(id(1), ReadKind::Quorum, read);
+        let asker = Incarnation::new(boot, 0);
+        world.hear(1, 2, Surveyed { asker, round, committed: Slot::ZERO, highest: Slot::ZERO });
+        world.check.point_is_answered(id(1), ReadKind::Quorum, read, Slot::ZERO);
+        world.assert_founded(stands);
+    }
+}
+
+#[test]
+fn a_point_before_whole_promises_is_seen() {
+    for (through, stands) in [(Slot::MAX, true), (slot(1), false)] {
+        let mut world = World::new();
+        world.hear(1, 2, Promise { through, ..promise(OWN) });
+        world.check.point_is_promised(id(1), Slot::ZERO);
+        world.assert_founded(stands);
+    }
+}
+
+#[test]
+fn a_lease_that_is_too_long_or_was_not_granted_is_seen() {
+    let terms = LeaseTerms::new(Duration::from_millis(400), 1000).unwrap();
+    for (round, lasts, stands) in
+        [(2, terms.held(), true), (1, terms.held(), false), (2, terms.duration(), false)]
+    {
+        let mut world =
+            World::by(Membership::voters_only((1..=3).map(id)).unwrap().with_lease(terms));
+        world.check.sent_confirm(id(1), 2, Slot::ZERO, Time::ZERO);
+        world.hear(1, 2, Confirmed { ballot: OWN, round });
+        world.check.lease_is_granted(id(1), Slot::ZERO, Time::ZERO.after(lasts));
+        world.assert_founded(stands);
+    }
+}
+
+#[test]
+fn a_life_that_asks_on_after_its_refusal_is_seen() {
+    let (mut world, life) = (World::new(), Incarnation::new(1, 0));
+    world.write_durably(1, Write::Peer { peer: id(2), incarnation: life });
+    world.hear(1, 2, Refused { refused: life, remembered: Incarnation::new(2, 0) });
+    world.assert_whole();
+    world.send(1, Survey { round: 1 });
+    world.assert_broken(Invariant::RefusedStops);
+}

@@ -595,7 +595,7 @@ impl<W: Waiter> Driver<W> {
                 tracing::warn!(
                     replica = %self.id,
                     "lost its leader: until a majority is up and connected nothing is served"
-                )
+                );
             }
             None => tracing::info!(replica = %self.id, "knows no leader"),
         }

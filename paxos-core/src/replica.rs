@@ -435,7 +435,9 @@ impl Replica {
     pub fn leader(&self) -> Option<Ballot> {
         self.reign().or_else(|| {
             let heard = self.pacemaker.heard_leader(self.now);
-            heard.filter(|ballot| Some(*ballot) >= self.acceptor.promised())
+            // No leader makes way for the promise of one that does not vote.
+            let observes = || !self.roster.is_voter(self.outbox.replica());
+            heard.filter(|ballot| Some(*ballot) >= self.acceptor.promised() || observes())
         })
     }
 

@@ -455,3 +455,6 @@ impl<M: StateMachine> Host for SimHost<M> {
             && self.driver.forwarder.unanswered() == 0
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -159,6 +159,7 @@ fn tidy_only_storages_vouch_for_durability() {
     sources.retain(|source| {
         !source.path.starts_with("paxos-storage/")
             && !source.path.contains("/src/sim/")
+            && !source.path.ends_with("/tests.rs")
             && source.path != "paxos-core/src/durable.rs"
             && source.path != "paxos-core/src/single/gate.rs"
     });

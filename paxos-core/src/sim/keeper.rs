@@ -308,6 +308,10 @@ impl Cluster {
         if held_back {
             through = lowest.unwrap_or(through);
         }
+        // What was received and is not installed yet goes with the other older ones.
+        node.keeper
+            .taking
+            .take_if(|taking| removes && taking.writer.is_none() && taking.meta.slot < made);
         let store = node.keeper.store.as_mut().filter(|_| removes);
         if let Some(Err(error)) = store.map(|store| store.remove_below(GROUP, made)) {
             return self.image_failed(id, error);

@@ -95,7 +95,7 @@ pub(super) fn demand_progress(cluster: &mut Cluster) {
         return cluster.remark("too many disks are lost".to_owned());
     }
     let since = cluster.now;
-    let steps = [serves_again, resolves, converges, rests];
+    let steps = [serves_again, resolves, converges, outwaits_echoes, rests];
     for step in steps {
         step(cluster, core, since);
         if cluster.violation().is_some() {
@@ -557,6 +557,20 @@ fn agreed_leader(cluster: &Cluster, core: Core) -> Option<Ballot> {
 fn draw_rest(seed: u64) -> u32 {
     let mut rng = Rng::new(seed ^ 0x0000_4e57);
     if rng.chance(50) { REST } else { rng.between(1, SHORT_REST.into()) as u32 }
+}
+
+/// A replica that was cut off takes itself for connected for an election timeout, by its own timers and clock (E1),
+/// and may campaign meanwhile. Where there is such a one, the rest begins after that.
+fn outwaits_echoes(cluster: &mut Cluster, core: Core, since: Time) {
+    let left = (cluster.options.election_timeout() * 2).saturating_sub(cluster.now.since(since));
+    let may_campaign = |id| {
+        let status = cluster.status(id).filter(|_| !core.holds(id));
+        status.is_some_and(|s| s.connectivity == Connectivity::Quorum && s.leader.is_none())
+    };
+    if !left.is_zero() && cluster.ids().any(may_campaign) {
+        cluster.run_for(left);
+        converges(cluster, core, since);
+    }
 }
 
 /// Nobody disturbs the leader, and nothing is left in flight; but that a leader makes way for one that

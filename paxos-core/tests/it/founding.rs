@@ -319,7 +319,7 @@ fn commands_that_close_many_sessions_have_a_number_each() {
         let Value::Batch(closings) = value else { panic!("{value:?} closes nothing") };
         numbers.extend(closings.commands().iter().map(|command| command.request.number()));
     }
-    assert_eq!(numbers, Vec::from_iter(1..=3000));
+    assert_eq!(numbers, (1..=3000).collect::<Vec<_>>());
 }
 
 #[test]

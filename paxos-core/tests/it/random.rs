@@ -149,3 +149,57 @@ fn a_value_that_was_dropped_deposes_nobody() {
         assert_eq!(run_seed(seed, &limits).violation, None);
     }
 }
+
+/// These seeds break nothing, as `simulate` runs them.
+fn assert_pass(seeds: &[u64]) {
+    for seed in seeds {
+        assert_eq!(run_seed(*seed, &Limits::default()).violation, None, "seed {seed}");
+    }
+}
+
+/// An observer promised a candidate that never won and is gone. No leader makes way for an observer, and the observer
+/// followed nobody below its promise: it had no leader for as long as that one reigned.
+#[test]
+fn an_observer_follows_a_leader_below_its_promise() {
+    assert_pass(&[30_478_470, 30_760_997, 30_924_968]);
+}
+
+/// A voter lost a vote, cast it again at the same ballot (X2), and was elected. The monitor took the second vote for
+/// a repetition, and the slot for doubted still.
+#[test]
+fn a_vote_that_is_cast_again_ends_the_doubt() {
+    assert_pass(&[30_202_650, 30_588_486]);
+}
+
+/// A candidate dropped the promise of a voter's old life, as it had heard of the new one. Its disk had not yet, so the
+/// monitor held it to that promise.
+#[test]
+fn a_promise_of_an_old_life_may_be_dropped() {
+    assert_pass(&[30_007_603, 30_132_050]);
+}
+
+/// A candidate had lost its own vote, and one other voter was a prepare quorum without it (P5). The monitor held it to a
+/// third promise, which still waited for its sender's life to be recorded.
+#[test]
+fn a_doubt_forbids_nothing_where_the_others_are_a_quorum() {
+    assert_pass(&[30_613_061]);
+}
+
+/// A candidate dropped the promise of a replica that it did not know as a voter yet. The monitor counted it.
+#[test]
+fn a_promise_of_an_unknown_voter_may_be_dropped() {
+    assert_pass(&[30_754_175]);
+}
+
+/// The simulator's host removed an image that it had received, having made a newer one, and then tried to install it.
+#[test]
+fn an_image_that_was_overtaken_is_not_installed() {
+    assert_pass(&[30_585_156, 30_687_864, 30_762_483]);
+}
+
+/// The core was done within an election timeout of its healing. A replica outside took itself for connected still, and
+/// campaigned, as E3 allows.
+#[test]
+fn who_was_cut_off_a_moment_ago_may_campaign_once() {
+    assert_pass(&[30_782_895]);
+}

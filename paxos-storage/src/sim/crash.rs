@@ -319,10 +319,8 @@ impl CrashStorage for SimWal {
             DiskFault::StrayWrite => return self.lose_write(true, rng),
             DiskFault::Lie if self.wal.is_some() => self.fs.lie(),
             // A disk that loses power stops lying.
-            DiskFault::Lie => return false,
+            DiskFault::Lie | DiskFault::LostValue => return false,
             DiskFault::RollBack => return self.roll_back(),
-            // Files know bits, and no values.
-            DiskFault::LostValue => return false,
         }
         true
     }

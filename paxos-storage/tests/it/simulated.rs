@@ -62,3 +62,18 @@ fn the_same_seed_gives_the_same_run_on_the_real_log() {
 fn a_received_snapshot_that_could_not_be_read_is_received_anew() {
     assert_eq!(run(7_002_216).violation, None);
 }
+
+/// A write that never reached the disk held a trim. The log came back whole, and longer than the checker expected.
+#[test]
+fn a_lost_trim_loses_nothing() {
+    for seed in [31_017_106, 31_103_520] {
+        assert_eq!(run(seed).violation, None, "seed {seed}");
+    }
+}
+
+/// The only voter of a slot lost its value after others had joined and learned it. The checker looked for a copy among
+/// the voters of that slot alone.
+#[test]
+fn who_joined_later_holds_a_copy() {
+    assert_eq!(run(31_051_106).violation, None);
+}

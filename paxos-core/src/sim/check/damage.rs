@@ -85,7 +85,11 @@ impl Held {
     }
 
     /// What a recovery does not give back, and does not call lost.
-    pub(super) fn forgotten(&self, recovered: &Recovered) -> Option<String> {
+    pub(super) fn forgotten(
+        &self,
+        recovered: &Recovered,
+        harms: &BTreeSet<Harm>,
+    ) -> Option<String> {
         let above = recovered.committed.max(recovered.trimmed).next();
         let vote = self.votes.range(above..).find(|(slot, (ballot, _))| {
             if settles(recovered, **slot) {
@@ -120,7 +124,10 @@ impl Held {
         if recovered.clock < self.clock {
             return Some(format!("the clock {:?}", self.clock));
         }
-        (recovered.trimmed < self.trimmed).then(|| format!("its trim to {}", self.trimmed))
+        // Where a whole write is gone, more of the log may come back than was asked for: X1 holds of all of it then.
+        let is_owed = !harms.contains(&Harm::Damage);
+        (is_owed && recovered.trimmed < self.trimmed)
+            .then(|| format!("its trim to {}", self.trimmed))
     }
 
     /// Whether this disk tells what was chosen in a slot at that ballot.
@@ -148,7 +155,7 @@ impl Check {
                 || recovered.promised < replica.durable_promised
                 || recovered.committed < replica.durable_committed
                 || newest_of(recovered) < replica.snapshot
-                || replica.held.forgotten(recovered).is_some())
+                || replica.held.forgotten(recovered, &replica.harms).is_some())
     }
 
     /// A fault was ordered for a replica's disk.
@@ -293,7 +300,12 @@ impl Check {
                 others.insert(voter);
             }
         }
-        if losses > 0 && copies == 0 {
+        // Those who came later hold it as chosen, or behind a snapshot.
+        let is_learned = || {
+            let mut left = self.replicas.iter().filter(|r| !r.gone && !r.held.lost.contains(&slot));
+            left.any(|replica| replica.durable_committed.max(replica.snapshot) >= slot)
+        };
+        if losses > 0 && copies == 0 && !is_learned() {
             // The last copy is gone.
             return Some(self.governing(slot).all_voters());
         }

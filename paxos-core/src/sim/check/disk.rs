@@ -194,7 +194,7 @@ impl Check {
         let (promised, written) = (replica.durable_promised, replica.promised);
         let (committed, life) = (replica.durable_committed, replica.life);
         let wiped = replica.wiped;
-        let missing = replica.held.forgotten(recovered);
+        let missing = replica.held.forgotten(recovered, &replica.harms);
         let is_known = |slot: &Slot| replica.held.lost.contains(slot);
         let explained = !replica.harms.is_empty() || recovered.lost.iter().all(is_known);
         self.require(explained, Invariant::DamageNamed, || {

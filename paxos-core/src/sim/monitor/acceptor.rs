@@ -204,6 +204,10 @@ impl Monitor {
         require(promised <= Some(ballot), Rule::A2, Invariant::S6, || {
             format!("{at} promised {promised:?} and votes in slot {slot} at {ballot}")
         })?;
+        if replica.memory.doubts.get(&slot) == Some(&ballot) {
+            // At one ballot it was the same value (A3).
+            replica.memory.doubts.remove(&slot);
+        }
         if let Some(held) = replica.disk.votes.get(&(slot, ballot)) {
             return require(*held == value, Rule::A3, Invariant::S4, || {
                 format!("{at} votes in slot {slot} at {ballot} for {value:?} after {held:?}")
@@ -248,13 +252,9 @@ impl Monitor {
             proposal.voters.insert(at);
             chosen = self.roll.governing(slot).membership.quorums.is_accept(proposal.voters);
         }
-        let Replica { disk, memory, .. } = self.replica(at);
+        let disk = &mut self.replica(at).disk;
         disk.votes.insert((slot, ballot), value);
         disk.promised = disk.promised.max(Some(ballot));
-        if memory.doubts.get(&slot) == Some(&ballot) {
-            // At one ballot it was the same value (A3).
-            memory.doubts.remove(&slot);
-        }
         if chosen {
             let first = *self.chosen.entry(slot).or_insert(value);
             require(first == value, Rule::Agreement, Invariant::S1, || {

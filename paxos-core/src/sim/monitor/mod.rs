@@ -392,6 +392,8 @@ impl Monitor {
             Message::Promise { ballot, committed, from: first, through, entries } => {
                 // The vote of a directory that was wiped counts for nobody.
                 if votes {
+                    // The receiver may know of a newer life before its disk does, and drops the page then.
+                    let heard = heard && is_newest;
                     let page = Page { event, committed, first, through, heard };
                     self.delivered_promise(from, to, ballot, page, entries);
                 }

@@ -78,7 +78,10 @@ impl Monitor {
         page: Page,
         entries: &[Entry],
     ) {
-        let life = self.replica(to).life;
+        let (life, committed) = (self.replica(to).life, self.replica(to).memory.committed);
+        // The promise of one that the candidate does not know as a voter yet may be dropped (M3).
+        let votes = self.roll.governing(committed + 1).membership.quorums.votes(from);
+        let page = Page { heard: page.heard && votes, ..page };
         let Some(campaign) = self.campaigns.get_mut(&ballot) else { return };
         if ballot.leader == to && Some(campaign.life) == life {
             campaign.promised(from, page, entries);
@@ -323,7 +326,9 @@ impl Monitor {
                 let fits = match witness.report {
                     None => true,
                     Some(Report::Accepted { ballot, .. }) => Some(ballot) <= limit,
-                    Some(Report::Chosen(_) | Report::Unknown { .. }) => false,
+                    Some(Report::Chosen(_)) => false,
+                    // The others must be a quorum without it (P5).
+                    Some(Report::Unknown { .. }) => continue,
                 };
                 let heard =
                     campaign.promisers.get(&witness.acceptor).is_none_or(Promiser::is_heard);

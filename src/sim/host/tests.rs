@@ -1,0 +1,78 @@
+//! One node, turn by turn.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+use std::sync::Mutex;
+
+use futures::FutureExt;
+use paxos_core::durable::WriteBatch;
+use paxos_core::ids::{Incarnation, LogClock};
+use paxos_core::port::Room;
+use paxos_core::trace::Event;
+
+use super::*;
+use crate::{Batch, ClusterId, Config, Format, GroupId, Membership, Postcard, TraceSink};
+
+struct Nothing;
+
+#[async_trait::async_trait]
+impl StateMachine for Nothing {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    async fn apply(&mut self, batch: Batch<()>) -> Vec<()> {
+        batch.commands
+    }
+
+    async fn query(&self, (): ()) {}
+}
+
+/// By which readings of the clock the replica was asked for read points.
+#[derive(Debug, Default)]
+struct Readings(Mutex<Vec<Time>>);
+
+impl TraceSink for Readings {
+    fn event(&self, at: Time, _: ReplicaId, event: &Event) {
+        if matches!(event, Event::ReadAsked { .. }) {
+            self.0.lock().unwrap().push(at);
+        }
+    }
+}
+
+/// The node stands still for a minute just before it looks for requests. By a reading from before, a lease would last.
+#[test]
+fn r7_the_clock_is_read_after_a_read_came_in() {
+    let at = |now| Moment { now, local: now, wall: LogClock::default() };
+    let (replica, readings) = (ReplicaId::new(1), Arc::new(Readings::default()));
+    let membership = Membership::voters_only([replica]).unwrap();
+    let format =
+        Format { cluster: ClusterId::new(1), group: GroupId::default(), replica, membership };
+    let birth = Birth {
+        recovered: Recovered::formatted(format, Incarnation::first(0)),
+        config: Config::default(),
+        seed: 1,
+        moment: at(Time::ZERO),
+        snapshots: None,
+    };
+    let common = Common {
+        codec: Arc::new(Postcard),
+        options: NodeOptions { trace: Some(readings.clone()), ..NodeOptions::default() },
+        sessions: Bounds::default(),
+        ledger: Arc::new(Ledger::new(Arc::new(Postcard), None, Nothing, 1)),
+        full: Arc::default(),
+    };
+    let (mut host, client, _) = SimHost::start(birth, Nothing, &common);
+    let mut effects = Vec::new();
+    host.turn(Stimulus::Start, at(Time::ZERO), &mut effects);
+    host.turn(Stimulus::Timer, at(Time::ZERO), &mut effects);
+    let written = |effect| if let Effect::Persist(batch) = effect { Some(batch) } else { None };
+    let proofs = effects.drain(..).filter_map(written).map(WriteBatch::into_durable).collect();
+    host.turn(Stimulus::Durable(proofs, Room::Ample), at(Time::ZERO), &mut effects);
+
+    let (mut read, later) = (Box::pin(client.query(())), Time::from_nanos(60_000_000_000));
+    assert_eq!((&mut read).now_or_never(), None);
+    host.turn(Stimulus::Asked, at(later), &mut effects);
+    assert_eq!(*readings.0.lock().unwrap(), [later]);
+}

@@ -3,7 +3,8 @@
 //! Owns: [`Pace`]: who asked lately, what each has under way, and the window. Knows neither requests nor
 //! the log.
 //! Invariants: (1) whoever asks alone is not held back; (2) whoever has nothing under way is not held
-//! back; (3) while others ask, what one has under way is within the window, but for one item;
+//! back; (3) while others ask, what one has under way is within the window, or within twice of what the
+//! most modest of them wants, but for one item;
 //! (4) the window is never below [`WINDOW_MIN`], and grows only while a round takes little longer than
 //! the shortest one lately.
 //!
@@ -12,6 +13,9 @@
 //! window keeps that near the work that fills one round, whatever a round takes: less makes the client
 //! that has much slower, more makes all others slower. From time to time it is made small again, or what
 //! is measured as the shortest round would come to include the queues that it is to avoid.
+//!
+//! That is for the sake of those who ask for little. Where everybody has much there is nobody to protect, and a small
+//! window would make small batches for all.
 //!
 //! Source: Brakmo and Peterson, "TCP Vegas", for a window that follows the time of a round; Cardwell et
 //! al., "BBR", for measuring the shortest round with little under way.
@@ -35,6 +39,8 @@ const WINDOW_MAX: usize = 64 << 20;
 /// Whoever asked within this time counts as asking.
 pub(crate) const RECENT: Duration = Duration::from_secs(1);
 
+/// What somebody wants is looked at anew after this time.
+const DEMAND_LASTS: Duration = Duration::from_millis(250);
 /// The shortest round is measured anew after so many of its kind, and not before this time.
 const EPOCH_ROUNDS: u32 = 256;
 const EPOCH_MIN: Duration = Duration::from_secs(2);
@@ -63,6 +69,13 @@ struct Probe {
     begin: Time,
 }
 
+/// The most bytes that somebody wanted to have under way, since it asked at this time.
+#[derive(Clone, Copy, Debug)]
+struct Demand {
+    bytes: u64,
+    since: Time,
+}
+
 /// The window.
 #[derive(Debug)]
 pub(crate) struct Pace {
@@ -75,6 +88,10 @@ pub(crate) struct Pace {
     last: Option<(Owner, Time)>,
     other: Option<(Owner, Time)>,
     window: usize,
+    /// By owner.
+    demands: Vec<Option<Demand>>,
+    /// The least of those who asked lately, or less.
+    modest: u64,
     /// Somebody was held back since the last round was measured.
     limited: bool,
     probe: Option<Probe>,
@@ -91,6 +108,8 @@ impl Pace {
             last: None,
             other: None,
             window: WINDOW_MIN,
+            demands: vec![None; 2 * LANES],
+            modest: 0,
             limited: false,
             probe: None,
             shortest: None,
@@ -111,6 +130,11 @@ impl Pace {
             self.other = Some(last);
         }
         self.last = Some((owner, now));
+        let demand = &mut self.demands[owner.0];
+        if demand.is_none_or(|demand| now.since(demand.since) > DEMAND_LASTS) {
+            *demand = Some(Demand { bytes: 0, since: now });
+            self.modest = 0;
+        }
     }
 
     /// Whether so many bytes more may be on their way.
@@ -120,7 +144,11 @@ impl Pace {
         }
         let under_way = self.under_way(owner);
         let window = if owner.0 < LANES { self.window } else { self.window * PEER_WINDOWS };
-        let has_room = under_way == 0 || under_way + bytes as u64 <= window as u64;
+        let wanted = under_way + bytes as u64;
+        if let Some(demand) = &mut self.demands[owner.0] {
+            demand.bytes = demand.bytes.max(wanted);
+        }
+        let has_room = under_way == 0 || wanted <= (window as u64).max(2 * self.modest);
         self.limited |= !has_room;
         has_room
     }
@@ -163,7 +191,14 @@ impl Pace {
         } else if self.limited {
             self.window = (self.window + self.window / 4).min(WINDOW_MAX);
         }
-        self.limited = false;
+        if core::mem::take(&mut self.limited) {
+            let recent = self
+                .demands
+                .iter()
+                .flatten()
+                .filter(|demand| now.since(demand.since) <= RECENT + DEMAND_LASTS);
+            self.modest = recent.map(|demand| demand.bytes).min().unwrap_or_default();
+        }
     }
 
     fn others_ask(&self, owner: Owner, now: Time) -> bool {
@@ -245,6 +280,32 @@ mod tests {
             round(&mut pace, at(200 + 20 * step), MILLI * 2);
         }
         assert_eq!(pace.window, WINDOW_MIN, "and never less");
+    }
+
+    #[test]
+    fn those_who_all_want_much_get_it_until_one_comes_who_wants_little() {
+        const MUCH: usize = 32 * WINDOW_MIN;
+        let mut pace = pace();
+        // Each round takes much longer than the first, so that the window stays at its least.
+        let mut round = |step: u32, wants: &[usize]| {
+            let (begin, mut had) = (at(10 * step), vec![0; wants.len()]);
+            (0..wants.len()).for_each(|lane| pace.asks(Owner(lane), begin));
+            for (lane, had) in had.iter_mut().enumerate() {
+                while *had < wants[lane] && pace.has_room(Owner(lane), 64, begin) {
+                    pace.take(Owner(lane), 64, begin);
+                    *had += 64;
+                }
+                pace.lanes.land(Lane::of(lane as u64), *had as u64);
+            }
+            pace.measure(begin.after(MILLI * (1 + step).min(9)));
+            had
+        };
+        assert_eq!(round(0, &[MUCH, MUCH]), [WINDOW_MIN; 2]);
+        (1..6).for_each(|step| drop(round(step, &[MUCH, MUCH])));
+        assert_eq!(round(6, &[MUCH, MUCH]), [MUCH; 2]);
+        for step in 7..60 {
+            assert_eq!(round(step, &[MUCH, MUCH, 64]), [WINDOW_MIN, WINDOW_MIN, 64]);
+        }
     }
 
     #[test]

@@ -25,7 +25,7 @@ const TABLES: usize = 16;
 
 type Entry = Arc<(Bytes, Bytes)>;
 type Table = Vec<Entry>;
-type Group = Vec<Arc<Table>>;
+type Group = [Arc<Table>; TABLES];
 
 /// The map.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Map {
 impl Default for Map {
     fn default() -> Self {
         let empty: Arc<Table> = Arc::default();
-        let group = Arc::new(vec![empty; TABLES]);
+        let group = Arc::new(std::array::from_fn(|_| Arc::clone(&empty)));
         Self { root: Arc::new(vec![group; GROUPS]), len: 0 }
     }
 }

@@ -185,15 +185,12 @@ impl Store {
         self.writes += 1;
         match write {
             Write::Set { key, value, condition, old: wants_old } => {
-                let old = self.values.get(&key).cloned();
                 let met = match condition {
                     Condition::Always => true,
-                    Condition::Absent => old.is_none(),
-                    Condition::Present => old.is_some(),
+                    Condition::Absent => !self.values.contains(&key),
+                    Condition::Present => self.values.contains(&key),
                 };
-                if met {
-                    self.put(&key, value);
-                }
+                let old = if met { self.put(&key, value) } else { self.values.get(&key).cloned() };
                 match (wants_old, met) {
                     (true, _) => Outcome::Value(old),
                     (false, true) => Outcome::Done,
@@ -244,16 +241,19 @@ impl Store {
         length(bytes)
     }
 
-    fn put(&mut self, key: &Bytes, value: Bytes) {
+    /// Returns the value before.
+    fn put(&mut self, key: &Bytes, value: Bytes) -> Option<Bytes> {
         self.digest = self.digest.wrapping_add(digest::entry(key, &value));
         self.bytes += value.len() as u64;
         let key_bytes = key.len() as u64;
-        if let Some(old) = self.values.insert(key, value) {
-            self.digest = self.digest.wrapping_sub(digest::entry(key, &old));
+        let old = self.values.insert(key, value);
+        if let Some(old) = &old {
+            self.digest = self.digest.wrapping_sub(digest::entry(key, old));
             self.bytes -= old.len() as u64;
         } else {
             self.bytes += key_bytes;
         }
+        old
     }
 
     fn remove(&mut self, key: &Bytes) -> Option<Bytes> {

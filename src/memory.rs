@@ -150,9 +150,14 @@ impl State {
     fn unlink(&mut self, one: ReplicaId, other: ReplicaId, reason: &str) {
         for (at, peer) in [(one, other), (other, one)] {
             if let Some(end) = self.ends.get_mut(&at) {
+                let lanes = end.lanes.iter().filter(|((_, from), _)| *from == peer);
+                let lost: u64 = lanes.map(|(_, queue)| queue.frames.len() as u64).sum();
                 end.lanes.retain(|(_, from), _| *from != peer);
                 let reason = reason.to_owned();
                 end.tell(TransportEvent::Down { peer, reason });
+                if let Some(sender) = self.ends.get_mut(&peer) {
+                    sender.counters.dropped_down += lost;
+                }
             }
         }
     }

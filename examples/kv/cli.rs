@@ -17,7 +17,7 @@ pub(crate) const HELP: &str = "\
 kv - a replicated key-value server that speaks the Redis protocol
 
 usage:
-  kv [--data DIR] [--base-port P] [--reads HOW] [--snapshot-mib N]
+  kv [--data DIR] [--base-port P] [--reads HOW] [--snapshot-mib N] [--transport HOW]
                                      three replicas in this process, durable under DIR
                                      (default ./kv-data), clients on ports P+1 to P+3
   kv init DIR --replicas N | --hosts HOST,HOST.. [--base-port P] [--lease MS] [--from FILE]
@@ -64,7 +64,7 @@ options:
                    or `tcp-plain`, where whoever reaches the peers' port is believed and reads
                    everything. Further ones, after commas, are listened on too: a running cluster
                    goes from tcp to quic with `tcp,quic`, `quic,tcp` and `quic`, each on one
-                   replica after the other
+                   replica after the other. `kv` alone also takes `memory`: no sockets at all
   --admin PATH     the socket for paxosctl, instead of DIR/I/admin.sock: for directories whose paths are
                    too long for a socket, about 100 bytes
   --threads N      threads for clients, peers and commands (1 to 64, default one for each processor). With one a
@@ -102,6 +102,21 @@ impl Default for SnapshotPace {
     }
 }
 
+/// What links between replicas go over.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum Links {
+    /// Queues within the process.
+    Memory,
+    /// What peers are dialled over, and what else is listened on.
+    Sockets(Vec<Carrier>),
+}
+
+impl Default for Links {
+    fn default() -> Self {
+        Self::Sockets(vec![Carrier::default()])
+    }
+}
+
 /// What the command line asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Invocation {
@@ -114,6 +129,7 @@ pub(crate) enum Invocation {
         base_port: Option<u16>,
         reads: Consistency,
         snapshot_mib: u64,
+        links: Links,
     },
     /// Lay out directories.
     Init {
@@ -174,6 +190,9 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invoc
             Some((name, value)) if name.starts_with("--") => (name.to_owned(), Some(value.into())),
             _ => (argument, None),
         };
+        if name.starts_with("--") {
+            given.options.push(name.clone());
+        }
         let mut value = || {
             inline
                 .clone()
@@ -191,7 +210,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invoc
             "--from" => given.from = Some(PathBuf::from(value()?)),
             "--reads" => given.reads = Some(reads(&value()?)?),
             "--snapshot-mib" => given.snapshot_mib = Some(snapshot_mib(&value()?)?),
-            "--transport" => given.carriers = Some(carriers(&value()?)?),
+            "--transport" => given.links = Some(links(&value()?)?),
             "--snapshot-rate" => given.snapshot_rate = Some(snapshot_rate(&value()?)?),
             "--lease" => given.lease = Some(lease(&value()?)?),
             "--replicas" => given.replicas = Some(replicas(&value()?)?),
@@ -210,9 +229,11 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invoc
     given.into_invocation()
 }
 
-#[derive(Debug, Default, Eq, PartialEq)]
+#[derive(Debug, Default)]
 struct Given {
     words: Vec<String>,
+    /// The names of the options.
+    options: Vec<String>,
     data: Option<PathBuf>,
     base_port: Option<u16>,
     replicas: Option<u16>,
@@ -222,7 +243,7 @@ struct Given {
     trace_out: Option<PathBuf>,
     snapshot_mib: Option<u64>,
     snapshot_rate: Option<u64>,
-    carriers: Option<Vec<Carrier>>,
+    links: Option<Links>,
     admin: Option<PathBuf>,
     threads: Option<usize>,
     from: Option<PathBuf>,
@@ -234,23 +255,17 @@ struct Given {
 }
 
 impl Given {
+    /// A command that does not take an option that was given says so.
+    fn only(&self, command: &str, taken: &str) -> Result<(), String> {
+        match self.options.iter().find(|option| !taken.split(' ').any(|name| name == *option)) {
+            Some(option) => Err(format!("{command} takes no {option}; see kv --help")),
+            None => Ok(()),
+        }
+    }
+
     /// What `kv join` needs and nothing else takes.
     fn into_newcomer(self, dir: PathBuf) -> Result<Newcomer, String> {
-        let given = [
-            ("--data", self.data.is_some()),
-            ("--replicas", self.replicas.is_some()),
-            ("--hosts", self.hosts.is_some()),
-            ("--reads", self.reads.is_some()),
-            ("--lease", self.lease.is_some()),
-            ("--trace-out", self.trace_out.is_some()),
-            ("--snapshot-mib", self.snapshot_mib.is_some()),
-            ("--transport", self.carriers.is_some()),
-            ("--admin", self.admin.is_some()),
-            ("--threads", self.threads.is_some()),
-        ];
-        if let Some((option, _)) = given.iter().find(|(_, given)| *given) {
-            return Err(format!("kv join takes no {option}; see kv --help"));
-        }
+        self.only("kv join", "--of --replica --base-port --clients --listen --replace")?;
         let of = self.of.ok_or("kv join needs --of NODE; see kv --help")?;
         let id = self.replica.ok_or("kv join needs --replica N; see kv --help")?;
         let base_port = self.base_port.unwrap_or(BASE_PORT_DEFAULT);
@@ -272,67 +287,40 @@ impl Given {
         })
     }
 
-    fn into_invocation(self) -> Result<Invocation, String> {
-        if let ["join", dir] = self.words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            let dir = PathBuf::from(dir);
-            return self.into_newcomer(dir).map(Invocation::Join);
-        }
-        let joins = [&self.clients, &self.listen].iter().any(|given| given.is_some());
-        if joins || self.of.is_some() || self.replica.is_some() || self.replace.is_some() {
-            return Err(
-                "--of, --replica, --replace, --clients and --listen are of kv join".to_owned()
-            );
-        }
-        self.into_other()
-    }
-
     fn into_serve(self, dir: PathBuf) -> Result<Invocation, String> {
-        refuse(self.data.is_some(), "--data", "kv serve")?;
-        refuse(self.replicas.is_some(), "--replicas", "kv serve")?;
-        refuse(self.hosts.is_some(), "--hosts", "kv serve")?;
-        refuse(self.base_port.is_some(), "--base-port", "kv serve")?;
-        refuse(self.lease.is_some(), "--lease", "kv serve")?;
-        refuse(self.from.is_some(), "--from", "kv serve")?;
+        self.only(
+            "kv serve",
+            "--reads --snapshot-mib --snapshot-rate --transport --admin --trace-out --threads",
+        )?;
         let (reads, trace_out) = (self.reads.unwrap_or_default(), self.trace_out);
         let snapshot_mib = self.snapshot_mib.unwrap_or(SNAPSHOT_MIB_DEFAULT);
         let snapshot_rate = self.snapshot_rate.unwrap_or(SNAPSHOT_RATE_DEFAULT);
         let admin = self.admin;
         let pace = SnapshotPace { every_mib: snapshot_mib, mib_per_second: snapshot_rate };
-        let carriers = self.carriers.unwrap_or_else(|| vec![Carrier::default()]);
+        let Links::Sockets(carriers) = self.links.unwrap_or_default() else {
+            return Err(
+                "--transport memory links the replicas of one process: run kv alone".to_owned()
+            );
+        };
         let threads = self.threads;
         Ok(Invocation::Serve { dir, carriers, reads, trace_out, pace, admin, threads })
     }
 
-    /// All but `kv join`.
-    fn into_other(self) -> Result<Invocation, String> {
+    fn into_invocation(self) -> Result<Invocation, String> {
         let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
         match words[..] {
             [] => {
-                refuse(self.replicas.is_some(), "--replicas", "kv alone")?;
-                refuse(self.hosts.is_some(), "--hosts", "kv alone")?;
-                refuse(self.lease.is_some(), "--lease", "kv alone")?;
-                refuse(self.snapshot_rate.is_some(), "--snapshot-rate", "kv alone")?;
-                refuse(self.carriers.is_some(), "--transport", "kv alone")?;
-                refuse(self.trace_out.is_some(), "--trace-out", "kv alone")?;
-                refuse(self.admin.is_some(), "--admin", "kv alone")?;
-                refuse(self.threads.is_some(), "--threads", "kv alone")?;
-                refuse(self.from.is_some(), "--from", "kv alone")?;
+                self.only("kv alone", "--data --base-port --reads --snapshot-mib --transport")?;
                 Ok(Invocation::Demo {
                     data: self.data.unwrap_or_else(|| "kv-data".into()),
                     base_port: self.base_port,
                     reads: self.reads.unwrap_or_default(),
                     snapshot_mib: self.snapshot_mib.unwrap_or(SNAPSHOT_MIB_DEFAULT),
+                    links: self.links.unwrap_or_default(),
                 })
             }
             ["init", dir] => {
-                refuse(self.data.is_some(), "--data", "kv init")?;
-                refuse(self.reads.is_some(), "--reads", "kv init")?;
-                refuse(self.snapshot_mib.is_some(), "--snapshot-mib", "kv init")?;
-                refuse(self.snapshot_rate.is_some(), "--snapshot-rate", "kv init")?;
-                refuse(self.carriers.is_some(), "--transport", "kv init")?;
-                refuse(self.trace_out.is_some(), "--trace-out", "kv init")?;
-                refuse(self.admin.is_some(), "--admin", "kv init")?;
-                refuse(self.threads.is_some(), "--threads", "kv init")?;
+                self.only("kv init", "--replicas --hosts --base-port --lease --from")?;
                 Ok(Invocation::Init {
                     dir: dir.into(),
                     hosts: replicas_at(self.replicas, self.hosts)?,
@@ -342,12 +330,12 @@ impl Given {
                 })
             }
             ["adopt", dir] => {
+                self.only("kv adopt", "")?;
+                Ok(Invocation::Adopt { dir: dir.into() })
+            }
+            ["join", dir] => {
                 let dir = dir.into();
-                let bare = Self { words: Vec::new(), ..Self::default() };
-                if (Self { words: Vec::new(), ..self }) != bare {
-                    return Err("kv adopt takes no options; see kv --help".to_owned());
-                }
-                Ok(Invocation::Adopt { dir })
+                self.into_newcomer(dir).map(Invocation::Join)
             }
             ["serve", dir] => {
                 let dir = dir.into();
@@ -362,11 +350,6 @@ impl Given {
             [other, ..] => Err(format!("unknown command {other}; see kv --help")),
         }
     }
-}
-
-/// A command that does not take an option that was given says so.
-fn refuse(given: bool, option: &str, command: &str) -> Result<(), String> {
-    if given { Err(format!("{command} takes no {option}; see kv --help")) } else { Ok(()) }
 }
 
 /// The base port of a cluster that is laid out without naming one.
@@ -439,9 +422,12 @@ fn reads(text: &str) -> Result<Consistency, String> {
     }
 }
 
-fn carriers(text: &str) -> Result<Vec<Carrier>, String> {
+fn links(text: &str) -> Result<Links, String> {
+    if text == "memory" {
+        return Ok(Links::Memory);
+    }
     let named: Result<_, _> = text.split(',').map(str::parse).collect();
-    named.map_err(|_| {
+    named.map(Links::Sockets).map_err(|_| {
         format!("--transport is quic, tcp or tcp-plain, or several of them, not {text}")
     })
 }

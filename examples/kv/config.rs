@@ -43,7 +43,8 @@ pub(crate) struct Settings {
     pub(crate) key: PathBuf,
     /// Where all this is written.
     pub(crate) file: PathBuf,
-    /// What peers are dialled over, and what else is listened on: an option, and not in the file.
+    /// What peers are dialled over, and what else is listened on: an option, and not in the file. None where they are
+    /// linked within the process.
     pub(crate) carriers: Vec<Carrier>,
     /// What reads are answered from: an option, and not in the file.
     pub(crate) reads: Consistency,

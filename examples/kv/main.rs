@@ -35,12 +35,12 @@ use std::process::ExitCode;
 
 use futures::future::{join_all, select_all};
 use paxos::backup::Backup;
-use paxos::{Format, ReplicaId, StopReason};
+use paxos::{Format, MemoryNetwork, ReplicaId, StopReason};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::budget::Budget;
-use crate::cli::{Invocation, LOOPBACK, SnapshotPace};
+use crate::cli::{Invocation, LOOPBACK, Links, Newcomer, SnapshotPace};
 use crate::config::Settings;
 use crate::join::Laid;
 use crate::limits::BUFFERS_BYTES_MAX;
@@ -112,34 +112,46 @@ fn run(invocation: Invocation) -> Result<(), String> {
             say(format_args!("{dir} is of cluster {cluster} now; its voters: {voters}"));
             Ok(())
         }
-        Invocation::Join(newcomer) => {
-            let Laid { order, is_elsewhere, dir } = join::join(&newcomer)?;
-            let program = std::env::args().next().unwrap_or_else(|| "kv".into());
-            say(format_args!(
-                "{} is laid out for {}. Make it a member with:",
-                dir.display(),
-                newcomer.replica
-            ));
-            say(format_args!("  {order}"));
-            if is_elsewhere {
-                say("where NODE is the directory of the replica that leads, on its machine,");
-            }
-            say("and start it with:");
-            say(format_args!("  {program} serve {}", dir.display()));
-            Ok(())
-        }
+        Invocation::Join(newcomer) => lay_out_newcomer(&newcomer),
         Invocation::Serve { dir, carriers, reads, trace_out, pace, admin, threads } => {
             let given = config::load(&dir)?;
             let settings = Settings { carriers, reads, pace, trace_out, admin, ..given };
             start(vec![settings], threads, "kv serve")
         }
-        Invocation::Demo { data, base_port, reads, snapshot_mib } => {
+        Invocation::Demo { data, base_port, reads, snapshot_mib, links } => {
+            let carriers = match links {
+                Links::Memory => Vec::new(),
+                Links::Sockets(carriers) => carriers,
+            };
             let settings = demo_settings(&data, base_port)?.into_iter();
             let pace = SnapshotPace { every_mib: snapshot_mib, ..SnapshotPace::default() };
-            let settings = settings.map(|settings| Settings { reads, pace, ..settings });
+            let settings = settings.map(|settings| Settings {
+                carriers: carriers.clone(),
+                reads,
+                pace,
+                ..settings
+            });
             start(settings.collect(), None, "kv")
         }
     }
+}
+
+/// Lays a replica out that is to join, and says how it does.
+fn lay_out_newcomer(newcomer: &Newcomer) -> Result<(), String> {
+    let Laid { order, is_elsewhere, dir } = join::join(newcomer)?;
+    let program = std::env::args().next().unwrap_or_else(|| "kv".into());
+    say(format_args!(
+        "{} is laid out for {}. Make it a member with:",
+        dir.display(),
+        newcomer.replica
+    ));
+    say(format_args!("  {order}"));
+    if is_elsewhere {
+        say("where NODE is the directory of the replica that leads, on its machine,");
+    }
+    say("and start it with:");
+    say(format_args!("  {program} serve {}", dir.display()));
+    Ok(())
 }
 
 /// What a new cluster begins with.
@@ -195,10 +207,10 @@ fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Resu
         let members = settings[0].format.membership.voters().len();
         let bound = memory::bound_besides_data(settings.len(), members);
         let signal = interrupted()?;
-        let mut prepared = Vec::new();
+        let (mut prepared, network) = (Vec::new(), MemoryNetwork::new());
         for settings in settings {
             let id = settings.format.replica;
-            let ready = Prepared::new(settings).await;
+            let ready = Prepared::new(settings, &network).await;
             prepared.push((id, ready.map_err(|error| format!("{id}: {error}"))?));
         }
         let mut replicas = Vec::new();
@@ -263,7 +275,7 @@ fn banner(replicas: &[Replica], bound: usize) {
             replica.id(),
             settings.format.cluster,
             settings.clients,
-            settings.listen,
+            if settings.carriers.is_empty() { "no socket" } else { &settings.listen },
             settings.data.display()
         ));
     }

@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use paxos::quic::{self};
+use paxos::quic::Limits;
 
 use crate::limits::{BATCH_BYTES_MAX, BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::machine::Image;
@@ -23,13 +23,6 @@ const KEY_OVERHEAD_BYTES: u64 = 400;
 pub(crate) fn bound_besides_data(replicas: usize, members: usize) -> usize {
     let config = protocol_config();
     let options = node_options();
-    let quic = quic::Limits::default();
-    let lanes = 3;
-    let per_peer = quic.control_bytes_max
-        + quic.log_bytes_max
-        + quic.bulk_bytes_max
-        + lanes * quic.receive_bytes_max
-        + 2 * quic.connection_window as usize;
     let per_replica = config.window_bytes_max
         + config.tail_bytes_max
         + config.apply_bytes_max
@@ -37,7 +30,7 @@ pub(crate) fn bound_besides_data(replicas: usize, members: usize) -> usize {
         + options.forwarded_bytes_max
         // What one call brings to the log, and its encoding.
         + 2 * (wal_options().segment_bytes as usize + BATCH_BYTES_MAX)
-        + members.saturating_sub(1) * per_peer
+        + Limits::default().bytes_max(members.saturating_sub(1))
         + CONNECTIONS_MAX * CONNECTION_BYTES;
     // Requests as received, as operations, and as encoded.
     let clients = 3 * BUFFERS_BYTES_MAX;

@@ -14,8 +14,8 @@ use paxos::storage::{Wal, WalOptions};
 use std::time::Duration;
 
 use paxos::{
-    Client, ClientError, Config, Consistency, Node, NodeOptions, Rejection, ReplicaId, StopReason,
-    TraceFile, Uncertainty,
+    Client, ClientError, Config, Consistency, MemoryNetwork, MemoryTransport, Node, NodeOptions,
+    Rejection, ReplicaId, StopReason, TraceFile, Uncertainty,
 };
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -60,7 +60,14 @@ pub(crate) struct Prepared {
     settings: Settings,
     wal: Wal,
     listener: TcpListener,
-    transport: QuicTransport,
+    peers: Peers,
+}
+
+/// How it reaches the others.
+#[derive(Debug)]
+enum Peers {
+    Memory(MemoryTransport),
+    Sockets(Box<QuicTransport>),
 }
 
 /// A replica that runs.
@@ -75,25 +82,30 @@ pub(crate) struct Replica {
 }
 
 impl Prepared {
-    /// Takes hold of everything that a replica needs. The error is one line.
-    pub(crate) async fn new(settings: Settings) -> Result<Self, String> {
+    /// Takes hold of everything that a replica needs; without carriers its peers are on `network`. The error is one line.
+    pub(crate) async fn new(settings: Settings, network: &MemoryNetwork) -> Result<Self, String> {
         let identity = Identity::load(&settings.key).map_err(|error| {
             let missing = matches!(error, IdentityError::Missing { .. });
             let action = ": restore it from a backup, or leave this replica off";
             format!("{error}{}", if missing { action } else { "" })
         })?;
-        let wal = Wal::open(&settings.data, &settings.format, wal_options())
-            .map_err(|error| error.to_string())?;
+        let log = WalOptions { recycled_bytes_max: settings.pace.every_mib << 20, ..wal_options() };
+        let wal =
+            Wal::open(&settings.data, &settings.format, log).map_err(|error| error.to_string())?;
         let listener = TcpListener::bind(&settings.clients)
             .await
             .map_err(|error| no_clients(&settings, &error))?;
-        let mut options = QuicOptions::new(&settings.format, identity).listen(&settings.listen);
-        if let [dialled, others @ ..] = &settings.carriers[..] {
-            options = options.carrier(*dialled);
-            options = others.iter().fold(options, |options, other| options.also_listen(*other));
-        }
-        let transport = QuicTransport::new(options).map_err(|error| no_peers(&settings, &error))?;
-        Ok(Self { settings, wal, listener, transport })
+        let peers = if let [dialled, others @ ..] = &settings.carriers[..] {
+            let options = QuicOptions::new(&settings.format, identity).listen(&settings.listen);
+            let options =
+                others.iter().copied().fold(options.carrier(*dialled), QuicOptions::also_listen);
+            Peers::Sockets(
+                QuicTransport::new(options).map_err(|error| no_peers(&settings, &error))?.into(),
+            )
+        } else {
+            Peers::Memory(network.transport(settings.format.replica))
+        };
+        Ok(Self { settings, wal, listener, peers })
     }
 
     /// Starts it. The error is one line.
@@ -118,9 +130,12 @@ impl Prepared {
             let file = file.map_err(|error| format!("{}: {error}", path.display()))?;
             options.trace = Some(Arc::new(file));
         }
-        let node = Node::builder()
+        let builder = match self.peers {
+            Peers::Memory(transport) => Node::builder().transport(transport),
+            Peers::Sockets(transport) => Node::builder().transport(*transport),
+        };
+        let node = builder
             .storage(self.wal)
-            .transport(self.transport)
             .config(protocol_config())
             .options(options)
             .start(Machine::new(published.clone()))

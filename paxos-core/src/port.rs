@@ -60,6 +60,8 @@ pub enum StorageError {
     AlreadyOpen {
         /// The directory.
         path: PathBuf,
+        /// The id of the process that holds it, where the system tells.
+        holder: Option<u32>,
     },
     /// The directory, or a batch, belongs to another cluster, replica, group or life; the
     /// directory was formatted for other voters or observers; the format version is another; or an
@@ -112,10 +114,11 @@ impl fmt::Display for StorageError {
                     path.display()
                 )
             }
-            Self::AlreadyOpen { path } => {
+            Self::AlreadyOpen { path, holder } => {
+                let holder = holder.map(|process| format!(" (pid {process})")).unwrap_or_default();
                 write!(
                     f,
-                    "{} is in use by another replica process: stop that one first",
+                    "{} is in use by another replica process{holder}: stop that one first",
                     path.display()
                 )
             }
@@ -440,6 +443,8 @@ pub struct TransportCounters {
     pub bytes_received: u64,
     /// Frames dropped from a full control lane, oldest first.
     pub dropped_oldest: u64,
+    /// Frames that were queued when their link ended.
+    pub dropped_down: u64,
     /// Frames refused because a lane was full.
     pub refused_full: u64,
     /// Frames refused because the peer was not linked.

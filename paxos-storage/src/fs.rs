@@ -9,7 +9,7 @@
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -47,6 +47,11 @@ pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
 
     /// Takes the lock on a path, creating the file if it is missing; `None` if somebody has it.
     fn try_lock(&self, path: &Path) -> io::Result<Option<Self::Lock>>;
+
+    /// The id of the process that has the lock on a path, if the system tells.
+    fn lock_holder(&self, _path: &Path) -> Option<u32> {
+        None
+    }
 
     /// Waits before a lock is tried again.
     fn wait(&self, duration: Duration);
@@ -248,6 +253,22 @@ impl FileSystem for RealFs {
         RealLock::take(file)
     }
 
+    fn lock_holder(&self, path: &Path) -> Option<u32> {
+        // As in `1: FLOCK ADVISORY WRITE 4711 08:01:1234 0 EOF`. Layered file systems show another device there than
+        // in a file's metadata, so the inode has to do, where no other lock has the same.
+        let inode = format!(":{}", fs::metadata(path).ok()?.ino());
+        let locks = fs::read_to_string("/proc/locks").ok()?;
+        let mut holders =
+            locks.lines().filter_map(
+                |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+                    [_, "FLOCK", _, _, id, file, ..] if file.ends_with(&inode) => id.parse().ok(),
+                    _ => None,
+                },
+            );
+        let holder = holders.next()?;
+        (holder != 0 && holders.all(|other| other == holder)).then_some(holder)
+    }
+
     fn wait(&self, duration: Duration) {
         std::thread::sleep(duration);
     }
@@ -318,6 +339,10 @@ impl FileSystem for ReadOnlyFs {
             Err(error) if error.kind() == io::ErrorKind::NotFound => RealFs.try_lock(path),
             Err(error) => Err(error),
         }
+    }
+
+    fn lock_holder(&self, path: &Path) -> Option<u32> {
+        RealFs.lock_holder(path)
     }
 
     fn wait(&self, duration: Duration) {

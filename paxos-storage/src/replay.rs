@@ -200,8 +200,7 @@ fn open_spares<F: FileSystem>(
     options: &WalOptions,
 ) -> Result<Spares<F>, StorageError> {
     let (fs, path) = (fs.clone(), dir.to_owned());
-    Spares::open(fs, path, options.segment_bytes, options.spares, options.prewrite)
-        .map_err(failed("cannot list the spare segments in", dir))
+    Spares::open(fs, path, options).map_err(failed("cannot list the spare segments in", dir))
 }
 
 /// The numbers of the segments in a directory, rising.

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use crate::fs::{FileSystem, LogFile, is_full, sync, write_all};
+use crate::wal::WalOptions;
 
 /// Zeros are written in pieces of this size.
 const PIECE: usize = 1 << 20;
@@ -28,9 +29,11 @@ pub(crate) struct Spares<F> {
     dir: PathBuf,
     /// The size of each, in bytes.
     size: u64,
-    /// How many are made. Twice as many are kept where freed segments give them, so that a log
-    /// that is trimmed as it grows goes on without filling files with zeros.
+    /// How many are made.
     wanted: usize,
+    /// How many are kept where freed segments give them, so that a log that is trimmed as it grows goes on without
+    /// filling files with zeros.
+    kept: usize,
     prewrite: bool,
     ready: VecDeque<u64>,
     making: Option<Receiver<io::Result<u64>>>,
@@ -45,18 +48,15 @@ pub(crate) struct Spares<F> {
 
 impl<F: FileSystem> Spares<F> {
     /// Takes stock of what earlier lives left in `dir`, and removes what was half made.
-    pub(crate) fn open(
-        fs: F,
-        dir: PathBuf,
-        size: u64,
-        wanted: usize,
-        prewrite: bool,
-    ) -> io::Result<Self> {
+    pub(crate) fn open(fs: F, dir: PathBuf, options: &WalOptions) -> io::Result<Self> {
+        let WalOptions { segment_bytes: size, spares: wanted, prewrite, .. } = *options;
+        let kept = (2 * wanted).max((options.recycled_bytes_max / size) as usize);
         let mut spares = Self {
             fs,
             dir,
             size,
             wanted,
+            kept,
             prewrite,
             ready: VecDeque::new(),
             making: None,
@@ -72,8 +72,7 @@ impl<F: FileSystem> Spares<F> {
                 spares.fs.remove(&path)?;
             } else if let Some(number) = spare_number(&name) {
                 spares.next = spares.next.max(number + 1);
-                let usable =
-                    spares.ready.len() < 2 * wanted && spares.fs.open(&path)?.size()? == size;
+                let usable = spares.ready.len() < kept && spares.fs.open(&path)?.size()? == size;
                 if usable {
                     spares.ready.push_back(number);
                 } else {
@@ -129,7 +128,7 @@ impl<F: FileSystem> Spares<F> {
     /// Keeps a segment's file for another use, or lists it for [`Spares::remove_surplus`] where enough
     /// are kept. The caller syncs the directory before the file is used.
     pub(crate) fn recycle(&mut self, path: PathBuf, size: u64) -> io::Result<()> {
-        if size != self.size || self.ready.len() >= 2 * self.wanted {
+        if size != self.size || self.ready.len() >= self.kept {
             self.surplus.push(path);
             return Ok(());
         }

@@ -49,9 +49,12 @@ pub struct WalOptions {
     /// would fill it has longer ones. Default 64 MiB.
     pub segment_bytes: u64,
     /// How many empty segments are made ahead, 1 to 16 ([`SPARES_MAX`]). While one is missing for
-    /// want of disk space, the log takes no new commands. At most twice as many are kept of those
-    /// that trims give back. Default 2.
+    /// want of disk space, the log takes no new commands. Default 2.
     pub spares: usize,
+    /// Of the segments that trims give back, so many bytes are kept for another use, and twice `spares` segments at
+    /// least. With as much as the log grows by between two snapshots, no file is filled with zeros any more, which
+    /// halves what the disk has to write. Default 0.
+    pub recycled_bytes_max: u64,
     /// Whether segments are filled with zeros before use. Makes each sync cheaper, and makes a
     /// full disk known before a record meets it; without it a full disk is final when a record
     /// does. Of no use on file systems that write copies. Default yes.
@@ -76,6 +79,7 @@ impl Default for WalOptions {
         Self {
             segment_bytes: 64 << 20,
             spares: 2,
+            recycled_bytes_max: 0,
             prewrite: true,
             snapshot_block_bytes: 256 << 10,
             compress_snapshots: false,
@@ -508,7 +512,7 @@ pub(crate) fn lock<F: FileSystem>(fs: &F, dir: &Path) -> Result<F::Lock, Storage
             fs.wait(LOCK_PAUSE);
         }
     }
-    Err(StorageError::AlreadyOpen { path: dir.to_owned() })
+    Err(StorageError::AlreadyOpen { path: dir.to_owned(), holder: fs.lock_holder(&path) })
 }
 
 /// The ids of a membership, for comparison and for people.

@@ -252,6 +252,42 @@ impl Limits {
         }
     }
 
+    /// The most bytes that queues and windows hold for so many peers together. One frame for each lane and direction
+    /// may come on top, as an empty lane takes a frame of any size up to `frame_bytes_max`.
+    pub fn bytes_max(&self, peers: usize) -> usize {
+        let sent = [self.control_bytes_max, self.log_bytes_max, self.bulk_bytes_max];
+        let received = [self.receive_bytes_max; 3];
+        let under_way = [self.connection_window as usize; 2];
+        let each = sent.into_iter().chain(received).chain(under_way).fold(0, usize::saturating_add);
+        each.saturating_mul(peers)
+    }
+
+    /// These bounds, with queues and windows made smaller alike until [`Limits::bytes_max`] of so many peers is at most
+    /// `bytes`. Each peer has a share of its own, so that a slow one takes nothing from the others. With too little,
+    /// about half a MiB a peer at the defaults, the transport is refused: [`QuicError::Limits`].
+    ///
+    /// ```
+    /// let limits = paxos_transport_quic::Limits::default().within(32 << 20, 4);
+    /// assert!((31 << 20..=32 << 20).contains(&limits.bytes_max(4)));
+    /// ```
+    #[must_use]
+    pub fn within(self, bytes: usize, peers: usize) -> Self {
+        let whole = self.bytes_max(peers);
+        if whole <= bytes {
+            return self;
+        }
+        let share = |of: usize| (of as u128 * bytes as u128 / whole as u128) as usize;
+        Self {
+            control_bytes_max: share(self.control_bytes_max),
+            log_bytes_max: share(self.log_bytes_max),
+            bulk_bytes_max: share(self.bulk_bytes_max),
+            receive_bytes_max: share(self.receive_bytes_max),
+            stream_window: share(self.stream_window as usize) as u32,
+            connection_window: share(self.connection_window as usize) as u32,
+            ..self
+        }
+    }
+
     pub(crate) fn check(&self) -> Result<(), QuicError> {
         let rules = [
             (

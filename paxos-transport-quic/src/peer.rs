@@ -13,7 +13,7 @@
 //! Pattern: Generation Clock (the incarnation decides between lives of one peer).
 
 use core::time::Duration;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
@@ -81,10 +81,12 @@ pub(crate) struct Peer {
     dialling: watch::Sender<bool>,
     /// The largest frame that both sides carry.
     frame_max: AtomicU32,
+    /// Counts frames that were queued when a link ended.
+    dropped: Arc<AtomicU64>,
 }
 
 impl Peer {
-    pub(crate) fn new(id: ReplicaId, limits: &Limits) -> Arc<Self> {
+    pub(crate) fn new(id: ReplicaId, limits: &Limits, dropped: Arc<AtomicU64>) -> Arc<Self> {
         let queue =
             |overflow, bytes| Mutex::new(LaneQueue::new(overflow, bytes, limits.lane_frames_max));
         let credit = || Credit::new(limits.receive_bytes_max);
@@ -100,6 +102,7 @@ impl Peer {
             linked: watch::Sender::new(false),
             dialling: watch::Sender::new(false),
             frame_max: AtomicU32::new(0),
+            dropped,
         })
     }
 
@@ -292,6 +295,7 @@ impl Peer {
         for lane in [Lane::Control, Lane::Log, Lane::Bulk] {
             let lost = self.queue(lane).close();
             if lost > 0 {
+                self.dropped.fetch_add(lost as u64, Ordering::Relaxed);
                 tracing::debug!(peer = %self.id, ?lane, lost, "queued frames dropped");
             }
         }

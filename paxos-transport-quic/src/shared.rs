@@ -79,6 +79,8 @@ pub(crate) struct Counts {
     pub(crate) frames_received: AtomicU64,
     pub(crate) bytes_received: AtomicU64,
     pub(crate) dropped_oldest: AtomicU64,
+    /// The peers add to it.
+    pub(crate) dropped_down: Arc<AtomicU64>,
     pub(crate) refused_full: AtomicU64,
     pub(crate) refused_down: AtomicU64,
     pub(crate) coalesced: AtomicU64,
@@ -95,6 +97,7 @@ impl Counts {
         counters.frames_received = read(&self.frames_received);
         counters.bytes_received = read(&self.bytes_received);
         counters.dropped_oldest = read(&self.dropped_oldest);
+        counters.dropped_down = read(&self.dropped_down);
         counters.refused_full = read(&self.refused_full);
         counters.refused_down = read(&self.refused_down);
         counters.coalesced = read(&self.coalesced);

@@ -366,7 +366,7 @@ fn add_peer(shared: &Arc<Shared>, id: ReplicaId) {
         return;
     }
     peers.entry(id).or_insert_with(|| {
-        let peer = Peer::new(id, &shared.limits);
+        let peer = Peer::new(id, &shared.limits, Arc::clone(&shared.counts.dropped_down));
         let dialing = dial::keep(Arc::clone(shared), Arc::clone(&peer));
         Entry { peer, dialer: Some(shared.runtime.spawn(dialing).abort_handle()) }
     });

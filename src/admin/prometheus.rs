@@ -162,7 +162,7 @@ fn core(counters: &Counters) -> [Counted; 33] {
     ]
 }
 
-fn transport(counters: &TransportCounters) -> [Counted; 10] {
+fn transport(counters: &TransportCounters) -> [Counted; 11] {
     let c = counters;
     [
         ("frames_sent", "Frames handed to the network.", c.frames_sent),
@@ -170,6 +170,7 @@ fn transport(counters: &TransportCounters) -> [Counted; 10] {
         ("frames_received", "Frames received whole.", c.frames_received),
         ("received_bytes", "Bytes of the frames received whole.", c.bytes_received),
         ("dropped_oldest", "Frames dropped from a full control lane.", c.dropped_oldest),
+        ("dropped_down", "Frames that were queued when their link ended.", c.dropped_down),
         ("refused_full", "Frames refused because a lane was full.", c.refused_full),
         ("refused_down", "Frames refused because the peer was not linked.", c.refused_down),
         ("coalesced", "Frames replaced by a newer one of the same key.", c.coalesced),

@@ -1,7 +1,7 @@
 //! What every transport must do, whatever it is made of, as tests that any adapter can run.
 //!
-//! Owns: nothing; written against the port [`Transport`] alone. Authentication is the adapter's own to test:
-//! no two have the same strangers.
+//! Owns: nothing; written against the port [`Transport`] alone. What the port cannot do, to make an impostor or to
+//! silence a replica, the caller does.
 //! Source: the promises in the documentation of the port.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a test names what it waits for")]
@@ -29,7 +29,7 @@ const LARGE: usize = 64 << 20;
 const LANES: [Lane; 3] = [Lane::Control, Lane::Log, Lane::Bulk];
 
 /// Holds a transport against what a node cannot do without, and panics with the promise that is broken: who
-/// is linked, in which life; that frames arrive unaltered, from whom they say; that the end of a link is noticed
+/// is linked, in which life, and once, though both dial at the same moment; that frames arrive unaltered, from whom they say; that the end of a link is noticed
 /// and a new life is told; and that a frame beyond the bound is refused. Frames may be lost and disordered.
 ///
 /// `make` gives the end of a replica of one cluster, not started yet. It is asked for those of the replicas 1
@@ -55,7 +55,7 @@ pub async fn transport<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) 
 
 /// The same, and what makes a cluster fast: as long as a link stays up, nothing queued is lost or overtaken
 /// within its lane, whatever its size; a full lane refuses what is new, holds up no other and tells when it has
-/// room. For adapters on top of streams; takes about a second.
+/// room; what was queued when a link ended does not come out of the next. For adapters on top of streams; takes about a second.
 pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
     transport(&mut make).await;
     let mut pair = Pair::linked(&mut make).await;
@@ -64,8 +64,44 @@ pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
     pair.sizes_are_kept().await;
     pair.a_key_keeps_its_newest().await;
     pair.a_full_lane_says_so().await;
+    for lane in LANES {
+        assert_eq!(pair.send(ONE, lane, b"for the old life"), Sent::Queued, "there is room");
+    }
     pair.begin_again(&mut make).await;
     pair.order_is_kept(ONE).await;
+}
+
+/// A link that is half open is given up, and made anew when it can be. `make` is as for [`transport`]. After
+/// `silence(true)` nothing of replica 2 is heard, and nothing is closed, as when its cable is pulled; `silence(false)`
+/// ends that. Panics unless each is noticed within 20 seconds.
+pub async fn half_open<T: Transport>(
+    mut make: impl AsyncFnMut(ReplicaId) -> T,
+    mut silence: impl FnMut(bool),
+) {
+    let mut pair = Pair::linked(&mut make).await;
+    silence(true);
+    let silent = pair.ends[TWO].take();
+    let event = pair.next(ONE, "the end of a silent link").await;
+    assert!(matches!(event, TransportEvent::Down { .. }), "a silent link ends: {event:?}");
+    pair.ends[TWO] = silent;
+    silence(false);
+    let begin = Instant::now();
+    // Links may come and go until both sides have understood.
+    while !matches!(pair.soon(TWO, AGAIN).await, Some(TransportEvent::Frame { .. })) {
+        assert!(begin.elapsed() < PATIENCE, "waited in vain for a link after the silence");
+        let _sent = pair.send(ONE, Lane::Control, b"again");
+    }
+}
+
+/// For adapters that authenticate: `impostor` calls itself replica 2 and cannot prove it. Panics unless `honest`, which
+/// is replica 1, tells of a refusal within 20 seconds, and of nothing before. Neither is started yet.
+pub async fn identity<T: Transport>(honest: T, impostor: T) {
+    let mut pair = Pair::of(honest, impostor);
+    pair.start(ONE);
+    pair.start(TWO);
+    let event = pair.next(ONE, "the refusal of an impostor").await;
+    assert!(matches!(event, TransportEvent::Refused { .. }), "an impostor is refused: {event:?}");
+    assert_eq!(pair.send(ONE, Lane::Log, b"secret"), Sent::Down, "an impostor is sent nothing");
 }
 
 const ONE: usize = 0;
@@ -101,9 +137,12 @@ struct Pair<T> {
 }
 
 impl<T: Transport> Pair<T> {
+    fn of(one: T, two: T) -> Self {
+        Self { ends: [Some(one), Some(two)], boots: [11, 12], events: Default::default() }
+    }
+
     async fn linked(make: &mut impl AsyncFnMut(ReplicaId) -> T) -> Self {
-        let ends = [Some(make(id(ONE)).await), Some(make(id(TWO)).await)];
-        let mut pair = Self { ends, boots: [11, 12], events: Default::default() };
+        let mut pair = Self::of(make(id(ONE)).await, make(id(TWO)).await);
         pair.start(ONE);
         let early = pair.send(ONE, Lane::Log, b"early");
         assert_eq!(early, Sent::Down, "before a link is up there is none");

@@ -4,7 +4,8 @@ use crate::source::read;
 
 /// The first versions without a published flaw that a peer, or whoever reaches the port, could use; and where it
 /// is described.
-const FLOORS: [(&str, [u32; 3], &str); 4] = [
+const FLOORS: [(&str, [u32; 3], &str); 5] = [
+    ("quinn", [0, 11, 12], "RUSTSEC-2026-0185: it asks for a quinn-proto without that flaw"),
     (
         "quinn-proto",
         [0, 11, 15],

@@ -3,45 +3,73 @@
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Barrier};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use paxos::core::ids::Incarnation;
-use paxos::core::port::{Frame, Lane, Sent, Transport, TransportCounters, TransportEvent};
+use paxos::core::port::{Channel, Frame, Lane, Sent, Transport, TransportCounters, TransportEvent};
 use paxos::quic::{Carrier, Identity, QuicError, QuicOptions, QuicTransport};
 use paxos::sim::suite;
 use paxos::{
     ClusterId, Format, GroupId, Member, Membership, MemoryFaults, MemoryNetwork, MemoryTransport,
     ReplicaId,
 };
+use tokio::runtime::{Builder, Handle};
 
 use crate::support::PATIENCE;
 use crate::udp::UdpTransport;
+
+const ONE: ReplicaId = ReplicaId::new(1);
+const TWO: ReplicaId = ReplicaId::new(2);
 
 #[tokio::test]
 async fn frames_within_a_process_keep_every_promise() {
     let network = MemoryNetwork::new();
     suite::lanes(async |replica| network.transport(replica)).await;
+    let silence = |on| if on { network.isolate(TWO) } else { network.heal() };
+    suite::half_open(async |replica| network.transport(replica), silence).await;
 }
 
-/// Links of two replicas with pinned keys, over this carrier.
-async fn sockets(carrier: Carrier) {
-    let identities = [1, 2].map(|id| (ReplicaId::new(id), Identity::generate().unwrap()));
-    let members = identities.iter().map(|(id, identity)| {
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let addresses = vec![socket.local_addr().unwrap().to_string()];
-        Member { id: *id, addresses, keys: vec![identity.pin()] }
-    });
-    let membership = Membership::majority(members.collect()).unwrap();
-    let identities: BTreeMap<_, _> = identities.into_iter().collect();
-    suite::lanes(async |replica| {
-        let (cluster, group) = (ClusterId::new(7), GroupId::default());
-        let format = Format { cluster, group, replica, membership: membership.clone() };
+#[tokio::test]
+#[should_panic(expected = "an impostor is refused")]
+async fn a_transport_that_asks_for_no_proof_lets_an_impostor_in() {
+    let network = MemoryNetwork::new();
+    suite::identity(network.transport(ONE), network.transport(TWO)).await;
+}
+
+/// Two replicas with pinned keys.
+#[derive(Clone)]
+struct Sockets {
+    carrier: Carrier,
+    replicas: BTreeMap<ReplicaId, (String, Identity)>,
+}
+
+impl Sockets {
+    fn new(carrier: Carrier) -> Self {
+        let replicas = [ONE, TWO].map(|id| {
+            let address = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+            (id, (address.to_string(), Identity::generate().unwrap()))
+        });
+        Self { carrier, replicas: replicas.into() }
+    }
+
+    /// The end of one of them, whose tasks run there.
+    async fn end(&self, replica: ReplicaId, runtime: &Handle) -> QuicTransport {
+        let members = self.replicas.iter().map(|(id, (address, identity))| Member {
+            id: *id,
+            addresses: vec![address.clone()],
+            keys: vec![identity.pin()],
+        });
+        let membership = Membership::majority(members.collect()).unwrap();
+        let format =
+            Format { cluster: ClusterId::new(7), group: GroupId::default(), replica, membership };
         let begin = Instant::now();
         loop {
-            let options = QuicOptions::new(&format, identities[&replica].clone()).carrier(carrier);
-            match QuicTransport::new(options) {
+            let options =
+                QuicOptions::new(&format, self.replicas[&replica].1.clone()).carrier(self.carrier);
+            match runtime.spawn(async { QuicTransport::new(options) }).await.unwrap() {
                 Ok(transport) => return transport,
                 // The one before has not let go of the port yet.
                 Err(QuicError::InUse { .. }) if begin.elapsed() < PATIENCE => {
@@ -50,8 +78,50 @@ async fn sockets(carrier: Carrier) {
                 Err(error) => panic!("{error}"),
             }
         }
-    })
-    .await;
+    }
+}
+
+/// The whole suite over this carrier.
+async fn sockets(carrier: Carrier) {
+    let (pair, here) = (Sockets::new(carrier), Handle::current());
+    suite::lanes(async |replica| pair.end(replica, &here).await).await;
+
+    // Replica 2 has a thread of its own, and is silent while that is held up.
+    let apart = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let turn = Arc::new(Barrier::new(2));
+    let silence = |on| {
+        if on {
+            let turn = Arc::clone(&turn);
+            apart.spawn(async move { [turn.wait(), turn.wait()] });
+        }
+        turn.wait();
+    };
+    let make = async |id| pair.end(id, if id == TWO { apart.handle() } else { &here }).await;
+    let passed = AssertUnwindSafe(suite::half_open(make, silence)).catch_unwind().await;
+    apart.shutdown_background();
+    passed.unwrap();
+
+    if carrier != Carrier::TcpPlain {
+        let mut forged = pair.clone();
+        forged.replicas.get_mut(&TWO).unwrap().1 = Identity::generate().unwrap();
+        suite::identity(pair.end(ONE, &here).await, forged.end(TWO, &here).await).await;
+    }
+}
+
+/// On one thread nothing is written between the frame's being queued and the end of its link.
+#[tokio::test]
+async fn what_is_queued_when_a_link_ends_is_counted() {
+    let (pair, here) = (Sockets::new(Carrier::Quic), Handle::current());
+    let (mut one, mut two) = (pair.end(ONE, &here).await, pair.end(TWO, &here).await);
+    one.start(Incarnation::new(1, 1));
+    two.start(Incarnation::new(1, 1));
+    let up = tokio::time::timeout(PATIENCE, std::future::poll_fn(|cx| one.poll_event(cx))).await;
+    assert!(matches!(up, Ok(Some(TransportEvent::Up { .. }))), "{up:?}");
+    let frame = Frame { lane: Lane::Log, key: None, channel: Channel::Core, chunks: vec![] };
+    assert_eq!(one.send(TWO, frame), Sent::Queued);
+    let (address, identity) = pair.replicas[&ONE].clone();
+    one.set_members(&[Member { id: ONE, addresses: vec![address], keys: vec![identity.pin()] }]);
+    assert_eq!(one.counters().dropped_down, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -77,8 +147,10 @@ async fn the_transport_of_the_documentation_keeps_what_a_node_needs() {
         (id, socket.local_addr().unwrap())
     };
     let addresses: BTreeMap<_, _> = ids.map(address).into();
-    suite::transport(async |replica| UdpTransport::new(replica, addresses.clone()).await.unwrap())
-        .await;
+    let make = async |replica| UdpTransport::new(replica, addresses.clone()).await.unwrap();
+    suite::transport(make).await;
+    // It says nothing unless it is polled, and the suite leaves a silent end alone.
+    suite::half_open(make, |_| {}).await;
 }
 
 /// What is wrong with a transport.

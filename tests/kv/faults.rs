@@ -227,7 +227,7 @@ fn pause_a_leader() -> (Duration, Duration) {
     (away, back)
 }
 
-/// A single process with all three replicas keeps everything over an orderly end and a kill.
+/// A single process with all three replicas keeps everything over an orderly end and a kill, whatever links them.
 #[test]
 fn kv_alone_starts_again_where_it_was() {
     let scratch = tempfile::tempdir().unwrap();
@@ -238,9 +238,10 @@ fn kv_alone_starts_again_where_it_was() {
     let connect =
         |id| wait_for("a connection", || Client::connect(("127.0.0.1", port + id), PATIENCE).ok());
     let (mut last, mut unknown) = (0, 0);
-    for round in 1..=3 {
+    for (round, links) in (1..).zip(["quic", "memory", "tcp", "tcp-plain"]) {
+        let arguments = [&arguments[..], &["--transport", links]].concat();
         let mut process = crate::cluster::Process::start(&arguments);
-        let mut client = connect(round);
+        let mut client = connect(round % 3 + 1);
         let answer = wait_for("an answer", || match client.say("INCR starts").unwrap() {
             Answer::Integer(n) => Some(n),
             error => {

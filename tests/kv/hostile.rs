@@ -96,10 +96,12 @@ fn withstand(time: Duration, least: f64) {
     thread::sleep(time / 30);
     let (mut before, mut faults) = (links_lost(&mut cluster), Vec::new());
     let only = std::env::var("HOSTILE_PATTERN").ok();
-    for pattern in PATTERNS {
-        if only.as_ref().is_some_and(|only| !format!("{pattern:?}").eq_ignore_ascii_case(only)) {
-            continue;
-        }
+    let mut patterns = PATTERNS.to_vec();
+    patterns.retain(|one| {
+        only.as_ref().is_none_or(|only| format!("{one:?}").eq_ignore_ascii_case(only))
+    });
+    assert!(!patterns.is_empty(), "HOSTILE_PATTERN is one of {PATTERNS:?}");
+    for pattern in patterns {
         let refused = load.refused.load(Ordering::Relaxed);
         let (quiet, ()) = load.rate(|| thread::sleep(time / 6));
         let was = memory(&cluster);

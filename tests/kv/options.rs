@@ -5,7 +5,7 @@ use std::time::Duration;
 use paxos::Consistency;
 use paxos::quic::Carrier;
 
-use crate::cli::{Invocation, LOOPBACK, SnapshotPace, parse};
+use crate::cli::{Invocation, LOOPBACK, Links, SnapshotPace, parse};
 use crate::client::Answer;
 use crate::cluster::Cluster;
 
@@ -21,7 +21,13 @@ fn the_forms_of_the_help_text_are_understood() {
     let stale = Consistency::Stale { lag_max: Duration::from_millis(40) };
     assert_eq!(
         understood(""),
-        Ok(Invocation::Demo { data: "kv-data".into(), base_port: None, reads, snapshot_mib: 64 })
+        Ok(Invocation::Demo {
+            data: "kv-data".into(),
+            base_port: None,
+            reads,
+            snapshot_mib: 64,
+            links: Links::default()
+        })
     );
     assert_eq!(
         understood("--data=x --base-port 8000 --reads stale:40 --snapshot-mib 2"),
@@ -29,7 +35,8 @@ fn the_forms_of_the_help_text_are_understood() {
             data: "x".into(),
             base_port: Some(8000),
             reads: stale,
-            snapshot_mib: 2
+            snapshot_mib: 2,
+            links: Links::default()
         })
     );
     let init = |hosts: &[&str], lease, from| {
@@ -131,7 +138,8 @@ fn each_mistake_is_one_line_that_names_it() {
         ("serve x --threads 65", "--threads is 1 to 64, not 65"),
         ("--threads 3", "kv alone takes no --threads"),
         ("init x --replicas 3 --threads 3", "kv init takes no --threads"),
-        ("--transport tcp", "kv alone takes no --transport"),
+        ("serve x --transport memory", "--transport memory links the replicas of one process"),
+        ("join x --from y", "kv join takes no --from"),
         ("init x --replicas 3 --transport tcp", "kv init takes no --transport"),
         ("serve x --transport udp", "--transport is quic, tcp or tcp-plain, or several of them"),
         ("serve x --transport tcp,", "--transport is quic, tcp or tcp-plain, or several of them"),

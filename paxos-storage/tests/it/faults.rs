@@ -10,7 +10,7 @@ use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{SEGMENT_BYTES_MIN, Wal, WalOptions};
 
 use crate::support::{
-    Open, accepted, ballot, format, newest_segment, open, open_wal, small, value,
+    DIR, OPS, Open, accepted, ballot, format, newest_segment, open, open_wal, small, value,
 };
 
 /// `PostgreSQL` retried a failed fsync, the kernel had marked the pages clean, and the second call
@@ -301,7 +301,10 @@ fn t20_a_directory_has_one_holder() {
     let dir = scratch.path().join("data");
     let held = Wal::open_or_format(&dir, &format(), small()).unwrap();
     let second = Wal::open(&dir, &format(), small()).unwrap_err();
-    assert!(matches!(&second, StorageError::AlreadyOpen { path } if *path == dir));
+    assert!(matches!(&second, StorageError::AlreadyOpen { path, .. } if *path == dir));
+    if std::fs::read_to_string("/proc/locks").is_ok_and(|locks| locks.contains("FLOCK")) {
+        assert!(second.to_string().contains(&format!("(pid {})", std::process::id())), "{second}");
+    }
     assert!(second.to_string().contains("data"), "{second}");
     drop(held);
     let again = Wal::open(&dir, &format(), small()).unwrap();
@@ -352,4 +355,79 @@ fn without_prewriting_everything_is_kept_as_well() {
     }
     fs.crash(9);
     assert_eq!(open().unwrap().load(1, 999).values.len(), 199);
+}
+
+/// Starts, and votes through several segments with a trim now and then, until something fails. Returns the last slot
+/// that was acknowledged.
+fn vote_until_it_fails(fs: &SimFs) -> u64 {
+    const SLOTS: u64 = 60;
+    let Ok(mut log) = open(fs) else { return 1 };
+    for slot in 2..=SLOTS {
+        let mut writes = vec![accepted(slot, slot, value(slot, 8000))];
+        if slot % 50 == 0 || slot == 10 {
+            let behind = Slot::new(slot - 2);
+            writes.extend([Write::Committed(behind), Write::Trimmed(behind)]);
+        }
+        if log.write(writes).is_err() {
+            let later = log.write(vec![Write::Promised(ballot(SLOTS + 1))]);
+            assert!(
+                matches!(later, Err(StorageError::Poisoned)),
+                "nothing is acknowledged after it"
+            );
+            return slot - 1;
+        }
+    }
+    SLOTS
+}
+
+/// Each call of each kind fails in turn, and then the power goes, with all that was not synced.
+#[test]
+fn t17_whichever_call_fails_what_was_acknowledged_is_durable() {
+    for op in OPS {
+        for skip in 0.. {
+            let fs = SimFs::new();
+            open(&fs).unwrap().write(vec![accepted(1, 1, value(1, 8000))]).unwrap();
+            fs.fail(op, skip, ErrorKind::Other);
+            let acknowledged = vote_until_it_fails(&fs);
+            if fs.faults_left() > 0 {
+                assert!(skip > 0, "{op:?} is never called");
+                break;
+            }
+            fs.crash_keeping(|_| false);
+            let mut log = open(&fs).unwrap();
+            assert!(log.recovered.promised >= Some(ballot(acknowledged)), "{op:?} {skip}");
+            assert_eq!(log.recovered.lost, [], "{op:?} {skip}");
+            for slot in log.recovered.trimmed.number() + 1..=acknowledged {
+                assert!(
+                    log.load(slot, slot).values == [value(slot, 8000)],
+                    "{op:?} {skip}: {slot}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_log_that_may_keep_what_it_trims_makes_no_more_files() {
+    let makes_files = |recycled_bytes_max| {
+        let fs = SimFs::new();
+        let options = WalOptions { recycled_bytes_max, ..small() };
+        let mut log =
+            Open::recover(Wal::open_or_format_on(fs.clone(), DIR, &format(), options).unwrap())
+                .unwrap();
+        let mut least = u64::MAX;
+        for slot in 1..=290 {
+            log.write(vec![accepted(slot, 1, value(slot, 8000))]).unwrap();
+            if slot % 100 == 0 {
+                let all = Slot::new(slot);
+                log.write(vec![Write::Committed(all), Write::Trimmed(all)]).unwrap();
+            }
+            if slot > 200 {
+                least = least.min(fs.used());
+            }
+        }
+        fs.used() > least + SEGMENT_BYTES_MIN
+    };
+    assert!(makes_files(0));
+    assert!(!makes_files(1 << 20));
 }

@@ -10,17 +10,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_storage::sim::{SimFs, SimOp};
 
 use crate::shelf::{CAPACITY, Store, files, fill, image, list, make, meta, read, store_of};
-use crate::support::{GROUP, accepted, open, value};
-
-const OPS: [SimOp; 7] = [
-    SimOp::Read,
-    SimOp::Write,
-    SimOp::Sync,
-    SimOp::Create,
-    SimOp::Rename,
-    SimOp::Remove,
-    SimOp::SyncDir,
-];
+use crate::support::{GROUP, OPS, accepted, open, value};
 
 type Act = fn(&mut Store, &SnapshotMeta, &[u8]) -> Result<(), StorageError>;
 

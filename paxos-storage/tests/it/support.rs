@@ -12,7 +12,7 @@ use paxos_core::message::Origin;
 use paxos_core::port::{Format, LoadRange, Loaded, Recovered, Storage, StorageError};
 use paxos_core::sim::Batches;
 use paxos_core::value::{Batch, Command, Value};
-use paxos_storage::sim::SimFs;
+use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{SEGMENT_BYTES_MIN, SNAPSHOT_BLOCK_BYTES_MIN, Wal, WalOptions};
 
 pub(crate) const DIR: &str = "/data";
@@ -37,6 +37,7 @@ pub(crate) fn small() -> WalOptions {
     WalOptions {
         segment_bytes: SEGMENT_BYTES_MIN,
         spares: 1,
+        recycled_bytes_max: 0,
         prewrite: true,
         snapshot_block_bytes: SNAPSHOT_BLOCK_BYTES_MIN,
         compress_snapshots: false,
@@ -169,3 +170,14 @@ pub(crate) fn hidden_loss(found: &Contents, whole: &Contents, most: &Contents) -
     let made_up = values.iter().find(|value| known(value) && !whole.1.contains(value));
     made_up.map(|(slot, _)| format!("it has another value in slot {slot}"))
 }
+
+/// Every kind of call that may fail.
+pub(crate) const OPS: [SimOp; 7] = [
+    SimOp::Read,
+    SimOp::Write,
+    SimOp::Sync,
+    SimOp::Create,
+    SimOp::Rename,
+    SimOp::Remove,
+    SimOp::SyncDir,
+];

@@ -179,7 +179,7 @@ impl<W: Waiter> Driver<W> {
         let Some(Asked { to, ballot, deadline, .. }) = &self.handover.asked else {
             return;
         };
-        let came_of_it = match self.replica.leader() {
+        let came_of_it = match self.replica.leader().filter(|leader| leader >= ballot) {
             Some(leader) if leader == *ballot => {
                 let under_way = self.replica.transferring().is_some();
                 if under_way { None } else { Some(Err(TransferError::GivenUp)) }

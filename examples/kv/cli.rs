@@ -64,7 +64,7 @@ options:
                    or `tcp-plain`, where whoever reaches the peers' port is believed and reads
                    everything. Further ones, after commas, are listened on too: a running cluster
                    goes from tcp to quic with `tcp,quic`, `quic,tcp` and `quic`, each on one
-                   replica after the other. `kv` alone also takes `memory`: no sockets at all
+                   replica after the other. `kv` alone also takes `memory`: no sockets between them
   --admin PATH     the socket for paxosctl, instead of DIR/I/admin.sock: for directories whose paths are
                    too long for a socket, about 100 bytes
   --threads N      threads for clients, peers and commands (1 to 64, default one for each processor). With one a

@@ -258,8 +258,10 @@ impl Limits {
         let sent = [self.control_bytes_max, self.log_bytes_max, self.bulk_bytes_max];
         let received = [self.receive_bytes_max; 3];
         let under_way = [self.connection_window as usize; 2];
-        let each = sent.into_iter().chain(received).chain(under_way).fold(0, usize::saturating_add);
-        each.saturating_mul(peers)
+        // A connection for bulk each way: both may receive, and one sends.
+        let bulk = [self.stream_window as usize; 3];
+        let each = sent.into_iter().chain(received).chain(under_way).chain(bulk);
+        each.fold(0, usize::saturating_add).saturating_mul(peers)
     }
 
     /// These bounds, with queues and windows made smaller alike until [`Limits::bytes_max`] of so many peers is at most

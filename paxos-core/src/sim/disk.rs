@@ -71,6 +71,8 @@ pub enum Harm {
     /// Something proved may be unreadable that nobody can bring back. Then the replica says so, and stays
     /// down.
     Damage,
+    /// Damage by which a whole write is gone.
+    Gap,
     /// Something proved may be gone, and nothing on the disk tells.
     Amnesia,
 }
@@ -88,7 +90,8 @@ impl DiskFault {
             | Self::Slow(_)
             | Self::Hang(_) => Harm::Passing,
             Self::Rot | Self::LostValue => Harm::Loss,
-            Self::RotSnapshot | Self::LostWrite | Self::StrayWrite => Harm::Damage,
+            Self::RotSnapshot => Harm::Damage,
+            Self::LostWrite | Self::StrayWrite => Harm::Gap,
             Self::Lie | Self::RollBack => Harm::Amnesia,
         }
     }

@@ -26,7 +26,7 @@ use crate::trace::Event;
 
 /// The group of every simulated cluster.
 const GROUP: GroupId = GroupId::new(1);
-/// The most bytes of a chunk.
+/// The most bytes of a chunk, where images are not scaled.
 const CHUNK: u64 = 96;
 /// Of a thousand steps under faults, so many end with a loss of power.
 const CRASHES: u32 = 15;
@@ -36,12 +36,12 @@ pub(super) struct Image;
 
 impl Image {
     /// The same for equal states of one slot.
-    pub(super) fn of(slot: Slot, state: u64) -> Bytes {
+    pub(super) fn of(slot: Slot, state: u64, scale: u64) -> Bytes {
         let mut image = Vec::new();
         image.extend_from_slice(&state.to_le_bytes());
         image.extend_from_slice(&slot.number().to_le_bytes());
         let mut word = mix(state ^ slot.number());
-        for _ in 0..state % 40 {
+        for _ in 0..state % 40 * scale {
             word = mix(word);
             image.extend_from_slice(&word.to_le_bytes());
         }
@@ -49,9 +49,9 @@ impl Image {
     }
 
     /// The state in an image of this slot, if it is one.
-    fn state(slot: Slot, image: &[u8]) -> Option<u64> {
+    fn state(slot: Slot, image: &[u8], scale: u64) -> Option<u64> {
         let state = u64::from_le_bytes(*image.first_chunk()?);
-        (Self::of(slot, state) == image).then_some(state)
+        (Self::of(slot, state, scale) == image).then_some(state)
     }
 }
 
@@ -132,6 +132,7 @@ impl Keeper {
 pub(super) fn read_state(
     store: &mut dyn SnapshotStore,
     meta: &SnapshotMeta,
+    scale: u64,
 ) -> Result<u64, StorageError> {
     let lost = || StorageError::Corrupt { what: format!("the image of {} is gone", meta.slot) };
     let mut reader = store.open(meta)?.ok_or_else(lost)?;
@@ -143,7 +144,7 @@ pub(super) fn read_state(
         }
         image.extend_from_slice(&part);
     }
-    Image::state(meta.slot, &image).ok_or_else(lost)
+    Image::state(meta.slot, &image, scale).ok_or_else(lost)
 }
 
 impl Cluster {
@@ -212,6 +213,7 @@ impl Cluster {
     pub fn snapshot(&mut self, id: ReplicaId) {
         let slot = self.node(id).applied;
         let state = self.check.state_of(id);
+        let scale = self.options.image_scale;
         let node = self.node_mut(id);
         let Some(replica) = node.process.as_mut().and_then(Process::replica) else { return };
         let Some(governs) = replica.governs_above(slot) else { return };
@@ -221,7 +223,7 @@ impl Cluster {
         if slot <= *newest {
             return;
         }
-        let image = Image::of(slot, state);
+        let image = Image::of(slot, state, scale);
         let mut hasher = ImageHasher::new();
         hasher.update(&image);
         let writer = match store.create(GROUP) {
@@ -247,12 +249,16 @@ impl Cluster {
         }
     }
 
+    fn draw_chunk_len(&mut self) -> usize {
+        self.rng.between(1, CHUNK * self.options.image_scale) as usize
+    }
+
     fn make(&mut self, id: ReplicaId) {
         let Some(mut making) = self.keeper(id).making.take() else { return };
         let done = match making.writer.take() {
             Some(mut writer) if making.at < making.image.len() => {
                 let rest = making.image.len() - making.at;
-                let end = making.at + rest.min(self.rng.between(1, CHUNK) as usize);
+                let end = making.at + rest.min(self.draw_chunk_len());
                 let written = writer.write(&making.image[making.at..end]);
                 making.at = end;
                 making.writer = Some(writer);
@@ -477,7 +483,7 @@ impl Cluster {
         digest: ImageDigest,
         offset: u64,
     ) {
-        let len = self.rng.between(1, CHUNK) as usize;
+        let len = self.draw_chunk_len();
         let known = self.snapshots_of(id);
         let Some(store) = &mut self.keeper(id).store else { return };
         let part = known.and_then(|known| {
@@ -532,8 +538,9 @@ impl Cluster {
     }
 
     fn install(&mut self, id: ReplicaId, meta: &SnapshotMeta) {
+        let scale = self.options.image_scale;
         let Some(store) = &mut self.keeper(id).store else { return };
-        let state = match read_state(store.as_mut(), meta) {
+        let state = match read_state(store.as_mut(), meta, scale) {
             Ok(state) => state,
             Err(error) => return self.image_failed(id, error),
         };
@@ -593,11 +600,11 @@ mod tests {
     #[test]
     fn an_image_gives_its_state_back_and_another_does_not() {
         for state in [0, 1, 39, 0xdead_beef] {
-            let image = Image::of(Slot::new(3), state);
-            assert_eq!(image.len() as u64, 16 + 8 * (state % 40));
-            assert_eq!(Image::state(Slot::new(3), &image), Some(state));
-            assert_eq!(Image::state(Slot::new(4), &image), None);
-            assert_eq!(Image::state(Slot::new(3), &image[..image.len() - 1]), None);
+            let image = Image::of(Slot::new(3), state, 2);
+            assert_eq!(image.len() as u64, 16 + 16 * (state % 40));
+            assert_eq!(Image::state(Slot::new(3), &image, 2), Some(state));
+            assert_eq!(Image::state(Slot::new(4), &image, 2), None);
+            assert_eq!(Image::state(Slot::new(3), &image[..image.len() - 1], 2), None);
         }
     }
 }

@@ -139,7 +139,7 @@ impl Cluster {
             if let Some(store) = store.as_mut().filter(|_| applied < newest)
                 && self.fleet.is_none()
             {
-                let state = read_state(store.as_mut(), meta)?;
+                let state = read_state(store.as_mut(), meta, self.options.image_scale)?;
                 self.check.restored(id, newest, state);
                 self.watch.meet(Mark::SnapshotRestored);
             }

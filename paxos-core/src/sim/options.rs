@@ -61,6 +61,8 @@ pub struct Options {
     pub trim: bool,
     /// How many slots of a snapshot they keep in their logs at most.
     pub tail_max: u64,
+    /// Their images have up to so many times 300 bytes, and travel in chunks of a third of that: at least 1.
+    pub image_scale: u64,
     /// Whether messages travel as bytes through the codec, or as they are.
     pub codec: bool,
     /// The most commands that a client sends at once: at least 1.
@@ -92,6 +94,7 @@ impl Options {
             machine: Machine::Volatile,
             trim: false,
             tail_max: 11,
+            image_scale: 1,
             codec: true,
             commands_max: 3,
             payload_max: 31,

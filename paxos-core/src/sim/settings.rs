@@ -49,6 +49,8 @@ pub(super) fn draw_options(seed: u64, limits: &Limits, rng: &mut Rng) -> Options
             // Drawn apart, so that whatever else a seed means does not depend on it.
             Machine::Volatile => Rng::new(seed ^ 0x7a1e_0000).chance(500),
         },
+        // Some take several blocks of the real store, which goes on after the last whole one.
+        image_scale: if seed % 11 == 7 { 12 } else { 1 },
         configs,
         commands_max,
         payload_max,

@@ -125,7 +125,7 @@ impl Held {
             return Some(format!("the clock {:?}", self.clock));
         }
         // Where a whole write is gone, more of the log may come back than was asked for: X1 holds of all of it then.
-        let is_owed = !harms.contains(&Harm::Damage);
+        let is_owed = !harms.contains(&Harm::Gap);
         (is_owed && recovered.trimmed < self.trimmed)
             .then(|| format!("its trim to {}", self.trimmed))
     }

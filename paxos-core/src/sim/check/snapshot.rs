@@ -70,7 +70,8 @@ impl Check {
     pub(super) fn check_snapshot(&mut self, by: ReplicaId, recovered: &Recovered, applied: Slot) {
         let (found, kept) = (newest_of(recovered), self.replica(by).snapshot);
         // One that is damaged may give way to the one before it, where the log reaches back to that.
-        let may_differ = self.replica(by).harms.contains(&Harm::Damage);
+        let harms = &self.replica(by).harms;
+        let may_differ = harms.contains(&Harm::Damage) || harms.contains(&Harm::Gap);
         self.require(found >= kept || may_differ, Invariant::RecoveryExact, || {
             format!("{by} kept a snapshot of {kept} and recovers {found}")
         });

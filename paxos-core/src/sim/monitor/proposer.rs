@@ -80,7 +80,7 @@ impl Monitor {
     ) {
         let (life, committed) = (self.replica(to).life, self.replica(to).memory.committed);
         // The promise of one that the candidate does not know as a voter yet may be dropped (M3).
-        let votes = self.roll.governing(committed + 1).membership.quorums.votes(from);
+        let votes = self.roll.open(committed).any(|open| open.membership.quorums.votes(from));
         let page = Page { heard: page.heard && votes, ..page };
         let Some(campaign) = self.campaigns.get_mut(&ballot) else { return };
         if ballot.leader == to && Some(campaign.life) == life {

@@ -29,7 +29,11 @@ pub(crate) enum Layer {
     SeedsNode,
     /// The exhaustive small world.
     Model,
-    /// The small worlds in which the membership changes,
+    /// The small worlds with three ballots,
+    ModelBallots,
+    /// with two slots and a gap,
+    ModelGap,
+    /// and those in which the membership changes,
     ModelMembers,
     /// somebody reads,
     ModelReads,
@@ -47,7 +51,7 @@ pub(crate) enum Layer {
     Quic,
 }
 
-const ALL: [Layer; 18] = [
+const ALL: [Layer; 20] = [
     Layer::Compile,
     Layer::Rules,
     Layer::Properties,
@@ -58,6 +62,8 @@ const ALL: [Layer; 18] = [
     Layer::SeedsLog,
     Layer::SeedsNode,
     Layer::Model,
+    Layer::ModelBallots,
+    Layer::ModelGap,
     Layer::ModelMembers,
     Layer::ModelReads,
     Layer::ModelLeases,
@@ -81,6 +87,8 @@ impl fmt::Display for Layer {
             Self::SeedsLog => "seeds-log",
             Self::SeedsNode => "seeds-node",
             Self::Model => "model",
+            Self::ModelBallots => "model-s1",
+            Self::ModelGap => "model-s2",
             Self::ModelMembers => "model-s3",
             Self::ModelReads => "model-r",
             Self::ModelLeases => "model-l",
@@ -157,7 +165,8 @@ const NO_RULES: [&str; 9] = [
     "golden::",
     "fuzz::",
 ];
-const PROPERTIES: [&str; 6] = [
+const PROPERTIES: [&str; 7] = [
+    "accounts::",
     "quorum::weights_intersect",
     "quorum::counts_intersect",
     "quorum::sets_intersect",
@@ -216,6 +225,8 @@ impl Layer {
             Self::Storms => return storms("core", seeds * MANY),
             Self::StormsNode => return storms("node", seeds),
             Self::Model => return world("s", None),
+            Self::ModelBallots => return world("s1", Some(STATES_MAX)),
+            Self::ModelGap => return world("s2", Some(STATES_MAX)),
             Self::ModelMembers => return world("s3", Some(STATES_MAX)),
             Self::ModelReads => return world("r", Some(STATES_MAX)),
             Self::ModelLeases => return world("l", Some(STATES_MAX)),

@@ -9,6 +9,8 @@
 
 #[path = "../../src/remote/wire.rs"]
 mod client_wire;
+#[path = "../../paxos-transport-quic/src/close.rs"]
+mod close;
 #[path = "../../src/error.rs"]
 mod error;
 #[path = "../../src/frame.rs"]
@@ -21,6 +23,8 @@ mod group;
 mod layout;
 #[path = "../../examples/kv/limits.rs"]
 mod limits;
+#[path = "../../paxos-transport-quic/src/tcp/record.rs"]
+mod record;
 #[path = "../../src/request.rs"]
 mod request;
 #[path = "../../examples/kv/resp.rs"]

@@ -32,10 +32,7 @@ pub(crate) const WHEN_LET_IN: &str =
 /// RFC 9000 §20.1: a TLS alert is carried as this plus the alert.
 const CRYPTO_ERRORS: std::ops::Range<u64> = 0x100..0x200;
 /// How much is repeated of what the other side says.
-const TEXT_CHARS_MAX: usize = 200;
-/// How much is sent of what this side says.
-#[cfg(feature = "tcp")]
-pub(crate) const TEXT_BYTES_MAX: usize = 4 * TEXT_CHARS_MAX;
+pub(crate) const TEXT_CHARS_MAX: usize = 200;
 
 /// How a connection, or the attempt to make one, ended.
 #[derive(Clone, Debug, Eq, PartialEq)]

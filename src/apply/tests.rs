@@ -123,10 +123,14 @@ impl Bed {
 
     /// The next slot, with these commands.
     async fn apply(&mut self, commands: Vec<Command>) {
+        self.try_apply(commands).await.unwrap();
+    }
+
+    async fn try_apply(&mut self, commands: Vec<Command>) -> Result<(), StopReason> {
         self.slot = self.slot.next();
         let batch = paxos_core::value::Batch::new(LogClock::from_millis(10), commands);
         self.applier.side.work.push_back(Work::Value(self.slot, Value::Batch(batch)));
-        self.applier.apply_all().await.unwrap();
+        self.applier.apply_all().await
     }
 
     /// Gives the work to the applier, and has it done.
@@ -400,4 +404,29 @@ async fn u4_the_level_never_falls() {
     let (meta, image) = bed.snapshot().await;
     let (head, _) = image::open(image.0, &meta).await.unwrap();
     assert_eq!(head.level, reached);
+}
+
+/// Wherever it stands in its slot: to apply the others would be to differ from a peer that understands all.
+#[tokio::test]
+async fn nothing_is_applied_of_a_slot_that_is_not_understood() {
+    let empty = Command::apply(OWN, RequestNumber::new(9), Bytes::new());
+    let raise = |library, machine| Command {
+        kind: CommandKind::Raise { level: Level { library, machine } },
+        ..empty.clone()
+    };
+    for strange in [empty.clone(), raise(u16::MAX, 0), raise(0, 1)] {
+        for place in 0..=2 {
+            let mut bed = Bed::new(0, &Log::default());
+            bed.apply(vec![open(), request(1, 1, 1, 100)]).await;
+            let mut commands = vec![request(2, 2, 1, 200), request(3, 3, 1, 300)];
+            commands.insert(place, strange.clone());
+            let reason = bed.try_apply(commands).await.unwrap_err();
+            if strange == empty {
+                assert!(matches!(reason, StopReason::Undecodable { .. }), "{reason}");
+            } else {
+                assert!(matches!(reason, StopReason::Level { .. }), "{reason}");
+            }
+            assert_eq!(bed.written(), [100]);
+        }
+    }
 }

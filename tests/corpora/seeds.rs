@@ -26,6 +26,7 @@ use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::frame::{self, HostFrame, Refusal};
 use crate::group::Payload;
 use crate::machine::StateDigest;
+use crate::record::{self, Opening};
 use crate::replay::{corpus, fuzz_dir};
 use crate::request::{Consistency, SessionRequest};
 use crate::resp::Parser;
@@ -107,6 +108,18 @@ fn quic_wire() -> Seeds {
         ("hello-ack", greet(1, Lane::Bulk, Greeting::Ack)),
         ("frames", stream),
         ("close", vec![3, 8, 0, 0, 0]),
+    ]
+    .map(|(name, bytes)| (name.to_owned(), bytes))
+    .into()
+}
+
+fn tcp_wire() -> Seeds {
+    let opening = Opening { lane: Lane::Log, sought: ReplicaId::new(2), token: 1 << 100 };
+    let close = record::close(wire::Code::Cluster, "of another\ncluster");
+    [
+        ("opening", [&[0][..], &opening.encode()].concat()),
+        ("records", [vec![1], record::data(b"a vote"), record::alive(), close].concat()),
+        ("signed", b"\x02\x01\0\0\0x\x06\0\x02\0\x08\0\0\0\xff\n".to_vec()),
     ]
     .map(|(name, bytes)| (name.to_owned(), bytes))
     .into()
@@ -258,6 +271,7 @@ fn of(target: &str) -> Seeds {
         "resp" => resp(),
         "schedule" => schedule(),
         "snapshot_frame" => snapshot_frame(),
+        "tcp_wire" => tcp_wire(),
         other => panic!("{other} has no seeds"),
     }
 }

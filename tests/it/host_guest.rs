@@ -97,3 +97,14 @@ async fn a_forwarded_command_is_taken_once_for_this_life_and_in_the_senders_own_
     }
     assert_eq!(node.metrics().forwards_ignored, 3);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forward_that_comes_again_when_it_is_long_forgotten_is_not_taken() {
+    let mut guest = Guest::new().await;
+    for (sequence, name) in [(1, 10), (1_000_000, 11), (1, 10), (1_000_001, 12)] {
+        guest.send(guest.honest(sequence, name));
+    }
+    let client = guest.cluster.node(guest.leader).client();
+    soon("the last to be applied", async { while marked(&client, 12).await == 0 {} }).await;
+    assert_eq!((marked(&client, 10).await, marked(&client, 11).await), (1, 1));
+}

@@ -210,6 +210,41 @@ async fn c4_what_no_node_can_serve_is_rejected_and_certainly_not_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn c4_what_one_node_may_have_proposed_is_not_called_rejected_by_the_next() {
+    let mut served = Served::start(3, ServeOptions::default()).await;
+    let leader = served.cluster.leader().await;
+    let client = served.client().await.with_timeout(PATIENCE);
+    assert_eq!(remote_mark(&client, 1).await, Ok(1));
+    served.network().isolate(id(leader));
+    let before = served.serving[leader].status().requests;
+    let sent = tokio::spawn(async move { client.execute(Op::Weight(vec![0; 5000])).await });
+    until("it is taken", || served.serving[leader].status().requests > before).await;
+    for place in 0..3 {
+        drop(served.pipes.listener(id(place)));
+    }
+    served.pipes.cut();
+    // The only node that is reached from here on takes no command of that length.
+    let other = (leader + 1) % 3;
+    served.cluster.nodes[other].take().unwrap().shutdown().await;
+    served.cluster.config.batch_bytes_max = 5010;
+    served.cluster.start_node(other, Marks::default()).await;
+    let _serving = served.serve(other, ServeOptions::default());
+    let outcome = soon("an end", sent).await.unwrap();
+    assert!(matches!(outcome, Err(ClientError::Unknown(_))), "{outcome:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_client_is_given_the_reply_of_another() {
+    let served = Served::start(1, ServeOptions::default()).await;
+    let mut clients = Vec::new();
+    for count in 1..=3 {
+        let client = served.client().await;
+        assert_eq!(remote_mark(&client, 1).await, Ok(count), "each is the first of its session");
+        clients.push(client);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_changes_nodes_as_they_stop() {
     let mut served = Served::start(3, ServeOptions::default()).await;
     let leader = served.cluster.leader().await;

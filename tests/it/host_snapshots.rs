@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use paxos::core::port::Storage;
 use paxos::{
-    Client, ClientError, GroupId, MakeSnapshotError, MemoryFaults, Node, NodeOptions,
+    Client, ClientError, Delivery, GroupId, MakeSnapshotError, MemoryFaults, Node, NodeOptions,
     RequestNumber, SessionId, SessionRequest, Slot, SnapshotInfo, StartError, StopReason,
     StreamEnd,
 };
@@ -416,4 +416,25 @@ async fn p24_what_earlier_lives_left_counts_as_reserve() {
         let kept = kept(cluster.node(0));
         assert!((least..=most).contains(&kept), "the reserve stays: {kept}");
     }
+}
+
+/// Whoever took such an image for that of the log's last slot would apply the later ones twice.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p35_no_snapshot_is_made_of_a_machine_that_is_ahead_of_the_log() {
+    let mut cluster = Cluster::with(3, on_demand()).await;
+    let leader = cluster.leader().await;
+    let (behind, client) = ((leader + 1) % 3, cluster.node(leader).client());
+    let applied = |cluster: &Cluster, place| cluster.node(place).status().replica.applied;
+    assert_eq!(mark(&cluster.node(behind).client(), 1).await, Ok(1));
+    cluster.nodes[behind].take().unwrap().shutdown().await;
+    let ahead = client.execute_with(Delivery::ExactlyOnce, Op::Mark(1)).await.unwrap().slot;
+    cluster.network.isolate(id(behind));
+    let machine = Marks { counts: [(1, 2)].into(), included: ahead.number(), ..Marks::default() };
+    cluster.start_node(behind, machine).await;
+    until("its own log", || applied(&cluster, behind) > Slot::ZERO).await;
+    let refused = soon("an answer", cluster.node(behind).snapshot()).await.unwrap_err();
+    assert!(refused.to_string().contains("ahead"), "{refused}");
+    cluster.network.heal();
+    until("the rest", || applied(&cluster, behind) >= ahead).await;
+    assert!(soon("a snapshot", cluster.node(behind).snapshot()).await.unwrap().slot >= ahead);
 }

@@ -9,6 +9,7 @@ mod host_cluster;
 mod host_config;
 mod host_disk;
 mod host_divergence;
+mod host_echo;
 mod host_faults;
 mod host_flow;
 mod host_groups;

@@ -13,12 +13,13 @@ mod quic_wire;
 mod resp;
 mod schedule;
 mod snapshot_frame;
+mod tcp_wire;
 
 /// A target takes bytes that anybody may have sent, written or damaged.
 pub(crate) type Target = fn(&[u8]);
 
 /// Every target with its name, which is also that of its corpus.
-pub(crate) const ALL: [(&str, Target); 8] = [
+pub(crate) const ALL: [(&str, Target); 9] = [
     ("client_frame", client_frame::run),
     ("core_codec", core_codec::run),
     ("host_frame", host_frame::run),
@@ -27,6 +28,7 @@ pub(crate) const ALL: [(&str, Target); 8] = [
     ("resp", resp::run),
     ("schedule", schedule::run),
     ("snapshot_frame", snapshot_frame::run),
+    ("tcp_wire", tcp_wire::run),
 ];
 
 /// The target of this name.

@@ -5,6 +5,7 @@
     reason = "a failed unwrap is a failed test, and its message says where"
 )]
 
+mod accounts;
 mod agreement;
 mod athens;
 mod athens_log;

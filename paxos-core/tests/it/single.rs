@@ -7,7 +7,7 @@
 //! A crash before its write is as if the message had not come, and one before its answer as if the
 //! answer were late.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -15,6 +15,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Membership;
 use paxos_core::quorum::QuorumRule;
+use paxos_core::sim::Rng;
 use paxos_core::single::{
     Accept, Accepted, Acceptor, Answer, Gated, Prepare, Promise, Proposer, Register, Reject,
     Remembered, Write,
@@ -497,4 +498,94 @@ fn all_of_it_in_every_order_of_three_ballots() {
     let (worlds, outcomes) = explore::<Register<Vec<Ballot>>>([2, 1]);
     let longest = outcomes.iter().map(Vec::len).max();
     assert_eq!((worlds, outcomes.len(), longest), (298_880, 14, Some(3)));
+}
+
+// --- at random
+
+/// An acceptor whose disk takes its time, and whose host tries every proof on every gate.
+struct Lagging {
+    acceptor: Acceptor<u16>,
+    disk: Remembered<u16>,
+    writes: VecDeque<Write<Remembered<u16>>>,
+    promises: Vec<Gated<Promise<u16>>>,
+    votes: Vec<Gated<Accepted>>,
+}
+
+impl Lagging {
+    fn start(number: u16, disk: Remembered<u16>) -> Self {
+        let acceptor = Acceptor::recover(id(number), disk);
+        Self { acceptor, disk, writes: VecDeque::new(), promises: Vec::new(), votes: Vec::new() }
+    }
+
+    /// Ends the oldest write, and sends what that lets go.
+    fn sync(&mut self, number: u16, sent: &mut Vec<Sent<u16>>) {
+        let Some(write) = self.writes.pop_front() else { return };
+        self.disk = *write.state();
+        let proof = write.into_durable();
+        for gated in std::mem::take(&mut self.promises) {
+            match gated.open(&proof) {
+                Ok(promise) => sent.push(Sent::Promise(number, promise.ballot, promise.accepted)),
+                Err(gated) => self.promises.push(gated),
+            }
+        }
+        for gated in std::mem::take(&mut self.votes) {
+            match gated.open(&proof) {
+                Ok(vote) => sent.push(Sent::Accepted(number, vote.ballot)),
+                Err(gated) => self.votes.push(gated),
+            }
+        }
+    }
+}
+
+/// What the proposers are told to be chosen in one run. Any message may come at any time.
+fn learned_at_random(rng: &mut Rng) -> Vec<u16> {
+    let blank = Remembered { promised: None, accepted: None };
+    let mut acceptors = [1, 2, 3].map(|number| Lagging::start(number, blank));
+    let mut proposers = [1, 2].map(Proposer::<u16>::make);
+    let mut sent = Vec::from(proposers.each_mut().map(|one| Sent::Prepare(begin(one).ballot)));
+    let mut learned = Vec::new();
+    for _ in 0..400 {
+        let number = rng.between(1, 3) as u16;
+        let at = &mut acceptors[usize::from(number) - 1];
+        let proposer = &mut proposers[rng.below(2) as usize];
+        let recent = if rng.chance(700) { sent.len().saturating_sub(6) } else { 0 };
+        match (rng.below(50), rng.pick(&sent[recent..]).clone()) {
+            (0, _) => sent.push(Sent::Prepare(begin(proposer).ballot)),
+            (1..=4, _) => *at = Lagging::start(number, at.disk),
+            (5..=14, _) => at.sync(number, &mut sent),
+            (_, Sent::Prepare(ballot)) => {
+                if let Answer::Written(write, gated) = at.acceptor.prepare(Prepare { ballot }) {
+                    at.writes.push_back(write);
+                    at.promises.push(gated);
+                }
+            }
+            (_, Sent::Accept(ballot, value)) => {
+                if let Answer::Written(write, gated) = at.acceptor.accept(Accept { ballot, value })
+                {
+                    at.writes.push_back(write);
+                    at.votes.push(gated);
+                }
+            }
+            (_, Sent::Promise(from, ballot, accepted)) => {
+                let accept = proposer.on_promise(id(from), Promise { ballot, accepted });
+                sent.extend(accept.map(|accept| Sent::Accept(accept.ballot, accept.value)));
+            }
+            (_, Sent::Accepted(from, ballot)) => {
+                learned.extend(proposer.on_accepted(id(from), Accepted { ballot }));
+            }
+        }
+    }
+    learned
+}
+
+/// What the small world leaves out: many attempts, answers to those before, and crashes with several writes under way.
+#[test]
+fn one_value_is_chosen_over_slow_disks_and_many_attempts() {
+    let mut again = 0;
+    for seed in 0..5000 {
+        let learned = learned_at_random(&mut Rng::new(seed));
+        assert!(learned.windows(2).all(|pair| pair[0] == pair[1]), "seed {seed}: {learned:?}");
+        again += usize::from(learned.len() > 1);
+    }
+    assert!(again > 200, "only {again} runs chose more than once");
 }

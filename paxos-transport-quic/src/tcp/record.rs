@@ -26,6 +26,8 @@ pub(super) const HEADER_LEN: usize = 8;
 pub(super) const BODY_MAX: usize = 32 << 10;
 /// How much is written at once: a call for each record would cost more than the copy.
 const WRITE_BYTES: usize = 2 * BODY_MAX;
+/// How much is sent of a reason to close.
+const TEXT_BYTES_MAX: usize = 4 * close::TEXT_CHARS_MAX;
 /// What the dialling side says first on each socket: `"PXT" | u8 lane | u16 replica | u16 zero | u128 token`.
 pub(super) const OPENING_LEN: usize = 24;
 /// How it is answered: `"PXT" | u8 lane`.
@@ -111,7 +113,7 @@ pub(super) fn close(code: Code, text: &str) -> Vec<u8> {
     push(&mut out, Kind::Close, |out| {
         let code = u32::try_from(code.number().into_inner()).expect("codes are small");
         out.extend_from_slice(&code.to_le_bytes());
-        out.extend(text.bytes().take(close::TEXT_BYTES_MAX));
+        out.extend(text.bytes().take(TEXT_BYTES_MAX));
     });
     out
 }

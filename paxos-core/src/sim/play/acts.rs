@@ -13,6 +13,7 @@ use super::teller::Sort;
 use super::{Make, Player};
 use crate::config::Config;
 use crate::ids::{ClientId, Epoch, Priority, ReplicaId, RequestNumber, Slot};
+use crate::membership::LeaseTerms;
 use crate::output::{Role, Status};
 use crate::quorum::QuorumRule;
 use crate::sim::cluster::Cluster;
@@ -30,6 +31,8 @@ const CLIENT: ClientId = ClientId::new(7);
 const PATIENCE: Duration = Duration::from_secs(30);
 /// A script that fails shows so many of the last events.
 const EVENTS: usize = 40;
+/// By how much clocks may differ where there are leases.
+const DRIFT_PPM: u32 = 10_000;
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -122,6 +125,10 @@ fn options(words: &[&str]) -> Result<Options, String> {
             "tail_bytes" => options.config.tail_bytes_max = number()?,
             "apply_slots" => options.config.apply_slots_max = number()? as u32,
             "disk_stall" => options.config.disk_stall = duration(value)?,
+            "lease" => {
+                let terms = LeaseTerms::new(duration(value)?, DRIFT_PPM);
+                options.lease = Some(terms.map_err(|error| error.to_string())?);
+            }
             "machine" if value == "durable" => options.machine = Machine::Durable,
             "priority" => {
                 let each: Result<Vec<u8>, _> = value.split(',').map(str::parse).collect();
@@ -179,7 +186,7 @@ impl Player {
             }
             "transfer" => self.transfer(rest, out),
             "change" => self.change(rest, out),
-            "read" => self.read(rest),
+            "read" => self.read(rest, out),
             "show" | "hide" => self.show(verb, rest),
             "status" => self.status(rest, out),
             "log" => self.log(out),
@@ -198,16 +205,15 @@ impl Player {
     }
 
     /// A client reads at one replica, by its leader's point or by what a quorum knows.
-    fn read(&mut self, words: &[&str]) -> Result<(), String> {
+    fn read(&mut self, words: &[&str], out: &mut String) -> Result<(), String> {
         let ([at] | [at, "quorum"]) = words else { return Err("read 1, read 1 quorum".to_owned()) };
         let (id, by_quorum) = (self.id(at)?, words.len() == 2);
         let cluster = self.cluster()?;
         let answer = if by_quorum { cluster.read_quorum(id) } else { cluster.read(id) };
-        match answer {
-            Some(Ok(_)) => Ok(()),
-            Some(Err(error)) => Err(format!("{at}: {error}")),
-            None => Err(format!("{at} does not answer")),
+        if let Err(error) = answer.ok_or_else(|| format!("{at} does not answer"))? {
+            let _ = writeln!(out, "r{} takes no read: {error}", id.number());
         }
+        Ok(())
     }
 
     fn propose(&mut self, words: &[&str]) -> Result<(), String> {

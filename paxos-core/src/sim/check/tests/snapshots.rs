@@ -135,7 +135,7 @@ fn only_a_write_that_is_gone_excuses_a_forgotten_trim() {
     let recover = |harm| {
         let mut world = world();
         world.check.snapshot_kept(id(1), &meta(3));
-        world.write_durably(1, Write::Trimmed(slot(3)));
+        world.write_durably(1, Write::Trimmed(slot(2)));
         world.check.disk_struck(id(1), harm);
         let (promised, committed, snapshot) = (Some(ballot(1, 1)), slot(3), Some(meta(3)));
         world.recover(1, &Recovered { promised, committed, snapshot, ..world.recovered(1, 2) });

@@ -1,0 +1,59 @@
+//! What a socket of the TCP transport begins with, and its records: `tcp::record` of paxos-transport-quic.
+//!
+//! The first byte says which: an opening; records as they come; or records whose checksums are made right, as a
+//! hostile peer would. What the records carry, the Hello included, is as over QUIC: `quic_wire`.
+
+use super::input::Input;
+use crate::record::{self, BODY_MAX, HEADER_LEN, Kind, Opening};
+
+pub(super) fn run(data: &[u8]) {
+    let mut input = Input::new(data);
+    match input.byte() % 3 {
+        0 => opening(input.rest()),
+        1 => records(input.rest()),
+        _ => records(&signed(&mut input)),
+    }
+}
+
+fn opening(data: &[u8]) {
+    let Some(opening) = data.first_chunk().and_then(Opening::decode) else { return };
+    let mut again = opening.encode();
+    // Kept for later versions, and not read.
+    again[6..8].copy_from_slice(&data[6..8]);
+    assert!(data.starts_with(&again), "an opening has one form");
+}
+
+fn signed(input: &mut Input<'_>) -> Vec<u8> {
+    let mut stream = Vec::new();
+    while !input.is_empty() {
+        let len = input.u16();
+        let head = [len.to_le_bytes(), input.u16().to_le_bytes()].concat();
+        let body = input.take(len.into());
+        let sum = crc32c::crc32c_append(crc32c::crc32c(&head), body);
+        stream.extend([&head[..], &sum.to_le_bytes(), body].concat());
+    }
+    stream
+}
+
+fn records(mut rest: &[u8]) {
+    while let Ok(found) = record::parse(rest) {
+        let Some((kind, body)) = found else {
+            let claimed =
+                rest.first_chunk::<HEADER_LEN>().map_or(0, |header| Input::new(header).u16());
+            assert!(usize::from(claimed) <= BODY_MAX, "what is waited for fits the buffer");
+            return;
+        };
+        let (whole, after) = rest.split_at(body.end);
+        assert_eq!(record::parse(&whole[..body.end - 1]), Ok(None), "only a whole one counts");
+        match kind {
+            Kind::Data => assert_eq!(record::data(&whole[body]), whole, "a record has one form"),
+            Kind::Alive => {}
+            Kind::Close => {
+                let text = record::parse_close(&whole[body]).text;
+                assert!((1..2000).contains(&text.len()), "a reason is told, and short");
+                assert!(!text.contains(char::is_control), "a peer forges no line of a log");
+            }
+        }
+        rest = after;
+    }
+}

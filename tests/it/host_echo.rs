@@ -1,0 +1,76 @@
+//! A network that brings an old read point in the place of each new one.
+
+use core::task::{Context, Poll};
+use std::sync::{Arc, Mutex};
+
+use paxos::core::port::{Channel, Frame, Sent, Transport, TransportCounters, TransportEvent};
+use paxos::{Bytes, Incarnation, MemoryTransport, Node, ReplicaId};
+
+use crate::support::{Cluster, Marks, PATIENCE, config, id, mark, marked, soon, until};
+
+/// The second byte of a host's frame that names a read point.
+const POINT: u8 = 5;
+
+#[derive(Default)]
+struct Echo {
+    /// The last read point that came as it was sent.
+    last: Bytes,
+    /// How many more are replaced by it.
+    left: u32,
+}
+
+struct Echoing(MemoryTransport, Arc<Mutex<Echo>>);
+
+impl Transport for Echoing {
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
+        let mut event = self.0.poll_event(cx);
+        if let Poll::Ready(Some(TransportEvent::Frame { channel: Channel::Host, bytes, .. })) =
+            &mut event
+            && bytes[1] == POINT
+        {
+            let mut echo = self.1.lock().unwrap();
+            if echo.left == 0 {
+                echo.last = bytes.clone();
+            } else {
+                echo.left -= 1;
+                *bytes = echo.last.clone();
+            }
+        }
+        event
+    }
+
+    fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
+        self.0.send(to, frame)
+    }
+
+    fn replica(&self) -> ReplicaId {
+        self.0.replica()
+    }
+
+    fn start(&mut self, incarnation: Incarnation) {
+        self.0.start(incarnation);
+    }
+
+    fn counters(&self) -> TransportCounters {
+        self.0.counters()
+    }
+}
+
+/// p14: a read that was asked again took the answer of an older round (etcd).
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_a_read_waits_for_the_point_that_was_asked_for_it() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[2].take().unwrap().shutdown().await;
+    let leader = cluster.leader_among(&[0, 1]).await;
+    let echo = Arc::new(Mutex::new(Echo::default()));
+    let transport = Echoing(cluster.network.transport(id(2)), Arc::clone(&echo));
+    let builder = Node::builder().storage(cluster.storages[2].clone()).transport(transport);
+    let node = builder.config(config()).start(Marks::default()).await.unwrap();
+    until("a leader", || node.status().replica.leader.is_some()).await;
+    let client = node.client().with_timeout(PATIENCE);
+    assert_eq!(marked(&client, 1).await, 0);
+    assert_eq!(mark(&cluster.node(leader).client(), 1).await, Ok(1));
+    echo.lock().unwrap().left = 2;
+    assert_eq!(soon("an answer", client.query(1)).await, Ok(1));
+    assert_eq!(echo.lock().unwrap().left, 0, "it asked again after each old one");
+}

@@ -203,3 +203,10 @@ fn an_image_that_was_overtaken_is_not_installed() {
 fn who_was_cut_off_a_moment_ago_may_campaign_once() {
     assert_pass(&[30_782_895]);
 }
+
+/// A leader woke from a pause and proposed, while all that its successor had said waited for that one's new life to be on
+/// record (D5). The monitor held it to what it had not looked at.
+#[test]
+fn what_waits_for_a_life_to_be_on_record_binds_nobody() {
+    assert_pass(&[40_021_074]);
+}

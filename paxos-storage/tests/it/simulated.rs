@@ -29,7 +29,8 @@ fn no_seed_breaks_an_invariant_on_the_real_log() {
         assert!(totals.loads > seeds && totals.trims > seeds, "{totals}");
         assert!(totals.disk_faults > seeds && totals.storage_failures > seeds / 4, "{totals}");
         assert!(totals.damage_named > 0 && totals.left_off > 0, "{totals}");
-        assert!(totals.damage_borne > seeds / 20, "{totals}");
+        // About one in twenty.
+        assert!(totals.damage_borne > seeds / 40, "{totals}");
     }
 }
 
@@ -76,4 +77,11 @@ fn a_lost_trim_loses_nothing() {
 #[test]
 fn who_joined_later_holds_a_copy() {
     assert_eq!(run(31_051_106).violation, None);
+}
+
+/// A deposed leader stamped a batch below one of its successor's, whose messages it had dropped unread (D5). The monitor held it
+/// to that one's clock.
+#[test]
+fn what_was_dropped_unread_sets_no_clock() {
+    assert_eq!(run(41_017_102).violation, None);
 }

@@ -17,16 +17,26 @@ impl Replica {
 
     /// Whether it was told, or read back, that `slot` is chosen, and has the value.
     pub(super) fn was_told(&self, slot: u64) -> bool {
-        self.memory.known.contains(&slot)
-            || self.disk.chosen.contains_key(&slot)
-            || self.is_marked(slot)
+        self.has_chosen(slot) || self.is_marked(slot, |_| true)
+    }
+
+    /// The same, by messages that it has looked at: only of these it must take heed.
+    pub(super) fn must_know(&self, slot: u64) -> bool {
+        slot <= self.memory.committed
+            || self.has_chosen(slot)
+            || self.is_marked(slot, |ballot| !self.memory.waiting.contains(ballot))
+    }
+
+    fn has_chosen(&self, slot: u64) -> bool {
+        self.memory.known.contains(&slot) || self.disk.chosen.contains_key(&slot)
     }
 
     /// L3: it was told that all proposals of some ballot up to `slot` are chosen, and accepted the
     /// one in `slot`.
-    fn is_marked(&self, slot: u64) -> bool {
+    fn is_marked(&self, slot: u64, counts: impl Fn(&Ballot) -> bool) -> bool {
         let marked = |ballot: &Ballot| {
             self.memory.watermarks.get(ballot).is_some_and(|committed| *committed >= slot)
+                && counts(ballot)
         };
         let all = (slot, Ballot::MIN)..=(slot, Ballot::MAX);
         self.memory.heard.range(all.clone()).any(|(_, ballot)| marked(ballot))

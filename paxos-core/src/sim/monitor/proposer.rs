@@ -27,12 +27,13 @@ impl Reign {
         loop {
             let next = self.knows + 1;
             let is_known = next <= own.memory.committed || own.was_told(next);
-            if !is_known && !campaign.proposals.contains_key(&next) {
+            let is_own = campaign.proposals.contains_key(&next);
+            if !is_known && !is_own {
                 return;
             }
             // What it proposed itself has its clock in already.
             if let Some(Value { kind: Kind::Batch { clock }, .. }) =
-                chosen(next).filter(|_| is_known)
+                chosen(next).filter(|_| !is_own || own.must_know(next))
             {
                 self.clock = self.clock.max(clock);
             }
@@ -319,6 +320,7 @@ impl Monitor {
         if campaign.was_told(slot) && chosen == Some(value) {
             return true;
         }
+        let chosen = chosen.filter(|_| own.must_know(slot));
         let quorums = &self.roll.governing(slot).membership.quorums;
         let permits = |limit: Option<Ballot>| {
             let mut set = Set::default();

@@ -100,6 +100,11 @@ impl Catchup {
         }
     }
 
+    /// Whether a peer's log is gone where this prefix ends.
+    pub(crate) fn is_gone_at(&self, peer: ReplicaId, committed: Slot) -> bool {
+        self.trimmed.get(&peer).is_some_and(|at| *at > committed)
+    }
+
     /// A new life of this peer begins. What the last one said that it had trimmed may not have become
     /// durable: then its log reaches back to there again, and costs less than its snapshot.
     pub(crate) fn begins(&mut self, peer: ReplicaId) {
@@ -139,7 +144,7 @@ impl Catchup {
             }
         }
         ahead.retain(|(peer, _)| !self.in_vain.contains(peer));
-        let gone = |peer: ReplicaId| self.trimmed.get(&peer).is_some_and(|at| *at > committed);
+        let gone = |peer: ReplicaId| self.is_gone_at(peer, committed);
         if ahead.iter().any(|(peer, _)| !gone(*peer)) {
             ahead.retain(|(peer, _)| !gone(*peer));
         }

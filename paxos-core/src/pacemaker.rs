@@ -250,11 +250,15 @@ impl Pacemaker {
         }
     }
 
-    /// Rule E10: gives a preferred voter, once, the time to campaign first. Returns false if there is
+    /// Rule E10: gives a voter that is preferred or far ahead, once, the time to campaign first. Returns false if there is
     /// none, or if it had that time.
-    pub(crate) fn give_precedence(&mut self, now: Time) -> bool {
-        let priority = self.priority;
-        let preferred = !self.gave_way && self.fit_voters(now).any(|peer| peer.priority > priority);
+    pub(crate) fn give_precedence(
+        &mut self,
+        now: Time,
+        is_far_ahead: impl Fn(ReplicaId) -> bool,
+    ) -> bool {
+        let goes_first = |peer: &PeerPulse| peer.priority > self.priority || is_far_ahead(peer.id);
+        let preferred = !self.gave_way && self.fit_voters(now).any(goes_first);
         if preferred {
             self.gave_way = true;
             self.arm_at(Timer::Election, now.after(self.election_jitter));

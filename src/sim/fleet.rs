@@ -242,7 +242,8 @@ fn draw_options(rng: &mut Rng) -> NodeOptions {
         },
         trim_tail_slots: rng.below(20),
         trim_reserve_bytes: if rng.chance(500) { 1 } else { usual.trim_reserve_bytes },
-        snapshot_chunk_bytes: tiny(rng, 300, usual.snapshot_chunk_bytes),
+        // A few bytes in each round trip would keep a quorum waiting for longer than any bound on elections.
+        snapshot_chunk_bytes: tiny(rng, 300, usual.snapshot_chunk_bytes).max(32),
         digest_slots: if rng.chance(800) { rng.between(1, 9) } else { usual.digest_slots },
         snapshot_receive_bytes_per_second: if rng.chance(300) {
             rng.between(10_000, 100_000)

@@ -168,9 +168,15 @@ impl Replica {
             self.pacemaker.hasten_election(now);
         } else if self.withholds_from(self.outbox.replica()) {
             self.pacemaker.arm_election_after_grants(now);
-        } else if !self.pacemaker.give_precedence(now) {
+        } else if !self.gives_precedence() {
             self.campaign(None);
         }
+    }
+
+    /// Rule E10. Whoever needs a snapshot would win as well as any, and serve nobody until it has one.
+    fn gives_precedence(&mut self) -> bool {
+        let committed = self.learner.committed();
+        self.pacemaker.give_precedence(self.now, |peer| self.catchup.is_gone_at(peer, committed))
     }
 
     /// Whether this replica campaigns and waits for disks alone. Rule E12.

@@ -7,7 +7,7 @@ use paxos_core::config::Config;
 use paxos_core::ids::{LogClock, Priority, ReplicaId, Slot};
 use paxos_core::membership::{Change, Member, Membership};
 use paxos_core::message::{
-    Accept, Body, Commit, Connectivity, Heartbeat, Prepare, Reject, Transfer,
+    Accept, Body, Commit, Connectivity, Fetched, Heartbeat, Prepare, Reject, Transfer,
 };
 use paxos_core::output::{NotProposed, Recipients, Role, TransferError};
 use paxos_core::quorum::QuorumRule;
@@ -377,7 +377,7 @@ fn with_priority(own: u16, priority: u8) -> Bed {
 }
 
 /// **E10** A replica whose election timer is due, while a connected and quorum-connected voter says a
-/// higher priority, gives way to it once: it waits for one more `election_jitter`.
+/// higher priority or has trimmed a slot that this replica lacks, gives way to it once: it waits for one more `election_jitter`.
 #[test]
 fn e10_who_is_preferred_campaigns_first() {
     let campaigns_after = |own: u8, other: u8, connectivity: Connectivity| {
@@ -399,6 +399,28 @@ fn e10_who_is_preferred_campaigns_first() {
     let jitter = Config::default().election_jitter;
     assert_eq!(campaigns_after(0, 1, Connectivity::Quorum), usual + jitter, "and no longer");
     assert_eq!(campaigns_after(0, 1, Connectivity::Partial), usual, "who cannot lead is no reason");
+}
+
+/// Seed 42,012,128 at depth node: two replicas that waited for snapshots won three elections in a row, beside three that
+/// had everything, and each served nobody for an election timeout.
+#[test]
+fn e10_who_needs_a_snapshot_campaigns_last() {
+    let campaigns_after = |trimmed: u64, connectivity: Connectivity| {
+        let mut bed = Bed::new(1, 3);
+        let (first, committed, trimmed) = (slot(1), slot(90), slot(trimmed));
+        let steps = (1..100).find(|_| {
+            bed.pass(HEARTBEAT / 4);
+            bed.hear(&[2, 3], |_, heartbeat| {
+                (heartbeat.connectivity, heartbeat.committed) = (connectivity, committed);
+            });
+            bed.receive(id(2), Fetched { first, values: Vec::new(), committed, trimmed });
+            bed.role() == Role::Candidate
+        });
+        steps.expect("it does not wait for ever") * HEARTBEAT / 4
+    };
+    let usual = campaigns_after(0, Connectivity::Quorum);
+    assert_eq!(campaigns_after(1, Connectivity::Quorum), usual + Config::default().election_jitter);
+    assert_eq!(campaigns_after(1, Connectivity::Partial), usual, "who cannot lead is no reason");
 }
 
 /// How long, in heartbeats, until the leader makes way, and for whom; `tell` says what peers tell.

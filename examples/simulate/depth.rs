@@ -51,3 +51,39 @@ impl Depth {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn assert_pass(seed: u64) {
+        assert_eq!(Depth::Node.run(seed, &Limits::default()).violation, None, "seed {seed}");
+    }
+
+    /// A quorum needed a replica whose snapshot came a few bytes in each round trip, as the simulator had drawn it. In
+    /// the first seed such replicas also won one election after the other (E10).
+    #[test]
+    fn a_quorum_that_waits_for_a_snapshot_serves_in_time() {
+        assert_pass(42_012_128);
+        assert_pass(42_016_061);
+    }
+
+    /// A lie left a hole in a log. The second start after it doubted an empty slot more than the first, and the checker asked
+    /// for a new cause.
+    #[test]
+    fn a_hole_that_is_not_mended_is_a_cause_of_doubt() {
+        assert_pass(42_020_293);
+    }
+
+    /// The simulator flipped a bit in the last copy of a value, while the holder of the other was down over its own.
+    #[test]
+    fn nothing_rots_while_damage_that_was_found_is_not_mended() {
+        assert_pass(42_035_581);
+    }
+
+    /// The simulator healed a bare quorum, one of which had yet to find that it lost a committed value (X3).
+    #[test]
+    fn who_will_find_damage_is_not_relied_on() {
+        assert_pass(42_041_837);
+    }
+}

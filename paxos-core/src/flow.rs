@@ -141,13 +141,13 @@ mod tests {
     #[test]
     fn a_slot_counts_once_and_a_probe_ends_where_the_rest_fits() {
         let mut flows = Flows::new(&[ReplicaId::new(2)], 8, 100);
-        for slot in [2, 1, 2, 1] {
+        for slot in [2, 1, 2, 1, 2] {
             flows.sent(0, Slot::new(slot), 10);
         }
         assert_eq!((flows.status()[0].slots, flows.status()[0].bytes), (2, 20));
         assert!(!flows.admits(0, 1, 81, true) && !flows.resume(0, 1, 81));
         assert_eq!(flows.probed(), [true]);
-        assert!(flows.resume(0, 1, 80));
+        assert!(!flows.resume(0, 15, 80) && flows.resume(0, 14, 80));
         assert_eq!(flows.probed(), [false]);
     }
 }

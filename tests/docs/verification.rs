@@ -22,7 +22,7 @@ const ASKED: [(usize, &str); 5] = [
 ];
 
 /// The invariants that a simulated run asserts after every event.
-const INVARIANTS: [&str; 21] = [
+const INVARIANTS: [&str; 23] = [
     "agreement",
     "validity",
     "one value per ballot and slot",
@@ -34,6 +34,8 @@ const INVARIANTS: [&str; 21] = [
     "applied in order",
     "state hashes agree",
     "reads are fresh",
+    "read points and leases rest on quorums",
+    "a life that is refused stops",
     "snapshots before trims",
     "rejected is never applied",
     "bounds hold",

@@ -2,11 +2,12 @@
 
 use core::task::{Context, Poll};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use paxos::core::port::{Channel, Frame, Sent, Transport, TransportCounters, TransportEvent};
-use paxos::{Bytes, Incarnation, MemoryTransport, Node, ReplicaId};
+use paxos::{Bytes, Config, Incarnation, MemoryTransport, Node, NodeOptions, ReplicaId};
 
-use crate::support::{Cluster, Marks, PATIENCE, config, id, mark, marked, soon, until};
+use crate::support::{Cluster, Marks, PATIENCE, config, id, mark, marked, until};
 
 /// The second byte of a host's frame that names a read point.
 const POINT: u8 = 5;
@@ -59,18 +60,20 @@ impl Transport for Echoing {
 /// p14: a read that was asked again took the answer of an older round (etcd).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_a_read_waits_for_the_point_that_was_asked_for_it() {
-    let mut cluster = Cluster::start(3).await;
+    // Whoever leads stays, on a busy machine too: a leader asks nobody for a point.
+    let patient = Config { election_timeout: Duration::from_secs(2), ..config() };
+    let mut cluster = Cluster::tuned(3, patient.clone(), NodeOptions::default()).await;
     cluster.nodes[2].take().unwrap().shutdown().await;
     let leader = cluster.leader_among(&[0, 1]).await;
     let echo = Arc::new(Mutex::new(Echo::default()));
     let transport = Echoing(cluster.network.transport(id(2)), Arc::clone(&echo));
     let builder = Node::builder().storage(cluster.storages[2].clone()).transport(transport);
-    let node = builder.config(config()).start(Marks::default()).await.unwrap();
+    let node = builder.config(patient).start(Marks::default()).await.unwrap();
     until("a leader", || node.status().replica.leader.is_some()).await;
     let client = node.client().with_timeout(PATIENCE);
     assert_eq!(marked(&client, 1).await, 0);
     assert_eq!(mark(&cluster.node(leader).client(), 1).await, Ok(1));
     echo.lock().unwrap().left = 2;
-    assert_eq!(soon("an answer", client.query(1)).await, Ok(1));
+    assert_eq!(marked(&client, 1).await, 1);
     assert_eq!(echo.lock().unwrap().left, 0, "it asked again after each old one");
 }

@@ -6,12 +6,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use paxos::core::port::ClientLink;
 use paxos::{
-    ClientError, ClusterId, ConnectError, Consistency, Delivery, MemoryNetwork, NodeOptions,
-    Rejection, RemoteClient, RemoteOptions, ReplicaId, ServeOptions, Serving, Slot, Uncertainty,
+    ClientError, ClusterId, Config, ConnectError, Consistency, Delivery, MemoryNetwork,
+    NodeOptions, Rejection, RemoteClient, RemoteOptions, ReplicaId, ServeOptions, Serving, Slot,
+    Uncertainty,
 };
 
 use crate::remote_link::{PipeLink, Pipes};
-use crate::support::{Cluster, Marks, Op, PATIENCE, id, mark, marked, soon, until};
+use crate::support::{Cluster, Marks, Op, PATIENCE, config, id, mark, marked, soon, until};
 
 const SOON: Duration = Duration::from_secs(1);
 
@@ -211,20 +212,22 @@ async fn c4_what_no_node_can_serve_is_rejected_and_certainly_not_applied() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c4_what_one_node_may_have_proposed_is_not_called_rejected_by_the_next() {
-    let mut served = Served::start(3, ServeOptions::default()).await;
+    // Of two, neither can have anything chosen alone, and the client stays with the one that it finds.
+    let patient = Config { election_timeout: 3 * SOON, ..config() };
+    let cluster = Cluster::tuned(2, patient, NodeOptions::default()).await;
+    let mut served = Served::by(cluster, &ServeOptions::default());
     let leader = served.cluster.leader().await;
+    let other = 1 - leader;
+    drop(served.pipes.listener(id(other)));
     let client = served.client().await.with_timeout(PATIENCE);
     assert_eq!(remote_mark(&client, 1).await, Ok(1));
     served.network().isolate(id(leader));
     let before = served.serving[leader].status().requests;
     let sent = tokio::spawn(async move { client.execute(Op::Weight(vec![0; 5000])).await });
     until("it is taken", || served.serving[leader].status().requests > before).await;
-    for place in 0..3 {
-        drop(served.pipes.listener(id(place)));
-    }
+    drop(served.pipes.listener(id(leader)));
     served.pipes.cut();
     // The only node that is reached from here on takes no command of that length.
-    let other = (leader + 1) % 3;
     served.cluster.nodes[other].take().unwrap().shutdown().await;
     served.cluster.config.batch_bytes_max = 5010;
     served.cluster.start_node(other, Marks::default()).await;

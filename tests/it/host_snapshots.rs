@@ -11,7 +11,7 @@ use paxos::{
     StreamEnd,
 };
 
-use crate::support::{Cluster, Kept, Marks, Op, config, id, mark, marked, soon, until};
+use crate::support::{Cluster, Kept, Marks, Op, PATIENCE, config, id, mark, marked, soon, until};
 
 /// A snapshot each few slots, and no log below it.
 fn eager() -> NodeOptions {
@@ -423,11 +423,19 @@ async fn p24_what_earlier_lives_left_counts_as_reserve() {
 async fn p35_no_snapshot_is_made_of_a_machine_that_is_ahead_of_the_log() {
     let mut cluster = Cluster::with(3, on_demand()).await;
     let leader = cluster.leader().await;
-    let (behind, client) = ((leader + 1) % 3, cluster.node(leader).client());
+    let (behind, client) = ((leader + 1) % 3, cluster.node(leader).client().with_timeout(PATIENCE));
     let applied = |cluster: &Cluster, place| cluster.node(place).status().replica.applied;
     assert_eq!(mark(&cluster.node(behind).client(), 1).await, Ok(1));
     cluster.nodes[behind].take().unwrap().shutdown().await;
-    let ahead = client.execute_with(Delivery::ExactlyOnce, Op::Mark(1)).await.unwrap().slot;
+    let ahead = soon("a reply", async {
+        loop {
+            match client.execute_with(Delivery::ExactlyOnce, Op::Mark(1)).await {
+                Err(ClientError::Rejected(_)) => {}
+                outcome => break outcome.unwrap().slot,
+            }
+        }
+    })
+    .await;
     cluster.network.isolate(id(behind));
     let machine = Marks { counts: [(1, 2)].into(), included: ahead.number(), ..Marks::default() };
     cluster.start_node(behind, machine).await;

@@ -155,18 +155,16 @@ mod tests {
                 assert!(quorums.is_accept_quorum(rest), "seed {seed}");
             }
             none += u64::from(atlas.spent.is_empty());
-            let mut harms = Vec::new();
+            let mut lies = std::collections::BTreeSet::new();
             for (at, id, fault) in &atlas.faults {
                 assert!(*at <= end && (1..=options.replicas).contains(&id.number()));
                 let costs = !matches!(fault.harm(), Harm::Passing | Harm::Loss);
                 assert!(!costs || atlas.spent.contains(id), "seed {seed}: {fault:?}");
-                if costs && !harms.contains(&fault.harm()) {
-                    harms.push(fault.harm());
-                }
+                lies.extend(costs.then_some(fault.harm() == Harm::Amnesia));
                 let name = format!("{fault:?}");
                 seen.insert(name.split('(').next().map(str::to_owned));
             }
-            assert!(harms.len() <= 1, "seed {seed}: damage or lies");
+            assert!(lies.len() <= 1, "seed {seed}: damage or lies");
         }
         assert_eq!(seen.len(), 14, "{seen:?}");
         assert!(none > 2000, "most runs keep all: {none}");

@@ -182,11 +182,11 @@ impl Cluster {
         core.without(forgotten)
     }
 
-    /// Whether a replica lost something of its log, or may find so when it starts. Until it has that again it may
+    /// Whether a replica lost something of its log, or may find so when it reads there. Until it has that again it may
     /// answer no Prepare, or doubt a slot: the others have to be a quorum without it (protocol.md §19).
     fn may_lack(&self, id: ReplicaId) -> bool {
         match self.status(id) {
-            Some(status) => status.repairing.is_some(),
+            Some(status) => status.repairing.is_some() || self.check.has_rotted_unseen(id),
             None => self.check.has_rotted(id),
         }
     }

@@ -152,6 +152,9 @@ fn a_proposer_outbids_what_refused_it() {
     proposer.on_reject(Reject { refused: first, promised: ballot(7, 3) });
     proposer.on_reject(Reject { refused: first, promised: ballot(6, 2) });
     assert_eq!(begin(&mut proposer).ballot, ballot(8, 1));
+    let mut register = Register::make(1);
+    register.on_reject(Reject { refused: first, promised: ballot(7, 3) });
+    assert_eq!(register.begin().ballot, ballot(8, 1));
 }
 
 /// **C1** A register proposes, at each of its ballots once, the change of the value of the highest

@@ -377,7 +377,7 @@ fn with_priority(own: u16, priority: u8) -> Bed {
 }
 
 /// **E10** A replica whose election timer is due, while a connected and quorum-connected voter says a
-/// higher priority or has trimmed a slot that this replica lacks, gives way to it once: it waits for one more `election_jitter`.
+/// higher priority or is known to have trimmed a slot that this replica lacks, gives way to it once: it waits for one more `election_jitter`.
 #[test]
 fn e10_who_is_preferred_campaigns_first() {
     let campaigns_after = |own: u8, other: u8, connectivity: Connectivity| {

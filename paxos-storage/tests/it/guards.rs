@@ -13,7 +13,26 @@ use crate::support::{
     DIR, Open, accepted, ballot, facts, format, newest_segment, open, small, value,
 };
 
-/// Mutant `successor-that-disagrees-followed`: the last records of a segment that a later life took
+/// Mutant `successor-that-disagrees-followed`: files of two copies of a directory are mixed, which went different
+/// ways. Each is whole by itself.
+#[test]
+fn a_segment_of_another_history_is_refused() {
+    let history = |round| {
+        let fs = SimFs::new();
+        let mut log = open(&fs).unwrap();
+        log.write(vec![accepted(1, round, value(round, 9))]).unwrap();
+        let voted_in = newest_segment(&fs);
+        fs.kill();
+        drop(open(&fs).unwrap());
+        (fs, voted_in)
+    };
+    let ((fs, path), (other, _)) = (history(1), history(2));
+    fs.replace(&path, other.contents(&path).unwrap());
+    let Err(error) = open(&fs) else { panic!("it starts with a vote that it never cast") };
+    assert!(error.to_string().contains("names another end"), "{error}");
+}
+
+/// The last records of a segment that a later life took
 /// over are vouched for by nothing in it; the next segment's header alone says where they end.
 #[test]
 fn no_flip_in_a_segment_that_was_taken_over_goes_unnoticed() {

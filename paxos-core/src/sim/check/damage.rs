@@ -27,6 +27,10 @@ pub(super) struct Held {
     refused: bool,
     /// What it said to be lost, and was not recorded since.
     pub(super) lost: BTreeSet<Slot>,
+    /// A bit rotted since its start.
+    has_rotted: bool,
+    /// A read found damage, of which the next start will tell.
+    is_found_damaged: bool,
 }
 
 impl Held {
@@ -62,6 +66,13 @@ impl Held {
         self.chosen.get(&slot)
     }
 
+    /// Whether a start may call a slot lost without a new cause: it was so before; or it is empty, and may have stood in a
+    /// hole that is not mended yet.
+    pub(super) fn may_call_lost(&self, slot: Slot) -> bool {
+        let is_empty = !self.votes.contains_key(&slot) && !self.chosen.contains_key(&slot);
+        self.lost.contains(&slot) || is_empty && self.lost.last().is_some_and(|last| *last < slot)
+    }
+
     fn saw(&mut self, value: &Value) {
         if let Value::Batch(batch) = value {
             self.clock = self.clock.max(batch.clock());
@@ -79,8 +90,8 @@ impl Held {
             peers: recovered.peers.iter().copied().collect(),
             clock: recovered.clock,
             trimmed: recovered.trimmed,
-            refused: false,
             lost: recovered.lost.iter().copied().collect(),
+            ..Self::default()
         };
     }
 
@@ -160,7 +171,9 @@ impl Check {
 
     /// A fault was ordered for a replica's disk.
     pub fn disk_struck(&mut self, id: ReplicaId, harm: Harm) {
-        self.replica(id).harms.insert(harm);
+        let replica = self.replica(id);
+        replica.harms.insert(harm);
+        replica.held.has_rotted |= harm == Harm::Loss;
     }
 
     /// Whether a fault was ordered for a replica's disk.
@@ -172,12 +185,18 @@ impl Check {
     pub fn does_any_lack(&self, but: ReplicaId) -> bool {
         let own = place_of(but);
         let mut replicas = self.replicas.iter().enumerate();
-        replicas.any(|(place, replica)| place != own && !replica.held.lost.is_empty())
+        let lacks = |held: &Held| held.is_found_damaged || !held.lost.is_empty();
+        replicas.any(|(place, replica)| place != own && lacks(&replica.held))
     }
 
     /// Whether a bit of a replica's log ever rotted.
     pub fn has_rotted(&self, id: ReplicaId) -> bool {
         self.replicas[usize::from(id.number()) - 1].harms.contains(&Harm::Loss)
+    }
+
+    /// Whether one did since the replica last read all of it.
+    pub fn has_rotted_unseen(&self, id: ReplicaId) -> bool {
+        self.replicas[place_of(id)].held.has_rotted
     }
 
     /// Whether a replica lost its memory in a way that its peers notice.
@@ -226,6 +245,8 @@ impl Check {
             | StorageError::AlreadyOpen { .. }
             | StorageError::Poisoned => false,
         };
+        replica.held.is_found_damaged |=
+            replica.held.has_rotted && matches!(error, StorageError::Corrupt { .. });
         replica.gone |= match error {
             StorageError::Io { .. } | StorageError::Poisoned => false,
             // The next start finds out what is lost.

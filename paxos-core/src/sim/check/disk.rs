@@ -195,7 +195,7 @@ impl Check {
         let (committed, life) = (replica.durable_committed, replica.life);
         let wiped = replica.wiped;
         let missing = replica.held.forgotten(recovered, &replica.harms);
-        let is_known = |slot: &Slot| replica.held.lost.contains(slot);
+        let is_known = |slot: &Slot| replica.held.may_call_lost(*slot);
         let explained = !replica.harms.is_empty() || recovered.lost.iter().all(is_known);
         self.require(explained, Invariant::DamageNamed, || {
             format!("{by} calls slots lost without a cause: {:?}", recovered.lost)

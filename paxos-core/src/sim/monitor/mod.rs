@@ -117,7 +117,7 @@ struct Memory {
     asked: BTreeSet<Ballot>,
     /// Proposals that were delivered, by slot and ballot.
     heard: BTreeSet<(u64, Ballot)>,
-    /// Ballots of which a proposal came before the life of its sender was on record: it waits, or was dropped (D5).
+    /// Ballots whose last proposal came before the life of its sender was on record: it waits, or was dropped (D5).
     waiting: BTreeSet<Ballot>,
     /// Watermarks that were delivered.
     watermarks: BTreeMap<Ballot, u64>,
@@ -402,7 +402,11 @@ impl Monitor {
             }
             Message::Accept { ballot, committed, first, values } => {
                 receiver.heard(ballot, first, values.len() as u64);
-                receiver.memory.waiting.extend((!heard).then_some(ballot));
+                if heard {
+                    receiver.memory.waiting.remove(&ballot);
+                } else {
+                    receiver.memory.waiting.insert(ballot);
+                }
                 receiver.watermark(ballot, committed);
             }
             Message::Accepted { ballot, first, last } => {

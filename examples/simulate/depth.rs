@@ -75,9 +75,10 @@ mod tests {
         assert_pass(42_020_293);
     }
 
-    /// The simulator flipped a bit in the last copy of a value, while the holder of the other was down over its own.
+    /// The simulator flipped a bit in each of the two copies of a value.
     #[test]
-    fn nothing_rots_while_damage_that_was_found_is_not_mended() {
+    fn no_slot_rots_twice() {
+        assert_eq!(Depth::Log.run(41_064_645, &Limits::default()).violation, None);
         assert_pass(42_035_581);
     }
 

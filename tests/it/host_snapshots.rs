@@ -446,3 +446,21 @@ async fn p35_no_snapshot_is_made_of_a_machine_that_is_ahead_of_the_log() {
     until("the rest", || applied(&cluster, behind) >= ahead).await;
     assert!(soon("a snapshot", cluster.node(behind).snapshot()).await.unwrap().slot >= ahead);
 }
+
+/// S5: a machine that keeps its state is given no slot again, and its node still learns from them what was applied.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sessions_survive_beside_a_machine_that_keeps_its_state() {
+    let mut cluster = Cluster::with(1, on_demand()).await;
+    let kept = Arc::new(Kept::default());
+    for request in 1..=2 {
+        soon("the end", cluster.nodes[0].take().unwrap().shutdown()).await;
+        cluster.start_keeping(&kept).await;
+        let client = cluster.node(0).client().with_timeout(PATIENCE);
+        client.open_session(SessionId::new(77), Duration::from_secs(3600)).await.unwrap();
+        for before in 1..request {
+            let again = attempt(&client, before).await;
+            assert!(matches!(again, Err(ClientError::ReplyNotKept { .. })), "{again:?}");
+        }
+        assert_eq!(attempt(&client, request).await, Ok(request));
+    }
+}

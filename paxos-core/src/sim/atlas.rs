@@ -4,7 +4,7 @@
 //! Invariants: what may cost a replica its disk (damage, a lie, an old copy) strikes only so many
 //! replicas that the others contain a prepare and an accept quorum, so that every chosen value has
 //! a good copy and the cluster can go on; faults that pass may strike all of them, and so may one flipped
-//! bit in each log, which leaves other copies of every record; a run has damage or lies, never both,
+//! bit in each log, never in two copies of one slot; a run has damage or lies, never both,
 //! because a lie may hide damage.
 //! Source: the fault atlas of `TigerBeetle`'s simulated storage.
 

@@ -114,6 +114,12 @@ pub trait CrashStorage: Storage + Debug {
         false
     }
 
+    /// The slot whose value [`DiskFault::Rot`] would take with these draws, if any: the simulator lets no slot rot twice.
+    fn would_rot(&self, rng: Rng) -> Option<Slot> {
+        let _ = rng;
+        None
+    }
+
     /// Ends what can end: there is space, every call is quick and succeeds, nobody lies. Damage
     /// stays.
     fn calm(&mut self) {}

@@ -72,6 +72,14 @@ impl Cluster {
         } else {
             self.rng.fork()
         };
+        if fault == DiskFault::Rot
+            && let Some(slot) = self.node(id).storage.would_rot(rng.clone())
+        {
+            if self.trouble.rotted.contains(&slot) {
+                return;
+            }
+            self.trouble.rotted.push(slot);
+        }
         if !self.node_mut(id).storage.inject(fault, &mut rng) {
             return;
         }

@@ -13,7 +13,7 @@ use super::disk::{DiskFault, Harm};
 use super::fault::{Ambush, Blow, Cue, Fact, Fault, FaultKind, Side, Target};
 use super::host::Stimulus;
 use super::node::Directory;
-use crate::ids::ReplicaId;
+use crate::ids::{ReplicaId, Slot};
 use crate::membership::Membership;
 use crate::output::{Halt, Role};
 use crate::quorum::VoterSet;
@@ -36,6 +36,8 @@ pub(super) struct Trouble {
     pub(super) doomed: VoterSet,
     /// A bit of some log was flipped: what is lost by that the others have to know.
     rotten: bool,
+    /// The slots of which that took a copy.
+    pub(super) rotted: Vec<Slot>,
 }
 
 /// The place of a replica: its number less one, as the voters are numbered from 1.

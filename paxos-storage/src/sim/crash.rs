@@ -19,6 +19,7 @@ use paxos_core::port::{
 use paxos_core::sim::{CrashStorage, DiskFault, Rng};
 
 use super::{SECTOR_LEN, SimFs, SimOp};
+use crate::layout::{Kind, SEGMENT_HEADER_LEN, SegmentHead, take_record};
 use crate::snapshots::SNAPSHOTS_DIR;
 use crate::{SEGMENT_BYTES_MIN, SNAPSHOT_BLOCK_BYTES_MIN, Wal, WalOptions};
 
@@ -158,16 +159,21 @@ impl SimWal {
     }
 
     fn rot(&self, snapshots: bool, rng: &mut Rng) -> bool {
+        let Some((path, byte)) = self.draw_byte(snapshots, rng) else { return false };
+        self.fs.rot(path, byte, rng.below(8) as u8);
+        true
+    }
+
+    fn draw_byte(&self, snapshots: bool, rng: &mut Rng) -> Option<(PathBuf, usize)> {
         let meta = PathBuf::from(DIR).join("META");
         if rng.chance(100)
             && let Some(bytes) = self.fs.contents(&meta)
         {
-            self.fs.rot(meta, rng.below(bytes.len() as u64) as usize, rng.below(8) as u8);
-            return true;
+            return Some((meta, rng.below(bytes.len() as u64) as usize));
         }
         let targets = if snapshots { self.victims(rng) } else { self.targets() };
         if targets.is_empty() {
-            return false;
+            return None;
         }
         let (mut target, mut first) = (rng.pick(&targets), 0);
         if let Some(newest) = targets.last()
@@ -178,8 +184,7 @@ impl SimWal {
             (target, first) = (newest, newest.bytes.len().saturating_sub(NEWEST_BYTES));
         }
         let byte = rng.between(first as u64, target.bytes.len() as u64 - 1) as usize;
-        self.fs.rot(&target.path, byte, rng.below(8) as u8);
-        true
+        Some((target.path.clone(), byte))
     }
 
     /// A write is missing where it belongs, and lies over something else if it went astray.
@@ -297,6 +302,22 @@ impl CrashStorage for SimWal {
 
     fn blank(&self, format: Format) -> Box<dyn CrashStorage> {
         Box::new(Self::new(format))
+    }
+
+    fn would_rot(&self, mut rng: Rng) -> Option<Slot> {
+        // Every fault begins with this draw.
+        rng.below(NEXT_CALLS);
+        let (path, byte) = self.draw_byte(false, &mut rng)?;
+        let bytes = self.fs.contents(&path)?;
+        let salt = SegmentHead::decode(&bytes).ok()?.salt();
+        let (mut end, mut struck) = (SEGMENT_HEADER_LEN as usize, None);
+        while end <= byte {
+            let record = take_record(&bytes[end..], salt)?;
+            end += record.len();
+            let has_value = matches!(record.head.kind, Kind::Accepted | Kind::Chosen);
+            struck = has_value.then(|| Slot::new(record.head.slot));
+        }
+        struck
     }
 
     fn inject(&mut self, fault: DiskFault, rng: &mut Rng) -> bool {

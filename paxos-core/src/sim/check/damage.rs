@@ -29,8 +29,6 @@ pub(super) struct Held {
     pub(super) lost: BTreeSet<Slot>,
     /// A bit rotted since its start.
     has_rotted: bool,
-    /// A read found damage, of which the next start will tell.
-    is_found_damaged: bool,
 }
 
 impl Held {
@@ -185,8 +183,7 @@ impl Check {
     pub fn does_any_lack(&self, but: ReplicaId) -> bool {
         let own = place_of(but);
         let mut replicas = self.replicas.iter().enumerate();
-        let lacks = |held: &Held| held.is_found_damaged || !held.lost.is_empty();
-        replicas.any(|(place, replica)| place != own && lacks(&replica.held))
+        replicas.any(|(place, replica)| place != own && !replica.held.lost.is_empty())
     }
 
     /// Whether a bit of a replica's log ever rotted.
@@ -245,8 +242,6 @@ impl Check {
             | StorageError::AlreadyOpen { .. }
             | StorageError::Poisoned => false,
         };
-        replica.held.is_found_damaged |=
-            replica.held.has_rotted && matches!(error, StorageError::Corrupt { .. });
         replica.gone |= match error {
             StorageError::Io { .. } | StorageError::Poisoned => false,
             // The next start finds out what is lost.

@@ -360,12 +360,12 @@ pub(crate) const WORLDS: &[World] = &[
                     links: &[],
                     ..ONE_CHANGE
                 },
-                end: End::Cut(10_000_000),
+                end: End::Whole(1_711_819),
             },
             Part {
                 name: "a candidate that fetches what new voters report",
                 scope: Scope { turns: &[2, 0], links: FETCHING, ..ONE_CHANGE },
-                end: End::Cut(10_000_000),
+                end: End::Whole(962_435),
             },
             Part {
                 name: "other voters, candidates in any order",

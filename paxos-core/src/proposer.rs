@@ -41,8 +41,14 @@ impl Proposer {
         let mut proposer = self.clone();
         match &mut proposer {
             Self::Preparing(campaign) => campaign.written = campaign.written.since(proved),
-            Self::Leading(reign) if !changes => reign.promises.forget_who(),
-            Self::Idle | Self::Leading(_) => {}
+            Self::Leading(reign) => {
+                // It goes with a timer.
+                reign.watched = None;
+                if !changes {
+                    reign.promises.forget_who();
+                }
+            }
+            Self::Idle => {}
         }
         proposer
     }
@@ -328,6 +334,11 @@ impl Reign {
         let may_refuse = roster.longest_lease().is_some();
         // Whoever lost a vote in the next slot leaves it open until others say more.
         self.is_behind(committed) || may_refuse && !self.promises.cover(committed.next(), here)
+    }
+
+    /// Progress is measured from this prefix on.
+    pub(crate) fn watch(&mut self, committed: Slot) {
+        self.watched = Some(committed);
     }
 
     /// Looks at the progress of a reign that waits; returns whether there is none.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use paxos::core::port::ClientLink;
 use paxos::{
-    ClientError, ClusterId, Config, ConnectError, Consistency, Delivery, MemoryNetwork,
-    NodeOptions, Rejection, RemoteClient, RemoteOptions, ReplicaId, ServeOptions, Serving, Slot,
-    Uncertainty,
+    Bytes, ClientError, ClusterId, CodecError, CommandCodec, Config, ConnectError, Consistency,
+    Delivery, Encoded, MemoryNetwork, Node, NodeOptions, Postcard, Rejection, RemoteClient,
+    RemoteOptions, ReplicaId, ServeOptions, Serving, Slot, Uncertainty,
 };
 
 use crate::remote_link::{PipeLink, Pipes};
@@ -54,6 +54,24 @@ impl Served {
 
     fn network(&self) -> &MemoryNetwork {
         &self.cluster.network
+    }
+}
+
+/// The codec of a release that knows no weights.
+struct Weightless;
+
+impl CommandCodec<Op> for Weightless {
+    fn encode(&self, command: &Op) -> Result<Bytes, CodecError> {
+        Postcard.encode(command)
+    }
+
+    fn decode(&self, encoded: Encoded<'_>) -> Result<Op, CodecError> {
+        let command: Op = Postcard.decode(encoded)?;
+        if matches!(command, Op::Weight(_)) {
+            Err(CodecError("unheard of".to_owned()))
+        } else {
+            Ok(command)
+        }
     }
 }
 
@@ -223,14 +241,15 @@ async fn c4_what_one_node_may_have_proposed_is_not_called_rejected_by_the_next()
     assert_eq!(remote_mark(&client, 1).await, Ok(1));
     served.network().isolate(id(leader));
     let before = served.serving[leader].status().requests;
-    let sent = tokio::spawn(async move { client.execute(Op::Weight(vec![0; 5000])).await });
+    let sent = tokio::spawn(async move { client.execute(Op::Weight(Vec::new())).await });
     until("it is taken", || served.serving[leader].status().requests > before).await;
     drop(served.pipes.listener(id(leader)));
     served.pipes.cut();
-    // The only node that is reached from here on takes no command of that length.
+    // The only node that is reached from here on does not read that command.
     served.cluster.nodes[other].take().unwrap().shutdown().await;
-    served.cluster.config.batch_bytes_max = 5010;
-    served.cluster.start_node(other, Marks::default()).await;
+    let builder = Node::builder().storage(served.cluster.storages[other].clone());
+    let builder = builder.transport(served.network().transport(id(other))).codec(Weightless);
+    served.cluster.nodes[other] = Some(builder.start(Marks::default()).await.unwrap());
     let _serving = served.serve(other, ServeOptions::default());
     let outcome = soon("an end", sent).await.unwrap();
     assert!(matches!(outcome, Err(ClientError::Unknown(_))), "{outcome:?}");

@@ -464,3 +464,31 @@ async fn sessions_survive_beside_a_machine_that_keeps_its_state() {
         assert_eq!(attempt(&client, request).await, Ok(request));
     }
 }
+
+/// r35: the installation of a snapshot raced with applying (openraft). One peer sends its snapshot, and while that is
+/// restored the other one sends the same slots from its log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn r35_what_comes_from_a_log_during_a_restore_is_not_applied_again() {
+    let mut cluster = Cluster::with(3, on_demand()).await;
+    soon("the end", cluster.nodes[2].take().unwrap().shutdown()).await;
+    // Outside a session, which would hide it.
+    let client = cluster.node(0).client().with_timeout(PATIENCE);
+    for name in 1..=3 {
+        let ask = || client.execute_with(Delivery::AtMostOnce, Op::Mark(name));
+        soon("a slot", async { while ask().await.is_err() {} }).await;
+    }
+    let last = soon("a snapshot", cluster.node(0).snapshot()).await.unwrap().slot;
+    until("a trimmed log", || trimmed(cluster.node(0)) >= last).await;
+    let kept = Arc::new(Kept::default());
+    let gate = kept.restore_gate.lock().await;
+    cluster.network.cut(id(1), id(2));
+    cluster.start_node(2, machine(&kept)).await;
+    until("a restore", || kept.restoring.load(Ordering::SeqCst)).await;
+    cluster.network.heal();
+    let status = || cluster.node(2).status().replica;
+    until("the log", || status().slots_being_applied > 1).await;
+    drop(gate);
+    assert_eq!(mark(&cluster.node(2).client(), 0).await, Ok(1));
+    let given = kept.slots.lock().unwrap();
+    assert!(given.iter().all(|slot| *slot > last), "{given:?} after a snapshot of {last}");
+}

@@ -55,6 +55,9 @@ pub(crate) struct Kept {
     pub(crate) astray: AtomicBool,
     /// It cannot be restored from snapshots above this slot, if it is not zero.
     pub(crate) readable: AtomicU64,
+    /// Whether it began to be restored, and what it waits for then.
+    pub(crate) restoring: AtomicBool,
+    pub(crate) restore_gate: tokio::sync::Mutex<()>,
 }
 
 #[async_trait]
@@ -124,6 +127,8 @@ impl StateMachine for Marks {
         while let Some(piece) = from.next().await {
             bytes.extend_from_slice(&piece.map_err(SnapshotError::Io)?);
         }
+        self.kept.restoring.store(true, Ordering::SeqCst);
+        drop(self.kept.restore_gate.lock().await);
         let readable = self.kept.readable.load(Ordering::SeqCst);
         if readable > 0 && slot.number() > readable {
             // Whoever goes on from here goes astray.

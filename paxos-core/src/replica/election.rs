@@ -277,8 +277,11 @@ impl Replica {
             unreachable!("only a campaign is won");
         };
         self.counters.elections_won += 1;
-        let reign = campaign.into_reign();
+        let mut reign = campaign.into_reign();
         let committed = self.learner.committed();
+        if reign.is_behind(committed) {
+            reign.watch(committed);
+        }
         let (overtaken, behind) = (reign.is_overtaken(committed), reign.is_behind(committed));
         self.proposer = Proposer::Leading(reign);
         if overtaken {

@@ -155,7 +155,7 @@ mod tests {
                 assert!(quorums.is_accept_quorum(rest), "seed {seed}");
             }
             none += u64::from(atlas.spent.is_empty());
-            let mut lies = std::collections::BTreeSet::new();
+            let mut lies = BTreeSet::new();
             for (at, id, fault) in &atlas.faults {
                 assert!(*at <= end && (1..=options.replicas).contains(&id.number()));
                 let costs = !matches!(fault.harm(), Harm::Passing | Harm::Loss);

@@ -109,7 +109,7 @@ impl Cluster {
     /// again. Only where every peer remembers the life that is taken away: one that never heard of
     /// it cannot refuse the copy. One that is down may have begun lives that nobody heard of.
     fn roll_back(&mut self, id: ReplicaId) {
-        if !self.node(id).is_up() || !self.is_known(id) {
+        if !self.node(id).is_up() || !self.is_known(id) || !self.asks_others(id) {
             return;
         }
         self.crash(id);

@@ -382,7 +382,7 @@ impl Cluster {
     }
 
     /// Whether a replica that begins anew, with the first members, would have to ask one that forgot nothing.
-    fn asks_others(&self, id: ReplicaId) -> bool {
+    pub(super) fn asks_others(&self, id: ReplicaId) -> bool {
         let founders = &self.format.membership;
         let forgets = |other| other == id || self.is_wiped(other);
         let (alone, quorums) = (founders.voters_where(forgets), founders.quorums());

@@ -494,3 +494,19 @@ fn one_absurd_number_is_enough() {
         assert_eq!(bed.replica.counters().dropped_absurd, before + 1, "{text}");
     }
 }
+
+/// Mutant `stuck-leader-waits-twice`: the first look at its progress had nothing to compare with.
+#[test]
+fn a_leader_that_gets_no_nearer_to_a_reported_prefix_steps_down_within_one_timeout() {
+    let (mut bed, config) = (Bed::new(1, 3), Config::default());
+    let own = bed.campaign(&[2, 3]);
+    bed.sync();
+    bed.receive(id(2), promise(own, 1, slot(9), Vec::new()));
+    assert_eq!(bed.role(), Role::Leader);
+    let end = bed.now.after(config.election_timeout + config.election_jitter);
+    while bed.now < end {
+        bed.pass(config.heartbeat_interval);
+        bed.hear(&[3], |_, _| {});
+    }
+    assert_ne!(bed.role(), Role::Leader);
+}

@@ -21,6 +21,8 @@ fn a_segment_of_another_history_is_refused() {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
         log.write(vec![accepted(1, round, value(round, 9))]).unwrap();
+        // The start that follows leaves in place what a later write vouches for.
+        log.write(vec![accepted(2, round, value(round, 9))]).unwrap();
         let voted_in = newest_segment(&fs);
         fs.kill();
         drop(open(&fs).unwrap());

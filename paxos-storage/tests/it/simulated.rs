@@ -85,3 +85,16 @@ fn who_joined_later_holds_a_copy() {
 fn what_was_dropped_unread_sets_no_clock() {
     assert_eq!(run(41_017_102).violation, None);
 }
+
+/// A leader had the promise of one that was far ahead, and then gone for good. It waited for that prefix for two election
+/// timeouts, where protocol.md §8 says one.
+#[test]
+fn a_leader_that_is_stuck_makes_way_in_time() {
+    assert_eq!(run(41_143_066).violation, None);
+}
+
+/// The simulator put back a copy from when its replica was a quorum alone: nobody is asked who could refuse it.
+#[test]
+fn no_copy_is_put_back_that_needs_nobody() {
+    assert_eq!(run(41_108_131).violation, None);
+}

@@ -10,9 +10,9 @@ use paxos_core::ids::{GroupId, Slot};
 use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 
 /// The version of these frames.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 /// The bytes of a frame around those of a chunk.
-pub(crate) const CHUNK_HEAD_LEN: usize = 52;
+pub(crate) const CHUNK_HEAD_LEN: usize = 56;
 
 /// Which snapshot: replicas that applied the same log name equal images alike.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -83,6 +83,7 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
         SnapshotFrame::Chunk { name, offset, bytes } => {
             put_name(&mut head, name);
             head.put_u64_le(*offset);
+            head.put_u32_le(u32::try_from(bytes.len()).expect("no more than a Read asked for"));
             // Both ends do this between two heartbeats, so it has to be quick. The whole image has a digest.
             head.put_u32_le(crc32c::crc32c(bytes));
             return vec![head.freeze(), bytes.clone()];
@@ -120,9 +121,10 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> 
         }
         5 => {
             let (name, offset) = (name(rest)?, number(rest)?);
-            let check = u32::from_le_bytes(take(rest)?);
+            let (len, check) = (u32::from_le_bytes(take(rest)?), u32::from_le_bytes(take(rest)?));
             let bytes = core::mem::take(rest);
-            if crc32c::crc32c(&bytes) != check {
+            // The checksum alone does not say where the bytes end: zeros can leave it as it is.
+            if bytes.len() != len as usize || crc32c::crc32c(&bytes) != check {
                 return None;
             }
             SnapshotFrame::Chunk { name, offset, bytes }
@@ -195,6 +197,19 @@ mod tests {
         }
     }
 
+    /// Found by fuzzing: after four bytes of ones a CRC-32C is the same whatever zeros follow.
+    #[test]
+    fn zeros_that_the_checksum_does_not_see_are_no_part_of_a_chunk() {
+        let (group, image) = (GroupId::new(6), Bytes::from_static(b"\xff\xff\xff\xff\0\0"));
+        assert_eq!(crc32c::crc32c(&image), crc32c::crc32c(&image[..4]));
+        let name = Name { slot: Slot::new(7), digest: ImageDigest(1) };
+        let chunk = SnapshotFrame::Chunk { name, offset: 5, bytes: image };
+        let bytes = Bytes::from(encode(group, &chunk).concat());
+        assert_eq!(decode(group, bytes.clone()), Some(chunk));
+        assert_eq!(decode(group, bytes.slice(..bytes.len() - 1)), None);
+        assert_eq!(decode(group, [&bytes[..], &[0]].concat().into()), None);
+    }
+
     #[test]
     fn a_corrupt_chunk_is_no_frame() {
         let group = GroupId::new(6);
@@ -202,7 +217,7 @@ mod tests {
         let chunks = encode(group, &chunk);
         assert_eq!(chunks[0].len(), CHUNK_HEAD_LEN);
         let bytes = chunks.concat();
-        for place in CHUNK_HEAD_LEN - 4..bytes.len() {
+        for place in CHUNK_HEAD_LEN - 8..bytes.len() {
             let mut other = bytes.clone();
             other[place] ^= 4;
             assert_eq!(decode(group, other.into()), None, "byte {place}");

@@ -1,7 +1,7 @@
 //! Frames about snapshots between hosts: src/snapshot/frame.rs.
 //!
-//! The first byte says whether a chunk's checksum is made right first, which no fuzzer would guess. What
-//! decodes must encode to the same bytes, and must be refused in any other group.
+//! The first byte says whether a chunk's length and checksum are made right first, which no fuzzer would
+//! guess. What decodes must encode to the same bytes, and must be refused in any other group.
 
 use bytes::Bytes;
 use paxos_core::ids::GroupId;
@@ -32,10 +32,11 @@ pub(super) fn run(data: &[u8]) {
     assert_eq!(snapshot_frame::decode(GROUP, longer), None, "nothing may follow");
 }
 
-/// Gives a chunk the checksum of its bytes.
+/// Gives a chunk the length and the checksum of its bytes.
 fn sign(frame: &mut [u8]) {
     let Some((head, image)) = frame.split_at_mut_checked(CHUNK_HEAD_LEN) else {
         return;
     };
-    head[CHUNK_HEAD_LEN - 4..].copy_from_slice(&crc32c::crc32c(image).to_le_bytes());
+    let fields = [image.len() as u32, crc32c::crc32c(image)].map(u32::to_le_bytes);
+    head[CHUNK_HEAD_LEN - 8..].copy_from_slice(fields.as_flattened());
 }

@@ -38,43 +38,20 @@ struct Contents {
     bytes: Bytes,
     /// Of the bytes, once somebody has asked for it.
     digest: OnceLock<u128>,
-    /// What they say, once somebody has read it: a message to several is decoded once.
-    message: OnceLock<Message>,
+    /// What they say, if they are a message of the protocol: one to several is decoded once.
+    message: Option<Message>,
 }
 
 impl Sealed {
-    /// These bytes.
+    /// These bytes, which nobody reads on their way.
     pub fn new(bytes: Bytes) -> Self {
-        Self(Arc::new(Contents { bytes, digest: OnceLock::new(), message: OnceLock::new() }))
+        Self(Arc::new(Contents { bytes, digest: OnceLock::new(), message: None }))
     }
 
     /// The bytes.
     pub fn bytes(&self) -> &Bytes {
         &self.0.bytes
     }
-
-    /// The message that they are.
-    ///
-    /// # Panics
-    ///
-    /// If they are none that a replica encoded.
-    fn message(&self) -> &Message {
-        self.0.message.get_or_init(|| decode(&self.0.bytes))
-    }
-
-    /// The same for the last who has these bytes, without a copy.
-    fn into_message(self) -> Message {
-        match Arc::try_unwrap(self.0) {
-            Ok(Contents { bytes, message, .. }) => {
-                message.into_inner().unwrap_or_else(|| decode(&bytes))
-            }
-            Err(shared) => Self(shared).message().clone(),
-        }
-    }
-}
-
-fn decode(bytes: &Bytes) -> Message {
-    codec::decode(bytes.clone()).expect("what one replica encodes every replica decodes")
 }
 
 impl Hash for Sealed {
@@ -91,7 +68,7 @@ impl Hash for Sealed {
 /// A message on its way.
 #[derive(Clone, Debug, Hash)]
 pub enum Packet {
-    /// As bytes, to be decoded by the receiver.
+    /// As bytes, and as what they decode to.
     Encoded(Sealed),
     /// As it is, where speed matters more than the codec.
     Shared(Arc<Message>),
@@ -102,28 +79,22 @@ pub enum Packet {
 }
 
 impl Packet {
-    /// The message in it; none in what hosts say to each other.
+    /// A message as these bytes.
     ///
     /// # Panics
     ///
-    /// If the bytes are none that a replica encoded.
-    pub fn message(&self) -> Option<&Message> {
-        match self {
-            Self::Encoded(sealed) => Some(sealed.message()),
-            Self::Shared(message) => Some(message),
-            Self::Host(_) | Self::Snapshot(_) => None,
-        }
+    /// If they are none that a replica encoded.
+    pub fn encoded(bytes: Bytes) -> Self {
+        let message = codec::decode(bytes.clone());
+        let message = Some(message.expect("what one replica encodes every replica decodes"));
+        Self::Encoded(Sealed(Arc::new(Contents { bytes, digest: OnceLock::new(), message })))
     }
 
-    /// The same, to be given to a replica.
-    ///
-    /// # Panics
-    ///
-    /// If the bytes are none that a replica encoded.
-    pub fn into_message(self) -> Option<Message> {
+    /// The message in it; none in what hosts say to each other.
+    pub fn message(&self) -> Option<&Message> {
         match self {
-            Self::Encoded(sealed) => Some(sealed.into_message()),
-            Self::Shared(message) => Some(Arc::unwrap_or_clone(message)),
+            Self::Encoded(sealed) => sealed.0.message.as_ref(),
+            Self::Shared(message) => Some(message),
             Self::Host(_) | Self::Snapshot(_) => None,
         }
     }

@@ -7,7 +7,7 @@
 use core::fmt;
 use std::collections::{BTreeSet, VecDeque};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 
 use super::reply::Replies;
 use super::requests::{Requests, Run};
@@ -56,7 +56,7 @@ impl SessionTable {
     }
 
     fn put(&self, with_replies: bool) -> Bytes {
-        let mut out = BytesMut::new();
+        let mut out = Vec::new();
         out.put_u16_le(VERSION);
         out.put_u64_le(self.clock.millis());
         out.put_u64_le(self.due.millis());
@@ -84,7 +84,7 @@ impl SessionTable {
                 out.put_slice(reply);
             }
         }
-        out.freeze()
+        out.into()
     }
 
     /// Reads what [`SessionTable::encode`] wrote under the same bounds.
@@ -189,7 +189,7 @@ fn read_replies(
     Ok(replies)
 }
 
-fn put_len(out: &mut BytesMut, len: usize) {
+fn put_len(out: &mut Vec<u8>, len: usize) {
     out.put_u32_le(u32::try_from(len).expect("bounds are far below 4 Gi"));
 }
 

@@ -5,10 +5,9 @@
 //! before anybody else sees it.
 //! Invariant: events of equal time happen in the order in which they were queued.
 
-use core::cmp::Ordering;
 use core::time::Duration;
-use std::collections::BinaryHeap;
 
+use super::agenda::Agenda;
 use super::check::{Check, Invariant, Violation};
 use super::client::Client;
 use super::disk::{CrashStorage, SimDisk};
@@ -84,47 +83,12 @@ impl Due {
     }
 }
 
-#[derive(Debug)]
-struct Queued {
-    at: Time,
-    order: u64,
-    due: Due,
-}
-
-impl Queued {
-    const fn key(&self) -> (Time, u64) {
-        (self.at, self.order)
-    }
-}
-
-impl PartialEq for Queued {
-    fn eq(&self, other: &Self) -> bool {
-        self.key() == other.key()
-    }
-}
-
-impl Eq for Queued {}
-
-impl PartialOrd for Queued {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Queued {
-    /// The heap gives its greatest first, which is to be the earliest.
-    fn cmp(&self, other: &Self) -> Ordering {
-        other.key().cmp(&self.key())
-    }
-}
-
 /// A simulated cluster. Replicas are numbered from 1.
 #[derive(Debug)]
 pub struct Cluster {
     pub(super) options: Options,
     pub(super) now: Time,
-    queue: BinaryHeap<Queued>,
-    order: u64,
+    agenda: Agenda<Due>,
     pub(super) rng: Rng,
     pub(super) network: Network,
     pub(super) holds: Holds,
@@ -222,8 +186,7 @@ impl Cluster {
         }
         Self {
             now: Time::ZERO,
-            queue: BinaryHeap::new(),
-            order: 0,
+            agenda: Agenda::new(),
             network: Network::new(usize::from(places), rng.fork()),
             holds: Holds::default(),
             rng,
@@ -373,9 +336,7 @@ impl Cluster {
     }
 
     pub(super) fn queue(&mut self, at: Time, due: Due) {
-        let order = self.order;
-        self.order += 1;
-        self.queue.push(Queued { at, order, due });
+        self.agenda.put(at, due);
     }
 
     /// Lets a replica's process go on at once: what waited for it happens now, in its order.
@@ -389,12 +350,7 @@ impl Cluster {
 
     /// What waits for a replica's process up to one time waits up to another.
     pub(super) fn wait_until(&mut self, id: ReplicaId, before: Time, after: Time) {
-        let waits = |queued: &Queued| queued.at == before && queued.due.whose() == Some(id);
-        let mut queue = core::mem::take(&mut self.queue).into_vec();
-        for queued in queue.iter_mut().filter(|queued| waits(queued)) {
-            queued.at = after;
-        }
-        self.queue = queue.into();
+        self.agenda.shift(before, after, |due| due.whose() == Some(id));
     }
 
     /// Lets the next event happen; false if nothing is due up to `limit`, which is the time then,
@@ -403,11 +359,8 @@ impl Cluster {
         if self.check.violation().is_some() {
             return false;
         }
-        if self.queue.peek().is_none_or(|next| next.at > limit) {
+        let Some((at, due)) = self.agenda.take(limit) else {
             self.now = self.now.max(limit);
-            return false;
-        }
-        let Some(Queued { at, due, .. }) = self.queue.pop() else {
             return false;
         };
         self.now = self.now.max(at);

@@ -15,7 +15,7 @@ use crate::message::{Body, Message};
 use crate::output::{Glance, Halt, LoadTicket, Output, Recipients, Role};
 use crate::port::LoadRange;
 use crate::replica::Replica;
-use crate::trace::{Delivery, Event, Packet, Sealed};
+use crate::trace::{Delivery, Event, Packet};
 use crate::value::Value;
 use bytes::{Bytes, BytesMut};
 use core::time::Duration;
@@ -63,7 +63,7 @@ impl Cluster {
                 }
                 self.totals.delivered += 1;
                 self.log_with(id, || Event::Received { from, packet: packet.clone() });
-                self.deliver(id, from, packet);
+                self.deliver(id, from, &packet);
             }
             Due::Parcel { from, parcel, .. } => self.parcel(id, from, *parcel),
             Due::Snapshot(_, _, task) => self.snapshot_step(id, task),
@@ -181,9 +181,10 @@ impl Cluster {
 
     /// After a replica's outputs: looks at it, and starts its disk.
     pub(super) fn settle(&mut self, id: ReplicaId) {
-        let Some(glance) = self.glance(id) else {
+        let Some(process) = &self.node(id).process else {
             return;
         };
+        let glance = process.glance();
         self.check.observed(id, &glance);
         if glance.role == Role::Leader
             && let Some(until) = self.lease_of(id)
@@ -259,7 +260,7 @@ impl Cluster {
         };
         self.check_sent(from, single, &message);
         let packet = if self.options.codec {
-            Packet::Encoded(Sealed::new(join(codec::encode(&message))))
+            Packet::encoded(join(codec::encode(&message)))
         } else {
             Packet::Shared(Arc::new(message))
         };

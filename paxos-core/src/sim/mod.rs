@@ -9,10 +9,12 @@
 //! assert!(outcome.violation.is_none(), "{}", outcome.trace);
 //! ```
 
+mod agenda;
 mod atlas;
 mod batches;
 mod change;
 mod check;
+mod chronicle;
 mod client;
 mod cluster;
 mod diagram;

@@ -11,7 +11,6 @@ use super::fault::Cue;
 use super::host::{Act, Effect, Ending, Moment, Process, Stimulus, Tally};
 use super::kind::Kind;
 use super::node::Job;
-use crate::codec;
 use crate::durable::{Write, WriteBatch};
 use crate::ids::{ReplicaId, Slot};
 use crate::message::Body;
@@ -42,26 +41,22 @@ impl Leaving {
 
 impl Cluster {
     /// A packet arrives.
-    pub(super) fn deliver(&mut self, id: ReplicaId, from: ReplicaId, packet: Packet) {
-        if self.fleet.is_none() {
-            let Some(message) = packet.into_message() else { return };
-            self.check.heard(id, &message);
-            self.observe(|observer| observer.delivered(from, id, &message));
-            return self.input(id, |replica, now| replica.handle_message(from, message, now));
-        }
-        let (channel, bytes) = match packet {
-            Packet::Encoded(sealed) => {
-                let message = codec::decode(sealed.bytes().clone());
-                let message = message.expect("what one replica encodes every replica decodes");
-                self.check.heard(id, &message);
-                self.observe(|observer| observer.delivered(from, id, &message));
-                (Channel::Core, sealed.bytes().clone())
+    pub(super) fn deliver(&mut self, id: ReplicaId, from: ReplicaId, packet: &Packet) {
+        if let Some(message) = packet.message() {
+            self.check.heard(id, message);
+            self.observe(|observer| observer.delivered(from, id, message));
+            if self.fleet.is_none() {
+                return self
+                    .input(id, |replica, now| replica.handle_message(from, message.clone(), now));
             }
-            Packet::Host(sealed) => (Channel::Host, sealed.bytes().clone()),
-            Packet::Snapshot(sealed) => (Channel::Snapshot, sealed.bytes().clone()),
+        }
+        let (channel, sealed) = match packet {
+            Packet::Encoded(sealed) => (Channel::Core, sealed),
+            Packet::Host(sealed) => (Channel::Host, sealed),
+            Packet::Snapshot(sealed) => (Channel::Snapshot, sealed),
             Packet::Shared(_) => return,
         };
-        self.turn(id, Stimulus::Frame { from, channel, bytes });
+        self.turn(id, Stimulus::Frame { from, channel, bytes: sealed.bytes().clone() });
     }
 
     /// Gives a host its turn, and carries out what it did.
@@ -72,7 +67,7 @@ impl Cluster {
         let Some(Process::Host(host)) = &mut node.process else {
             return;
         };
-        let mut effects = Vec::new();
+        let mut effects = Vec::with_capacity(8);
         host.turn(stimulus, Moment { now, local, wall }, &mut effects);
         let glance = host.glance();
         let reign = glance.leader.filter(|_| glance.role == Role::Leader);
@@ -203,8 +198,8 @@ impl Cluster {
             };
             return Leaving { frame, packet, kind: None };
         }
-        let message = codec::decode(bytes.clone());
-        let message = message.expect("what one replica encodes every replica decodes");
+        let packet = Packet::encoded(bytes);
+        let message = packet.message().expect("it was just decoded");
         if let Body::Accept(accept) = &message.body {
             let mut slot = accept.first;
             for value in &accept.values {
@@ -212,9 +207,9 @@ impl Cluster {
                 slot = slot.next();
             }
         }
-        self.check_sent(from, Some(to), &message);
+        self.check_sent(from, Some(to), message);
         let kind = Some(Kind::of(&message.body));
-        Leaving { frame, packet: Packet::Encoded(Sealed::new(bytes)), kind }
+        Leaving { frame, packet, kind }
     }
 
     /// A leader proposes a value: its commands are those that clients asked for, each in one slot.

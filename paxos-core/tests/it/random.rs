@@ -157,6 +157,13 @@ fn assert_pass(seeds: &[u64]) {
     }
 }
 
+/// A leader stood still while another had a slot chosen, and dropped the news with the life that had sent it (D5). It
+/// proposed in that slot, in vain. The monitor held its clock against what was chosen there; V1 is of the slots before.
+#[test]
+fn a_stamp_is_held_against_earlier_slots_alone() {
+    assert_pass(&[95_653]);
+}
+
 /// An observer promised a candidate that never won and is gone. No leader makes way for an observer, and the observer
 /// followed nobody below its promise: it had no leader for as long as that one reigned.
 #[test]

@@ -230,7 +230,7 @@ impl Check {
             format!("{by} lost a proved vote in {lost:?}")
         });
         for vote in &recovered.votes {
-            let history = self.slots.get(&vote.slot);
+            let history = self.slots.get(vote.slot);
             let known = history.is_some_and(|history| {
                 let same = |(b, v): &(Ballot, Value)| *b == vote.ballot && *v == vote.value;
                 history.proposed.iter().any(same)

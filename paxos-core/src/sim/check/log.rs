@@ -123,7 +123,7 @@ impl Check {
 
     /// The state after this slot; every replica that was there had this one.
     pub fn state_at(&self, slot: Slot) -> u64 {
-        self.slots.get(&slot).and_then(|history| history.state).unwrap_or_default()
+        self.slots.get(slot).and_then(|history| history.state).unwrap_or_default()
     }
 
     /// A replica handed a value to its state machine.
@@ -140,7 +140,7 @@ impl Check {
         let state = next_state(replica.state, slot, value);
         replica.applied = slot;
         replica.state = state;
-        let common = *(self.slots.entry(slot).or_default().state).get_or_insert(state);
+        let common = *(self.slots.entry(slot, Default::default).state).get_or_insert(state);
         self.require(common == state, Invariant::EqualState, || {
             format!("{by} has another state than others after {slot}")
         });

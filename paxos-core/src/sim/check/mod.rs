@@ -27,6 +27,7 @@ pub use violation::{Invariant, Violation};
 
 use self::damage::Held;
 use self::grant::Grants;
+use super::chronicle::Chronicle;
 use crate::ballot::Ballot;
 use crate::durable::{Write, WriteSequence};
 use crate::ids::{ClientId, Epoch, Incarnation, LogClock, ReplicaId, RequestNumber, Slot};
@@ -135,7 +136,7 @@ pub struct Check {
     governs: Vec<(Slot, Arc<Membership>)>,
     /// Memberships that were chosen and govern nothing.
     voids: u64,
-    slots: BTreeMap<Slot, SlotHistory>,
+    slots: Chronicle<Slot, SlotHistory>,
     /// Every slot up to this one is chosen.
     chosen_prefix: Slot,
     /// The highest ballot at which anything in it was chosen first, and its highest clock.
@@ -159,7 +160,7 @@ impl Check {
         Self {
             governs: vec![(Slot::FIRST, Arc::new(first))],
             voids: 0,
-            slots: BTreeMap::new(),
+            slots: Chronicle::default(),
             chosen_prefix: Slot::ZERO,
             chosen_at: (None, LogClock::default()),
             known: Slot::ZERO,
@@ -192,7 +193,7 @@ impl Check {
 
     /// The last slot in which anything was ever proposed or voted for.
     pub fn last_slot(&self) -> Slot {
-        self.slots.last_key_value().map_or(Slot::ZERO, |(slot, _)| *slot)
+        self.slots.last_key().unwrap_or(Slot::ZERO)
     }
 
     /// Every slot up to this one is chosen.
@@ -202,7 +203,7 @@ impl Check {
 
     /// What is chosen in a slot.
     pub fn chosen(&self, slot: Slot) -> Option<&Value> {
-        self.slots.get(&slot)?.chosen.as_ref()
+        self.slots.get(slot)?.chosen.as_ref()
     }
 
     /// The highest slot in which a value is chosen.
@@ -250,7 +251,7 @@ impl Check {
 
     /// A ballot proposed a value: in an Accept, or in a vote.
     fn note_proposal(&mut self, slot: Slot, ballot: Ballot, value: &Value) -> bool {
-        let history = self.slots.entry(slot).or_default();
+        let history = self.slots.entry(slot, SlotHistory::default);
         let known = history.proposed.iter().find(|(b, _)| *b == ballot);
         if let Some((_, other)) = known {
             let same = other == value;
@@ -313,7 +314,7 @@ impl Check {
             return;
         }
         let voter = place_of(by);
-        let history = self.slots.entry(slot).or_default();
+        let history = self.slots.entry(slot, SlotHistory::default);
         let known = history.votes.iter().position(|vote| vote.ballot == ballot);
         let place = known.unwrap_or_else(|| {
             let (value, voters) = (value.clone(), VoterSet::EMPTY);
@@ -332,7 +333,7 @@ impl Check {
     }
 
     fn note_chosen(&mut self, slot: Slot, ballot: Ballot, value: &Value) {
-        let history = self.slots.entry(slot).or_default();
+        let history = self.slots.entry(slot, SlotHistory::default);
         if let Some(chosen) = &history.chosen {
             let same = chosen == value;
             self.require(same, Invariant::Agreement, || {
@@ -343,7 +344,7 @@ impl Check {
         history.chosen = Some(value.clone());
         history.chosen_at = Some(ballot);
         self.fresh.push((slot, ballot));
-        while let Some(next) = self.slots.get(&self.chosen_prefix.next())
+        while let Some(next) = self.slots.get(self.chosen_prefix.next())
             && let Some(chosen) = &next.chosen
         {
             let (ballot, clock) = self.chosen_at;

@@ -96,7 +96,7 @@ impl Check {
             let slot = entry.slot;
             match &entry.state {
                 SlotState::Accepted(at, value) => {
-                    let history = self.slots.get(&slot);
+                    let history = self.slots.get(slot);
                     let durable = history.is_some_and(|history| {
                         let mut votes = history.votes.iter();
                         votes.any(|vote| {
@@ -178,7 +178,7 @@ impl Check {
                     replica.durable_promised
                 };
                 (promised >= Some(ballot)).then(|| {
-                    let votes = self.slots.get(&slot).map(|history| &history.votes);
+                    let votes = self.slots.get(slot).map(|history| &history.votes);
                     let votes = votes.into_iter().flatten();
                     let below = votes.filter(|v| v.ballot < ballot && v.voters.contains(seat));
                     below.map(|vote| vote.ballot).max()
@@ -195,7 +195,7 @@ impl Check {
             quorums.is_prepare_quorum(set)
         };
         let chosen = self.chosen(slot) == Some(value);
-        let votes = self.slots.get(&slot).map(|history| &history.votes);
+        let votes = self.slots.get(slot).map(|history| &history.votes);
         let mut votes = votes.into_iter().flatten();
         let safe = chosen
             || permitted(None)
@@ -213,7 +213,7 @@ impl Check {
         let ballot = accepted.ballot;
         let mut slot = accepted.first;
         while slot <= accepted.last && self.violation.is_none() {
-            let history = self.slots.get(&slot);
+            let history = self.slots.get(slot);
             let durable = history.is_some_and(|history| {
                 let mut votes = history.votes.iter();
                 votes.any(|vote| vote.ballot == ballot && vote.voters.contains(seat))

@@ -16,18 +16,18 @@ impl Disk {
         self.votes
             .range((slot, Ballot::MIN)..(slot, ballot))
             .next_back()
-            .map(|(&(_, ballot), &value)| (ballot, value))
+            .map(|&((_, ballot), value)| (ballot, value))
     }
 
     /// Whether the value of `slot` can be read back: an earlier vote is replaced by a later one.
     pub(super) fn holds(&self, slot: u64, value: Value) -> bool {
         let last = self.vote_below(slot, Ballot::MAX);
-        self.chosen.contains_key(&slot) || last.is_some_and(|(_, voted)| voted == value)
+        self.chosen.contains(slot) || last.is_some_and(|(_, voted)| voted == value)
     }
 
     /// The highest slot with a vote below `ballot`.
     pub(super) fn last_slot_below(&self, ballot: Ballot) -> u64 {
-        self.votes.keys().rev().find(|(_, b)| *b < ballot).map_or(0, |(slot, _)| *slot)
+        self.votes.iter().rfind(|((_, b), _)| *b < ballot).map_or(0, |((slot, _), _)| *slot)
     }
 }
 
@@ -38,7 +38,7 @@ impl Replica {
             return;
         }
         for slot in (first..first + count).filter(|slot| *slot > self.memory.committed) {
-            self.memory.heard.insert((slot, ballot));
+            self.memory.heard.insert((slot, ballot), ());
         }
     }
 }
@@ -94,13 +94,13 @@ impl Monitor {
 
     /// Every vote above the recorded prefix is found again, or a higher one in its slot.
     fn votes_survived(&mut self, at: Acceptor, committed: u64, entries: &[Entry]) -> Judged {
-        for (&(slot, ballot), value) in
+        for &((slot, ballot), value) in
             self.replica(at).disk.votes.range((committed + 1, Ballot::MIN)..)
         {
             let found = entries.binary_search_by_key(&slot, |e| e.slot).ok().map(|i| entries[i]);
             let held = match found.map(|entry| entry.report) {
                 Some(Report::Accepted { ballot: b, value: v }) => {
-                    b > ballot || b == ballot && v == *value
+                    b > ballot || b == ballot && v == value
                 }
                 Some(Report::Chosen(_)) => true,
                 Some(Report::Unknown { up_to }) => up_to >= ballot,
@@ -118,11 +118,11 @@ impl Monitor {
         for entry in recovered.entries {
             match entry.report {
                 Report::Accepted { ballot, value } => {
-                    let old = self.replica(at).disk.votes.contains_key(&(entry.slot, ballot));
+                    let old = self.replica(at).disk.votes.contains((entry.slot, ballot));
                     if old {
                         continue;
                     }
-                    let asked = self.replica(at).memory.heard.contains(&(entry.slot, ballot));
+                    let asked = self.replica(at).memory.heard.contains((entry.slot, ballot));
                     require(asked || ballot.leader == at, Rule::A2, Invariant::S8, || {
                         format!("{at} recovers a vote in slot {} at {ballot}", entry.slot)
                     })?;
@@ -208,14 +208,14 @@ impl Monitor {
             // At one ballot it was the same value (A3).
             replica.memory.doubts.remove(&slot);
         }
-        if let Some(held) = replica.disk.votes.get(&(slot, ballot)) {
+        if let Some(held) = replica.disk.votes.get((slot, ballot)) {
             return require(*held == value, Rule::A3, Invariant::S4, || {
                 format!("{at} votes in slot {slot} at {ballot} for {value:?} after {held:?}")
             });
         }
         if ballot.leader != at {
             let committed = replica.memory.committed;
-            let asked = replica.memory.heard.contains(&(slot, ballot));
+            let asked = replica.memory.heard.contains((slot, ballot));
             require(asked || slot > committed, Rule::A5, Invariant::S13, || {
                 format!("{at} has committed {committed} and votes in slot {slot} at {ballot}")
             })?;
@@ -239,7 +239,7 @@ impl Monitor {
         if ballot.leader == at {
             self.propose(ballot, slot, value)?;
         }
-        let proposal = self.campaigns.get_mut(&ballot).and_then(|c| c.proposals.get_mut(&slot));
+        let proposal = self.campaigns.get_mut(&ballot).and_then(|c| c.proposals.get_mut(slot));
         let proposed = proposal.as_ref().map(|proposal| proposal.value);
         require(proposed.is_some(), Rule::A2, Invariant::S8, || {
             format!("{at} votes in slot {slot} at {ballot}, where nothing was proposed")
@@ -256,7 +256,7 @@ impl Monitor {
         disk.votes.insert((slot, ballot), value);
         disk.promised = disk.promised.max(Some(ballot));
         if chosen {
-            let first = *self.chosen.entry(slot).or_insert(value);
+            let first = *self.chosen.entry(slot, || value);
             require(first == value, Rule::Agreement, Invariant::S1, || {
                 format!("slot {slot} is chosen as {first:?}, and at {ballot} as {value:?}")
             })?;
@@ -337,7 +337,7 @@ impl Monitor {
         let disk = &self.replica(from).disk;
         for entry in entries {
             if let Report::Accepted { ballot: b, value } = entry.report {
-                let held = disk.votes.get(&(entry.slot, b));
+                let held = disk.votes.get((entry.slot, b));
                 require(held == Some(&value), Rule::D1, Invariant::S11, || {
                     format!("{from} names a vote in slot {} at {b}, not durable", entry.slot)
                 })?;
@@ -376,7 +376,7 @@ impl Monitor {
     ) -> Judged {
         let disk = &self.replica(from).disk;
         for slot in first..=last {
-            require(disk.votes.contains_key(&(slot, ballot)), Rule::D2, Invariant::S11, || {
+            require(disk.votes.contains((slot, ballot)), Rule::D2, Invariant::S11, || {
                 format!("{from} tells a vote in slot {slot} at {ballot}, not durable")
             })?;
         }

@@ -10,6 +10,7 @@ use super::Replica;
 use super::event::{Acceptor, Ballot, Entry, Life, Report, Value};
 use super::quorums::{Quorums, Set};
 use super::verdict::Rule;
+use crate::sim::chronicle::Chronicle;
 
 /// One attempt to lead.
 #[derive(Clone, Debug)]
@@ -20,7 +21,7 @@ pub(super) struct Campaign {
     pub(super) first: u64,
     pub(super) promisers: BTreeMap<Acceptor, Promiser>,
     pub(super) reign: Option<Reign>,
-    pub(super) proposals: BTreeMap<u64, Proposal>,
+    pub(super) proposals: Chronicle<u64, Proposal>,
     /// Slots of which a promise that came in the reign told the chosen value.
     told: BTreeSet<u64>,
     /// The slot whose chosen value, learned from elsewhere, is not the one that was proposed, or may be
@@ -183,7 +184,7 @@ impl Campaign {
             first,
             promisers: BTreeMap::new(),
             reign: None,
-            proposals: BTreeMap::new(),
+            proposals: Chronicle::default(),
             told: BTreeSet::new(),
             overruled: None,
         }

@@ -28,7 +28,7 @@ impl Replica {
     }
 
     fn has_chosen(&self, slot: u64) -> bool {
-        self.memory.known.contains(&slot) || self.disk.chosen.contains_key(&slot)
+        self.memory.known.contains(&slot) || self.disk.chosen.contains(slot)
     }
 
     /// L3: it was told that all proposals of some ballot up to `slot` are chosen, and accepted the
@@ -39,7 +39,7 @@ impl Replica {
                 && counts(ballot)
         };
         let all = (slot, Ballot::MIN)..=(slot, Ballot::MAX);
-        self.memory.heard.range(all.clone()).any(|(_, ballot)| marked(ballot))
+        self.memory.heard.range(all.clone()).any(|((_, ballot), ())| marked(ballot))
             || self.disk.votes.range(all).any(|((_, ballot), _)| marked(ballot))
     }
 }
@@ -47,7 +47,7 @@ impl Replica {
 impl Monitor {
     /// A value that is told, written or read back as chosen is so.
     pub(super) fn is_chosen(&mut self, at: Acceptor, slot: u64, value: Value) -> Judged {
-        let chosen = self.chosen.get(&slot).copied();
+        let chosen = self.chosen.get(slot).copied();
         require(chosen == Some(value), Rule::L4, Invariant::S1, || {
             format!("{at} holds {value:?} to be chosen in slot {slot}, which is {chosen:?}")
         })
@@ -98,7 +98,7 @@ impl Monitor {
     pub(super) fn left_surveyed(&mut self, from: Acceptor, committed: u64, highest: u64) -> Judged {
         self.claims_prefix(from, committed)?;
         let replica = self.replica(from);
-        let voted = replica.disk.votes.keys().next_back().map_or(0, |(slot, _)| *slot);
+        let voted = replica.disk.votes.last_key().map_or(0, |(slot, _)| slot);
         let known = if replica.is_voter() { voted.max(replica.disk.committed) } else { 0 };
         require(highest >= known, Rule::R11, Invariant::S15, || {
             format!("{from} names {highest} as its highest slot, and its disk holds {known}")
@@ -145,7 +145,7 @@ impl Monitor {
         if ballot.leader != to || Some(campaign.life) != life {
             return;
         }
-        for (_, proposal) in campaign.proposals.range_mut(first..=last.max(first)) {
+        for proposal in campaign.proposals.values_mut(first..=last.max(first)) {
             proposal.tally.insert(from);
         }
     }
@@ -165,7 +165,7 @@ impl Monitor {
                 self.learned(at, slot, value);
             }
             let rule = if is_followed { self.why_not(at, slot) } else { None };
-            let chosen = self.chosen.contains_key(&slot);
+            let chosen = self.chosen.contains(slot);
             require(chosen && rule.is_none(), rule.unwrap_or(Rule::L1), Invariant::S13, || {
                 let is = if chosen { "was not shown to be chosen" } else { "is not chosen" };
                 format!("{at} commits slot {slot}, which {is}")
@@ -198,9 +198,9 @@ impl Monitor {
         let quorums = &self.roll.governing(slot).membership.quorums;
         let mut rule = Rule::L3;
         for ballot in replica.memory.reigns.iter().rev() {
-            let proposal = self.campaigns.get(ballot).and_then(|c| c.proposals.get(&slot));
+            let proposal = self.campaigns.get(ballot).and_then(|c| c.proposals.get(slot));
             let Some(proposal) = proposal else { continue };
-            let durable = replica.disk.votes.contains_key(&(slot, *ballot));
+            let durable = replica.disk.votes.contains((slot, *ballot));
             let (tally, own) = (proposal.tally, proposal.tally.with(at));
             if quorums.is_accept(if durable { own } else { tally }) {
                 return None;
@@ -224,7 +224,7 @@ impl Monitor {
         value: Value,
         state: Option<u128>,
     ) -> Judged {
-        let chosen = self.chosen.get(&slot).copied();
+        let chosen = self.chosen.get(slot).copied();
         let replica = self.replicas.of(at);
         let (applied, committed) = (replica.memory.applied, replica.memory.committed);
         require(slot == applied + 1 && slot <= committed, Rule::L5, Invariant::S12, || {
@@ -245,7 +245,7 @@ impl Monitor {
         }
         self.replica(at).memory.applied = slot;
         if let Some(state) = state {
-            let first = *self.states.entry(slot).or_insert(state);
+            let first = *self.states.entry(slot, || state);
             require(first == state, Rule::Hashes, Invariant::S12, || {
                 format!("{at} has state {state:x} after slot {slot}, another had {first:x}")
             })?;

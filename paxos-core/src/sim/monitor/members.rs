@@ -168,7 +168,7 @@ impl Monitor {
         })?;
         let is_change = |value: Value| value.kind == Kind::Membership;
         let mut open = campaign.proposals.range(committed + 1..);
-        let other = open.find(|(at, proposal)| **at != slot && is_change(proposal.value));
+        let other = open.find(|(at, proposal)| *at != slot && is_change(proposal.value));
         require(other.is_none(), Rule::M4, Invariant::S18, || {
             format!("{ballot} proposes epoch {new} in slot {slot} while {other:?} is in flight")
         })?;

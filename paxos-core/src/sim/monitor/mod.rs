@@ -11,7 +11,7 @@
 //!
 //! Invariants: facts on a disk only grow; a slot that is chosen stays so; a campaign's promises are
 //! fixed once it reigns. The cost of an event is logarithmic in what is remembered, times the number
-//! of slots that it names.
+//! of slots that it names; a fact about an old slot moves those of the newer ones.
 //!
 //! Source: docs/protocol.md §§4–9, 11 and 14. The notion is that of a refinement mapping, Abadi and
 //! Lamport 1991; the safety argument is "value v is safe at ballot b" of Lamport, "Fast Paxos" §2.2.
@@ -37,6 +37,7 @@ pub use proposer::Justification;
 pub use quorums::Quorums;
 pub use verdict::{Invariant, Rule, Verdict};
 
+use super::chronicle::Chronicle;
 use campaign::{Campaign, Page};
 use members::Roll;
 use verdict::{Broken, Judged, require};
@@ -51,12 +52,12 @@ pub struct Monitor {
     events: u64,
     replicas: Places<Replica>,
     campaigns: BTreeMap<Ballot, Campaign>,
-    chosen: BTreeMap<u64, Value>,
+    chosen: Chronicle<u64, Value>,
     /// For each slot of the chosen prefix, the highest clock up to it.
     clocks: Vec<u64>,
     batches: BTreeMap<u128, Batch>,
     /// The hash of the state after each slot.
-    states: BTreeMap<u64, u128>,
+    states: Chronicle<u64, u128>,
     /// What tells the image of a slot apart.
     images: BTreeMap<u64, u128>,
 }
@@ -86,9 +87,9 @@ struct Replica {
 struct Disk {
     promised: Option<Ballot>,
     /// All votes ever, by slot and ballot: a message may name one that was replaced since.
-    votes: BTreeMap<(u64, Ballot), Value>,
+    votes: Chronicle<(u64, Ballot), Value>,
     /// Values recorded as chosen.
-    chosen: BTreeMap<u64, Value>,
+    chosen: Chronicle<u64, Value>,
     committed: u64,
     /// The slot of the newest snapshot.
     snapshot: u64,
@@ -116,7 +117,7 @@ struct Memory {
     /// Prepares that were delivered.
     asked: BTreeSet<Ballot>,
     /// Proposals that were delivered, by slot and ballot.
-    heard: BTreeSet<(u64, Ballot)>,
+    heard: Chronicle<(u64, Ballot), ()>,
     /// Ballots whose last proposal came before the life of its sender was on record: it waits, or was dropped (D5).
     waiting: BTreeSet<Ballot>,
     /// Watermarks that were delivered.
@@ -206,10 +207,10 @@ impl Monitor {
             events: 0,
             replicas: Places::default(),
             campaigns: BTreeMap::new(),
-            chosen: BTreeMap::new(),
+            chosen: Chronicle::default(),
             clocks: Vec::new(),
             batches: BTreeMap::new(),
-            states: BTreeMap::new(),
+            states: Chronicle::default(),
             images: BTreeMap::new(),
         }
     }
@@ -221,7 +222,7 @@ impl Monitor {
 
     /// The value that is chosen in `slot`.
     pub fn chosen(&self, slot: u64) -> Option<Value> {
-        self.chosen.get(&slot).copied()
+        self.chosen.get(slot).copied()
     }
 
     /// The last slot up to which every slot is chosen.
@@ -454,7 +455,7 @@ impl Monitor {
 
     /// Extends the chosen prefix over every slot that is chosen.
     fn extend_prefix(&mut self) {
-        while let Some(value) = self.chosen.get(&(self.clocks.len() as u64 + 1)) {
+        while let Some(value) = self.chosen.get(self.clocks.len() as u64 + 1) {
             let before = self.clocks.last().copied().unwrap_or(0);
             self.clocks.push(match value.kind {
                 Kind::Batch { clock } => clock.max(before),

@@ -22,12 +22,18 @@ pub struct Justification {
 }
 
 impl Reign {
-    /// Takes in what the leader has come to know of the slots after those that it knew.
-    fn learn(&mut self, campaign: &Campaign, own: &Replica, chosen: impl Fn(u64) -> Option<Value>) {
-        loop {
-            let next = self.knows + 1;
+    /// Takes in what the leader has come to know of the slots after those that it knew, and `before` the one
+    /// that it proposes in.
+    fn learn(
+        &mut self,
+        before: u64,
+        campaign: &Campaign,
+        own: &Replica,
+        chosen: impl Fn(u64) -> Option<Value>,
+    ) {
+        for next in self.knows + 1..before {
             let is_known = next <= own.memory.committed || own.was_told(next);
-            let is_own = campaign.proposals.contains_key(&next);
+            let is_own = campaign.proposals.contains(next);
             if !is_known && !is_own {
                 return;
             }
@@ -114,7 +120,7 @@ impl Monitor {
         let (mut counted, mut partial) = (Set::default(), Set::default());
         let mut base = committed;
         let learned = own.memory.known.last().copied().unwrap_or(0);
-        let recorded = own.disk.chosen.keys().last().copied().unwrap_or(0);
+        let recorded = own.disk.chosen.last_key().unwrap_or(0);
         let mut named = own.disk.last_slot_below(ballot).max(learned).max(recorded);
         let mut repeated = false;
         // What others promise may be heeded, or not.
@@ -157,7 +163,7 @@ impl Monitor {
     /// The messages that made a proposal safe at its ballot, if it was made.
     pub fn justification(&self, ballot: Ballot, slot: u64) -> Option<Justification> {
         let campaign = self.campaigns.get(&ballot)?;
-        let value = campaign.proposals.get(&slot)?.value;
+        let value = campaign.proposals.get(slot)?.value;
         let own = self.replicas.get(ballot.leader)?;
         let told =
             campaign.witnesses(ballot, slot, own, self.chosen(slot)).map(|(witness, _)| witness);
@@ -175,7 +181,7 @@ impl Monitor {
                 format!("{ballot} proposes in slot {slot} and does not reign")
             });
         };
-        if let Some(proposal) = campaign.proposals.get(&slot) {
+        if let Some(proposal) = campaign.proposals.get(slot) {
             let before = proposal.value;
             return require(before == value, Rule::P6, Invariant::S4, || {
                 format!("{ballot} proposes {value:?} in slot {slot} after {before:?}")
@@ -190,7 +196,7 @@ impl Monitor {
         require(leaves, Rule::P3, Invariant::S8, || {
             format!("{ballot} proposes in slot {slot}, prefix {} was reported", reign.base)
         })?;
-        reign.learn(campaign, own, |slot| self.chosen.get(&slot).copied());
+        reign.learn(slot, campaign, own, |slot| self.chosen.get(slot).copied());
         // A page of a promise that is not complete does not count, but may be heeded.
         let adopted = || {
             let told = campaign.witnesses(ballot, slot, own, None);
@@ -201,7 +207,7 @@ impl Monitor {
         };
         let new = slot > reign.named && !adopted();
         if own.memory.known.contains(&slot) {
-            let chosen = self.chosen.get(&slot);
+            let chosen = self.chosen.get(slot);
             require(chosen == Some(&value), Rule::P8, Invariant::S1, || {
                 format!("{ballot} proposes {value:?} in slot {slot}, knowing {chosen:?} chosen")
             })?;
@@ -238,8 +244,8 @@ impl Monitor {
         require(slot <= committed.saturating_add(self.window), Rule::M2, Invariant::S18, || {
             format!("{ballot} proposes in slot {slot} and has committed {committed}")
         })?;
-        let last = self.campaigns.get(&ballot).and_then(|c| c.proposals.keys().next_back());
-        require(last < Some(&slot), Rule::M2, Invariant::S8, || {
+        let last = self.campaigns.get(&ballot).and_then(|c| c.proposals.last_key());
+        require(last < Some(slot), Rule::M2, Invariant::S8, || {
             format!("{ballot} proposes in slot {slot} after slot {last:?}")
         })
     }
@@ -445,7 +451,7 @@ impl Monitor {
         };
         let after = std::mem::replace(&mut reign.settled, committed) + 1;
         for (slot, proposal) in campaign.proposals.range(after..=committed) {
-            let chosen = self.chosen.get(slot);
+            let chosen = self.chosen.get(*slot);
             require(chosen == Some(&proposal.value), Rule::P8, Invariant::S13, || {
                 format!("{from} marks {committed} at {ballot}; slot {slot} holds {chosen:?}")
             })?;
@@ -469,7 +475,7 @@ impl Monitor {
     pub(super) fn overrule(&mut self, at: Acceptor, slot: u64, value: Value) {
         let Some(ballot) = self.replica(at).memory.reigns.last().copied() else { return };
         if let Some(campaign) = self.campaigns.get_mut(&ballot) {
-            let other = campaign.proposals.get(&slot).is_some_and(|p| p.value != value);
+            let other = campaign.proposals.get(slot).is_some_and(|p| p.value != value);
             if other {
                 campaign.overruled = Some((Rule::P8, slot));
             }

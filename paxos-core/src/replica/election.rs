@@ -277,11 +277,8 @@ impl Replica {
             unreachable!("only a campaign is won");
         };
         self.counters.elections_won += 1;
-        let mut reign = campaign.into_reign();
+        let reign = campaign.into_reign();
         let committed = self.learner.committed();
-        if reign.is_behind(committed) {
-            reign.watch(committed);
-        }
         let (overtaken, behind) = (reign.is_overtaken(committed), reign.is_behind(committed));
         self.proposer = Proposer::Leading(reign);
         if overtaken {
@@ -293,10 +290,18 @@ impl Replica {
         self.pacemaker.begin_reign(self.now);
         self.pacemaker.disarm(Timer::Election);
         if behind {
-            self.pacemaker.arm_election(self.now);
+            self.watch_progress();
         }
         self.pacemaker.arm_retransmit(self.now);
         self.send_heartbeat();
+    }
+
+    /// This leader begins to wait for others: an election timeout later it looks whether it got on.
+    pub(super) fn watch_progress(&mut self) {
+        if let Proposer::Leading(reign) = &mut self.proposer {
+            reign.watch(self.learner.committed());
+            self.pacemaker.arm_election(self.now);
+        }
     }
 
     /// Asks again those voters whose promise is not complete. The others hear that the campaign goes on, and are

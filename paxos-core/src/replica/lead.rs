@@ -193,7 +193,7 @@ impl Replica {
                 let ballot = reign.ballot();
                 let waits = reign.waits(&self.roster, self.learner.committed());
                 if waits && !self.pacemaker.is_armed(Timer::Election) {
-                    self.pacemaker.arm_election(self.now);
+                    self.watch_progress();
                 }
                 self.ask_promises();
                 self.repeat_confirm(ballot);

@@ -220,7 +220,7 @@ impl Replica {
         let behind = reign.is_behind(committed);
         let page = reign.on_promise(from, committed.next(), promise);
         if !behind && reign.is_behind(committed) {
-            self.pacemaker.arm_election(self.now);
+            self.watch_progress();
         }
         match page {
             Page::Stale => Step::Stale,

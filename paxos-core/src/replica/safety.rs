@@ -2,7 +2,8 @@
 //!
 //! Owns: [`SafetyState`], a view for comparing. Reads every part and changes none.
 //! Invariant: of two replicas with equal views, the same input gets the same effects and leaves
-//! equal views, as long as the same timers are due and no peer's flow is at its bound.
+//! equal views, as long as the same timers are due, a leader's election timer is not among them,
+//! and no peer's flow is at its bound.
 //! Source: protocol.md §2.
 
 use std::collections::BTreeSet;

@@ -211,6 +211,9 @@ fn a_leader_whose_next_voters_stay_with_another_steps_down() {
             bed.hear(if one_answered { &[2, 3, 5] } else { &[2, 3, 4, 5] }, |_, _| {});
             assert!(bed.now < waits_since.after(config.election_timeout * 4), "it stays");
         }
+        let noticed = config.retransmit_interval + config.heartbeat_interval;
+        let longest = config.election_timeout + config.election_jitter + noticed;
+        assert!(bed.now <= waits_since.after(longest), "it waits once");
         assert!(bed.now >= waits_since.after(config.election_timeout), "they had time to answer");
     }
 }

@@ -36,3 +36,24 @@ fn m2_a_late_promise_may_report_a_longer_prefix() {
     assert_eq!((bed.role(), bed.committed()), (Role::Leader, slot(10)), "nobody overtook it");
     assert_eq!(bed.propose("a").slot, slot(11));
 }
+
+/// §8: the voter that reported it is gone, and nobody else has it.
+#[test]
+fn a_leader_that_gets_no_nearer_to_a_prefix_reported_late_steps_down_within_one_timeout() {
+    let ((mut bed, own), config) = (leader(), Config::default());
+    change(&mut bed, set(&[1, 4, 5], &[2, 3])).unwrap();
+    accept_from(&mut bed, own, &[2], 1, 1);
+    accept_from(&mut bed, own, &[2], 2, 8);
+    bed.receive(id(4), promise(own, 9, slot(10), Vec::new()));
+    let since = bed.now;
+    while bed.role() == Role::Leader {
+        assert!(
+            bed.now < since.after(config.election_timeout + config.election_jitter),
+            "it stays"
+        );
+        bed.pass(config.heartbeat_interval);
+        bed.sync();
+        bed.hear(&[2, 3, 5, 6], |_, _| {});
+    }
+    assert!(bed.now >= since.after(config.election_timeout), "there was time to fetch it");
+}

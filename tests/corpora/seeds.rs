@@ -108,6 +108,10 @@ fn quic_wire() -> Seeds {
         ("hello-ack", greet(1, Lane::Bulk, Greeting::Ack)),
         ("frames", stream),
         ("close", vec![3, 8, 0, 0, 0]),
+        (
+            "close-for-a-key",
+            [&[3, 46, 0, 0, 0][..], b"Other(PinRefused(\"not\npinned\"))"].concat(),
+        ),
     ]
     .map(|(name, bytes)| (name.to_owned(), bytes))
     .into()

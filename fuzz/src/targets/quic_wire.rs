@@ -1,13 +1,15 @@
 //! The handshake and the frames of the QUIC transport: `wire` and `frames` of paxos-transport-quic.
 //!
-//! The first byte says which: a stream's first bytes (prelude, then Hello or its answer), or a
-//! stream of frames, cut into pieces as the bytes say. However a stream is cut, the same frames come
+//! The first byte says which: a stream's first bytes (prelude, then Hello or its answer), why a peer
+//! closes, or a stream of frames, cut into pieces as the bytes say. However a stream is cut, the same frames come
 //! out of it, and they are those that a straightforward reading of the whole finds.
 
+use bytes::Bytes;
 use paxos_core::port::Channel;
-use quinn::VarInt;
+use quinn::{ApplicationClose, ConnectionClose, ConnectionError, TransportErrorCode, VarInt};
 
 use super::input::Input;
+use crate::close::Close;
 use crate::frames::Assembler;
 use crate::wire::{self, Code, Greeting, HEADER_LEN, Hello, PRELUDE_LEN, WireError};
 
@@ -108,15 +110,30 @@ fn reading(mut rest: &[u8], frame_max: u32) -> (Frames, Option<WireError>) {
     (frames, None)
 }
 
-/// The number that a peer closes a connection with.
+/// The number and the words that a peer closes a connection with: its program, its QUIC, or its TLS.
 fn close(data: &[u8]) {
-    let Some(bytes) = data.first_chunk::<4>() else {
+    let Some((bytes, reason)) = data.split_first_chunk::<4>() else {
         return;
     };
-    let number = VarInt::from_u32(u32::from_le_bytes(*bytes));
+    let (number, reason) =
+        (VarInt::from_u32(u32::from_le_bytes(*bytes)), Bytes::copy_from_slice(reason));
     if let Some(code) = Code::parse(number) {
         assert_eq!(code.number(), number, "a code has one number");
-        // Asked of every code that a peer sends.
-        let _is_for_people = code.is_refusal();
+    }
+    let closed = |error_code| {
+        let reason = reason.clone();
+        ConnectionError::ConnectionClosed(ConnectionClose { error_code, frame_type: None, reason })
+    };
+    let of_program = ApplicationClose { error_code: number, reason: reason.clone() };
+    for error in [
+        ConnectionError::ApplicationClosed(of_program),
+        closed(TransportErrorCode::CONNECTION_REFUSED),
+        closed(TransportErrorCode::crypto(bytes[0])),
+    ] {
+        let close = Close::from(error);
+        assert!(close.by_peer && close.text.len() < 2000, "a peer's reason is told shortly");
+        assert!(!close.text.contains(char::is_control), "a peer forges no line of a log");
+        // Asked of every end that a peer makes.
+        let _is_for_people = close.is_refusal();
     }
 }

@@ -1,14 +1,18 @@
 //! Long runs in blocks: a file says which are done, so that a run goes on where it was stopped.
 //!
 //! A line for each whole block: the commit, what was run, from which seed on and how many, what came
-//! of it, how long it took, and which faults or messages it never showed. A block that was stopped
-//! half-way has no line, and is run again.
+//! of it, how long it took, and which faults, messages or marks it never showed. A block that was
+//! stopped half-way has no line; it is run again, as is one that failed. A long run fails for what none of
+//! its blocks showed.
 
 use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, ExitCode};
+
+use paxos_core::sim::{Profile, Totals};
 
 use crate::arguments::Arguments;
 use crate::many::{Report, run_range, show_failure};
@@ -55,8 +59,12 @@ impl Campaign {
             let failed: Vec<String> = report.failed.iter().map(u64::to_string).collect();
             format!("FAILED:{}", failed.join(","))
         };
-        let missing: Vec<String> =
-            report.totals.missing().iter().map(|name| name.replace(' ', "-")).collect();
+        let missing: Vec<String> = report
+            .totals
+            .unmet()
+            .iter()
+            .map(|name| name.replace(',', "").replace(' ', "-"))
+            .collect();
         let missing = if missing.is_empty() { "none".to_owned() } else { missing.join(",") };
         format!(
             "{self} first={first} seeds={} result={result} seconds={:.1} missing={missing} end\n",
@@ -64,29 +72,60 @@ impl Campaign {
         )
     }
 
-    /// The first seed that no whole block of this campaign has run, from `first` on.
+    /// The blocks of this campaign that ran to their end and broke nothing, by their first seeds.
+    fn passed<'a>(&self, ledger: &'a str) -> Vec<Block<'a>> {
+        let own = format!("{self} ");
+        // The last line may have been cut off.
+        let whole = ledger.lines().filter(|line| line.starts_with(&own) && line.ends_with(" end"));
+        let passed = whole.filter(|line| word(line, "result") == Some("ok"));
+        let mut blocks: Vec<Block<'_>> = passed.filter_map(Block::of).collect();
+        blocks.sort_by_key(|block| block.seeds.start);
+        blocks
+    }
+
+    /// The first seed that has not passed in this campaign, from `first` on.
     fn resume(&self, ledger: &str, first: u64) -> u64 {
-        let mut blocks: Vec<(u64, u64)> = ledger
-            .lines()
-            // The last line may have been cut off.
-            .filter(|line| line.starts_with(&format!("{self} ")) && line.ends_with(" end"))
-            .filter_map(|line| Some((field(line, "first")?, field(line, "seeds")?)))
-            .collect();
-        blocks.sort_unstable();
         let mut next = first;
-        for (from, seeds) in blocks {
-            if from <= next {
-                next = next.max(from.saturating_add(seeds));
+        for Block { seeds, .. } in self.passed(ledger) {
+            if seeds.start <= next {
+                next = next.max(seeds.end);
             }
         }
         next
     }
+
+    /// What none of the blocks with some of these seeds showed.
+    fn never<'a>(&self, ledger: &'a str, seeds: &Range<u64>) -> Vec<&'a str> {
+        let blocks = self.passed(ledger).into_iter();
+        let blocks = blocks.filter(|of| of.seeds.start < seeds.end && seeds.start < of.seeds.end);
+        let common = blocks.map(|block| block.missing).reduce(|mut common, missing| {
+            common.retain(|name| missing.contains(name));
+            common
+        });
+        common.unwrap_or_default()
+    }
+}
+
+/// What a line says of a block.
+struct Block<'a> {
+    seeds: Range<u64>,
+    missing: Vec<&'a str>,
+}
+
+impl<'a> Block<'a> {
+    fn of(line: &'a str) -> Option<Self> {
+        let first = field(line, "first")?;
+        let missing = word(line, "missing")?.split(',').filter(|name| *name != "none").collect();
+        Some(Self { seeds: first..first.saturating_add(field(line, "seeds")?), missing })
+    }
+}
+
+fn word<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    line.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
 }
 
 fn field(line: &str, name: &str) -> Option<u64> {
-    let words = line.split(' ').filter_map(|word| word.split_once('='));
-    let value = { words }.find(|(key, _)| *key == name)?.1;
-    value.parse().ok()
+    word(line, name)?.parse().ok()
 }
 
 /// The commit that is checked out, with a mark if files differ from it.
@@ -138,13 +177,19 @@ pub(crate) fn run_blocks(path: &Path, arguments: &Arguments) -> io::Result<ExitC
         first += seeds;
     }
     println!("the ledger holds every seed up to {}", end - 1);
+    let ledger = fs::read_to_string(path)?;
+    let never = campaign.never(&ledger, &(arguments.first..end));
+    let is_long = arguments.seeds >= Totals::LONG_RUN && arguments.limits.profile == Profile::Mixed;
+    if is_long && !never.is_empty() {
+        println!("never happened, so nothing is shown about it: {}", never.join(", "));
+        return Ok(ExitCode::FAILURE);
+    }
     Ok(ExitCode::SUCCESS)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use paxos_core::sim::Totals;
 
     fn campaign(commit: &str) -> Campaign {
         Campaign {
@@ -174,8 +219,21 @@ mod tests {
         ledger += &one.line(200, &report(100, &[]));
         assert_eq!(one.resume(&ledger, 0), 100);
         ledger += &one.line(100, &report(100, &[117, 150]));
-        assert_eq!(one.resume(&ledger, 0), 300);
         assert!(ledger.contains("result=FAILED:117,150"));
+        assert_eq!(one.resume(&ledger, 0), 100, "what failed fails again");
+        ledger += &one.line(100, &report(100, &[]));
+        assert_eq!(one.resume(&ledger, 0), 300);
+    }
+
+    #[test]
+    fn a_run_misses_what_all_of_its_blocks_missed() {
+        let (one, mut crashed) = (campaign("aaaa"), report(100, &[]));
+        crashed.totals.crashes = 1;
+        let ledger = one.line(0, &report(100, &[])) + &one.line(100, &crashed);
+        assert!(one.never(&ledger, &(0..100)).contains(&"crashes"));
+        let never = one.never(&ledger, &(0..200));
+        assert!(!never.contains(&"crashes"));
+        assert!(never.contains(&"pauses") && never.contains(&"two-leaders-at-once"), "{never:?}");
     }
 
     #[test]

@@ -259,6 +259,9 @@ impl Cluster {
             Recipients::AllPeers => None,
         };
         self.check_sent(from, single, &message);
+        if kind == Kind::Confirm && single.is_some() {
+            self.watch.meet(Mark::ConfirmRetried);
+        }
         let packet = if self.options.codec {
             Packet::encoded(join(codec::encode(&message)))
         } else {

@@ -110,6 +110,10 @@ marks! {
     LeaseRead => "read served by a lease",
     /// A read was served by a lease of voters who came to govern by a change.
     LeaseMoved => "read served by a lease after a change",
+    /// A leader was asked for a read when its lease had run out.
+    LeaseRanOut => "read not served by a lease that ran out",
+    /// A voter was asked again to confirm a round.
+    ConfirmRetried => "round of Confirm asked again",
     /// A leader gave up its lease.
     LeaseReleased => "lease given up",
     /// A Prepare was left unanswered until a grant ended.
@@ -159,8 +163,8 @@ marks! {
 }
 
 impl Mark {
-    /// Whether it shows only where the cluster itself asks replicas to propose, and trims their logs:
-    /// a host does both by itself, or not at all.
+    /// Whether it is seen only where the cluster itself asks replicas to propose and to read, and sends their
+    /// snapshots: a host does that by itself, and counts what it meets by its own names.
     pub const fn is_of_bare_replicas(self) -> bool {
         matches!(
             self,
@@ -184,22 +188,15 @@ impl Mark {
                 | Self::SnapshotGone
                 | Self::SnapshotRestored
                 | Self::TrimHeldBack
-                | Self::MembershipGoverns
                 | Self::MembershipVoid
                 | Self::Promoted
                 | Self::LeaderRemoved
                 | Self::RemovedTold
                 | Self::JoinedBySnapshot
-                | Self::WindowFilled
+                | Self::LeaseRanOut
+                | Self::ConfirmRetried
                 | Self::LeaseMoved
         )
-    }
-}
-
-impl Mark {
-    /// Whether it shows only where disks are damaged.
-    pub(super) const fn is_of_damage(self) -> bool {
-        matches!(self, Self::DoubtTold | Self::PrefixRepaired)
     }
 }
 

@@ -22,6 +22,7 @@ impl Cluster {
         let local = node.clock.local(now);
         let replica = node.process.as_mut().and_then(Process::replica)?;
         let before = replica.counters();
+        let ran_out = replica.lease_until().is_some_and(|until| until <= local);
         let asked = replica.read(local);
         if let Ok(ticket) = asked {
             self.totals.reads += 1;
@@ -36,7 +37,12 @@ impl Cluster {
                 counters.read_rounds == before.read_rounds && process.status().reads_waiting == 1;
             let here = self.check.governing(process.committed().next()).epoch();
             let moved = counters.lease_reads > before.lease_reads && here > Epoch::FIRST;
-            for (met, mark) in [(waits, Mark::ReadsWaited), (moved, Mark::LeaseMoved)] {
+            let marks = [
+                (waits, Mark::ReadsWaited),
+                (moved, Mark::LeaseMoved),
+                (ran_out, Mark::LeaseRanOut),
+            ];
+            for (met, mark) in marks {
                 if met {
                     self.watch.meet(mark);
                 }

@@ -11,9 +11,6 @@ use super::kind::Kind;
 use super::marks::{Mark, Marks};
 use crate::output::Counters;
 
-/// With so many seeds every mark must have been met.
-const SEEDS_OF_MARKS: u64 = 20_000;
-
 /// Counts of many runs.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Totals {
@@ -115,6 +112,9 @@ pub struct Totals {
 }
 
 impl Totals {
+    /// With so many seeds a run is long, and must have met every mark.
+    pub const LONG_RUN: u64 = 20_000;
+
     /// Adds what a life of a replica counted.
     pub(crate) fn count(&mut self, counters: &Counters) {
         self.elections += counters.elections_won;
@@ -229,14 +229,27 @@ impl Totals {
         ]
     }
 
-    /// What never happened although many seeds must show it.
+    /// What never happened although so many seeds of all profiles must show it: every fault, and in a long run
+    /// every mark.
     pub fn missing(&self) -> Vec<String> {
+        if self.seeds >= Self::LONG_RUN { self.unmet() } else { self.unmet_faults() }
+    }
+
+    /// What never happened and a long run must show, however short this one was.
+    pub fn unmet(&self) -> Vec<String> {
+        let is_seen = |mark: &Mark| !(self.of_hosts && mark.is_of_bare_replicas());
+        let marks = self.marks.missing().filter(is_seen).map(Mark::words);
+        let met = self.met.iter().filter(|met| *met.1 == 0).map(|met| *met.0);
+        self.unmet_faults().into_iter().chain(marks.chain(met).map(str::to_owned)).collect()
+    }
+
+    fn unmet_faults(&self) -> Vec<String> {
         // Disks in memory are never damaged, and an older snapshot seldom serves.
         let older = "starts from an older snapshot";
         let seldom = ["damage named", "damage borne", "left off", "clusters stranded", older];
         let is_of_logs = |name| seldom.contains(&name);
         let rows = self.rows().into_iter().filter(|row| row.1 == 0 && !is_of_logs(row.0));
-        // Nodes do not trim yet, and their reads are judged by what clients were answered.
+        // Nodes trim and change by themselves, and their reads are judged by what clients were answered.
         let hosted = !self.endings.is_empty();
         let of_bare =
             |name: &str| ["trims", "changes", "removals"].contains(&name) || name.contains("read");
@@ -244,7 +257,7 @@ impl Totals {
         let mut missing: Vec<String> = rows.map(|row| row.0.to_owned()).collect();
         let endings = self.endings.iter().filter(|ending| *ending.1 == 0);
         missing.extend(endings.map(|(name, _)| format!("requests that end as {name}")));
-        // Who votes does not change where whole nodes run.
+        // Where whole nodes run, voters and observers change places and nobody leaves.
         for kind in Kind::ALL.into_iter().filter(|kind| !hosted || *kind != Kind::Removed) {
             if self.lost[kind.index()] == 0 {
                 missing.push(format!("{kind} lost"));
@@ -252,14 +265,6 @@ impl Totals {
             if self.repeated[kind.index()] == 0 {
                 missing.push(format!("{kind} repeated"));
             }
-        }
-        if self.seeds >= SEEDS_OF_MARKS {
-            let bare = |mark: &Mark| !(self.of_hosts && mark.is_of_bare_replicas());
-            let damaged = |mark: &Mark| self.damage_borne > 0 || !mark.is_of_damage();
-            let marks = self.marks.missing().filter(bare).filter(damaged);
-            missing.extend(marks.map(|mark| mark.words().to_owned()));
-            let met = self.met.iter().filter(|met| *met.1 == 0);
-            missing.extend(met.map(|(name, _)| (*name).to_owned()));
         }
         let kinds = FaultKind::ALL.into_iter();
         let kinds = kinds.filter(|kind| !hosted || *kind != FaultKind::Change);
@@ -309,5 +314,16 @@ mod tests {
         assert!(missing.contains(&"Fetch repeated".to_owned()));
         assert!(!missing.contains(&"crashes".to_owned()));
         assert!(!missing.contains(&"Fetch lost".to_owned()));
+    }
+
+    #[test]
+    fn a_long_run_misses_a_mark_that_a_short_one_need_not_meet() {
+        let mark = Mark::PrefixRepaired.words().to_owned();
+        let mut totals = Totals { seeds: Totals::LONG_RUN - 1, ..Totals::default() };
+        assert!(totals.unmet().contains(&mark) && !totals.missing().contains(&mark));
+        totals.seeds += 1;
+        assert!(totals.missing().contains(&mark));
+        totals.marks.meet(Mark::PrefixRepaired);
+        assert!(!totals.missing().contains(&mark));
     }
 }

@@ -259,7 +259,7 @@ fn two_values_chosen_in_one_slot_break_agreement() {
     world.choose(1, slot(1));
     let b = ballot(2, 3);
     // As if replica 2 had forgotten its vote: the rule that forbids the Accept is switched off.
-    world.check.slots.get_mut(&slot(1)).unwrap().proposed.push((b, Value::Noop));
+    world.check.slots.get_mut(slot(1)).unwrap().proposed.push((b, Value::Noop));
     world.vote(3, slot(1), b, &Value::Noop);
     world.assert_whole();
     world.vote(2, slot(1), b, &Value::Noop);

@@ -7,20 +7,10 @@
 use crate::source::{quoted, read, root};
 
 /// What later pieces of work a row may wait for.
-const PIECES: [&str; 9] = [
-    "membership",
-    "repair",
-    "fault runs",
-    "upgrades",
-    "several groups",
-    "consistent core",
-    "sharded store",
-    "benchmarks",
-    "a test that",
-];
+const PIECES: [&str; 2] = ["several groups", "sharded store"];
 
-/// Where the scripts are: `paxos-core/tests/it/scripts.rs` plays every one of them.
-const SCRIPTS: &str = "paxos-core/tests/scripts/";
+/// Where the scripts are: `tests/it/scripts.rs` of each crate plays every one of them.
+const SCRIPTS: [&str; 2] = ["paxos-core/tests/scripts/", "paxos-storage/tests/scripts/"];
 
 /// The ids of the stories that a script tells, which its name begins with.
 fn ids_of(path: &str) -> impl Iterator<Item = &str> {
@@ -31,9 +21,11 @@ fn ids_of(path: &str) -> impl Iterator<Item = &str> {
 /// Every script, once for each story, as a reference.
 pub(crate) fn scripts() -> Vec<String> {
     let mut references = Vec::new();
-    for entry in std::fs::read_dir(root().join(SCRIPTS)).unwrap() {
-        let path = format!("{SCRIPTS}{}", entry.unwrap().file_name().to_string_lossy());
-        references.extend(ids_of(&path).map(|id| format!("{path}::{id}")));
+    for folder in SCRIPTS {
+        for entry in std::fs::read_dir(root().join(folder)).unwrap() {
+            let path = format!("{folder}{}", entry.unwrap().file_name().to_string_lossy());
+            references.extend(ids_of(&path).map(|id| format!("{path}::{id}")));
+        }
     }
     references.sort();
     references
@@ -49,7 +41,8 @@ fn broken(reference: &str) -> Option<String> {
     }
     let text = read(path);
     if std::path::Path::new(path).extension().is_some_and(|kind| kind == "txt") {
-        let told = path.starts_with(SCRIPTS) && ids_of(path).any(|id| id == name);
+        let told = SCRIPTS.iter().any(|folder| path.starts_with(folder))
+            && ids_of(path).any(|id| id == name);
         return (!told).then(|| format!("`{reference}`: no script tells this story there"));
     }
     let found = match name {
@@ -126,7 +119,7 @@ fn a_broken_reference_is_found() {
     let own = "tests/docs/references.rs::a_broken_reference_is_found";
     for cell in [
         &format!("`{own}`"),
-        &format!("`{own}`; the rest waits for: repair"),
+        &format!("`{own}`; the rest waits for: sharded store"),
         "waits for: several groups",
         "does not apply: nothing is ever truncated",
         "`paxos-core/tests/scripts/p07_r10_figure_8.txt::p07`",
@@ -142,6 +135,7 @@ fn a_broken_reference_is_found() {
         "`tests/docs/absent.rs::absent`",
         "`tests/docs/main.rs::compile_fail`",
         "waits for: rain",
+        "waits for: repair",
         "does not apply: no",
         "does not apply: it has a check all the same `tests/docs/main.rs::x`",
         "`paxos-core/tests/scripts/absent.txt::p07`",

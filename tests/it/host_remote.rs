@@ -250,8 +250,9 @@ async fn c4_what_one_node_may_have_proposed_is_not_called_rejected_by_the_next()
     let builder = Node::builder().storage(served.cluster.storages[other].clone());
     let builder = builder.transport(served.network().transport(id(other))).codec(Weightless);
     served.cluster.nodes[other] = Some(builder.start(Marks::default()).await.unwrap());
-    let _serving = served.serve(other, ServeOptions::default());
+    let serving = served.serve(other, ServeOptions::default());
     let outcome = soon("an end", sent).await.unwrap();
+    assert!(serving.status().requests > 0, "it was sent again");
     assert!(matches!(outcome, Err(ClientError::Unknown(_))), "{outcome:?}");
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::client::Answer;
 use crate::cluster::{Cluster, Process, free_base_port};
 use crate::examples::wait_for;
 use crate::log::utc;
@@ -65,4 +66,25 @@ fn a_lost_leader_is_a_warning() {
         let warned = |line: &str| line.contains("WARN") && line.contains("lost its leader");
         output.lines().any(warned).then_some(())
     });
+}
+
+#[test]
+fn a_trace_tells_as_json_what_became_of_a_put() {
+    let mut cluster = Cluster::laid_out(1);
+    let trace = cluster.scratch().join("trace.jsonl");
+    cluster.start_with(1, &["--trace-out", trace.to_str().unwrap()]);
+    cluster.leader();
+    assert_eq!(cluster.client(1).say("SET a 1").unwrap(), Answer::ok());
+    cluster.process(1).signal("TERM");
+    assert_eq!(cluster.process(1).wait(), 0);
+    let name = |line: &str| {
+        let event: serde_json::Value = serde_json::from_str(line).unwrap();
+        assert_eq!(event["replica"], 1, "{line}");
+        event["event"].as_str().unwrap().to_owned()
+    };
+    let names: Vec<String> = std::fs::read_to_string(trace).unwrap().lines().map(name).collect();
+    let mut rest = names.iter();
+    for next in ["started", "role", "proposed", "persist", "durable", "apply"] {
+        assert!(rest.any(|name| name == next), "no {next} in its turn: {names:?}");
+    }
 }

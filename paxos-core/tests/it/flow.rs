@@ -8,7 +8,7 @@ use paxos_core::config::Config;
 use paxos_core::ids::{ClientId, LogClock, ReplicaId, RequestNumber, Slot};
 use paxos_core::message::{Body, Fetch, Fetched};
 use paxos_core::output::{NotProposed, PeerFlow, Recipients};
-use paxos_core::sim::{Cluster, Options, Script, Shape, Weather};
+use paxos_core::sim::{Options, Script, Shape, Weather};
 use paxos_core::value::Command;
 
 use crate::bed::{Bed, accepted, blank, command, id, members, slot, value};
@@ -268,15 +268,15 @@ impl Load {
     }
 
     fn fill(&mut self) {
-        let cluster: &mut Cluster = self.script.cluster();
-        loop {
-            self.requests += 1;
-            let request = RequestNumber::new(self.requests);
-            let command = Command::apply(CLIENT, request, Bytes::from(vec![7; PAYLOAD]));
-            if !matches!(cluster.propose(id(1), &[command]), Some(Ok(_))) {
-                return;
-            }
-        }
+        while self.offer() {}
+    }
+
+    /// Whether the leader takes one more command.
+    fn offer(&mut self) -> bool {
+        self.requests += 1;
+        let request = RequestNumber::new(self.requests);
+        let command = Command::apply(CLIENT, request, Bytes::from(vec![7; PAYLOAD]));
+        matches!(self.script.cluster().propose(id(1), &[command]), Some(Ok(_)))
     }
 
     /// Lets values to the follower pass one after the other, each for so long.
@@ -335,6 +335,26 @@ fn a_slow_follower_that_is_needed_is_not_held_back() {
     assert!(slots >= 300, "{slots} slots");
     let held = load.script.status(1).flows;
     assert!(held.iter().any(|flow| flow.peer == id(SLOW) && !flow.probed), "{held:?}");
+}
+
+/// Invariant L10. The ways to both followers carry a hundred values a second; what is offered beyond is refused, and
+/// neither waits on those ways nor fills them with repetitions.
+#[test]
+fn l10_three_times_what_the_links_carry_costs_no_goodput() {
+    let (pace, seconds) = (Duration::from_millis(10), 10);
+    let carried = 100 * seconds;
+    let mut load = Load::new();
+    for follower in [2, 3] {
+        load.script.cluster().network().set_pace(id(1), id(follower), Some(pace));
+    }
+    for _ in 0..3 * carried {
+        load.offer();
+        load.script.run_for(pace / 3);
+    }
+    let goodput = load.committed(1).number();
+    assert!((carried * 8 / 10..=carried).contains(&goodput), "{goodput} of {carried}");
+    load.script.run_timeouts(1);
+    load.script.expect_applied(&[1, 2, 3], 1);
 }
 
 /// A replica that lags asks for no more than its disk takes, and for the rest as soon as that has caught up.

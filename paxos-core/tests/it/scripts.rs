@@ -85,6 +85,7 @@ fn a_script_that_lies_or_waits_in_vain_is_found_out() {
         ("cluster 3\npropose 4 A\n", "no replica 4"),
         ("cluster 3\nisolate 1\nrun until leader 1\n", "in vain"),
         ("cluster 3\nfly 1\n", "what is fly?"),
+        ("cluster 3\ndisk 1 is full\n", "cannot happen to the disk"),
         ("cluster 3\nrelease Accept\n", "nothing such is held"),
         ("cluster 3\nhold Accpt\n", "no message is a Accpt"),
     ] {

@@ -1,9 +1,11 @@
-//! The core's scripts on the real log: what is told is the same, to the letter.
+//! Scripts on the real log: those of the core tell the same, to the letter; those of tests/scripts tell of disks.
+//!
+//! `SCRIPTS=write cargo test -p paxos-storage --test it scripts` writes the transcripts of the latter anew.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use paxos_core::sim::play_on;
 use paxos_storage::sim::SimWal;
@@ -20,20 +22,41 @@ fn without_lives(text: &str) -> String {
     rest
 }
 
+/// A script, and the same with what happened on the log.
+fn played(path: &Path) -> (String, String) {
+    let script = fs::read_to_string(path).unwrap();
+    let told = play_on(&script, &mut |format| Box::new(SimWal::new(format)));
+    (script, told.unwrap_or_else(|error| panic!("{}: {error}", path.display())))
+}
+
 #[test]
 fn every_script_of_the_core_tells_the_same_on_the_log() {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../paxos-core/tests/scripts");
-    let mut played = 0;
+    let mut count = 0;
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
-        let script = fs::read_to_string(&path).unwrap();
-        let told = play_on(&script, &mut |format| Box::new(SimWal::new(format)));
-        let told = told.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        let (script, told) = played(&path);
         let (told, script) = (without_lives(&told), without_lives(&script));
         let differs = told.lines().zip(script.lines()).find(|(told, expected)| told != expected);
         assert_eq!(differs, None, "{}: the log on the left", path.display());
         assert_eq!(told.len(), script.len(), "{}", path.display());
-        played += 1;
+        count += 1;
     }
-    assert!(played > 0, "there are scripts");
+    assert!(count > 0, "there are scripts");
+}
+
+#[test]
+fn every_script_of_a_disk_tells_what_happens() {
+    let write = std::env::var_os("SCRIPTS").is_some_and(|word| word == "write");
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let scripts: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    assert!(!scripts.is_empty(), "there are scripts");
+    for path in scripts {
+        let (script, told) = played(&path);
+        if write {
+            fs::write(&path, told).unwrap();
+        } else {
+            assert!(told == script, "{} happened otherwise:\n{told}", path.display());
+        }
+    }
 }

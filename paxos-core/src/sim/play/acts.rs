@@ -17,6 +17,7 @@ use crate::membership::LeaseTerms;
 use crate::output::{Role, Status};
 use crate::quorum::QuorumRule;
 use crate::sim::cluster::Cluster;
+use crate::sim::disk::DiskFault;
 use crate::sim::held::{Held, Survivors};
 use crate::sim::kind::Kind;
 use crate::sim::network::{Rule, Shape, Weather};
@@ -184,6 +185,7 @@ impl Player {
             "crash" | "restart" | "wipe" | "pause" | "save" | "snapshot" | "trim" => {
                 self.process(verb, rest)
             }
+            "disk" => self.disk(rest),
             "transfer" => self.transfer(rest, out),
             "change" => self.change(rest, out),
             "read" => self.read(rest, out),
@@ -274,6 +276,7 @@ impl Player {
             "committed" => Await::Committed(slot(first()?)?, self.ids(&rest[1..])?),
             "applied" => Await::Applied(self.ids(rest)?),
             "halted" => Await::Halted(self.ids(rest)?),
+            "down" => Await::Down(self.ids(rest)?),
             "epoch" => {
                 let epoch = first()?.parse().map_err(|_| format!("{rest:?}: epoch 2 r1"))?;
                 Await::Epoch(Epoch::new(epoch), self.ids(&rest[1..])?)
@@ -437,6 +440,23 @@ impl Player {
         Ok(())
     }
 
+    /// Something happens to a disk, which has to be one that it can happen to.
+    fn disk(&mut self, words: &[&str]) -> Result<(), String> {
+        let (word, fault) = match words {
+            [word, "fails", "to", "sync"] => (word, DiskFault::SyncError),
+            [word, "rots"] => (word, DiskFault::Rot),
+            [word, "is", "full"] => (word, DiskFault::Full),
+            [word, "has", "space"] => (word, DiskFault::Space),
+            _ => return Err("disk 1 fails to sync, rots, is full, has space".to_owned()),
+        };
+        let id = self.id(word)?;
+        let cluster = self.cluster()?;
+        let before = cluster.totals.disk_faults;
+        cluster.strike(id, fault);
+        let struck = cluster.totals.disk_faults > before;
+        struck.then_some(()).ok_or_else(|| format!("that cannot happen to the disk of {id}"))
+    }
+
     fn show(&mut self, verb: &str, words: &[&str]) -> Result<(), String> {
         for word in words {
             match (verb, Sort::named(word)) {
@@ -505,6 +525,7 @@ fn account(cluster: &Cluster, id: ReplicaId) -> String {
     let Some(status) = cluster.status(id) else {
         return match cluster.halted(id) {
             Some(_) => "stopped for good".to_owned(),
+            None if cluster.failure(id).is_some() => "stopped by its storage".to_owned(),
             None => "down".to_owned(),
         };
     };
@@ -527,6 +548,9 @@ fn account(cluster: &Cluster, id: ReplicaId) -> String {
         if count > 0 {
             let _ = write!(text, ", {what} {count}");
         }
+    }
+    if status.repairing.is_some() {
+        text.push_str(", repairs its log");
     }
     text
 }

@@ -27,6 +27,8 @@ pub(super) enum Await {
     Applied(Vec<ReplicaId>),
     /// These stopped for good.
     Halted(Vec<ReplicaId>),
+    /// The processes of these ended.
+    Down(Vec<ReplicaId>),
     /// The newest membership that these know has this epoch.
     Epoch(Epoch, Vec<ReplicaId>),
     /// A message of this kind is kept back.
@@ -69,6 +71,7 @@ impl Await {
                 ids.iter().all(applied)
             }
             Self::Halted(ids) => ids.iter().all(|id| cluster.halted(*id).is_some()),
+            Self::Down(ids) => ids.iter().all(|id| status(cluster, id).is_none()),
             Self::Kept(slot, ids) => ids.iter().all(|id| cluster.newest_snapshot(*id) >= *slot),
             Self::Taking(ids) => ids.iter().all(|id| cluster.is_taking(*id)),
             Self::Epoch(epoch, ids) => ids

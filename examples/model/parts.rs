@@ -203,12 +203,12 @@ pub(crate) const WORLDS: &[World] = &[
             Part {
                 name: "three candidates",
                 scope: Scope { campaigns: [1, 1, 1], campaigns_all: 3, ..ONE_SLOT },
-                end: End::Cut(20_000_000),
+                end: End::Whole(3_537_652),
             },
             Part {
                 name: "three campaigns of two candidates",
                 scope: Scope { campaigns: [2, 2, 0], campaigns_all: 3, ..ONE_SLOT },
-                end: End::Cut(10_000_000),
+                end: End::Whole(1_080_761),
             },
             Part {
                 name: "three candidates, a crash",
@@ -244,7 +244,7 @@ pub(crate) const WORLDS: &[World] = &[
             Part {
                 name: "two slots, two candidates",
                 scope: Scope { slots: 2, requests: 2, ..ONE_SLOT },
-                end: End::Cut(20_000_000),
+                end: End::Whole(6_338_703),
             },
             Part {
                 name: "two slots, two candidates, one fetches",

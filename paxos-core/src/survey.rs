@@ -226,6 +226,16 @@ mod tests {
     }
 
     #[test]
+    fn who_halts_leaves_no_read_and_no_round() {
+        let mut surveys = Surveys::default();
+        surveys.ask();
+        surveys.begin(at(0), Epoch::FIRST, Slot::ZERO);
+        assert!(!surveys.is_idle());
+        surveys.abandon();
+        assert!(surveys.is_idle());
+    }
+
+    #[test]
     fn a_round_serves_those_that_asked_before_it_and_no_other() {
         let (quorums, mut surveys) = (quorums(), Surveys::default());
         assert!(!surveys.wants_round());

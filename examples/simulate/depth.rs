@@ -82,6 +82,13 @@ mod tests {
         assert_pass(42_035_581);
     }
 
+    /// A voter granted a lease, committed a change that ended leases and all slots before it governs, started again and
+    /// campaigned. R13 allows that; the checker held it to the old terms.
+    #[test]
+    fn a_start_beyond_the_end_of_leases_sits_none_out() {
+        assert_eq!(Depth::Log.run(95_338, &Limits::default()).violation, None);
+    }
+
     /// The simulator healed a bare quorum, one of which had yet to find that it lost a committed value (X3).
     #[test]
     fn who_will_find_damage_is_not_relied_on() {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::{Check, Invariant, place_of};
 use crate::ballot::Ballot;
-use crate::ids::{Incarnation, ReplicaId, Slot, Time};
+use crate::ids::{Epoch, Incarnation, ReplicaId, Slot, Time};
 use crate::membership::{LeaseTerms, Membership};
 use crate::message::{Body, Confirmed, Message, Origin};
 
@@ -22,6 +22,8 @@ struct Grant {
     round: u64,
     /// The boot counter of the leader that used the ballot.
     boot: u32,
+    /// Who governed the slot after the grantor's prefix.
+    epoch: Epoch,
     /// By the grantor's own clock, which goes on while it is down.
     until: Time,
 }
@@ -60,8 +62,12 @@ impl Check {
     /// A replica that was just recovered starts when its clock shows this. Rule R9.
     pub fn sits_out(&mut self, by: ReplicaId, at: Time) {
         let (recorded, applied) = self.replica(by).began;
-        let lasts = self.grant_lasts(by, recorded.max(applied));
-        self.replica(by).grants.sits_out_until = at.after(lasts);
+        let prefix = recorded.max(applied);
+        let (lasts, epoch) = (self.grant_lasts(by, prefix), self.governing(prefix.next()).epoch());
+        let grants = &mut self.replica(by).grants;
+        grants.sits_out_until = at.after(lasts);
+        // The terms of a membership whose slots it has all committed bind it no more, as no lease of theirs lasts (R13).
+        grants.given.retain(|grant| grant.epoch >= epoch);
     }
 
     /// A message left a replica when its clock showed this.
@@ -78,14 +84,16 @@ impl Check {
     fn grants(&mut self, by: ReplicaId, confirmed: &Confirmed, at: Time) {
         let Confirmed { ballot, round } = *confirmed;
         let boot = self.ballots.get(&ballot).map_or(0, |life| life.boot());
-        let until = at.after(self.grant_lasts(by, self.replicas[place_of(by)].committed));
+        let prefix = self.replicas[place_of(by)].committed;
+        let until = at.after(self.grant_lasts(by, prefix));
+        let epoch = self.governing(prefix.next()).epoch();
         let replica = self.replica(by);
         let (own, grants) = (replica.life, &mut replica.grants);
         grants.expire(at);
         // What it granted before it started it does not know. R9 has it elect nobody meanwhile, and whoever was
         // elected without it may be confirmed.
         let before = grants.given.pop_if(|grant| grant.by == own);
-        let mut grant = Grant { by: own, ballot, round, boot, until };
+        let mut grant = Grant { by: own, ballot, round, boot, epoch, until };
         if let Some(before) = before.filter(|before| before.ballot == ballot) {
             // A round that comes late takes nothing back.
             (grant.round, grant.until) = (round.max(before.round), until.max(before.until));

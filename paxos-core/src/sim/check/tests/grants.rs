@@ -102,6 +102,15 @@ fn a_grant_that_is_not_kept_is_seen() {
 }
 
 #[test]
+fn a_start_under_the_same_membership_ends_no_grant() {
+    let mut world = granted();
+    // So early that only the grant is left to forbid anything.
+    world.check.sits_out(id(2), Time::ZERO);
+    world.say(2, promise(RIVAL), 1399);
+    world.assert_broken(Invariant::GrantsKept);
+}
+
+#[test]
 fn a_start_that_sits_nothing_out_is_seen() {
     let mut world = granted();
     world.check.sits_out(id(3), Time::ZERO);

@@ -86,7 +86,10 @@ mod tests {
     /// campaigned. R13 allows that; the checker held it to the old terms.
     #[test]
     fn a_start_beyond_the_end_of_leases_sits_none_out() {
-        assert_eq!(Depth::Log.run(95_338, &Limits::default()).violation, None);
+        for (depth, seed) in [(Depth::Log, 95_338), (Depth::Core, 404_071), (Depth::Core, 436_878)]
+        {
+            assert_eq!(depth.run(seed, &Limits::default()).violation, None, "seed {seed}");
+        }
     }
 
     /// The simulator healed a bare quorum, one of which had yet to find that it lost a committed value (X3).

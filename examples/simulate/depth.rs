@@ -86,10 +86,22 @@ mod tests {
     /// campaigned. R13 allows that; the checker held it to the old terms.
     #[test]
     fn a_start_beyond_the_end_of_leases_sits_none_out() {
-        for (depth, seed) in [(Depth::Log, 95_338), (Depth::Core, 404_071), (Depth::Core, 436_878)]
-        {
+        for (depth, seed) in [
+            (Depth::Log, 95_338),
+            (Depth::Log, 180_786),
+            (Depth::Core, 404_071),
+            (Depth::Core, 436_878),
+        ] {
             assert_eq!(depth.run(seed, &Limits::default()).violation, None, "seed {seed}");
         }
+    }
+
+    /// A bit rotted unseen in the log of the one voter that a change left. The simulator asked it to serve with nobody
+    /// to repair it.
+    #[test]
+    fn who_is_left_alone_with_a_damaged_log_is_stranded() {
+        let outcome = Depth::Log.run(118_672, &Limits::default());
+        assert_eq!((outcome.violation, outcome.totals.stranded), (None, 1));
     }
 
     /// The simulator healed a bare quorum, one of which had yet to find that it lost a committed value (X3).

@@ -89,8 +89,10 @@ impl Core {
 /// Demands progress of a random core; a violation says what was missing.
 pub(super) fn demand_progress(cluster: &mut Cluster) {
     let core = cluster.settle_core();
-    if cluster.options.newcomers > 0 && !cluster.may_serve(core.members) {
-        // Somebody was lost at the moment at which a change made it needed: nobody promises more.
+    let is_alone_and_damaged = matches!(ids_of(core.members)[..], [only] if cluster.may_lack(only));
+    if cluster.options.newcomers > 0 && (!cluster.may_serve(core.members) || is_alone_and_damaged) {
+        // Somebody was lost at the moment at which a change made it needed, or a change sent all away who could
+        // repair the one that is left: nobody promises more.
         cluster.totals.stranded += 1;
         return cluster.remark("too many disks are lost".to_owned());
     }

@@ -50,7 +50,9 @@ const INVARIANTS: [&str; 23] = [
 
 fn rows() -> BTreeMap<String, String> {
     let mut rows = BTreeMap::new();
-    for row in table_rows(&read("docs/verification.md")) {
+    let text = read("docs/verification.md");
+    let (_, stories) = text.split_once("\n# What is tested\n").unwrap();
+    for row in table_rows(stories) {
         if ["id", "invariant"].contains(&row[0].as_str()) {
             continue;
         }

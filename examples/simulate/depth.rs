@@ -104,6 +104,13 @@ mod tests {
         assert_eq!((outcome.violation, outcome.totals.stranded), (None, 1));
     }
 
+    /// A page of a promise came again, with a longer prefix, before the last page. The candidate dropped it (Q2), and
+    /// proposed in that prefix what it had been told is chosen there. The monitor held it to the repetition (P3).
+    #[test]
+    fn a_page_that_comes_again_reports_no_longer_prefix() {
+        assert_eq!(Depth::Core.run(627_471, &Limits::default()).violation, None);
+    }
+
     /// The simulator healed a bare quorum, one of which had yet to find that it lost a committed value (X3).
     #[test]
     fn who_will_find_damage_is_not_relied_on() {

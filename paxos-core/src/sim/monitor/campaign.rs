@@ -204,7 +204,12 @@ impl Campaign {
             promiser.add(Page { committed, ..page });
             return;
         }
-        promiser.add(page);
+        // So it is with a page that comes again before the last one.
+        let same = |known: &Page| (known.first, known.through) == (page.first, page.through);
+        let is_repeated = promiser.is_heard() && promiser.pages.iter().any(same);
+        let committed =
+            if is_repeated { page.committed.min(promiser.committed()) } else { page.committed };
+        promiser.add(Page { committed, ..page });
         for entry in entries {
             let report = promiser.reports.entry(entry.slot).or_insert(entry.report);
             // A later page may know what an earlier one did not.

@@ -111,6 +111,13 @@ mod tests {
         assert_eq!(Depth::Core.run(627_471, &Limits::default()).violation, None);
     }
 
+    /// A peer said in its new life that it had trimmed what a replica lacked. Before that life was on the replica's disk,
+    /// a page of the life before came, with a lower trim. The replica refused it; the monitor took it for the last word (N6).
+    #[test]
+    fn a_page_of_an_earlier_life_takes_no_trim_back() {
+        assert_eq!(Depth::Core.run(690_323, &Limits::default()).violation, None);
+    }
+
     /// The simulator healed a bare quorum, one of which had yet to find that it lost a committed value (X3).
     #[test]
     fn who_will_find_damage_is_not_relied_on() {

@@ -1,6 +1,7 @@
 //! One seed again.
 
 use std::fs;
+use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -27,12 +28,23 @@ pub(crate) fn replay(arguments: &Arguments) -> ExitCode {
         println!("{hash:032x}");
         return verdict(&outcome);
     }
-    if arguments.trace {
-        print!("{}", outcome.trace);
+    match tell(&outcome, hash, arguments.trace) {
+        // A pager or `head` may have seen enough.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            eprintln!("standard output: {error}");
+            ExitCode::from(2)
+        }
+        _ => verdict(&outcome),
     }
-    println!("{}", outcome.totals);
-    println!("seed {}: trace hash {hash:032x}", outcome.seed);
-    verdict(&outcome)
+}
+
+fn tell(outcome: &Outcome, hash: u128, with_trace: bool) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    if with_trace {
+        write!(out, "{}", outcome.trace)?;
+    }
+    writeln!(out, "{}", outcome.totals)?;
+    writeln!(out, "seed {}: trace hash {hash:032x}", outcome.seed)
 }
 
 /// The picture of a run, in the form that the file's name asks for.

@@ -57,10 +57,13 @@ impl FileSystem for SimFs {
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let disk = self.disk();
+        // Most names are ruled out before they are taken apart.
+        let written = path.as_os_str().as_encoded_bytes();
         let names: BTreeSet<_> = disk
             .names
             .keys()
             .chain(&disk.dirs)
+            .filter(|child| child.as_encoded_bytes().starts_with(written))
             .map(Path::new)
             .filter(|child| child.parent() == Some(path))
             .filter_map(|child| Some(child.file_name()?.to_string_lossy().into_owned()))

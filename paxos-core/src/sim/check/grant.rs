@@ -22,7 +22,7 @@ struct Grant {
     round: u64,
     /// The boot counter of the leader that used the ballot.
     boot: u32,
-    /// Who governed the slot after the grantor's prefix.
+    /// Who governed the slot after the grantor's prefix, when its end was set.
     epoch: Epoch,
     /// By the grantor's own clock, which goes on while it is down.
     until: Time,
@@ -96,7 +96,10 @@ impl Check {
         let mut grant = Grant { by: own, ballot, round, boot, epoch, until };
         if let Some(before) = before.filter(|before| before.ballot == ballot) {
             // A round that comes late takes nothing back.
-            (grant.round, grant.until) = (round.max(before.round), until.max(before.until));
+            grant.round = round.max(before.round);
+            if before.until > until {
+                (grant.epoch, grant.until) = (before.epoch, before.until);
+            }
         }
         grants.given.push(grant);
         if let Some(Grant { ballot: held, .. }) = before {

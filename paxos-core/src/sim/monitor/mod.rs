@@ -419,9 +419,13 @@ impl Monitor {
                 receiver.watermark(ballot, committed);
             }
             Message::Fetched { first, values, trimmed, .. } => {
-                // What one life said earlier may come later.
+                // What was said earlier may come later: in one life, or before the disk has the next.
                 let said = receiver.memory.trims.entry(from).or_insert((life, trimmed));
-                *said = if said.0 == life { (life, said.1.max(trimmed)) } else { (life, trimmed) };
+                if said.0 == life {
+                    said.1 = said.1.max(trimmed);
+                } else if !said.0.succeeds(life) {
+                    *said = (life, trimmed);
+                }
                 // A page may be dropped that leaves a gap, or is of a life that has not told what it holds (D7).
                 let is_taken = heard && is_newest && first <= receiver.memory.committed + 1;
                 for (slot, value) in (first..).zip(values) {

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use super::*;
 use crate::ids::Time;
-use crate::membership::LeaseTerms;
+use crate::membership::{Change, LeaseTerms};
 use crate::message::Confirmed;
 
 const LEASE: Duration = Duration::from_millis(400);
@@ -108,6 +108,24 @@ fn a_start_under_the_same_membership_ends_no_grant() {
     world.check.sits_out(id(2), Time::ZERO);
     world.say(2, promise(RIVAL), 1399);
     world.assert_broken(Invariant::GrantsKept);
+}
+
+#[test]
+fn a_start_beyond_shorter_terms_ends_a_grant_that_was_renewed_by_them() {
+    for starts in [false, true] {
+        let world = granted();
+        let shorter = LeaseTerms::new(LEASE / 4, 1000).unwrap();
+        let next = world.check.newest().changed(Change::Leases(Some(shorter))).unwrap();
+        let mut world = members::changed(world, &Arc::new(next));
+        world.check.replica(id(2)).committed = slot(256);
+        world.say(2, Confirmed { ballot: HELD, round: 8 }, 1100);
+        if starts {
+            world.check.replica(id(2)).began.0 = slot(256);
+            world.check.sits_out(id(2), Time::ZERO.after(Duration::from_millis(1150)));
+        }
+        world.say(2, promise(RIVAL), 1300);
+        if starts { world.assert_whole() } else { world.assert_broken(Invariant::GrantsKept) }
+    }
 }
 
 #[test]

@@ -10,7 +10,11 @@ fn with(change: Change) -> Arc<Membership> {
 
 /// Replicas 1 and 2 choose this in slot 1; what follows up to slot 256 is chosen too.
 fn world(next: &Arc<Membership>) -> World {
-    let mut world = World::new();
+    changed(World::new(), next)
+}
+
+/// The same in a world that has begun otherwise.
+pub(super) fn changed(mut world: World, next: &Arc<Membership>) -> World {
     let b = ballot(1, 1);
     world.promise(&[1, 2], b);
     for number in 1..=256 {

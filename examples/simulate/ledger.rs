@@ -128,7 +128,7 @@ fn field(line: &str, name: &str) -> Option<u64> {
     word(line, name)?.parse().ok()
 }
 
-/// The commit that is checked out, with a mark if files differ from it.
+/// The commit that is checked out, and a checksum of how files differ from it, if they do.
 fn commit() -> String {
     let git = |words: &[&str]| {
         let output = Command::new("git").args(words).output().ok()?;
@@ -137,9 +137,10 @@ fn commit() -> String {
     let Some(head) = git(&["rev-parse", "--short=12", "HEAD"]) else {
         return "unknown".to_owned();
     };
-    match git(&["status", "--porcelain", "--untracked-files=no"]) {
+    match git(&["diff", "--no-ext-diff", "HEAD"]) {
         Some(changes) if changes.is_empty() => head,
-        _ => format!("{head}-changed"),
+        Some(changes) => format!("{head}-changed-{:08x}", crc32c::crc32c(changes.as_bytes())),
+        None => "unknown".to_owned(),
     }
 }
 

@@ -45,13 +45,18 @@ fn wait_long<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> (T, Duration
 /// Writes values under the keys from the first to the last, pipelined. Each is acknowledged in the end: one that
 /// came during an election is written again, which changes nothing.
 fn write(client: &mut Client, keys: impl IntoIterator<Item = u64>) -> u64 {
+    write_values_of(VALUE_BYTES, client, keys)
+}
+
+/// The same with values of so many bytes.
+fn write_values_of(bytes: u64, client: &mut Client, keys: impl IntoIterator<Item = u64>) -> u64 {
     let mut keys = keys.into_iter();
     let (mut again, mut waiting) = (Vec::new(), VecDeque::new());
     let (mut written, mut refused) = (0, 0);
     loop {
         let has_room = (waiting.len() as u64) < PIPELINE;
         if let Some(key) = has_room.then(|| again.pop().or_else(|| keys.next())).flatten() {
-            let value = vec![b'a' + (key % 23) as u8; VALUE_BYTES as usize];
+            let value = vec![b'a' + (key % 23) as u8; bytes as usize];
             client.send(&[b"SET".as_slice(), format!("key {key}").as_bytes(), &value]).unwrap();
             waiting.push_back(key);
             continue;
@@ -83,6 +88,10 @@ struct Load {
 
 impl Load {
     fn start(cluster: &Cluster, ids: &[u16], keys: u64) -> Self {
+        Self::with_values_of(VALUE_BYTES, cluster, ids, keys)
+    }
+
+    fn with_values_of(bytes: u64, cluster: &Cluster, ids: &[u16], keys: u64) -> Self {
         let (done, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let threads = (0..4).map(|place| {
             let mut client = cluster.client(ids[place % ids.len()]);
@@ -91,7 +100,7 @@ impl Load {
                 let mut state = place as u64;
                 while !done.load(Ordering::Relaxed) {
                     let keys = (0..PIPELINE * 16).map(|_| scatter(&mut state) % keys);
-                    written.fetch_add(write(&mut client, keys), Ordering::Relaxed);
+                    written.fetch_add(write_values_of(bytes, &mut client, keys), Ordering::Relaxed);
                 }
             })
         });
@@ -171,6 +180,39 @@ fn lwm_1_disk_and_memory_stay_bounded_under_two_million_writes() {
             number(&cluster, "snapshots", id, "snapshots_made").unwrap() * 200 * MIB
                 > writes * VALUE_BYTES
         );
+    }
+}
+
+/// After two million writes of 64 bytes, in which the log is trimmed for the first times, ten million more. The mean
+/// memory of each process in each million is within a tenth of that in the first of them.
+#[test]
+#[ignore = "takes minutes, and means something in a release build only"]
+fn memory_is_flat_over_ten_million_commands() {
+    const MILLION: u64 = 1_000_000;
+    const WARM_UP: u64 = 2;
+    let mut cluster = Cluster::laid_out(3);
+    (1..=3).for_each(|id| cluster.start(id));
+    cluster.leader();
+    let load = Load::with_values_of(64, &cluster, &[1, 2, 3], 10_000);
+    let mean_until = |million: u64| {
+        let (mut sums, mut samples) = ([0; 3], 0);
+        wait_long("a million writes", || {
+            for (id, sum) in (1..).zip(&mut sums) {
+                *sum += number(&cluster, "memory", id, "used_memory_rss").unwrap();
+            }
+            samples += 1;
+            (load.written() >= million * MILLION).then_some(())
+        });
+        let means = sums.map(|sum| sum / samples);
+        println!("million {million}: {:?} KiB", means.map(|bytes| bytes >> 10));
+        means
+    };
+    let memory: Vec<[u64; 3]> = (1..=WARM_UP + 10).map(mean_until).collect();
+    load.stop();
+    let warm = &memory[WARM_UP as usize..];
+    for later in warm {
+        let is_flat = |place: usize| later[place] <= warm[0][place] + warm[0][place] / 10;
+        assert!((0..3).all(is_flat), "memory grows: {memory:?}");
     }
 }
 

@@ -1,28 +1,35 @@
-//! Links over QUIC beside bare quinn: small frames in batches, and bulk, in one direction on loopback.
+//! Links over QUIC and TCP beside bare quinn and a bare socket: small frames in batches, and bulk, in one direction on
+//! loopback.
 //!
-//! `cargo bench --bench transport`. Each side has its turn in each round, with the same bytes; what counts is the ratio of
-//! a round, of which the median stands at the end. Bare quinn is set up as its documentation does it: one stream, written
-//! to in batches of the same size, with its own defaults. It neither knows where a frame ends nor who is at the other end.
+//! `cargo bench --bench transport`. Criterion measures each alone. Then each has its turn in each of some rounds, with the same
+//! bytes; what counts is the ratio of a round, of which the median is printed. Bare quinn is set up as its documentation does
+//! it: one stream, written to in batches of the same size, with its own defaults. The bare socket has no TLS. Neither knows
+//! where a frame ends or who is at the other end: they are what bounds the links.
 
 #![allow(
     clippy::unwrap_used,
     clippy::cast_precision_loss,
     clippy::print_stdout,
+    missing_docs,
     reason = "a measurement, not a library"
 )]
 
 use std::future::poll_fn;
 use std::net::UdpSocket;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use paxos_core::ids::{ClusterId, Epoch, GroupId, Incarnation, ReplicaId};
 use paxos_core::membership::{Member, Membership, WINDOW_DEFAULT};
 use paxos_core::port::{Channel, Format, Frame, Lane, Sent, Transport as _, TransportEvent};
 use paxos_core::quorum::QuorumRule;
-use paxos_transport_quic::{Identity, QuicOptions, QuicTransport};
+use paxos_transport_quic::{Carrier, Identity, QuicOptions, QuicTransport};
 use quinn::{ClientConfig, Endpoint, ServerConfig};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Runtime};
 
 const ROUNDS: usize = 7;
 
@@ -66,46 +73,53 @@ impl Load {
 
 /// Two replicas of one cluster, linked.
 struct Adapter {
-    from: QuicTransport,
-    to: QuicTransport,
+    /// Lent to the tasks of a round.
+    ends: Option<(QuicTransport, QuicTransport)>,
 }
 
 impl Adapter {
-    async fn start() -> Self {
+    async fn start(carrier: Carrier) -> Self {
         let ids = [1, 2].map(ReplicaId::new);
         let mut seats = Vec::new();
         let mut members = Vec::new();
         for id in ids {
             let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let address =
+                if carrier == Carrier::Quic { socket.local_addr() } else { listener.local_addr() };
             let identity = Identity::generate().unwrap();
             let mut member = Member::new(id);
-            member.addresses.push(socket.local_addr().unwrap().to_string());
+            member.addresses.push(address.unwrap().to_string());
             member.keys.push(identity.pin());
             members.push(member);
-            seats.push((id, identity, socket));
+            seats.push((id, identity, socket, listener));
         }
         let (rule, epoch) = (QuorumRule::Majority, Epoch::FIRST);
         let membership = Membership::new(epoch, members, Vec::new(), rule, WINDOW_DEFAULT).unwrap();
-        let mut transports = seats.into_iter().map(|(replica, identity, socket)| {
+        let mut transports = seats.into_iter().map(|(replica, identity, socket, listener)| {
             let format = Format {
                 cluster: ClusterId::new(1),
                 group: GroupId::default(),
                 replica,
                 membership: membership.clone(),
             };
-            let options = QuicOptions::new(&format, identity).socket(socket);
+            let options = QuicOptions::new(&format, identity).carrier(carrier);
+            let options = if carrier == Carrier::Quic {
+                options.socket(socket)
+            } else {
+                options.tcp_listener(listener)
+            };
             let mut transport = QuicTransport::new(options).unwrap();
             transport.start(Incarnation::first(0));
             transport
         });
         let (mut from, to) = (transports.next().unwrap(), transports.next().unwrap());
         while !matches!(next(&mut from).await, TransportEvent::Up { .. }) {}
-        Self { from, to }
+        Self { ends: Some((from, to)) }
     }
 
-    /// Seconds until the other end has all.
-    async fn send(self, load: Load) -> (Self, f64) {
-        let Self { mut from, mut to } = self;
+    async fn send(&mut self, load: Load) -> Duration {
+        let (mut from, mut to) = self.ends.take().unwrap();
         let peer = ReplicaId::new(2);
         let payload = Bytes::from(vec![7; load.frame_bytes]);
         let begin = Instant::now();
@@ -140,8 +154,8 @@ impl Adapter {
             }
             from
         });
-        let (from, to) = (sender.await.unwrap(), receiver.await.unwrap());
-        (Self { from, to }, begin.elapsed().as_secs_f64())
+        self.ends = Some((sender.await.unwrap(), receiver.await.unwrap()));
+        begin.elapsed()
     }
 }
 
@@ -150,13 +164,13 @@ async fn next(transport: &mut QuicTransport) -> TransportEvent {
 }
 
 /// A connection of quinn, with a certificate of its own making.
-struct Bare {
+struct Quinn {
     from: quinn::Connection,
     to: quinn::Connection,
     _endpoints: [Endpoint; 2],
 }
 
-impl Bare {
+impl Quinn {
     async fn start() -> Self {
         let key = rcgen::generate_simple_self_signed(vec!["localhost".into()]).unwrap();
         let certificate = key.cert.der().clone();
@@ -176,7 +190,7 @@ impl Bare {
         Self { from, to, _endpoints: [server, client] }
     }
 
-    async fn send(&self, load: Load) -> f64 {
+    async fn send(&self, load: Load) -> Duration {
         let batch = vec![7; load.batch * load.frame_bytes];
         let begin = Instant::now();
         let (from, to) = (self.from.clone(), self.to.clone());
@@ -197,38 +211,107 @@ impl Bare {
         });
         sender.await.unwrap();
         receiver.await.unwrap();
-        begin.elapsed().as_secs_f64()
+        begin.elapsed()
     }
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
+/// Sends over a new socket, which is connected before the clock starts.
+async fn send_bare(load: Load) -> Duration {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut from = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    from.set_nodelay(true).unwrap();
+    let (mut to, _) = listener.accept().await.unwrap();
+    let batch = vec![7; load.batch * load.frame_bytes];
+    let begin = Instant::now();
+    let sender = tokio::spawn(async move {
+        for _ in 0..load.batches {
+            from.write_all(&batch).await.unwrap();
+        }
+    });
+    let receiver = tokio::spawn(async move {
+        let (mut room, mut bytes) = (vec![0; 256 << 10], 0);
+        while let count @ 1.. = to.read(&mut room).await.unwrap() {
+            bytes += count;
+        }
+        assert_eq!(bytes, load.bytes());
+    });
+    sender.await.unwrap();
+    receiver.await.unwrap();
+    begin.elapsed()
+}
+
+/// One of those that are compared.
+enum Way {
+    Links(Box<Adapter>),
+    Quinn(Quinn),
+    Socket,
+}
+
+impl Way {
+    /// How long it takes until the other end has all.
+    fn time(&mut self, runtime: &Runtime, load: Load) -> Duration {
+        match self {
+            Self::Links(adapter) => runtime.block_on(adapter.send(load)),
+            Self::Quinn(quinn) => runtime.block_on(quinn.send(load)),
+            Self::Socket => runtime.block_on(send_bare(load)),
+        }
+    }
+}
+
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
     values.sort_unstable_by(f64::total_cmp);
     values[values.len() / 2]
 }
 
-#[tokio::main(worker_threads = 2)]
-async fn main() {
-    if std::env::args().any(|argument| argument == "--test") {
-        println!("a measurement has no tests");
-        return;
-    }
-    let (mut adapter, bare) = (Adapter::start().await, Bare::start().await);
-    for load in LOADS {
-        let (mut ours, mut theirs, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
-        for _ in 0..ROUNDS {
-            let (back, one) = adapter.send(load).await;
-            adapter = back;
-            let other = bare.send(load).await;
-            ours.push(one);
-            theirs.push(other);
-            ratios.push(other / one);
-        }
-        let rate =
-            |seconds| (load.frames() as f64 / seconds / 1e6, load.bytes() as f64 / seconds / 1e6);
-        let (ours, theirs) = (rate(median(ours)), rate(median(theirs)));
-        println!("{}", load.name);
-        println!("  links  {:6.2} M frames/s {:7.0} MB/s", ours.0, ours.1);
-        println!("  quinn  {:6.2} M frames/s {:7.0} MB/s", theirs.0, theirs.1);
-        println!("  ratio  {:6.2}, the median of {ROUNDS} rounds", median(ratios));
+/// Prints what each reaches in turns with the others, and its share of the first, which bounds them.
+fn print_shares(runtime: &Runtime, ways: &mut [(&str, Way)], load: Load) {
+    let round = |_| ways.iter_mut().map(|(_, way)| way.time(runtime, load).as_secs_f64()).collect();
+    let rounds: Vec<Vec<f64>> = (0..ROUNDS).map(round).collect();
+    println!("{}: medians of {ROUNDS} rounds in turns", load.name);
+    for (at, (name, _)) in ways.iter().enumerate() {
+        let micros = median(rounds.iter().map(|round| round[at])) * 1e6;
+        println!(
+            "  {name:<22} {:6.2} M frames/s {:6.0} MB/s {:5.2} of {}",
+            load.frames() as f64 / micros,
+            load.bytes() as f64 / micros,
+            median(rounds.iter().map(|round| round[0] / round[at])),
+            ways[0].0,
+        );
     }
 }
+
+fn transport(criterion: &mut Criterion) {
+    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let _within = runtime.enter();
+    let links = |carrier| Way::Links(Box::new(runtime.block_on(Adapter::start(carrier))));
+    let mut quic = [
+        ("bare quinn", Way::Quinn(runtime.block_on(Quinn::start()))),
+        ("links over QUIC", links(Carrier::Quic)),
+    ];
+    let mut tcp = [
+        ("a bare socket", Way::Socket),
+        ("links over plain TCP", links(Carrier::TcpPlain)),
+        ("links over TLS", links(Carrier::Tcp)),
+    ];
+    for load in LOADS {
+        let mut group = criterion.benchmark_group(load.name);
+        group.sample_size(10).throughput(Throughput::Bytes((load.batch * load.frame_bytes) as u64));
+        group.warm_up_time(Duration::from_millis(300)).measurement_time(Duration::from_secs(1));
+        for (name, way) in quic.iter_mut().chain(&mut tcp) {
+            group.bench_function(*name, |bencher| {
+                let of = |batches| Load { batches: usize::try_from(batches).unwrap(), ..load };
+                bencher.iter_custom(|batches| way.time(&runtime, of(batches)));
+            });
+        }
+        group.finish();
+        // As a test each sends one batch, and nothing is measured.
+        if std::env::args().any(|argument| argument == "--bench") {
+            print_shares(&runtime, &mut quic, load);
+            print_shares(&runtime, &mut tcp, load);
+        }
+    }
+}
+
+criterion_group!(benches, transport);
+criterion_main!(benches);

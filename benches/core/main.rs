@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, reason = "the macros of the harness make undocumented items")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
+#![allow(clippy::print_stdout, reason = "a measurement talks to its user")]
 
 mod cluster;
 
@@ -41,6 +42,10 @@ fn core(criterion: &mut Criterion) {
         }
     }
     group.finish();
+    println!(
+        "bounded by one core: a batch takes as many inputs on the three replicas whatever is in it, and no payload \
+         is copied.\n`cargo run --release --example instructions` counts their instructions."
+    );
 }
 
 criterion_group!(benches, core);

@@ -23,10 +23,19 @@ enum Protocol {
     Resp,
 }
 
+/// Which of the servers has all connections.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Role {
+    Leader,
+    Follower,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     protocol: Protocol,
     endpoints: Vec<String>,
+    /// Without one, the servers share the connections.
+    at: Option<Role>,
     connections: usize,
     outstanding: usize,
     seconds: f64,
@@ -44,6 +53,7 @@ pub(crate) fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Optio
     let mut options = Options {
         protocol,
         endpoints: vec!["127.0.0.1:2379".into()],
+        at: None,
         connections: 16,
         outstanding: 256,
         seconds: 5.0,
@@ -60,6 +70,9 @@ pub(crate) fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Optio
             || value.parse::<usize>().map_err(|_| format!("{name} is a number, not {value}"));
         match name.as_str() {
             "--endpoints" => options.endpoints = value.split(',').map(str::to_owned).collect(),
+            "--at" if value == "leader" => options.at = Some(Role::Leader),
+            "--at" if value == "follower" => options.at = Some(Role::Follower),
+            "--at" => return Err(format!("--at is leader or follower, not {value}")),
             "--connections" => options.connections = number()?.max(1),
             "--outstanding" => options.outstanding = number()?.max(1),
             "--seconds" => options.seconds = number()?.max(1) as f64,
@@ -112,14 +125,42 @@ impl Tally {
     }
 }
 
-/// One line: the rate, and two percentiles.
+/// The servers that get connections.
+async fn servers(options: &Options) -> Result<Vec<String>, String> {
+    let Some(wanted) = options.at else {
+        return Ok(options.endpoints.clone());
+    };
+    for endpoint in &options.endpoints {
+        let leads = match options.protocol {
+            Protocol::Etcd => etcd::leads(endpoint).await.map_err(|error| error.to_string()),
+            Protocol::Resp => resp::leads(endpoint).await.map_err(|error| error.to_string()),
+        };
+        if leads.map_err(|error| format!("{endpoint}: {error}"))? == (wanted == Role::Leader) {
+            return Ok(vec![endpoint.clone()]);
+        }
+    }
+    Err(format!("none of the servers says that it is a {wanted:?}"))
+}
+
+/// For how long processors have run this process, where Linux tells it.
+fn busy() -> Option<Duration> {
+    let mut nanos = 0;
+    for thread in std::fs::read_dir("/proc/self/task").ok()? {
+        let text = std::fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
+        nanos += text.split(' ').next()?.parse::<u64>().ok()?;
+    }
+    Some(Duration::from_nanos(nanos))
+}
+
+/// One line: the rate, two percentiles, how many failed, and how much of a core these clients took.
 pub(crate) async fn measure(options: &Options) -> Result<String, String> {
+    let servers = servers(options).await?;
     let begin = Instant::now() + WARM_UP;
     let end = begin + Duration::from_secs_f64(options.seconds);
     let connections = options.connections.min(options.outstanding);
     let tasks = (0..connections).map(|connection| {
         let share = Share {
-            endpoint: options.endpoints[connection % options.endpoints.len()].clone(),
+            endpoint: servers[connection % servers.len()].clone(),
             outstanding: (options.outstanding + connection) / connections,
             bytes: options.bytes,
             reads: options.reads,
@@ -146,12 +187,15 @@ pub(crate) async fn measure(options: &Options) -> Result<String, String> {
         took.extend(tally.took);
         failed += tally.failed;
     }
+    let cores = busy().map_or("?".to_owned(), |busy| {
+        format!("{:.2}", busy.as_secs_f64() / (WARM_UP.as_secs_f64() + options.seconds))
+    });
     took.sort_unstable();
     let at = |percent: usize| {
         f64::from(took.get(took.len() * percent / 100).copied().unwrap_or_default()) / 1e4
     };
     Ok(format!(
-        "{:.0} {}/s, p50 {:.3} ms, p99 {:.3} ms, {failed} failed",
+        "{:.0} {}/s, p50 {:.3} ms, p99 {:.3} ms, {failed} failed, {cores} cores for the clients",
         took.len() as f64 / options.seconds,
         if options.reads { "gets" } else { "puts" },
         at(50),

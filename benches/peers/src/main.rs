@@ -33,9 +33,10 @@ peers partitions MILLIS SPACE=ADDRESS...
                          the election timeout that the nodes were given, and where they are
 
 For benches/durable, which compares servers:
-peers load etcd|resp [--endpoints A,B,C] [--connections N] [--outstanding M] [--seconds S] [--bytes B] [--reads]
+peers load etcd|resp [--endpoints A,B,C] [--at ROLE] [--connections N] [--outstanding M] [--seconds S] [--bytes B] [--reads]
                          puts or linearizable gets a second, after a second to warm up
     --endpoints          HOST:PORT of each server, which share the connections (default 127.0.0.1:2379)
+    --at                 leader or follower: one such server has all connections
     --connections        default 16
     --outstanding        how many commands wait for their answers at any time, over all connections (default 256)
     --seconds            how long it is measured (default 5)

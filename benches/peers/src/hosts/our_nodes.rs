@@ -1,15 +1,20 @@
 //! This library's nodes, with its transport and its storage in memory.
 
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use paxos::storage::MemoryStorage;
 use paxos::{
     Batch, Client, ClusterId, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions,
-    ReplicaId, StateMachine, async_trait,
+    ReplicaId, Slot, SnapshotError, SnapshotStream, StateMachine, async_trait,
 };
 
 use super::Nodes;
 
 /// More than all clients ask at once, 64 commands each: the usual bound is as many, and the last are told `Busy`.
 const REQUESTS_MAX: usize = 1 << 18;
+
+/// So much log lies between two snapshots, and is kept behind one: some thousand commands, as openraft has by default.
+const LOG_BYTES: u64 = 512 << 10;
 
 /// Counts commands.
 pub(super) struct Counter(u64);
@@ -28,6 +33,21 @@ impl StateMachine for Counter {
 
     async fn query(&self, (): ()) -> u64 {
         self.0
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
+        let image = Bytes::copy_from_slice(&self.0.to_le_bytes());
+        Ok(stream::iter([Ok(image)]).boxed())
+    }
+
+    async fn restore(&mut self, _: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
+        let mut image = Vec::new();
+        while let Some(piece) = from.next().await {
+            image.extend_from_slice(&piece.map_err(SnapshotError::Io)?);
+        }
+        let other = |_| SnapshotError::Io(std::io::ErrorKind::InvalidData.into());
+        self.0 = u64::from_le_bytes(image.try_into().map_err(other)?);
+        Ok(())
     }
 }
 
@@ -51,10 +71,16 @@ impl Nodes for Three {
                 replica,
                 membership: membership.clone(),
             });
+            let options = NodeOptions {
+                requests_max: REQUESTS_MAX,
+                snapshot_log_bytes: LOG_BYTES,
+                trim_reserve_bytes: LOG_BYTES,
+                ..NodeOptions::default()
+            };
             let builder = Node::builder()
                 .storage(storage)
                 .transport(network.transport(replica))
-                .options(NodeOptions { requests_max: REQUESTS_MAX, ..NodeOptions::default() });
+                .options(options);
             nodes.push(builder.start(Counter(0)).await.expect("a new node starts"));
         }
         loop {

@@ -5,10 +5,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::{Share, Tally};
 use crate::client::Client;
+use crate::messages::{StatusRequest, StatusResponse};
 
 type Answer = (Instant, Result<bool, Status>);
 
@@ -24,6 +25,13 @@ fn ask(client: &Client, share: &Share, value: &Bytes, number: usize) -> BoxFutur
         };
         (asked, answer)
     })
+}
+
+/// Whether a server says that it leads.
+pub(super) async fn leads(endpoint: &str) -> Result<bool, Status> {
+    let (client, request) = (Client::connect(endpoint).await?, Request::new(StatusRequest {}));
+    let status: StatusResponse = client.call("/etcdserverpb.Maintenance/Status", request).await?;
+    Ok(status.header.is_some_and(|header| header.member_id == status.leader))
 }
 
 pub(super) async fn keep_asking(share: &Share) -> Result<Tally, Status> {

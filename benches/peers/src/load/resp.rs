@@ -24,6 +24,19 @@ fn write(out: &mut Vec<u8>, share: &Share, value: &[u8], number: usize) -> io::R
     Ok(())
 }
 
+/// Whether a server says that it leads.
+pub(super) async fn leads(endpoint: &str) -> io::Result<bool> {
+    let mut stream = TcpStream::connect(endpoint).await?;
+    stream.write_all(b"*2\r\n$4\r\nINFO\r\n$5\r\npaxos\r\n").await?;
+    let mut incoming = BytesMut::new();
+    while reply(&incoming).is_none() {
+        if stream.read_buf(&mut incoming).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(String::from_utf8_lossy(&incoming).lines().any(|line| line == "role:leader"))
+}
+
 pub(super) async fn keep_asking(share: &Share) -> io::Result<Tally> {
     let mut stream = TcpStream::connect(&share.endpoint).await?;
     stream.set_nodelay(true)?;

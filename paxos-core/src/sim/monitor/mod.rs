@@ -131,6 +131,18 @@ struct Memory {
     reigns: Vec<Ballot>,
 }
 
+impl Memory {
+    /// What was said earlier may come later: in one life, or before the disk has the next.
+    fn told_trim(&mut self, peer: Acceptor, life: Life, trimmed: u64) {
+        let said = self.trims.entry(peer).or_insert((life, trimmed));
+        if said.0 == life {
+            said.1 = said.1.max(trimmed);
+        } else if !said.0.succeeds(life) {
+            *said = (life, trimmed);
+        }
+    }
+}
+
 /// What is known of acceptors that were told of, each in the place of its number.
 #[derive(Clone, Debug)]
 struct Places<T>(Vec<Option<T>>);
@@ -419,13 +431,7 @@ impl Monitor {
                 receiver.watermark(ballot, committed);
             }
             Message::Fetched { first, values, trimmed, .. } => {
-                // What was said earlier may come later: in one life, or before the disk has the next.
-                let said = receiver.memory.trims.entry(from).or_insert((life, trimmed));
-                if said.0 == life {
-                    said.1 = said.1.max(trimmed);
-                } else if !said.0.succeeds(life) {
-                    *said = (life, trimmed);
-                }
+                receiver.memory.told_trim(from, life, trimmed);
                 // A page may be dropped that leaves a gap, or is of a life that has not told what it holds (D7).
                 let is_taken = heard && is_newest && first <= receiver.memory.committed + 1;
                 for (slot, value) in (first..).zip(values) {

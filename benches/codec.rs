@@ -85,7 +85,7 @@ fn messages(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, of: (usize, us
         bencher.iter_batched(message, |message| encode(&message), BatchSize::SmallInput);
     });
     group.bench_function(BenchmarkId::new("bytes to message", name), |bencher| {
-        bencher.iter(|| decode(black_box(&whole).clone()).unwrap());
+        bencher.iter(|| decode(black_box(&whole)).unwrap());
     });
 }
 

@@ -151,8 +151,7 @@ fn read_tables(write: &WriteTransaction, recovered: &mut Recovered) -> Result<()
     }
     for entry in write.open_table(GOVERNS).map_err(io)?.iter().map_err(io)? {
         let (from, bytes) = entry.map_err(io)?;
-        let membership =
-            decode_membership(Bytes::copy_from_slice(bytes.value())).map_err(corrupt)?;
+        let membership = decode_membership(bytes.value()).map_err(corrupt)?;
         match from.value() {
             0 => recovered.format.membership = membership,
             from => recovered.governs.push(Governs { from: Slot::new(from), membership }),

@@ -308,7 +308,7 @@ impl<W: Waiter> Driver<W> {
         for event in events.drain(..) {
             match event {
                 TransportEvent::Frame { from, channel, bytes } => match channel {
-                    Channel::Core => match paxos_core::codec::decode(bytes) {
+                    Channel::Core => match paxos_core::codec::decode(&bytes) {
                         // Values would take the room that promises and trims still need. For the
                         // protocol the message is lost: others vote, and it is fetched later. Nor
                         // is the lead of any use here.

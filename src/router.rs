@@ -72,7 +72,7 @@ mod tests {
             body: body.into(),
         };
         let frame = frame(&message);
-        assert_eq!(codec::decode(frame.chunks.concat().into()), Ok(message));
+        assert_eq!(codec::decode(&frame.chunks.concat().into()), Ok(message));
         (frame.lane, frame.key)
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use paxos::admin::{Answer, MembersReport, Request};
 use paxos::core::codec::decode_membership;
 use paxos::quic::Identity;
-use paxos::{Bytes, Change, Format, KeyPin, Member, Membership};
+use paxos::{Change, Format, KeyPin, Member, Membership};
 
 use crate::cli::Newcomer;
 use crate::setup::{KEY_FILE, cannot, clients_of, fresh, listen_of, unfinished_name, write_home};
@@ -110,7 +110,7 @@ fn membership(report: &MembersReport) -> Result<Membership, String> {
         .chunks(2)
         .map(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok())
         .collect();
-    let membership = bytes.and_then(|bytes| decode_membership(Bytes::from(bytes)).ok());
+    let membership = bytes.and_then(|bytes| decode_membership(&bytes).ok());
     membership.ok_or_else(|| "the membership that the node told is not understood".to_owned())
 }
 

@@ -129,7 +129,7 @@ impl Node {
                 let from = self.names.iter().position(|name| name == src);
                 let from = from.and_then(|index| u16::try_from(index + 1).ok());
                 let from = from.ok_or_else(|| malformed("only nodes send messages of the core"))?;
-                let message = codec::decode(bytes.into())
+                let message = codec::decode(&bytes.into())
                     .map_err(|error| Answer::error(Code::Malformed, &error.to_string()))?;
                 self.replica.handle_message(ReplicaId::new(from), message, now);
                 Ok(())

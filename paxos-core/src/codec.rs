@@ -1,8 +1,8 @@
 //! Bytes to messages and values, and back. Little-endian, versioned, drawn in docs/format.md.
 //!
 //! Owns: the wire layout of [`Message`], and of [`Value`] in messages and in the log.
-//! Invariants: decoding never panics, never allocates by a claimed length, and takes payloads as
-//! slices of the received buffer; encoding what was decoded gives the same bytes.
+//! Invariants: decoding never panics, allocates for no more items than the bytes can hold, and takes
+//! payloads as slices of the received buffer; encoding what was decoded gives the same bytes.
 
 mod membership;
 mod snapshot;
@@ -139,7 +139,19 @@ impl Writer {
 
 /// The bytes of a message, in chunks that share its values' buffers.
 pub fn encode(message: &Message) -> Vec<Bytes> {
-    let mut writer = Writer { chunks: Vec::with_capacity(2), head: Vec::with_capacity(256) };
+    write(message, Vec::with_capacity(256)).finish()
+}
+
+/// The same in one piece, which is `buffer` unless a value is large.
+#[cfg(any(test, feature = "sim"))]
+pub(crate) fn encode_whole(message: &Message, mut buffer: Vec<u8>) -> Bytes {
+    buffer.clear();
+    let writer = write(message, buffer);
+    if writer.chunks.is_empty() { writer.head.into() } else { writer.finish().concat().into() }
+}
+
+fn write(message: &Message, head: Vec<u8>) -> Writer {
+    let mut writer = Writer { chunks: Vec::new(), head };
     let origin = &message.origin;
     let head = &mut writer.head;
     head.put_u16_le(VERSION);
@@ -152,7 +164,7 @@ pub fn encode(message: &Message) -> Vec<Bytes> {
     head.put_u16_le(origin.replica.number());
     head.put_slice(&origin.membership.to_bytes());
     put_body(&mut writer, &message.body);
-    writer.finish()
+    writer
 }
 
 fn put_body(writer: &mut Writer, body: &Body) {
@@ -378,23 +390,20 @@ fn len_u16(len: usize) -> u16 {
 // ---------------------------------------------------------------------------------------------
 // Decoding
 
-/// Takes bytes from the front of a shared buffer; payloads stay slices of it.
-struct Reader {
-    rest: Bytes,
+/// Takes bytes from the front. What holds payloads is given `whole`, the buffer of those bytes, and shares it.
+struct Reader<'a> {
+    rest: &'a [u8],
 }
 
-impl Reader {
-    fn take(&mut self, len: usize) -> Result<Bytes, DecodeError> {
-        if len > self.rest.len() {
-            return Err(DecodeError::Truncated);
-        }
-        Ok(self.rest.split_to(len))
+impl<'a> Reader<'a> {
+    fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
+        self.rest.split_off(..len).ok_or(DecodeError::Truncated)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let array = *self.rest.first_chunk::<N>().ok_or(DecodeError::Truncated)?;
-        bytes::Buf::advance(&mut self.rest, N);
-        Ok(array)
+        let (array, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
+        self.rest = rest;
+        Ok(*array)
     }
 
     fn u8(&mut self) -> Result<u8, DecodeError> {
@@ -460,22 +469,35 @@ impl Reader {
         Ok(count)
     }
 
-    fn value(&mut self) -> Result<Value, DecodeError> {
+    /// Such a count, and so many items.
+    fn list<T>(
+        &mut self,
+        item_min: usize,
+        mut item: impl FnMut(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let count = self.count(item_min)?;
+        let mut items = Vec::with_capacity(count);
+        for _ in 0..count {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
+    fn value(&mut self, whole: &Bytes) -> Result<Value, DecodeError> {
         let kind = self.u8()?;
         let len = self.u32()? as usize;
-        decode_value(kind, self.take(len)?)
+        decode_value(kind, whole.slice_ref(self.take(len)?))
     }
 
-    fn values(&mut self) -> Result<Vec<Value>, DecodeError> {
-        let count = self.count(VALUE_HEADER_LEN)?;
-        (0..count).map(|_| self.value()).collect()
+    fn values(&mut self, whole: &Bytes) -> Result<Vec<Value>, DecodeError> {
+        self.list(VALUE_HEADER_LEN, |reader| reader.value(whole))
     }
 
-    fn entry(&mut self) -> Result<PromiseEntry, DecodeError> {
+    fn entry(&mut self, whole: &Bytes) -> Result<PromiseEntry, DecodeError> {
         let slot = self.slot()?;
         let state = match self.u8()? {
-            0 => SlotState::Accepted(self.ballot()?, self.value()?),
-            1 => SlotState::Chosen(self.value()?),
+            0 => SlotState::Accepted(self.ballot()?, self.value(whole)?),
+            1 => SlotState::Chosen(self.value(whole)?),
             2 => SlotState::Unknown(self.ballot()?),
             kind => return Err(DecodeError::Kind(kind)),
         };
@@ -488,7 +510,7 @@ impl Reader {
 }
 
 /// Reads a message. Payloads are slices of `bytes`, and keep it alive.
-pub fn decode(bytes: Bytes) -> Result<Message, DecodeError> {
+pub fn decode(bytes: &Bytes) -> Result<Message, DecodeError> {
     let mut reader = Reader { rest: bytes };
     let version = reader.u16()?;
     if version != VERSION {
@@ -502,21 +524,21 @@ pub fn decode(bytes: Bytes) -> Result<Message, DecodeError> {
     let incarnation = reader.incarnation()?;
     let replica = reader.replica()?;
     let membership = MembershipDigest::from_bytes(reader.array()?);
-    let body = decode_body(kind, &mut reader)?;
+    let body = decode_body(kind, &mut reader, bytes)?;
     reader.end()?;
     let origin = Origin { cluster, group, epoch, membership, replica, incarnation };
     Ok(Message { origin, body })
 }
 
-fn decode_body(kind: u8, reader: &mut Reader) -> Result<Body, DecodeError> {
+fn decode_body(kind: u8, reader: &mut Reader, whole: &Bytes) -> Result<Body, DecodeError> {
     Ok(match kind {
         1 => Prepare { ballot: reader.ballot()?, from: reader.slot()? }.into(),
-        2 => decode_promise(reader)?.into(),
+        2 => decode_promise(reader, whole)?.into(),
         3 => {
             let ballot = reader.ballot()?;
             let committed = reader.slot()?;
             let first = reader.slot()?;
-            let values = reader.values()?;
+            let values = reader.values(whole)?;
             if values.is_empty() || first == Slot::ZERO {
                 return Err(DecodeError::Field("values"));
             }
@@ -539,7 +561,7 @@ fn decode_body(kind: u8, reader: &mut Reader) -> Result<Body, DecodeError> {
             let first = reader.slot()?;
             let committed = reader.slot()?;
             let trimmed = reader.slot()?;
-            let values = reader.values()?;
+            let values = reader.values(whole)?;
             within_slots(first, values.len())?;
             Fetched { first, values, committed, trimmed }.into()
         }
@@ -568,13 +590,12 @@ fn within_slots(first: Slot, count: usize) -> Result<(), DecodeError> {
     first.number().checked_add(count as u64).map(|_| ()).ok_or(DecodeError::Field("first"))
 }
 
-fn decode_promise(reader: &mut Reader) -> Result<Promise, DecodeError> {
+fn decode_promise(reader: &mut Reader, whole: &Bytes) -> Result<Promise, DecodeError> {
     let ballot = reader.ballot()?;
     let committed = reader.slot()?;
     let from = reader.slot()?;
     let through = reader.slot()?;
-    let count = reader.count(9)?;
-    let entries = (0..count).map(|_| reader.entry()).collect::<Result<Vec<_>, _>>()?;
+    let entries = reader.list(9, |reader| reader.entry(whole))?;
     let inside = entries.iter().all(|entry| from <= entry.slot && entry.slot <= through);
     let rising = entries.windows(2).all(|pair| pair[0].slot < pair[1].slot);
     if !inside || !rising {
@@ -597,16 +618,10 @@ fn decode_heartbeat(reader: &mut Reader) -> Result<Heartbeat, DecodeError> {
     let held = reader.slot()?;
     let released = reader.u64()?;
     let priority = Priority::new(reader.u8()?);
-    let count = reader.count(18)?;
-    let echoes = (0..count)
-        .map(|_| {
-            Ok(Echo {
-                peer: reader.replica()?,
-                incarnation: reader.incarnation()?,
-                sequence: reader.u64()?,
-            })
-        })
-        .collect::<Result<Vec<_>, DecodeError>>()?;
+    let echoes = reader.list(18, |reader| {
+        let (peer, incarnation) = (reader.replica()?, reader.incarnation()?);
+        Ok(Echo { peer, incarnation, sequence: reader.u64()? })
+    })?;
     Ok(Heartbeat {
         sequence,
         echoes,
@@ -626,28 +641,24 @@ pub fn decode_value(kind: u8, bytes: Bytes) -> Result<Value, DecodeError> {
     match kind {
         0 if bytes.is_empty() => Ok(Value::Noop),
         0 => Err(DecodeError::Trailing),
-        1 => Ok(Value::Membership(decode_membership(bytes)?.into())),
+        1 => Ok(Value::Membership(decode_membership(&bytes)?.into())),
         2 => Ok(Value::Batch(decode_batch(bytes)?)),
         kind => Err(DecodeError::Kind(kind)),
     }
 }
 
 fn decode_batch(bytes: Bytes) -> Result<Batch, DecodeError> {
-    let mut reader = Reader { rest: bytes.clone() };
+    let mut reader = Reader { rest: &bytes };
     let clock = LogClock::from_millis(reader.u64()?);
-    let count = reader.count(COMMAND_HEADER_LEN)?;
-    if count == 0 {
+    let commands = reader.list(COMMAND_HEADER_LEN, |reader| decode_command(reader, &bytes))?;
+    if commands.is_empty() {
         return Err(DecodeError::Field("count"));
-    }
-    let mut commands = Vec::with_capacity(count);
-    for _ in 0..count {
-        commands.push(decode_command(&mut reader)?);
     }
     reader.end()?;
     Ok(Batch::decoded(clock, commands, bytes))
 }
 
-fn decode_command(reader: &mut Reader) -> Result<Command, DecodeError> {
+fn decode_command(reader: &mut Reader, whole: &Bytes) -> Result<Command, DecodeError> {
     let (code, version) = (reader.u8()?, reader.u8()?);
     if code > 4 || version != COMMAND_VERSION {
         return Err(DecodeError::CommandKind(code, version));
@@ -685,5 +696,6 @@ fn decode_command(reader: &mut Reader) -> Result<Command, DecodeError> {
             return Err(DecodeError::Field("group"));
         }
     }
-    Ok(Command { kind, client, request, acknowledged_below, is_group, payload: body.rest })
+    let payload = whole.slice_ref(body.rest);
+    Ok(Command { kind, client, request, acknowledged_below, is_group, payload })
 }

@@ -107,7 +107,12 @@ impl VoterSet {
 
     /// The voters in rising order.
     pub fn iter(self) -> impl Iterator<Item = usize> {
-        (0..VOTERS_MAX).filter(move |voter| self.contains(*voter))
+        let mut left = self.0;
+        core::iter::from_fn(move || {
+            let lowest = (left != 0).then(|| left.trailing_zeros() as usize)?;
+            left &= left - 1;
+            Some(lowest)
+        })
     }
 
     /// One bit for each voter, the lowest for voter 0.

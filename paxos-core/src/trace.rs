@@ -68,9 +68,9 @@ impl Hash for Sealed {
 /// A message on its way.
 #[derive(Clone, Debug, Hash)]
 pub enum Packet {
-    /// As bytes, and as what they decode to.
+    /// As bytes, and as what they say.
     Encoded(Sealed),
-    /// As it is, where speed matters more than the codec.
+    /// As it is, where nobody asks for its bytes.
     Shared(Arc<Message>),
     /// Between hosts, and no message of the protocol.
     Host(Sealed),
@@ -85,8 +85,13 @@ impl Packet {
     ///
     /// If they are none that a replica encoded.
     pub fn encoded(bytes: Bytes) -> Self {
-        let message = codec::decode(bytes.clone());
-        let message = Some(message.expect("what one replica encodes every replica decodes"));
+        let message = codec::decode(&bytes);
+        Self::saying(bytes, message.expect("what one replica encodes every replica decodes"))
+    }
+
+    /// The same of bytes that are known to say this.
+    pub(crate) fn saying(bytes: Bytes, message: Message) -> Self {
+        let message = Some(message);
         Self::Encoded(Sealed(Arc::new(Contents { bytes, digest: OnceLock::new(), message })))
     }
 

@@ -6,7 +6,7 @@
 //! what an earlier use left in a recycled file is never taken for a record.
 //! Source: docs/format.md; the salt is raft-engine's idea, the watermark in each record Pebble's.
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use paxos_core::ballot::Ballot;
 use paxos_core::codec::{decode_membership, encode_membership};
 use paxos_core::ids::{ClusterId, GroupId, Incarnation, LogClock, ReplicaId, Slot};
@@ -637,7 +637,7 @@ fn take_governs(rest: &mut &[u8]) -> Option<Governs> {
     let len = rest.try_get_u32_le().ok()? as usize;
     let (membership, after) = rest.split_at_checked(len)?;
     *rest = after;
-    let membership = decode_membership(Bytes::copy_from_slice(membership)).ok()?;
+    let membership = decode_membership(membership).ok()?;
     Some(Governs { from, membership })
 }
 

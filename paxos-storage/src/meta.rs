@@ -8,7 +8,7 @@
 use std::io;
 use std::path::Path;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use paxos_core::codec::{decode_membership, encode_membership};
 use paxos_core::ids::{ClusterId, GroupId, Incarnation, ReplicaId};
 use paxos_core::port::{Format, Start};
@@ -165,7 +165,7 @@ impl Meta {
         for _ in 0..rest.get_u32_le() {
             let (group, since, membership) =
                 take_group(&mut rest).ok_or_else(|| damaged("its groups end too early"))?;
-            let membership = decode_membership(Bytes::copy_from_slice(membership))
+            let membership = decode_membership(membership)
                 .map_err(|error| MetaError::Damaged(format!("its membership: {error}")))?;
             groups.push(Founded { format: Format { cluster, group, replica, membership }, since });
         }

@@ -11,7 +11,7 @@
 use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use paxos_core::codec::decode_membership;
 use paxos_core::ids::{GroupId, LogClock, Slot};
 use paxos_core::port::StorageError;
@@ -538,7 +538,7 @@ impl<F: FileSystem> Reading<'_, F> {
                 group.peers.insert(peer, incarnation);
             }
             Kind::Governs => {
-                let membership = decode_membership(Bytes::copy_from_slice(record.payload)).ok()?;
+                let membership = decode_membership(record.payload).ok()?;
                 group.govern(Governs { from: slot, membership });
             }
             Kind::Refused => group.refused = Some(take_peer(record.payload)?),

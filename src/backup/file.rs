@@ -291,7 +291,7 @@ pub(crate) fn read(
     let mut piece = reading.piece()?;
     let (mut snapshot, mut last) = (None, Slot::ZERO);
     if piece.kind == FACTS {
-        let meta = decode_snapshot_meta(piece.payload)
+        let meta = decode_snapshot_meta(&piece.payload)
             .map_err(|error| reading.damaged(&format!("the facts of its snapshot: {error}")))?;
         (snapshot, last) = (Some(SnapshotInfo::of(&meta)), meta.slot);
         sink.facts(&meta)?;

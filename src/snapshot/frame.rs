@@ -108,7 +108,7 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> 
             SnapshotFrame::Ask { above, wanted: (!none).then_some(name) }
         }
         2 => {
-            let meta = decode_snapshot_meta(core::mem::take(rest)).ok()?;
+            let meta = decode_snapshot_meta(&core::mem::take(rest)).ok()?;
             if meta.group != group {
                 return None;
             }

@@ -309,7 +309,7 @@ fn the_corpora_hold_one_of_each_kind() {
     let kinds: BTreeSet<_> = corpus("core_codec")
         .into_iter()
         .filter(|(_, input)| matches!(input.first(), Some(0 | 1)))
-        .filter_map(|(_, input)| codec::decode(Bytes::from(input).slice(1..)).ok())
+        .filter_map(|(_, input)| codec::decode(&Bytes::from(input).slice(1..)).ok())
         .map(|message| Kind::of(&message.body))
         .collect();
     assert_eq!(kinds, Kind::ALL.into(), "every message");

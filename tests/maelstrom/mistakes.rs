@@ -111,7 +111,7 @@ fn a_node_that_a_peer_refuses_ends_and_says_why() {
     let Ok(Body::Paxos(bytes)) = Incoming::parse(line.as_bytes()).unwrap().body else {
         panic!("no message of the core: {line}");
     };
-    let heartbeat = codec::decode(bytes.into()).unwrap();
+    let heartbeat = codec::decode(&bytes.into()).unwrap();
     let refused = heartbeat.origin.incarnation;
     let remembered = Incarnation::new(refused.boot(), !refused.nonce());
     let incarnation = Incarnation::first(0);

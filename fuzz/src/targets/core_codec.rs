@@ -21,13 +21,13 @@ pub(super) fn run(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(input.rest());
     match form {
         0 | 1 => same_again(&bytes, |bytes| {
-            codec::decode(bytes).map(|message| {
+            codec::decode(&bytes).map(|message| {
                 check_room(&message, data.len());
                 Bytes::from(codec::encode(&message).concat())
             })
         }),
         2 => same_again(&bytes, |bytes| {
-            codec::decode_membership(bytes).map(|membership| codec::encode_membership(&membership))
+            codec::decode_membership(&bytes).map(|membership| codec::encode_membership(&membership))
         }),
         _ => same_again(&bytes, |bytes| {
             codec::decode_value(form - 3, bytes).map(|value| {

@@ -126,7 +126,7 @@ pub(super) fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
 }
 
 /// Reads a membership.
-pub fn decode_membership(bytes: Bytes) -> Result<Membership, DecodeError> {
+pub fn decode_membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
     let mut reader = Reader { rest: bytes };
     let epoch = Epoch::new(reader.u32()?);
     let window = reader.u32()?;
@@ -237,7 +237,7 @@ fn decode_member(reader: &mut Reader) -> Result<Member, DecodeError> {
         .map(|_| {
             let len = usize::from(reader.u16()?);
             let bytes = reader.take(len)?;
-            let text = core::str::from_utf8(&bytes).map_err(|_| DecodeError::Field("address"))?;
+            let text = core::str::from_utf8(bytes).map_err(|_| DecodeError::Field("address"))?;
             Ok(text.to_owned())
         })
         .collect::<Result<Vec<_>, DecodeError>>()?;

@@ -29,7 +29,7 @@ pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
 }
 
 /// Reads a snapshot's facts.
-pub fn decode_snapshot_meta(bytes: Bytes) -> Result<SnapshotMeta, DecodeError> {
+pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, DecodeError> {
     let mut reader = Reader { rest: bytes };
     let group = GroupId::new(reader.u64()?);
     let slot = reader.slot()?;
@@ -86,18 +86,18 @@ mod tests {
     #[test]
     fn facts_survive_their_encoding_and_no_prefix_or_extension_does() {
         let bytes = encode_snapshot_meta(&meta());
-        assert_eq!(decode_snapshot_meta(bytes.clone()), Ok(meta()));
+        assert_eq!(decode_snapshot_meta(&bytes), Ok(meta()));
         for len in 0..bytes.len() {
-            assert!(decode_snapshot_meta(bytes.slice(..len)).is_err(), "cut at {len}");
+            assert!(decode_snapshot_meta(&bytes[..len]).is_err(), "cut at {len}");
         }
         let mut longer = bytes.to_vec();
         longer.push(0);
-        assert_eq!(decode_snapshot_meta(longer.into()), Err(DecodeError::Trailing));
+        assert_eq!(decode_snapshot_meta(&longer), Err(DecodeError::Trailing));
     }
 
     #[test]
     fn what_no_snapshot_is_is_not_read() {
-        let read = |meta: &SnapshotMeta| decode_snapshot_meta(encode_snapshot_meta(meta));
+        let read = |meta: &SnapshotMeta| decode_snapshot_meta(&encode_snapshot_meta(meta));
         let field = |name| Err(DecodeError::Field(name));
         assert_eq!(read(&SnapshotMeta { slot: Slot::ZERO, ..meta() }), field("slot"));
         assert_eq!(read(&SnapshotMeta { governs: Vec::new(), ..meta() }), field("governs"));

@@ -66,7 +66,7 @@ impl Replica {
     }
 
     /// Rule E2.
-    pub(super) fn connectivity(&self) -> Connectivity {
+    pub(crate) fn connectivity(&self) -> Connectivity {
         let mut open = self.roster.open(self.learner.committed());
         if open.all(|membership| self.pacemaker.reaches(membership, self.now)) {
             Connectivity::Quorum

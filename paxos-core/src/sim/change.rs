@@ -9,7 +9,7 @@ use super::host::{Process, Stimulus};
 use super::marks::Mark;
 use super::options::Temper;
 use super::rng::Rng;
-use super::suffer::seat;
+use super::suffer::{ids_of, seat};
 use crate::ids::ReplicaId;
 use crate::membership::{Change, LeaseTerms, Member, Membership};
 use crate::output::{Proposed, ReconfigureError};
@@ -52,10 +52,8 @@ impl Cluster {
         let process = self.node_mut(leader).process.as_mut();
         let Some(replica) = process.and_then(Process::replica) else { return };
         let membership = replica.membership().clone();
-        let fresh = (1..)
-            .zip(&self.nodes)
-            .find(|(number, node)| !node.placed && !membership.contains(ReplicaId::new(*number)));
-        let fresh = fresh.map(|(number, _)| Member::new(ReplicaId::new(number)));
+        let mut free = ids_of(self.unplaced());
+        let fresh = free.find(|id| !membership.contains(*id)).map(Member::new);
         let is_rash = self.options.temper == Temper::Hurried && bits.is_multiple_of(3);
         let change = match self.options.lease {
             Some(terms) if bits.is_multiple_of(5) => Some(draw_lease(terms, bits / 5)),
@@ -83,14 +81,14 @@ impl Cluster {
         let newest = self.check.newest().clone();
         for member in newest.members() {
             let id = member.id;
-            if usize::from(id.number()) > self.nodes.len() || self.node(id).placed {
+            if usize::from(id.number()) > self.nodes.len() || self.placed.contains(seat(id)) {
                 continue;
             }
             let Format { cluster, group, .. } = self.format;
             let membership = (*newest).clone();
             let node = self.node_mut(id);
             node.storage = node.storage.blank(Format { cluster, group, replica: id, membership });
-            node.placed = true;
+            self.placed.insert(seat(id));
             self.remark(format!("{id} joins with {}", newest.epoch()));
             let soon = self.options.config.heartbeat_interval;
             let delay = self.rng.duration(core::time::Duration::ZERO, soon);

@@ -15,6 +15,16 @@ impl<K, V> Default for Chronicle<K, V> {
     }
 }
 
+impl<K: Copy + Ord, V> FromIterator<(K, V)> for Chronicle<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        let mut chronicle = Self::default();
+        for (key, value) in entries {
+            chronicle.insert(key, value);
+        }
+        chronicle
+    }
+}
+
 impl<K: Copy + Ord, V> Chronicle<K, V> {
     /// So many of the last entries are looked at one by one.
     const NEAR: usize = 4;
@@ -131,6 +141,8 @@ mod tests {
                     tree.insert(key, value);
                 }
             }
+            let backwards: Chronicle<_, _> = tree.clone().into_iter().rev().collect();
+            assert!(backwards.iter().eq(ours.iter()));
             assert!(ours.iter().copied().eq(tree));
         }
     }

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use super::cluster::{Cluster, Due};
 use super::options::{Options, Temper};
 use super::rng::Rng;
-use super::suffer::seat;
+use super::suffer::{ids_of, seat};
 use crate::ids::{ClientId, ReplicaId, RequestNumber, Slot, Time};
 use crate::output::{NotProposed, Proposed};
+use crate::quorum::VoterSet;
 use crate::value::{Command, Value};
 
 /// How often a client that acts reads too, of a thousand times.
@@ -90,9 +91,9 @@ impl Client {
     }
 
     /// Whom to ask: mostly who is believed to lead, of those that are reached.
-    pub(super) fn target(&self, reached: &[ReplicaId], rng: &mut Rng) -> ReplicaId {
-        let any = *rng.pick(reached);
-        let hint = self.hint.filter(|hint| reached.contains(hint));
+    pub(super) fn target(&self, reached: VoterSet, rng: &mut Rng) -> ReplicaId {
+        let any = any_of(reached, rng);
+        let hint = self.hint.filter(|hint| reached.contains(seat(*hint)));
         if rng.chance(800) { hint.unwrap_or(any) } else { any }
     }
 
@@ -116,7 +117,17 @@ impl Client {
     }
 }
 
+/// Who has one of these seats.
+fn any_of(seats: VoterSet, rng: &mut Rng) -> ReplicaId {
+    ids_of(seats).nth(rng.below(seats.len() as u64) as usize).expect("somebody is reached")
+}
+
 impl Cluster {
+    /// The seats of those whom clients reach.
+    fn reached(&self) -> VoterSet {
+        self.core.map_or(self.placed, |core| core.without(self.unplaced()))
+    }
+
     /// A replica applied a slot: whoever proposed there through it knows what became of it.
     pub(super) fn resolve_attempts(&mut self, id: ReplicaId, slot: Slot, value: &Value) {
         for client in &mut self.clients {
@@ -192,24 +203,18 @@ impl Cluster {
         let (commands, new) = client.next(&self.options, &mut self.rng, !self.under_faults);
         if !commands.is_empty() {
             self.totals.commands += if new { commands.len() as u64 } else { 0 };
-            let is_reached = |id: &ReplicaId| self.core.is_none_or(|core| core.contains(seat(*id)));
-            let reached: Vec<ReplicaId> = self.ids().filter(is_reached).collect();
-            let at = self.clients[place].target(&reached, &mut self.rng);
+            let at = self.clients[place].target(self.reached(), &mut self.rng);
             self.client_asks(place, at, commands, new);
         }
         if self.rng.chance(READS) {
-            let is_reached = |id: &ReplicaId| self.core.is_none_or(|core| core.contains(seat(*id)));
-            let reached: Vec<ReplicaId> = self.ids().filter(is_reached).collect();
-            let at = self.clients[place].target(&reached, &mut self.rng);
+            let at = self.clients[place].target(self.reached(), &mut self.rng);
             for _ in 0..self.rng.between(1, 3) {
                 self.read(at);
             }
         }
         if self.rng.chance(QUORUM_READS) {
             // Of anybody: that is what they are for.
-            let is_reached = |id: &ReplicaId| self.core.is_none_or(|core| core.contains(seat(*id)));
-            let reached: Vec<ReplicaId> = self.ids().filter(is_reached).collect();
-            let at = *self.rng.pick(&reached);
+            let at = any_of(self.reached(), &mut self.rng);
             for _ in 0..self.rng.between(1, 3) {
                 self.read_quorum(at);
             }

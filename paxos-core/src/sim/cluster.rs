@@ -23,7 +23,7 @@ use super::observe::Observer;
 use super::options::{Machine, Options};
 use super::report::Totals;
 use super::rng::Rng;
-use super::suffer::Trouble;
+use super::suffer::{Trouble, ids_of};
 use super::trace::Trace;
 use crate::ballot::Ballot;
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId, Time};
@@ -91,8 +91,12 @@ pub struct Cluster {
     agenda: Agenda<Due>,
     pub(super) rng: Rng,
     pub(super) network: Network,
+    /// In which one message after the other is encoded.
+    pub(super) buffer: Vec<u8>,
     pub(super) holds: Holds,
     pub(super) nodes: Vec<Node>,
+    /// Those that a chosen membership has named, and whose directories an operator has formatted.
+    pub(super) placed: VoterSet,
     /// Where the places hold whole nodes: their maker, and their clients.
     pub(super) fleet: Option<Box<dyn Fleet>>,
     pub(super) links: Links,
@@ -180,17 +184,16 @@ impl Cluster {
             Node::new(storage, own.unwrap_or(&options.config).clone(), clock)
         };
         let places = options.replicas + options.newcomers;
-        let mut nodes: Vec<Node> = (1..=places).map(node).collect();
-        for newcomer in &mut nodes[usize::from(options.replicas)..] {
-            newcomer.placed = false;
-        }
+        let nodes = (1..=places).map(node).collect();
         Self {
             now: Time::ZERO,
             agenda: Agenda::new(),
             network: Network::new(usize::from(places), rng.fork()),
+            buffer: Vec::new(),
             holds: Holds::default(),
             rng,
             nodes,
+            placed: VoterSet::first(usize::from(options.replicas)),
             fleet: None,
             links: Links::new(usize::from(places)),
             clients: Vec::new(),
@@ -219,11 +222,12 @@ impl Cluster {
 
     /// The ids of all replicas that are or were members.
     pub fn ids(&self) -> impl Iterator<Item = ReplicaId> + use<> {
-        let mut placed = VoterSet::EMPTY;
-        for (seat, _) in self.nodes.iter().enumerate().filter(|(_, node)| node.placed) {
-            placed.insert(seat);
-        }
-        placed.iter().map(|seat| ReplicaId::new(seat as u16 + 1))
+        ids_of(self.placed)
+    }
+
+    /// The seats that wait for newcomers.
+    pub(super) fn unplaced(&self) -> VoterSet {
+        VoterSet::first(self.nodes.len()).without(self.placed)
     }
 
     /// The network, to change.
@@ -276,13 +280,18 @@ impl Cluster {
 
     /// What a replica says of itself; none while it is down.
     pub fn status(&self, id: ReplicaId) -> Option<Status> {
-        Some(self.node(id).process.as_ref()?.status())
+        self.process(id).map(Process::status)
     }
 
     /// The part of that which any step may change.
     #[inline]
     pub(super) fn glance(&self, id: ReplicaId) -> Option<Glance> {
-        Some(self.node(id).process.as_ref()?.glance())
+        self.process(id).map(Process::glance)
+    }
+
+    /// What runs at a place; none while it is down.
+    pub(super) fn process(&self, id: ReplicaId) -> Option<&Process> {
+        self.node(id).process.as_ref()
     }
 
     /// Why a replica stopped for good.

@@ -17,7 +17,7 @@ use crate::port::LoadRange;
 use crate::replica::Replica;
 use crate::trace::{Delivery, Event, Packet};
 use crate::value::Value;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ impl Cluster {
                 }
                 self.totals.delivered += 1;
                 self.log_with(id, || Event::Received { from, packet: packet.clone() });
-                self.deliver(id, from, &packet);
+                self.deliver(id, from, packet);
             }
             Due::Parcel { from, parcel, .. } => self.parcel(id, from, *parcel),
             Due::Snapshot(_, _, task) => self.snapshot_step(id, task),
@@ -193,7 +193,7 @@ impl Cluster {
         }
         self.notice(id, &glance);
         if self.trouble.is_lurking() {
-            self.cue_settled(id);
+            self.cue_settled(id, glance.role == Role::Leader);
         }
         let node = self.node_mut(id);
         if !node.is_up() {
@@ -262,20 +262,13 @@ impl Cluster {
         if kind == Kind::Confirm && single.is_some() {
             self.watch.meet(Mark::ConfirmRetried);
         }
-        let packet = if self.options.codec {
-            Packet::encoded(join(codec::encode(&message)))
-        } else {
-            Packet::Shared(Arc::new(message))
-        };
+        let packet = self.pack(message);
         match to {
             Recipients::One(peer) => self.post(from, peer, kind, &packet),
+            // Whoever votes may change, and with them the peers.
             Recipients::AllPeers => {
-                // Whoever votes may change, and with them the peers.
-                let peers: Vec<ReplicaId> = match &self.node(from).process {
-                    Some(Process::Replica(replica)) => replica.peers().to_vec(),
-                    Some(Process::Host(_)) | None => self.ids().collect(),
-                };
-                for peer in peers.into_iter().filter(|peer| *peer != from) {
+                for place in 0.. {
+                    let Some(peer) = self.node(from).peer(place) else { break };
                     self.post(from, peer, kind, &packet);
                 }
             }
@@ -283,6 +276,24 @@ impl Cluster {
         if self.trouble.is_lurking() {
             self.cue(from, Cue::Sending(kind));
         }
+    }
+
+    /// A message whose bytes are seen to say the same travels as it is: then all replicas share one copy of a value,
+    /// and the observers compare addresses.
+    fn pack(&mut self, message: Message) -> Packet {
+        if self.options.codec {
+            let bytes = codec::encode_whole(&message, core::mem::take(&mut self.buffer));
+            let decoded = codec::decode(&bytes).expect("what is encoded is decoded");
+            assert_eq!(decoded, message, "a message is what its bytes say");
+            // A batch keeps the bytes that it was decoded from, and equality does not look at them.
+            debug_assert_eq!(codec::encode(&decoded).concat(), bytes, "it is passed on as it came");
+            drop(decoded);
+            self.buffer = bytes.into();
+            if self.trace.is_kept() {
+                return Packet::saying(Bytes::copy_from_slice(&self.buffer), message);
+            }
+        }
+        Packet::Shared(Arc::new(message))
     }
 
     pub(super) fn check_sent(&mut self, from: ReplicaId, to: Option<ReplicaId>, message: &Message) {
@@ -309,9 +320,7 @@ impl Cluster {
         if self.keeps(from, to, kind, packet) {
             return;
         }
-        let paced = self.network.is_paced(from, to);
-        let message = if paced { packet.message() } else { None };
-        let values = match message {
+        let values = || match packet.message() {
             Some(Message { body: Body::Accept(accept), .. }) => accept.values.len(),
             Some(Message { body: Body::Fetched(fetched), .. }) => fetched.values.len(),
             _ => 1,
@@ -334,9 +343,15 @@ impl Cluster {
             Fate::Twice(delay, again) => (Delivery::Twice, Some(delay), Some(again)),
         };
         self.log_with(from, || Event::Sent { to, delivery, packet: packet.clone() });
-        for delay in again.into_iter().chain(delay) {
+        let mut arrive = |delay| {
             let packet = packet.clone();
             self.queue(self.now.after(delay), Due::Deliver { from, to, packet });
+        };
+        if let Some(again) = again {
+            arrive(again);
+        }
+        if let Some(delay) = delay {
+            arrive(delay);
         }
     }
 
@@ -353,7 +368,7 @@ impl Cluster {
         let mut left = self.node(id).busy;
         while left > 0 && self.node(id).is_up() {
             let node = self.node_mut(id);
-            let mut batches = Vec::new();
+            let mut batches = Vec::with_capacity(left);
             // As the host does: all writes up to the next read in one call.
             while left > 0 {
                 match node.jobs.pop_front() {
@@ -449,18 +464,6 @@ fn facts_of(batches: &[WriteBatch]) -> Vec<Fact> {
         writes.any(|write| fact.is_in(write))
     };
     Fact::ALL.into_iter().filter(states).collect()
-}
-
-/// What the receiver of a message gets: its bytes in one piece.
-pub(super) fn join(mut chunks: Vec<Bytes>) -> Bytes {
-    if chunks.len() == 1 {
-        return chunks.remove(0);
-    }
-    let mut whole = BytesMut::with_capacity(chunks.iter().map(Bytes::len).sum());
-    for chunk in &chunks {
-        whole.extend_from_slice(chunk);
-    }
-    whole.freeze()
 }
 
 /// Every count of the lives that go on.

@@ -17,7 +17,8 @@ use crate::ballot::Ballot;
 use crate::config::Config;
 use crate::durable::{Durable, WriteBatch};
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
-use crate::output::{Counters, Glance, Halt, LoadTicket, Status};
+use crate::message::Connectivity;
+use crate::output::{Counters, Glance, Halt, LoadTicket, Role, Status};
 use crate::port::{
     Channel, Frame, LoadRange, Loaded, Recovered, Room, SnapshotStore, StorageError,
 };
@@ -268,11 +269,37 @@ impl Process {
     /// The lease that it holds: the ballot that it leads at, and before when it may rely on that.
     pub(super) fn lease(&self) -> Option<(Ballot, Time)> {
         match self {
-            Self::Replica(replica) => replica.leader().zip(replica.lease_until()),
+            Self::Replica(replica) => replica.reign().zip(replica.lease_until()),
             Self::Host(host) => {
                 let status = host.status();
                 status.leader.zip(status.lease_until)
             }
+        }
+    }
+
+    /// The ballot of the leader that it is, or follows.
+    pub(super) fn leader(&self) -> Option<Ballot> {
+        match self {
+            Self::Replica(replica) => replica.leader(),
+            Self::Host(host) => host.glance().leader,
+        }
+    }
+
+    /// The ballot at which it leads, if it does.
+    pub(super) fn reign(&self) -> Option<Ballot> {
+        match self {
+            Self::Replica(replica) => replica.reign(),
+            Self::Host(host) => {
+                let glance = host.glance();
+                glance.leader.filter(|_| glance.role == Role::Leader)
+            }
+        }
+    }
+
+    pub(super) fn connectivity(&self) -> Connectivity {
+        match self {
+            Self::Replica(replica) => replica.connectivity(),
+            Self::Host(host) => host.status().connectivity,
         }
     }
 

@@ -37,11 +37,12 @@ pub(super) struct Image;
 impl Image {
     /// The same for equal states of one slot.
     pub(super) fn of(slot: Slot, state: u64, scale: u64) -> Bytes {
-        let mut image = Vec::new();
+        let words = state % 40 * scale;
+        let mut image = Vec::with_capacity(8 * (2 + words as usize));
         image.extend_from_slice(&state.to_le_bytes());
         image.extend_from_slice(&slot.number().to_le_bytes());
         let mut word = mix(state ^ slot.number());
-        for _ in 0..state % 40 * scale {
+        for _ in 0..words {
             word = mix(word);
             image.extend_from_slice(&word.to_le_bytes());
         }

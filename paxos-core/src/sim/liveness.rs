@@ -19,11 +19,10 @@ use super::kind::Kind;
 use super::network::{Flap, Weather};
 use super::portfolio::{any_order, draw_weather};
 use super::rng::Rng;
-use super::suffer::seat;
+use super::suffer::{ids_of, seat};
 use crate::ballot::Ballot;
 use crate::ids::{ClientId, Priority, ReplicaId, RequestNumber, Slot, Time};
 use crate::message::Connectivity;
-use crate::output::Role;
 use crate::quorum::VoterSet;
 use crate::value::Command;
 
@@ -89,7 +88,8 @@ impl Core {
 /// Demands progress of a random core; a violation says what was missing.
 pub(super) fn demand_progress(cluster: &mut Cluster) {
     let core = cluster.settle_core();
-    let is_alone_and_damaged = matches!(ids_of(core.members)[..], [only] if cluster.may_lack(only));
+    let is_alone_and_damaged =
+        core.members.len() == 1 && ids_of(core.members).all(|only| cluster.may_lack(only));
     if cluster.options.newcomers > 0 && (!cluster.may_serve(core.members) || is_alone_and_damaged) {
         // Somebody was lost at the moment at which a change made it needed, or a change sent all away who could
         // repair the one that is left: nobody promises more.
@@ -129,10 +129,11 @@ impl Cluster {
             self.restart(id);
         }
         self.core = Some(members);
+        let ids: Vec<ReplicaId> = ids_of(members).collect();
         if let Some(fleet) = &mut self.fleet {
-            fleet.reach(&ids_of(members));
+            fleet.reach(&ids);
         }
-        self.remark(format!("the core is {:?}", ids_of(members)));
+        self.remark(format!("the core is {ids:?}"));
         for id in self.ids() {
             if !members.contains(seat(id)) {
                 self.leave_outside(id, members);
@@ -148,9 +149,7 @@ impl Cluster {
             // Whoever has been removed for good is nobody's concern, and newcomers may be let in yet. One whose
             // storage gave up over a read that went astray is as good as the others: it is started again.
             left.retain(|id| self.node(*id).halted.is_none());
-            let places = 1..=self.nodes.len() as u16;
-            let ids = places.map(ReplicaId::new);
-            left.extend(ids.filter(|id| !self.node(*id).placed));
+            left.extend(ids_of(self.unplaced()));
         }
         let mut core = VoterSet::EMPTY;
         // Whoever has caught up is made a voter at any moment, and is needed from then on.
@@ -178,7 +177,7 @@ impl Cluster {
             core.insert(seat(left.swap_remove(place)));
         }
         let mut forgotten = VoterSet::EMPTY;
-        for id in ids_of(core).into_iter().filter(|id| self.is_forgotten(*id, core)) {
+        for id in ids_of(core).filter(|id| self.is_forgotten(*id, core)) {
             forgotten.insert(seat(id));
         }
         core.without(forgotten)
@@ -203,12 +202,12 @@ impl Cluster {
     }
 
     /// Those of the core that are members, or may not know yet that they are none.
-    fn serving(&self, core: Core) -> Vec<ReplicaId> {
+    fn serving(&self, core: Core) -> impl Iterator<Item = ReplicaId> {
         let newest = self.check.newest();
-        let serves = |id: &ReplicaId| {
+        let serves = move |id: &ReplicaId| {
             newest.contains(*id) || !self.is_spent(*id) && !self.is_forgotten(*id, core.members)
         };
-        self.ids().filter(|id| core.holds(*id)).filter(serves).collect()
+        self.ids().filter(move |id| core.holds(*id)).filter(serves)
     }
 
     /// Whether a replica was away until nobody of the core was a member whom it knows: nobody tells it that it
@@ -235,7 +234,7 @@ impl Cluster {
         let newest = self.check.newest();
         let joining = newest.joining().iter().any(|joining| core.holds(joining.id));
         !joining
-            && self.serving(core).into_iter().all(|id| {
+            && self.serving(core).all(|id| {
                 let status = self.status(id);
                 newest.contains(id) && status.is_some_and(|s| s.epoch == newest.epoch())
             })
@@ -296,7 +295,7 @@ impl Cluster {
     /// anything to its other links.
     fn break_links(&mut self, id: ReplicaId, core: VoterSet) {
         let mut severed = VoterSet::EMPTY;
-        let mut left = ids_of(core);
+        let mut left: Vec<ReplicaId> = ids_of(core).collect();
         loop {
             let reached = self.format.membership.all_voters().without(severed);
             let quorums = self.format.membership.quorums();
@@ -343,12 +342,8 @@ impl Cluster {
 
     /// Who of the core leads, as it says itself: of several the one with the highest ballot.
     fn leader_in(&self, core: Core) -> Option<ReplicaId> {
-        let leads = |id: &ReplicaId| {
-            let glance = self.glance(*id)?;
-            (glance.role == Role::Leader).then_some((glance.leader, *id))
-        };
         let members = self.ids().filter(|id| core.holds(*id));
-        members.filter_map(|id| leads(&id)).max().map(|(_, id)| id)
+        members.filter_map(|id| self.process(id)?.reign()).max().map(Ballot::leader)
     }
 
     fn priority_of(&self, ballot: Ballot) -> Priority {
@@ -374,7 +369,7 @@ impl Cluster {
             ),
             None => format!("r{}: down; ", id.number()),
         };
-        let core = self.core.map(ids_of);
+        let core = self.core.map(|core| ids_of(core).collect::<Vec<_>>());
         format!("core {core:?}; {}", self.ids().map(of).collect::<String>())
     }
 
@@ -427,10 +422,6 @@ impl Cluster {
     }
 }
 
-fn ids_of(members: VoterSet) -> Vec<ReplicaId> {
-    members.iter().map(|seat| ReplicaId::new(seat as u16 + 1)).collect()
-}
-
 /// A new command is chosen, and the leader knows it, soon after the faults: one that is asked for
 /// here, or one of a client, which may take the only place in a window. Above what was proposed
 /// before stands nothing else.
@@ -444,7 +435,7 @@ fn serves_again(cluster: &mut Cluster, core: Core, since: Time) {
         if newest >= Some(since) {
             return true;
         }
-        let knows = |id| cluster.glance(id).is_some_and(|glance| glance.committed > before);
+        let knows = |id| cluster.process(id).is_some_and(|it| it.committed() > before);
         if cluster.fleet.is_none() && cluster.leader_in(core).is_some_and(knows) {
             return true;
         }
@@ -489,8 +480,7 @@ fn resolves(cluster: &mut Cluster, core: Core, since: Time) {
             return false;
         }
         next = cluster.now.after(poll);
-        let serving = cluster.serving(core);
-        let asks = |id| serving.contains(&id);
+        let asks = |id| cluster.serving(core).any(|serving| serving == id);
         cluster.clients.iter().all(|client| !client.waits_since(since, asks))
     });
     if !resolved {
@@ -522,18 +512,15 @@ fn converges(cluster: &mut Cluster, core: Core, _since: Time) {
         agreed.is_some()
             && settled
             && cluster.open_clients() == 0
-            && cluster.serving(core).into_iter().all(|id| cluster.lag(id).is_none())
+            && cluster.serving(core).all(|id| cluster.lag(id).is_none())
             && cluster.is_changed(core)
             && cluster.ids().all(|id| cluster.is_harmless(id, core))
     });
     if !done {
         let open = cluster.open_clients();
         let agreed = agreed_leader(cluster, core).map(|ballot| ballot.to_string());
-        let left: Vec<_> = cluster
-            .serving(core)
-            .into_iter()
-            .filter_map(|id| Some((id, cluster.lag(id)?)))
-            .collect();
+        let left: Vec<_> =
+            cluster.serving(core).filter_map(|id| Some((id, cluster.lag(id)?))).collect();
         let serving: Vec<_> = cluster.ids().filter(|id| !cluster.is_harmless(*id, core)).collect();
         cluster.no_progress(&format!(
             "not converged: {open} clients wait, leader {agreed:?}, left {left:?}, lost and \
@@ -544,13 +531,12 @@ fn converges(cluster: &mut Cluster, core: Core, _since: Time) {
 
 /// The ballot that every member of the core follows, and whose leader knows that it leads.
 fn agreed_leader(cluster: &Cluster, core: Core) -> Option<Ballot> {
-    let members = cluster.serving(core);
-    let mut leaders = members.iter().map(|id| cluster.glance(*id)?.leader);
+    let mut leaders = cluster.serving(core).map(|id| cluster.process(id)?.leader());
     let first = leaders.next()??;
     let leads = leaders.all(|leader| leader == Some(first))
         && core.holds(first.leader())
-        && cluster.status(first.leader()).is_some_and(|status| {
-            status.role == Role::Leader && status.connectivity == Connectivity::Quorum
+        && cluster.process(first.leader()).is_some_and(|leader| {
+            leader.reign().is_some() && leader.connectivity() == Connectivity::Quorum
         });
     leads.then_some(first)
 }
@@ -611,7 +597,7 @@ fn rests(cluster: &mut Cluster, core: Core, since: Time) {
             return;
         }
     }
-    let mut busy = cluster.serving(core);
+    let mut busy: Vec<ReplicaId> = cluster.serving(core).collect();
     // A short rest gives nobody less time to finish.
     let left = (core.timeout * REST).saturating_sub(cluster.now.since(begin)) + core.timeout;
     let idle = cluster.run_until_done(left, |cluster| {

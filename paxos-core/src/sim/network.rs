@@ -40,6 +40,17 @@ impl Weather {
         stragglers: 0,
         tail_max: Duration::ZERO,
     };
+
+    /// How many nanoseconds a message takes.
+    fn delay(&self, rng: &mut Rng) -> u64 {
+        let delay = rng.between(nanos(self.delay_min), nanos(self.delay_max));
+        if rng.chance(self.stragglers) {
+            let doublings = 1 + rng.bits().trailing_zeros().min(12);
+            delay.saturating_mul(1 << doublings).min(nanos(self.tail_max)).max(delay)
+        } else {
+            delay
+        }
+    }
 }
 
 /// A named way to cut a cluster. Replicas are numbered from 1.
@@ -121,12 +132,18 @@ impl Flap {
 }
 
 /// The state of the way from one replica to another, beside lasting cuts.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Way {
     /// Everything is lost until then.
     cut_until: Time,
     /// Everything waits until then.
     clogged_until: Time,
+    quirks: Option<Box<Quirks>>,
+}
+
+/// What few ways have.
+#[derive(Clone, Copy, Debug, Default)]
+struct Quirks {
     weather: Option<Weather>,
     flap: Option<Flap>,
     /// How long each value takes, one after the other.
@@ -224,6 +241,10 @@ impl Network {
         &mut self.ways[place(from) * self.replicas + place(to)]
     }
 
+    fn quirks(&mut self, from: ReplicaId, to: ReplicaId) -> &mut Quirks {
+        self.way(from, to).quirks.get_or_insert_default()
+    }
+
     /// Cuts the way from one replica to another until then.
     pub fn cut_until(&mut self, from: ReplicaId, to: ReplicaId, until: Time) {
         let way = self.way(from, to);
@@ -238,32 +259,26 @@ impl Network {
 
     /// Gives the way from one replica to another a weather of its own, or that of all others.
     pub fn set_link_weather(&mut self, from: ReplicaId, to: ReplicaId, weather: Option<Weather>) {
-        self.way(from, to).weather = weather;
+        self.quirks(from, to).weather = weather;
     }
 
     /// Cuts and joins the way from one replica to another again and again.
     pub fn flap(&mut self, from: ReplicaId, to: ReplicaId, flap: Flap) {
-        self.way(from, to).flap = Some(flap);
+        self.quirks(from, to).flap = Some(flap);
     }
 
     /// Lets each value take so long on the way from one replica to another, one after the other, or as
     /// long as all else takes. Proposals and what was fetched have a lane each, as in a transport;
     /// what carries no values passes beside them.
     pub fn set_pace(&mut self, from: ReplicaId, to: ReplicaId, pace: Option<Duration>) {
-        let way = self.way(from, to);
-        (way.pace, way.free_at) = (pace, [Time::ZERO; 2]);
+        let quirks = self.quirks(from, to);
+        (quirks.pace, quirks.free_at) = (pace, [Time::ZERO; 2]);
     }
 
     /// How many values wait in the lane of proposals of a way that has a pace.
     pub fn backlog(&mut self, from: ReplicaId, to: ReplicaId, now: Time) -> u64 {
-        let Way { pace, free_at, .. } = *self.way(from, to);
-        let nanos = |duration: Duration| duration.as_nanos() as u64;
+        let Quirks { pace, free_at, .. } = *self.quirks(from, to);
         pace.map_or(0, |pace| nanos(free_at[0].since(now)) / nanos(pace).max(1))
-    }
-
-    /// Whether a way has a pace.
-    pub(super) fn is_paced(&mut self, from: ReplicaId, to: ReplicaId) -> bool {
-        self.way(from, to).pace.is_some()
     }
 
     /// Cuts the way from one replica to another.
@@ -281,7 +296,9 @@ impl Network {
         self.cuts.fill(0);
         for way in &mut self.ways {
             way.cut_until = Time::ZERO;
-            way.flap = None;
+            if let Some(quirks) = &mut way.quirks {
+                quirks.flap = None;
+            }
         }
     }
 
@@ -337,7 +354,7 @@ impl Network {
         let way = &self.ways[place(from) * self.replicas + place(to)];
         self.is_cut(from, to)
             || way.cut_until > now
-            || way.flap.is_some_and(|flap| !flap.is_open(now))
+            || way.quirks.as_ref().is_some_and(|of| of.flap.is_some_and(|flap| !flap.is_open(now)))
     }
 
     /// Whether the way from one to the other is cut until it is joined.
@@ -347,7 +364,7 @@ impl Network {
 
     /// What becomes of a message of this kind that leaves now and carries one value, if any.
     pub fn fate(&mut self, from: ReplicaId, to: ReplicaId, kind: Kind, now: Time) -> Fate {
-        self.fate_of(from, to, kind, 1, now)
+        self.fate_of(from, to, kind, || 1, now)
     }
 
     /// What becomes of a message of this kind with so many values.
@@ -356,7 +373,7 @@ impl Network {
         from: ReplicaId,
         to: ReplicaId,
         kind: Kind,
-        values: usize,
+        values: impl FnOnce() -> usize,
         now: Time,
     ) -> Fate {
         if self.is_blocked(from, to, now)
@@ -365,28 +382,32 @@ impl Network {
             return Fate::Cut;
         }
         let lose = due(&mut self.lose_after[kind.index()]);
-        let slowed = self.delays.iter().filter(|(rule, _)| rule.covers(from, to, kind));
-        let held = slowed.map(|(_, delay)| *delay).sum::<Duration>();
+        let mut held = self.pass_in_turn(from, to, kind, values, now);
+        for (_, delay) in self.delays.iter().filter(|(rule, _)| rule.covers(from, to, kind)) {
+            held += nanos(*delay);
+        }
         let repeat = |network: &mut Self| due(&mut network.repeat_after[kind.index()]);
-        let held = held + self.pass_in_turn(from, to, kind, values, now);
         self.passing((from, to), held, now, lose, repeat)
     }
 
+    /// For how many nanoseconds a message waits for the pace of its way.
     fn pass_in_turn(
         &mut self,
         from: ReplicaId,
         to: ReplicaId,
         kind: Kind,
-        values: usize,
+        values: impl FnOnce() -> usize,
         now: Time,
-    ) -> Duration {
-        let way = self.way(from, to);
-        let (Some(pace), Kind::Accept | Kind::Fetched) = (way.pace, kind) else {
-            return Duration::ZERO;
+    ) -> u64 {
+        let quirks = self.way(from, to).quirks.as_deref_mut();
+        let (Some(Quirks { pace: Some(pace), free_at, .. }), Kind::Accept | Kind::Fetched) =
+            (quirks, kind)
+        else {
+            return 0;
         };
-        let free_at = &mut way.free_at[usize::from(kind == Kind::Fetched)];
-        *free_at = (*free_at).max(now).after(pace * values as u32);
-        free_at.since(now)
+        let free_at = &mut free_at[usize::from(kind == Kind::Fetched)];
+        *free_at = (*free_at).max(now).after(*pace * values() as u32);
+        free_at.nanos() - now.nanos()
     }
 
     /// What becomes of a frame between hosts that is no message of the protocol.
@@ -394,26 +415,27 @@ impl Network {
         if self.is_blocked(from, to, now) {
             return Fate::Cut;
         }
-        self.passing((from, to), Duration::ZERO, now, false, |_| false)
+        self.passing((from, to), 0, now, false, |_| false)
     }
 
+    /// The fate of what is held for so many nanoseconds, and then meets clogs and the weather.
     fn passing(
         &mut self,
         (from, to): (ReplicaId, ReplicaId),
-        held: Duration,
+        held: u64,
         now: Time,
         lose: bool,
         repeat: impl FnOnce(&mut Self) -> bool,
     ) -> Fate {
         let way = self.way(from, to);
-        let (clogged, weather) = (way.clogged_until.since(now), way.weather);
-        let (held, weather) = (held + clogged, weather.unwrap_or(self.weather));
+        let held = held + way.clogged_until.nanos().saturating_sub(now.nanos());
+        let weather = way.quirks.as_ref().and_then(|quirks| quirks.weather).unwrap_or(self.weather);
         if lose || self.rng.chance(weather.loss) {
             return Fate::Lost;
         }
-        let first = held + self.delay(weather);
+        let first = Duration::from_nanos(held + weather.delay(&mut self.rng));
         if repeat(self) || self.rng.chance(weather.duplication) {
-            return Fate::Twice(first, held + self.delay(weather));
+            return Fate::Twice(first, Duration::from_nanos(held + weather.delay(&mut self.rng)));
         }
         match self.echo {
             Some((share, within)) if self.rng.chance(share) => {
@@ -422,16 +444,10 @@ impl Network {
             Some(_) | None => Fate::Once(first),
         }
     }
+}
 
-    fn delay(&mut self, weather: Weather) -> Duration {
-        let delay = self.rng.duration(weather.delay_min, weather.delay_max);
-        if self.rng.chance(weather.stragglers) {
-            let doublings = 1 + self.rng.bits().trailing_zeros().min(12);
-            (delay * (1 << doublings)).min(weather.tail_max).max(delay)
-        } else {
-            delay
-        }
-    }
+const fn nanos(duration: Duration) -> u64 {
+    duration.as_nanos() as u64
 }
 
 /// Counts down; true once, when the count has run out.
@@ -549,7 +565,7 @@ mod tests {
         let mut network = Network::new(2, Rng::new(0));
         let ms = Duration::from_millis;
         network.set_pace(id(1), id(2), Some(ms(100)));
-        let mut took = |kind, values| match network.fate_of(id(1), id(2), kind, values, at(0)) {
+        let mut took = |kind, values| match network.fate_of(id(1), id(2), kind, || values, at(0)) {
             Fate::Once(delay) => delay.as_millis() / 100,
             fate @ (Fate::Cut | Fate::Lost | Fate::Twice(..)) => {
                 panic!("the network is calm: {fate:?}")

@@ -16,7 +16,7 @@ use super::keeper::Keeper;
 use crate::ballot::Ballot;
 use crate::config::Config;
 use crate::durable::WriteBatch;
-use crate::ids::{LogClock, Slot, Time};
+use crate::ids::{LogClock, ReplicaId, Slot, Time};
 use crate::output::{Halt, LoadTicket, Role};
 use crate::port::LoadRange;
 
@@ -109,8 +109,6 @@ pub(super) struct Node {
     /// None while it is down.
     pub(super) process: Option<Process>,
     pub(super) halted: Option<Halt>,
-    /// A membership that is chosen has named it, and an operator has formatted its directory.
-    pub(super) placed: bool,
     /// Why its storage stopped it.
     pub(super) failed: Option<Failure>,
     pub(super) storage: Box<dyn CrashStorage>,
@@ -150,7 +148,6 @@ impl Node {
         Self {
             process: None,
             halted: None,
-            placed: true,
             failed: None,
             storage,
             config,
@@ -202,6 +199,12 @@ impl Node {
 
     pub(super) fn is_up(&self) -> bool {
         self.process.is_some()
+    }
+
+    /// The peer of a bare replica that is at this place among its peers.
+    pub(super) fn peer(&self, place: usize) -> Option<ReplicaId> {
+        let Some(Process::Replica(replica)) = &self.process else { return None };
+        replica.peers().get(place).copied()
     }
 
     /// Whether a write that states such a fact is on its way to the disk.

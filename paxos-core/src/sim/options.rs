@@ -63,7 +63,7 @@ pub struct Options {
     pub tail_max: u64,
     /// Their images have up to so many times 300 bytes, and travel in chunks of a third of that: at least 1.
     pub image_scale: u64,
-    /// Whether messages travel as bytes through the codec, or as they are.
+    /// Whether each message is encoded, decoded and compared with itself as it leaves.
     pub codec: bool,
     /// The most commands that a client sends at once: at least 1.
     pub commands_max: u64,

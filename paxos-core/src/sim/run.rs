@@ -38,7 +38,7 @@ pub struct Limits {
     pub leases: u32,
     /// Whether the membership of some clusters changes.
     pub changes: bool,
-    /// Whether messages travel as bytes through the codec.
+    /// Whether each message is encoded, decoded and compared with itself as it leaves.
     pub codec: bool,
     /// How many events the trace remembers, beside a hash of all. None if it needs neither: that is a twentieth faster.
     pub trace_capacity: Option<usize>,

@@ -6,7 +6,6 @@
 
 use super::check::Invariant;
 use super::cluster::{Cluster, Due};
-use super::drive::join;
 use super::fault::Cue;
 use super::host::{Act, Effect, Ending, Moment, Process, Stimulus, Tally};
 use super::kind::Kind;
@@ -19,6 +18,7 @@ use crate::port::{Channel, Frame, LoadRange};
 use crate::trace::{Event, Packet, Sealed};
 use crate::value::Value;
 use core::time::Duration;
+use std::sync::Arc;
 
 /// A frame that left, to be recognised when it leaves for another peer too.
 #[derive(Debug)]
@@ -31,30 +31,32 @@ struct Leaving {
 impl Leaving {
     /// Whether this is the same frame: bytes that are kept here cannot be others at the same place.
     fn is(&self, frame: &Frame) -> bool {
-        let places = |frame: &Frame| {
-            let place = |chunk: &bytes::Bytes| (chunk.as_ptr(), chunk.len());
-            frame.chunks.iter().map(place).collect::<Vec<_>>()
-        };
-        self.frame.channel == frame.channel && places(&self.frame) == places(frame)
+        let place = |chunk: &bytes::Bytes| (chunk.as_ptr(), chunk.len());
+        self.frame.channel == frame.channel
+            && self.frame.chunks.iter().map(place).eq(frame.chunks.iter().map(place))
     }
 }
 
 impl Cluster {
     /// A packet arrives.
-    pub(super) fn deliver(&mut self, id: ReplicaId, from: ReplicaId, packet: &Packet) {
+    pub(super) fn deliver(&mut self, id: ReplicaId, from: ReplicaId, packet: Packet) {
         if let Some(message) = packet.message() {
             self.check.heard(id, message);
             self.observe(|observer| observer.delivered(from, id, message));
-            if self.fleet.is_none() {
-                return self
-                    .input(id, |replica, now| replica.handle_message(from, message.clone(), now));
-            }
         }
         let (channel, sealed) = match packet {
+            Packet::Shared(message) => {
+                return self.input(id, |replica, now| {
+                    replica.handle_message(from, Arc::unwrap_or_clone(message), now);
+                });
+            }
+            Packet::Encoded(_) if self.fleet.is_none() => {
+                let message = packet.message().expect("it is a message").clone();
+                return self.input(id, |replica, now| replica.handle_message(from, message, now));
+            }
             Packet::Encoded(sealed) => (Channel::Core, sealed),
             Packet::Host(sealed) => (Channel::Host, sealed),
             Packet::Snapshot(sealed) => (Channel::Snapshot, sealed),
-            Packet::Shared(_) => return,
         };
         self.turn(id, Stimulus::Frame { from, channel, bytes: sealed.bytes().clone() });
     }
@@ -189,7 +191,10 @@ impl Cluster {
 
     /// Judges a frame as it leaves.
     fn look_at(&mut self, from: ReplicaId, to: ReplicaId, frame: Frame) -> Leaving {
-        let bytes = join(frame.chunks.clone());
+        let bytes = match &frame.chunks[..] {
+            [whole] => whole.clone(),
+            chunks => chunks.concat().into(),
+        };
         if frame.channel != Channel::Core {
             let sealed = Sealed::new(bytes);
             let packet = match frame.channel {

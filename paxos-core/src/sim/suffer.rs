@@ -45,6 +45,11 @@ pub(super) const fn seat(id: ReplicaId) -> usize {
     id.number() as usize - 1
 }
 
+/// Who has these seats.
+pub(super) fn ids_of(seats: VoterSet) -> impl Iterator<Item = ReplicaId> {
+    seats.iter().map(|seat| ReplicaId::new(seat as u16 + 1))
+}
+
 impl Trouble {
     /// Whether something waits for its moment.
     pub(super) fn is_lurking(&self) -> bool {
@@ -145,7 +150,7 @@ impl Cluster {
         let harm = fault.harm();
         let costs = harm != Harm::Passing;
         let spared = costs && self.options.newcomers > 0 && !self.may_damage(id);
-        if spared || !self.node(id).placed {
+        if spared || !self.placed.contains(seat(id)) {
             return;
         }
         // What a flipped bit took the others have to know: no disk is lost besides.
@@ -239,14 +244,16 @@ impl Cluster {
     }
 
     /// The moments of a replica that has just handed everything out.
-    pub(super) fn cue_settled(&mut self, id: ReplicaId) {
-        let leads = self.is_leading(id);
+    pub(super) fn cue_settled(&mut self, id: ReplicaId, leads: bool) {
         let node = self.node_mut(id);
         if leads != node.led {
             node.led = leads;
             if leads {
                 self.cue(id, Cue::Leading);
             }
+        }
+        if self.node(id).jobs.is_empty() {
+            return;
         }
         for fact in Fact::ALL {
             if self.node(id).is_writing(fact) {

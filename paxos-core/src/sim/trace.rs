@@ -70,7 +70,8 @@ impl Trace {
         }
     }
 
-    fn is_kept(&self) -> bool {
+    /// Whether events are hashed or remembered.
+    pub(super) fn is_kept(&self) -> bool {
         self.digest.is_some() || self.capacity > 0
     }
 

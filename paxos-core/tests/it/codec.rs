@@ -26,9 +26,9 @@ proptest! {
     #[test]
     fn every_message_comes_back(message in samples::any_message()) {
         let bytes = joined(&message);
-        prop_assert_eq!(codec::decode(bytes.clone()), Ok(message.clone()));
+        prop_assert_eq!(codec::decode(&bytes), Ok(message.clone()));
         // A decoded message is passed on with the bytes it came in.
-        let again = joined(&codec::decode(bytes.clone()).unwrap());
+        let again = joined(&codec::decode(&bytes).unwrap());
         prop_assert_eq!(again, bytes);
     }
 
@@ -44,7 +44,7 @@ proptest! {
     #[test]
     fn every_membership_comes_back(membership in samples::any_membership()) {
         let bytes = codec::encode_membership(&membership);
-        prop_assert_eq!(codec::decode_membership(bytes), Ok(membership));
+        prop_assert_eq!(codec::decode_membership(&bytes), Ok(membership));
     }
 
     #[test]
@@ -54,14 +54,14 @@ proptest! {
     ) {
         let bytes = joined(&message);
         let at = place % bytes.len();
-        prop_assert!(codec::decode(bytes.slice(..at)).is_err());
+        prop_assert!(codec::decode(&bytes.slice(..at)).is_err());
     }
 
     #[test]
     fn payloads_are_slices_of_the_received_buffer(message in samples::any_message()) {
         let bytes = joined(&message);
         let buffer = bytes.as_ptr_range();
-        let decoded = codec::decode(bytes.clone()).unwrap();
+        let decoded = codec::decode(&bytes).unwrap();
         for value in values_of(&decoded) {
             let Value::Batch(batch) = value else { continue };
             let encoded = batch.encoded().as_ptr_range();
@@ -111,7 +111,7 @@ pub(crate) fn decode_named(name: &str, bytes: Bytes) -> Result<Bytes, DecodeErro
         "value/noop" => 0,
         name if name.starts_with("value/batch") => 2,
         name if name.starts_with("value/membership") => 1,
-        _ => return codec::decode(bytes).map(|message| joined(&message)),
+        _ => return codec::decode(&bytes).map(|message| joined(&message)),
     };
     codec::decode_value(value_kind, bytes).map(|value| codec::encode_value(&value))
 }
@@ -164,7 +164,7 @@ fn a_claim_of_four_gib_is_refused_in_every_length() {
     for at in [body, body + 5] {
         let mut claiming = accept.to_vec();
         claiming[at..at + 4].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert_eq!(codec::decode(claiming.into()), Err(DecodeError::Truncated));
+        assert_eq!(codec::decode(&claiming.into()), Err(DecodeError::Truncated));
     }
     let batch = &stored["value/batch"];
     // The number of commands; the length of the first payload.
@@ -179,14 +179,14 @@ fn a_claim_of_four_gib_is_refused_in_every_length() {
         let mut claiming = message.to_vec();
         let count = claiming.len() - 4;
         claiming[count..].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert_eq!(codec::decode(claiming.into()), Err(DecodeError::Truncated));
+        assert_eq!(codec::decode(&claiming.into()), Err(DecodeError::Truncated));
     }
     let membership = &stored["value/membership-weights"];
     // The number of voters; that of observers.
     for at in [8, 10] {
         let mut claiming = membership.to_vec();
         claiming[at..at + 2].copy_from_slice(&u16::MAX.to_le_bytes());
-        assert_eq!(codec::decode_membership(claiming.into()), Err(DecodeError::Truncated));
+        assert_eq!(codec::decode_membership(&claiming), Err(DecodeError::Truncated));
     }
 }
 
@@ -199,7 +199,7 @@ fn another_format_version_is_refused() {
         for version in [0, VERSION - 1, VERSION + 1, u16::MAX] {
             let mut other = bytes.to_vec();
             other[..2].copy_from_slice(&version.to_le_bytes());
-            assert_eq!(codec::decode(other.into()), Err(DecodeError::Version(version)), "{name}");
+            assert_eq!(codec::decode(&other.into()), Err(DecodeError::Version(version)), "{name}");
         }
     }
 }
@@ -210,7 +210,7 @@ fn fields_that_no_sender_writes_are_refused() {
     let with = |name: &str, at: usize, bytes: &[u8]| {
         let mut changed = stored[name].to_vec();
         changed[at..at + bytes.len()].copy_from_slice(bytes);
-        codec::decode(changed.into())
+        codec::decode(&changed.into())
     };
     // Flags.
     assert!(matches!(with("message/Prepare", 3, &[1]), Err(DecodeError::Field(_))));
@@ -251,7 +251,7 @@ fn explicit_quorums_that_no_sender_writes_are_refused() {
     let with = |at: usize, set: u32| {
         let mut changed = bytes.to_vec();
         changed[at..at + 4].copy_from_slice(&set.to_le_bytes());
-        codec::decode_membership(changed.into())
+        codec::decode_membership(&changed)
     };
     assert!(with(15, 0b011).is_ok(), "as it is");
     let refused = Err(DecodeError::Field("quorums"));
@@ -268,12 +268,12 @@ fn explicit_quorums_that_no_sender_writes_are_refused() {
     // The same sets, the other way round.
     let mut falling = bytes.to_vec();
     falling[15..23].copy_from_slice(&[0b101, 0, 0, 0, 0b011, 0, 0, 0]);
-    assert_eq!(codec::decode_membership(falling.into()), refused);
+    assert_eq!(codec::decode_membership(&falling), refused);
     // Sets that are not there, and more than may be.
     for counts in [[0, 2], [2, 0], [255, 255], [129, 1]] {
         let mut changed = bytes.to_vec();
         changed[13..15].copy_from_slice(&counts);
-        assert!(codec::decode_membership(changed.into()).is_err(), "{counts:?}");
+        assert!(codec::decode_membership(&changed).is_err(), "{counts:?}");
     }
 }
 
@@ -291,7 +291,7 @@ fn the_entries_of_a_promise_rise() {
             entries: slots.map(entry).to_vec(),
         };
         let bytes = joined(&Message { origin: samples::origin(), body: promise.into() });
-        assert_eq!(codec::decode(bytes), Err(DecodeError::Field("entries")), "{slots:?}");
+        assert_eq!(codec::decode(&bytes), Err(DecodeError::Field("entries")), "{slots:?}");
     }
 }
 
@@ -304,7 +304,7 @@ fn no_value_lies_beyond_the_last_slot() {
             first: Slot::new(first),
             values: vec![Value::Noop; count],
         };
-        codec::decode(joined(&Message { origin: samples::origin(), body: body.into() }))
+        codec::decode(&joined(&Message { origin: samples::origin(), body: body.into() }))
     };
     assert!(accept(u64::MAX - 3, 3).is_ok());
     for count in [4, 5] {

@@ -80,7 +80,7 @@ fn golden_bytes_decode_to_the_samples() {
     let stored = stored();
     for (name, message) in samples::messages() {
         let bytes = stored[&format!("message/{name}")].clone();
-        assert_eq!(codec::decode(bytes), Ok(message), "{name}");
+        assert_eq!(codec::decode(&bytes), Ok(message), "{name}");
     }
     for (name, value) in samples::values() {
         let bytes = stored[&format!("value/{name}")].clone();
@@ -100,7 +100,7 @@ fn golden_file_has_every_message_kind() {
     let known = known_kinds(|kind| {
         let mut head = prepare[..HEADER_LEN].to_vec();
         head[2] = kind;
-        codec::decode(head.into()).err()
+        codec::decode(&head.into()).err()
     });
     let mut present: Vec<u8> = stored()
         .iter()
@@ -124,7 +124,7 @@ fn golden_file_has_every_value_kind_and_quorum_rule() {
     let known = known_kinds(|kind| {
         // Epoch, window, one voter, no observers, then the rule.
         let bytes = [&[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0][..], &[kind]].concat();
-        codec::decode_membership(bytes.into()).err()
+        codec::decode_membership(&bytes).err()
     });
     let mut present: Vec<u8> = samples::memberships()
         .iter()
@@ -144,10 +144,10 @@ fn golden_file_has_every_slot_state_and_command_kind() {
         bytes[count] = 1;
         bytes.extend_from_slice(&20_u64.to_le_bytes());
         bytes.push(kind);
-        codec::decode(bytes.into()).err()
+        codec::decode(&bytes.into()).err()
     });
     let Ok(Body::Promise(promise)) =
-        codec::decode(stored()["message/Promise"].clone()).map(|message| message.body)
+        codec::decode(&stored()["message/Promise"]).map(|message| message.body)
     else {
         panic!("the entry named Promise holds a Promise");
     };

@@ -236,7 +236,7 @@ fn content(head: &RecordHead, payload: &Bytes) -> Option<Content> {
             let (peer, life) = take_peer(payload)?;
             Content::Peer(peer, life)
         }
-        Kind::Governs => match decode_membership(payload.clone()) {
+        Kind::Governs => match decode_membership(payload) {
             Ok(membership) => Content::Governs(membership),
             Err(error) => unknown(&error),
         },

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use paxos_core::codec::{decode_snapshot_meta, encode_snapshot_meta};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::snapshot::SnapshotMeta;
@@ -61,7 +61,7 @@ impl Manifest {
         out.extend_from_slice(&facts);
         let crc = crc32c::crc32c(&out);
         out.extend_from_slice(&crc.to_le_bytes());
-        let readable = out.len() <= MANIFEST_BYTES_MAX && decode_snapshot_meta(facts).is_ok();
+        let readable = out.len() <= MANIFEST_BYTES_MAX && decode_snapshot_meta(&facts).is_ok();
         readable.then_some(out)
     }
 
@@ -94,7 +94,7 @@ impl Manifest {
         if len != rest.len() as u64 || !block_bytes_fit(block_bytes) {
             return Err(damaged("its lengths are wrong"));
         }
-        let meta = decode_snapshot_meta(Bytes::copy_from_slice(rest))
+        let meta = decode_snapshot_meta(rest)
             .map_err(|error| ManifestError::Damaged(format!("its facts: {error}")))?;
         Ok(Self { owner: Owner { cluster, replica }, number, block_bytes, meta })
     }

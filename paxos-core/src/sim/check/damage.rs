@@ -12,6 +12,7 @@ use crate::durable::Write;
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot};
 use crate::port::{Recovered, StorageError};
 use crate::quorum::VoterSet;
+use crate::sim::chronicle::Chronicle;
 use crate::sim::disk::Harm;
 use crate::value::Value;
 
@@ -19,8 +20,8 @@ use crate::value::Value;
 #[derive(Debug, Default)]
 pub(super) struct Held {
     /// The last vote in each slot.
-    votes: BTreeMap<Slot, (Ballot, Value)>,
-    chosen: BTreeMap<Slot, Value>,
+    votes: Chronicle<Slot, (Ballot, Value)>,
+    chosen: Chronicle<Slot, Value>,
     peers: BTreeMap<ReplicaId, Incarnation>,
     clock: LogClock,
     trimmed: Slot,
@@ -61,13 +62,13 @@ impl Held {
     }
 
     pub(super) fn chosen(&self, slot: Slot) -> Option<&Value> {
-        self.chosen.get(&slot)
+        self.chosen.get(slot)
     }
 
     /// Whether a start may call a slot lost without a new cause: it was so before; or it is empty, and may have stood in a
     /// hole that is not mended yet.
     pub(super) fn may_call_lost(&self, slot: Slot) -> bool {
-        let is_empty = !self.votes.contains_key(&slot) && !self.chosen.contains_key(&slot);
+        let is_empty = !self.votes.contains(slot) && !self.chosen.contains(slot);
         self.lost.contains(&slot) || is_empty && self.lost.last().is_some_and(|last| *last < slot)
     }
 
@@ -101,11 +102,11 @@ impl Held {
     ) -> Option<String> {
         let above = recovered.committed.max(recovered.trimmed).next();
         let vote = self.votes.range(above..).find(|(slot, (ballot, _))| {
-            if settles(recovered, **slot) {
+            if settles(recovered, *slot) {
                 return false;
             }
             let mut votes = recovered.votes.iter();
-            !votes.any(|vote| vote.slot == **slot && vote.ballot >= *ballot)
+            !votes.any(|vote| vote.slot == *slot && vote.ballot >= *ballot)
         });
         if let Some((slot, (ballot, _))) = vote {
             return Some(format!("its vote in {slot} at ballot {ballot}"));
@@ -115,7 +116,7 @@ impl Held {
                 return false;
             }
             let mut chosen = recovered.chosen.iter();
-            !chosen.any(|(at, found)| at == *slot && found == *value)
+            !chosen.any(|(at, found)| at == slot && found == value)
         });
         if let Some((slot, _)) = chosen {
             return Some(format!("that {slot} is chosen"));
@@ -141,8 +142,8 @@ impl Held {
 
     /// Whether this disk tells what was chosen in a slot at that ballot.
     fn tells(&self, slot: Slot, value: &Value, chosen_at: Ballot) -> bool {
-        let vote = self.votes.get(&slot);
-        self.chosen.contains_key(&slot)
+        let vote = self.votes.get(slot);
+        self.chosen.contains(slot)
             || vote.is_some_and(|(ballot, voted)| *ballot >= chosen_at && voted == value)
     }
 }

@@ -32,8 +32,8 @@ impl Check {
             let replica = self.replica(by);
             replica.promised = replica.promised.max(promise_of(write));
         }
-        let entry = (batch.sequence(), batch.writes().to_vec());
-        self.replica(by).pending.push_back(entry);
+        let writes = batch.writes().iter().map(|write| (batch.sequence(), write.clone()));
+        self.replica(by).pending.extend(writes);
     }
 
     fn check_write(&mut self, by: ReplicaId, write: &Write) {
@@ -99,16 +99,10 @@ impl Check {
 
     /// A replica's disk proved every batch up to this one.
     pub fn attested(&mut self, by: ReplicaId, through: WriteSequence) {
-        while let Some((sequence, _)) = self.replica(by).pending.front() {
-            if *sequence > through {
-                break;
-            }
-            let Some((_, writes)) = self.replica(by).pending.pop_front() else {
-                break;
-            };
-            for write in &writes {
-                self.note_durable(by, write);
-            }
+        while self.replica(by).pending.front().is_some_and(|(sequence, _)| *sequence <= through)
+            && let Some((_, write)) = self.replica(by).pending.pop_front()
+        {
+            self.note_durable(by, &write);
         }
     }
 

@@ -50,8 +50,7 @@ fn next_state(state: u64, slot: Slot, value: &Value) -> u64 {
 impl Check {
     /// A client made a command; it may be proposed.
     pub fn submitted(&mut self, command: &Command) {
-        let key = (command.client, command.request);
-        self.commands.entry(key).or_default().payload = command.payload.clone();
+        self.commands.of(command.client, command.request).payload = command.payload.clone();
     }
 
     /// A host proposed a command in a slot: one that a client asked for, and in this slot alone.
@@ -61,8 +60,7 @@ impl Check {
         command: &Command,
         is_submitted: impl FnOnce() -> bool,
     ) {
-        let key = (command.client, command.request);
-        let known = self.commands.entry(key).or_default();
+        let known = self.commands.of(command.client, command.request);
         if known.proposed.contains(&slot) {
             return;
         }
@@ -83,8 +81,7 @@ impl Check {
     pub fn proposed(&mut self, by: ReplicaId, commands: &[Command], proposed: Proposed) {
         self.use_ballot(proposed.ballot, by);
         for command in commands {
-            let key = (command.client, command.request);
-            let known = self.commands.entry(key).or_default();
+            let known = self.commands.of(command.client, command.request);
             known.proposed.push(proposed.slot);
         }
     }
@@ -108,7 +105,7 @@ impl Check {
 
     /// A client was told for certain that its command is not in the log.
     pub fn rejected(&mut self, client: ClientId, request: RequestNumber) {
-        let known = self.commands.entry((client, request)).or_default();
+        let known = self.commands.of(client, request);
         known.rejected = true;
         let chosen = known.chosen;
         self.require(chosen.is_none(), Invariant::RejectedStaysOut, || {
@@ -118,7 +115,7 @@ impl Check {
 
     /// The slot that holds a command.
     pub fn slot_of(&self, client: ClientId, request: RequestNumber) -> Option<Slot> {
-        self.commands.get(&(client, request))?.chosen
+        self.commands.get(client, request)?.chosen
     }
 
     /// The state after this slot; every replica that was there had this one.

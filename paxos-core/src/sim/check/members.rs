@@ -14,7 +14,7 @@ use crate::value::Value;
 impl Check {
     /// The window α, which never changes.
     pub fn window(&self) -> u64 {
-        u64::from(self.governs[0].1.window())
+        self.window
     }
 
     /// Who governs a slot, if nothing is chosen that says otherwise later.

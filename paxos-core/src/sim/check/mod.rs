@@ -76,7 +76,7 @@ struct ReplicaHistory {
     /// The highest slot with a durable vote.
     durable_vote: Slot,
     /// Handed out and not attested.
-    pending: VecDeque<(WriteSequence, Vec<Write>)>,
+    pending: VecDeque<(WriteSequence, Write)>,
     committed: Slot,
     applied: Slot,
     state: u64,
@@ -129,11 +129,28 @@ struct CommandHistory {
     rejected: bool,
 }
 
+/// The same of every request of every client.
+#[derive(Debug, Default)]
+struct Commands(Chronicle<ClientId, Chronicle<RequestNumber, CommandHistory>>);
+
+impl Commands {
+    fn get(&self, client: ClientId, request: RequestNumber) -> Option<&CommandHistory> {
+        self.0.get(client)?.get(request)
+    }
+
+    /// A request that is not known yet is from here on.
+    fn of(&mut self, client: ClientId, request: RequestNumber) -> &mut CommandHistory {
+        self.0.entry(client, Chronicle::default).entry(request, CommandHistory::default)
+    }
+}
+
 /// The observer of one cluster.
 #[derive(Debug)]
 pub struct Check {
     /// Memberships with the first slots that they govern, as what is chosen says.
     governs: Vec<(Slot, Arc<Membership>)>,
+    /// The window α, which never changes.
+    window: u64,
     /// Memberships that were chosen and govern nothing.
     voids: u64,
     slots: Chronicle<Slot, SlotHistory>,
@@ -147,7 +164,7 @@ pub struct Check {
     ballots: BTreeMap<Ballot, Incarnation>,
     /// What was said of the first image of each slot.
     images: BTreeMap<Slot, SnapshotMeta>,
-    commands: BTreeMap<(ClientId, RequestNumber), CommandHistory>,
+    commands: Commands,
     /// What was chosen since somebody asked, and at which ballot.
     fresh: Vec<(Slot, Ballot)>,
     violation: Option<Violation>,
@@ -158,6 +175,7 @@ impl Check {
     /// members.
     pub fn new(first: Membership, replicas: usize) -> Self {
         Self {
+            window: u64::from(first.window()),
             governs: vec![(Slot::FIRST, Arc::new(first))],
             voids: 0,
             slots: Chronicle::default(),
@@ -167,7 +185,7 @@ impl Check {
             replicas: (0..replicas).map(|_| ReplicaHistory::default()).collect(),
             ballots: BTreeMap::new(),
             images: BTreeMap::new(),
-            commands: BTreeMap::new(),
+            commands: Commands::default(),
             fresh: Vec::new(),
             violation: None,
         }
@@ -295,8 +313,7 @@ impl Check {
     fn check_valid(&mut self, slot: Slot, value: &Value) {
         let Value::Batch(batch) = value else { return };
         for command in batch.commands() {
-            let key = (command.client, command.request);
-            let known = self.commands.get(&key);
+            let known = self.commands.get(command.client, command.request);
             let valid = known.is_some_and(|known| {
                 known.payload == command.payload && known.proposed.contains(&slot)
             });
@@ -355,8 +372,7 @@ impl Check {
         }
         let Value::Batch(batch) = value else { return };
         for command in batch.commands() {
-            let key = (command.client, command.request);
-            let known = self.commands.entry(key).or_default();
+            let known = self.commands.of(command.client, command.request);
             let (rejected, before) = (known.rejected, known.chosen.replace(slot));
             self.require(!rejected, Invariant::RejectedStaysOut, || {
                 format!("{slot} holds a command that was rejected: {command:?}")

@@ -177,7 +177,10 @@ impl<T> Places<T> {
     where
         T: Default,
     {
-        self.place(at).get_or_insert_with(first_word)
+        match self.place(at) {
+            Some(known) => known,
+            unknown @ None => first_word(unknown),
+        }
     }
 
     fn iter(&self) -> impl Iterator<Item = (Acceptor, &T)> {
@@ -188,8 +191,8 @@ impl<T> Places<T> {
 
 /// Apart, as it is long and seldom asked for.
 #[cold]
-fn first_word<T: Default>() -> T {
-    T::default()
+fn first_word<T: Default>(unknown: &mut Option<T>) -> &mut T {
+    unknown.insert(T::default())
 }
 
 impl Replica {

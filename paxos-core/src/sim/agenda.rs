@@ -3,15 +3,13 @@
 //! Owns: [`Agenda`].
 //! Invariant: the earliest comes first, and of equal times what was put in first.
 
-use core::cmp::Reverse;
-use std::collections::BinaryHeap;
-
 use crate::ids::Time;
 
 /// Things with the times at which they are due. They stay where they are put: only their turns are sorted.
 #[derive(Debug)]
 pub(super) struct Agenda<T> {
-    turns: BinaryHeap<Reverse<Turn>>,
+    /// The next one last. They are a few dozen, and most of what is put in is due soon: a heap is slower.
+    turns: Vec<Turn>,
     places: Vec<Option<T>>,
     free: Vec<u32>,
     count: u64,
@@ -45,7 +43,7 @@ impl Turn {
 
 impl<T> Agenda<T> {
     pub(super) const fn new() -> Self {
-        Self { turns: BinaryHeap::new(), places: Vec::new(), free: Vec::new(), count: 0 }
+        Self { turns: Vec::new(), places: Vec::new(), free: Vec::new(), count: 0 }
     }
 
     pub(super) fn put(&mut self, at: Time, due: T) {
@@ -54,27 +52,26 @@ impl<T> Agenda<T> {
             self.places.len() as u32 - 1
         });
         self.places[place as usize] = Some(due);
-        self.turns.push(Reverse(Turn::new(at, self.count, place)));
+        let later = self.turns.partition_point(|turn| turn.at() > at);
+        self.turns.insert(later, Turn::new(at, self.count, place));
         self.count += 1;
     }
 
     /// The next one, unless it is due after `limit`.
     pub(super) fn take(&mut self, limit: Time) -> Option<(Time, T)> {
-        let Reverse(turn) = *self.turns.peek().filter(|next| next.0.at() <= limit)?;
-        self.turns.pop();
+        let turn = self.turns.pop_if(|next| next.at() <= limit)?;
         self.free.push(turn.place());
         Some((turn.at(), self.places[turn.place() as usize].take()?))
     }
 
     /// Those of one time that are `chosen` are due at another, and keep their order.
     pub(super) fn shift(&mut self, from: Time, to: Time, chosen: impl Fn(&T) -> bool) {
-        let mut turns = core::mem::take(&mut self.turns).into_vec();
-        for Reverse(turn) in turns.iter_mut().filter(|turn| turn.0.at() == from) {
+        for turn in self.turns.iter_mut().filter(|turn| turn.at() == from) {
             if self.places[turn.place() as usize].as_ref().is_some_and(&chosen) {
                 *turn = turn.moved_to(to);
             }
         }
-        self.turns = turns.into();
+        self.turns.sort_by(|one, other| other.cmp(one));
     }
 }
 

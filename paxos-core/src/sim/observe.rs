@@ -132,9 +132,7 @@ impl Observer {
     }
 
     fn tell(&mut self, event: &Event<'_>) {
-        if self.verdict.is_none() {
-            self.verdict = self.monitor.observe(event).err();
-        }
+        tell(&mut self.monitor, &mut self.verdict, event);
     }
 
     /// A batch of these commands may be proposed.
@@ -397,17 +395,19 @@ impl Observer {
         message: &message::Message,
         event: impl for<'a> FnOnce(Message<'a>, Life) -> Event<'a>,
     ) {
-        let (mut values, mut entries) =
-            (std::mem::take(&mut self.values), std::mem::take(&mut self.entries));
-        values.clear();
-        entries.clear();
-        if let Body::Accept(accept) = &message.body {
-            accept.values.iter().for_each(|value| self.describe(value));
-        }
+        let life = life(message.origin.incarnation);
+        let (mut values, mut entries): (&[Value], &[Entry]) = (&[], &[]);
         match &message.body {
-            Body::Accept(accept) => values.extend(accept.values.iter().map(value)),
-            Body::Fetched(fetched) => values.extend(fetched.values.iter().map(value)),
-            Body::Promise(promise) => entries.extend(promise.entries.iter().map(entry)),
+            Body::Accept(accept) => {
+                accept.values.iter().for_each(|value| self.describe(value));
+                values = refill(&mut self.values, accept.values.iter().map(value));
+            }
+            Body::Fetched(fetched) => {
+                values = refill(&mut self.values, fetched.values.iter().map(value));
+            }
+            Body::Promise(promise) => {
+                entries = refill(&mut self.entries, promise.entries.iter().map(entry));
+            }
             Body::Prepare(_)
             | Body::Accepted(_)
             | Body::Reject(_)
@@ -422,10 +422,24 @@ impl Observer {
             | Body::Survey(_)
             | Body::Surveyed(_) => {}
         }
-        let life = life(message.origin.incarnation);
-        self.tell(&event(said(&message.body, &values, &entries), life));
-        (self.values, self.entries) = (values, entries);
+        let event = event(said(&message.body, values, entries), life);
+        tell(&mut self.monitor, &mut self.verdict, &event);
     }
+}
+
+/// The first verdict is kept.
+fn tell(monitor: &mut Monitor, verdict: &mut Option<Verdict>, event: &Event<'_>) {
+    if verdict.is_none()
+        && let Err(first) = monitor.observe(event)
+    {
+        *verdict = Some(first);
+    }
+}
+
+fn refill<T>(buffer: &mut Vec<T>, items: impl Iterator<Item = T>) -> &[T] {
+    buffer.clear();
+    buffer.extend(items);
+    buffer
 }
 
 fn said<'a>(body: &Body, values: &'a [Value], entries: &'a [Entry]) -> Message<'a> {

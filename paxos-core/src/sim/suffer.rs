@@ -252,7 +252,7 @@ impl Cluster {
                 self.cue(id, Cue::Leading);
             }
         }
-        if self.node(id).jobs.is_empty() {
+        if !self.trouble.ambushes.iter().any(|ambush| matches!(ambush.cue, Cue::Writing(_))) {
             return;
         }
         for fact in Fact::ALL {

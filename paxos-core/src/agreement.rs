@@ -50,7 +50,7 @@ impl fmt::Display for Disagreement {
 
 impl MembershipDigest {
     pub(crate) fn of(membership: &Membership) -> Self {
-        let mut bytes = BytesMut::new();
+        let mut bytes = BytesMut::with_capacity(128);
         bytes.put_u64_le(membership.voters().len() as u64);
         for member in membership.members() {
             bytes.put_u16_le(member.id.number());

@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{ReplicaId, Slot};
 use crate::output::LoadTicket;
+use crate::peer_map::PeerMap;
 
 /// What is known about the others' logs.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Catchup {
-    reported: BTreeMap<ReplicaId, Slot>,
+    reported: PeerMap<Slot>,
     /// Up to which slot each peer said that its log is gone.
-    trimmed: BTreeMap<ReplicaId, Slot>,
+    trimmed: PeerMap<Slot>,
     asked: Option<ReplicaId>,
     /// Who was asked since anybody answered, and has trimmed no more of its log since. Everybody has a turn before
     /// one of them has another.
@@ -41,8 +42,8 @@ pub(crate) enum Choice {
 impl Catchup {
     pub(crate) fn new() -> Self {
         Self {
-            reported: BTreeMap::new(),
-            trimmed: BTreeMap::new(),
+            reported: PeerMap::new(),
+            trimmed: PeerMap::new(),
             asked: None,
             in_vain: BTreeSet::new(),
             wanted: false,
@@ -65,7 +66,7 @@ impl Catchup {
 
     /// A peer says how far its prefix reaches.
     pub(crate) fn report(&mut self, peer: ReplicaId, committed: Slot) {
-        let known = self.reported.entry(peer).or_default();
+        let known = self.reported.or_default(peer);
         *known = (*known).max(committed);
     }
 
@@ -76,13 +77,13 @@ impl Catchup {
 
     /// The prefix that a peer reported.
     pub(crate) fn reported(&self, peer: ReplicaId) -> Slot {
-        self.reported.get(&peer).copied().unwrap_or_default()
+        self.reported.get(peer).copied().unwrap_or_default()
     }
 
     /// Only these are peers from here on.
     pub(crate) fn set_peers(&mut self, peers: &[ReplicaId]) {
-        self.reported.retain(|peer, _| peers.contains(peer));
-        self.trimmed.retain(|peer, _| peers.contains(peer));
+        self.reported.retain(|peer, _| peers.contains(&peer));
+        self.trimmed.retain(|peer, _| peers.contains(&peer));
         self.asked.take_if(|asked| !peers.contains(asked));
         self.in_vain.retain(|peer| peers.contains(peer));
     }
@@ -91,7 +92,7 @@ impl Catchup {
     pub(crate) fn note_trimmed(&mut self, peer: ReplicaId, trimmed: Slot) {
         // One that has its whole log is nothing to remember.
         if trimmed > Slot::ZERO {
-            let known = self.trimmed.entry(peer).or_default();
+            let known = self.trimmed.or_default(peer);
             if trimmed > *known {
                 // It may have a snapshot that it had no reason to offer before.
                 self.in_vain.remove(&peer);
@@ -102,18 +103,18 @@ impl Catchup {
 
     /// Whether a peer's log is gone where this prefix ends.
     pub(crate) fn is_gone_at(&self, peer: ReplicaId, committed: Slot) -> bool {
-        self.trimmed.get(&peer).is_some_and(|at| *at > committed)
+        self.trimmed.get(peer).is_some_and(|at| *at > committed)
     }
 
     /// A new life of this peer begins. What the last one said that it had trimmed may not have become
     /// durable: then its log reaches back to there again, and costs less than its snapshot.
     pub(crate) fn begins(&mut self, peer: ReplicaId) {
-        self.trimmed.remove(&peer);
+        self.trimmed.remove(peer);
     }
 
     /// The longest prefix that anybody reported.
     pub(crate) fn target(&self) -> Slot {
-        self.reported.values().copied().max().unwrap_or_default()
+        self.reported.iter().map(|(_, slot)| *slot).max().unwrap_or_default()
     }
 
     /// Remembers where this replica stands; returns whether it moved since it was last noticed.
@@ -131,8 +132,7 @@ impl Catchup {
         committed: Slot,
         usable: impl Fn(ReplicaId) -> bool,
     ) -> Option<Choice> {
-        let mut ahead: Vec<(ReplicaId, Slot)> =
-            self.reported.iter().map(|(p, s)| (*p, *s)).collect();
+        let mut ahead: Vec<(ReplicaId, Slot)> = self.reported.iter().copied().collect();
         ahead.retain(|(_, slot)| *slot > committed);
         if ahead.iter().any(|(peer, _)| usable(*peer)) {
             ahead.retain(|(peer, _)| usable(*peer));

@@ -54,6 +54,9 @@ pub const PROMISE_ENTRY_LEN: usize = 24;
 
 /// Values longer than this travel as chunks of their own; shorter ones are copied beside the head.
 const CHUNK_MIN: usize = 1024;
+/// The bytes of a heartbeat before its echoes and their count, and those of each echo.
+const HEARTBEAT_LEN: usize = 64;
+const ECHO_LEN: usize = 18;
 const COMMAND_VERSION: u8 = 3;
 
 /// Why bytes are not a message or a value. A peer's bytes raise a counter, never more.
@@ -142,29 +145,37 @@ pub fn encode(message: &Message) -> Vec<Bytes> {
     write(message, Vec::with_capacity(256)).finish()
 }
 
-/// The same in one piece, which is `buffer` unless a value is large.
+/// What the bytes of a message say. They are left in `buffer`, in one piece.
 #[cfg(any(test, feature = "sim"))]
-pub(crate) fn encode_whole(message: &Message, mut buffer: Vec<u8>) -> Bytes {
+pub(crate) fn round_trip(message: &Message, buffer: &mut Vec<u8>) -> Result<Message, DecodeError> {
     buffer.clear();
-    let writer = write(message, buffer);
-    if writer.chunks.is_empty() { writer.head.into() } else { writer.finish().concat().into() }
+    let writer = write(message, core::mem::take(buffer));
+    *buffer = if writer.chunks.is_empty() { writer.head } else { writer.finish().concat() };
+    read(buffer, &Bytes::copy_from_slice)
 }
 
 fn write(message: &Message, head: Vec<u8>) -> Writer {
     let mut writer = Writer { chunks: Vec::new(), head };
     let origin = &message.origin;
-    let head = &mut writer.head;
-    head.put_u16_le(VERSION);
-    head.put_u8(body_kind(&message.body));
-    head.put_u8(0);
-    head.put_u32_le(origin.epoch.number());
-    head.put_u128_le(origin.cluster.bits());
-    head.put_u64_le(origin.group.number());
-    head.put_u64_le(origin.incarnation.bits());
-    head.put_u16_le(origin.replica.number());
-    head.put_slice(&origin.membership.to_bytes());
+    let mut fields = room(&mut writer.head, HEADER_LEN);
+    fields.put_u16_le(VERSION);
+    fields.put_u8(body_kind(&message.body));
+    fields.put_u8(0);
+    fields.put_u32_le(origin.epoch.number());
+    fields.put_u128_le(origin.cluster.bits());
+    fields.put_u64_le(origin.group.number());
+    fields.put_u64_le(origin.incarnation.bits());
+    fields.put_u16_le(origin.replica.number());
+    fields.put_slice(&origin.membership.to_bytes());
     put_body(&mut writer, &message.body);
     writer
+}
+
+/// Room for the next fields, which take `len` bytes together: it is asked for once, not for each.
+fn room(out: &mut Vec<u8>, len: usize) -> &mut [u8] {
+    let start = out.len();
+    out.resize(start + len, 0);
+    &mut out[start..][..len]
 }
 
 fn put_body(writer: &mut Writer, body: &Body) {
@@ -244,23 +255,25 @@ fn put_surveyed(head: &mut Vec<u8>, message: &Surveyed) {
 }
 
 fn put_heartbeat(head: &mut Vec<u8>, message: &Heartbeat) {
-    head.put_u64_le(message.sequence);
-    put_optional_ballot(head, message.promised);
-    put_optional_ballot(head, message.leader);
-    head.put_u8(match message.connectivity {
+    let mut fields = room(head, HEARTBEAT_LEN);
+    fields.put_u64_le(message.sequence);
+    put_optional_ballot(&mut fields, message.promised);
+    put_optional_ballot(&mut fields, message.leader);
+    fields.put_u8(match message.connectivity {
         Connectivity::Partial => 0,
         Connectivity::Quorum => 1,
     });
-    head.put_u64_le(message.committed.number());
-    head.put_u64_le(message.durable.number());
-    head.put_u64_le(message.held.number());
-    head.put_u64_le(message.released);
-    head.put_u8(message.priority.number());
+    fields.put_u64_le(message.committed.number());
+    fields.put_u64_le(message.durable.number());
+    fields.put_u64_le(message.held.number());
+    fields.put_u64_le(message.released);
+    fields.put_u8(message.priority.number());
     head.put_u32_le(len_u32(message.echoes.len()));
     for echo in &message.echoes {
-        head.put_u16_le(echo.peer.number());
-        head.put_u64_le(echo.incarnation.bits());
-        head.put_u64_le(echo.sequence);
+        let mut fields = room(head, ECHO_LEN);
+        fields.put_u16_le(echo.peer.number());
+        fields.put_u64_le(echo.incarnation.bits());
+        fields.put_u64_le(echo.sequence);
     }
 }
 
@@ -369,12 +382,12 @@ pub(crate) fn encode_batch(clock: LogClock, commands: &[Command]) -> Bytes {
     out.into()
 }
 
-fn put_ballot(out: &mut Vec<u8>, ballot: Ballot) {
+fn put_ballot(out: &mut impl BufMut, ballot: Ballot) {
     out.put_u64_le(ballot.round());
     out.put_u16_le(ballot.leader().number());
 }
 
-fn put_optional_ballot(out: &mut Vec<u8>, ballot: Option<Ballot>) {
+fn put_optional_ballot(out: &mut impl BufMut, ballot: Option<Ballot>) {
     out.put_u8(u8::from(ballot.is_some()));
     put_ballot(out, ballot.unwrap_or(Ballot::new(0, ReplicaId::new(0))));
 }
@@ -390,7 +403,10 @@ fn len_u16(len: usize) -> u16 {
 // ---------------------------------------------------------------------------------------------
 // Decoding
 
-/// Takes bytes from the front. What holds payloads is given `whole`, the buffer of those bytes, and shares it.
+/// How a value gets to keep its part of the bytes that are read.
+type Keep<'a> = &'a dyn Fn(&[u8]) -> Bytes;
+
+/// Takes bytes from the front.
 struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -404,6 +420,11 @@ impl<'a> Reader<'a> {
         let (array, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
         self.rest = rest;
         Ok(*array)
+    }
+
+    /// The reader of the next fields, which take `len` bytes together: that they are there is asked once.
+    fn fixed(&mut self, len: usize) -> Result<Self, DecodeError> {
+        self.take(len).map(|rest| Self { rest })
     }
 
     fn u8(&mut self) -> Result<u8, DecodeError> {
@@ -483,21 +504,21 @@ impl<'a> Reader<'a> {
         Ok(items)
     }
 
-    fn value(&mut self, whole: &Bytes) -> Result<Value, DecodeError> {
+    fn value(&mut self, keep: Keep) -> Result<Value, DecodeError> {
         let kind = self.u8()?;
         let len = self.u32()? as usize;
-        decode_value(kind, whole.slice_ref(self.take(len)?))
+        decode_value(kind, keep(self.take(len)?))
     }
 
-    fn values(&mut self, whole: &Bytes) -> Result<Vec<Value>, DecodeError> {
-        self.list(VALUE_HEADER_LEN, |reader| reader.value(whole))
+    fn values(&mut self, keep: Keep) -> Result<Vec<Value>, DecodeError> {
+        self.list(VALUE_HEADER_LEN, |reader| reader.value(keep))
     }
 
-    fn entry(&mut self, whole: &Bytes) -> Result<PromiseEntry, DecodeError> {
+    fn entry(&mut self, keep: Keep) -> Result<PromiseEntry, DecodeError> {
         let slot = self.slot()?;
         let state = match self.u8()? {
-            0 => SlotState::Accepted(self.ballot()?, self.value(whole)?),
-            1 => SlotState::Chosen(self.value(whole)?),
+            0 => SlotState::Accepted(self.ballot()?, self.value(keep)?),
+            1 => SlotState::Chosen(self.value(keep)?),
             2 => SlotState::Unknown(self.ballot()?),
             kind => return Err(DecodeError::Kind(kind)),
         };
@@ -511,34 +532,39 @@ impl<'a> Reader<'a> {
 
 /// Reads a message. Payloads are slices of `bytes`, and keep it alive.
 pub fn decode(bytes: &Bytes) -> Result<Message, DecodeError> {
+    read(bytes, &|part| bytes.slice_ref(part))
+}
+
+fn read(bytes: &[u8], keep: Keep) -> Result<Message, DecodeError> {
     let mut reader = Reader { rest: bytes };
     let version = reader.u16()?;
     if version != VERSION {
         return Err(DecodeError::Version(version));
     }
-    let kind = reader.u8()?;
-    reader.zeros(1, "flags")?;
-    let epoch = Epoch::new(reader.u32()?);
-    let cluster = ClusterId::new(reader.array().map(u128::from_le_bytes)?);
-    let group = GroupId::new(reader.u64()?);
-    let incarnation = reader.incarnation()?;
-    let replica = reader.replica()?;
-    let membership = MembershipDigest::from_bytes(reader.array()?);
-    let body = decode_body(kind, &mut reader, bytes)?;
+    let mut head = reader.fixed(HEADER_LEN - size_of_val(&version))?;
+    let kind = head.u8()?;
+    head.zeros(1, "flags")?;
+    let epoch = Epoch::new(head.u32()?);
+    let cluster = ClusterId::new(head.array().map(u128::from_le_bytes)?);
+    let group = GroupId::new(head.u64()?);
+    let incarnation = head.incarnation()?;
+    let replica = head.replica()?;
+    let membership = MembershipDigest::from_bytes(head.array()?);
+    let body = decode_body(kind, &mut reader, keep)?;
     reader.end()?;
     let origin = Origin { cluster, group, epoch, membership, replica, incarnation };
     Ok(Message { origin, body })
 }
 
-fn decode_body(kind: u8, reader: &mut Reader, whole: &Bytes) -> Result<Body, DecodeError> {
+fn decode_body(kind: u8, reader: &mut Reader, keep: Keep) -> Result<Body, DecodeError> {
     Ok(match kind {
         1 => Prepare { ballot: reader.ballot()?, from: reader.slot()? }.into(),
-        2 => decode_promise(reader, whole)?.into(),
+        2 => decode_promise(reader, keep)?.into(),
         3 => {
             let ballot = reader.ballot()?;
             let committed = reader.slot()?;
             let first = reader.slot()?;
-            let values = reader.values(whole)?;
+            let values = reader.values(keep)?;
             if values.is_empty() || first == Slot::ZERO {
                 return Err(DecodeError::Field("values"));
             }
@@ -561,7 +587,7 @@ fn decode_body(kind: u8, reader: &mut Reader, whole: &Bytes) -> Result<Body, Dec
             let first = reader.slot()?;
             let committed = reader.slot()?;
             let trimmed = reader.slot()?;
-            let values = reader.values(whole)?;
+            let values = reader.values(keep)?;
             within_slots(first, values.len())?;
             Fetched { first, values, committed, trimmed }.into()
         }
@@ -590,12 +616,12 @@ fn within_slots(first: Slot, count: usize) -> Result<(), DecodeError> {
     first.number().checked_add(count as u64).map(|_| ()).ok_or(DecodeError::Field("first"))
 }
 
-fn decode_promise(reader: &mut Reader, whole: &Bytes) -> Result<Promise, DecodeError> {
+fn decode_promise(reader: &mut Reader, keep: Keep) -> Result<Promise, DecodeError> {
     let ballot = reader.ballot()?;
     let committed = reader.slot()?;
     let from = reader.slot()?;
     let through = reader.slot()?;
-    let entries = reader.list(9, |reader| reader.entry(whole))?;
+    let entries = reader.list(9, |reader| reader.entry(keep))?;
     let inside = entries.iter().all(|entry| from <= entry.slot && entry.slot <= through);
     let rising = entries.windows(2).all(|pair| pair[0].slot < pair[1].slot);
     if !inside || !rising {
@@ -605,20 +631,22 @@ fn decode_promise(reader: &mut Reader, whole: &Bytes) -> Result<Promise, DecodeE
 }
 
 fn decode_heartbeat(reader: &mut Reader) -> Result<Heartbeat, DecodeError> {
-    let sequence = reader.u64()?;
-    let promised = reader.optional_ballot()?;
-    let leader = reader.optional_ballot()?;
-    let connectivity = match reader.u8()? {
+    let mut fields = reader.fixed(HEARTBEAT_LEN)?;
+    let sequence = fields.u64()?;
+    let promised = fields.optional_ballot()?;
+    let leader = fields.optional_ballot()?;
+    let connectivity = match fields.u8()? {
         0 => Connectivity::Partial,
         1 => Connectivity::Quorum,
         _ => return Err(DecodeError::Field("connectivity")),
     };
-    let committed = reader.slot()?;
-    let durable = reader.slot()?;
-    let held = reader.slot()?;
-    let released = reader.u64()?;
-    let priority = Priority::new(reader.u8()?);
-    let echoes = reader.list(18, |reader| {
+    let committed = fields.slot()?;
+    let durable = fields.slot()?;
+    let held = fields.slot()?;
+    let released = fields.u64()?;
+    let priority = Priority::new(fields.u8()?);
+    let echoes = reader.list(ECHO_LEN, |reader| {
+        let mut reader = reader.fixed(ECHO_LEN)?;
         let (peer, incarnation) = (reader.replica()?, reader.incarnation()?);
         Ok(Echo { peer, incarnation, sequence: reader.u64()? })
     })?;
@@ -672,7 +700,7 @@ fn decode_command(reader: &mut Reader, whole: &Bytes) -> Result<Command, DecodeE
     let client = ClientId::new(reader.u64()?);
     let request = RequestNumber::new(reader.u64()?);
     let acknowledged_below = RequestNumber::new(reader.u64()?);
-    let mut body = Reader { rest: reader.take(len)? };
+    let mut body = reader.fixed(len)?;
     let kind = match code {
         0 => CommandKind::Apply,
         1 => CommandKind::OpenSession {

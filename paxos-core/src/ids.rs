@@ -39,6 +39,8 @@ impl fmt::Display for ReplicaId {
 /// A message of another cluster is dropped, so that two clusters never mix, whatever the addresses
 /// say.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+// No message is to be aligned to 16 bytes for it.
+#[repr(C, packed(8))]
 pub struct ClusterId(u128);
 
 impl ClusterId {
@@ -55,7 +57,7 @@ impl ClusterId {
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
+        write!(f, "{:032x}", self.bits())
     }
 }
 

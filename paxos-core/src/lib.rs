@@ -83,6 +83,7 @@ pub mod message;
 mod outbox;
 pub mod output;
 mod pacemaker;
+mod peer_map;
 pub mod port;
 mod proposer;
 pub mod quorum;

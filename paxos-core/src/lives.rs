@@ -7,12 +7,11 @@
 //! that it holds (D7); few messages wait for each peer.
 //! Source: protocol.md §11.
 
-use std::collections::BTreeMap;
-
 use crate::ballot::Ballot;
 use crate::durable::WriteSequence;
 use crate::ids::{Incarnation, ReplicaId, Slot};
 use crate::message::{Body, Heartbeat, Message};
+use crate::peer_map::PeerMap;
 
 /// How many messages of a new life wait until it is remembered; more are left to be sent again.
 const HELD_MAX: usize = 16;
@@ -20,11 +19,11 @@ const HELD_MAX: usize = 16;
 /// What is remembered of the peers.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Lives {
-    newest: BTreeMap<ReplicaId, Incarnation>,
+    newest: PeerMap<Incarnation>,
     /// Lives whose record is not durable yet.
-    waiting: BTreeMap<ReplicaId, Waiting>,
+    waiting: PeerMap<Waiting>,
     /// What was heard of the disks of peers since this replica started.
-    told: BTreeMap<ReplicaId, Told>,
+    told: PeerMap<Told>,
 }
 
 /// What a peer said that its disk holds. Kept from its first heartbeat on.
@@ -55,7 +54,7 @@ struct Waiting {
 /// Lives, with each message that waits several times once, and with what one peer told.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct LivesState<'a> {
-    newest: &'a BTreeMap<ReplicaId, Incarnation>,
+    newest: &'a PeerMap<Incarnation>,
     waiting: Vec<(ReplicaId, WriteSequence, Vec<&'a Message>)>,
     told: Option<Told>,
 }
@@ -78,11 +77,7 @@ pub(crate) enum Verdict {
 
 impl Lives {
     pub(crate) fn recovered(peers: impl IntoIterator<Item = (ReplicaId, Incarnation)>) -> Self {
-        Self {
-            newest: peers.into_iter().collect(),
-            waiting: BTreeMap::new(),
-            told: BTreeMap::new(),
-        }
+        Self { newest: peers.into_iter().collect(), waiting: PeerMap::new(), told: PeerMap::new() }
     }
 
     /// For comparing: its writes are numbered from `proved` on. What a peer told is held against its next
@@ -97,23 +92,23 @@ impl Lives {
             }
             (*peer, waiting.after.since(proved), held)
         });
-        let told = starts.and_then(|peer| self.told.get(&peer)).copied();
+        let told = starts.and_then(|peer| self.told.get(peer)).copied();
         LivesState { newest: &self.newest, waiting: waiting.collect(), told }
     }
 
     /// What becomes of this message of a peer's. Rules D5 and D7.
     pub(crate) fn judge(&self, peer: ReplicaId, message: &Message) -> Verdict {
         let incarnation = message.origin.incarnation;
-        match self.newest.get(&peer) {
+        match self.newest.get(peer) {
             Some(newest) if *newest == incarnation => {
-                if self.waiting.contains_key(&peer) {
+                if self.waiting.get(peer).is_some() {
                     Verdict::Waiting
                 } else {
                     Verdict::Known
                 }
             }
             Some(newest) if !incarnation.succeeds(*newest) => Verdict::Forgetful(*newest),
-            Some(newest) => match (self.told.get(&peer), &message.body) {
+            Some(newest) => match (self.told.get(peer), &message.body) {
                 (None, _) => Verdict::New,
                 // There is nothing to forget.
                 (Some(told), _) if *told == Told::default() => Verdict::New,
@@ -127,18 +122,17 @@ impl Lives {
 
     /// Takes in what the remembered life of a peer says of its disk.
     pub(crate) fn note_told(&mut self, peer: ReplicaId, body: &Body) {
-        let (promised, slot) = if let Body::Heartbeat(heartbeat) = body {
-            self.told.entry(peer).or_default();
+        let (told, promised, slot) = if let Body::Heartbeat(heartbeat) = body {
             // What it promised may not be durable yet.
-            (None, reach(heartbeat))
+            (Some(self.told.or_default(peer)), None, reach(heartbeat))
         } else if let Body::Promise(promise) = body {
-            (Some(promise.ballot), Slot::ZERO)
+            (self.told.get_mut(peer), Some(promise.ballot), Slot::ZERO)
         } else if let Body::Accepted(accepted) = body {
-            (Some(accepted.ballot), accepted.last)
+            (self.told.get_mut(peer), Some(accepted.ballot), accepted.last)
         } else {
             return;
         };
-        if let Some(told) = self.told.get_mut(&peer) {
+        if let Some(told) = told {
             told.promised = told.promised.max(promised);
             told.slot = told.slot.max(slot);
         }
@@ -156,20 +150,20 @@ impl Lives {
     }
 
     /// Keeps a message until its sender's life is durable. Returns false if there are too many.
-    pub(crate) fn hold(&mut self, peer: ReplicaId, message: Message) -> bool {
-        let Some(waiting) = self.waiting.get_mut(&peer) else {
+    pub(crate) fn hold(&mut self, peer: ReplicaId, message: &Message) -> bool {
+        let Some(waiting) = self.waiting.get_mut(peer) else {
             return false;
         };
         let room = waiting.held.len() < HELD_MAX;
         if room {
-            waiting.held.push(message);
+            waiting.held.push(message.clone());
         }
         room
     }
 
     /// How many messages wait for the life of their sender to be remembered.
     pub(crate) fn messages_held(&self) -> usize {
-        self.waiting.values().map(|waiting| waiting.held.len()).sum()
+        self.waiting.iter().map(|(_, waiting)| waiting.held.len()).sum()
     }
 
     /// The messages of a peer whose life has become durable.
@@ -177,8 +171,8 @@ impl Lives {
         &mut self,
         is_durable: impl Fn(WriteSequence) -> bool,
     ) -> Option<(ReplicaId, Vec<Message>)> {
-        let peer = *self.waiting.iter().find(|(_, waiting)| is_durable(waiting.after))?.0;
-        let waiting = self.waiting.remove(&peer)?;
+        let peer = self.waiting.iter().find(|(_, waiting)| is_durable(waiting.after))?.0;
+        let waiting = self.waiting.remove(peer)?;
         Some((peer, waiting.held))
     }
 }
@@ -205,14 +199,14 @@ mod tests {
         let body = Body::from(Prepare { ballot: Ballot::new(1, peer), from: Slot::FIRST });
         let message = Message { origin, body };
         let mut lives = Lives::recovered([]);
-        assert!(!lives.hold(peer, message.clone()), "nothing is written that it could wait for");
+        assert!(!lives.hold(peer, &message), "nothing is written that it could wait for");
         let after = WriteSequence::default().next();
         lives.remember(peer, incarnation, after);
         for count in 0..HELD_MAX {
             assert_eq!(lives.messages_held(), count);
-            assert!(lives.hold(peer, message.clone()));
+            assert!(lives.hold(peer, &message));
         }
-        assert!(!lives.hold(peer, message.clone()));
+        assert!(!lives.hold(peer, &message));
         assert_eq!(lives.messages_held(), HELD_MAX);
         assert_eq!(lives.take_ready(|sequence| sequence < after), None);
         let ready = lives.take_ready(|sequence| sequence <= after);

@@ -365,7 +365,7 @@ impl Membership {
 
     /// The place of `id` among the voters.
     pub fn voter_index(&self, id: ReplicaId) -> Option<usize> {
-        self.voters.binary_search_by_key(&id, |member| member.id).ok()
+        self.voters.iter().position(|member| member.id == id)
     }
 
     /// Whether `id` votes or observes.
@@ -375,8 +375,8 @@ impl Membership {
 
     /// The voters for whom this holds.
     pub fn voters_where(&self, holds: impl Fn(ReplicaId) -> bool) -> VoterSet {
-        let places = self.voters.iter().enumerate().filter(|(_, member)| holds(member.id));
-        places.map(|(place, _)| place).collect()
+        let bit = |bits, member: &Member| bits << 1 | u32::from(holds(member.id));
+        VoterSet::from_bits(self.voters.iter().rfold(0, bit)).expect("the voters are bounded")
     }
 
     /// Everybody who votes.

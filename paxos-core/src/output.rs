@@ -624,6 +624,13 @@ pub struct Glance {
     pub slots_being_applied: usize,
 }
 
+impl Glance {
+    /// The ballot at which it leads, if it does.
+    pub fn reign(&self) -> Option<Ballot> {
+        self.leader.filter(|_| self.role == Role::Leader)
+    }
+}
+
 /// What can be seen of a replica from outside.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Status {

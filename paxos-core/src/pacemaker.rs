@@ -48,6 +48,9 @@ const YIELD_AFTER: u32 = 4;
 /// How often that time doubles at most: to 64 times.
 const YIELDS_MAX: u32 = 6;
 
+/// The deadline of a timer that is not armed.
+const NEVER: Time = Time::from_nanos(u64::MAX);
+
 pub(crate) const TIMERS: [Timer; 6] = [
     Timer::Heartbeat,
     Timer::Election,
@@ -90,13 +93,15 @@ pub(crate) struct Pacemaker {
     own: ReplicaId,
     incarnation: Incarnation,
     priority: Priority,
-    deadlines: [Option<Time>; TIMERS.len()],
+    deadlines: [Time; TIMERS.len()],
     /// When the heartbeat timer was to ring last, or is to ring next.
     beat: Time,
     sequence: u64,
-    /// When recent heartbeats were sent, for those that may still be echoed in time.
-    sent: VecDeque<(u64, Time)>,
+    /// When recent heartbeats were sent, for those that may still be echoed in time; the newest first.
+    sent: VecDeque<Time>,
     peers: Vec<PeerPulse>,
+    /// The ballots of the peers whose newest heartbeat says that they lead and reach a quorum, and when that was heard.
+    claims: Vec<(Ballot, Time)>,
     /// The highest ballot heard of, so that the next campaign is above it.
     seen: Option<Ballot>,
     /// The highest ballot of a candidate that had to wait for a promise.
@@ -137,11 +142,12 @@ impl Pacemaker {
             own,
             incarnation,
             priority: config.priority,
-            deadlines: [None; TIMERS.len()],
+            deadlines: [NEVER; TIMERS.len()],
             beat: now,
             sequence: 0,
             sent: VecDeque::new(),
             peers: Vec::new(),
+            claims: Vec::new(),
             seen: None,
             withheld: None,
             campaigned_at: now,
@@ -189,36 +195,39 @@ impl Pacemaker {
             }
         };
         self.peers = peers.iter().map(pulse).collect();
+        self.claims.retain(|(ballot, _)| peers.contains(&ballot.leader()));
     }
 
     // --- timers
 
     /// The earliest deadline.
     pub(crate) fn wake_at(&self) -> Option<Time> {
-        let never = Time::from_nanos(u64::MAX);
-        let deadlines = self.deadlines.iter().map(|deadline| deadline.unwrap_or(never));
-        deadlines.min().filter(|earliest| *earliest < never)
+        self.deadlines.into_iter().min().filter(|earliest| *earliest < NEVER)
+    }
+
+    fn deadline(&self, timer: Timer) -> Option<Time> {
+        Some(self.deadlines[timer as usize]).filter(|deadline| *deadline < NEVER)
     }
 
     pub(crate) fn is_armed(&self, timer: Timer) -> bool {
-        self.deadlines[timer as usize].is_some()
+        self.deadline(timer).is_some()
     }
 
     /// Whether a timer's time is up; if so, it is no longer armed.
     pub(crate) fn take_due(&mut self, timer: Timer, now: Time) -> bool {
-        let due = self.deadlines[timer as usize].is_some_and(|deadline| deadline <= now);
+        let due = self.deadline(timer).is_some_and(|deadline| deadline <= now);
         if due {
-            self.deadlines[timer as usize] = None;
+            self.disarm(timer);
         }
         due
     }
 
     fn arm_at(&mut self, timer: Timer, at: Time) {
-        self.deadlines[timer as usize] = Some(at);
+        self.deadlines[timer as usize] = at;
     }
 
     pub(crate) fn disarm(&mut self, timer: Timer) {
-        self.deadlines[timer as usize] = None;
+        self.deadlines[timer as usize] = NEVER;
     }
 
     /// A timer that rings a little late, as the host's do, does not make all later heartbeats late too.
@@ -245,7 +254,7 @@ impl Pacemaker {
         let range = range.max(written.min(self.disk_stall * 2));
         let delay = self.heartbeat_interval + self.draw(range);
         let at = now.after(delay);
-        if self.deadlines[Timer::Election as usize].is_none_or(|armed| at < armed) {
+        if self.deadline(Timer::Election).is_none_or(|armed| at < armed) {
             self.arm_at(Timer::Election, at);
         }
     }
@@ -272,7 +281,7 @@ impl Pacemaker {
 
     /// Whether a leader that makes way has waited long enough for what is in flight.
     pub(crate) fn transfer_is_urgent(&self, now: Time) -> bool {
-        let due = self.deadlines[Timer::Transfer as usize];
+        let due = self.deadline(Timer::Transfer);
         due.is_some_and(|due| due.since(now) <= self.election_timeout / 2)
     }
 
@@ -351,8 +360,7 @@ impl Pacemaker {
     /// Whether this replica was stopped for so long that what it believes about others is void.
     /// Its heartbeat is always due sooner than that. Rule E5.
     pub(crate) fn was_paused(&self, now: Time) -> bool {
-        self.deadlines[Timer::Heartbeat as usize]
-            .is_some_and(|due| now.since(due) > self.election_timeout)
+        self.deadline(Timer::Heartbeat).is_some_and(|due| now.since(due) > self.election_timeout)
     }
 
     /// A random duration below `bound`: the generator is splitmix64 (Steele, Lea, Flood).
@@ -371,19 +379,15 @@ impl Pacemaker {
     /// The sequence and echoes of the next heartbeat.
     pub(crate) fn next_pulse(&mut self, now: Time) -> (u64, Vec<Echo>) {
         self.sequence += 1;
-        self.sent.push_back((self.sequence, now));
+        self.sent.push_front(now);
         let recently = self.recently(now);
-        while self.sent.front().is_some_and(|(_, at)| *at < recently) {
-            self.sent.pop_front();
+        while self.sent.back().is_some_and(|at| *at < recently) {
+            self.sent.pop_back();
         }
-        let echoes = self
-            .peers
-            .iter()
-            .filter_map(|peer| {
-                let incarnation = peer.incarnation?;
-                Some(Echo { peer: peer.id, incarnation, sequence: peer.sequence })
-            })
-            .collect();
+        let mut echoes = Vec::with_capacity(self.peers.len());
+        echoes.extend(self.peers.iter().filter_map(|peer| {
+            Some(Echo { peer: peer.id, incarnation: peer.incarnation?, sequence: peer.sequence })
+        }));
         (self.sequence, echoes)
     }
 
@@ -401,8 +405,7 @@ impl Pacemaker {
             .echoes
             .iter()
             .find(|echo| echo.peer == self.own && echo.incarnation == self.incarnation)
-            .and_then(|echo| self.sent.iter().find(|(sequence, _)| *sequence == echo.sequence))
-            .map(|(_, at)| *at);
+            .and_then(|echo| self.sent_at(echo.sequence));
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) else {
             return false;
         };
@@ -421,7 +424,20 @@ impl Pacemaker {
         peer.connectivity = heartbeat.connectivity;
         peer.priority = heartbeat.priority;
         peer.held = heartbeat.held;
+        self.claims.retain(|(ballot, _)| ballot.leader() != from);
+        if let Some(ballot) = heartbeat.leader
+            && ballot.leader() == from
+            && heartbeat.connectivity == Connectivity::Quorum
+        {
+            self.claims.push((ballot, now));
+        }
         true
+    }
+
+    /// When this heartbeat was sent, if that is recent.
+    fn sent_at(&self, sequence: u64) -> Option<Time> {
+        let since = usize::try_from(self.sequence.checked_sub(sequence)?).ok()?;
+        self.sent.get(since).copied()
     }
 
     /// A ballot was heard of.
@@ -611,12 +627,7 @@ impl Pacemaker {
 
     fn leaders(&self, now: Time, within: Duration) -> impl Iterator<Item = Ballot> {
         let recently = now.before(within);
-        self.peers.iter().filter_map(move |peer| {
-            // Most follow another.
-            let own = peer.leader.filter(|ballot| ballot.leader() == peer.id)?;
-            let is_heard = peer.heard_at.is_some_and(|at| at >= recently);
-            (is_heard && peer.connectivity == Connectivity::Quorum).then_some(own)
-        })
+        self.claims.iter().filter(move |(_, at)| *at >= recently).map(|(ballot, _)| *ballot)
     }
 
     /// Whether a connected peer vouches for a leader that this replica does not hear itself.

@@ -25,6 +25,7 @@ mod transfer;
 pub use page::LogPage;
 pub use safety::{Prospect, SafetyState};
 
+use core::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::acceptor::Acceptor;
@@ -192,8 +193,12 @@ impl Replica {
     // --- inputs
 
     /// A decoded message, from the peer that the transport authenticated. Infallible: what a peer
-    /// says can raise a counter, never an error.
-    pub fn handle_message(&mut self, from: ReplicaId, message: Message, now: Time) {
+    /// says can raise a counter, never an error. It may be lent: no value in it is copied.
+    pub fn handle_message(&mut self, from: ReplicaId, message: impl Borrow<Message>, now: Time) {
+        self.hear(from, message.borrow(), now);
+    }
+
+    fn hear(&mut self, from: ReplicaId, message: &Message, now: Time) {
         self.advance_time(now);
         if self.halted {
             return;
@@ -215,7 +220,7 @@ impl Replica {
             self.counters.dropped_absurd += 1;
             return;
         }
-        match self.lives.judge(from, &message) {
+        match self.lives.judge(from, message) {
             Verdict::Known => self.route(from, message),
             Verdict::New => {
                 self.outbox.write(Write::Peer { peer: from, incarnation: theirs.incarnation });
@@ -407,7 +412,7 @@ impl Replica {
             votes_held: glance.votes_held,
             values_ahead: self.learner.values_ahead(),
             slots_being_applied: glance.slots_being_applied,
-            reads_waiting: self.reads.waiting(),
+            reads_waiting: self.reads_waiting(),
             quorum_reads_waiting: self.surveys.waiting(),
             lease_until: self.lease_until(),
             transferring: self.transferring(),
@@ -447,6 +452,11 @@ impl Replica {
             Proposer::Leading(reign) => Some(reign.ballot()),
             Proposer::Idle | Proposer::Preparing(_) => None,
         }
+    }
+
+    /// How many reads wait for a read point of this leader.
+    pub(crate) fn reads_waiting(&self) -> u64 {
+        self.reads.waiting()
     }
 
     /// The last slot of the committed prefix.
@@ -497,20 +507,20 @@ impl Replica {
         self.now = self.now.max(now);
     }
 
-    fn route(&mut self, from: ReplicaId, message: Message) {
+    fn route(&mut self, from: ReplicaId, message: &Message) {
         self.lives.note_told(from, &message.body);
         match message.body {
             Body::Prepare(prepare) => self.on_prepare(from, prepare),
-            Body::Promise(promise) => self.on_promise(from, promise),
-            Body::Accept(accept) => self.on_accept(from, accept),
+            Body::Promise(ref promise) => self.on_promise(from, promise),
+            Body::Accept(ref accept) => self.on_accept(from, accept),
             Body::Accepted(accepted) => self.on_accepted(from, accepted),
             Body::Reject(reject) => self.on_reject(from, reject),
             Body::Commit(commit) => self.on_commit(from, commit),
-            Body::Heartbeat(heartbeat) => {
-                self.on_heartbeat(from, message.origin.incarnation, &heartbeat);
+            Body::Heartbeat(ref heartbeat) => {
+                self.on_heartbeat(from, message.origin.incarnation, heartbeat);
             }
             Body::Fetch(fetch) => self.on_fetch(from, fetch),
-            Body::Fetched(fetched) => self.on_fetched(from, fetched),
+            Body::Fetched(ref fetched) => self.on_fetched(from, fetched),
             Body::Refused(refused) => self.on_refused(from, refused),
             Body::Confirm(confirm) => self.on_confirm(from, confirm),
             Body::Confirmed(confirmed) => self.on_confirmed(from, confirmed),
@@ -530,11 +540,11 @@ impl Replica {
             }
             if let Some(body) = self.outbox.next_to_self() {
                 let origin = self.outbox.origin();
-                self.route(origin.replica, Message { origin, body });
+                self.route(origin.replica, &Message { origin, body });
             } else if let Some((peer, held)) =
                 self.lives.take_ready(|sequence| self.outbox.is_durable(sequence))
             {
-                for message in held {
+                for message in &held {
                     self.route(peer, message);
                 }
             } else if !self.propose_adopted() && !self.fill_window() {

@@ -29,7 +29,7 @@ pub(crate) struct Span {
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Roster {
     /// In rising order; those of the future last.
-    spans: VecDeque<Span>,
+    spans: Vec<Span>,
     /// What was given up, right before those: for snapshots of slots that they governed.
     past: VecDeque<Span>,
     /// The newest membership of the committed prefix: its epoch, and from where it governs.
@@ -46,14 +46,14 @@ impl Roster {
     pub(crate) fn recovered(format: &Membership, governs: &[Governs]) -> Self {
         let format = Arc::new(format.clone());
         let mut roster = Self {
-            spans: VecDeque::new(),
+            spans: Vec::new(),
             past: VecDeque::new(),
             newest: (Epoch::FIRST, Slot::FIRST),
             joins: None,
             window: format.window(),
         };
         if format.epoch() == Epoch::FIRST {
-            roster.spans.push_back(Span { from: Slot::FIRST, membership: format });
+            roster.spans.push(Span { from: Slot::FIRST, membership: format });
         } else {
             roster.joins = Some(format);
         }
@@ -151,7 +151,7 @@ impl Roster {
             self.past.clear();
         }
         self.newest = (epoch, span.from);
-        self.spans.push_back(span);
+        self.spans.push(span);
         if self.joins.take_if(|joins| epoch >= joins.epoch()).is_some() {
             while self.spans.len() > 2 {
                 self.give_up_oldest();
@@ -164,7 +164,7 @@ impl Roster {
     /// not, before the membership that it was formatted with governs, or the one before is known too.
     pub(crate) fn is_exact(&self, committed: Slot) -> bool {
         let knows = |span: &Span| span.from <= committed.next();
-        self.joins.is_none() && self.spans.front().is_some_and(knows)
+        self.joins.is_none() && self.spans.first().is_some_and(knows)
     }
 
     /// Whether this replica goes by the membership that it was formatted with, as the log did not tell yet.
@@ -177,8 +177,8 @@ impl Roster {
         if let Some(joins) = &self.joins {
             return joins;
         }
-        let span = self.spans.iter().rev().find(|span| span.from <= slot);
-        let span = span.or(self.spans.front()).expect("somebody governs every slot");
+        let span = self.spans.iter().rfind(|span| span.from <= slot);
+        let span = span.or(self.spans.first()).expect("somebody governs every slot");
         &span.membership
     }
 
@@ -224,8 +224,8 @@ impl Roster {
 
     /// Nobody asks who governs a slot up to this one any more.
     pub(crate) fn forget(&mut self, through: Slot) {
-        let later = |past: &VecDeque<Span>, spans: &VecDeque<Span>| {
-            past.get(1).or(spans.front()).is_some_and(|span| span.from <= through.next())
+        let later = |past: &VecDeque<Span>, spans: &[Span]| {
+            past.get(1).or(spans.first()).is_some_and(|span| span.from <= through.next())
         };
         while !self.past.is_empty() && later(&self.past, &self.spans) {
             self.past.pop_front();
@@ -234,7 +234,7 @@ impl Roster {
 
     /// The newest membership of the committed prefix; that of the format before it is reached.
     pub(crate) fn newest(&self) -> &Arc<Membership> {
-        let newest = self.spans.back().map(|span| &span.membership);
+        let newest = self.spans.last().map(|span| &span.membership);
         self.joins.as_ref().or(newest).expect("somebody governs every slot")
     }
 
@@ -261,14 +261,14 @@ impl Roster {
 
     /// The oldest membership kept, with the first slot that it governs.
     pub(crate) fn oldest(&self) -> Option<(Slot, &Arc<Membership>)> {
-        let oldest = self.spans.front().filter(|_| self.joins.is_none());
+        let oldest = self.spans.first().filter(|_| self.joins.is_none());
         oldest.map(|span| (span.from, &span.membership))
     }
 
     /// The oldest membership is needed no more. Rule M6.
     pub(crate) fn give_up_oldest(&mut self) {
         assert!(self.spans.len() > 1, "somebody governs every slot");
-        self.past.extend(self.spans.pop_front());
+        self.past.push_back(self.spans.remove(0));
         if self.past.len() > PAST_MAX {
             self.past.pop_front();
         }

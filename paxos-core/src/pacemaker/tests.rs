@@ -44,7 +44,7 @@ fn longest_haste(pacemaker: &mut Pacemaker) -> u64 {
     let draw = |_| {
         pacemaker.disarm(Timer::Election);
         pacemaker.hasten_election(at(0));
-        pacemaker.deadlines[Timer::Election as usize].unwrap().nanos() / 1_000_000
+        pacemaker.deadline(Timer::Election).unwrap().nanos() / 1_000_000
     };
     (0..2000).map(draw).max().unwrap().next_multiple_of(50)
 }

@@ -109,7 +109,6 @@ impl Replica {
             (Some(_) | None, Some(_) | None) => {}
         }
         self.catchup.replace(from, heartbeat.committed);
-        self.flows.reported(from, heartbeat.committed);
         if let Some((ballot, committed)) = Pacemaker::watermark(from, heartbeat) {
             self.on_watermark(from, ballot, committed);
         } else {
@@ -226,7 +225,7 @@ impl Replica {
         self.pacemaker.arm_retransmit(self.now);
     }
 
-    pub(super) fn on_promise(&mut self, from: ReplicaId, promise: Promise) {
+    pub(super) fn on_promise(&mut self, from: ReplicaId, promise: &Promise) {
         if !self.roster.is_voter(from) {
             self.counters.dropped_absurd += 1;
             return;
@@ -237,6 +236,7 @@ impl Replica {
             return;
         }
         let (reported, committed) = (promise.committed, self.learner.committed());
+        let promise = promise.clone();
         let step = match &mut self.proposer {
             Proposer::Preparing(campaign) => {
                 campaign.on_promise(from, promise, &self.roster, committed)

@@ -109,8 +109,8 @@ impl Replica {
         Promise { ballot, committed, from: first, through, entries }
     }
 
-    pub(super) fn on_accept(&mut self, from: ReplicaId, accept: Accept) {
-        let Accept { ballot, committed, first, values } = accept;
+    pub(super) fn on_accept(&mut self, from: ReplicaId, accept: &Accept) {
+        let Accept { ballot, committed, first, ref values } = *accept;
         if ballot.leader() != from {
             self.counters.dropped_absurd += 1;
             return;

@@ -356,8 +356,8 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_fetched(&mut self, from: ReplicaId, fetched: Fetched) {
-        let Fetched { first, values, committed, trimmed } = fetched;
+    pub(super) fn on_fetched(&mut self, from: ReplicaId, fetched: &Fetched) {
+        let Fetched { first, ref values, committed, trimmed } = *fetched;
         let before = self.learner.committed();
         self.catchup.note_trimmed(from, trimmed);
         let is_gone = values.is_empty() && first == before.next() && trimmed >= first;
@@ -368,7 +368,7 @@ impl Replica {
                 self.counters.dropped_stale += 1;
                 break;
             }
-            self.choose_fetched(slot, value);
+            self.choose_fetched(slot, value.clone());
             if self.halted {
                 return;
             }

@@ -26,7 +26,8 @@ impl Replica {
         }
         let (ballot, committed) = (reign.ballot(), self.learner.committed());
         let here = self.roster.governing(committed.next());
-        let renews = here.lease().is_some() && self.pacemaker.wants_renewal(self.now);
+        let may_renew = here.lease().is_some() && self.reads.is_idle();
+        let renews = may_renew && self.pacemaker.wants_renewal(self.now);
         if !renews && self.reads.waiting() == 0 {
             return;
         }
@@ -44,7 +45,7 @@ impl Replica {
                 self.outbox.reads_ready(through, committed);
             }
         }
-        if renews && self.reads.is_idle() || self.reads.wants_round() {
+        if renews || self.reads.wants_round() {
             self.begin_round(ballot, committed);
         }
     }

@@ -1,11 +1,40 @@
 //! A map for what observers remember of slots.
 //!
 //! Owns: [`Chronicle`]. It answers as a `BTreeMap` does, which a test holds it to. An observer forgets no slot,
-//! and is asked about the newest few nearly always: a tree would be walked from its root for each.
+//! and has one entry for nearly each: where a key is can be counted from the last, and a tree would be walked.
 
 use core::ops::{Bound, RangeBounds};
 
-/// Entries in the order of their keys, looked for from the end.
+/// What has a number that does not fall as it rises.
+pub(super) trait Key: Copy + Ord {
+    fn number(self) -> u64;
+}
+
+impl Key for u64 {
+    fn number(self) -> u64 {
+        self
+    }
+}
+
+impl<T: Copy + Ord> Key for (u64, T) {
+    fn number(self) -> u64 {
+        self.0
+    }
+}
+
+macro_rules! keys {
+    ($($name:ident),*) => {$(
+        impl Key for crate::ids::$name {
+            fn number(self) -> u64 {
+                self.number()
+            }
+        }
+    )*};
+}
+
+keys!(Slot, ClientId, RequestNumber);
+
+/// Entries in the order of their keys.
 #[derive(Clone, Debug)]
 pub(super) struct Chronicle<K, V>(Vec<(K, V)>);
 
@@ -15,7 +44,7 @@ impl<K, V> Default for Chronicle<K, V> {
     }
 }
 
-impl<K: Copy + Ord, V> FromIterator<(K, V)> for Chronicle<K, V> {
+impl<K: Key, V> FromIterator<(K, V)> for Chronicle<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut chronicle = Self::default();
         for (key, value) in entries {
@@ -25,40 +54,40 @@ impl<K: Copy + Ord, V> FromIterator<(K, V)> for Chronicle<K, V> {
     }
 }
 
-impl<K: Copy + Ord, V> Chronicle<K, V> {
-    /// So many of the last entries are looked at one by one.
-    const NEAR: usize = 4;
-
-    /// How many keys are `before`, which holds of the first ones alone.
-    fn count(&self, before: impl Fn(K) -> bool) -> usize {
-        let far = self.0.len().saturating_sub(Self::NEAR);
-        match self.0[far..].iter().rposition(|(key, _)| before(*key)) {
-            Some(near) => far + near + 1,
-            None => self.0[..far].partition_point(|(key, _)| before(*key)),
+impl<K: Key, V> Chronicle<K, V> {
+    /// Where a key is, or else where it belongs.
+    fn find(&self, key: K) -> Result<usize, usize> {
+        let len = self.0.len();
+        let Some(last) = self.last_key().filter(|last| *last >= key) else { return Err(len) };
+        // Where it is if every number since has one entry.
+        let guess = (len - 1).wrapping_sub((last.number() - key.number()) as usize);
+        match self.0.get(guess) {
+            Some((found, _)) if *found == key => Ok(guess),
+            Some((found, _)) if *found > key && (guess == 0 || self.0[guess - 1].0 < key) => {
+                Err(guess)
+            }
+            Some((found, _)) if *found < key && self.0[guess + 1].0 > key => Err(guess + 1),
+            Some(_) | None => self.search(key),
         }
     }
 
-    /// Where a key is, or else where it belongs.
-    fn find(&self, key: K) -> Result<usize, usize> {
-        let through = self.count(|other| other <= key);
-        through.checked_sub(1).filter(|place| self.0[*place].0 == key).ok_or(through)
+    #[inline(never)]
+    fn search(&self, key: K) -> Result<usize, usize> {
+        self.0.binary_search_by_key(&key, |(key, _)| *key)
     }
 
     fn places(&self, keys: &impl RangeBounds<K>) -> core::ops::Range<usize> {
-        let below = |key: K| self.count(|other| other < key);
-        let through = |key: K| self.count(|other| other <= key);
+        let below = |key: &K| self.find(*key).unwrap_or_else(|place| place);
+        let through = |key: &K| self.find(*key).map_or_else(|place| place, |place| place + 1);
         let start = match keys.start_bound() {
-            Bound::Included(key) => below(*key),
-            Bound::Excluded(key) => through(*key),
+            Bound::Included(key) => below(key),
+            Bound::Excluded(key) => through(key),
             Bound::Unbounded => 0,
         };
-        let within =
-            self.0[start..].iter().take(Self::NEAR).position(|(key, _)| !keys.contains(key));
-        let end = match (within, keys.end_bound()) {
-            (Some(within), _) => start + within,
-            (None, Bound::Included(key)) => through(*key),
-            (None, Bound::Excluded(key)) => below(*key),
-            (None, Bound::Unbounded) => self.0.len(),
+        let end = match keys.end_bound() {
+            Bound::Included(key) => through(key),
+            Bound::Excluded(key) => below(key),
+            Bound::Unbounded => self.0.len(),
         };
         start..end.max(start)
     }
@@ -119,11 +148,17 @@ mod tests {
 
     #[test]
     fn it_answers_as_a_tree_does() {
+        compare(|rng| rng.below(30));
+        compare(|rng| if rng.chance(500) { rng.below(9) } else { u64::MAX - rng.below(9) });
+        compare(|rng| (rng.below(12), rng.below(3)));
+    }
+
+    fn compare<K: Key + core::fmt::Debug>(draw: impl Fn(&mut Rng) -> K) {
         let mut rng = Rng::new(1);
         for _ in 0..100 {
             let (mut ours, mut tree) = (Chronicle::default(), BTreeMap::new());
             for value in 0..60 {
-                let [key, other] = [rng.below(30), rng.below(30)];
+                let [key, other] = [draw(&mut rng), draw(&mut rng)];
                 assert_eq!(ours.get(key), tree.get(&key));
                 assert_eq!(ours.get_mut(key), tree.get_mut(&key));
                 assert_eq!(ours.contains(key), tree.contains_key(&key));

@@ -6,6 +6,7 @@
 //! Invariant: events of equal time happen in the order in which they were queued.
 
 use core::time::Duration;
+use std::sync::Arc;
 
 use super::agenda::Agenda;
 use super::check::{Check, Invariant, Violation};
@@ -28,6 +29,7 @@ use super::trace::Trace;
 use crate::ballot::Ballot;
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId, Time};
 use crate::membership::{Member, Membership};
+use crate::message::Message;
 use crate::output::{Glance, Halt, NotProposed, ProposeError, Proposed, Status};
 use crate::port::{Format, Room};
 use crate::quorum::VoterSet;
@@ -93,6 +95,8 @@ pub struct Cluster {
     pub(super) network: Network,
     /// In which one message after the other is encoded.
     pub(super) buffer: Vec<u8>,
+    /// Where messages were that have arrived: the next ones take these places, which are still in the cache.
+    pub(super) envelopes: Vec<Arc<Message>>,
     pub(super) holds: Holds,
     pub(super) nodes: Vec<Node>,
     /// Those that a chosen membership has named, and whose directories an operator has formatted.
@@ -190,6 +194,7 @@ impl Cluster {
             agenda: Agenda::new(),
             network: Network::new(usize::from(places), rng.fork()),
             buffer: Vec::new(),
+            envelopes: Vec::new(),
             holds: Holds::default(),
             rng,
             nodes,
@@ -252,9 +257,6 @@ impl Cluster {
 
     /// Tells the refinement monitor something.
     pub(super) fn observe(&mut self, tell: impl FnOnce(&mut Observer)) {
-        if self.observer.verdict().is_some() {
-            return;
-        }
         tell(&mut self.observer);
         if let Some(verdict) = self.observer.verdict() {
             self.check.fail(Invariant::Refinement, || verdict.to_string());

@@ -292,7 +292,9 @@ impl Storage for SimDisk {
         for write in batches.iter().flat_map(WriteBatch::writes) {
             self.write(write);
         }
-        Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
+        let mut proofs = Vec::with_capacity(batches.len());
+        proofs.extend(batches.into_iter().map(WriteBatch::into_durable));
+        Ok(proofs)
     }
 
     fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {

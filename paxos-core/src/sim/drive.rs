@@ -7,7 +7,7 @@ use super::host::{Process, Stimulus};
 use super::kind::Kind;
 use super::marks::Mark;
 use super::network::Fate;
-use super::node::{Job, Node, Seen};
+use super::node::{Job, Node};
 use crate::codec;
 use crate::durable::{WriteBatch, WriteSequence};
 use crate::ids::{ReplicaId, Slot, Time};
@@ -63,7 +63,12 @@ impl Cluster {
                 }
                 self.totals.delivered += 1;
                 self.log_with(id, || Event::Received { from, packet: packet.clone() });
-                self.deliver(id, from, packet);
+                self.deliver(id, from, &packet);
+                if let Packet::Shared(envelope) = packet
+                    && Arc::strong_count(&envelope) == 1
+                {
+                    self.envelopes.push(envelope);
+                }
             }
             Due::Parcel { from, parcel, .. } => self.parcel(id, from, *parcel),
             Due::Snapshot(_, _, task) => self.snapshot_step(id, task),
@@ -164,36 +169,45 @@ impl Cluster {
         }
     }
 
-    /// Tells the trace what changed about a replica.
+    /// Tells the marks and the trace what changed about a replica.
     fn notice(&mut self, id: ReplicaId, glance: &Glance) {
-        let Glance { role, leader, committed, .. } = *glance;
-        let apply_max = self.node(id).config.apply_slots_max;
+        let node = self.node_mut(id);
+        let (before, apply_max) = (node.seen.replace(*glance), node.config.apply_slots_max);
         self.watch.observed(id, glance, self.options.window, apply_max);
-        let seen = Seen { role: Some(role), leader, committed };
-        let before = core::mem::replace(&mut self.node_mut(id).seen, seen);
-        if (before.role, before.leader) != (seen.role, leader) {
+        let Glance { role, leader, committed, .. } = *glance;
+        if before.is_none_or(|before| (before.role, before.leader) != (role, leader)) {
             self.log_with(id, || Event::Role { role, leader });
         }
-        if before.committed != committed {
+        if before.map_or(Slot::ZERO, |before| before.committed) != committed {
             self.log_with(id, || Event::Committed { through: committed });
         }
     }
 
-    /// After a replica's outputs: looks at it, and starts its disk.
+    /// After a replica's outputs: looks at it, and lets it go on.
     pub(super) fn settle(&mut self, id: ReplicaId) {
-        let Some(process) = &self.node(id).process else {
+        let Node { process: Some(process), seen, .. } = self.node(id) else {
             return;
         };
         let glance = process.glance();
+        let has_changed = seen.as_ref() != Some(&glance);
         self.check.observed(id, &glance);
         if glance.role == Role::Leader
             && let Some(until) = self.lease_of(id)
         {
             self.check.lease_is_granted(id, glance.committed, until);
         }
-        self.notice(id, &glance);
-        if self.trouble.is_lurking() {
-            self.cue_settled(id, glance.role == Role::Leader);
+        if has_changed {
+            self.notice(id, &glance);
+        }
+        self.go_on(id);
+    }
+
+    /// Gives the disk and the state machine of a replica what waits for them, unless an ambush comes first.
+    fn go_on(&mut self, id: ReplicaId) {
+        if self.trouble.is_lurking()
+            && let Some(process) = &self.node(id).process
+        {
+            self.cue_settled(id, process.reign().is_some());
         }
         let node = self.node_mut(id);
         if !node.is_up() {
@@ -264,12 +278,12 @@ impl Cluster {
         }
         let packet = self.pack(message);
         match to {
-            Recipients::One(peer) => self.post(from, peer, kind, &packet),
+            Recipients::One(peer) => self.post(from, peer, kind, packet),
             // Whoever votes may change, and with them the peers.
             Recipients::AllPeers => {
                 for place in 0.. {
                     let Some(peer) = self.node(from).peer(place) else { break };
-                    self.post(from, peer, kind, &packet);
+                    self.post(from, peer, kind, packet.clone());
                 }
             }
         }
@@ -282,18 +296,24 @@ impl Cluster {
     /// and the observers compare addresses.
     fn pack(&mut self, message: Message) -> Packet {
         if self.options.codec {
-            let bytes = codec::encode_whole(&message, core::mem::take(&mut self.buffer));
-            let decoded = codec::decode(&bytes).expect("what is encoded is decoded");
-            assert_eq!(decoded, message, "a message is what its bytes say");
+            let decoded = codec::round_trip(&message, &mut self.buffer);
+            let decoded = decoded.as_ref().expect("what is encoded is decoded");
+            assert_eq!(*decoded, message, "a message is what its bytes say");
             // A batch keeps the bytes that it was decoded from, and equality does not look at them.
-            debug_assert_eq!(codec::encode(&decoded).concat(), bytes, "it is passed on as it came");
-            drop(decoded);
-            self.buffer = bytes.into();
+            debug_assert_eq!(
+                codec::encode(decoded).concat(),
+                self.buffer,
+                "it is passed on as it came"
+            );
             if self.trace.is_kept() {
                 return Packet::saying(Bytes::copy_from_slice(&self.buffer), message);
             }
         }
-        Packet::Shared(Arc::new(message))
+        let Some(mut envelope) = self.envelopes.pop() else {
+            return Packet::Shared(Arc::new(message));
+        };
+        *Arc::get_mut(&mut envelope).expect("nobody else holds it") = message;
+        Packet::Shared(envelope)
     }
 
     pub(super) fn check_sent(&mut self, from: ReplicaId, to: Option<ReplicaId>, message: &Message) {
@@ -316,8 +336,8 @@ impl Cluster {
         self.watch.sent(from, message);
     }
 
-    pub(super) fn post(&mut self, from: ReplicaId, to: ReplicaId, kind: Kind, packet: &Packet) {
-        if self.keeps(from, to, kind, packet) {
+    pub(super) fn post(&mut self, from: ReplicaId, to: ReplicaId, kind: Kind, packet: Packet) {
+        if self.keeps(from, to, kind, &packet) {
             return;
         }
         let values = || match packet.message() {
@@ -335,7 +355,7 @@ impl Cluster {
     }
 
     /// Lets a packet have its fate.
-    pub(super) fn meet(&mut self, from: ReplicaId, to: ReplicaId, packet: &Packet, fate: Fate) {
+    pub(super) fn meet(&mut self, from: ReplicaId, to: ReplicaId, packet: Packet, fate: Fate) {
         let (delivery, delay, again) = match fate {
             Fate::Cut => (Delivery::Cut, None, None),
             Fate::Lost => (Delivery::Lost, None, None),
@@ -343,15 +363,14 @@ impl Cluster {
             Fate::Twice(delay, again) => (Delivery::Twice, Some(delay), Some(again)),
         };
         self.log_with(from, || Event::Sent { to, delivery, packet: packet.clone() });
-        let mut arrive = |delay| {
-            let packet = packet.clone();
+        let mut arrive = |delay, packet| {
             self.queue(self.now.after(delay), Due::Deliver { from, to, packet });
         };
         if let Some(again) = again {
-            arrive(again);
+            arrive(again, packet.clone());
         }
         if let Some(delay) = delay {
-            arrive(delay);
+            arrive(delay, packet);
         }
     }
 
@@ -396,7 +415,7 @@ impl Cluster {
             }
         }
         self.node_mut(id).busy = 0;
-        self.settle(id);
+        self.go_on(id);
     }
 
     fn persist(&mut self, id: ReplicaId, batches: Vec<WriteBatch>) {

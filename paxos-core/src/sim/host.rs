@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::durable::{Durable, WriteBatch};
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
 use crate::message::Connectivity;
-use crate::output::{Counters, Glance, Halt, LoadTicket, Role, Status};
+use crate::output::{Counters, Glance, Halt, LoadTicket, Status};
 use crate::port::{
     Channel, Frame, LoadRange, Loaded, Recovered, Room, SnapshotStore, StorageError,
 };
@@ -289,10 +289,7 @@ impl Process {
     pub(super) fn reign(&self) -> Option<Ballot> {
         match self {
             Self::Replica(replica) => replica.reign(),
-            Self::Host(host) => {
-                let glance = host.glance();
-                glance.leader.filter(|_| glance.role == Role::Leader)
-            }
+            Self::Host(host) => host.glance().reign(),
         }
     }
 

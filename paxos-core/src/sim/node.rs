@@ -13,11 +13,10 @@ use super::fault::Fact;
 use super::held::Survivors;
 use super::host::Process;
 use super::keeper::Keeper;
-use crate::ballot::Ballot;
 use crate::config::Config;
 use crate::durable::WriteBatch;
 use crate::ids::{LogClock, ReplicaId, Slot, Time};
-use crate::output::{Halt, LoadTicket, Role};
+use crate::output::{Glance, Halt, LoadTicket};
 use crate::port::LoadRange;
 
 /// Work for a disk.
@@ -85,14 +84,6 @@ impl Clock {
     }
 }
 
-/// What was last seen of a replica, to tell when it changes.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Seen {
-    pub(super) role: Option<Role>,
-    pub(super) leader: Option<Ballot>,
-    pub(super) committed: Slot,
-}
-
 /// What a process finds at its start.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Directory {
@@ -136,7 +127,8 @@ pub(super) struct Node {
     pub(super) trimmed: Slot,
     pub(super) keeper: Keeper,
     pub(super) directory: Directory,
-    pub(super) seen: Seen,
+    /// What was last seen of it in this life, to tell when it changes.
+    pub(super) seen: Option<Glance>,
     /// A script keeps the disk from doing anything.
     pub(super) disk_held: bool,
     /// What the next crash leaves of the facts that are being written.
@@ -166,7 +158,7 @@ impl Node {
             trimmed: Slot::ZERO,
             keeper: Keeper::default(),
             directory: Directory::Its,
-            seen: Seen::default(),
+            seen: None,
             disk_held: false,
             survivors: Survivors::Drawn,
         }
@@ -177,7 +169,7 @@ impl Node {
         self.halted = None;
         self.failed = None;
         self.life += 1;
-        self.seen = Seen::default();
+        self.seen = None;
         self.armed = None;
         self.wake_at = None;
         self.applying = false;

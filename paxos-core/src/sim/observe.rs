@@ -231,12 +231,12 @@ impl Observer {
 
     /// A replica's disk attested every batch up to this one.
     pub(super) fn attested(&mut self, id: ReplicaId, through: WriteSequence) {
-        while let Some((sequence, fact)) = self.place(id).pending.front().copied() {
-            if sequence > through {
-                break;
-            }
-            self.place(id).pending.pop_front();
-            self.tell(&fact);
+        let pending = &mut self.places[usize::from(id.number()) - 1].pending;
+        while let Some((sequence, fact)) = pending.front()
+            && *sequence <= through
+        {
+            tell(&mut self.monitor, &mut self.verdict, fact);
+            pending.pop_front();
         }
     }
 

@@ -30,12 +30,11 @@ impl Cluster {
             self.log(id, &Event::ReadAsked { ticket: ticket.number() });
         }
         self.drain(id);
-        if let Some(process) = self.node(id).process.as_ref() {
-            let counters = process.counters();
+        if let Some(Process::Replica(replica)) = &self.node(id).process {
+            let counters = replica.counters();
             // Alone, and no round began: it does not wait for another round to end.
-            let waits =
-                counters.read_rounds == before.read_rounds && process.status().reads_waiting == 1;
-            let here = self.check.governing(process.committed().next()).epoch();
+            let waits = counters.read_rounds == before.read_rounds && replica.reads_waiting() == 1;
+            let here = self.check.governing(replica.committed().next()).epoch();
             let moved = counters.lease_reads > before.lease_reads && here > Epoch::FIRST;
             let marks = [
                 (waits, Mark::ReadsWaited),
@@ -91,7 +90,7 @@ impl Cluster {
                 self.watch.meet(Mark::LeaderlessRead);
             }
             // What was committed by then was told before: the point made the read wait.
-            if self.node(id).seen.committed < point {
+            if self.node(id).seen.map_or(Slot::ZERO, |seen| seen.committed) < point {
                 self.watch.meet(Mark::QuorumReadWaited);
             }
         }

@@ -13,12 +13,10 @@ use super::node::Job;
 use crate::durable::{Write, WriteBatch};
 use crate::ids::{ReplicaId, Slot};
 use crate::message::Body;
-use crate::output::Role;
 use crate::port::{Channel, Frame, LoadRange};
 use crate::trace::{Event, Packet, Sealed};
 use crate::value::Value;
 use core::time::Duration;
-use std::sync::Arc;
 
 /// A frame that left, to be recognised when it leaves for another peer too.
 #[derive(Debug)]
@@ -39,24 +37,19 @@ impl Leaving {
 
 impl Cluster {
     /// A packet arrives.
-    pub(super) fn deliver(&mut self, id: ReplicaId, from: ReplicaId, packet: Packet) {
+    pub(super) fn deliver(&mut self, id: ReplicaId, from: ReplicaId, packet: &Packet) {
         if let Some(message) = packet.message() {
             self.check.heard(id, message);
             self.observe(|observer| observer.delivered(from, id, message));
-        }
-        let (channel, sealed) = match packet {
-            Packet::Shared(message) => {
-                return self.input(id, |replica, now| {
-                    replica.handle_message(from, Arc::unwrap_or_clone(message), now);
-                });
-            }
-            Packet::Encoded(_) if self.fleet.is_none() => {
-                let message = packet.message().expect("it is a message").clone();
+            if self.fleet.is_none() {
                 return self.input(id, |replica, now| replica.handle_message(from, message, now));
             }
+        }
+        let (channel, sealed) = match packet {
             Packet::Encoded(sealed) => (Channel::Core, sealed),
             Packet::Host(sealed) => (Channel::Host, sealed),
             Packet::Snapshot(sealed) => (Channel::Snapshot, sealed),
+            Packet::Shared(_) => unreachable!("hosts send bytes"),
         };
         self.turn(id, Stimulus::Frame { from, channel, bytes: sealed.bytes().clone() });
     }
@@ -72,7 +65,6 @@ impl Cluster {
         let mut effects = Vec::with_capacity(8);
         host.turn(stimulus, Moment { now, local, wall }, &mut effects);
         let glance = host.glance();
-        let reign = glance.leader.filter(|_| glance.role == Role::Leader);
         let mut leaving = None;
         // What it says of itself after a jump is to be seen after the jump.
         let is_jump =
@@ -81,7 +73,7 @@ impl Cluster {
         for effect in effects.drain(..jumps) {
             self.carry(id, effect, &mut leaving);
         }
-        self.observe(|observer| observer.became(id, reign, glance.committed));
+        self.observe(|observer| observer.became(id, glance.reign(), glance.committed));
         // A leader's Accept may find no room in the transport. What it proposed is then to be seen
         // from its own votes alone, which are handed out after the Accepts of later slots.
         for effect in &effects {
@@ -109,13 +101,13 @@ impl Cluster {
                 }
                 if let Some(Leaving { packet, kind, .. }) = leaving {
                     if let Some(kind) = kind {
-                        self.post(id, to, *kind, packet);
+                        self.post(id, to, *kind, packet.clone());
                         if self.trouble.is_lurking() {
                             self.cue(id, Cue::Sending(*kind));
                         }
                     } else {
                         let fate = self.network.host_fate(id, to, self.now);
-                        self.meet(id, to, packet, fate);
+                        self.meet(id, to, packet.clone(), fate);
                     }
                 }
             }

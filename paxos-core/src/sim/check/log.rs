@@ -133,8 +133,12 @@ impl Check {
         self.require(chosen, Invariant::AppliedInOrder, || {
             format!("{by} applies in {slot} what is not chosen there")
         });
+        let before = self.replica(by).state;
+        // The same value after the same state is not worked out again.
+        let known = self.slots.get(slot).and_then(|history| history.state);
+        let known = known.filter(|_| chosen && before == self.state_at(last));
+        let state = known.unwrap_or_else(|| next_state(before, slot, value));
         let replica = self.replica(by);
-        let state = next_state(replica.state, slot, value);
         replica.applied = slot;
         replica.state = state;
         let common = *(self.slots.entry(slot, Default::default).state).get_or_insert(state);

@@ -55,6 +55,8 @@ struct SlotHistory {
     chosen: Option<Value>,
     /// The ballot at which it was chosen first.
     chosen_at: Option<Ballot>,
+    /// The highest clock up to here, once all of that is chosen.
+    clock: LogClock,
     /// The state after this slot, once a replica reached it.
     state: Option<u64>,
 }
@@ -361,12 +363,13 @@ impl Check {
         history.chosen = Some(value.clone());
         history.chosen_at = Some(ballot);
         self.fresh.push((slot, ballot));
-        while let Some(next) = self.slots.get(self.chosen_prefix.next())
+        while let Some(next) = self.slots.get_mut(self.chosen_prefix.next())
             && let Some(chosen) = &next.chosen
         {
             let (ballot, clock) = self.chosen_at;
             let stamp = if let Value::Batch(batch) = chosen { batch.clock() } else { clock };
-            self.chosen_at = (ballot.max(next.chosen_at), clock.max(stamp));
+            next.clock = clock.max(stamp);
+            self.chosen_at = (ballot.max(next.chosen_at), next.clock);
             self.chosen_prefix = self.chosen_prefix.next();
             self.extend_governs();
         }

@@ -5,7 +5,6 @@ use crate::ids::{LogClock, ReplicaId, Slot};
 use crate::port::Recovered;
 use crate::sim::disk::Harm;
 use crate::snapshot::SnapshotMeta;
-use crate::value::Value;
 
 /// The slot of the newest snapshot that was given back.
 pub(super) fn newest_of(recovered: &Recovered) -> Slot {
@@ -18,13 +17,10 @@ impl Check {
         self.replicas[usize::from(id.number()) - 1].state
     }
 
-    /// The highest clock of a batch up to this slot.
+    /// The highest clock of a batch up to this slot, of the prefix that is chosen.
     pub fn clock_through(&self, slot: Slot) -> LogClock {
-        let clocks = self.slots.range(..=slot).filter_map(|(_, history)| match &history.chosen {
-            Some(Value::Batch(batch)) => Some(batch.clock()),
-            Some(Value::Noop | Value::Membership(_)) | None => None,
-        });
-        clocks.max().unwrap_or_default()
+        let history = self.slots.get(slot.min(self.chosen_prefix));
+        history.map(|history| history.clock).unwrap_or_default()
     }
 
     /// A replica's host makes a snapshot of what was applied.

@@ -394,8 +394,8 @@ impl Monitor {
 
     fn delivered(&mut self, from: Acceptor, life: Life, to: Acceptor, message: &Message<'_>) {
         let event = self.events;
-        let votes = self.replica(from).is_life_of_voter(life);
-        let is_newest = self.replica(from).newest == Some(life);
+        let sender = self.replica(from);
+        let (votes, is_newest) = (sender.is_life_of_voter(life), sender.newest == Some(life));
         let receiver = self.replica(to);
         let remembered = receiver.disk.lives.get(from).copied();
         let heard = remembered == Some(life);

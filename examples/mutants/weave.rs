@@ -97,17 +97,22 @@ impl Weave {
             let begin = out.len();
             out.extend(lines[done..function.body.start].iter().copied().map(str::to_owned));
             let head = begin + function.head.start - done;
-            out.push("match crate::mutant() {".to_owned());
+            let (before, open, close, after) = match iterator_of(&lines[function.head.clone()]) {
+                // Variants of other types behind one.
+                Some(it) => (format!("let it: Box<dyn {it} + '_> ="), "Box::new({", "}),", "}; it"),
+                None => (String::new(), "{", "}", "}"),
+            };
+            out.push(format!("{before} match crate::mutant() {{"));
             for (mutant, body) in variants {
                 let begin = out.len();
-                out.push(format!("{mutant} => {{"));
+                out.push(format!("{mutant} => {open}"));
                 out.extend(body.lines().map(str::to_owned));
-                out.push("}".to_owned());
+                out.push(close.to_owned());
                 places.push((begin..out.len(), vec![*mutant]));
             }
-            out.push("_ => {".to_owned());
+            out.push(format!("_ => {open}"));
             out.extend(lines[function.body.clone()].iter().copied().map(str::to_owned));
-            out.extend(["}", "}"].map(str::to_owned));
+            out.extend([close, after].map(str::to_owned));
             places.push((head..out.len() + 1, variants.keys().copied().collect()));
             done = function.body.end;
         }
@@ -151,7 +156,8 @@ impl Weave {
         for ((file, number), variants) in &self.variants {
             let lines: Vec<&str> = self.texts[file].lines().collect();
             let head = functions(&lines).get(*number).map(|function| function.head.start);
-            if head.is_some_and(|head| is_called(lines[head], name)) {
+            let head = head.map(|head| lines[head]).filter(|head| head.contains("const fn "));
+            if head.is_some_and(|head| is_called(head, name)) {
                 found.extend(variants.keys());
             }
         }
@@ -249,6 +255,12 @@ fn begins_function(line: &str) -> bool {
 fn is_called(head: &str, name: &str) -> bool {
     let rest = head.split_once("fn ").and_then(|(_, rest)| rest.strip_prefix(name));
     rest.is_some_and(|rest| rest.starts_with(['(', '<']))
+}
+
+/// The kind of iterator that a function with this head returns, if it does not name its type.
+fn iterator_of<'a>(head: &[&'a str]) -> Option<&'a str> {
+    let (_, bound) = head.last()?.strip_suffix(" {")?.split_once("-> impl ")?;
+    Some(bound).filter(|bound| bound.contains("Iterator<") && !bound.contains('+'))
 }
 
 fn function_at(lines: &[&str], start: usize) -> Option<Function> {

@@ -129,4 +129,14 @@ mod tests {
         ring.drop_through(Slot::new(3));
         assert_eq!((ring.items.len(), ring.last()), (1, Some(Slot::new(5))));
     }
+
+    #[test]
+    fn every_item_can_be_changed_in_its_place() {
+        let mut ring = SlotRing::new();
+        for slot in [5, 3] {
+            ring.insert(Slot::new(slot), slot);
+        }
+        ring.values_mut().for_each(|item| *item += 10);
+        assert!(ring.iter().eq([(Slot::new(3), &13), (Slot::new(5), &15)]));
+    }
 }

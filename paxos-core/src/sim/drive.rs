@@ -52,24 +52,7 @@ impl Cluster {
             return self.queue(node.paused_until, due);
         }
         match due {
-            Due::Deliver { from, packet, .. } => {
-                if self.trouble.is_lurking()
-                    && let Some(message) = packet.message()
-                {
-                    self.cue(id, Cue::Hearing(Kind::of(&message.body)));
-                    if !self.node(id).is_up() {
-                        return;
-                    }
-                }
-                self.totals.delivered += 1;
-                self.log_with(id, || Event::Received { from, packet: packet.clone() });
-                self.deliver(id, from, &packet);
-                if let Packet::Shared(envelope) = packet
-                    && Arc::strong_count(&envelope) == 1
-                {
-                    self.envelopes.push(envelope);
-                }
-            }
+            Due::Deliver { from, packet, .. } => self.arrives(id, from, packet),
             Due::Parcel { from, parcel, .. } => self.parcel(id, from, *parcel),
             Due::Snapshot(_, _, task) => self.snapshot_step(id, task),
             Due::Disk(..) => self.disk_is_done(id),
@@ -98,6 +81,26 @@ impl Cluster {
             Due::Part(_, _, part) => self.turn(id, Stimulus::Part(part)),
             Due::Link(_, _, peer) => self.tell_link(id, peer),
             Due::Client(_) | Due::Restart(..) | Due::Links => {}
+        }
+    }
+
+    /// A packet reaches a process that runs, unless an ambush waited for it.
+    fn arrives(&mut self, id: ReplicaId, from: ReplicaId, packet: Packet) {
+        if self.trouble.is_lurking()
+            && let Some(message) = packet.message()
+        {
+            self.cue(id, Cue::Hearing(Kind::of(&message.body)));
+            if !self.node(id).is_up() {
+                return;
+            }
+        }
+        self.totals.delivered += 1;
+        self.log_with(id, || Event::Received { from, packet: packet.clone() });
+        self.deliver(id, from, &packet);
+        if let Packet::Shared(envelope) = packet
+            && Arc::strong_count(&envelope) == 1
+        {
+            self.envelopes.push(envelope);
         }
     }
 

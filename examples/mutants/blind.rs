@@ -11,50 +11,71 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use crate::catalogue::{Kind, Mutant};
 use crate::layer::{Layer, Seen};
-use crate::patch::{Kind, Mutant};
 use crate::scratch::{Scratch, hash};
+use crate::source::{Change, Sources, package_of};
 use crate::together::Together;
 use crate::workshop::{Run, Workshop};
 
 /// Random runs are the last that a mutant is tried by, unless the user says how many.
 pub(crate) const SEEDS: u64 = 200;
 
-/// Reads a list, and writes each mutant's patch into a directory.
-pub(crate) fn read(list: &Path, dir: &Path) -> Result<Vec<Mutant>, String> {
+/// Reads a list, and skips its mutants of tests and simulators.
+pub(crate) fn read(list: &Path, sources: &Sources) -> Result<Vec<Mutant>, String> {
     let failed = |error: &dyn ToString| format!("{}: {}", list.display(), error.to_string());
-    fs::create_dir_all(dir).map_err(|error| failed(&error))?;
     let text = fs::read_to_string(list).map_err(|error| failed(&error))?;
     let entries: Vec<Value> = serde_json::from_str(&text).map_err(|error| failed(&error))?;
     let mut mutants = Vec::new();
-    for (number, entry) in entries.iter().enumerate() {
+    for entry in &entries {
         let word = |name: &str| entry[name].as_str().ok_or(failed(&format!("no {name}")));
-        let (name, file, diff) = (word("name")?, word("file")?, word("diff")?);
-        // Its head says what is done, where git wants names of files.
-        let hunks = diff.find("\n@@").map_or("", |start| &diff[start..]);
-        let path = dir.join(format!("{number:04}.patch"));
-        fs::write(&path, format!("--- a/{file}\n+++ b/{file}{hunks}"))
-            .map_err(|error| failed(&error))?;
-        let file = PathBuf::from(file);
+        let (name, file, diff) = (word("name")?, Path::new(word("file")?), word("diff")?);
+        let (Some(package), Some(source)) = (package_of(file), sources.0.get(file)) else {
+            continue;
+        };
+        let stale = || failed(&format!("{name} does not match the sources; make a new list"));
         mutants.push(Mutant {
             name: name.to_owned(),
-            path,
+            package: package.to_owned(),
             rule: String::new(),
-            // One that runs for ever is noticed.
+            // A timeout counts as caught.
             kind: Kind::Liveness,
-            layers: if file.starts_with("paxos-core") {
-                vec![Layer::Rules, Layer::Properties, Layer::Codec, Layer::SeedsCore]
-            } else if file.starts_with("paxos-storage") {
-                vec![Layer::Log]
-            } else {
-                vec![Layer::HostUnit]
+            layers: match package {
+                "paxos-core" => {
+                    vec![Layer::Rules, Layer::Properties, Layer::Codec, Layer::SeedsCore]
+                }
+                "paxos-storage" => vec![Layer::Log],
+                _ => vec![Layer::HostUnit],
             },
+            killed_by: BTreeMap::new(),
             seeds: None,
-            test: None,
-            files: vec![file],
+            pending: false,
+            changes: Ok(changes(file, &source.text, diff).ok_or_else(stale)?),
         });
     }
     Ok(mutants)
+}
+
+/// Turns a unified diff of `text` into one change per line, or `None` if it does not apply.
+fn changes(file: &Path, text: &str, diff: &str) -> Option<Vec<Change>> {
+    let mut changes = Vec::new();
+    let mut at = 0;
+    for line in diff.split_inclusive('\n').skip_while(|line| !line.starts_with("@@")) {
+        let change = |span, text: &str| Change { file: file.into(), span, text: text.into() };
+        match line.split_at_checked(1)? {
+            ("@", header) => {
+                let first: usize = header.split(['-', ',', ' ']).nth(2)?.parse().ok()?;
+                at = text.split_inclusive('\n').take(first.checked_sub(1)?).map(str::len).sum();
+            }
+            ("+", new) => changes.push(change(at..at, new)),
+            (sign, old) => {
+                let end = text[at..].starts_with(old).then_some(at + old.len())?;
+                changes.extend((sign == "-").then(|| change(at..end, "")));
+                at = end;
+            }
+        }
+    }
+    Some(changes)
 }
 
 /// What became of each mutant, in a file beside the list.
@@ -95,8 +116,8 @@ impl Book {
 
 /// Its text and name say which it is; where it stands in the list does not.
 fn key(mutant: &Mutant) -> String {
-    let text = fs::read(&mutant.path).unwrap_or_default();
-    format!("{:016x}", hash(&[mutant.name.as_bytes(), &text]))
+    let text = format!("{:?}", mutant.changes);
+    format!("{:016x}", hash(&[mutant.name.as_bytes(), text.as_bytes()]))
 }
 
 /// Those of which the book does not say that they were caught, or cannot be built.

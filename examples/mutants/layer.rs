@@ -6,8 +6,11 @@
 
 use std::fmt;
 
+use serde::Deserialize;
+
 /// A way to find a mistake.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd)]
+#[serde(try_from = "String")]
 pub(crate) enum Layer {
     /// A type that forbids it, or a documentation test that must not compile.
     Compile,
@@ -101,8 +104,10 @@ impl fmt::Display for Layer {
     }
 }
 
-impl Layer {
-    pub(crate) fn parse(name: &str) -> Result<Self, String> {
+impl TryFrom<String> for Layer {
+    type Error = String;
+
+    fn try_from(name: String) -> Result<Self, String> {
         let layer = ALL.into_iter().find(|layer| layer.to_string() == name);
         layer.ok_or_else(|| format!("there is no layer {name}"))
     }
@@ -114,6 +119,8 @@ pub(crate) enum Seen {
     Caught {
         /// The first words of what failed.
         words: String,
+        /// The test that failed, or `seed N`.
+        killer: Option<String>,
         seconds: f64,
     },
     /// It did not end in its time, and had found nothing by then.
@@ -124,17 +131,17 @@ pub(crate) enum Seen {
         seconds: f64,
     },
     DoesNotBuild(String),
-    DoesNotApply(String),
+    Stale(String),
 }
 
 impl fmt::Display for Seen {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Caught { words, seconds } => write!(f, "{words} [{seconds:.1} s]"),
+            Self::Caught { words, seconds, .. } => write!(f, "{words} [{seconds:.1} s]"),
             Self::Endless { seconds } => write!(f, "no end within {seconds:.0} s"),
             Self::Survived { seconds } => write!(f, "SURVIVED [{seconds:.1} s]"),
             Self::DoesNotBuild(why) => write!(f, "DOES NOT BUILD: {why}"),
-            Self::DoesNotApply(why) => write!(f, "NO LONGER APPLIES: {why}"),
+            Self::Stale(why) => write!(f, "STALE: {why}"),
         }
     }
 }
@@ -264,23 +271,26 @@ fn world(name: &str, states_max: Option<u64>) -> Work {
 }
 
 impl Tests {
-    /// The words of one run after the other: the test that is known, the quick ones, the slow ones
-    /// unless it is to be brief.
-    pub(crate) fn passes<'a>(&self, known: Option<&'a str>, is_brief: bool) -> Vec<Vec<&'a str>> {
-        let skip = |names: &[&'static str]| -> Vec<&'static str> {
-            names.iter().flat_map(|name| ["--skip", *name]).collect()
-        };
-        let mut quick: Vec<&str> =
-            [self.only, &skip(&self.skipped.concat()), &skip(self.slow)].concat();
+    /// The arguments that select all tests of the layer.
+    pub(crate) fn filter(&self) -> Vec<&'static str> {
+        [self.only, &skip(&self.skipped.concat())].concat()
+    }
+
+    /// The arguments of each run: the quick tests, then the slow ones unless `is_brief`.
+    pub(crate) fn passes(&self, is_brief: bool) -> Vec<Vec<&'static str>> {
+        let mut quick = [self.filter(), skip(self.slow)].concat();
         if self.seeds > 0 {
-            // What a seed says is read while others run on.
+            // Shows a failing seed while other tests still run.
             quick.push("--nocapture");
         }
-        let mut passes: Vec<_> = known.map(|name| vec![name, "--exact"]).into_iter().collect();
-        passes.push(quick);
+        let mut passes = vec![quick];
         if !self.slow.is_empty() && !is_brief {
             passes.push(self.slow.to_vec());
         }
         passes
     }
+}
+
+fn skip(names: &[&'static str]) -> Vec<&'static str> {
+    names.iter().flat_map(|name| ["--skip", *name]).collect()
 }

@@ -1,76 +1,76 @@
-//! Breaks one rule at a time, and asks whether the tests notice.
+//! Mutation testing: breaks one rule at a time and checks that the tests fail.
 //!
 //! ```text
-//! cargo run --example mutants -- --check            every patch applies
+//! cargo run --example mutants -- --check            every catalogue entry matches the sources
 //! cargo run --example mutants                       every mutant, in its layers
 //! cargo run --example mutants -- --only promise     those whose name contains a word
 //! cargo run --example mutants -- --sample 4 --salt HASH
 //! ```
 //!
-//! Each mutant is a patch under `mutants/`, applied in a scratch copy of the tree below `target/`,
-//! which has a target directory of its own, so that nothing here can spoil a build. A mutant is
-//! caught if every layer that its header names fails on it, while the unbroken copy passes.
+//! The mutants are listed in `mutants/*.toml` and applied in a scratch copy below `target/`. A
+//! mutant is caught if all its layers fail on it and pass without it.
 //!
-//! Exits with 1 if one survived, did not build or no longer applies; with 2 if the arguments make
-//! no sense or the unbroken copy fails.
+//! Exits with 1 if a mutant survives, does not build or is stale, and with 2 if the arguments are
+//! invalid or the unmutated copy fails.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program talks to its user")]
 
 mod blind;
+mod catalogue;
+mod check;
 mod layer;
-mod patch;
+mod lexer;
 mod process;
+mod row;
 mod scratch;
-mod table;
+mod source;
 mod together;
 mod weave;
 mod words;
 mod workshop;
 
-use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::{Mutex, mpsc};
 use std::time::Instant;
+use std::{env, thread};
 
 use blind::Book;
+use catalogue::Mutant;
 use layer::{Layer, SEEDS, Seen};
-use patch::{Kind, Mutant};
+use row::Row;
 use scratch::Scratch;
-use table::{Row, Table};
+use source::Sources;
 use together::Together;
 use workshop::{Run, Workshop};
 
 const USAGE: &str =
     "mutants [--only WORD]... [--from NAME] [--within LAYER]... [--sample N --salt TEXT]
         [--layer NAME] [--seeds N] [--pending | --blind FILE] [--no-baseline] [--lane NAME]
-        [--write-table] [--check]
+        [--jobs N] [--record] [--check]
 
---only WORD     the mutants whose name contains the word; may be repeated
---from NAME     those whose name does not come before this one
---within LAYER  those whose layers are all among these; may be repeated
---sample N      N of them, drawn by --salt (a commit's hash, say)
---layer NAME    only this layer, on every mutant, whatever its header says
---seeds N       how many seeds each layer of seeds runs at most (default 2000,
-                or what the patch's header says)
---pending       those under mutants/pending/, which are not counted yet
---blind FILE    those that cargo-mutants lists: see mutants/CARGO-MUTANTS.md
---no-baseline   do not run the layers on the unbroken copy first
---lane NAME     works in a scratch copy of that name: two runs at once need two
---write-table   writes the rows of this run into mutants/TABLE.md; with --pending
-                those that were caught, whose patches move up
---check         only says whether every patch has a whole header and applies";
+--only WORD     run the mutants whose name contains WORD; may be repeated
+--from NAME     skip the mutants whose name sorts before NAME
+--within LAYER  run the mutants that need only these layers; may be repeated
+--sample N      run N mutants, chosen by --salt (a commit hash, for example)
+--layer NAME    run this layer on every mutant, instead of the mutant's own layers
+--seeds N       the most seeds per layer (default: 2000, or the entry's `seeds`)
+--pending       run the entries marked `pending`
+--blind FILE    run the mutants that cargo-mutants lists in FILE: see mutants/README.md
+--no-baseline   do not run the layers on the unmutated copy first
+--lane NAME     use a separate scratch copy; concurrent runs need one each
+--jobs N        the number of mutants tested at once (default: the number of cores)
+--record        store the killing tests of caught mutants in the catalogue, and clear `pending`
+--write-table   the same as --record
+--check         validate the catalogues and list every stale entry; builds nothing";
 
-/// The fewest mutants that the directory must hold, and the most that a compiler may catch.
-const MUTANTS_MIN: usize = 64;
-const COMPILE_MAX: usize = 10;
-
-/// Which patches are run.
+/// The set of mutants to choose from.
 #[derive(Default)]
 enum Which {
     #[default]
     Counted,
     Pending,
-    /// What cargo-mutants lists in a file.
+    /// A list written by cargo-mutants.
     Blind(PathBuf),
 }
 
@@ -85,7 +85,8 @@ struct Arguments {
     which: Which,
     no_baseline: bool,
     lane: Option<String>,
-    write_table: bool,
+    jobs: Option<usize>,
+    record: bool,
     check: bool,
 }
 
@@ -97,19 +98,20 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
         match word.as_str() {
             "--only" => arguments.only.push(next()?),
             "--from" => arguments.from = next()?,
-            "--within" => arguments.within.push(Layer::parse(&next()?)?),
+            "--within" => arguments.within.push(Layer::try_from(next()?)?),
             "--sample" => count = Some(number(&next()?)?),
             "--salt" => salt = Some(next()?),
-            "--layer" => arguments.layer = Some(Layer::parse(&next()?)?),
+            "--layer" => arguments.layer = Some(Layer::try_from(next()?)?),
             "--seeds" => arguments.seeds = Some(number(&next()?)?),
             "--pending" => arguments.which = Which::Pending,
             "--blind" => arguments.which = Which::Blind(next()?.into()),
             "--no-baseline" => arguments.no_baseline = true,
             "--lane" => arguments.lane = Some(next()?),
-            "--write-table" => arguments.write_table = true,
+            "--jobs" => arguments.jobs = Some(number(&next()?)? as usize),
+            "--record" | "--write-table" => arguments.record = true,
             "--check" => arguments.check = true,
             "--help" | "-h" => return Ok(None),
-            _ => return Err(format!("what is {word}?")),
+            _ => return Err(format!("unknown argument {word}")),
         }
     }
     arguments.sample = match (count, salt) {
@@ -118,8 +120,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
         _ => return Err("--sample and --salt go together".to_owned()),
     };
     let is_counted = arguments.layer.is_none() && !matches!(arguments.which, Which::Blind(_));
-    if arguments.write_table && !is_counted {
-        return Err("the table is of written mutants in their own layers".to_owned());
+    if arguments.record && !is_counted {
+        return Err("--record cannot be combined with --layer or --blind".to_owned());
     }
     Ok(Some(arguments))
 }
@@ -150,35 +152,32 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns whether all is well.
+/// Returns whether every chosen mutant was caught.
 fn run(arguments: &Arguments) -> Result<bool, String> {
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    let home = root.join("mutants");
-    let mut all = patch::read_all(&home)?;
-    let pending = patch::read_all(&home.join("pending"))?;
-    let mut scratch = Scratch::open(&root, arguments.lane.as_deref())?;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let files = scratch::list_files(root)?;
+    let sources = Sources::read(root, &files)?;
+    let mut all = catalogue::read_all(root, &sources)?;
     if arguments.check {
-        return Ok(check(&all, &pending, &scratch));
+        return Ok(check::run(root, &files, &all));
     }
     match &arguments.which {
-        Which::Counted => {}
-        Which::Pending => all = pending,
-        Which::Blind(list) => all = blind::read(list, &root.join("target/mutants/blind"))?,
+        Which::Counted => all.retain(|mutant| !mutant.pending),
+        Which::Pending => all.retain(|mutant| mutant.pending),
+        Which::Blind(list) => all = blind::read(list, &sources)?,
     }
     let mut chosen = choose(&all, arguments);
     if chosen.is_empty() {
-        return Err("no mutant has such a name".to_owned());
+        return Err("no mutant matches the arguments".to_owned());
     }
     let mut book = None;
     if let Which::Blind(list) = &arguments.which {
         chosen = blind::open(chosen, book.insert(Book::open(list)));
     }
+    let mut scratch = Scratch::open(root, &files, arguments.lane.as_deref())?;
     let workshop = Workshop::new(scratch.tree(), scratch.target(), chosen.len());
-    let layers_of = |mutant: &Mutant| {
-        arguments.layer.map_or_else(|| mutant.layers.clone(), |layer| vec![layer])
-    };
-    let layers = chosen.iter().flat_map(|mutant| layers_of(mutant)).collect();
-    let together = Together::build(&workshop, &mut scratch, &chosen, &layers)?;
+    let layers = chosen.iter().flat_map(|mutant| layers_of(mutant, arguments)).collect();
+    let together = Together::build(&workshop, &mut scratch, &sources, &chosen, &layers)?;
     if !arguments.no_baseline {
         let few = book.as_ref().map_or(SEEDS, |_| blind::SEEDS);
         baseline(&workshop, &scratch, &together, arguments.seeds.unwrap_or(few))?;
@@ -190,106 +189,90 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         println!("total {} left {left}", chosen.len());
         return Ok(left == 0);
     }
-    let mut table = Table::read(&home);
-    let mut rooms = Rooms { workshop, scratch, together };
     let mut caught = 0;
-    // Those that need a build of their own come last.
-    let (first, last): (Vec<_>, Vec<_>) =
-        chosen.iter().enumerate().partition(|(place, _)| rooms.together.numbers.contains(place));
-    for (number, mutant) in first.into_iter().chain(last) {
-        let layers = layers_of(mutant);
-        let row = examine(mutant, number, layers, arguments, &table, &mut rooms)?;
+    let mut report = |row: Row<'_>| {
         println!("{row}");
         caught += usize::from(row.is_caught());
-        if arguments.write_table {
-            // After each: a run that is cut short keeps what it found.
-            if row.is_caught() {
-                mutant.count(&home)?;
-            }
-            table.put(&row);
-            table.write()?;
+        // After each mutant, so that an interrupted run keeps its results.
+        if arguments.record && row.is_caught() {
+            catalogue::record(root, row.mutant, &row.killers())?;
         }
+        Ok(())
+    };
+    run_woven(&chosen, arguments, &workshop, &together, &mut report)?;
+    let others = chosen.iter().enumerate().filter(|(number, _)| !together.numbers.contains(number));
+    for (number, mutant) in others {
+        let failed = |seen| Row { mutant, found: vec![(Layer::Compile, seen)], seconds: 0.0 };
+        report(match (&mutant.changes, together.unbuildable.get(&number)) {
+            (Err(why), _) => failed(Seen::Stale(why.clone())),
+            (_, Some(why)) => failed(Seen::DoesNotBuild(why.clone())),
+            (Ok(changes), None) => {
+                scratch.restore()?;
+                scratch.apply(&sources.mutated(changes))?;
+                examine(mutant, None, arguments, |layer, run| workshop.build_and_run(layer, run))
+            }
+        })?;
     }
-    rooms.scratch.restore()?;
+    scratch.restore()?;
     println!("total {} caught {caught}", chosen.len());
     Ok(caught == chosen.len())
 }
 
-/// Where mutants are made and tried.
-struct Rooms {
-    workshop: Workshop,
-    scratch: Scratch,
-    together: Together,
+/// Tests the mutants of the shared build, several at once.
+fn run_woven(
+    chosen: &[&Mutant],
+    arguments: &Arguments,
+    workshop: &Workshop,
+    together: &Together,
+    report: impl FnMut(Row<'_>) -> Result<(), String>,
+) -> Result<(), String> {
+    let cores = || thread::available_parallelism().map_or(1, usize::from);
+    let queue = Mutex::new(together.numbers.iter().copied());
+    let next = || queue.lock().expect("no worker panics with the lock held").next();
+    thread::scope(|scope| {
+        let (sender, rows) = mpsc::channel();
+        for worker in 0..arguments.jobs.unwrap_or_else(cores).max(1) {
+            let (workshop, sender) = (workshop.for_worker(worker), sender.clone());
+            scope.spawn(move || {
+                while let Some(number) = next() {
+                    let row = examine(chosen[number], Some(number), arguments, |layer, run| {
+                        together.run(&workshop, layer, run)
+                    });
+                    if sender.send(row).is_err() {
+                        break;
+                    }
+                }
+            });
+        }
+        drop(sender);
+        rows.into_iter().try_for_each(report)
+    })
 }
 
-/// Tries one mutant, which is in the common build or gets one of its own.
+fn layers_of(mutant: &Mutant, arguments: &Arguments) -> Vec<Layer> {
+    arguments.layer.map_or_else(|| mutant.layers.clone(), |layer| vec![layer])
+}
+
+/// Runs the layers of a mutant in turn, and stops at the first one that it survives.
 fn examine<'m>(
     mutant: &'m Mutant,
-    number: usize,
-    layers: Vec<Layer>,
+    number: Option<usize>,
     arguments: &Arguments,
-    table: &Table,
-    rooms: &mut Rooms,
-) -> Result<Row<'m>, String> {
-    let Rooms { workshop, scratch, together } = rooms;
+    run: impl Fn(Layer, &Run<'_>) -> Seen,
+) -> Row<'m> {
     let start = Instant::now();
     let seeds = arguments.seeds.or(mutant.seeds).unwrap_or(SEEDS);
-    let known = |layer| table.known(mutant, layer).or(mutant.test.as_deref());
-    let run = |layer, number| Run { seeds, known: known(layer), number, is_brief: false };
-    let found = if together.numbers.contains(&number) {
-        judge(layers, |layer| together.run(workshop, layer, &run(layer, Some(number))))
-    } else if let Some(why) = together.unbuildable.get(&number) {
-        vec![(Layer::Compile, Seen::DoesNotBuild(why.clone()))]
-    } else {
-        scratch.restore()?;
-        match scratch.apply(mutant) {
-            Ok(()) => judge(layers, |layer| workshop.build_and_run(layer, &run(layer, None))),
-            Err(why) => vec![(Layer::Compile, Seen::DoesNotApply(why))],
-        }
-    };
-    Ok(Row { mutant, found, seconds: start.elapsed().as_secs_f64() })
-}
-
-/// Runs layer after layer, to the first that lets the mutant pass: it has survived then.
-fn judge(layers: Vec<Layer>, run: impl Fn(Layer) -> Seen) -> Vec<(Layer, Seen)> {
     let mut found = Vec::new();
-    for layer in layers {
-        let seen = run(layer);
+    for layer in layers_of(mutant, arguments) {
+        let known = mutant.killed_by.get(&layer).map(String::as_str);
+        let seen = run(layer, &Run { seeds, known, number, is_brief: false });
         let passed = matches!(seen, Seen::Survived { .. } | Seen::DoesNotBuild(_));
         found.push((layer, seen));
         if passed {
             break;
         }
     }
-    found
-}
-
-/// Whether the directory keeps its promises, without building anything.
-fn check(all: &[Mutant], pending: &[Mutant], scratch: &Scratch) -> bool {
-    let mut faults = Vec::new();
-    for mutant in all.iter().chain(pending) {
-        if let Err(why) = scratch.check(mutant) {
-            faults.push(format!("{} no longer applies: {why}", mutant.name));
-        }
-        if mutant.kind == Kind::Safety && mutant.layers.len() < 2 {
-            faults.push(format!("{}: a broken safety rule must die in two layers", mutant.name));
-        }
-        if (mutant.kind == Kind::Compile) != (mutant.layers == [Layer::Compile]) {
-            faults.push(format!("{}: the compiler catches its own kind and no other", mutant.name));
-        }
-    }
-    let compiled = all.iter().filter(|mutant| mutant.kind == Kind::Compile).count();
-    if compiled > COMPILE_MAX {
-        faults.push(format!("{compiled} mutants are for the compiler, {COMPILE_MAX} at most may"));
-    }
-    if all.len() < MUTANTS_MIN {
-        faults.push(format!("{} mutants, and at least {MUTANTS_MIN} are due", all.len()));
-    }
-    for fault in &faults {
-        println!("{fault}");
-    }
-    println!("total {} pending {} faults {}", all.len(), pending.len(), faults.len());
-    faults.is_empty()
+    Row { mutant, found, seconds: start.elapsed().as_secs_f64() }
 }
 
 fn choose<'a>(all: &'a [Mutant], arguments: &Arguments) -> Vec<&'a Mutant> {
@@ -305,8 +288,8 @@ fn choose<'a>(all: &'a [Mutant], arguments: &Arguments) -> Vec<&'a Mutant> {
         chosen.sort_by_key(|mutant| scratch::hash(&[salt.as_bytes(), mutant.name.as_bytes()]));
         chosen.truncate(*count);
     }
-    // Those of one package together: whoever follows builds no package that the one before broke.
-    chosen.sort_by_key(|mutant| (mutant.package(), &mutant.name));
+    // Grouping by package saves rebuilds between mutants that need their own build.
+    chosen.sort_by_key(|mutant| (&mutant.package, &mutant.name));
     chosen
 }
 

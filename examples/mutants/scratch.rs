@@ -1,22 +1,21 @@
-//! The scratch copy of the tree, in which patches are applied.
+//! The scratch copy of the repository, in which mutants are applied and built.
 //!
-//! Owns: `target/mutants/tree` and `target/mutants/build`, or both in `target/mutants/LANE`. Touches nothing else.
-//! Invariant: a file whose contents do not change keeps its time, so that each build does only what
-//! a mutant makes necessary.
+//! It lives in `target/mutants`, or `target/mutants/LANE`. An unchanged file keeps its modification
+//! time, so each build does only the work that a mutant requires.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::layer::Layer;
-use crate::patch::Mutant;
 
 /// A copy of everything that is tracked, or would be.
 pub(crate) struct Scratch {
     root: PathBuf,
     tree: PathBuf,
     target: PathBuf,
-    /// What stood in the files that a patch changed: the tree at the root may change meanwhile.
+    /// What stood in the files that a mutant changed: the tree at the root may change meanwhile.
     unbroken: Vec<(PathBuf, String)>,
     /// Of everything that a layer may read.
     hash: u64,
@@ -24,7 +23,7 @@ pub(crate) struct Scratch {
 
 impl Scratch {
     /// Brings the copy up to date with the tree at `root`. Each lane has a copy of its own.
-    pub(crate) fn open(root: &Path, lane: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn open(root: &Path, files: &[PathBuf], lane: Option<&str>) -> Result<Self, String> {
         let base = root.join("target/mutants");
         let base = lane.map_or(base.clone(), |lane| base.join(lane));
         let mut scratch = Self {
@@ -34,15 +33,14 @@ impl Scratch {
             unbroken: Vec::new(),
             hash: 0,
         };
-        let files = scratch.listed()?;
-        for file in &files {
+        for file in files {
             let bytes = scratch.copy(file)?;
             if !file.starts_with("mutants") && !file.starts_with("docs") {
                 let name = file.as_os_str().as_encoded_bytes();
                 scratch.hash = hash(&[&scratch.hash.to_le_bytes(), name, &bytes]);
             }
         }
-        scratch.remove_others(&scratch.tree, &files)?;
+        scratch.remove_others(&scratch.tree, files)?;
         Ok(scratch)
     }
 
@@ -52,21 +50,6 @@ impl Scratch {
 
     pub(crate) fn target(&self) -> &Path {
         &self.target
-    }
-
-    fn listed(&self) -> Result<Vec<PathBuf>, String> {
-        let listed = Command::new("git")
-            .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-            .current_dir(&self.root)
-            .output()
-            .map_err(|error| format!("cannot run git: {error}"))?;
-        if !listed.status.success() {
-            return Err(String::from_utf8_lossy(&listed.stderr).into_owned());
-        }
-        let names = String::from_utf8_lossy(&listed.stdout);
-        let files = names.split('\0').filter(|name| !name.is_empty()).map(PathBuf::from);
-        // What is tracked may have been removed since.
-        Ok(files.filter(|file| self.root.join(file).is_file()).collect())
     }
 
     fn copy(&self, file: &Path) -> Result<Vec<u8>, String> {
@@ -124,45 +107,21 @@ impl Scratch {
         Ok(())
     }
 
-    /// Whether a patch applies.
-    pub(crate) fn check(&self, mutant: &Mutant) -> Result<(), String> {
-        apply(mutant, &self.tree, &["--check"])
-    }
-
-    /// Makes the copy what a mutant makes of it, to be built alone.
-    pub(crate) fn apply(&mut self, mutant: &Mutant) -> Result<(), String> {
+    /// Writes the files of one mutant, to be built on its own.
+    pub(crate) fn apply(&mut self, texts: &BTreeMap<PathBuf, String>) -> Result<(), String> {
         // What was built before is no longer of the texts that were there then.
         let woven = self.target.join("woven");
         if woven.exists() {
             fs::remove_dir_all(&woven).map_err(|error| format!("{}: {error}", woven.display()))?;
         }
-        for file in &mutant.files {
+        texts.iter().try_for_each(|(file, text)| {
             self.keep(file)?;
-        }
-        apply(mutant, &self.tree, &[])
+            let path = self.tree.join(file);
+            fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))
+        })
     }
 
-    /// The files that a mutant changes: each as it is, and as the mutant makes it.
-    pub(crate) fn versions(
-        &self,
-        mutant: &Mutant,
-    ) -> Result<Vec<(PathBuf, String, String)>, String> {
-        let aside = self.target.join("versions");
-        let failed = |error| format!("cannot write below {}: {error}", aside.display());
-        for file in &mutant.files {
-            let copy = aside.join(file);
-            copy.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
-            fs::write(copy, self.read(file)?).map_err(failed)?;
-        }
-        apply(mutant, &aside, &[])?;
-        let version = |file: &PathBuf| {
-            let broken = fs::read_to_string(aside.join(file)).map_err(failed)?;
-            Ok((file.clone(), self.read(file)?, broken))
-        };
-        mutant.files.iter().map(version).collect()
-    }
-
-    pub(crate) fn read(&self, file: &Path) -> Result<String, String> {
+    fn read(&self, file: &Path) -> Result<String, String> {
         let path = self.tree.join(file);
         fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))
     }
@@ -200,18 +159,20 @@ impl Scratch {
     }
 }
 
-/// Applies a patch to the files below a folder.
-fn apply(mutant: &Mutant, dir: &Path, options: &[&str]) -> Result<(), String> {
-    let mut command = Command::new("git");
-    command.arg("apply").args(options).arg(&mutant.path).current_dir(dir);
-    // The copy lies within a repository that it is no part of.
-    command.env("GIT_CEILING_DIRECTORIES", dir.parent().unwrap_or(dir));
-    let applied = command.output().map_err(|error| format!("cannot run git: {error}"))?;
-    if applied.status.success() {
-        return Ok(());
+/// The files below `root` that git tracks or would track.
+pub(crate) fn list_files(root: &Path) -> Result<Vec<PathBuf>, String> {
+    let listed = Command::new("git")
+        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+        .current_dir(root)
+        .output()
+        .map_err(|error| format!("cannot run git: {error}"))?;
+    if !listed.status.success() {
+        return Err(String::from_utf8_lossy(&listed.stderr).into_owned());
     }
-    let words = String::from_utf8_lossy(&applied.stderr);
-    Err(words.lines().next().unwrap_or_default().to_owned())
+    let names = String::from_utf8_lossy(&listed.stdout);
+    let files = names.split('\0').filter(|name| !name.is_empty()).map(PathBuf::from);
+    // A tracked file may have been deleted.
+    Ok(files.filter(|file| root.join(file).is_file()).collect())
 }
 
 /// FNV-1a over all parts: the same sample for the same salt on every machine.

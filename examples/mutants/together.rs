@@ -1,12 +1,11 @@
-//! What is built once for many mutants.
-//!
-//! Owns: [`Together`].
+//! The shared build that holds all woven mutants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::catalogue::{Kind, Mutant};
 use crate::layer::{Layer, Seen};
-use crate::patch::{Kind, Mutant};
 use crate::scratch::{Scratch, hash};
+use crate::source::Sources;
 use crate::weave::Weave;
 use crate::workshop::{Built, Run, Workshop};
 
@@ -25,20 +24,21 @@ impl Together {
     pub(crate) fn build(
         workshop: &Workshop,
         scratch: &mut Scratch,
+        sources: &Sources,
         chosen: &[&Mutant],
         layers: &BTreeSet<Layer>,
     ) -> Result<Self, String> {
-        let mut weave = Weave::default();
+        let mut weave = Weave::new(sources);
         for (number, mutant) in chosen.iter().enumerate() {
-            // What no longer applies is told in its row.
+            // A stale mutant is reported in its row.
             if mutant.kind != Kind::Compile
-                && let Ok(versions) = scratch.versions(mutant)
+                && let Ok(changes) = &mutant.changes
             {
-                weave.add(number, &versions);
+                weave.add(number, changes);
             }
         }
         'woven: loop {
-            let texts = weave.texts(|file| scratch.read(file))?;
+            let texts = weave.texts();
             for (file, text) in &texts {
                 scratch.replace(file, text)?;
             }

@@ -1,12 +1,14 @@
-//! Many mutants in one build.
+//! Puts many mutants into one build (mutant schemata).
 //!
-//! Owns: [`Weave`]. A patch that changes nothing but what functions do becomes a variant of their
-//! bodies, and the environment says which variant runs. So a mutant costs a run of tests, and no
-//! build. Functions are found by the layout that rustfmt gives them; the compiler sees the rest.
+//! If a mutant changes only function bodies, each changed body becomes one arm of a `match` on an
+//! environment variable. Such a mutant costs a test run and no build of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+
+use crate::source::{Change, Function, Sources, splice};
 
 /// Names the variant that runs, by its number.
 pub(crate) const VARIABLE: &str = "MUTANT";
@@ -22,20 +24,14 @@ pub(crate) fn mutant() -> usize {
 }
 ";
 
-/// The lines of a function: its head with the opening brace, and its body up to the closing one.
-struct Function {
-    head: Range<usize>,
-    body: Range<usize>,
-}
-
 /// Lines of a woven text, and the mutants that they are of.
 type Place = (Range<usize>, Vec<usize>);
 
 /// Variants of the functions of several files.
-#[derive(Default)]
-pub(crate) struct Weave {
-    /// The files that are changed, as they were.
-    texts: BTreeMap<PathBuf, String>,
+pub(crate) struct Weave<'a> {
+    sources: &'a Sources,
+    /// The files that have, or had, variants.
+    files: BTreeSet<PathBuf>,
     /// By file and function, the mutants with their bodies.
     variants: BTreeMap<(PathBuf, usize), BTreeMap<usize, String>>,
     /// By file, which lines of the woven text are of which mutants; the narrowest come first.
@@ -47,83 +43,93 @@ pub(crate) struct Weave {
     constant: BTreeSet<String>,
 }
 
-impl Weave {
-    /// Takes in what a mutant makes of its files, unless it changes more than bodies.
-    pub(crate) fn add(&mut self, mutant: usize, files: &[(PathBuf, String, String)]) -> bool {
-        let mut changed = Vec::new();
-        for (file, unbroken, broken) in files {
-            let Some(bodies) = differing_bodies(unbroken, broken) else { return false };
-            changed.extend(bodies.into_iter().map(|(place, body)| ((file.clone(), place), body)));
+impl<'a> Weave<'a> {
+    pub(crate) fn new(sources: &'a Sources) -> Self {
+        Self {
+            sources,
+            files: BTreeSet::new(),
+            variants: BTreeMap::new(),
+            places: BTreeMap::new(),
+            unbuildable: BTreeMap::new(),
+            constant: BTreeSet::new(),
         }
-        for (place, body) in changed {
-            self.variants.entry(place).or_default().insert(mutant, body);
+    }
+
+    /// Adds a mutant, unless it changes something outside function bodies.
+    pub(crate) fn add(&mut self, mutant: usize, changes: &[Change]) {
+        let mut by_function: BTreeMap<_, Vec<&Change>> = BTreeMap::new();
+        for change in changes {
+            let Change { file, span, .. } = change;
+            let contains = |function: &Function| {
+                function.body.start <= span.start && span.end <= function.body.end
+            };
+            let Some(number) = self.sources.0[file].functions.iter().position(contains) else {
+                return;
+            };
+            by_function.entry((file.clone(), number)).or_default().push(change);
         }
-        for (file, unbroken, _) in files {
-            self.texts.entry(file.clone()).or_insert_with(|| unbroken.clone());
+        for ((file, number), changes) in by_function {
+            let source = &self.sources.0[&file];
+            let body = source.functions[number].body.clone();
+            let body = splice(&source.text, body, changes.into_iter());
+            self.files.insert(file.clone());
+            self.variants.entry((file, number)).or_default().insert(mutant, body);
         }
-        true
     }
 
     pub(crate) fn mutants(&self) -> BTreeSet<usize> {
         self.variants.values().flat_map(BTreeMap::keys).copied().collect()
     }
 
-    /// The woven texts of all files that differ; `read` gives the roots of packages.
-    pub(crate) fn texts(
-        &mut self,
-        read: impl Fn(&Path) -> Result<String, String>,
-    ) -> Result<BTreeMap<PathBuf, String>, String> {
-        self.places.clear();
+    /// The woven text of every file that changes.
+    pub(crate) fn texts(&mut self) -> BTreeMap<PathBuf, String> {
         let mut woven = BTreeMap::new();
-        for (file, text) in &self.texts {
-            let (text, places) = self.weave(file, text);
+        for file in &self.files {
+            let (text, places) = self.weave(file);
             self.places.insert(file.clone(), places);
             woven.insert(file.clone(), text);
         }
-        let roots: BTreeSet<PathBuf> = self.texts.keys().map(|file| root_of(file)).collect();
+        let roots: BTreeSet<PathBuf> = self.files.iter().map(|file| root_of(file)).collect();
         for root in roots {
-            let text = woven.remove(&root).map_or_else(|| read(&root), Ok)?;
+            let text = woven.remove(&root).unwrap_or_else(|| self.sources.0[&root].text.clone());
             woven.insert(root, text + SWITCH);
         }
-        Ok(woven)
+        woven
     }
 
-    fn weave(&self, file: &Path, text: &str) -> (String, Vec<Place>) {
-        let lines: Vec<&str> = text.lines().collect();
-        let (mut out, mut places) = (Vec::new(), Vec::new());
+    fn weave(&self, file: &Path) -> (String, Vec<Place>) {
+        let source = &self.sources.0[file];
+        let (text, mut out, mut places) = (&source.text, String::new(), Vec::new());
+        let line = |out: &str| out.matches('\n').count();
         let mut done = 0;
-        for (number, function) in functions(&lines).into_iter().enumerate() {
+        for (number, function) in source.functions.iter().enumerate() {
+            if let Some(keyword) = &function.constness
+                && !self.constant.contains(&function.name)
+            {
+                out += &text[done..keyword.start];
+                done = keyword.end;
+            }
             let Some(variants) = self.variants.get(&(file.to_owned(), number)) else { continue };
-            let begin = out.len();
-            out.extend(lines[done..function.body.start].iter().copied().map(str::to_owned));
-            let head = begin + function.head.start - done;
-            let (before, open, close, after) = match iterator_of(&lines[function.head.clone()]) {
-                // Variants of other types behind one.
+            out += &text[done..function.start];
+            let (first_line, header) = (line(&out), &text[function.start..function.body.start]);
+            let (before, open, close, after) = match iterator_of(header) {
+                // The variants may return iterators of different types.
                 Some(it) => (format!("let it: Box<dyn {it} + '_> ="), "Box::new({", "}),", "}; it"),
                 None => (String::new(), "{", "}", "}"),
             };
-            out.push(format!("{before} match crate::mutant() {{"));
+            // Writing to a string cannot fail.
+            let _ = writeln!(out, "{header} {before} match crate::mutant() {{");
             for (mutant, body) in variants {
-                let begin = out.len();
-                out.push(format!("{mutant} => {open}"));
-                out.extend(body.lines().map(str::to_owned));
-                out.push(close.to_owned());
-                places.push((begin..out.len(), vec![*mutant]));
+                let start = line(&out);
+                let _ = writeln!(out, "{mutant} => {open}{body}{close}");
+                places.push((start..line(&out), vec![*mutant]));
             }
-            out.push(format!("_ => {open}"));
-            out.extend(lines[function.body.clone()].iter().copied().map(str::to_owned));
-            out.extend([close, after].map(str::to_owned));
-            places.push((head..out.len() + 1, variants.keys().copied().collect()));
+            let _ = write!(out, "_ => {open}{}{close}{after}", &text[function.body.clone()]);
+            places.push((first_line..line(&out) + 1, variants.keys().copied().collect()));
             done = function.body.end;
         }
-        out.extend(lines[done..].iter().copied().map(str::to_owned));
-        for line in out.iter_mut().filter(|line| begins_function(line)) {
-            if !self.constant.iter().any(|name| is_called(line, name)) {
-                *line = line.replacen("const fn ", "fn ", 1);
-            }
-        }
         places.sort_by_key(|(range, _)| range.len());
-        (out.join("\n") + "\n", places)
+        (out + &text[done..], places)
     }
 
     /// Takes out the mutants in whose lines the compiler found errors; or says that there are none.
@@ -137,7 +143,7 @@ impl Weave {
             let mut places = self.places.get(Path::new(file)).into_iter().flatten();
             let Some((_, who)) = places.find(|(range, _)| range.contains(&line)) else { continue };
             blamed.extend(who);
-            if let ([mutant], false) = (&who[..], ONLY_TOGETHER.iter().any(|w| error.contains(w))) {
+            if let ([mutant], false) = (&who[..], error.contains(ONLY_TOGETHER)) {
                 self.unbuildable.entry(*mutant).or_insert_with(|| error.to_owned());
             }
         }
@@ -154,10 +160,8 @@ impl Weave {
         let name = path.rsplit("::").next().unwrap_or_default();
         let mut found = Vec::new();
         for ((file, number), variants) in &self.variants {
-            let lines: Vec<&str> = self.texts[file].lines().collect();
-            let head = functions(&lines).get(*number).map(|function| function.head.start);
-            let head = head.map(|head| lines[head]).filter(|head| head.contains("const fn "));
-            if head.is_some_and(|head| is_called(head, name)) {
+            let function = &self.sources.0[file].functions[*number];
+            if function.constness.is_some() && function.name == name {
                 found.extend(variants.keys());
             }
         }
@@ -166,9 +170,9 @@ impl Weave {
     }
 }
 
-/// What a mutant may be blamed for that builds alone: its imports are left out, and all variants of a
-/// function have one type.
-const ONLY_TOGETHER: [&str; 4] = ["cannot find", "no method", "no function", "incompatible types"];
+/// An error that weaving can cause in a mutant that builds on its own, since all variants of a
+/// function must have one type.
+const ONLY_TOGETHER: &str = "incompatible types";
 
 /// An error of the compiler, and the line where it is, from zero on.
 struct Blame<'a> {
@@ -197,80 +201,8 @@ fn root_of(file: &Path) -> PathBuf {
     sources.unwrap_or(Path::new("src")).join("lib.rs")
 }
 
-/// The functions whose bodies differ, by number, with the new ones; `None` if anything else does.
-fn differing_bodies(unbroken: &str, broken: &str) -> Option<Vec<(usize, String)>> {
-    let (old, new): (Vec<&str>, Vec<&str>) = (unbroken.lines().collect(), broken.lines().collect());
-    let (old_functions, new_functions) = (functions(&old), functions(&new));
-    if frame(&old, &old_functions) != frame(&new, &new_functions) {
-        return None;
-    }
-    let mut differing = Vec::new();
-    for (number, (was, is)) in old_functions.iter().zip(&new_functions).enumerate() {
-        if old[was.body.clone()] != new[is.body.clone()] {
-            differing.push((number, new[is.body.clone()].join("\n")));
-        }
-    }
-    Some(differing)
-}
-
-/// Everything but bodies and imports. An import that a mutant does without does no harm; one that
-/// it adds is missed by the compiler.
-fn frame<'a>(lines: &[&'a str], functions: &[Function]) -> Vec<&'a str> {
-    let mut frame = Vec::new();
-    let (mut place, mut imports) = (0, false);
-    for function in functions.iter().map(Some).chain([None]) {
-        let end = function.map_or(lines.len(), |function| function.body.start);
-        for line in &lines[place..end] {
-            imports |= line.trim_start().starts_with("use ");
-            if !imports && !line.is_empty() {
-                frame.push(*line);
-            }
-            imports &= !line.ends_with(';');
-        }
-        place = function.map_or(end, |function| function.body.end);
-    }
-    frame
-}
-
-/// The outermost functions that have a body, in a text that rustfmt laid out.
-fn functions(lines: &[&str]) -> Vec<Function> {
-    let mut found = Vec::new();
-    let mut place = 0;
-    while place < lines.len() {
-        let function = begins_function(lines[place]).then(|| function_at(lines, place)).flatten();
-        place = function.as_ref().map_or(place + 1, |function| function.body.end);
-        found.extend(function);
-    }
-    found
-}
-
-fn begins_function(line: &str) -> bool {
-    let mut words = line.split_whitespace();
-    let modifier =
-        |word: &&str| word.starts_with("pub") || ["const", "async", "unsafe", "in"].contains(word);
-    words.find(|word| !modifier(word)) == Some("fn")
-}
-
-/// Whether the head of a function gives it this name.
-fn is_called(head: &str, name: &str) -> bool {
-    let rest = head.split_once("fn ").and_then(|(_, rest)| rest.strip_prefix(name));
-    rest.is_some_and(|rest| rest.starts_with(['(', '<']))
-}
-
-/// The kind of iterator that a function with this head returns, if it does not name its type.
-fn iterator_of<'a>(head: &[&'a str]) -> Option<&'a str> {
-    let (_, bound) = head.last()?.strip_suffix(" {")?.split_once("-> impl ")?;
+/// The `Iterator` bound of a function that returns `impl Iterator`.
+fn iterator_of(header: &str) -> Option<&str> {
+    let (_, bound) = header.strip_suffix(" {")?.split_once("-> impl ")?;
     Some(bound).filter(|bound| bound.contains("Iterator<") && !bound.contains('+'))
-}
-
-fn function_at(lines: &[&str], start: usize) -> Option<Function> {
-    let ends = |line: &&str| line.ends_with(['{', ';']) || line.ends_with("{}");
-    let open = start + lines[start..].iter().position(ends)?;
-    if !lines[open].ends_with('{') {
-        return None;
-    }
-    let indent = lines[start].len() - lines[start].trim_start().len();
-    let close = format!("{}}}", &lines[start][..indent]);
-    let length = lines[open..].iter().position(|line| *line == close)?;
-    Some(Function { head: start..open + 1, body: open + 1..open + length })
 }

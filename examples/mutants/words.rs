@@ -47,6 +47,14 @@ pub(crate) fn failure(said: &str) -> Option<String> {
         .map(|_| format!("panic: {}", lines.next().unwrap_or_default()))
 }
 
+/// The test that failed or, in the simulator's output, `seed N`.
+pub(crate) fn killer(said: &str) -> Option<String> {
+    // A documentation test has spaces in its name and cannot be selected.
+    let test = failed_tests(said).into_iter().filter(|name| !name.contains(' ')).min();
+    let seed = || said.lines().filter_map(failed_seed).min();
+    test.map(str::to_owned).or_else(|| seed().map(|(seed, _)| format!("seed {seed}")))
+}
+
 fn failed_seed(line: &str) -> Option<(u64, &str)> {
     let (seed, words) = line.strip_prefix("seed ")?.split_once(": ")?;
     Some((seed.trim_end_matches(" FAILED").parse().ok()?, words))

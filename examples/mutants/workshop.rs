@@ -11,7 +11,7 @@ use std::{env, fs};
 use crate::layer::{Layer, Seen, Tests, Work};
 use crate::process::{self, Ended};
 use crate::weave::VARIABLE;
-use crate::words::{executables, failed_tests, failure, first_error, is_finding};
+use crate::words::{executables, failed_tests, failure, first_error, is_finding, killer};
 
 /// No build and no layer takes longer, unless it hangs.
 const BUILD_LIMIT: Duration = Duration::from_secs(900);
@@ -34,11 +34,14 @@ const AGAIN_MAX: usize = 3;
 /// So many characters of what a check says are enough.
 const WORDS_MAX: usize = 160;
 
+#[derive(Clone)]
 pub(crate) struct Workshop {
     tree: PathBuf,
     target: PathBuf,
     /// Whether a layer runs for so few mutants that optimising what it runs takes longer than it saves.
     is_hasty: bool,
+    /// Keeps the output and temporary files of parallel workers apart.
+    worker: usize,
 }
 
 /// How a layer is run.
@@ -46,8 +49,7 @@ pub(crate) struct Workshop {
 pub(crate) struct Run<'a> {
     /// At most so many.
     pub(crate) seeds: u64,
-    /// The test that noticed this mutant before: it goes first, and spares the others if it still
-    /// does.
+    /// The test, or `seed N`, that caught this mutant before. It runs first.
     pub(crate) known: Option<&'a str>,
     /// Which mutant of those that were built together; none by default.
     pub(crate) number: Option<usize>,
@@ -55,9 +57,22 @@ pub(crate) struct Run<'a> {
     pub(crate) is_brief: bool,
 }
 
-/// Programs that were built for a layer; none for what the compiler says.
-#[derive(Clone)]
-pub(crate) struct Built(Vec<PathBuf>);
+/// The programs of a layer, each with the names of the layer's tests in it.
+pub(crate) struct Built(Vec<(PathBuf, Vec<String>)>);
+
+impl Built {
+    /// The programs and full names of the test `known`. If its module was moved or renamed, the
+    /// function name is enough.
+    fn find(&self, known: &str) -> Vec<(usize, &str)> {
+        let mut found = Vec::new();
+        for (program, (_, tests)) in self.0.iter().enumerate() {
+            let same = |test: &&String| test.rsplit("::").next() == known.rsplit("::").next();
+            found.extend(tests.iter().filter(same).map(|test| (program, test.as_str())));
+        }
+        found.sort_by_key(|(_, test)| *test != known);
+        found
+    }
+}
 
 /// A program, and how it runs.
 #[derive(Clone)]
@@ -73,7 +88,16 @@ struct Program<'a> {
 impl Workshop {
     /// For so many mutants.
     pub(crate) fn new(tree: &Path, target: &Path, mutants: usize) -> Self {
-        Self { tree: tree.to_owned(), target: target.to_owned(), is_hasty: mutants <= FEW }
+        Self {
+            tree: tree.to_owned(),
+            target: target.to_owned(),
+            is_hasty: mutants <= FEW,
+            worker: 0,
+        }
+    }
+
+    pub(crate) fn for_worker(&self, worker: usize) -> Self {
+        Self { worker, ..self.clone() }
     }
 
     /// Builds what a layer runs; or says what cargo said.
@@ -85,7 +109,7 @@ impl Workshop {
                 words.extend(release.then_some("--release"));
                 self.succeed(&words)?;
                 let folder = if release { "release" } else { "debug" };
-                Ok(Built(vec![self.target.join(folder).join("examples").join(name)]))
+                Ok(Built(vec![(self.target.join(folder).join("examples").join(name), Vec::new())]))
             }
             Work::Tests(tests) => {
                 let mut words = vec!["test", "--locked", "--no-run", "-p", tests.package];
@@ -94,9 +118,18 @@ impl Workshop {
                 if programs.is_empty() {
                     return Err("error: cargo named no test program".to_owned());
                 }
-                Ok(Built(programs))
+                let listed = programs.into_iter().map(|path| self.list(path, &tests));
+                Ok(Built(listed.collect::<Result<_, _>>()?))
             }
         }
+    }
+
+    fn list(&self, program: PathBuf, tests: &Tests) -> Result<(PathBuf, Vec<String>), String> {
+        let mut command = Command::new(&program);
+        command.current_dir(&self.tree).arg("--list").args(tests.filter());
+        let listed = process::run(&mut command, &self.said(), BRIEF_LIMIT, |_| false)?;
+        let names = listed.said.lines().filter_map(|line| line.strip_suffix(": test"));
+        Ok((program, names.map(str::to_owned).collect()))
     }
 
     fn succeed(&self, words: &[&str]) -> Result<String, String> {
@@ -145,14 +178,23 @@ impl Workshop {
             Work::Compiler => self.compile(),
             Work::Example { words, .. } => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
-                self.execute(&program(&built.0[0], self.tree.clone(), 0), &words)
+                let program = program(&built.0[0].0, self.tree.clone(), 0);
+                if let Some(seed) = run.known.and_then(|known| known.strip_prefix("seed ")) {
+                    // The last `--seeds` counts.
+                    let one = [&words[..], &["--first-seed", seed, "--seeds", "1"]].concat();
+                    if let seen @ Seen::Caught { .. } = self.execute(&program, &one) {
+                        return seen;
+                    }
+                }
+                self.execute(&program, &words)
             }
             Work::Tests(tests) => {
                 let root = tests.package == "multi-paxos";
                 let dir = if root { self.tree.clone() } else { self.tree.join(tests.package) };
-                let programs = built.0.iter().map(|path| program(path, dir.clone(), tests.seeds));
-                let passes = tests.passes(run.known, run.is_brief);
-                self.tests(&tests, &programs.collect::<Vec<_>>(), &passes)
+                let programs =
+                    built.0.iter().map(|(path, _)| program(path, dir.clone(), tests.seeds));
+                let known = run.known.map(|known| built.find(known)).unwrap_or_default();
+                self.tests(&tests, &programs.collect::<Vec<_>>(), &known, run.is_brief)
             }
         }
     }
@@ -161,7 +203,7 @@ impl Workshop {
         let start = Instant::now();
         let seconds = || start.elapsed().as_secs_f64();
         if let Err(said) = self.succeed(&["check", "--locked", "-p", "multi-paxos", "--lib"]) {
-            return Seen::Caught { words: first_error(&said), seconds: seconds() };
+            return Seen::Caught { words: first_error(&said), killer: None, seconds: seconds() };
         }
         match self.cargo(&["test", "--locked", "-p", "paxos-core", "--doc"]) {
             Ok(ended) => judge(&ended, seconds()),
@@ -169,15 +211,31 @@ impl Workshop {
         }
     }
 
-    fn tests(&self, tests: &Tests, programs: &[Program<'_>], passes: &[Vec<&str>]) -> Seen {
+    fn tests(
+        &self,
+        tests: &Tests,
+        programs: &[Program<'_>],
+        known: &[(usize, &str)],
+        is_brief: bool,
+    ) -> Seen {
         let in_earnest = ON_REAL_TIME.contains(&tests.package);
         let start = Instant::now();
-        for words in passes {
+        for (program, name) in known {
+            let seen = if in_earnest {
+                self.execute_alone(&programs[*program], name)
+            } else {
+                self.execute(&programs[*program], &[name, "--exact"])
+            };
+            if !matches!(seen, Seen::Survived { .. }) {
+                return seen;
+            }
+        }
+        for words in tests.passes(is_brief) {
             for program in programs {
-                let seen = match words[..] {
-                    [] if in_earnest => self.execute_in_earnest(program),
-                    [name, "--exact"] if in_earnest => self.execute_alone(program, name),
-                    _ => self.execute(program, words),
+                let seen = if in_earnest {
+                    self.execute_in_earnest(program)
+                } else {
+                    self.execute(program, &words)
                 };
                 if !matches!(seen, Seen::Survived { .. }) {
                     return seen;
@@ -224,12 +282,12 @@ impl Workshop {
     }
 
     fn said(&self) -> PathBuf {
-        self.target.join("said.txt")
+        self.target.join(format!("output-{}.txt", self.worker))
     }
 
     fn execute(&self, program: &Program<'_>, words: &[&str]) -> Seen {
         // Whoever is killed leaves files behind.
-        let files = self.target.join("tmp");
+        let files = self.target.join(format!("tmp{}", self.worker));
         let emptied = if files.exists() { fs::remove_dir_all(&files) } else { Ok(()) };
         if let Err(error) = emptied.and_then(|()| fs::create_dir_all(&files)) {
             return Seen::DoesNotBuild(format!("{}: {error}", files.display()));
@@ -262,7 +320,7 @@ fn judge(ended: &Ended, seconds: f64) -> Seen {
         (Some(true), _) => Seen::Survived { seconds },
         (_, Some(words)) => {
             let words = words.chars().take(WORDS_MAX).collect();
-            Seen::Caught { words, seconds }
+            Seen::Caught { words, killer: killer(&ended.said), seconds }
         }
         (Some(false), None) => {
             // Whatever failed has no words of a check; what a run never showed is no mistake seen.

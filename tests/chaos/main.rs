@@ -9,33 +9,33 @@
 #[path = "../programs/examples.rs"]
 mod examples;
 
-#[path = "../../examples/chaos/ability.rs"]
+#[path = "../../tools/chaos/ability.rs"]
 mod ability;
-#[path = "../../examples/chaos/cluster.rs"]
+#[path = "../../tools/chaos/cluster.rs"]
 mod cluster;
-#[path = "../../examples/chaos/episode.rs"]
+#[path = "../../tools/chaos/episode.rs"]
 mod episode;
-#[path = "../../examples/chaos/fault.rs"]
+#[path = "../../tools/chaos/fault.rs"]
 mod fault;
-#[path = "../../examples/chaos/guard.rs"]
+#[path = "../../tools/chaos/guard.rs"]
 mod guard;
-#[path = "../../examples/chaos/history.rs"]
+#[path = "../../tools/chaos/history.rs"]
 mod history;
-#[path = "../../examples/chaos/judge.rs"]
+#[path = "../../tools/chaos/judge.rs"]
 mod judge;
-#[path = "../../examples/chaos/layout.rs"]
+#[path = "../../tools/chaos/layout.rs"]
 mod layout;
-#[path = "../../examples/chaos/preset.rs"]
+#[path = "../../tools/chaos/preset.rs"]
 mod preset;
-#[path = "../../examples/chaos/proxy.rs"]
+#[path = "../../tools/chaos/proxy.rs"]
 mod proxy;
-#[path = "../../examples/chaos/resp.rs"]
+#[path = "../../tools/chaos/resp.rs"]
 mod resp;
-#[path = "../../examples/chaos/rng.rs"]
+#[path = "../../tools/chaos/rng.rs"]
 mod rng;
-#[path = "../../examples/chaos/shape.rs"]
+#[path = "../../tools/chaos/shape.rs"]
 mod shape;
-#[path = "../../examples/chaos/space.rs"]
+#[path = "../../tools/chaos/space.rs"]
 mod space;
 
 mod faults;

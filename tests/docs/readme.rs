@@ -40,8 +40,10 @@ fn documents_link_to_files_that_exist() {
     let mut faults = Vec::new();
     let pages = std::fs::read_dir(root().join("docs")).unwrap();
     let pages = pages.map(|page| format!("docs/{}", page.unwrap().file_name().to_string_lossy()));
-    let own = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(String::from);
-    let documents = own.into_iter().chain(pages).filter(|page| root().join(page).is_file());
+    let own = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"];
+    let indexes = ["examples/README.md", "tools/README.md", "mutants/README.md"];
+    let own = own.into_iter().chain(indexes).map(String::from);
+    let documents = own.chain(pages).filter(|page| root().join(page).is_file());
     for document in documents {
         let text = read(&document);
         let folder = root().join(&document);

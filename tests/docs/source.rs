@@ -62,6 +62,7 @@ pub(crate) fn all() -> Vec<Source> {
         "src",
         "tests",
         "examples",
+        "tools",
         "benches",
         "fuzz/src",
         "fuzz/fuzz_targets",

@@ -10,9 +10,9 @@
 #[path = "../programs/examples.rs"]
 mod examples;
 
-#[path = "../../examples/maelstrom/store.rs"]
+#[path = "../../tools/maelstrom/store.rs"]
 mod store;
-#[path = "../../examples/maelstrom/wire.rs"]
+#[path = "../../tools/maelstrom/wire.rs"]
 mod wire;
 
 mod faults;

@@ -221,7 +221,7 @@ fn walk(part: &Part, arguments: &Arguments) -> Result<Walked, String> {
         End::Whole(pinned) if exhausted && states != pinned => Err(format!(
             "this part has {states} states, and {pinned} are pinned: the protocol, or the model, \
              allows other worlds than before. If that was meant, look at what has changed, and \
-             write the new count into examples/model/parts.rs"
+             write the new count into tools/model/parts.rs"
         )),
         End::Breaks(expected) if exhausted => {
             Err(format!("nothing breaks, and this has to: {expected}"))

@@ -16,7 +16,7 @@ mod client;
 #[path = "../../../examples/consistent-core/src/api/messages.rs"]
 #[allow(dead_code, reason = "only some are sent")]
 mod messages;
-#[path = "../../../examples/chaos/preset.rs"]
+#[path = "../../../tools/chaos/preset.rs"]
 #[allow(dead_code, reason = "links that flap are not measured")]
 mod preset;
 #[path = "../../sync_time.rs"]

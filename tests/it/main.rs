@@ -29,6 +29,7 @@ mod host_upgrade;
 #[path = "../programs/examples.rs"]
 #[allow(dead_code, reason = "other programs are waited for; this one ends")]
 mod programs;
+mod released_data;
 mod remote_link;
 mod remote_ports;
 mod sim_machines;

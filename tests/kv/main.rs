@@ -60,6 +60,7 @@ mod options;
 mod parsing;
 mod paxosctl;
 mod refusals;
+mod released_data;
 mod snapshots;
 #[cfg(target_os = "linux")]
 mod source;

@@ -25,6 +25,7 @@ use crate::replica::Replica;
 
 #[path = "../tests/ports/mod.rs"]
 mod ports;
+mod released_data;
 
 use ports::free_ports;
 

@@ -1,0 +1,107 @@
+//! A directory written by the released consistent-core opens whole. `tests/compat/fixtures/make`
+//! in the repository's root wrote it, and shows the commands behind the contents expected here.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use paxos::quic::Carrier;
+use tonic::{Code, Request, Status};
+
+use super::{MEMBERS, free_ports};
+use crate::client::{Client, revision};
+use crate::layout::Layout;
+use crate::messages::{
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
+};
+use crate::replica::Replica;
+
+/// The first port in the fixture's `core.toml`. The test never uses it.
+const FIXTURE_PORT: u16 = 28_950;
+/// Each of the fixture's two rounds of writes makes 14 revisions, after the initial one.
+const LAST_REVISION: i64 = 29;
+
+/// Key, value, create revision, mod revision and version.
+type Entry = (String, String, i64, i64, i64);
+
+/// The keys left by a round of writes whose first revision is `first`, in key order.
+fn round(prefix: &str, first: i64) -> Vec<Entry> {
+    let once =
+        |key: &str, value: &str, at| (format!("{prefix}/{key}"), value.to_owned(), at, at, 1);
+    let mut entries = vec![(format!("{prefix}/0"), "rewritten".to_owned(), first, first + 10, 2)];
+    entries.extend((2..10).map(|n| once(&n.to_string(), &format!("value-{n}"), first + n)));
+    entries.extend([once("leased", "held", first + 13), once("txn", "then", first + 12)]);
+    entries
+}
+
+/// Every key at a revision; 0 is the newest.
+async fn entries(client: &Client, revision: i64) -> Result<Vec<Entry>, Status> {
+    let (key, range_end) = ("\0".into(), "\0".into());
+    let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
+    let all: RangeResponse = client.call("/etcdserverpb.KV/Range", Request::new(request)).await?;
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+    let entries = all.kvs.iter().map(|kv| {
+        (text(&kv.key), text(&kv.value), kv.create_revision, kv.mod_revision, kv.version)
+    });
+    Ok(entries.collect())
+}
+
+/// The granted time and the keys of each lease.
+async fn leases(client: &Client) -> Vec<(i64, Vec<bytes::Bytes>)> {
+    let request = Request::new(LeaseLeasesRequest {});
+    let listed: LeaseLeasesResponse =
+        client.call("/etcdserverpb.Lease/LeaseLeases", request).await.unwrap();
+    let mut leases = Vec::new();
+    for lease in listed.leases {
+        let request = Request::new(LeaseTimeToLiveRequest { id: lease.id, keys: true });
+        let lease: LeaseTimeToLiveResponse =
+            client.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await.unwrap();
+        leases.push((lease.granted_ttl, lease.keys));
+    }
+    leases.sort();
+    leases
+}
+
+/// Unpacks the fixture, and moves its members to ports from `port` on.
+fn unpack(into: &Path, port: u16) {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/fixtures");
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xzmf"]).arg(fixtures.join("consistent-core.tar.gz"));
+    assert!(tar.arg("-C").arg(into).status().unwrap().success(), "{tar:?}");
+    let file = into.join("core/1/core.toml");
+    let mut text = fs::read_to_string(&file).unwrap();
+    for offset in [0, 1, 2, 100, 101, 102] {
+        text = text.replace(&format!(":{}", FIXTURE_PORT + offset), &format!(":{}", port + offset));
+    }
+    fs::write(file, text).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_directory_keeps_keys_history_leases_and_membership_and_accepts_writes() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(MEMBERS));
+    unpack(dir.path(), port);
+    let layout = Layout::load(&dir.path().join("core/1")).unwrap();
+    let replica = Replica::start(layout, &[Carrier::default()]).await.unwrap();
+    let client = Client::connect(&format!("127.0.0.1:{port}")).await.unwrap();
+
+    let (in_snapshot, in_log) = (round("snapshot", 2), round("log", 16));
+    assert_eq!(entries(&client, 0).await.unwrap(), [in_log, in_snapshot.clone()].concat());
+    assert_eq!(revision(client.get("log/0").await.unwrap().header), LAST_REVISION);
+    assert_eq!(entries(&client, 15).await.unwrap(), in_snapshot);
+    let oldest = [0, 1].map(|n| (format!("snapshot/{n}"), format!("value-{n}"), n + 2, n + 2, 1));
+    assert_eq!(entries(&client, 3).await.unwrap(), oldest);
+    assert_eq!(entries(&client, 2).await.unwrap_err().code(), Code::OutOfRange);
+    let held = ["log/leased", "snapshot/leased"].map(|key| (86_400, vec![key.into()]));
+    assert_eq!(leases(&client).await, held);
+
+    // Member 3 was removed before the snapshot, member 2 after it.
+    let request = Request::new(MemberListRequest {});
+    let listed: MemberListResponse =
+        client.call("/etcdserverpb.Cluster/MemberList", request).await.unwrap();
+    assert_eq!(listed.members.iter().map(|member| member.id).collect::<Vec<_>>(), [1]);
+
+    assert_eq!(client.put("new", "write").await.unwrap(), LAST_REVISION + 1);
+    assert_eq!(client.get("new").await.unwrap().kvs[0].value, "write");
+    replica.shutdown().await;
+}

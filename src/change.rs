@@ -8,20 +8,23 @@
 //! be; (2) the transport is told of everybody whom the replica has to do with, and of those who left what
 //! they are to be told.
 
-use paxos_core::ids::{Epoch, Slot, Time};
-use paxos_core::membership::{Change, Member, Membership};
-use paxos_core::output::{Halt, ReconfigureError as Refused};
+use std::collections::BTreeSet;
+
+use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
+use paxos_core::membership::{Change, ChangeError, Member, Membership};
+use paxos_core::output::{Halt, ReconfigureError as Refused, Role};
 use paxos_core::port::{Format, Transport};
 use paxos_core::replica::Replica;
 use tokio::sync::oneshot;
 
 use crate::driver::Driver;
 use crate::error::ReconfigureError;
+use crate::lockout::{Reach, Verdict};
 use crate::router;
 use crate::shared::{Closing, Shared};
 use crate::waiters::Waiter;
 
-/// For so many election timeouts a window that is full is waited for.
+/// How many election timeouts a change waits for room in the window, or for a link to come back.
 const BUSY_MAX: u32 = 4;
 
 /// A membership that somebody asked for governs, and no earlier one is needed any more: who was a member
@@ -58,13 +61,16 @@ struct Asked {
 /// What this node has to do about the membership.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Orders that wait for room in the window, and until when.
+    /// Orders that wait for room in the window or for a link, and until when.
     busy: Vec<(ChangeOrder, Time)>,
     asked: Vec<Asked>,
     /// The oldest and the newest membership that the transport was told of.
     told: Option<(Epoch, Epoch)>,
     /// The membership as of which it was told who left.
     farewell: Option<Epoch>,
+    /// Every id that this node has known as a member. [`Membership::former`] lists only the most
+    /// recently removed ones, and none without keys.
+    used_ids: BTreeSet<ReplicaId>,
 }
 
 impl Changes {
@@ -72,11 +78,12 @@ impl Changes {
     /// both know the same membership, the configuration's addresses and keys stand: they may be newer.
     pub(crate) fn begin(replica: &Replica, format: &Format, transport: &mut dyn Transport) -> Self {
         let (ends, configured) = (replica.epochs(), format.membership.epoch());
+        let used_ids = format.membership.members().map(|member| member.id).collect();
         if ends == (configured, configured) {
-            return Self { told: Some(ends), ..Self::default() };
+            return Self { told: Some(ends), used_ids, ..Self::default() };
         }
         transport.set_members(&replica.members());
-        Self::default()
+        Self { used_ids, ..Self::default() }
     }
 }
 
@@ -126,16 +133,12 @@ impl<W: Waiter> Driver<W> {
                 self.replica.reconfigure(change.clone(), now).map(|proposed| (proposed, None))
             }
             Ok(next) => {
-                let mut members = self.replica.members();
-                let known = |member: &&Member| !members.contains(member);
-                let new: Vec<_> = next.members().filter(known).cloned().collect();
-                members.retain(|member| new.iter().all(|new| new.id != member.id));
-                members.extend(new);
-                if self.leads
-                    && let Err(why) = self.transport.admits(&members)
-                {
-                    reply(answer, Err(ReconfigureError::Links(why)));
-                    return;
+                match self.vet(&next, now < until) {
+                    Verdict::Propose => {}
+                    Verdict::Wait => {
+                        return self.changes.busy.push((ChangeOrder { change, answer }, until));
+                    }
+                    Verdict::Refuse(error) => return reply(answer, Err(error)),
                 }
                 let proposed = self.replica.reconfigure(change.clone(), now);
                 proposed.map(|proposed| (proposed, Some(next)))
@@ -154,6 +157,39 @@ impl<W: Waiter> Driver<W> {
             }
             Err(error) => reply(answer, Err(ReconfigureError::Refused(error))),
         }
+    }
+
+    /// The leader's checks that need more than the replica knows: retired ids, links and keys.
+    fn vet(&self, next: &Membership, may_wait: bool) -> Verdict {
+        if self.replica.role() != Role::Leader {
+            // The replica refuses, and names the leader.
+            return Verdict::Propose;
+        }
+        let current = self.replica.membership();
+        let was_used = |id: &ReplicaId| {
+            self.changes.used_ids.contains(id) || current.former().iter().any(|left| left.id == *id)
+        };
+        let mut added = next.members().map(|member| member.id).filter(|id| !current.contains(*id));
+        if let Some(id) = added.find(was_used) {
+            let retired = Refused::Change(ChangeError::Retired(id));
+            return Verdict::Refuse(ReconfigureError::Refused(retired));
+        }
+        let mut members = self.replica.members();
+        let known = |member: &&Member| !members.contains(member);
+        let new: Vec<_> = next.members().filter(known).cloned().collect();
+        members.retain(|member| new.iter().all(|new| new.id != member.id));
+        members.extend(new);
+        if let Err(why) = self.transport.admits(&members) {
+            return Verdict::Refuse(ReconfigureError::Links(why));
+        }
+        let members: Vec<_> = next.members().cloned().collect();
+        let reach = Reach {
+            leader: self.id,
+            heard: self.replica.status().connected_peers,
+            linked: self.lives.keys().copied().collect(),
+            locked_out: self.transport.locked_out_by(&members),
+        };
+        reach.verdict(next, may_wait)
     }
 
     /// Sees that there are links to whoever is a member, and to nobody else; and that those who left are told
@@ -227,6 +263,7 @@ impl<W: Waiter> Driver<W> {
             tracing::info!(replica = %id, %in_force, %epoch, members, "the members changed");
         }
         self.transport.set_members(&members);
+        self.changes.used_ids.extend(members.iter().map(|member| member.id));
         self.changes.told = Some(ends);
         self.timer.published = None;
     }

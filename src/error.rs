@@ -213,7 +213,8 @@ impl std::error::Error for TransferError {
 pub enum ReconfigureError {
     /// The leader does not make it, and nothing has changed.
     Refused(paxos_core::output::ReconfigureError),
-    /// The transport could not link its members, for this reason; nothing has changed.
+    /// The transport could not link its members, or too few voters would keep a valid key. The text
+    /// gives the reason and the remedy; nothing has changed.
     Links(String),
     /// The leader changed, and something else was chosen in its place: it was not made, and never will be.
     Superseded,

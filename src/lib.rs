@@ -148,6 +148,7 @@ mod handover;
 mod histogram;
 mod journal;
 mod lanes;
+mod lockout;
 mod node;
 mod once;
 mod options;

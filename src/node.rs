@@ -185,7 +185,9 @@ impl<M: StateMachine> Node<M> {
     ///
     /// # Errors
     ///
-    /// Where this node does not lead, another change is under way, or what the change gives could not serve.
+    /// Where this node does not lead, another change is under way, or what the change gives could not serve:
+    /// the voters that are connected and keep a valid key must be a quorum. The id of a removed replica cannot be
+    /// added again.
     ///
     /// # Cancel safety
     ///

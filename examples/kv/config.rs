@@ -275,14 +275,15 @@ fn push_members(text: &mut String, membership: &Membership) {
         text.push_str(
             "\n# Everybody who votes, this replica included: the same list in every directory. `pin` is\n\
              # the SHA-256 of the public key; `address` is where the others reach the member. Changes\n\
-             # are made by paxosctl, and remembered in the log: this list stays as it is.\n",
+             # are made by paxosctl, and remembered in the log: the ids in this list stay as they\n\
+             # are. An address written here is tried as well as those in the log.\n",
         );
     } else {
         write!(
             text,
             "\n# The members when this replica came, and their number: changes since are in the log, and\n\
-             # this list stays as it is. `pin` is the SHA-256 of the public key; `address` is where the\n\
-             # others reach the member.\n\
+             # the ids in this list stay as they are. `pin` is the SHA-256 of the public key; `address`\n\
+             # is where the others reach the member, and is tried as well as those in the log.\n\
              epoch = {}\n",
             membership.epoch().number()
         )

@@ -421,6 +421,14 @@ pub trait Transport: Send {
         Ok(())
     }
 
+    /// The replicas that these members would lock out: this replica if the key it uses now would no
+    /// longer authenticate it, and each linked peer for which the same holds of the key it proved.
+    /// Asked before a membership change is proposed. A transport without keys returns none.
+    fn locked_out_by(&self, members: &[Member]) -> Vec<ReplicaId> {
+        let _ = members;
+        Vec::new()
+    }
+
     /// The most bytes of a frame that this end takes: a host that may have larger ones to send does
     /// not start. A peer may take less, and then says [`Sent::TooLarge`]. Unless an adapter says
     /// otherwise there is no bound.

@@ -8,7 +8,9 @@
 //!
 //! Source: decorrelated jitter, "Exponential Backoff And Jitter", M. Brooker.
 
+use core::future::poll_fn;
 use core::hash::{BuildHasher as _, Hasher as _};
+use core::task::Poll;
 use core::time::Duration;
 use std::collections::hash_map::RandomState;
 use std::net::SocketAddr;
@@ -35,6 +37,8 @@ use crate::wire::Code;
 
 /// How often failures to reach a peer are logged above debug level.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The head start of one address on the next (RFC 8305's Connection Attempt Delay).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The pauses between attempts.
 #[derive(Debug)]
@@ -198,35 +202,68 @@ pub(crate) async fn reach(
     first_that_answers(roster, replica, dial).await
 }
 
-/// Dials a replica's addresses, one after the other, until there is a connection.
+/// Dials a replica's addresses until there is a connection. Each gets a head start of
+/// [`ATTEMPT_DELAY`] on the next, so a stale address does not cost a whole handshake timeout.
 pub(crate) async fn first_that_answers<C, D: Future<Output = Result<C, Close>>>(
     roster: &SharedRoster,
     replica: ReplicaId,
     dial: impl Fn(SocketAddr) -> D,
 ) -> Result<C, Close> {
-    let roster = roster.current();
-    let mut last = Close::lost("the membership has no address for it");
-    for name in roster.addresses(replica) {
-        let addresses = match tokio::net::lookup_host(name.as_str()).await {
-            Ok(addresses) => addresses,
-            Err(error) => {
-                last = Close::lost(format!("address {name} cannot be resolved: {error}"));
-                continue;
+    let mut names = roster.dial_addresses(replica).into_iter();
+    let mut attempts = Vec::new();
+    let mut failure: Option<Close> = None;
+    loop {
+        attempts.extend(names.next().map(|name| Box::pin(dial_name(name, &dial))));
+        if attempts.is_empty() {
+            return Err(
+                failure.unwrap_or_else(|| Close::lost("the membership has no address for it"))
+            );
+        }
+        let finished = poll_fn(|cx| {
+            for (index, attempt) in attempts.iter_mut().enumerate() {
+                if let Poll::Ready(result) = attempt.as_mut().poll(cx) {
+                    return Poll::Ready((index, result));
+                }
             }
+            Poll::Pending
+        });
+        let Ok((index, result)) = timeout(ATTEMPT_DELAY, finished).await else { continue };
+        drop(attempts.remove(index));
+        let close = match result {
+            Ok(connection) => return Ok(connection),
+            Err(close) => close,
         };
-        for remote in addresses {
-            match dial(remote).await {
-                Ok(connection) => return Ok(connection),
-                Err(mut close) => {
-                    close.text = if *name == remote.to_string() {
-                        format!("{remote}: {}", close.text)
-                    } else {
-                        format!("{name} ({remote}): {}", close.text)
-                    };
-                    // A refusal says more than an address that did not answer.
-                    if close.is_refusal() || !last.is_refusal() {
-                        last = close;
-                    }
+        failure = Some(match failure {
+            None => close,
+            Some(earlier) => {
+                let text = format!("{}; {}", earlier.text, close.text);
+                // A refusal says more than an address that did not answer.
+                Close { text, ..if earlier.is_refusal() { earlier } else { close } }
+            }
+        });
+    }
+}
+
+/// Dials what one name resolves to, one socket address after the other.
+async fn dial_name<C, D: Future<Output = Result<C, Close>>>(
+    name: String,
+    dial: impl Fn(SocketAddr) -> D,
+) -> Result<C, Close> {
+    let addresses = tokio::net::lookup_host(name.as_str()).await;
+    let addresses = addresses
+        .map_err(|error| Close::lost(format!("address {name} cannot be resolved: {error}")))?;
+    let mut last = Close::lost(format!("address {name} resolves to nothing"));
+    for remote in addresses {
+        match dial(remote).await {
+            Ok(connection) => return Ok(connection),
+            Err(mut close) => {
+                close.text = if name == remote.to_string() {
+                    format!("{remote}: {}", close.text)
+                } else {
+                    format!("{name} ({remote}): {}", close.text)
+                };
+                if close.is_refusal() || !last.is_refusal() {
+                    last = close;
                 }
             }
         }

@@ -127,7 +127,12 @@ impl Roster {
         now: UnixTime,
     ) -> Result<ReplicaId, String> {
         match (self.owner_by_pin.get(pin), &self.authority) {
-            (Some(owner), _) => Ok(*owner),
+            (Some(owner), None) => Ok(*owner),
+            (Some(owner), Some(authority)) => {
+                // The pin decides. The authority records whether the key is valid without it too.
+                let _ = authority.judge(pin, chain, now, self.members());
+                Ok(*owner)
+            }
             (None, Some(authority)) => authority.judge(pin, chain, now, self.members()),
             (None, None) => Err(format!(
                 "its key {} is not pinned for any member; {WHEN_LET_IN}",
@@ -201,11 +206,26 @@ pub(crate) struct SharedRoster {
     form: Form,
     members: Arc<RwLock<Arc<Roster>>>,
     former: Arc<RwLock<Farewell>>,
+    /// The addresses that the transport was configured with. They outlive membership changes.
+    configured: Arc<BTreeMap<ReplicaId, Vec<String>>>,
 }
 
 impl SharedRoster {
     pub(crate) fn new(roster: Roster, form: Form) -> Self {
-        Self { form, members: Arc::new(RwLock::new(Arc::new(roster))), former: Arc::default() }
+        let configured = Arc::new(roster.addresses.clone());
+        let members = Arc::new(RwLock::new(Arc::new(roster)));
+        Self { form, members, former: Arc::default(), configured }
+    }
+
+    /// Where to dial a replica: its addresses in the membership, then the configured ones.
+    pub(crate) fn dial_addresses(&self, id: ReplicaId) -> Vec<String> {
+        let mut addresses = self.current().addresses(id).to_vec();
+        for address in self.configured.get(&id).into_iter().flatten() {
+            if !addresses.contains(address) {
+                addresses.push(address.clone());
+            }
+        }
+        addresses
     }
 
     pub(crate) fn current(&self) -> Arc<Roster> {

@@ -224,6 +224,21 @@ impl Transport for QuicTransport {
         Roster::of(members, roster.authority()).map(drop).map_err(|error| error.to_string())
     }
 
+    fn locked_out_by(&self, members: &[Member]) -> Vec<ReplicaId> {
+        let shared = &self.shared;
+        // An unusable list is reported by `admits`.
+        let Ok(roster) = Roster::of(members, shared.roster.current().authority()) else {
+            return Vec::new();
+        };
+        let peers = shared.peers.read().expect("no holder of this lock panics");
+        let proven =
+            peers.iter().filter_map(|(id, entry)| Some((*id, entry.peer.link().as_ref()?.pin?)));
+        let proven = proven.chain([(shared.replica, shared.identity.pin())]);
+        let invalid =
+            proven.filter(|(id, pin)| roster.contains(*id) && !roster.knows(*id, Some(pin)));
+        invalid.map(|(id, _)| id).collect()
+    }
+
     fn set_former(&mut self, former: &[Former], farewell: &Frame) {
         let header = wire::header(farewell.len() as u32, farewell.channel);
         let mut frame = header.to_vec();

@@ -52,6 +52,7 @@ mod faults;
 #[cfg(target_os = "linux")]
 mod hostile;
 mod identity;
+mod lockout;
 mod logging;
 mod machines;
 mod membership;

@@ -58,6 +58,8 @@ pub enum ChangeError {
     LastVoter(ReplicaId),
     /// What it gives is no membership, or would be none once the new voter has caught up.
     Membership(MembershipError),
+    /// The id belonged to a replica that was removed. A node refuses to add it again.
+    Retired(ReplicaId),
 }
 
 impl fmt::Display for ChangeError {
@@ -67,6 +69,11 @@ impl fmt::Display for ChangeError {
             Self::Already(id) => write!(f, "{id} is that already"),
             Self::LastVoter(id) => write!(f, "{id} is the last voter"),
             Self::Membership(error) => error.fmt(f),
+            Self::Retired(id) => write!(
+                f,
+                "{id} was removed from this cluster and its id cannot be used again: add the \
+                 replica under a new id, with an empty data directory"
+            ),
         }
     }
 }
@@ -75,7 +82,7 @@ impl std::error::Error for ChangeError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             Self::Membership(error) => Some(error),
-            Self::Unknown(_) | Self::Already(_) | Self::LastVoter(_) => None,
+            Self::Unknown(_) | Self::Already(_) | Self::LastVoter(_) | Self::Retired(_) => None,
         }
     }
 }

@@ -428,6 +428,33 @@ async fn an_authority_vouches_for_members_in_place_of_pins() {
     three.no_up().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dropping_a_pin_locks_out_only_a_key_that_the_authority_does_not_vouch_for() {
+    let office = Office::open();
+    let mut seats = [Seat::new(1), Seat::new(2)];
+    let cluster = support::format(id(1), &membership(vec![seats[0].member.clone()])).cluster;
+    let certified = office.identity(cluster, id(2), 4000);
+    seats[1].member.keys = vec![certified.pin()];
+    seats[1].identity = Some(certified);
+    let members = membership(seats.iter().map(|seat| seat.member.clone()).collect());
+    let mut hosts = seats.map(|mut seat| {
+        let authority = Authority::from_pem(cluster, &office.pem).unwrap();
+        Host::start(seat.options(&members).authority(authority), life(1))
+    });
+    hosts[0].up(2).await;
+    hosts[1].up(1).await;
+    let mut unpinned = members.voters().to_vec();
+    unpinned.iter_mut().for_each(|member| member.keys.clear());
+    // A pin overrides the authority, so the key of replica 2 would prove replica 1.
+    let mut misplaced = unpinned.clone();
+    misplaced[0].keys = members.members().map(|member| member.keys[0]).collect();
+    for host in &hosts {
+        assert_eq!(host.transport.locked_out_by(members.voters()), []);
+        assert_eq!(host.transport.locked_out_by(&unpinned), [id(1)]);
+        assert_eq!(host.transport.locked_out_by(&misplaced), [id(2)]);
+    }
+}
+
 #[test]
 fn certificates_that_do_not_fit_are_refused_by_name() {
     let office = Office::open();

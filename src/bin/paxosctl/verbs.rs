@@ -255,7 +255,8 @@ pub(crate) const VERBS: [Verb; 19] = [
         timeout: Duration::from_secs(30),
         summary: "has the others reach a member at another address, or by another key",
         more: "The leader's own socket must be among those given. What is left away stays as it was. To change a \
-               key, name the old and the new one first, then the new one alone.",
+               key, name the old and the new one first, restart the member with the new key, then name the new \
+               one alone. A change that leaves no quorum of voters with valid keys is refused.",
         examples: &["paxosctl move --replica 3 --address 10.0.1.3:7103 c"],
         run: change::relocate,
     },

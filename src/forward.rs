@@ -257,4 +257,16 @@ mod tests {
         assert_eq!(forwarder.answered(PEER, 3), Some('c'));
         assert_eq!(forwarder.unanswered(), 0);
     }
+
+    #[test]
+    fn same_round_each_leader_has_its_own_room_and_only_the_lower_one_is_deposed() {
+        let [low, high] = [2, 3].map(|leader| Ballot::new(1, ReplicaId::new(leader)));
+        let mut forwarder = Forwarder::new(1);
+        forwarder.sent(1, low, Time::ZERO, "low");
+        assert!(!forwarder.has_room(low) && forwarder.has_room(high));
+        forwarder.sent(2, high, Time::ZERO, "high");
+        forwarder.depose(high);
+        assert_eq!(forwarder.answered(low.leader(), 1), None);
+        assert_eq!(forwarder.answered(high.leader(), 2), Some("high"));
+    }
 }

@@ -73,4 +73,15 @@ mod tests {
         assert_eq!(succession.take_due(at(110)), Some(ballot(4)));
         assert_eq!(succession.take_due(at(200)), None);
     }
+
+    #[test]
+    fn same_round_only_the_higher_leader_deposes_the_other() {
+        let [low, high] = [2, 3].map(|leader| Ballot::new(1, ReplicaId::new(leader)));
+        for (first, second, verdict) in [(low, high, Some(high)), (high, low, None)] {
+            let mut succession = Succession::new(Duration::from_nanos(10));
+            succession.on_leader(first, at(0));
+            succession.on_leader(second, at(0));
+            assert_eq!(succession.take_due(at(10)), verdict);
+        }
+    }
 }

@@ -418,4 +418,18 @@ mod tests {
         waiters.fail_all(&ClientError::Unknown(Uncertainty::Stopped));
         assert_eq!((waiters.waiting(), waiters.answered.len()), (0, 3));
     }
+
+    #[test]
+    fn same_round_only_requests_given_to_the_lower_leader_become_unknown() {
+        let [low, high] = [2, 3].map(|id| Ballot::new(1, paxos_core::ids::ReplicaId::new(id)));
+        let log = Log::default();
+        let mut waiters = Waiters::new(Slot::ZERO, Numbering::new());
+        for (name, ballot) in [(1, low), (2, high)] {
+            waiters.register(name.into(), waiting(name..name + 1, &log, 10));
+            waiters.given(numbers(name.into(), 1), Some(ballot));
+        }
+        waiters.depose(high);
+        let unknown = ClientError::Unknown(Uncertainty::LeaderChanged);
+        assert_eq!(*log.lock().expect("one thread"), [(1, unknown)]);
+    }
 }

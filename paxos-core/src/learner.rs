@@ -251,4 +251,15 @@ pub(crate) mod tests {
         learner.abandon();
         assert_eq!(in_flight(&learner), (0, 0));
     }
+
+    #[test]
+    fn same_round_a_vote_for_another_leader_is_not_counted() {
+        let [one, two, three] = [1, 2, 3].map(ReplicaId::new);
+        let voters = Membership::voters_only([one, two, three]).expect("three voters");
+        let mut learner = Learner::recovered(Slot::ZERO, core::iter::empty());
+        learner.open(Slot::FIRST, Ballot::new(1, two), value(1));
+        let mut count = |leader| learner.count(one, Slot::FIRST, Ballot::new(1, leader), &voters);
+        assert!(matches!([count(one), count(three)], [Counted::Stale, Counted::Stale]));
+        assert!(matches!(count(two), Counted::New));
+    }
 }

@@ -417,3 +417,36 @@ impl Segments {
         &mut self.list[at as usize]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use paxos_core::ids::GroupId;
+
+    use super::*;
+
+    fn told(ballot: Ballot) -> Told {
+        Told { promised: Some(ballot), ..Told::default() }
+    }
+
+    #[test]
+    fn same_round_the_promise_to_the_higher_leader_is_kept_from_every_source() {
+        let [low, high] = [2, 3].map(|leader| Ballot::new(1, ReplicaId::new(leader)));
+        for ballots in [[low, high], [high, low]] {
+            let [mut written, mut heard, mut restored] = [(); 3].map(|()| Group::default());
+            for ballot in ballots {
+                written.promise(ballot);
+                heard.hear(told(ballot), &mut Segments::default());
+                let checkpoint = GroupCheckpoint {
+                    group: GroupId::default(),
+                    told: told(ballot),
+                    trimmed: Slot::ZERO,
+                    refused: None,
+                    peers: Vec::new(),
+                    governs: Vec::new(),
+                };
+                restored.restore(&checkpoint, &mut Segments::default());
+            }
+            assert_eq!([written.promised, heard.promised, restored.promised], [Some(high); 3]);
+        }
+    }
+}

@@ -138,3 +138,36 @@ fn r6_a_grant_binds_after_leases_were_turned_off() {
     assert_eq!([1399, 1400].map(|now| pacemaker.grant_lease(next, 1, at(now))), [false, true]);
     assert!(!pacemaker.withholds_from(PEER, at(1400)), "nothing new is granted");
 }
+
+/// Two ballots of one round.
+const LOW: Ballot = Ballot::new(1, PEER);
+const HIGH: Ballot = Ballot::new(1, THIRD);
+
+#[test]
+fn same_round_the_higher_leader_is_the_highest_ballot_in_either_order() {
+    for ballots in [[LOW, HIGH], [HIGH, LOW]] {
+        let mut pacemaker = start(&three());
+        for ballot in ballots {
+            let leads = Heartbeat { leader: Some(ballot), promised: Some(ballot), ..heartbeat(1) };
+            assert!(pacemaker.on_heartbeat(ballot.leader(), LIFE, &leads, at(0)));
+            pacemaker.withhold(ballot);
+            pacemaker.note_vote(PEER, ballot, Slot::new(if ballot == LOW { 2 } else { 1 }));
+        }
+        assert_eq!(pacemaker.seen(), Some(HIGH));
+        assert_eq!(pacemaker.withheld(), Some(HIGH));
+        assert_eq!(pacemaker.heard_leader(at(0)), Some(HIGH));
+        assert_eq!(pacemaker.vouches_for(at(0)), Some(HIGH));
+        assert_eq!(pacemaker.voted(PEER), Some((HIGH, Slot::FIRST)));
+    }
+}
+
+#[test]
+fn same_round_a_peer_that_follows_one_leader_does_not_support_the_other() {
+    let mut pacemaker = start(&three());
+    pacemaker.next_pulse(at(0));
+    let follows = Heartbeat { leader: Some(HIGH), promised: Some(HIGH), ..heartbeat(1) };
+    assert!(pacemaker.on_heartbeat(PEER, LIFE, &follows, at(0)));
+    assert!(pacemaker.says_promised(PEER, HIGH, at(0)));
+    assert!(!pacemaker.says_promised(PEER, LOW, at(0)));
+    assert!(pacemaker.denies(LOW, at(0)));
+}

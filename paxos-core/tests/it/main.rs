@@ -41,6 +41,7 @@ mod recovery;
 mod regressions;
 mod rejoin;
 mod salvage;
+mod same_round;
 mod samples;
 mod scripts;
 mod sessions;

@@ -20,6 +20,7 @@ mod inspect;
 mod later;
 mod memory;
 mod program;
+mod same_round;
 mod scripts;
 mod simulated;
 mod snapshot_crashes;

@@ -6,10 +6,6 @@
 
 #![allow(missing_docs, reason = "the macros of the harness make undocumented items")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
-#![allow(dead_code, reason = "the log's module is included whole, and this uses a part of it")]
-
-#[path = "../paxos-storage/src/layout.rs"]
-mod layout;
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -26,8 +22,7 @@ use paxos::core::value::{Batch, Command, Value};
 use paxos::{
     Ballot, ClusterId, Epoch, GroupId, Incarnation, LogClock, ReplicaId, RequestNumber, Slot,
 };
-
-use crate::layout::{Kind, RecordHead, Told, put_record, take_record};
+use paxos_storage::fuzzing::{put_record, record_payload};
 
 /// Commands in a batch, and bytes in each.
 const BATCHES: [(usize, usize); 4] = [(1, 16), (64, 16), (64, 1024), (1024, 128)];
@@ -90,31 +85,18 @@ fn messages(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, of: (usize, us
 }
 
 fn records(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, payload: &Bytes) {
-    let head = RecordHead {
-        kind: Kind::Accepted,
-        value_kind: 2,
-        epoch: 1,
-        lsn: 9,
-        synced_lsn: 8,
-        facts: 1,
-        group: 0,
-        slot: 7,
-        told: Told::default(),
-        previous: None,
-        boot: 1,
-    };
     let mut record = Vec::new();
-    put_record(&mut record, SALT, &head, payload);
+    put_record(&mut record, SALT, payload);
     group.throughput(Throughput::Bytes(record.len() as u64));
     let mut out = Vec::with_capacity(record.len());
     group.bench_function(BenchmarkId::new("value to record", name), |bencher| {
         bencher.iter(|| {
             out.clear();
-            put_record(&mut out, SALT, &head, black_box(payload))
+            put_record(&mut out, SALT, black_box(payload))
         });
     });
     group.bench_function(BenchmarkId::new("record to value", name), |bencher| {
-        bencher.iter(|| take_record(black_box(&record), SALT).unwrap().payload.len());
+        bencher.iter(|| record_payload(black_box(&record), SALT).unwrap().len());
     });
     group.bench_function(BenchmarkId::new("bound: a copy", name), |bencher| {
         bencher.iter(|| {

@@ -125,6 +125,9 @@ pub mod admin;
 pub mod backup;
 pub mod codec;
 pub mod error;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod machine;
 pub mod memory;
 pub mod metrics;

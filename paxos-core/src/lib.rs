@@ -74,6 +74,9 @@ pub mod config;
 pub mod durable;
 mod flow;
 pub mod founding;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod ids;
 mod learner;
 mod lives;

@@ -33,6 +33,9 @@
 //! drawn in docs/format.md, section "Disk".
 
 pub mod fs;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod index;
 pub mod inspect;
 mod layout;

@@ -38,6 +38,9 @@ mod dial;
 mod doors;
 mod endpoint;
 mod frames;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod greet;
 mod handshakes;
 mod identity;

@@ -31,6 +31,8 @@ mod resp;
 mod rng;
 mod shape;
 mod space;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 use std::fs;

@@ -25,6 +25,8 @@
 
 mod node;
 mod store;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 use std::collections::hash_map::RandomState;

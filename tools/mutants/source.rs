@@ -252,6 +252,7 @@ fn closing(tokens: &[Token], open: usize) -> usize {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
 
@@ -269,6 +270,7 @@ impl Stack {
     fn push(&mut self) { self.len += 1; }
 }
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     fn check() { assert!(self.len < MAX, "full"); }
 }"#;

@@ -6,10 +6,9 @@
 
 use bytes::Bytes;
 use paxos_core::codec::{self, DecodeError};
+use paxos_core::fuzzing::Input;
 use paxos_core::message::{Body, Echo, Message, PromiseEntry};
 use paxos_core::value::Value;
-
-use super::input::Input;
 
 /// The most room for items that one byte of input may lead to: the largest item in memory over the
 /// fewest bytes it is read from, twice that for a vector that grows, and some to spare.

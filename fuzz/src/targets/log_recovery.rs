@@ -15,6 +15,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use paxos_core::ballot::Ballot;
 use paxos_core::durable::Write;
+use paxos_core::fuzzing::Input;
 use paxos_core::ids::{
     ClientId, ClusterId, Epoch, GroupId, Incarnation, LogClock, ReplicaId, RequestNumber, Slot,
 };
@@ -24,11 +25,9 @@ use paxos_core::port::{Format, LoadRange, Recovered, Start, Storage, StorageErro
 use paxos_core::sim::Batches;
 use paxos_core::value::{Batch, Command, Value};
 use paxos_storage::fs::FileSystem;
+use paxos_storage::fuzzing::{SEGMENT_HEADER_LEN, claimed_len, segment_salt};
 use paxos_storage::sim::{SECTOR_LEN, SimFs};
 use paxos_storage::{MemoryStorage, SEGMENT_BYTES_MIN, Wal, WalOptions};
-
-use super::input::Input;
-use crate::layout::{self, SEGMENT_HEADER_LEN, SegmentHead};
 
 const DIR: &str = "/data";
 const GROUP: GroupId = GroupId::new(3);
@@ -301,15 +300,14 @@ fn seal(fs: &SimFs, path: &Path) {
         fs.replace(path, bytes);
         return;
     }
-    let Some((head, mut records)) = bytes.split_at_mut_checked(SEGMENT_HEADER_LEN as usize) else {
+    let Some((head, mut records)) = bytes.split_at_mut_checked(SEGMENT_HEADER_LEN) else {
         return;
     };
     seal_both(head);
-    let Ok(decoded) = SegmentHead::decode(head) else {
+    let Some(salt) = segment_salt(head) else {
         return;
     };
-    let salt = decoded.salt();
-    while let Some(len) = layout::claimed_len(records) {
+    while let Some(len) = claimed_len(records) {
         let Some((record, rest)) = records.split_at_mut_checked(len) else {
             break;
         };

@@ -1,19 +1,15 @@
-//! What each fuzz target does with its bytes, as plain functions.
+//! The list of fuzz targets. The fuzzer and `tests/corpora` run the same functions.
 //!
-//! Owns: the list of targets, and one module for each. The same functions are run by the fuzzer over
-//! what it invents and by tests/corpora over what it found, so that neither can drift from the other.
-//! Invariant: a target fails by a panic and by nothing else, and does the same for the same bytes.
+//! A target is deterministic and fails only by panicking. Targets for private decoders live in the
+//! hidden `fuzzing` module of their crate.
 
-mod client_frame;
 mod core_codec;
-mod host_frame;
-mod input;
 mod log_recovery;
-mod quic_wire;
 mod resp;
 mod schedule;
-mod snapshot_frame;
-mod tcp_wire;
+
+use paxos::fuzzing::{client_frame, host_frame, snapshot_frame};
+use paxos::quic::fuzzing as quic_wire;
 
 /// A target takes bytes that anybody may have sent, written or damaged.
 pub(crate) type Target = fn(&[u8]);
@@ -28,7 +24,7 @@ pub(crate) const ALL: [(&str, Target); 9] = [
     ("resp", resp::run),
     ("schedule", schedule::run),
     ("snapshot_frame", snapshot_frame::run),
-    ("tcp_wire", tcp_wire::run),
+    ("tcp_wire", quic_wire::tcp::run),
 ];
 
 /// The target of this name.

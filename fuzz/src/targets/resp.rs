@@ -4,8 +4,8 @@
 //! a request written in full is read back; no buffer grows beyond what was received.
 
 use bytes::Bytes;
+use paxos_core::fuzzing::Input;
 
-use super::input::Input;
 use crate::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX};
 use crate::resp::{Parser, ProtocolError, Reply, write_array_head};
 

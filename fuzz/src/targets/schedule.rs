@@ -6,13 +6,12 @@
 
 use core::time::Duration;
 
+use paxos_core::fuzzing::Input;
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::sim::{
     Ambush, Blow, Cue, Fact, Fault, Kind, Limits, Plan, Profile, Rule, Shape, Side, SimDisk,
     Target, Weather, run_plan_on,
 };
-
-use super::input::Input;
 
 /// More faults than this make a run slow, and say nothing that fewer do not.
 const FAULTS_MAX: usize = 24;

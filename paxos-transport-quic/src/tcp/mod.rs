@@ -8,6 +8,9 @@
 //! 3. A silent connection is noticed by records of life, and ends when its last holder drops it.
 
 pub(crate) mod client;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod meet;
 mod receive;
 mod record;

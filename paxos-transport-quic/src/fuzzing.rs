@@ -5,17 +5,20 @@
 //! out of it, and they are those that a straightforward reading of the whole finds.
 
 use bytes::Bytes;
-use paxos_core::port::Channel;
+use paxos_core::fuzzing::{Input, Seeds};
+use paxos_core::ids::{ClusterId, Incarnation, ReplicaId};
+use paxos_core::port::{Channel, Lane};
 use quinn::{ApplicationClose, ConnectionClose, ConnectionError, TransportErrorCode, VarInt};
 
-use super::input::Input;
 use crate::close::Close;
 use crate::frames::Assembler;
+pub use crate::tcp::fuzzing as tcp;
 use crate::wire::{self, Code, Greeting, HEADER_LEN, Hello, PRELUDE_LEN, WireError};
 
 type Frames = Vec<(Channel, Vec<u8>)>;
 
-pub(super) fn run(data: &[u8]) {
+/// Runs the target on one input.
+pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     match input.byte() % 4 {
         0 => handshake(input.rest(), Greeting::Hello),
@@ -135,5 +138,58 @@ fn close(data: &[u8]) {
         assert!(!close.text.contains(char::is_control), "a peer forges no line of a log");
         // Asked of every end that a peer makes.
         let _is_for_people = close.is_refusal();
+    }
+}
+
+/// The initial corpus.
+pub fn seeds() -> Seeds {
+    let hello = Hello {
+        versions: wire::SPOKEN,
+        replica: ReplicaId::new(2),
+        frame_max: 1 << 20,
+        features: 5,
+        cluster: ClusterId::new(0xc1),
+        incarnation: Incarnation::new(4, 9),
+    };
+    let greet = |form: u8, lane, greeting| {
+        [&[form][..], &wire::prelude(lane), &hello.encode(greeting)].concat()
+    };
+    // A largest frame of 2 KiB, pieces of 8 bytes; then frames of every channel, a large one and an
+    // empty one, one of a channel that may be skipped, and the beginning of another.
+    let mut stream = vec![2, 0, 8, 7];
+    let mut put = |header: &[u8], len| {
+        stream.extend_from_slice(header);
+        stream.extend_from_slice(&vec![b'x'; len]);
+    };
+    let lens = [(Channel::Core, 5), (Channel::Host, 1100), (Channel::Snapshot, 0)];
+    for (channel, len) in lens {
+        put(&wire::header(len, channel), len as usize);
+    }
+    put(&[3, 0, 0, 0, 0x7f, 1, 1, 0], 3);
+    put(&wire::header(9, Channel::Core), 4);
+    [
+        ("hello", greet(0, Lane::Control, Greeting::Hello)),
+        ("hello-ack", greet(1, Lane::Bulk, Greeting::Ack)),
+        ("frames", stream),
+        ("close", vec![3, 8, 0, 0, 0]),
+        (
+            "close-for-a-key",
+            [&[3, 46, 0, 0, 0][..], b"Other(PinRefused(\"not\npinned\"))"].concat(),
+        ),
+    ]
+    .map(|(name, bytes)| (name.to_owned(), bytes))
+    .into()
+}
+
+/// Panics unless the corpus holds a Hello and its acknowledgement.
+pub fn assert_complete(corpus: &[(String, Vec<u8>)]) {
+    for (form, greeting) in [(0, Greeting::Hello), (1, Greeting::Ack)] {
+        let at = 1 + PRELUDE_LEN;
+        let greets = |(_, input): &(String, Vec<u8>)| {
+            let header = input.get(at..).and_then(|rest| rest.first_chunk());
+            input[0] % 4 == form
+                && header.is_some_and(|header| Hello::body_len(*header, greeting).is_ok())
+        };
+        assert!(corpus.iter().any(greets), "{greeting:?}");
     }
 }

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use crate::examples::wait_for;
-use crate::load::{Load, Outcome, judge};
-use crate::router::{NODES, Router, Tally};
+use super::examples::wait_for;
+use super::load::{Load, Outcome, judge};
+use super::router::{NODES, Router, Tally};
 
 /// An episode lasts until so many requests have succeeded where they must, ...
 const SUCCESSES: usize = 60;

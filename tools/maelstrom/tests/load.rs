@@ -12,8 +12,8 @@ use paxos_core::sim::Rng;
 use paxos_core::sim::linear::{Budget, Failure, History, Specification, check};
 use serde_json::{Value, json};
 
-use crate::examples::PATIENCE;
-use crate::router::{Client, NODES, Router};
+use super::examples::PATIENCE;
+use super::router::{Client, NODES, Router};
 
 /// Clients of each node.
 const CLIENTS: u64 = 2;

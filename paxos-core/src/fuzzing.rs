@@ -1,50 +1,52 @@
-//! Choices out of a fuzzer's bytes.
-//!
-//! Owns: [`Input`]. Reads from the front and gives zeros after the end, so that every input means
-//! something and a longer one means what the shorter one did, and more.
+//! Helpers shared by the fuzz targets of all crates. Not part of the public API.
 
-/// What is left of the bytes.
+use std::collections::BTreeMap;
+
+/// The initial corpus of a fuzz target: inputs by name.
+pub type Seeds = BTreeMap<String, Vec<u8>>;
+
+/// Reads choices from a fuzzer's bytes. Yields zeros after the end, so every input is valid.
 #[derive(Debug)]
-pub(super) struct Input<'a>(&'a [u8]);
+pub struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
-    pub(super) const fn new(bytes: &'a [u8]) -> Self {
+    pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn byte(&mut self) -> u8 {
+    pub fn byte(&mut self) -> u8 {
         let [byte] = self.array();
         byte
     }
 
-    pub(super) fn u16(&mut self) -> u16 {
+    pub fn u16(&mut self) -> u16 {
         u16::from_le_bytes(self.array())
     }
 
     /// A number below `bound`, from one byte; 0 if `bound` is 0.
-    pub(super) fn below(&mut self, bound: usize) -> usize {
+    pub fn below(&mut self, bound: usize) -> usize {
         usize::from(self.byte()).checked_rem(bound).unwrap_or_default()
     }
 
     /// A number below `bound`, from three bytes; 0 if `bound` is 0.
-    pub(super) fn place(&mut self, bound: usize) -> usize {
+    pub fn place(&mut self, bound: usize) -> usize {
         let [a, b, c] = self.array();
         (u32::from_le_bytes([a, b, c, 0]) as usize).checked_rem(bound).unwrap_or_default()
     }
 
     /// Up to `len` bytes.
-    pub(super) fn take(&mut self, len: usize) -> &'a [u8] {
+    pub fn take(&mut self, len: usize) -> &'a [u8] {
         let (taken, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;
         taken
     }
 
     /// Everything that is left.
-    pub(super) fn rest(&mut self) -> &'a [u8] {
+    pub fn rest(&mut self) -> &'a [u8] {
         self.take(usize::MAX)
     }
 

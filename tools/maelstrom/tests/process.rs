@@ -7,7 +7,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 
-use crate::examples::{built, wait_for};
+use super::examples::{built, wait_for};
 
 /// The program.
 fn binary() -> &'static Path {

@@ -3,10 +3,15 @@
 //! The first byte says which: an opening; records as they come; or records whose checksums are made right, as a
 //! hostile peer would. What the records carry, the Hello included, is as over QUIC: `quic_wire`.
 
-use super::input::Input;
-use crate::record::{self, BODY_MAX, HEADER_LEN, Kind, Opening};
+use paxos_core::fuzzing::{Input, Seeds};
+use paxos_core::ids::ReplicaId;
+use paxos_core::port::Lane;
 
-pub(super) fn run(data: &[u8]) {
+use super::record::{self, BODY_MAX, HEADER_LEN, Kind, Opening};
+use crate::wire;
+
+/// Runs the target on one input.
+pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     match input.byte() % 3 {
         0 => opening(input.rest()),
@@ -56,4 +61,17 @@ fn records(mut rest: &[u8]) {
         }
         rest = after;
     }
+}
+
+/// The initial corpus.
+pub fn seeds() -> Seeds {
+    let opening = Opening { lane: Lane::Log, sought: ReplicaId::new(2), token: 1 << 100 };
+    let close = record::close(wire::Code::Cluster, "of another\ncluster");
+    [
+        ("opening", [&[0][..], &opening.encode()].concat()),
+        ("records", [vec![1], record::data(b"a vote"), record::alive(), close].concat()),
+        ("signed", b"\x02\x01\0\0\0x\x06\0\x02\0\x08\0\0\0\xff\n".to_vec()),
+    ]
+    .map(|(name, bytes)| (name.to_owned(), bytes))
+    .into()
 }

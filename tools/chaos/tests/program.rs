@@ -7,10 +7,10 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::examples::built;
+use super::examples::built;
+use super::teeth::sound_history;
 use crate::guard::{DIR_PREFIX, servers};
 use crate::history;
-use crate::teeth::sound_history;
 
 /// How long anything may take before it counts as never.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,0 +1,67 @@
+//! Frames between hosts: src/frame.rs.
+//!
+//! What decodes must encode to the same bytes, and must be refused in any other group.
+
+use bytes::Bytes;
+use paxos_core::ballot::Ballot;
+use paxos_core::fuzzing::Seeds;
+use paxos_core::ids::{ClientId, GroupId, Incarnation, LogClock, ReplicaId, RequestNumber, Slot};
+use paxos_core::value::{Batch, Command, Level};
+
+use crate::frame::{self, HostFrame, Refusal};
+use crate::machine::StateDigest;
+
+const GROUP: GroupId = GroupId::new(0);
+
+/// Runs the target on one input.
+pub fn run(data: &[u8]) {
+    let bytes = Bytes::copy_from_slice(data);
+    let Some(decoded) = frame::decode(GROUP, bytes.clone()) else {
+        return;
+    };
+    assert_eq!(frame::encode(GROUP, &decoded).concat(), data, "it is written as it was read");
+    assert_eq!(frame::decode(GroupId::new(1), bytes.clone()), None, "it is for one group");
+    assert_eq!(frame::decode(GROUP, bytes.slice(1..)), None, "nothing may be missing");
+    let longer = Bytes::from([data, &[0]].concat());
+    assert_eq!(frame::decode(GROUP, longer), None, "nothing may follow");
+}
+
+/// The initial corpus.
+pub fn seeds() -> Seeds {
+    let origin = Incarnation::new(3, 0xdead_beef);
+    let command =
+        |len| Command::apply(ClientId::new(9), RequestNumber::new(4), Bytes::from(vec![7; len]));
+    let batch = Batch::new(LogClock::default(), vec![command(9), command(0)]);
+    let target = Incarnation::new(1, 2);
+    let (slot, ballot) = (Slot::new(12), Ballot::new(5, ReplicaId::new(2)));
+    let known = Level { library: 3, machine: 1 << 20 };
+    let frames = [
+        ("forward", HostFrame::Forward { origin, target, sequence: 77, batch }),
+        ("taken", HostFrame::Taken { origin, sequence: u64::MAX, slot, ballot }),
+        ("refused", HostFrame::Refused { origin, sequence: 1, reason: Refusal::StorageFull }),
+        ("ask-point", HostFrame::AskPoint { origin, sequence: 5 }),
+        ("point", HostFrame::Point { origin, sequence: 5, slot }),
+        ("no-point", HostFrame::NoPoint { origin, sequence: 6 }),
+        ("mark", HostFrame::Mark { origin, slot, digest: StateDigest(1 << 99), asks: true }),
+        ("announce", HostFrame::Announce { origin, features: 1, known, asks: true }),
+    ];
+    let encode = |frame| frame::encode(GroupId::new(0), frame).concat();
+    frames.iter().map(|(name, frame)| ((*name).to_owned(), encode(frame))).collect()
+}
+
+/// Panics unless the corpus holds a frame of each kind.
+pub fn assert_complete(corpus: &[(String, Vec<u8>)]) {
+    let frames: Vec<_> = corpus
+        .iter()
+        .cloned()
+        .filter_map(|(_, input)| frame::decode(GroupId::new(0), input.into()))
+        .collect();
+    assert!(frames.iter().any(|frame| matches!(frame, HostFrame::Forward { .. })));
+    assert!(frames.iter().any(|frame| matches!(frame, HostFrame::Taken { .. })));
+    assert!(frames.iter().any(|frame| matches!(frame, HostFrame::Refused { .. })));
+    assert!(frames.iter().any(|frame| matches!(frame, HostFrame::AskPoint { .. })));
+    assert!(frames.iter().any(|frame| matches!(frame, HostFrame::Point { .. })));
+    assert!(frames.iter().any(|frame| matches!(frame, HostFrame::NoPoint { .. })));
+    assert!(frames.iter().any(|frame| matches!(frame, HostFrame::Mark { .. })));
+    assert!(frames.iter().any(|frame| matches!(frame, HostFrame::Announce { .. })));
+}

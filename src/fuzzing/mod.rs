@@ -1,0 +1,7 @@
+//! Fuzz targets for the private decoders of this crate, run by `fuzz/` and `tests/corpora`.
+//!
+//! Not part of the public API.
+
+pub mod client_frame;
+pub mod host_frame;
+pub mod snapshot_frame;

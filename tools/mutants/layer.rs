@@ -199,7 +199,7 @@ const SLOW: [&str; 11] = [
 /// What a layer runs.
 pub(crate) enum Work {
     Compiler,
-    Example { name: &'static str, release: bool, words: Vec<String> },
+    Example { package: &'static str, name: &'static str, release: bool, words: Vec<String> },
     Tests(Tests),
 }
 
@@ -227,7 +227,12 @@ impl Layer {
             Self::SeedsNode => {
                 let count = (seeds / NODE_SHARE).max(1).to_string();
                 let words = ["--depth", "node", "--seeds", &count].map(str::to_owned).to_vec();
-                return Work::Example { name: "simulate", release: false, words };
+                return Work::Example {
+                    package: "multi-paxos",
+                    name: "simulate",
+                    release: false,
+                    words,
+                };
             }
             Self::Storms => return storms("core", seeds * MANY),
             Self::StormsNode => return storms("node", seeds),
@@ -256,6 +261,7 @@ impl Layer {
 fn storms(depth: &str, seeds: u64) -> Work {
     let words = format!("--profile storm --leases 500 --depth {depth} --seeds {seeds}");
     Work::Example {
+        package: "multi-paxos",
         name: "simulate",
         release: true,
         words: words.split(' ').map(str::to_owned).collect(),
@@ -267,7 +273,7 @@ fn world(name: &str, states_max: Option<u64>) -> Work {
     let cut = states_max.map(|states| ["--states-max".to_owned(), states.to_string()]);
     let words =
         ["--world".to_owned(), name.to_owned()].into_iter().chain(cut.into_iter().flatten());
-    Work::Example { name: "model", release: true, words: words.collect() }
+    Work::Example { package: "paxos-model", name: "model", release: true, words: words.collect() }
 }
 
 impl Tests {

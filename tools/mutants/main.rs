@@ -154,7 +154,7 @@ fn main() -> ExitCode {
 
 /// Returns whether every chosen mutant was caught.
 fn run(arguments: &Arguments) -> Result<bool, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tools/mutants");
     let files = scratch::list_files(root)?;
     let sources = Sources::read(root, &files)?;
     let mut all = catalogue::read_all(root, &sources)?;

@@ -104,8 +104,8 @@ impl Workshop {
     pub(crate) fn build(&self, layer: Layer) -> Result<Built, String> {
         match layer.work(0) {
             Work::Compiler => Ok(Built(Vec::new())),
-            Work::Example { name, release, .. } => {
-                let mut words = vec!["build", "--locked", "-p", "multi-paxos", "--example", name];
+            Work::Example { package, name, release, .. } => {
+                let mut words = vec!["build", "--locked", "-p", package, "--example", name];
                 words.extend(release.then_some("--release"));
                 self.succeed(&words)?;
                 let folder = if release { "release" } else { "debug" };

@@ -8,6 +8,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc as std_mpsc;
 use std::time::{Duration, Instant};
 
@@ -104,7 +105,17 @@ pub(crate) enum Journal {
     /// Called at once, by the node's task.
     Inline(Desk),
     /// Behind a queue, which a thread works off, or a simulator in its place.
-    Queue(std_mpsc::Sender<Job>),
+    Queue { jobs: std_mpsc::Sender<Job>, _shutdown: ShutdownFlag },
+}
+
+/// Sets the flag of [`Storage::watch_shutdown`] when dropped.
+#[derive(Default)]
+pub(crate) struct ShutdownFlag(Arc<AtomicBool>);
+
+impl Drop for ShutdownFlag {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 /// The storage, and what is counted of it.
@@ -121,6 +132,12 @@ fn weigh(storage: &dyn Storage, groups: &[Recovered]) -> Vec<(Slot, u64)> {
 }
 
 impl Journal {
+    /// A journal whose jobs the simulator takes from this queue.
+    #[cfg(feature = "sim")]
+    pub(crate) fn queue(jobs: std_mpsc::Sender<Job>) -> Self {
+        Self::Queue { jobs, _shutdown: ShutdownFlag::default() }
+    }
+
     /// Recovers the storage and gives it its place. What the thread does is sent to `done`.
     pub(crate) async fn start(
         mut storage: Box<dyn Storage>,
@@ -140,9 +157,12 @@ impl Journal {
                 let (jobs, queue) = std_mpsc::channel();
                 let (first, recovered) = oneshot::channel();
                 let (ended, end) = oneshot::channel();
+                let shutdown = ShutdownFlag::default();
+                let flag = Arc::clone(&shutdown.0);
                 let body = move || {
                     let result = storage.recover(nonce);
                     let result = result.map(|groups| {
+                        storage.watch_shutdown(flag);
                         let weights = weigh(storage.as_ref(), &groups);
                         (groups, storage.snapshots(), weights)
                     });
@@ -164,7 +184,7 @@ impl Journal {
                         StartError::Thread(std::io::Error::other("it panicked in recovery"))
                     })?
                     .map_err(StartError::Storage)?;
-                let journal = Self::Queue(jobs);
+                let journal = Self::Queue { jobs, _shutdown: shutdown };
                 Ok(Found { journal, groups, snapshots, weights, end: Some(end) })
             }
         }
@@ -178,7 +198,7 @@ impl Journal {
                     done.push(desk.work(job));
                 }
             }
-            Self::Queue(queue) => {
+            Self::Queue { jobs: queue, .. } => {
                 for job in jobs.drain(..) {
                     // A thread that is gone has said why through its own channel.
                     let _ = queue.send(job);

@@ -230,8 +230,7 @@ fn run() -> Outcome<()> {
         let numbers = number(0)?..number(u64::MAX)?;
         return serve(&PathBuf::from(dir), sync, numbers);
     }
-    let dir = env::temp_dir().join(format!("paxos-durable-app-{}", process::id()));
-    fs::create_dir(&dir)?;
+    let dir = tempfile::Builder::new().prefix("paxos-durable-app-").tempdir()?.keep();
     let outcome = trial(&dir);
     if outcome.is_ok() {
         fs::remove_dir_all(&dir)?;

@@ -1,7 +1,7 @@
 //! Lays out the directory of a replica that is to join a cluster.
 //!
 //! Owns: what `kv join` asks, writes and prints. Invariants: nothing that is there is touched; the directory
-//! appears whole under its name or not at all; the cluster is asked and not changed.
+//! cannot be served before it is complete; the cluster is asked and not changed.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use paxos::admin::{Answer, MembersReport, Request};
 use paxos::core::codec::decode_membership;
-use paxos::quic::Identity;
 use paxos::{Change, Format, KeyPin, Member, Membership};
 
 use crate::cli::Newcomer;
-use crate::setup::{KEY_FILE, cannot, clients_of, fresh, listen_of, unfinished_name, write_home};
+use crate::setup::{cannot, clients_of, generate_key, listen_of, stage, write_home};
 
 /// A node that is asked answers within this time, or is taken for one that does not run.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -40,23 +39,11 @@ pub(crate) fn join(newcomer: &Newcomer) -> Result<Laid, String> {
         return Err("the members are elsewhere: say with --listen HOST:PORT where they are to reach this replica".to_owned());
     }
     let listen = listen(newcomer);
-    fresh(dir)?;
+    let staged = stage(dir)?;
     let report = members(of)?;
     let known = membership(&report)?;
-    let unfinished = unfinished_name(dir)?;
-    fs::create_dir(&unfinished).map_err(|error| cannot("create", dir, &error))?;
-    let laid = lay_out(newcomer, &report, &known, &unfinished).and_then(|pin| {
-        fs::rename(&unfinished, dir).map_err(|error| cannot("create", dir, &error))?;
-        Ok(pin)
-    });
-    let pin = match laid {
-        Ok(pin) => pin,
-        Err(error) => {
-            // The first error is the one to report.
-            let _removed = fs::remove_dir_all(&unfinished);
-            return Err(error);
-        }
-    };
+    let pin = lay_out(newcomer, &report, &known, staged.path())?;
+    staged.commit().map_err(|error| cannot("create", dir, &error))?;
     let pin = pin.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
     let verb = replaces.map_or("add".to_owned(), |old| format!("replace --old {}", old.number()));
     let order = format!(
@@ -77,9 +64,7 @@ fn lay_out(
     let Newcomer { replica, base_port, clients, replaces, .. } = newcomer;
     let own = clients_of(replica.number(), *base_port);
     let (clients, listen) = (clients.as_deref().unwrap_or(&own), listen(newcomer));
-    let identity =
-        Identity::load_or_generate(home.join(KEY_FILE)).map_err(|error| error.to_string())?;
-    let pin = identity.pin();
+    let pin = generate_key(home)?;
     if known.contains(*replica) || known.former().iter().any(|left| left.id == *replica) {
         return Err(format!(
             "{replica} is a member, or was one: choose an id that no replica of this cluster ever had"

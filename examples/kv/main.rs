@@ -35,6 +35,7 @@ use std::process::ExitCode;
 
 use futures::future::{join_all, select_all};
 use paxos::backup::Backup;
+use paxos::storage::StagedDir;
 use paxos::{Format, MemoryNetwork, ReplicaId, StopReason};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -170,7 +171,7 @@ fn begins_with(backup: &Backup) -> String {
 fn demo_settings(data: &Path, base_port: Option<u16>) -> Result<Vec<Settings>, String> {
     const REPLICAS: u16 = 3;
     let known = data.join("1").join(config::FILE);
-    if !data.exists() {
+    if StagedDir::is_vacant(data).map_err(|error| setup::cannot("read", data, &error))? {
         setup::init_on_free_ports(data, REPLICAS, cli::base_port_or_default(base_port))?;
     } else if !known.exists() {
         return Err(format!(

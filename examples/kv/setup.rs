@@ -1,29 +1,29 @@
 //! Lays out the directories of a new cluster.
 //!
-//! Owns: what `kv init` and `kv adopt` write. Invariants: nothing that is there is touched; a layout appears whole
-//! under its name or not at all.
+//! Owns: what `kv init` and `kv adopt` write. Invariants: nothing that is there is touched; a replica's directory
+//! cannot be served before it is complete.
 //!
 //! The log is formatted here, and only opened later: a replica whose log is gone may have
 //! forgotten votes, and is not started as if it were new.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{IpAddr, TcpListener, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::path::Path;
 use std::time::Duration;
 
 use paxos::backup::Backup;
 use paxos::quic::{Carrier, Identity};
-use paxos::storage::Wal;
 use paxos::storage::inspect::Inspection;
-use paxos::{ClusterId, Consistency, Format, GroupId, Member, ReplicaId};
+use paxos::storage::{StagedDir, Wal, private};
+use paxos::{ClusterId, Consistency, Format, GroupId, KeyPin, Member, ReplicaId};
 
 use crate::cli::{LOOPBACK, SnapshotPace};
 use crate::config::{self, FILE, Settings};
 use crate::replica::wal_options;
 
-pub(crate) const KEY_FILE: &str = "key.pem";
+const KEY_FILE: &str = "key.pem";
 const DATA_DIR: &str = "data";
 /// The peers' ports begin so far above the clients'.
 const PEER_PORTS: u16 = 100;
@@ -57,31 +57,28 @@ fn init_if(
     plan: Plan<'_>,
     ready: impl FnOnce() -> Result<(), String>,
 ) -> Result<(), String> {
-    fresh(dir)?;
-    let unfinished = unfinished_name(dir)?;
-    let failed = |error: io::Error| match dir.parent() {
+    let staged = stage(dir)?;
+    lay_out(staged.path(), plan)?;
+    ready()?;
+    staged.commit().map_err(|error| cannot("create", dir, &error))
+}
+
+/// Starts to fill a directory that is missing or empty.
+pub(crate) fn stage(dir: &Path) -> Result<StagedDir, String> {
+    StagedDir::begin(dir).map_err(|error| match dir.parent() {
         Some(parent) if error.kind() == io::ErrorKind::NotFound => {
             format!("cannot create {}: create {} first", dir.display(), parent.display())
         }
         _ => cannot("create", dir, &error),
-    };
-    fs::create_dir(&unfinished).map_err(failed)?;
-    let laid_out = lay_out(&unfinished, plan)
-        .and_then(|()| ready())
-        .and_then(|()| fs::rename(&unfinished, dir).map_err(|error| cannot("create", dir, &error)));
-    if laid_out.is_err() {
-        // The first error is the one to report.
-        let _removed = fs::remove_dir_all(&unfinished);
-    }
-    laid_out
+    })
 }
 
-/// Nothing is laid out where something is.
-pub(crate) fn fresh(dir: &Path) -> Result<(), String> {
-    if fs::symlink_metadata(dir).is_ok() {
-        return Err(format!("{} exists already: nothing was changed", dir.display()));
-    }
-    Ok(())
+/// Generates the key of a replica in its directory, and returns its pin.
+pub(crate) fn generate_key(home: &Path) -> Result<KeyPin, String> {
+    let path = home.join(KEY_FILE);
+    let identity = Identity::load_or_generate(&path).map_err(|error| error.to_string())?;
+    private::inherit_owner(&path).map_err(|error| cannot("set the owner of", &path, &error))?;
+    Ok(identity.pin())
 }
 
 /// Binds what a replica will bind, for a moment.
@@ -107,10 +104,8 @@ fn lay_out(dir: &Path, plan: Plan<'_>) -> Result<(), String> {
     let mut cluster = 0;
     for (id, host) in (1..).zip(hosts) {
         let home = dir.join(id.to_string());
-        fs::create_dir(&home).map_err(|error| cannot("create", &home, &error))?;
-        let identity =
-            Identity::load_or_generate(home.join(KEY_FILE)).map_err(|error| error.to_string())?;
-        let pin = identity.pin();
+        private::create_dir(&home).map_err(|error| cannot("create", &home, &error))?;
+        let pin = generate_key(&home)?;
         // The keys are drawn at random, so what is made of their hashes is as unique as they are.
         let half = pin.first_chunk().expect("a pin has 32 bytes");
         cluster ^= u128::from_le_bytes(*half).rotate_left(u32::from(id));
@@ -166,7 +161,9 @@ pub(crate) fn write_home(
         trace_out: None,
         admin: None,
     };
-    fs::write(&settings.file, settings.text(DATA_DIR, KEY_FILE))
+    let text = settings.text(DATA_DIR, KEY_FILE);
+    private::create_file(&settings.file)
+        .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
         .map_err(|error| cannot("write", &settings.file, &error))?;
     Wal::format(&settings.data, &settings.format, wal_options()).map_err(|error| error.to_string())
 }
@@ -193,15 +190,28 @@ pub(crate) fn adopt(dir: &Path) -> Result<Settings, String> {
     };
     let text = Settings { format: format.clone(), ..settings.clone() };
     let text = text.text(&named(&settings.data)?, &named(&settings.key)?);
-    let unfinished = settings.file.with_extension("toml.unfinished");
-    let written = File::create(&unfinished).and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&unfinished, &settings.file)?;
-        File::open(dir)?.sync_all()
-    });
-    written.map_err(|error| cannot("write", &settings.file, &error))?;
+    replace_file(dir, &settings.file, &text)
+        .map_err(|error| cannot("write", &settings.file, &error))?;
     Ok(Settings { format, ..settings })
+}
+
+/// Replaces a file in `dir` atomically, keeping its owner and mode.
+fn replace_file(dir: &Path, path: &Path, text: &str) -> io::Result<()> {
+    let (old, unfinished) = (fs::metadata(path)?, path.with_extension("toml.unfinished"));
+    if fs::symlink_metadata(&unfinished).is_ok() {
+        fs::remove_file(&unfinished)?;
+    }
+    let mut file = private::create_file(&unfinished)?;
+    match fchown(&file, Some(old.uid()), Some(old.gid())) {
+        // Only root can give a file away. The mode still applies.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+        changed => changed?,
+    }
+    file.set_permissions(fs::Permissions::from_mode(old.mode() & 0o777))?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&unfinished, path)?;
+    File::open(dir)?.sync_all()
 }
 
 /// Where clients of a replica connect that is laid out with the others.
@@ -216,16 +226,6 @@ pub(crate) fn listen_of(id: u16, base_port: u16) -> String {
 
 const fn peers_port(id: u16, base_port: u16) -> u16 {
     base_port + PEER_PORTS + id
-}
-
-/// A name beside the directory, so that it can be renamed.
-pub(crate) fn unfinished_name(dir: &Path) -> Result<PathBuf, String> {
-    let name =
-        dir.file_name().ok_or_else(|| format!("{} is no name for a directory", dir.display()))?;
-    let mut unfinished = OsString::from(".");
-    unfinished.push(name);
-    unfinished.push(format!(".unfinished-{}", std::process::id()));
-    Ok(dir.with_file_name(unfinished))
 }
 
 pub(crate) fn cannot(what: &str, path: &Path, error: &io::Error) -> String {

@@ -11,6 +11,8 @@ use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 
@@ -190,6 +192,11 @@ pub trait Storage: Send {
 
     /// Whether calls wait for a device.
     fn blocking(&self) -> Blocking;
+
+    /// Gives the storage a flag that the node sets when it shuts down. A storage whose calls can wait
+    /// indefinitely (for a free file descriptor, say) fails them once the flags of all its nodes are
+    /// set. Called after [`Storage::recover`]. The default ignores the flag.
+    fn watch_shutdown(&mut self, _flag: Arc<AtomicBool>) {}
 
     /// Where snapshots are kept, beside the log. Called after [`Storage::recover`], once for each group that
     /// a node serves from it. A storage

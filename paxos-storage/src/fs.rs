@@ -7,11 +7,16 @@
 //! Source: what POSIX, ext4 and XFS promise of `fdatasync` and of directories.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
+
+use rustix::io::Errno;
+
+use crate::meta::META;
+use crate::private;
 
 /// A directory tree with explicit durability. Cheap to clone.
 pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
@@ -42,7 +47,8 @@ pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
     /// Removes a file's name.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable.
+    /// Makes the names in a directory durable. `EMFILE` or `ENFILE` must mean that no fsync was
+    /// attempted, because the log retries after those.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
     /// Takes the lock on a path, creating the file if it is missing; `None` if somebody has it.
@@ -62,6 +68,17 @@ pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
 
     /// Runs a job beside the caller where the platform has threads to spare, else at once.
     fn background(&self, job: Box<dyn FnOnce() + Send>);
+
+    /// Whether open files take descriptors of this process. If so, the log keeps some in reserve.
+    fn uses_descriptors(&self) -> bool {
+        false
+    }
+
+    /// Removes other users' access to a directory and the files in it. Not an error if the
+    /// directory is missing. The default does nothing.
+    fn make_private(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// An open file: read and written at offsets.
@@ -184,8 +201,18 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Whether the process (`EMFILE`) or the system (`ENFILE`) has no file descriptor left.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// Keeps a failed write or fsync from being retried, whichever error number a file system gave it.
+pub(crate) fn final_error(error: io::Error) -> io::Error {
+    if is_out_of_descriptors(&error) { io::Error::other(error) } else { error }
+}
+
 /// The file system of the operating system. Network file systems are not supported: their locks
-/// and their sync calls promise less.
+/// and their sync calls promise less. Modes and owners are those of [`crate::private`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFs;
 
@@ -206,12 +233,40 @@ impl RealLock {
     }
 }
 
+/// Opens a lock file, and creates it if it is missing.
+fn open_lock_file(path: &Path) -> io::Result<File> {
+    let open = || match OpenOptions::new().read(true).write(true).open(path) {
+        // Another user's tool created it. Read access is enough to lock it.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => File::open(path),
+        opened => opened,
+    };
+    match open() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        opened => return opened,
+    }
+    let file = match private::create_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return open(),
+        created => created?,
+    };
+    let owner = file.metadata()?.uid();
+    if fs::metadata(path.with_file_name(META)).is_ok_and(|meta| meta.uid() != owner) {
+        // It could not be given to the log's owner, who must still be able to open it. It is empty.
+        file.set_permissions(Permissions::from_mode(0o644))?;
+    }
+    Ok(file)
+}
+
 impl FileSystem for RealFs {
     type File = File;
     type Lock = RealLock;
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        let missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
+        let missing: Vec<_> = path.ancestors().take_while(missing).collect();
+        missing.into_iter().rev().try_for_each(|dir| match private::create_dir(dir) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => Ok(()),
+            created => created,
+        })
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -228,11 +283,13 @@ impl FileSystem for RealFs {
     }
 
     fn open(&self, path: &Path) -> io::Result<File> {
+        // It may be a temporary file or a spare segment that was created with a wider mode.
+        private::restrict(path)?;
         OpenOptions::new().read(true).write(true).open(path)
     }
 
     fn create(&self, path: &Path) -> io::Result<File> {
-        OpenOptions::new().read(true).write(true).create_new(true).open(path)
+        private::create_file(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -244,12 +301,15 @@ impl FileSystem for RealFs {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        File::open(path)?.sync_all().map_err(final_error)
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<RealLock>> {
-        let file =
-            OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let file = open_lock_file(path)?;
+        let log = fs::metadata(path.with_file_name(META));
+        if log.is_ok_and(|log| file.metadata().is_ok_and(|lock| lock.uid() == log.uid())) {
+            private::restrict(path)?;
+        }
         RealLock::take(file)
     }
 
@@ -283,6 +343,19 @@ impl FileSystem for RealFs {
         // A job that no thread can be had for is lost with the failed call; it reports through a
         // channel, whose other end notices.
         let _ = std::thread::Builder::new().name("paxos-wal-spare".to_owned()).spawn(job);
+    }
+
+    fn uses_descriptors(&self) -> bool {
+        true
+    }
+
+    fn make_private(&self, dir: &Path) -> io::Result<()> {
+        if !dir.try_exists()? {
+            return Ok(());
+        }
+        private::restrict(dir)?;
+        let files = self.list(dir)?.into_iter().map(|name| dir.join(name));
+        files.filter(|path| path.is_file()).try_for_each(|path| private::restrict(&path))
     }
 }
 

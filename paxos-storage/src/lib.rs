@@ -32,6 +32,13 @@
 //! Patterns of Distributed Systems: Write-Ahead Log, Segmented Log, Low-Water Mark. The bytes are
 //! drawn in docs/format.md, section "Disk".
 
+#[cfg(not(unix))]
+compile_error!(
+    "paxos-storage (the feature `wal` of multi-paxos) needs a Unix file system, and only Linux is \
+     supported: build for Linux, or turn off default features and provide your own `Storage`"
+);
+
+mod descriptors;
 pub mod fs;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -43,6 +50,7 @@ mod log;
 mod memory;
 mod meta;
 mod places;
+pub mod private;
 mod replay;
 #[cfg(feature = "ctl")]
 pub mod report;
@@ -52,6 +60,7 @@ mod shared;
 pub mod sim;
 mod snapshots;
 mod spare;
+mod staging;
 mod verdict;
 mod wal;
 mod writer;
@@ -59,4 +68,5 @@ mod writer;
 pub use memory::MemoryStorage;
 pub use shared::{GroupLog, SharedLog};
 pub use snapshots::{SNAPSHOT_BLOCK_BYTES_MAX, SNAPSHOT_BLOCK_BYTES_MIN};
+pub use staging::StagedDir;
 pub use wal::{SEGMENT_BYTES_MIN, SPARES_MAX, Wal, WalOptions};

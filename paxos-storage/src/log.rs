@@ -22,7 +22,7 @@ use paxos_core::message::Origin;
 use paxos_core::port::{LoadRange, Loaded, Room, StorageError};
 use paxos_core::value::Value;
 
-use crate::fs::{FileSystem, LogFile, is_full, read_up_to, sync, write_all};
+use crate::fs::{FileSystem, LogFile, is_full, is_out_of_descriptors, read_up_to, sync, write_all};
 use crate::index::{Group, Segments};
 use crate::layout::{
     Checkpoint, End, HeadError, Joint, Kind, Owner, RECORD_HEADER_LEN, Record, RecordHead,
@@ -94,6 +94,8 @@ fn advice(error: &io::Error) -> &'static str {
     use io::ErrorKind as Is;
     if is_full(error) {
         " (free some space, or raise the quota, then start the replica again)"
+    } else if is_out_of_descriptors(error) {
+        " (raise the limit on open files, `ulimit -n`, then start the replica again)"
     } else if matches!(error.kind(), Is::PermissionDenied | Is::ReadOnlyFilesystem) {
         " (let the replica's user read and write there, then start it again)"
     } else if matches!(error.kind(), Is::NotFound | Is::NotADirectory) {

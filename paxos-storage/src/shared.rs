@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use paxos_core::durable::{Durable, WriteBatch};
@@ -237,6 +238,12 @@ impl Storage for GroupLog {
 
     fn blocking(&self) -> Blocking {
         self.desk.blocking
+    }
+
+    fn watch_shutdown(&mut self, flag: Arc<AtomicBool>) {
+        if let Ok(mut shared) = self.desk.shared() {
+            shared.storage.watch_shutdown(flag);
+        }
     }
 
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {

@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
-use crate::fs::{FileSystem, LogFile, is_full, sync, write_all};
+use crate::fs::{
+    FileSystem, LogFile, final_error, is_full, is_out_of_descriptors, sync, write_all,
+};
 use crate::wal::WalOptions;
 
 /// Zeros are written in pieces of this size.
@@ -230,6 +232,8 @@ impl<F: FileSystem> Spares<F> {
                 self.full = true;
                 Ok(())
             }
+            // The job could not wait, because the log was starting. The next call tries again.
+            Err(error) if is_out_of_descriptors(&error) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -293,7 +297,7 @@ fn make<F: FileSystem>(
         Err(error) => {
             // What was taken of a full disk is given back; the first error is the one to report.
             let _ = fs.remove(&temporary);
-            Err(error)
+            Err(final_error(error))
         }
     }
 }

@@ -6,8 +6,10 @@
 //! proved and nothing is read.
 //! Source: Write-Ahead Log; docs/format.md, section "Disk".
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use paxos_core::durable::{Durable, WriteBatch};
@@ -17,10 +19,12 @@ use paxos_core::port::{
     Blocking, Format, LoadRange, Loaded, Recovered, Room, SnapshotStore, Storage, StorageError,
 };
 
+use crate::descriptors::{RetryFs, WaitPermit};
 use crate::fs::{FileSystem, RealFs, is_full};
 use crate::layout::Owner;
 use crate::log::{Log, corrupt, failed};
 use crate::meta::{Founded, META, META_TMP, Meta, MetaError};
+use crate::private::parent_of;
 use crate::replay;
 use crate::snapshots::{
     self, Place, SNAPSHOT_BLOCK_BYTES_MAX, SNAPSHOT_BLOCK_BYTES_MIN, SNAPSHOTS_DIR, Snapshots,
@@ -40,6 +44,8 @@ const LOCK: &str = "LOCK";
 const LOCK_ATTEMPTS: usize = 5;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const LOG_DIR: &str = "wal";
+/// Created by `mkfs` at the root of a volume. It does not count as content, and is never read.
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// How a log uses its disk. May differ from one start to the next.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -57,7 +63,7 @@ pub struct WalOptions {
     pub recycled_bytes_max: u64,
     /// Whether segments are filled with zeros before use. Makes each sync cheaper, and makes a
     /// full disk known before a record meets it; without it a full disk is final when a record
-    /// does. Of no use on file systems that write copies. Default yes.
+    /// does. Reserves nothing on a copy-on-write file system (Btrfs, ZFS). Default yes.
     pub prewrite: bool,
     /// The length of the blocks that images of snapshots are cut into, each with a checksum: a
     /// multiple of 512 from 512 ([`SNAPSHOT_BLOCK_BYTES_MIN`]) to 4 MiB
@@ -148,9 +154,12 @@ impl WalOptions {
 ///
 /// Every call waits for the disk. A directory on a network file system is not supported: its lock
 /// and its sync promise less.
+///
+/// Files are private to their owner ([`crate::private`]). Running out of file descriptors does not
+/// fail a recovered log: it uses 16 that the process keeps in reserve, then waits for one.
 #[derive(Debug)]
 pub struct Wal<F: FileSystem = RealFs> {
-    fs: F,
+    fs: RetryFs<F>,
     dir: PathBuf,
     options: WalOptions,
     meta: Meta,
@@ -164,7 +173,12 @@ pub struct Wal<F: FileSystem = RealFs> {
 enum Life<F: FileSystem> {
     /// Not recovered yet.
     Before,
-    Running(Box<Log<F>>, Snapshots<F>),
+    Running {
+        /// Declared first: dropping the log joins a thread that may be waiting for a descriptor.
+        _permit: WaitPermit,
+        log: Box<Log<RetryFs<F>>>,
+        snapshots: Snapshots<RetryFs<F>>,
+    },
     /// Something failed.
     Poisoned,
 }
@@ -172,8 +186,8 @@ enum Life<F: FileSystem> {
 impl Wal {
     /// Makes an empty or missing directory the log of a replica.
     ///
-    /// Fails with [`StorageError::AlreadyFormatted`] if anything is in it. Nothing is formatted
-    /// unless this returns without an error, and then durably.
+    /// Fails with [`StorageError::AlreadyFormatted`] if anything but `lost+found` is in it. Nothing is
+    /// formatted unless this returns without an error, and then durably.
     pub fn format(
         dir: impl AsRef<Path>,
         format: &Format,
@@ -270,7 +284,7 @@ impl<F: FileSystem> Wal<F> {
     ) -> Result<Self, StorageError> {
         check_format(dir, &meta, format)?;
         Ok(Self {
-            fs,
+            fs: RetryFs::new(fs),
             dir: dir.to_owned(),
             options,
             meta,
@@ -323,13 +337,17 @@ impl<F: FileSystem> Wal<F> {
     ) -> Result<Self, StorageError> {
         let log_dir = dir.join(LOG_DIR);
         for name in fs.list(dir).map_err(failed("cannot list", dir))? {
-            if ![LOCK, META_TMP, LOG_DIR].contains(&name.as_str()) {
+            if ![LOCK, META_TMP, LOG_DIR, LOST_AND_FOUND].contains(&name.as_str()) {
                 return Err(StorageError::AlreadyFormatted { path: dir.to_owned() });
             }
         }
         look_for_orphans(&fs, dir)?;
         // Somebody who was interrupted may have made the directory.
-        sync_name(&fs, dir)?;
+        match sync_name(&fs, dir) {
+            // Not in a parent that is closed to this user or read-only, as that of a volume can be.
+            Err(StorageError::Io { source, .. }) if is_off_limits(source.kind()) => {}
+            synced => synced?,
+        }
         fs.create_dir(&log_dir).map_err(failed("cannot create", &log_dir))?;
         clear_first_attempt(&fs, dir, &log_dir)?;
         let meta = Meta::formatted(format);
@@ -344,9 +362,12 @@ impl<F: FileSystem> Wal<F> {
         let log_dir = self.dir.join(LOG_DIR);
         // A process that died may have left names that are not durable; what is counted on must be.
         self.fs.sync_dir(&log_dir).map_err(failed("cannot sync", &log_dir))?;
+        let snapshots_dir = self.dir.join(SNAPSHOTS_DIR);
+        for dir in [&log_dir, &snapshots_dir] {
+            self.fs.make_private(dir).map_err(failed("cannot restrict access to", dir))?;
+        }
         let found = replay::read(&self.fs, &log_dir, &self.meta)?;
         let owner = self.meta.owner();
-        let snapshots_dir = self.dir.join(SNAPSHOTS_DIR);
         let stock = snapshots::read(&self.fs, &snapshots_dir, owner, &found.trimmed())?;
         let life = match self.meta.last {
             None => Incarnation::first(nonce),
@@ -369,14 +390,15 @@ impl<F: FileSystem> Wal<F> {
             group.snapshot = stock[&group.format.group].newest().cloned();
         }
         let place = Place {
-            fs: self.fs.clone(),
+            fs: self.fs.for_snapshots(),
             root: self.dir.clone(),
             owner,
             block_bytes: self.options.snapshot_block_bytes,
             compress: self.options.compress_snapshots,
             lock: Arc::clone(&self.lock),
         };
-        Ok((Life::Running(Box::new(log), Snapshots::begin(place, stock)?), recovered))
+        let (log, snapshots) = (Box::new(log), Snapshots::begin(place, stock)?);
+        Ok((Life::Running { _permit: self.fs.permit_waiting(), log, snapshots }, recovered))
     }
 
     /// Makes durable that a segment, whose name is durable, must be there from here on. Comes before
@@ -403,10 +425,10 @@ impl<F: FileSystem> Wal<F> {
         kept.map_err(failed("cannot keep room for META in", &self.dir))
     }
 
-    fn running(&mut self) -> Result<&mut Log<F>, StorageError> {
+    fn running(&mut self) -> Result<&mut Log<RetryFs<F>>, StorageError> {
         match &mut self.life {
             Life::Before => panic!("a storage is recovered before anything else"),
-            Life::Running(log, _) => Ok(log),
+            Life::Running { log, .. } => Ok(log),
             Life::Poisoned => Err(StorageError::Poisoned),
         }
     }
@@ -423,7 +445,7 @@ impl<F: FileSystem> Storage for Wal<F> {
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
         match self.life {
             Life::Before => {}
-            Life::Running(..) => panic!("a storage is recovered once"),
+            Life::Running { .. } => panic!("a storage is recovered once"),
             Life::Poisoned => return Err(StorageError::Poisoned),
         }
         let begun = self.begin_life(nonce);
@@ -451,14 +473,14 @@ impl<F: FileSystem> Storage for Wal<F> {
     /// again; a trim that frees one does as well.
     fn room(&self) -> Room {
         match &self.life {
-            Life::Running(log, _) => log.room(),
+            Life::Running { log, .. } => log.room(),
             Life::Before | Life::Poisoned => Room::Ample,
         }
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
         match &self.life {
-            Life::Running(log, _) => log.bytes(group, step),
+            Life::Running { log, .. } => log.bytes(group, step),
             Life::Before | Life::Poisoned => Vec::new(),
         }
     }
@@ -467,12 +489,16 @@ impl<F: FileSystem> Storage for Wal<F> {
         Blocking::Device
     }
 
+    fn watch_shutdown(&mut self, flag: Arc<AtomicBool>) {
+        self.fs.watch_shutdown(flag);
+    }
+
     /// They go on where the log failed, and the log goes on where they do. The directory stays
     /// locked until all of what this returned is gone.
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
         match &self.life {
             Life::Before => panic!("a storage is recovered before anything else"),
-            Life::Running(_, snapshots) => Some(Box::new(snapshots.clone())),
+            Life::Running { snapshots, .. } => Some(Box::new(snapshots.clone())),
             Life::Poisoned => None,
         }
     }
@@ -490,9 +516,10 @@ fn make_dir<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
     sync_name(fs, dir)
 }
 
-fn parent_of(dir: &Path) -> &Path {
-    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    parent.unwrap_or_else(|| Path::new("."))
+/// Whether a directory refused to be opened or synced. Read-only images answer `EINVAL`.
+fn is_off_limits(kind: ErrorKind) -> bool {
+    use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+    matches!(kind, PermissionDenied | ReadOnlyFilesystem | InvalidInput)
 }
 
 /// Makes the name of a directory durable.

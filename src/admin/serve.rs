@@ -28,6 +28,8 @@ use crate::node::Node;
 const READ_BYTES: usize = 1024;
 /// How long to wait when the system has no room for another connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Minimum time between two warnings about that.
+const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// How much, and how long, is still read of a connection that ends, so that its last answer is not lost
 /// with what was not read.
 const DRAIN_BYTES_MAX: usize = 64 << 10;
@@ -85,6 +87,7 @@ impl<M: StateMachine> Node<M> {
 /// Takes connections for ever. They end with this task.
 async fn take_connections(listener: UnixListener, desk: Arc<Desk>, options: AdminOptions) {
     let mut connections = JoinSet::new();
+    let mut warned: Option<Instant> = None;
     loop {
         let accepted = tokio::select! {
             // What has ended first, so that it is not counted.
@@ -104,7 +107,11 @@ async fn take_connections(listener: UnixListener, desk: Arc<Desk>, options: Admi
             }
             Ok((stream, _)) => refuse(&stream),
             Err(error) => {
-                tracing::warn!(replica = %desk.replica(), %error, "cannot take an admin connection");
+                if warned.is_none_or(|at| at.elapsed() >= ACCEPT_WARNING_INTERVAL) {
+                    warned = Some(Instant::now());
+                    let replica = desk.replica();
+                    tracing::warn!(%replica, %error, "cannot accept an admin connection; retrying");
+                }
                 sleep(ACCEPT_PAUSE).await;
             }
         }

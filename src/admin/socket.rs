@@ -22,6 +22,8 @@ use crate::admin::options::AdminError;
 
 /// The longest path of a socket, in bytes, that every Unix takes.
 pub(crate) const PATH_BYTES_MAX: usize = 103;
+/// The name of the socket inside its private directory.
+const TEMPORARY_NAME: &str = "s";
 
 /// A socket that is listened on. Dropping it removes its file.
 #[derive(Debug)]
@@ -36,16 +38,10 @@ impl Socket {
     pub(crate) async fn bind(path: &Path) -> Result<(Self, UnixListener), AdminError> {
         replaceable(path).await?;
         let failed = |error| AdminError::Socket { path: path.to_owned(), error };
-        let nursery = nursery(path);
-        let cradle = nursery.join("s");
-        let bytes = cradle.as_os_str().len().max(path.as_os_str().len());
-        if bytes > PATH_BYTES_MAX {
-            return Err(AdminError::PathTooLong { path: path.to_owned() });
-        }
-        fs::DirBuilder::new().mode(0o700).create(&nursery).map_err(failed)?;
-        let bound = bind_within(&cradle, path);
+        let private = create_private_dir(path)?;
+        let bound = bind_within(&private.join(TEMPORARY_NAME), path);
         // The first error is the one to report.
-        let _removed = fs::remove_dir_all(&nursery);
+        let _removed = fs::remove_dir_all(&private);
         let (listener, file) = bound.map_err(failed)?;
         // Made first, so that the file is removed if what follows fails.
         let socket = Self { path: path.to_owned(), file };
@@ -68,19 +64,33 @@ impl Drop for Socket {
     }
 }
 
-fn bind_within(cradle: &Path, path: &Path) -> io::Result<(Unmanaged, (u64, u64))> {
-    let listener = Unmanaged::bind(cradle)?;
-    fs::set_permissions(cradle, fs::Permissions::from_mode(0o600))?;
-    let file = fs::symlink_metadata(cradle)?;
-    fs::rename(cradle, path)?;
+fn bind_within(temporary: &Path, path: &Path) -> io::Result<(Unmanaged, (u64, u64))> {
+    let listener = Unmanaged::bind(temporary)?;
+    fs::set_permissions(temporary, fs::Permissions::from_mode(0o600))?;
+    let file = fs::symlink_metadata(temporary)?;
+    fs::rename(temporary, path)?;
     Ok((listener, (file.dev(), file.ino())))
 }
 
-/// A directory beside the file that nobody else has.
-fn nursery(path: &Path) -> PathBuf {
+/// Creates a directory of mode 0700 beside the socket.
+///
+/// Process ids repeat in containers, so a name may be taken by a crashed process or by a live one
+/// that shares the volume. Such names are skipped.
+fn create_private_dir(path: &Path) -> Result<PathBuf, AdminError> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-    path.with_file_name(format!(".{process}-{number}"))
+    loop {
+        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let dir = path.with_file_name(format!(".{process}-{number}"));
+        let bytes = dir.join(TEMPORARY_NAME).as_os_str().len().max(path.as_os_str().len());
+        if bytes > PATH_BYTES_MAX {
+            return Err(AdminError::PathTooLong { path: path.to_owned() });
+        }
+        match fs::DirBuilder::new().mode(0o700).create(&dir) {
+            Ok(()) => return Ok(dir),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(AdminError::Socket { path: path.to_owned(), error }),
+        }
+    }
 }
 
 /// Whether there is nothing in the way, or a socket that nobody listens on.

@@ -79,23 +79,7 @@ impl Writer {
             return Err(BackupError::Exists { path: path.to_owned() });
         }
         let unfinished = unfinished(path)?;
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(false);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let opened = options.open(&unfinished);
-        let file = opened.map_err(failed("cannot create", &unfinished))?;
-        // Somebody else may be at it, who was thought to have given up. Where there are no locks nobody can tell.
-        let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        if fs::symlink_metadata(path).is_ok() {
-            return Err(BackupError::Exists { path: path.to_owned() });
-        }
-        if is_taken || fs::symlink_metadata(&unfinished).is_err() {
-            let busy =
-                io::Error::new(io::ErrorKind::ResourceBusy, "a backup is being written there");
-            return Err(failed("cannot create", &unfinished)(busy));
-        }
-        file.set_len(0).map_err(failed("cannot create", &unfinished))?;
+        let file = create_locked(&unfinished).map_err(failed("cannot create", &unfinished))?;
         let info =
             BackupInfo { origin, snapshot: None, values: 0, last: Slot::ZERO, file_bytes: 0 };
         let mut writer = Self {
@@ -106,10 +90,20 @@ impl Writer {
             image_bytes: 0,
             check: 0,
         };
+        // Another writer may have finished since the first check.
+        if fs::symlink_metadata(path).is_ok() {
+            return Err(BackupError::Exists { path: path.to_owned() });
+        }
         let head = encode_head(origin);
         writer.check = u128::from_le_bytes(*head.last_chunk().expect("a head ends with its check"));
         writer.put(&head)?;
         Ok(writer)
+    }
+
+    /// The name of the file until it is finished.
+    #[cfg(feature = "wal")]
+    pub(crate) fn unfinished_path(&self) -> &Path {
+        &self.unfinished
     }
 
     /// Writes the end, and gives the file its name. Durable when it returns.
@@ -119,11 +113,13 @@ impl Writer {
         let file = out.into_inner().map_err(io::IntoInnerError::into_error);
         let synced = file.and_then(|file| file.sync_all().map(|()| file));
         // Locked until it has its name.
-        let _file = synced.map_err(failed("cannot write", &self.unfinished))?;
+        let file = synced.map_err(failed("cannot write", &self.unfinished))?;
         if fs::symlink_metadata(&self.path).is_ok() {
             return Err(BackupError::Exists { path: self.path.clone() });
         }
         fs::rename(&self.unfinished, &self.path).map_err(failed("cannot name", &self.path))?;
+        // Frees a descriptor for the directory.
+        drop(file);
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new("."));
         let synced = File::open(parent).and_then(|parent| parent.sync_all());
@@ -153,7 +149,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Gone already where it got its name; what cannot be removed is written over by the next attempt.
+        // Gone already where it got its name; what cannot be removed is removed by the next attempt.
         let _removed = fs::remove_file(&self.unfinished);
     }
 }
@@ -187,6 +183,38 @@ impl Sink for Writer {
         self.info.last = slot;
         Ok(())
     }
+}
+
+/// Creates and locks a private file. A leftover of that name is removed rather than reused: it may
+/// have a wider mode, another owner, or be a link.
+fn create_locked(path: &Path) -> io::Result<File> {
+    if let Ok(leftover) = fs::symlink_metadata(path) {
+        let _lock = leftover.is_file().then(|| lock(File::open(path)?, path)).transpose()?;
+        fs::remove_file(path)?;
+    }
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    lock(options.open(path)?, path)
+}
+
+/// Fails if another writer has locked the file, or has replaced it at `path`.
+fn lock(file: File, path: &Path) -> io::Result<File> {
+    // A file system without locks cannot tell.
+    let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    let named = fs::symlink_metadata(path);
+    #[cfg(unix)]
+    let named = {
+        use std::os::unix::fs::MetadataExt as _;
+        let inode = file.metadata()?.ino();
+        named.ok().filter(|named| named.ino() == inode).ok_or(())
+    };
+    if is_taken || named.is_err() {
+        let why = "a backup is being written there";
+        return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
+    }
+    Ok(file)
 }
 
 /// A name beside the file's own.

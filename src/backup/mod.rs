@@ -10,6 +10,8 @@
 
 pub(crate) mod file;
 mod found;
+#[cfg(feature = "wal")]
+mod in_place;
 pub(crate) mod live;
 #[cfg(feature = "wal")]
 mod recover;
@@ -280,7 +282,7 @@ impl Backup {
     ///
     /// The storage has lived when this returns: drop it, and open the directory again to start its node. After
     /// an error the directory is to be thrown away, and so it is where the process ends before this
-    /// returns: format it under a name that is not its own, and rename it at the end, as `kv init` does.
+    /// returns: format it in a `storage::StagedDir` and commit that at the end, as `kv init` does.
     pub fn found(&self, storage: &mut impl Storage) -> Result<Founded, BackupError> {
         found::found(storage, self.info.origin.cluster, |sink| {
             let info = Self::pour(&self.path, sink)?;

@@ -9,14 +9,14 @@
 //! after it was cut short gets to its end.
 //!
 //! The steps: DIR.recovering is made and is durable; DIR becomes DIR.of-cluster-ID; DIR.recovering becomes DIR.
+//! Where DIR cannot be renamed, `in_place` swaps its contents instead.
 //! Source: protocol.md §17, rule B6; hashicorp/raft's `RecoverCluster` and etcd's `--force-new-cluster`, which
 //! go on under the old name.
 
 use core::fmt;
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::hash::{BuildHasher, RandomState};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use paxos_core::ballot::Ballot;
@@ -25,12 +25,13 @@ use paxos_core::ids::{ClusterId, Epoch, Incarnation, ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::port::{Format, Recovered, StorageError};
 use paxos_core::quorum::QuorumRule;
+use paxos_storage::fs::{FileSystem as _, RealFs};
 use paxos_storage::inspect::Inspection;
-use paxos_storage::{Wal, WalOptions};
+use paxos_storage::{Wal, WalOptions, private};
 
 use super::found::{Founded, found};
 use super::stopped::{Extent, pour};
-use super::{BackupError, failed};
+use super::{BackupError, failed, in_place};
 use crate::snapshot::SnapshotInfo;
 
 /// Why nothing was recovered, or not to the end.
@@ -39,7 +40,7 @@ use crate::snapshot::SnapshotInfo;
 pub enum RecoveryError {
     /// An earlier one was cut short before its last step: [`Recovery::resume`] ends it.
     Unfinished {
-        /// The directory, which does not exist at the moment.
+        /// The directory, which is missing or incomplete at the moment.
         dir: PathBuf,
     },
     /// The path has no name that others could be made of.
@@ -120,21 +121,23 @@ impl Names {
     }
 
     fn sync(&self) -> Result<(), BackupError> {
-        let synced = File::open(&self.parent).and_then(|parent| parent.sync_all());
-        synced.map_err(failed("cannot sync", &self.parent))
+        in_place::sync_dir(&self.parent)
     }
 
-    /// A directory that a file system is mounted on keeps its name: better said before everything was copied.
-    fn check_movable(&self) -> Result<(), BackupError> {
-        let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev());
-        let why = match (device(&self.dir), device(&self.parent)) {
-            (Ok(own), Ok(other)) if own != other => std::io::Error::other(
-                "a file system is mounted on it: mount that elsewhere, and name a directory within it",
-            ),
-            (Ok(_), Ok(_)) => return Ok(()),
-            (Err(error), _) | (_, Err(error)) => error,
-        };
-        Err(failed("cannot rename", &self.dir)(why))
+    /// Creates the empty directory for the new log, and returns whether it is beside the old one.
+    ///
+    /// It is created inside, where it gets the log's owner, and then moved out. That fails exactly
+    /// where the old directory cannot be renamed: on a mount point, or in a parent that is not writable.
+    fn stage(&self) -> Result<bool, BackupError> {
+        let inside = in_place::staging(&self.dir);
+        for leftover in [&self.recovering, &inside] {
+            if fs::symlink_metadata(leftover).is_ok() {
+                // It never had its name, so nobody counts on it.
+                fs::remove_dir_all(leftover).map_err(failed("cannot remove", leftover))?;
+            }
+        }
+        private::create_dir(&inside).map_err(failed("cannot create", &inside))?;
+        Ok(fs::rename(&inside, &self.recovering).is_ok())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), BackupError> {
@@ -194,7 +197,7 @@ pub struct SurveyFacts {
 /// Fails with [`RecoveryError::Unfinished`] where [`Recovery::resume`] is to be called.
 pub fn survey(dir: impl AsRef<Path>) -> Result<Survey, RecoveryError> {
     let names = Names::of(dir.as_ref())?;
-    if names.is_unfinished() {
+    if names.is_unfinished() || in_place::is_unfinished(&names.dir) {
         return Err(RecoveryError::Unfinished { dir: names.dir });
     }
     let mut inspection = Inspection::open(&names.dir)?;
@@ -330,33 +333,39 @@ impl Survey {
 
     /// Makes the directory the one of a new cluster, in which this replica alone votes, at the same addresses
     /// and with the same keys, and which begins with what the survivor has. The old directory is kept beside it,
-    /// so there must be space for both. Waits for the disk.
+    /// or inside it if it is a mount point or its parent is not writable, so there must be space for both. The
+    /// new directory belongs to the owner of the old one, also when root calls this. Waits for the disk.
     ///
     /// Run again after it failed or was cut short at whatever point it gets to its end, under yet another id.
     pub fn recover(mut self, options: WalOptions) -> Result<Recovery, RecoveryError> {
         let names = self.names.clone();
         let old = self.found.cluster;
-        let kept = names.aside(old);
-        if kept.exists() {
-            return Err(BackupError::Exists { path: kept }.into());
-        }
-        names.check_movable()?;
-        if names.recovering.exists() {
-            // It never had its name, so nobody counts on it.
-            let removed = fs::remove_dir_all(&names.recovering);
-            removed.map_err(failed("cannot remove", &names.recovering))?;
-        }
         let membership = self.alone()?;
+        let (kept_beside, kept_inside) = (names.aside(old), in_place::kept(&names.dir, old));
+        if let Some(taken) = [&kept_beside, &kept_inside].into_iter().find(|kept| kept.exists()) {
+            return Err(BackupError::Exists { path: taken.clone() }.into());
+        }
+        let is_beside = names.stage()?;
+        let (staging, kept) = if is_beside {
+            (names.recovering.clone(), kept_beside)
+        } else {
+            in_place::check_movable(&names.dir)?;
+            (in_place::staging(&names.dir), kept_inside)
+        };
         let (group, replica) = (self.recovered.format.group, self.found.replica);
         let format = Format { cluster: fresh_cluster(), group, replica, membership };
-        let mut wal = Wal::format(&names.recovering, &format, options)?;
+        let mut wal = Wal::format(&staging, &format, options)?;
         let (inspection, recovered) = (&mut self.inspection, &self.recovered);
         let founded =
             found(&mut wal, old, |sink| pour(inspection, recovered, Extent::Survivor, sink))?;
         drop(wal);
-        names.sync()?;
-        names.rename(&names.dir, &kept)?;
-        names.rename(&names.recovering, &names.dir)?;
+        if is_beside {
+            names.sync()?;
+            names.rename(&names.dir, &kept)?;
+            names.rename(&names.recovering, &names.dir)?;
+        } else {
+            in_place::replace(&names.dir, &kept)?;
+        }
         Ok(Recovery {
             dir: names.dir,
             kept: Some(kept),
@@ -400,6 +409,9 @@ impl Recovery {
     /// Ends a recovery of this directory that was cut short before its last step. None if there is no such.
     pub fn resume(dir: impl AsRef<Path>) -> Result<Option<Self>, RecoveryError> {
         let names = Names::of(dir.as_ref())?;
+        if in_place::is_unfinished(&names.dir) {
+            return Self::resume_in_place(names.dir).map(Some);
+        }
         if !names.is_unfinished() {
             return Ok(None);
         }
@@ -409,6 +421,21 @@ impl Recovery {
         drop(inspection);
         Ok(Some(Self { dir: names.dir, kept: None, cluster, founded: None }))
     }
+
+    fn resume_in_place(dir: PathBuf) -> Result<Self, RecoveryError> {
+        let path = dir.join("LOCK");
+        let Some(lock) = RealFs.try_lock(&path).map_err(failed("cannot lock", &path))? else {
+            let holder = RealFs.lock_holder(&path);
+            return Err(StorageError::AlreadyOpen { path: dir, holder }.into());
+        };
+        // The previous holder of the lock may have finished.
+        if in_place::is_unfinished(&dir) {
+            in_place::finish(&dir)?;
+        }
+        drop(lock);
+        let cluster = Inspection::open(&dir)?.format().cluster;
+        Ok(Self { dir, kept: None, cluster, founded: None })
+    }
 }
 
 /// An id that no cluster ever had.
@@ -416,23 +443,4 @@ fn fresh_cluster() -> ClusterId {
     // Each has keys of its own, drawn from the system.
     let half = |number: u64| u128::from(RandomState::new().hash_one(number));
     ClusterId::new(half(0) << 64 | half(1))
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-
-    use super::*;
-
-    /// It was copied as a whole, and could not be given its name then.
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn a_mount_point_is_refused_before_anything_is_copied() {
-        let scratch = tempfile::tempdir().unwrap();
-        let dir = scratch.path().join("data");
-        fs::create_dir(&dir).unwrap();
-        assert!(Names::of(&dir).unwrap().check_movable().is_ok());
-        let error = Names::of(Path::new("/proc")).unwrap().check_movable().unwrap_err();
-        assert!(error.to_string().contains("a file system is mounted on it"), "{error}");
-    }
 }

@@ -8,9 +8,12 @@ use paxos_core::founding::{known_prefix, salvage};
 use paxos_core::ids::Slot;
 use paxos_core::port::{LoadRange, Recovered, StorageError};
 use paxos_storage::inspect::Inspection;
+use paxos_storage::private;
 
 use super::file::Writer;
-use super::{BackupError, BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES, Sink, pour_image};
+use super::{
+    BackupError, BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES, Sink, failed, pour_image,
+};
 use crate::error::MakeSnapshotError;
 
 /// How much of a directory is wanted.
@@ -24,6 +27,7 @@ pub(crate) enum Extent {
 
 /// Writes the directory of a stopped replica into a file: its newest snapshot, and every slot after it that it
 /// knows to be committed. Waits for the disk. The directory is locked meanwhile, and not changed.
+/// A file that root writes belongs to the owner of the directory that it is written to.
 ///
 /// A replica that lags behind the others gives what it has. Where none is left but those, see [`super::survey`].
 pub fn export_stopped(
@@ -39,6 +43,8 @@ pub fn export_stopped(
     let (cluster, group, replica) = (format.cluster, format.group, format.replica);
     let origin = BackupOrigin { source: BackupSource::Stopped, cluster, group, replica };
     let mut writer = Writer::create(file.as_ref(), origin)?;
+    let unfinished = writer.unfinished_path();
+    private::inherit_owner(unfinished).map_err(failed("cannot set the owner of", unfinished))?;
     pour(&mut inspection, &recovered, Extent::Committed, &mut writer)?;
     writer.finish()
 }

@@ -162,7 +162,7 @@ impl<M: StateMachine> SimHost<M> {
         let ground = Ground {
             clock: Arc::new(clock.clone()),
             transport: Box::new(transport),
-            journal: Journal::Queue(jobs_sender),
+            journal: Journal::queue(jobs_sender),
             shelf: Start { errands: errands_sender, ..shelf },
             kept,
             meters: Arc::new(Meters::new()),

@@ -47,6 +47,8 @@ mod commands;
 mod damage;
 #[cfg(target_os = "linux")]
 mod deaf;
+#[cfg(target_os = "linux")]
+mod descriptors;
 mod disaster;
 mod faults;
 #[cfg(target_os = "linux")]
@@ -68,4 +70,5 @@ mod source;
 mod succession;
 mod sustained;
 mod transports;
+mod volumes;
 mod wire;

@@ -45,11 +45,12 @@ fn init_touches_nothing_that_exists() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("there");
     fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("letter"), "x").unwrap();
     let init = |dir: &std::path::Path| {
         run(&["init", dir.to_str().unwrap(), "--replicas", "3", "--base-port", "7000"])
     };
     assert!(line_of(&init(&dir)).contains("exists already"));
-    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
     let below_a_file = scratch.path().join("file");
     fs::write(&below_a_file, "x").unwrap();
     let line = line_of(&init(&below_a_file.join("dir")));
@@ -84,6 +85,7 @@ fn directories_that_are_missing_or_not_laid_out() {
     let line = serve(&cluster, 1);
     assert!(line.contains("data was never formatted"), "{line}");
     let scratch = tempfile::tempdir().unwrap();
+    fs::write(scratch.path().join("letter"), "x").unwrap();
     let line = line_of(&run(&["--data", scratch.path().to_str().unwrap()]));
     assert!(line.contains("holds no replicas"), "{line}");
     let line = line_of(&run(&["--data", "/proc/kv-data"]));

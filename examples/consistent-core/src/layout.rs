@@ -5,11 +5,11 @@
 //! votes, and is not started as if it were new.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use paxos::quic::Identity;
-use paxos::storage::{Wal, WalOptions};
+use paxos::storage::{StagedDir, Wal, WalOptions, private};
 use paxos::{ClusterId, Format, GroupId, KeyPin, Member, Membership, ReplicaId};
 use serde::{Deserialize, Serialize};
 
@@ -129,17 +129,24 @@ impl Layout {
     }
 }
 
+/// Whether [`init`] can use the directory: it is missing, or empty.
+pub(crate) fn is_vacant(dir: &Path) -> Result<bool, String> {
+    StagedDir::is_vacant(dir).map_err(|error| format!("cannot read {}: {error}", dir.display()))
+}
+
 /// Lays out `dir/1` to `dir/replicas`, whose clients connect on ports from this one on.
 pub(crate) fn init(dir: &Path, replicas: u16, port: u16) -> Result<(), String> {
     let cannot =
         |path: &Path, error: io::Error| format!("cannot create {}: {error}", path.display());
-    fs::create_dir(dir).map_err(|error| cannot(dir, error))?;
-    let home = |id: u16| dir.join(id.to_string());
+    let staged = StagedDir::begin(dir).map_err(|error| cannot(dir, error))?;
+    let home = |id: u16| staged.path().join(id.to_string());
     let (mut member, mut cluster) = (Vec::new(), 0);
     for id in 1..=replicas {
-        fs::create_dir(home(id)).map_err(|error| cannot(&home(id), error))?;
-        let identity = Identity::load_or_generate(home(id).join(KEY));
+        private::create_dir(&home(id)).map_err(|error| cannot(&home(id), error))?;
+        let key = home(id).join(KEY);
+        let identity = Identity::load_or_generate(&key);
         let pin = identity.map_err(|error| error.to_string())?.pin();
+        private::inherit_owner(&key).map_err(|error| cannot(&key, error))?;
         // The keys are drawn at random, so what is made of their hashes is as unique as they are.
         let half = pin.first_chunk().expect("a pin has 32 bytes");
         cluster ^= u128::from_le_bytes(*half).rotate_left(u32::from(id));
@@ -155,12 +162,14 @@ pub(crate) fn init(dir: &Path, replicas: u16, port: u16) -> Result<(), String> {
         let file = File { cluster: format!("{cluster:032x}"), replica, member: member.clone() };
         let text = toml::to_string(&file).map_err(|error| error.to_string())?;
         let path = home(replica).join(FILE);
-        fs::write(&path, text).map_err(|error| cannot(&path, error))?;
+        private::create_file(&path)
+            .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+            .map_err(|error| cannot(&path, error))?;
         let format = Layout::load(&home(replica))?.format;
         Wal::format(home(replica).join(LOG), &format, wal_options())
             .map_err(|error| error.to_string())?;
     }
-    Ok(())
+    staged.commit().map_err(|error| cannot(dir, error))
 }
 
 /// So many bytes, written as hexadecimal digits.
@@ -173,4 +182,23 @@ fn number_of<const LEN: usize>(text: &str) -> Option<[u8; LEN]> {
         *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok()?;
     }
     Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+    use super::*;
+
+    #[test]
+    fn init_accepts_an_empty_volume_once() {
+        let volume = tempfile::tempdir().unwrap();
+        fs::create_dir(volume.path().join("lost+found")).unwrap();
+        assert!(is_vacant(volume.path()).unwrap());
+        init(volume.path(), 2, 2379).unwrap();
+        let member = Layout::load(&volume.path().join("2")).unwrap();
+        member.identity().unwrap();
+        member.log().unwrap();
+        assert!(init(volume.path(), 2, 2379).unwrap_err().contains("exists already"));
+    }
 }

@@ -81,7 +81,7 @@ fn run(invocation: Invocation) -> Result<(), String> {
         }
         Invocation::Serve { dir, carriers } => start(&[dir], &carriers),
         Invocation::Demo { data, port } => {
-            if !data.exists() {
+            if layout::is_vacant(&data)? {
                 layout::init(&data, DEMO_REPLICAS, port)?;
             }
             let homes: Vec<_> = (1..=DEMO_REPLICAS).map(|id| data.join(id.to_string())).collect();

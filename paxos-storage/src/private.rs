@@ -1,0 +1,102 @@
+//! Creates files and directories that only the service's user can access.
+//!
+//! Files get mode 0600 and directories 0700. An entry that root creates is given to the owner of the
+//! directory that contains it, so that a tool run by an administrator leaves a service's directory
+//! usable. If that directory holds a log, the entry is given to the owner of the log, because a
+//! volume may belong to root and be shared through its group.
+//!
+//! Owners and modes are changed through open descriptors, never through a symbolic link.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use rustix::fs::{AtFlags, Mode, OFlags, fstat, statat};
+
+use crate::meta::META;
+
+const ROOT: u32 = 0;
+
+/// Creates a file of mode 0600, open for reading and writing. Fails if the name is taken.
+pub fn create_file(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+    if let Err(error) = inherit_owner(path) {
+        // Lets the caller retry. The first error is the one to report.
+        let _ = fs::remove_file(path);
+        return Err(error);
+    }
+    Ok(file)
+}
+
+/// Creates a directory of mode 0700. Fails if the name is taken or the parent is missing.
+pub fn create_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(path)?;
+    inherit_owner(path).inspect_err(|_| {
+        let _ = fs::remove_dir(path);
+    })
+}
+
+/// Gives a file or directory that root just created to the owner of the directory containing it.
+///
+/// Does nothing to entries of other users, to symbolic links and to files with several hard links,
+/// or if the process may not change owners.
+pub fn inherit_owner(path: &Path) -> io::Result<()> {
+    let (parent, entry) = (parent_of(path), fs::symlink_metadata(path)?);
+    let is_foreign = |path: &Path| fs::metadata(path).is_ok_and(|found| found.uid() != ROOT);
+    let is_ours = entry.uid() == ROOT && !entry.is_symlink();
+    let Some(name) = path.file_name().filter(|_| is_ours) else { return Ok(()) };
+    if !is_foreign(parent) && !is_foreign(&parent.join(META)) {
+        return Ok(());
+    }
+    // The paths above may have been swapped since, so decide again from descriptors.
+    let change = || {
+        let dir = File::open(parent)?;
+        let file = File::from(rustix::fs::openat(&dir, name, NO_FOLLOW, Mode::empty())?);
+        let log = statat(&dir, META, AtFlags::SYMLINK_NOFOLLOW).ok();
+        let owner = log.filter(|log| log.st_uid != ROOT).map_or_else(|| fstat(&dir), Ok)?;
+        let entry = file.metadata()?;
+        if entry.uid() == ROOT && (entry.is_dir() || entry.nlink() == 1) {
+            fchown(&file, Some(owner.st_uid), Some(owner.st_gid))?;
+        }
+        Ok(())
+    };
+    ignore_refusal(change())
+}
+
+/// Flags that open an entry for inspection without following a link or blocking on a FIFO.
+const NO_FOLLOW: OFlags =
+    OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
+
+pub(crate) fn open_no_follow(path: &Path) -> io::Result<File> {
+    Ok(rustix::fs::open(path, NO_FOLLOW, Mode::empty())?.into())
+}
+
+/// Removes the group's and others' access to a file or directory, if the process may.
+pub(crate) fn restrict(path: &Path) -> io::Result<()> {
+    let entry = fs::symlink_metadata(path)?;
+    let mode = entry.mode() & 0o7777;
+    let private = mode & !0o077;
+    if mode == private || !(entry.is_file() || entry.is_dir()) {
+        return Ok(());
+    }
+    let file = open_no_follow(path);
+    ignore_refusal(file.and_then(|file| file.set_permissions(Permissions::from_mode(private))))
+}
+
+/// Containers without the capability, user namespaces without the id and file systems without
+/// owners refuse these changes. The log works there all the same.
+fn ignore_refusal(result: io::Result<()>) -> io::Result<()> {
+    use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    match result {
+        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+pub(crate) fn parent_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    parent.unwrap_or_else(|| Path::new("."))
+}

@@ -23,6 +23,7 @@ use paxos_core::value::Command;
 
 use super::host::{Common, SimHost};
 use super::ledger::Ledger;
+use super::raiser::Raiser;
 use super::roamer::{Held, Roamer, Verdict};
 use super::simulation::Setting;
 use super::turn::Flag;
@@ -122,6 +123,7 @@ pub(super) struct SimFleet<M: StateMachine> {
     places: Vec<Option<Place<M>>>,
     clients: Vec<SimClient<M>>,
     probes: Vec<Pending<M>>,
+    raiser: Raiser,
     /// The longest pause between two requests while there are faults, in milliseconds.
     pause_max: u64,
     /// When the newest command was asked for that was a probe and was answered.
@@ -318,6 +320,7 @@ where
                 ledger: Arc::new(ledger),
                 full,
             },
+            raiser: Raiser::new(setting.level, options.seed, commands),
             setting,
             election_timeout: options.election_timeout(),
             temper: options.temper,
@@ -349,7 +352,9 @@ where
         let place = self.places[usize::from(at.number()) - 1].as_ref()?;
         let most = if self.temper == Temper::Hurried { 2 } else { PATIENCE_MAX };
         let patience = self.election_timeout * self.rng.between(1, most) as u32;
-        Some(place.client.clone().with_timeout(patience))
+        let client = place.client.clone().with_timeout(patience);
+        self.raiser.before_request(at, &client, &self.common.ledger);
+        Some(client)
     }
 
     /// Sends a request to this node, if it is up.
@@ -454,6 +459,7 @@ where
         if pending.purpose == Purpose::Probe && told.is_ok() {
             self.newest_served = self.newest_served.max(Some(pending.asked));
         }
+        self.raiser.on_outcome(&told);
         let ending = ending(&told);
         *self.tally.endings.entry(ending).or_default() += 1;
         let numbers = (0..).map(|place| pending.number.map(|first| first + place));
@@ -479,7 +485,7 @@ where
         if let ClientError::Rejected(Rejection::Answer(what)) = &error {
             ledger.unanswerable(what);
         }
-        if !ENDINGS.contains(&ending) && ending != "too large" {
+        if !ENDINGS.contains(&ending) && !["too large", "of a level too high"].contains(&ending) {
             ledger.unexpected(ending);
         }
         // Whatever became of a query, it changed nothing.
@@ -564,6 +570,7 @@ where
     /// An attempt of a roaming client ended: the request may go on.
     fn attempt_is_told(&mut self, index: usize, pending: &Pending<M>, told: Told<M>, now: Time) {
         let Some(roamer) = &mut self.clients[index].roamer else { return };
+        self.raiser.on_outcome(&told);
         match roamer.is_told(&told) {
             Verdict::Done => self.is_told(pending, told, now),
             Verdict::Lost => self.tally.unknown += 1,
@@ -674,6 +681,7 @@ where
 
     fn reach(&mut self, ids: &[ReplicaId]) {
         self.reached = ids.to_vec();
+        self.raiser.reach(ids);
         // Lanes that refuse by chance are a fault, and faults end here: in the run that showed it, a
         // replica lost every fifth page of what it fetched, and each cost it a fetch timeout.
         self.common.full.store(0, Ordering::Relaxed);
@@ -703,6 +711,7 @@ where
     }
 
     fn settle(&mut self, now: Time) {
+        self.raiser.poll();
         for index in 0..self.clients.len() {
             if let Some(roamer) = &mut self.clients[index].roamer {
                 roamer.poll();
@@ -745,7 +754,8 @@ where
     }
 
     fn open(&self) -> usize {
-        self.clients.iter().filter(|client| client.is_open()).count() + self.probes.len()
+        let clients = self.clients.iter().filter(|client| client.is_open()).count();
+        clients + self.probes.len() + self.raiser.in_flight()
     }
 
     fn is_submitted(&self, command: &Command) -> bool {

@@ -26,27 +26,37 @@ where
     M::Reply: PartialEq + Debug,
     M::Answer: PartialEq + Debug,
 {
-    type State = M;
+    /// The machine, and the level that it was raised to.
+    type State = (M, u32);
     type Call = Question<M::Command, M::Query>;
     type Reply = Answer<M::Reply, M::Answer>;
     type Key = ();
 
     fn key(&self, _: &Self::Call) {}
 
-    fn initial(&self, (): &()) -> M {
-        (self.make)()
+    fn initial(&self, (): &()) -> Self::State {
+        ((self.make)(), 0)
     }
 
-    fn step(&self, state: &M, call: &Self::Call, told: Option<&Self::Reply>) -> Option<M> {
-        let mut next = state.clone();
+    fn step(
+        &self,
+        state: &Self::State,
+        call: &Self::Call,
+        told: Option<&Self::Reply>,
+    ) -> Option<Self::State> {
+        let (mut next, mut level) = state.clone();
         let given = match call {
             Question::Command(command) => {
+                if M::level_of(command) > level {
+                    level = M::level_of(command);
+                    next.raised(level);
+                }
                 let commands = vec![command.clone()];
                 let batch = Batch { slot: Slot::FIRST, clock: LogClock::default(), commands };
                 Answer::Reply(poll_to_end(next.apply(batch))?.pop()?)
             }
             Question::Query(query) => Answer::Answer(poll_to_end(next.query(query.clone()))?),
         };
-        told.is_none_or(|told| *told == given).then_some(next)
+        told.is_none_or(|told| *told == given).then_some((next, level))
     }
 }

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::{BufMut, Bytes, BytesMut};
 use paxos_core::ids::{ReplicaId, SessionId, Slot};
 use paxos_core::session::SessionTable;
-use paxos_core::value::{Command, CommandKind, Value};
+use paxos_core::value::{Command, CommandKind, Level, Value};
 
 use super::referee::Referee;
 use super::turn::poll_to_end;
@@ -64,6 +64,11 @@ struct State<M: StateMachine> {
     applied: BTreeMap<ReplicaId, Slot>,
     /// Those that were restored from a snapshot in this life, which holds no replies.
     restored: BTreeSet<ReplicaId>,
+    /// The log's level, and the slot that first raised it.
+    level: Level,
+    first_raise: Option<Slot>,
+    /// Restored machines that have not been told their snapshot's level yet, with its slot.
+    restoring: BTreeMap<ReplicaId, Slot>,
     entries: BTreeMap<u64, Entry>,
     /// The sessions that were ever opened.
     opened: BTreeSet<SessionId>,
@@ -110,9 +115,24 @@ impl<M: StateMachine> State<M> {
         Ok((number, command.map_err(|error| format!("it does not decode: {error}"))?))
     }
 
+    /// Tells the reference if this batch raises the log, before its commands, as a node does.
+    fn raise(&mut self, slot: Slot, batch: &paxos_core::value::Batch) {
+        let before = self.level;
+        for command in batch.commands() {
+            if let CommandKind::Raise { level } = command.kind {
+                self.level = self.level.join(level);
+            }
+        }
+        if self.level != before {
+            self.first_raise.get_or_insert(slot);
+            self.reference.raised(self.level.machine);
+        }
+    }
+
     /// The reference takes the next batch.
     fn follow(&mut self, slot: Slot, batch: &paxos_core::value::Batch) {
         let (mut numbers, mut commands) = (Vec::new(), Vec::new());
+        self.raise(slot, batch);
         self.referee.begin(batch.clock());
         for command in batch.commands() {
             if let CommandKind::OpenSession { session, .. } = command.kind
@@ -175,6 +195,9 @@ impl<M: StateMachine> Ledger<M> {
             referee: Referee::new(sessions_max),
             applied: BTreeMap::new(),
             restored: BTreeSet::new(),
+            level: Level::default(),
+            first_raise: None,
+            restoring: BTreeMap::new(),
             entries: BTreeMap::new(),
             opened: BTreeSet::new(),
             last: 0,
@@ -204,6 +227,16 @@ impl<M: StateMachine> Ledger<M> {
     /// A request ended as none does among nodes of one release.
     pub(super) fn unexpected(&self, ending: &str) {
         self.state().fail(|| format!("a request ended as \"{ending}\""));
+    }
+
+    /// Whether the state machine knows `level`. Fails the seed if it does not.
+    pub(super) fn require_level(&self, level: u32) -> bool {
+        let mut state = self.state();
+        let known = state.reference.level();
+        if level > known {
+            state.fail(|| format!("level {level} is needed, but `StateMachine::level` is {known}"));
+        }
+        level <= known
     }
 
     /// So many commands that are encoded next have numbers of their own, of which the first is returned.
@@ -270,11 +303,30 @@ impl<M: StateMachine> Ledger<M> {
     pub(super) fn begins(&self, id: ReplicaId) {
         let mut state = self.state();
         state.restored.remove(&id);
+        state.restoring.remove(&id);
         state.applied.remove(&id);
     }
 
     /// A replica's state machine was restored from a snapshot of this slot.
     pub(super) fn restored(&self, by: ReplicaId, slot: Slot, machine: &M) {
+        let is_raised = self.state().first_raise.is_some_and(|first| first <= slot);
+        if is_raised {
+            // Its state is complete only after `StateMachine::raised`.
+            self.state().restoring.insert(by, slot);
+        } else {
+            self.check_restored(by, slot, machine);
+        }
+    }
+
+    /// A replica's state machine was told the log's level.
+    pub(super) fn raised(&self, by: ReplicaId, machine: &M) {
+        let restored = self.state().restoring.remove(&by);
+        if let Some(slot) = restored {
+            self.check_restored(by, slot, machine);
+        }
+    }
+
+    fn check_restored(&self, by: ReplicaId, slot: Slot, machine: &M) {
         let mut state = self.state();
         state.restored.insert(by);
         let digest = state.digest.as_ref().map(|digest| digest(machine));

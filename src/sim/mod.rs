@@ -53,6 +53,7 @@ mod fleet;
 mod host;
 mod itself;
 mod ledger;
+mod raiser;
 mod referee;
 mod roamer;
 mod simulation;

@@ -47,6 +47,8 @@ pub(super) struct Setting<M: StateMachine> {
     pub(super) checks: Vec<HistoryCheck<M>>,
     pub(super) limits: Limits,
     pub(super) storage: MakeStorage,
+    /// The level to raise the log to, whether or not a command needs it.
+    pub(super) level: u32,
 }
 
 impl<M: StateMachine> Clone for Setting<M> {
@@ -59,6 +61,7 @@ impl<M: StateMachine> Clone for Setting<M> {
             checks: self.checks.clone(),
             limits: self.limits.clone(),
             storage: Arc::clone(&self.storage),
+            level: self.level,
         }
     }
 }
@@ -110,6 +113,7 @@ where
             checks: Vec::new(),
             limits: Limits::default(),
             storage: Arc::new(usual_storage),
+            level: 0,
         };
         Self { setting, seeds: 0..10 }
     }
@@ -132,6 +136,16 @@ where
     #[must_use]
     pub fn codec(mut self, codec: impl CommandCodec<M::Command>) -> Self {
         self.setting.codec = Arc::new(codec);
+        self
+    }
+
+    /// Raises the log to `level` at a random point of each seed, as [`crate::Node::raise`] does.
+    ///
+    /// Use it for a level that changes what existing commands do. New commands do not need it: when
+    /// one is rejected for its [`StateMachine::level_of`], the simulation raises the log by itself.
+    #[must_use]
+    pub fn raise_level(mut self, level: u32) -> Self {
+        self.setting.level = level;
         self
     }
 
@@ -190,7 +204,7 @@ where
 
     /// Requires of each history that it is linearizable, with the machine itself as specification:
     /// given one command at a time, in batches of one. For machines that look neither at the slot
-    /// nor at the clock of a batch.
+    /// nor at the clock of a batch, and whose replies do not depend on when the log is raised.
     #[must_use]
     pub fn linearizable_as_itself(self) -> Self
     where
@@ -268,7 +282,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// A seed that failed. Its text tells what was broken, and the last events before.
+/// A seed that failed. Its text gives the verdict on the first line, then the last events.
 #[non_exhaustive]
 pub struct Failure {
     /// The seed: [`Simulation::run_seed`] shows it again.
@@ -281,8 +295,8 @@ pub struct Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.trace)?;
-        write!(f, "seed {}: {}", self.seed, self.violation)
+        writeln!(f, "seed {}: {}", self.seed, self.violation)?;
+        write!(f, "last events:\n{}", self.trace)
     }
 }
 

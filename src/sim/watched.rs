@@ -59,6 +59,7 @@ impl<M: StateMachine> StateMachine for Watched<M> {
 
     fn raised(&mut self, level: u32) {
         self.machine.raised(level);
+        self.ledger.raised(self.id, &self.machine);
     }
 
     fn applied(&self) -> Slot {

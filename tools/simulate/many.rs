@@ -123,11 +123,11 @@ fn verdict(report: &Report, arguments: &Arguments) -> ExitCode {
 /// Shows the end of the first of these seeds.
 pub(crate) fn show_failure(failed: &[u64], arguments: &Arguments) {
     let Some(seed) = failed.first() else { return };
+    println!(
+        "\nfailed: {failed:?}; replay with --seed {seed} --trace, beside the other arguments of this run"
+    );
     println!("\nthe last events of seed {seed}:");
     let trace = traced(*seed, arguments).trace.to_string();
     let lines: Vec<&str> = trace.lines().collect();
     println!("{}", lines[lines.len().saturating_sub(EVENTS_SHOWN)..].join("\n"));
-    println!(
-        "\nfailed: {failed:?}; replay with --seed {seed} --trace, beside the other arguments of this run"
-    );
 }

@@ -28,13 +28,15 @@ pub(crate) fn replay(arguments: &Arguments) -> ExitCode {
         println!("{hash:032x}");
         return verdict(&outcome);
     }
+    // The verdict comes first: a trace has thousands of lines.
+    let code = verdict(&outcome);
     match tell(&outcome, hash, arguments.trace) {
         // A pager or `head` may have seen enough.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             eprintln!("standard output: {error}");
             ExitCode::from(2)
         }
-        _ => verdict(&outcome),
+        _ => code,
     }
 }
 

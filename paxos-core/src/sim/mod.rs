@@ -6,7 +6,9 @@
 //! ```
 //! # use paxos_core::sim::{Limits, run_seed};
 //! let outcome = run_seed(7, &Limits::default());
-//! assert!(outcome.violation.is_none(), "{}", outcome.trace);
+//! if let Some(violation) = outcome.violation {
+//!     panic!("{violation}\n{}", outcome.trace);
+//! }
 //! ```
 
 mod agenda;

@@ -34,7 +34,7 @@ use crate::handover::Handover;
 use crate::journal::{Disk, Done, Found, Journal};
 use crate::machine::{SnapshotError, StateMachine};
 use crate::metrics::Meters;
-use crate::node::{Node, Place as Home, supervise};
+use crate::node::{Node, Place as Home};
 use crate::once::Kept;
 use crate::options::NodeOptions;
 use crate::pulse::Pulses;
@@ -50,6 +50,7 @@ use crate::snapshot::shelf::{self, Image};
 use crate::snapshot::{self, Snapshots};
 use crate::submit::Queue;
 use crate::succession::Succession;
+use crate::supervisor::Supervisor;
 use crate::tunables::Neighbours;
 
 /// The parts of a node to be.
@@ -168,7 +169,7 @@ impl<M: StateMachine> Builder<M> {
         let Parts { node, driver, applier, shared } =
             assemble(ground, machine, self.codec, self.config, self.options)?;
         let applier = tokio::spawn(applier.run());
-        tokio::spawn(supervise::<M>(driver, applier, ends, shared));
+        tokio::spawn(Supervisor::new(driver.id, shared, ends).run(driver, applier));
         Ok(node)
     }
 }

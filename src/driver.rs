@@ -7,7 +7,7 @@
 //! (3) after a failure of the storage, or a halt, nothing is sent or answered any more; (4) the task
 //! waits for nothing but its inputs: not for a device, not for the state machine.
 
-use core::future::{Future, poll_fn};
+use core::future::Future;
 use core::pin::pin;
 use core::task::{Context, Poll, ready};
 use std::collections::{BTreeMap, VecDeque};
@@ -150,6 +150,8 @@ pub(crate) struct Timer {
     /// When this node's state was last written down for others to see; `None` if it must be.
     pub(crate) published: Option<Time>,
     pub(crate) close_by: Option<Time>,
+    /// When to warn that there is still no leader.
+    pub(crate) warn_leaderless: Option<Time>,
     /// What is put on record before the end.
     pub(crate) last_record: Option<Slot>,
 }
@@ -178,17 +180,13 @@ impl Timer {
             tended: now,
             published: None,
             close_by: None,
+            warn_leaderless: None,
             last_record: None,
         }
     }
 }
 
 impl<W: Waiter> Driver<W> {
-    /// Runs until the node stops, and says why.
-    pub(crate) async fn run(mut self) -> StopReason {
-        poll_fn(|cx| self.poll_run(cx)).await
-    }
-
     /// Does all that can be done, then waits; ready when the node stops. Whoever polls it is the
     /// task: tokio's, or a simulator.
     pub(crate) fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<StopReason> {
@@ -586,19 +584,7 @@ impl<W: Waiter> Driver<W> {
         if (leads, leader) == (self.leads, self.leader) {
             return false;
         }
-        match leader {
-            Some(ballot) if leads => tracing::info!(replica = %self.id, %ballot, "leads"),
-            Some(ballot) => {
-                tracing::info!(replica = %self.id, leader = %ballot.leader(), %ballot, "follows");
-            }
-            None if self.leader.is_some() && self.shared.closing() == Closing::No => {
-                tracing::warn!(
-                    replica = %self.id,
-                    "lost its leader: until a majority is up and connected nothing is served"
-                );
-            }
-            None => tracing::info!(replica = %self.id, "knows no leader"),
-        }
+        self.log_leader(leader, leads, now);
         self.reads.give_up_on(|asked| leader.map(Ballot::leader) != Some(asked));
         if let Some(ballot) = leader {
             self.succession.on_leader(ballot, now);
@@ -690,6 +676,7 @@ impl<W: Waiter> Driver<W> {
             }
         }
         self.depose(now);
+        self.warn_if_leaderless(now);
         if now.since(self.timer.tended) < SWEEP_INTERVAL {
             return;
         }

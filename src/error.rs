@@ -474,6 +474,8 @@ pub enum StopReason {
     Transport,
     /// A part of the node panicked: a bug.
     Panicked(String),
+    /// The tokio runtime that ran the node was dropped or shut down.
+    RuntimeDropped,
 }
 
 impl fmt::Display for StopReason {
@@ -502,6 +504,9 @@ impl fmt::Display for StopReason {
                 "a command in {slot} does not decode, another release may have written it: {what}"
             ),
             Self::Transport => f.write_str("the transport stopped"),
+            Self::RuntimeDropped => f.write_str(
+                "the node's tokio runtime was dropped: keep it until `Node::shutdown` has returned",
+            ),
             Self::Panicked(what) => write!(f, "a part of the node panicked: {what}"),
         }
     }

@@ -7,15 +7,12 @@ use core::fmt;
 use core::time::Duration;
 use std::sync::Arc;
 
-use futures::FutureExt;
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::membership::{Change, Membership};
 use paxos_core::port::Format;
 use paxos_core::value::Level;
-use std::panic::AssertUnwindSafe;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::{mpsc, watch};
 
 use crate::applied::AppliedStream;
 use crate::apply::ReplyTo;
@@ -24,9 +21,7 @@ use crate::change::{Changed, reconfigure};
 use crate::client::Client;
 use crate::codec::CommandCodec;
 use crate::driver::Driver;
-use crate::error::{
-    MakeSnapshotError, ReconfigureError, StopReason, TransferError, TrimLogError, panic_words,
-};
+use crate::error::{MakeSnapshotError, ReconfigureError, StopReason, TransferError, TrimLogError};
 use crate::handover::transfer;
 use crate::machine::StateMachine;
 use crate::metrics::Metrics;
@@ -34,10 +29,6 @@ use crate::releases::RaiseError;
 use crate::shared::{Closing, Leadership, NodeEventState, NodeStatus, Shared};
 use crate::snapshot::{self, SnapshotInfo};
 use crate::submit::Request;
-
-/// How long the end of the storage's threads and of the state machine's work is waited for, once
-/// the node has stopped. A wedged device must not keep a program from ending.
-const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Which replica of which group a node runs.
 #[derive(Clone, Copy, Debug)]
@@ -251,21 +242,33 @@ impl<M: StateMachine> Node<M> {
     /// may carry out; and ends the tasks and the thread. Returns why the node stopped, which is another
     /// reason if it had stopped before.
     ///
+    /// When it returns, the ports of the transport and of [`Node::serve`] can be bound again, the
+    /// storage and the state machine are dropped, and the process can exit. A snapshot or backup in
+    /// progress is abandoned. A storage call or state machine that is stuck is waited for for two
+    /// seconds, and then named in a warning.
+    ///
     /// # Cancel safety
     ///
     /// Dropping the future stops the node at once, as dropping the node does.
     pub async fn shutdown(self) -> StopReason {
-        self.shared.close(Closing::Graceful);
+        self.begin_shutdown();
         self.stopped().await
     }
 
-    /// Resolves when the node has stopped, whatever the reason, with its tasks and thread ended.
+    /// Starts [`Node::shutdown`] and returns at once, for a node that is shared, in an `Arc` for
+    /// example. Await [`Node::stopped`] for the end.
+    pub fn begin_shutdown(&self) {
+        self.shared.close(Closing::Graceful);
+    }
+
+    /// Resolves when the node has stopped, whatever the reason, and has released what
+    /// [`Node::shutdown`] lists. Works on any executor, also after the node's runtime was dropped.
     /// Cancel safe.
     pub async fn stopped(&self) -> StopReason {
         let mut stopped = self.shared.stopped.subscribe();
-        let reason = stopped.wait_for(Option::is_some).await;
-        let reason = reason.expect("the sender lives as long as this node");
-        reason.clone().expect("waited until there was one")
+        let reason = stopped.wait_for(Option::is_some).await.map(|reason| reason.clone());
+        self.shared.ended().await;
+        reason.ok().flatten().expect("the sender lives as long as this node")
     }
 }
 
@@ -273,43 +276,4 @@ impl<M: StateMachine> Drop for Node<M> {
     fn drop(&mut self) {
         self.shared.close(Closing::AtOnce);
     }
-}
-
-/// Runs the driver to its end, sees that everything else ends, and says why.
-pub(crate) async fn supervise<M: StateMachine>(
-    driver: Driver<ReplyTo<M>>,
-    applier: JoinHandle<()>,
-    threads: Vec<(&'static str, oneshot::Receiver<()>)>,
-    shared: Arc<Shared>,
-) {
-    let replica = driver.id;
-    // The driver owns transport and queues: all are dropped, and so closed, when it ends.
-    let reason = AssertUnwindSafe(driver.run())
-        .catch_unwind()
-        .await
-        .unwrap_or_else(|panic| StopReason::Panicked(panic_words(panic.as_ref())));
-    if matches!(reason, StopReason::Shutdown) {
-        tracing::info!(%replica, %reason, "stops");
-    } else {
-        tracing::error!(%replica, %reason, "stops");
-    }
-    // Clients that come after this are refused.
-    shared.close(Closing::AtOnce);
-    let abort = applier.abort_handle();
-    let applier = async {
-        if tokio::time::timeout(END_TIMEOUT, applier).await.is_err() {
-            tracing::warn!(%replica, "the state machine's work was cut off");
-            abort.abort();
-        }
-    };
-    let threads = threads.into_iter().map(|(thread, end)| async move {
-        if tokio::time::timeout(END_TIMEOUT, end).await.is_err() {
-            tracing::warn!(%replica, thread, "a thread is stuck in a call of the storage");
-        }
-    });
-    futures::join!(applier, futures::future::join_all(threads));
-    tracing::info!(%replica, "stopped");
-    shared.leadership.send_replace(Leadership::Unknown);
-    shared.events.send_modify(|state| (state.leader, state.is_leader) = (None, false));
-    shared.stopped.send_replace(Some(reason));
 }

@@ -190,7 +190,12 @@ pub(crate) struct Shared {
     pub(crate) events: watch::Sender<NodeEventState>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) stopped: watch::Sender<Option<StopReason>>,
+    /// Each receiver is an [`EndGuard`].
+    guards: watch::Sender<()>,
 }
+
+/// Keeps [`crate::Node::stopped`] waiting. Its holder drops it a bounded time after the node stops.
+pub(crate) type EndGuard = watch::Receiver<()>;
 
 impl Shared {
     pub(crate) fn new(
@@ -227,6 +232,7 @@ impl Shared {
             events: watch::Sender::new(events),
             leadership: watch::Sender::new(Leadership::Unknown),
             stopped: watch::Sender::new(None),
+            guards: watch::Sender::new(()),
         })
     }
 
@@ -379,6 +385,16 @@ impl Shared {
             answer = answer => answer.ok(),
             _ = stopped.wait_for(Option::is_some) => None,
         }
+    }
+
+    /// A guard for background work that has something to release after the node stops.
+    pub(crate) fn delay_end(&self) -> EndGuard {
+        self.guards.subscribe()
+    }
+
+    /// Waits until no [`EndGuard`] is left. Cancel safe.
+    pub(crate) async fn ended(&self) {
+        self.guards.closed().await;
     }
 
     /// Wakes the node's task.

@@ -212,14 +212,8 @@ impl Replica {
         if let Err(error) = self.server.await {
             tracing::error!(%error, "the server of the Redis protocol broke");
         }
-        match Arc::try_unwrap(self.node) {
-            Ok(node) => node.shutdown().await,
-            // A connection that was cut off still holds it: it ends with the process.
-            Err(node) => {
-                drop(node);
-                StopReason::Shutdown
-            }
-        }
+        self.node.begin_shutdown();
+        self.node.stopped().await
     }
 }
 

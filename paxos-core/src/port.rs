@@ -442,7 +442,18 @@ pub trait Transport: Send {
     fn frame_bytes_max(&self) -> usize {
         usize::MAX
     }
+
+    /// Closes every link and socket. The future resolves, within a second, when the addresses can
+    /// be bound again. A host calls this last, drops the transport, and then awaits the future.
+    /// The default suits a transport that releases everything when it is dropped; one that wraps
+    /// another forwards the call.
+    fn release(&mut self) -> Released {
+        Box::pin(core::future::ready(()))
+    }
 }
+
+/// Resolves when a transport or listener has closed its sockets. Dropping it cancels nothing.
+pub type Released = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What a transport counts.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -501,6 +512,11 @@ pub trait ClientListener: Send {
     /// The next client's link. Pending until there is one; `None` when the listener has stopped for
     /// good. Cancel safe: a link is returned or stays queued.
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<dyn ClientLink>>>;
+
+    /// Stops listening, like [`Transport::release`]. The host has dropped the links that it took.
+    fn release(&mut self) -> Released {
+        Box::pin(core::future::ready(()))
+    }
 }
 
 /// A link that is being made. Dropping it gives it up.

@@ -42,7 +42,7 @@ pub(crate) struct Spares<F> {
     /// Files to be removed once the removal under way has ended.
     surplus: Vec<PathBuf>,
     removing: Option<Receiver<io::Result<()>>>,
-    /// The log is given up: whoever removes files leaves the rest to the next start.
+    /// The log is given up: background jobs stop, and leave the rest to the next start.
     closing: Arc<AtomicBool>,
     next: u64,
     full: bool,
@@ -184,9 +184,10 @@ impl<F: FileSystem> Spares<F> {
             // Under a quota the zeros alone tell, twenty times a second: those that are given back need not reach the device.
             let syncs = if self.full { Syncs::Once } else { Syncs::Often };
             let job = (self.fs.clone(), self.dir.clone(), self.size, self.prewrite);
+            let closing = Arc::clone(&self.closing);
             self.fs.background(Box::new(move || {
                 let (fs, dir, size, prewrite) = job;
-                let made = make(&fs, &dir, number, size, (prewrite, syncs));
+                let made = make(&fs, &dir, number, size, (prewrite, syncs), &closing);
                 // Nobody listens if the log was closed meanwhile.
                 let _ = sender.send(made.map(|_| number));
             }));
@@ -240,7 +241,7 @@ impl<F: FileSystem> Spares<F> {
 
     fn make_now(&mut self, size: u64) -> io::Result<PathBuf> {
         let number = self.number();
-        make(&self.fs, &self.dir, number, size, (self.prewrite, Syncs::Once))
+        make(&self.fs, &self.dir, number, size, (self.prewrite, Syncs::Once), &self.closing)
     }
 
     fn number(&mut self) -> u64 {
@@ -282,6 +283,7 @@ fn make<F: FileSystem>(
     number: u64,
     size: u64,
     (prewrite, syncs): (bool, Syncs),
+    closing: &AtomicBool,
 ) -> io::Result<PathBuf> {
     let temporary = dir.join(format!("making-{number}.tmp"));
     let path = dir.join(spare_name(number));
@@ -289,7 +291,7 @@ fn make<F: FileSystem>(
         return Err(io::ErrorKind::StorageFull.into());
     }
     let mut file = fs.create(&temporary)?;
-    match fill(&mut file, size, prewrite, syncs) {
+    match fill(&mut file, size, prewrite, syncs, closing) {
         Ok(()) => {
             fs.rename(&temporary, &path)?;
             Ok(path)
@@ -311,13 +313,22 @@ enum Syncs {
     Once,
 }
 
-fn fill(file: &mut impl LogFile, size: u64, prewrite: bool, syncs: Syncs) -> io::Result<()> {
+fn fill(
+    file: &mut impl LogFile,
+    size: u64,
+    prewrite: bool,
+    syncs: Syncs,
+    closing: &AtomicBool,
+) -> io::Result<()> {
     if !prewrite {
         return file.set_size(size);
     }
     let zeros = vec![0; PIECE.min(size as usize)];
     let mut offset = 0;
     while offset < size {
+        if closing.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the log is closing"));
+        }
         let piece = zeros.len().min((size - offset) as usize);
         write_all(file, &zeros[..piece], offset)?;
         offset += piece as u64;
@@ -326,4 +337,22 @@ fn fill(file: &mut impl LogFile, size: u64, prewrite: bool, syncs: Syncs) -> io:
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+    use super::*;
+    use crate::fs::RealFs;
+
+    #[test]
+    fn closing_abandons_a_spare_that_is_being_prewritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = WalOptions { segment_bytes: 512 << 20, ..WalOptions::default() };
+        let mut spares = Spares::open(RealFs, dir.path().to_owned(), &options).unwrap();
+        spares.refill().unwrap();
+        drop(spares);
+        assert_eq!(RealFs.list(dir.path()).unwrap(), [""; 0]);
+    }
 }

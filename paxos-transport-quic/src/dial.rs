@@ -29,6 +29,7 @@ use crate::greet;
 use crate::identity::Identity;
 use crate::options::Limits;
 use crate::peer::Peer;
+use crate::resolve;
 use crate::shared::Shared;
 #[cfg(feature = "tcp")]
 use crate::tcp;
@@ -93,6 +94,10 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
                 backoff.reset();
             }
         } else {
+            if peer.take_shut_down() {
+                // A peer that announced its shutdown is expected to be away for a while.
+                failures = Failures(Some(Instant::now()));
+            }
             peer.set_dialling(true);
             let attempted = attempt(&shared, &peer).await;
             peer.set_dialling(false);
@@ -249,7 +254,7 @@ async fn dial_name<C, D: Future<Output = Result<C, Close>>>(
     name: String,
     dial: impl Fn(SocketAddr) -> D,
 ) -> Result<C, Close> {
-    let addresses = tokio::net::lookup_host(name.as_str()).await;
+    let addresses = resolve::lookup(&name).await;
     let addresses = addresses
         .map_err(|error| Close::lost(format!("address {name} cannot be resolved: {error}")))?;
     let mut last = Close::lost(format!("address {name} resolves to nothing"));

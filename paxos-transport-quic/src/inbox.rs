@@ -164,6 +164,16 @@ impl Inbox {
     }
 }
 
+/// Ends the queue when dropped.
+#[derive(Debug)]
+pub(crate) struct StopOnDrop(pub(crate) Arc<Inbox>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
 /// The host's end.
 #[derive(Debug)]
 pub(crate) struct Outlet {

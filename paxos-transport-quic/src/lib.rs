@@ -32,6 +32,7 @@ mod authority;
 mod bulk;
 mod carrier;
 mod client;
+mod closable;
 mod close;
 mod connection;
 mod dial;
@@ -50,6 +51,7 @@ mod listener;
 mod options;
 mod peer;
 mod queue;
+mod resolve;
 pub mod runtime;
 mod shared;
 #[cfg(feature = "tcp")]

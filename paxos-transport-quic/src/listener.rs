@@ -7,6 +7,7 @@
 
 use core::fmt;
 use core::task::{Context, Poll};
+use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -15,15 +16,17 @@ use std::sync::{Arc, Mutex};
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{KeyPin, Membership};
-use paxos_core::port::{ClientLink, ClientListener, Format};
+use paxos_core::port::{ClientLink, ClientListener, Format, Released};
 use quinn::{Connection, Endpoint, Incoming};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::task::AbortHandle;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::admission::{ClientKeys, SharedClients};
 use crate::authority::Authority;
 use crate::client::Stream;
+use crate::closable::{DRAIN_TIMEOUT, Sockets};
 use crate::close::Close;
 use crate::connection;
 use crate::endpoint::{self, Purpose};
@@ -39,6 +42,8 @@ use crate::wire::Code;
 const CONNECTIONS_MAX: usize = 512;
 /// Links that were made and not taken yet.
 const BACKLOG: usize = 16;
+/// How long a listener that is released waits for clients to receive their last answers.
+const LINKS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Everything that a [`QuicListener`] is made from.
 #[derive(Debug)]
@@ -133,7 +138,12 @@ impl ListenOptions {
 pub struct QuicListener {
     shared: Arc<Shared>,
     links: mpsc::Receiver<Box<dyn ClientLink>>,
-    acceptors: Vec<AbortHandle>,
+    acceptors: Vec<JoinHandle<()>>,
+    /// Taken when the listener is released.
+    sockets: Option<Sockets>,
+    /// One permit per connection, and how many there are.
+    connections: (Arc<Semaphore>, usize),
+    runtime: Handle,
     /// Of the first socket.
     address: Option<SocketAddr>,
 }
@@ -231,16 +241,15 @@ impl QuicListener {
         if connections_max == 0 {
             return Err(QuicError::Limits { rule: "connections_max must be above zero" });
         }
-        if tokio::runtime::Handle::try_current().is_err() {
-            return Err(QuicError::NoRuntime);
-        }
+        let runtime = Handle::try_current().map_err(|_| QuicError::NoRuntime)?;
+        let closable = Sockets::new(None);
         let mut sockets = sockets;
         for name in &listen {
             sockets.extend(endpoint::bind(name)?);
         }
         let endpoints = sockets
             .into_iter()
-            .map(|socket| endpoint::endpoint(socket, &limits, None))
+            .map(|socket| endpoint::endpoint(socket, &limits, Some(closable.runtime())))
             .collect::<Result<Vec<_>, _>>()?;
         let clients = SharedClients::new(clients);
         #[cfg(feature = "tcp")]
@@ -262,20 +271,32 @@ impl QuicListener {
         let server =
             endpoint::server_config(crypto.map_err(QuicError::tls)?, &limits, Purpose::Client);
         let (sender, links) = mpsc::channel(BACKLOG);
-        let connections = Arc::new(Semaphore::new(connections_max));
+        let connections = (Arc::new(Semaphore::new(connections_max)), connections_max);
         let (numbers, live) = (AtomicU64::new(0), Mutex::default());
         let shared = Arc::new(Shared { clients, members, limits, endpoints, numbers, live });
-        let gate = Gate { shared: Arc::clone(&shared), connections, links: sender };
+        let gate = Gate {
+            shared: Arc::clone(&shared),
+            connections: Arc::clone(&connections.0),
+            links: sender,
+        };
         let mut acceptors = Vec::new();
         for endpoint in &shared.endpoints {
             endpoint.set_server_config(Some(server.clone()));
-            acceptors.push(tokio::spawn(accept(gate.clone(), endpoint.clone())).abort_handle());
+            acceptors.push(tokio::spawn(accept(gate.clone(), endpoint.clone())));
         }
         #[cfg(feature = "tcp")]
         for door in doors {
-            acceptors.push(tokio::spawn(accept_tcp(gate.clone(), door)).abort_handle());
+            acceptors.push(tokio::spawn(accept_tcp(gate.clone(), door)));
         }
-        Ok(Self { shared, links, acceptors, address })
+        Ok(Self {
+            shared,
+            links,
+            acceptors,
+            sockets: Some(closable),
+            connections,
+            runtime,
+            address,
+        })
     }
 
     /// The address of the first socket: tells the port where any was asked for.
@@ -320,6 +341,34 @@ impl ClientListener for QuicListener {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<dyn ClientLink>>> {
         self.links.poll_recv(cx)
     }
+
+    fn release(&mut self) -> Released {
+        let (sockets, acceptors) = (self.sockets.take(), core::mem::take(&mut self.acceptors));
+        acceptors.iter().for_each(JoinHandle::abort);
+        self.links.close();
+        while self.links.try_recv().is_ok() {}
+        let (shared, (connections, count)) = (Arc::clone(&self.shared), self.connections.clone());
+        let closing = self.runtime.spawn(async move {
+            for task in acceptors {
+                // An acceptor holds its TCP listener until the abort takes effect.
+                let _ = task.await;
+            }
+            let all = connections.acquire_many(u32::try_from(count).unwrap_or(u32::MAX));
+            drop(timeout(LINKS_TIMEOUT, all).await);
+            for endpoint in &shared.endpoints {
+                endpoint.close(Code::Shutdown.number(), b"the node has stopped");
+            }
+            let idle = async {
+                for endpoint in &shared.endpoints {
+                    endpoint.wait_idle().await;
+                }
+            };
+            let _ = timeout(DRAIN_TIMEOUT, idle).await;
+            drop(sockets);
+        });
+        // A task that its runtime cancelled has closed the sockets too.
+        Box::pin(async move { drop(closing.await) })
+    }
 }
 
 impl Drop for QuicListener {
@@ -328,6 +377,9 @@ impl Drop for QuicListener {
             task.abort();
         }
         // Links that were handed out end with their holder.
+        if let Some(sockets) = self.sockets.take() {
+            sockets.keep_open();
+        }
         for endpoint in &self.shared.endpoints {
             endpoint.set_server_config(None);
         }

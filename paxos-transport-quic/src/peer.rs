@@ -13,7 +13,7 @@
 //! Pattern: Generation Clock (the incarnation decides between lives of one peer).
 
 use core::time::Duration;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
@@ -79,6 +79,8 @@ pub(crate) struct Peer {
     link: Mutex<Option<Link>>,
     linked: watch::Sender<bool>,
     dialling: watch::Sender<bool>,
+    /// Whether the last link ended because the peer shut down.
+    shut_down: AtomicBool,
     /// The largest frame that both sides carry.
     frame_max: AtomicU32,
     /// Counts frames that were queued when a link ended.
@@ -101,6 +103,7 @@ impl Peer {
             link: Mutex::new(None),
             linked: watch::Sender::new(false),
             dialling: watch::Sender::new(false),
+            shut_down: AtomicBool::new(false),
             frame_max: AtomicU32::new(0),
             dropped,
         })
@@ -133,6 +136,11 @@ impl Peer {
         let mut dialling = self.dialling.subscribe();
         // The sender lives as long as `self`, so that waiting cannot fail.
         let _ = dialling.wait_for(|dialling| !dialling).await;
+    }
+
+    /// Whether the peer ended its link by shutting down since the last call.
+    pub(crate) fn take_shut_down(&self) -> bool {
+        self.shut_down.swap(false, Ordering::Relaxed)
     }
 
     /// The gate of the link to this life, if there is one.
@@ -255,6 +263,8 @@ impl Peer {
                 let gate = self.end(link, code, &close.text);
                 tracing::debug!(peer = %self.id, reason = %close.text, "connection lost");
                 inbox.push_events(Some(&gate), [self.down(close.text.clone())]);
+                let shut_down = close.by_peer && close.code == Some(Code::Shutdown);
+                self.shut_down.store(shut_down, Ordering::Relaxed);
                 self.linked.send_replace(false);
                 true
             }

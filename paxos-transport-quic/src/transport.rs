@@ -1,8 +1,8 @@
 //! The transport that a host holds, and the handle that changes its membership.
 //!
 //! Owns: [`QuicTransport`], [`QuicHandle`]; start and end of all tasks.
-//! Invariants: dropping the transport closes every connection and ends every task; a peer without
-//! a key in the membership has no link.
+//! Invariants: dropping the transport closes every connection and socket and ends every task; a peer
+//! without a key in the membership has no link.
 //!
 //! Pattern: Single-Socket Channel.
 
@@ -15,19 +15,21 @@ use std::sync::atomic::Ordering;
 
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::membership::{Former, Member, Membership};
-use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
+use paxos_core::port::{Frame, Released, Sent, Transport, TransportCounters, TransportEvent};
 use quinn::Endpoint;
-use tokio::task::AbortHandle;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 #[cfg(feature = "tcp")]
 use crate::carrier::Carrier;
+use crate::closable::{DRAIN_TIMEOUT, Sockets};
 use crate::close::Close;
 use crate::connection::Connection;
 use crate::doors::{Doors, Told};
 use crate::endpoint::Purpose;
 use crate::handshakes::Handshakes;
 use crate::identity::{Form, Identity};
-use crate::inbox::Outlet;
+use crate::inbox::{Outlet, StopOnDrop};
 use crate::options::{QuicError, QuicOptions};
 use crate::peer::Peer;
 use crate::shared::{Entry, Shared};
@@ -45,7 +47,10 @@ pub struct QuicTransport {
     #[cfg(feature = "tcp")]
     doors: Vec<tcp::Door>,
     address: Option<SocketAddr>,
-    acceptors: Vec<AbortHandle>,
+    /// Taken when the transport closes.
+    sockets: Option<Sockets>,
+    /// The acceptors, and the task that notices the end of the runtime.
+    tasks: Vec<JoinHandle<()>>,
 }
 
 /// Changes and observes a transport that a host holds.
@@ -111,11 +116,12 @@ impl QuicTransport {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(QuicError::NoRuntime);
         }
+        let sockets = Sockets::new(options.runtime);
         let told = Told {
             carriers,
             names: options.listen,
             udp: options.sockets,
-            runtime: options.runtime,
+            runtime: Some(sockets.runtime()),
             #[cfg(feature = "tcp")]
             tcp: options.tcp_listeners,
             own: roster.addresses(replica).first().cloned(),
@@ -128,6 +134,12 @@ impl QuicTransport {
         let server = endpoint::server_config(crypto, &limits, Purpose::Main);
         let endpoints = doors.endpoints;
         let shared = Shared::new(cluster, replica, identity, limits, roster, carrier, endpoints);
+        // The sockets die with this runtime, which need not be the host's.
+        let stop = StopOnDrop(Arc::clone(&shared.inbox));
+        let sentinel = tokio::spawn(async move {
+            let _stop = stop;
+            core::future::pending::<()>().await;
+        });
         Ok(Self {
             outlet: Outlet::new(Arc::clone(&shared.inbox)),
             shared: Arc::new(shared),
@@ -135,7 +147,8 @@ impl QuicTransport {
             #[cfg(feature = "tcp")]
             doors: doors.tcp,
             address: doors.first,
-            acceptors: Vec::new(),
+            sockets: Some(sockets),
+            tasks: vec![sentinel],
         })
     }
 
@@ -171,12 +184,12 @@ impl Transport for QuicTransport {
         for endpoint in &self.shared.endpoints {
             endpoint.set_server_config(Some(server.clone()));
             let accepting = accept(Arc::clone(&self.shared), endpoint.clone());
-            self.acceptors.push(tokio::spawn(accepting).abort_handle());
+            self.tasks.push(tokio::spawn(accepting));
         }
         #[cfg(feature = "tcp")]
         for door in self.doors.drain(..) {
             let accepting = tcp::accept(Arc::clone(&self.shared), door);
-            self.acceptors.push(tokio::spawn(accepting).abort_handle());
+            self.tasks.push(tokio::spawn(accepting));
         }
     }
 
@@ -258,10 +271,47 @@ impl Transport for QuicTransport {
             ),
         }
     }
+
+    fn release(&mut self) -> Released {
+        let closing = self.close();
+        Box::pin(async move {
+            if let Some(closing) = closing {
+                // A task that its runtime cancelled has closed the sockets too.
+                let _ = closing.await;
+            }
+        })
+    }
 }
 
 impl Drop for QuicTransport {
     fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl QuicTransport {
+    /// Closes everything, once. Returns the task that closes the sockets, if they are still open.
+    fn close(&mut self) -> Option<JoinHandle<()>> {
+        let sockets = self.sockets.take()?;
+        self.close_links();
+        #[cfg(feature = "tcp")]
+        self.doors.clear();
+        if self.server.is_some() {
+            // Never started, so there is no peer to notify.
+            return None;
+        }
+        let (handle, tasks) = (self.handle(), core::mem::take(&mut self.tasks));
+        Some(self.shared.runtime.spawn(async move {
+            for task in tasks {
+                // An acceptor holds its TCP listener until the abort takes effect.
+                let _ = task.await;
+            }
+            let _ = timeout(DRAIN_TIMEOUT, handle.wait_idle()).await;
+            drop(sockets);
+        }))
+    }
+
+    fn close_links(&self) {
         let close = Close::ours(Code::Shutdown, "the replica stops");
         // First of all: a connection that ends with its task says nothing to the other side.
         for endpoint in &self.shared.endpoints {
@@ -269,7 +319,7 @@ impl Drop for QuicTransport {
         }
         #[cfg(feature = "tcp")]
         self.shared.tcp.stop(Code::Shutdown, &close.text);
-        for task in self.acceptors.drain(..) {
+        for task in &self.tasks {
             task.abort();
         }
         let mut peers = self.shared.peers.write().expect("no holder of this lock panics");
@@ -335,8 +385,7 @@ impl QuicHandle {
         quic
     }
 
-    /// Waits until every connection that was closed has ended on the wire. Once the transport and
-    /// all its handles are dropped after that, its sockets are free. Cancel safe.
+    /// Waits until every connection that was closed has ended on the wire. Cancel safe.
     pub async fn wait_idle(&self) {
         for endpoint in &self.shared.endpoints {
             endpoint.wait_idle().await;
@@ -401,4 +450,6 @@ async fn accept(shared: Arc<Shared>, endpoint: Endpoint) {
             drop(handshake);
         });
     }
+    // The endpoint was closed, or its driver died of a socket error or with its runtime.
+    shared.inbox.stop();
 }

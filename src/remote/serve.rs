@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use paxos_core::port::ClientListener;
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::error::StartError;
@@ -20,7 +21,8 @@ use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::remote::hall::{Hall, attend};
 use crate::remote::seats::{Counts, Seat};
-use crate::shared::Closing;
+use crate::shared::EndGuard;
+use crate::supervisor;
 
 /// How long links may still send answers once the node has stopped.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,7 +95,8 @@ impl ServeOptions {
 #[derive(Debug)]
 #[must_use = "dropping it ends the serving"]
 pub struct Serving {
-    task: AbortHandle,
+    /// Dropping it ends the task that takes links.
+    _stop: oneshot::Sender<()>,
     counts: Arc<Counts>,
 }
 
@@ -124,12 +127,6 @@ impl Serving {
     }
 }
 
-impl Drop for Serving {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 impl<M> Node<M>
 where
     M: StateMachine,
@@ -157,23 +154,54 @@ where
             counts: Arc::clone(&counts),
             options,
         };
-        let task = tokio::spawn(take_links(Box::new(listener), Arc::new(hall))).abort_handle();
-        Ok(Serving { task, counts })
+        let ((stop, dropped), guard) = (oneshot::channel(), hall.shared.delay_end());
+        tokio::spawn(run(Box::new(listener), Arc::new(hall), dropped, guard));
+        Ok(Serving { _stop: stop, counts })
     }
 }
 
-/// Takes links until the node has stopped. Links end with this task.
-async fn take_links<M>(mut listener: Box<dyn ClientListener>, hall: Arc<Hall<M>>)
-where
+/// Serves until the node has stopped or [`Serving`] is dropped, then releases the listener.
+async fn run<M>(
+    mut listener: Box<dyn ClientListener>,
+    hall: Arc<Hall<M>>,
+    dropped: oneshot::Receiver<()>,
+    guard: EndGuard,
+) where
+    M: StateMachine,
+    M::Query: DeserializeOwned,
+    M::Answer: Serialize,
+{
+    let mut links = JoinSet::new();
+    tokio::select! {
+        biased;
+        _ = dropped => {}
+        () = take_links(&mut *listener, &hall, &mut links) => {}
+    }
+    // A link that is stuck in the user's codec cannot be aborted.
+    let _ = timeout(END_TIMEOUT, links.shutdown()).await;
+    let released = listener.release();
+    drop(listener);
+    if timeout(supervisor::END_TIMEOUT, released).await.is_err() {
+        tracing::warn!("the client listener has not released its sockets");
+    }
+    drop(guard);
+}
+
+/// Takes links until the node has stopped, and lets them send their last answers.
+async fn take_links<M>(
+    listener: &mut dyn ClientListener,
+    hall: &Arc<Hall<M>>,
+    links: &mut JoinSet<()>,
+) where
     M: StateMachine,
     M::Query: DeserializeOwned,
     M::Answer: Serialize,
 {
     let mut stopped = hall.shared.stopped.subscribe();
-    let mut links = JoinSet::new();
+    let mut is_listening = true;
     loop {
         let link = tokio::select! {
-            link = poll_fn(|cx| listener.poll_accept(cx)) => link,
+            link = poll_fn(|cx| listener.poll_accept(cx)), if is_listening => link,
             _ = stopped.wait_for(Option::is_some) => break,
             Some(ended) = links.join_next() => {
                 if let Err(error) = ended {
@@ -185,20 +213,17 @@ where
         };
         let Some(mut link) = link else {
             tracing::warn!("no more clients: their listener stopped");
-            break;
+            is_listening = false;
+            continue;
         };
         if let Some(seat) = Seat::take(&hall.counts, link.key(), &hall.options) {
-            links.spawn(attend(link, seat, Arc::clone(&hall)));
+            links.spawn(attend(link, seat, Arc::clone(hall)));
         } else {
             hall.counts.refused.fetch_add(1, Ordering::Relaxed);
             tracing::debug!(remote = %link.remote(), "too many clients");
             link.close("too many links: try again later, or another node");
         }
     }
-    if hall.shared.closing() == Closing::No {
-        while links.join_next().await.is_some() {}
-    } else {
-        let all = async { while links.join_next().await.is_some() {} };
-        let _ = timeout(END_TIMEOUT, all).await;
-    }
+    let all = async { while links.join_next().await.is_some() {} };
+    let _ = timeout(END_TIMEOUT, all).await;
 }

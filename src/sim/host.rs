@@ -391,6 +391,7 @@ impl<M: StateMachine> SimHost<M> {
             | StopReason::Level { .. }
             | StopReason::Undecodable { .. }
             | StopReason::Transport
+            | StopReason::RuntimeDropped
             | StopReason::Panicked(_) => Ending::Failure(reason.to_string()),
         };
         effects.push(Effect::Stopped(ending));

@@ -32,6 +32,7 @@ mod programs;
 mod released_data;
 mod remote_link;
 mod remote_ports;
+mod shutdown;
 mod sim_levels;
 mod sim_machines;
 mod support;

@@ -51,6 +51,7 @@ mod deaf;
 mod descriptors;
 mod disaster;
 mod faults;
+mod handover;
 #[cfg(target_os = "linux")]
 mod hostile;
 mod identity;

@@ -23,10 +23,6 @@ const BATCH_BYTES_MAX: usize = 2 << 20;
 /// Below the five seconds for which `etcdctl` waits, so that it is told why there is no answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Calls that are cut off at the end give the node back within so many times so long.
-const LAST_CALLS: u32 = 100;
-const LAST_CALL: Duration = Duration::from_millis(10);
-
 /// A member that runs.
 pub(crate) struct Replica {
     pub(crate) layout: Arc<Layout>,
@@ -99,16 +95,7 @@ impl Replica {
             // It says that it was aborted.
             let _ended = task.await;
         }
-        let mut node = self.node;
-        for _ in 0..LAST_CALLS {
-            match Arc::try_unwrap(node) {
-                Ok(node) => return node.shutdown().await,
-                // A call that was cut off still holds it.
-                Err(held) => node = held,
-            }
-            tokio::time::sleep(LAST_CALL).await;
-        }
-        // It ends with the process.
-        StopReason::Shutdown
+        self.node.begin_shutdown();
+        self.node.stopped().await
     }
 }

@@ -1,0 +1,22 @@
+//! Host name lookups that do not hold up the end of the process.
+//!
+//! A lookup cannot be cancelled, and a tokio runtime waits for its blocking pool when it is
+//! dropped. Each lookup therefore runs on a detached thread of its own.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+
+use tokio::sync::oneshot;
+
+/// Resolves `host:port`. Cancel safe: the thread finishes in the background.
+pub(crate) async fn lookup(name: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = name.parse() {
+        return Ok(vec![address]);
+    }
+    let (name, (sender, result)) = (name.to_owned(), oneshot::channel());
+    std::thread::Builder::new().name("paxos-resolve".to_owned()).spawn(move || {
+        // The caller may have given up.
+        let _ = sender.send(name.to_socket_addrs().map(Iterator::collect));
+    })?;
+    result.await.map_err(io::Error::other)?
+}

@@ -1,0 +1,54 @@
+//! Leadership transfers and orderly shutdowns log no warning.
+
+use std::time::Duration;
+
+use crate::cluster::Cluster;
+use crate::examples::wait_for;
+use crate::paxosctl::{done, everybody, settled};
+
+/// Longer than an election timeout, and than a handshake that gets no answer.
+const AFTERMATH: Duration = Duration::from_secs(3);
+
+fn stop(cluster: &mut Cluster, id: u16) {
+    cluster.process(id).signal("TERM");
+    assert_eq!(cluster.process(id).wait(), 0);
+}
+
+/// The warnings of a transfer, the leader's shutdown and a follower's, on all replicas.
+fn warnings_of_handovers(transport: &str) -> Vec<String> {
+    let mut cluster = Cluster::laid_out(5);
+    let ids: Vec<u16> = cluster.ids().collect();
+    for id in &ids {
+        cluster.start_with(*id, &["--transport", transport]);
+    }
+    for id in &ids {
+        wait_for("all peers", || (cluster.info(*id, "connected_peers")? == "4").then_some(()));
+    }
+    let target = settled(&cluster) as u16 % 5 + 1;
+    let before: Vec<_> = ids.iter().map(|id| cluster.process(*id).output().len()).collect();
+    done("transfer-leader", &everybody(&cluster), &["--to", &target.to_string()]);
+    stop(&mut cluster, target);
+    let is_follower = |id: &&u16| cluster.info(**id, "role").as_deref() == Some("follower");
+    let follower = *ids.iter().filter(|id| **id != target).find(is_follower).unwrap();
+    stop(&mut cluster, follower);
+    std::thread::sleep(AFTERMATH);
+    let mut warnings = Vec::new();
+    for (id, before) in ids.iter().zip(before) {
+        let output = cluster.process(*id).output();
+        let loud = |line: &&str| line.contains("WARN") || line.contains("ERROR");
+        let lines = output[before..].lines().filter(loud);
+        // A busy machine has slow disks.
+        warnings.extend(lines.filter(|line| !line.contains("slow storage")).map(str::to_owned));
+    }
+    warnings
+}
+
+#[test]
+fn clean_handovers_over_quic_log_no_warning() {
+    assert_eq!(warnings_of_handovers("quic"), [""; 0]);
+}
+
+#[test]
+fn clean_handovers_over_tcp_log_no_warning() {
+    assert_eq!(warnings_of_handovers("tcp"), [""; 0]);
+}

@@ -22,9 +22,9 @@ use tokio::sync::{oneshot, watch};
 
 use crate::codec::CommandCodec;
 use crate::driver::Driver;
-use crate::group;
 use crate::journal::Job;
 use crate::machine::Batch;
+use crate::replay;
 use crate::shared::{NodeEventState, Shared};
 use crate::waiters::Waiter;
 
@@ -104,6 +104,7 @@ pub(crate) struct Pages(BTreeMap<LoadTicket, PageOrder>);
 pub struct AppliedStream<C> {
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<C>>,
+    decode_command: replay::Decode<C>,
     events: watch::Receiver<NodeEventState>,
     next: Slot,
     page: VecDeque<Value>,
@@ -117,9 +118,13 @@ impl<C> fmt::Debug for AppliedStream<C> {
 }
 
 impl<C: 'static> AppliedStream<C> {
-    pub(crate) fn new(shared: Arc<Shared>, codec: Arc<dyn CommandCodec<C>>, from: Slot) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, codec: Arc<dyn CommandCodec<C>>, from: Slot) -> Self
+    where
+        C: Send,
+    {
         let (events, next) = (shared.events.subscribe(), from.max(Slot::FIRST));
-        Self { shared, codec, events, next, page: VecDeque::new(), ordered: None }
+        let decode_command = replay::decode;
+        Self { shared, codec, decode_command, events, next, page: VecDeque::new(), ordered: None }
     }
 
     /// The next slot, once this node has applied it.
@@ -184,7 +189,7 @@ impl<C: 'static> AppliedStream<C> {
         let applied = batch.commands().iter().filter(|command| told(command.kind));
         let mut commands = Vec::new();
         for command in applied {
-            group::decode(&*self.codec, command, &mut commands)
+            (self.decode_command)(&*self.codec, command, &mut commands)
                 .map_err(|error| StreamEnd::Undecodable { slot, what: error.to_string() })?;
         }
         if commands.is_empty() {

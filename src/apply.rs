@@ -21,17 +21,17 @@ use paxos_core::ids::{ClientId, Slot, Time};
 use paxos_core::session::{Bounds, SessionTable};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::{Command, Level, Value};
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::{Alarm, Clock};
 use crate::codec::CommandCodec;
 use crate::divergence::Mark;
 use crate::error::{ClientError, Rejection, StopReason, Uncertainty, panic_words};
-use crate::group;
 use crate::journal::Done;
 use crate::machine::{Batch, SnapshotError, StateMachine};
 use crate::once::{Fate, Kept, Once, Unfit};
+use crate::replay::{self, Stack};
 use crate::request::Applied;
 use crate::session::{Place, Ticket, opens};
 use crate::shared::Shared;
@@ -214,7 +214,8 @@ impl<M: StateMachine> Applier<M> {
         alarm.set(now.after(SWEEP_INTERVAL));
         let included = machine.applied();
         shared.set_level(kept.level);
-        let once = Once::new(kept, Level::known(machine.level()), Arc::clone(&shared.meters));
+        let (known, meters) = (Level::known(machine.level()), Arc::clone(&shared.meters));
+        let once = Once::new(kept, known, codec.nesting_max(), meters);
         Self {
             machine,
             included,
@@ -420,11 +421,13 @@ impl<M: StateMachine> Applier<M> {
         let mut commands = Vec::with_capacity(batch.commands().len());
         // How many commands each group holds.
         let mut groups = Vec::new();
+        let mut stack = Stack::Normal;
         for (command, fate) in batch.commands().iter().zip(self.once.fates()) {
             if *fate == Fate::Apply {
-                let decoded = group::decode(&*self.codec, command, &mut commands);
-                let count = decoded.map_err(|error| undecodable(error.to_string()))?;
-                groups.extend(command.is_group.then_some(count));
+                let before = commands.len();
+                let decoded = replay::decode(&*self.codec, command, &mut commands);
+                stack = stack.max(decoded.map_err(|error| undecodable(error.to_string()))?);
+                groups.extend(command.is_group.then_some(commands.len() - before));
             }
         }
         let count = commands.len();
@@ -439,7 +442,7 @@ impl<M: StateMachine> Applier<M> {
             let batch = Batch { slot, clock, commands };
             replies = self
                 .side
-                .drive(self.machine.apply(batch))
+                .drive(stack.run(self.machine.apply(batch)))
                 .await
                 .map_err(|what| StopReason::Apply { slot, what })?;
         }
@@ -474,7 +477,7 @@ impl<M: StateMachine> Applier<M> {
                 group = Some(replies);
             } else if fate == Fate::Apply {
                 reply = replies.next();
-                reply.as_ref().inspect(|reply| self.once.keep(command, reply));
+                reply.as_ref().inspect(|reply| self.once.keep(command, *reply));
             }
             if command.client != self.client {
                 continue;
@@ -499,7 +502,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Tells a client what became of its command: this reply, or what is known of an earlier one.
-    fn tell<T: DeserializeOwned>(
+    fn tell<T: Serialize + DeserializeOwned>(
         &mut self,
         answer: Replied<T>,
         reply: Option<T>,

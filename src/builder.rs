@@ -33,6 +33,7 @@ use crate::frame::Tunables;
 use crate::handover::Handover;
 use crate::journal::{Disk, Done, Found, Journal};
 use crate::machine::{SnapshotError, StateMachine};
+use crate::machine_checks::{check_applied, implements_restore, last_stored};
 use crate::metrics::Meters;
 use crate::node::{Node, Place as Home};
 use crate::once::Kept;
@@ -144,9 +145,10 @@ impl<M: StateMachine> Builder<M> {
             return Err(StartError::Frames { carried, needed });
         }
         let mut ends: Vec<_> = end.into_iter().map(|end| ("journal", end)).collect();
-        let bounds = Bounds::default();
+        let (bounds, stored) = (Bounds::default(), last_stored(&recovered));
         let Revived { kept, mut shelf, store } =
             revive(snapshots, &mut recovered, &mut machine, bounds, Place::Aside).await?;
+        check_applied(&machine, stored)?;
         let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
         // What follows is handed out again, and counted then.
         shelf.weights = weights.into_iter().filter(|(slot, _)| *slot <= reached).collect();
@@ -218,6 +220,7 @@ pub(crate) async fn revive<M: StateMachine>(
     let (replica, trimmed) = (recovered.format.replica, recovered.trimmed);
     let mut included = machine.applied();
     let mut first = None;
+    let can_restore = implements_restore(machine);
     while let Some(meta) = recovered.snapshot.take() {
         let slot = meta.slot;
         match restore(store.as_mut(), &meta, machine, (included, bounds), place).await? {
@@ -238,10 +241,14 @@ pub(crate) async fn revive<M: StateMachine>(
                 known.retain(|known| known.slot < slot);
                 let (newest, why) = first.take().unwrap_or((slot, why));
                 // Whatever the attempt left of the state, an older image replaces it.
-                if slot > included {
+                if slot > included && can_restore {
                     included = Slot::ZERO;
                 }
                 let Some(older) = known.last().filter(|older| older.slot >= trimmed) else {
+                    if trimmed == Slot::ZERO && !can_restore {
+                        // The state is untouched and the log is complete: replay it.
+                        break;
+                    }
                     return Err(StartError::Restore { slot: newest, trimmed, why });
                 };
                 recovered.snapshot = Some(older.clone());
@@ -254,7 +261,14 @@ pub(crate) async fn revive<M: StateMachine>(
     revived.shelf.lacks = lost.copied().unwrap_or_default();
     let image = machine.snapshot().await;
     let supported = !matches!(image, Err(SnapshotError::NotSupported));
-    revived.store = supported.then_some(store);
+    if supported && !can_restore {
+        tracing::warn!(
+            %replica,
+            "the state machine implements `snapshot` but not `restore`: snapshots are disabled and \
+             the log grows without bound; implement `StateMachine::restore`"
+        );
+    }
+    revived.store = (supported && can_restore).then_some(store);
     Ok(revived)
 }
 

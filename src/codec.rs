@@ -5,11 +5,19 @@
 //! that shares a cluster. Bytes that do not decode stop a node, as applying something else would
 //! part the replicas.
 
+pub(crate) mod checked;
+mod limits;
+mod reader;
+mod shape;
+
 use core::fmt;
 use core::ops::{Deref, RangeBounds};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
+
+pub use self::limits::DEFAULT_NESTING_MAX;
+pub(crate) use self::limits::Limits;
 
 /// Turns commands into bytes, on the caller's task, and back, on the task that applies.
 pub trait CommandCodec<C>: Send + Sync + 'static {
@@ -21,7 +29,8 @@ pub trait CommandCodec<C>: Send + Sync + 'static {
         self.encode(command).map(|bytes| out.extend_from_slice(&bytes))
     }
 
-    /// The command of these bytes.
+    /// Decodes a command. A codec for recursive types must refuse input nested deeper than
+    /// [`Encoded::nesting_max`], or a remote client can overflow the node's stack.
     fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError>;
 
     /// Whether bytes that were just encoded can be read back. Asked before a command is proposed,
@@ -30,6 +39,18 @@ pub trait CommandCodec<C>: Send + Sync + 'static {
     fn check(&self, encoded: Encoded<'_>) -> Result<(), CodecError> {
         self.decode(encoded).map(drop)
     }
+
+    /// Whether `encode` and `encode_to` already read their output back, so that clients need not
+    /// call [`CommandCodec::check`].
+    fn encode_includes_check(&self) -> bool {
+        false
+    }
+
+    /// The nesting limit for commands from clients, and for the replies, queries and answers of
+    /// remote clients. It does not apply to commands that are already in the log.
+    fn nesting_max(&self) -> usize {
+        DEFAULT_NESTING_MAX
+    }
 }
 
 /// The bytes of a command, which are shared with the log.
@@ -37,12 +58,24 @@ pub trait CommandCodec<C>: Send + Sync + 'static {
 pub struct Encoded<'a> {
     bytes: &'a [u8],
     within: &'a Bytes,
+    nesting_max: Option<usize>,
 }
 
 impl<'a> Encoded<'a> {
     /// All of these.
     pub fn new(bytes: &'a Bytes) -> Self {
-        Self { bytes, within: bytes }
+        Self { bytes, within: bytes, nesting_max: None }
+    }
+
+    /// The same bytes, to be refused if they nest deeper than `levels`. Slices inherit the limit.
+    #[must_use]
+    pub fn with_nesting_max(self, levels: usize) -> Self {
+        Self { nesting_max: Some(levels), ..self }
+    }
+
+    /// The nesting limit that a decoder must enforce, if any.
+    pub fn nesting_max(self) -> Option<usize> {
+        self.nesting_max
     }
 
     /// Some of these bytes.
@@ -53,7 +86,7 @@ impl<'a> Encoded<'a> {
     #[must_use]
     pub fn slice(self, range: impl RangeBounds<usize>) -> Self {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
-        Self { bytes: &self.bytes[bounds], within: self.within }
+        Self { bytes: &self.bytes[bounds], ..self }
     }
 
     /// The bytes, to be kept for any time. They are not copied: what is kept keeps the batch in memory that they
@@ -83,93 +116,84 @@ impl fmt::Display for CodecError {
 
 impl std::error::Error for CodecError {}
 
-/// Serde through postcard: compact, without field names. Adding a variant at the end of an enum is
-/// compatible; changing a field is not. What needs the names of fields when it is read is refused
-/// with an error: serde's attributes `tag`, `untagged`, `flatten` and `skip_serializing_if`.
+/// The default codec: serde through postcard, which is compact and stores no field names. Adding a
+/// variant at the end of an enum is compatible; changing a field is not.
+///
+/// Encoding fails, with the cause and the remedy, if the command would not be decoded as it is:
+///
+/// - it uses `tag`, `untagged`, `flatten` or `serde_json::Value`;
+/// - `skip_serializing_if` omits a field, or a field has only one of `skip_serializing` and
+///   `skip_deserializing`;
+/// - its variant follows one that is marked `skip`;
+/// - it is nested deeper than [`DEFAULT_NESTING_MAX`] levels.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Postcard;
 
-/// A command of up to so many bytes costs one allocation.
-const SHORT_LEN: usize = 256;
-
-/// Postcard takes what it writes to by value.
-struct WriteTo<'a>(&'a mut Vec<u8>);
-
-impl Extend<u8> for WriteTo<'_> {
-    fn extend<T: IntoIterator<Item = u8>>(&mut self, bytes: T) {
-        self.0.extend(bytes);
+impl Postcard {
+    /// The same codec with another nesting limit. Give it to every node and remote client.
+    ///
+    /// The default limit fits a 2 MiB stack. For each level above it, add 1,280 bytes to the stacks
+    /// of the threads that run clients and nodes.
+    pub const fn with_nesting_max(levels: usize) -> LimitedPostcard {
+        LimitedPostcard { nesting_max: levels }
     }
 }
+
+/// [`Postcard`] with the nesting limit given to [`Postcard::with_nesting_max`].
+#[derive(Clone, Copy, Debug)]
+pub struct LimitedPostcard {
+    nesting_max: usize,
+}
+
+const DEFAULT: LimitedPostcard = Postcard::with_nesting_max(DEFAULT_NESTING_MAX);
 
 impl<C: Serialize + DeserializeOwned> CommandCodec<C> for Postcard {
     fn encode(&self, command: &C) -> Result<Bytes, CodecError> {
-        let mut short = [0; SHORT_LEN];
-        if let Ok(bytes) = postcard::to_slice(command, &mut short) {
-            return Ok(Bytes::copy_from_slice(bytes));
-        }
-        match postcard::to_stdvec(command) {
-            Ok(bytes) => Ok(Bytes::from(bytes)),
-            Err(error) => Err(CodecError(error.to_string())),
-        }
+        DEFAULT.encode(command)
     }
 
     fn encode_to(&self, command: &C, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        let length = out.len();
-        match postcard::to_extend(command, WriteTo(out)) {
-            Ok(_) => Ok(()),
-            Err(error) => {
-                out.truncate(length);
-                Err(CodecError(error.to_string()))
-            }
-        }
+        DEFAULT.encode_to(command, out)
     }
 
     fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError> {
-        read(&bytes)
+        DEFAULT.decode(bytes)
+    }
+
+    fn check(&self, encoded: Encoded<'_>) -> Result<(), CodecError> {
+        CommandCodec::<C>::check(&DEFAULT, encoded)
+    }
+
+    fn encode_includes_check(&self) -> bool {
+        true
     }
 }
 
-/// Reads what postcard wrote, to the last byte.
-pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((read, [])) => Ok(read),
-        Ok((_, rest)) => Err(CodecError(format!("{} bytes follow the end", rest.len()))),
-        Err(error) => Err(CodecError(error.to_string())),
+impl<C: Serialize + DeserializeOwned> CommandCodec<C> for LimitedPostcard {
+    fn encode(&self, command: &C) -> Result<Bytes, CodecError> {
+        checked::encode_to_bytes(command, Limits::request(self.nesting_max))
+    }
+
+    fn encode_to(&self, command: &C, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        checked::encode_to_vec(command, Limits::request(self.nesting_max), out)
+    }
+
+    fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError> {
+        checked::decode(&bytes, bytes.nesting_max.map(Limits::request))
+    }
+
+    fn check(&self, encoded: Encoded<'_>) -> Result<(), CodecError> {
+        checked::decode::<C>(&encoded, Some(Limits::request(self.nesting_max))).map(drop)
+    }
+
+    fn encode_includes_check(&self) -> bool {
+        true
+    }
+
+    fn nesting_max(&self) -> usize {
+        self.nesting_max
     }
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-
-    use super::*;
-
-    #[test]
-    fn a_command_survives_and_trailing_bytes_do_not() {
-        let command = (7_u64, "name".to_owned());
-        let bytes = Postcard.encode(&command).unwrap();
-        assert_eq!(Postcard.decode(Encoded::new(&bytes)), Ok(command));
-        let mut longer = bytes.to_vec();
-        longer.push(0);
-        let refused: Result<(u64, String), _> = Postcard.decode(Encoded::new(&longer.into()));
-        assert!(refused.unwrap_err().0.contains("1 bytes follow"));
-        let refused: Result<(u64, String), _> = Postcard.decode(Encoded::new(&bytes).slice(..2));
-        assert!(refused.is_err());
-    }
-
-    #[derive(Debug, serde::Deserialize, serde::Serialize)]
-    #[serde(tag = "op")]
-    enum Tagged {
-        Add { item: String },
-    }
-
-    /// A command with such an attribute was encoded, chosen, and then stopped every node at its slot.
-    #[test]
-    fn a_command_that_would_not_be_read_back_is_found_before_it_is_proposed() {
-        let bytes = Postcard.encode(&Tagged::Add { item: "milk".to_owned() }).unwrap();
-        let checked = CommandCodec::<Tagged>::check(&Postcard, Encoded::new(&bytes));
-        assert!(checked.is_err());
-        let bytes = Postcard.encode(&7_u64).unwrap();
-        assert_eq!(CommandCodec::<u64>::check(&Postcard, Encoded::new(&bytes)), Ok(()));
-    }
-}
+mod tests;

@@ -26,7 +26,7 @@ pub enum ClientError {
     /// It may have been applied, or may still be. Sending it again may apply it twice.
     Unknown(Uncertainty),
     /// It is applied, once, by this slot at the latest. What the state machine replied was lost on its
-    /// way, and is not kept any more.
+    /// way and is not kept any more, or cannot be encoded faithfully, which the node logs.
     ReplyNotKept {
         /// A slot of which every state includes it.
         slot: Slot,
@@ -135,7 +135,7 @@ impl fmt::Display for Rejection {
             }
             Self::Stopped => f.write_str("the node is stopped"),
             Self::Codec(what) => {
-                write!(f, "the codec cannot write the command and read it back: {what}")
+                write!(f, "the codec refused the request: {what}")
             }
             Self::Unreachable => f.write_str("no node was reached in time"),
             Self::Answer(what) => write!(f, "the read has no answer: {what}"),
@@ -256,7 +256,7 @@ impl std::error::Error for ReconfigureError {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum MakeSnapshotError {
-    /// The state machine makes none, or the storage keeps none.
+    /// The state machine lacks `snapshot` or `restore`, or the storage keeps no snapshots.
     NotSupported,
     /// Nothing is applied yet.
     Nothing,
@@ -269,9 +269,10 @@ pub enum MakeSnapshotError {
 impl fmt::Display for MakeSnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotSupported => {
-                f.write_str("the state machine makes no snapshots, or the storage keeps none")
-            }
+            Self::NotSupported => f.write_str(
+                "the state machine makes no snapshots (it needs both `snapshot` and `restore`), or \
+                 the storage keeps none",
+            ),
             Self::Nothing => f.write_str("nothing is applied yet"),
             Self::Failed(what) => f.write_str(what),
             Self::Stopped => f.write_str("the node is stopped"),
@@ -355,6 +356,14 @@ pub enum StartError {
         /// Why not.
         why: SnapshotError,
     },
+    /// [`crate::StateMachine::applied`] is beyond everything in the log and the snapshots, so the state
+    /// does not belong to this storage.
+    AheadOfLog {
+        /// The slot that the state machine reports.
+        applied: Slot,
+        /// The highest slot that the storage holds anything for.
+        stored: Slot,
+    },
     /// What the storage holds does not fit the config or the state machine.
     Recover(RecoverError),
     /// The system refused a thread for the journal or the snapshots.
@@ -380,11 +389,25 @@ impl fmt::Display for StartError {
                  {needed}: lower batch_bytes_max and page_bytes_max of the config, or raise the \
                  transport's frame_bytes_max"
             ),
+            Self::AheadOfLog { applied, stored } => write!(
+                f,
+                "the state machine is ahead of its log: `applied()` is {applied}, but the log and \
+                 snapshots end at {stored}, so commands would be skipped; start it with the log \
+                 that it was built from, or move its state aside to rebuild it from this log; if \
+                 this log was wiped or restored from a copy, replace the replica"
+            ),
             Self::Restore { slot, trimmed: Slot::ZERO, why } => write!(
                 f,
                 "the snapshot of {slot} was not restored: {why}; start a release whose state machine \
                  reads it; or move the replica's snapshots away, for its log begins with the first \
                  slot, and the state is made of that"
+            ),
+            Self::Restore { slot, trimmed, why: SnapshotError::NotSupported } => write!(
+                f,
+                "the state machine does not implement `restore`, and needs the snapshot of {slot} \
+                 because the log is trimmed through {trimmed}; keep the directory, which is \
+                 intact, implement `StateMachine::restore` for the images that `snapshot` wrote, \
+                 and start again"
             ),
             Self::Restore { slot, trimmed, why } => write!(
                 f,
@@ -408,6 +431,7 @@ impl std::error::Error for StartError {
             Self::Missing(_)
             | Self::Options(_)
             | Self::Unfit(_)
+            | Self::AheadOfLog { .. }
             | Self::Groups(_)
             | Self::Replicas { .. }
             | Self::Frames { .. } => None,

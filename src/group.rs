@@ -6,7 +6,6 @@
 
 use bytes::{BufMut, Bytes};
 use paxos_core::codec::COMMAND_HEADER_LEN;
-use paxos_core::value::Command;
 
 use crate::codec::{CodecError, CommandCodec, Encoded};
 
@@ -32,8 +31,7 @@ impl Payload {
         command: &C,
     ) -> Result<Self, CodecError> {
         let bytes = codec.encode(command)?;
-        codec.check(Encoded::new(&bytes))?;
-        Ok(Self::one(bytes))
+        Self::one(bytes).checked(codec)
     }
 
     /// Encodes several, in their order, and sees that they can be read back.
@@ -47,12 +45,20 @@ impl Payload {
             bytes.put_u32_le(0);
             codec.encode_to(command, &mut bytes)?;
             let length = u32::try_from(bytes.len() - start - LENGTH);
-            let length = length.map_err(|_| CodecError("above 4 GiB".to_owned()))?;
+            let length =
+                length.map_err(|_| CodecError("a command exceeds 4 GiB; split it".to_owned()))?;
             bytes[start..start + LENGTH].copy_from_slice(&length.to_le_bytes());
         }
-        let group = Self { bytes: bytes.into(), is_group: true };
-        parts(&group.bytes, true).try_for_each(|part| codec.check(part?))?;
-        Ok(group)
+        Self { bytes: bytes.into(), is_group: true }.checked(codec)
+    }
+
+    fn checked<C: 'static>(self, codec: &dyn CommandCodec<C>) -> Result<Self, CodecError> {
+        if !codec.encode_includes_check() {
+            for part in parts(&self.bytes, self.is_group) {
+                codec.check(part?.with_nesting_max(codec.nesting_max()))?;
+            }
+        }
+        Ok(self)
     }
 }
 
@@ -87,23 +93,6 @@ pub(crate) fn parts(
 pub(crate) fn weight(payload: &Payload) -> usize {
     let count = if payload.is_group { parts(&payload.bytes, true).count() } else { 1 };
     payload.bytes.len() + count.max(1) * COMMAND_HEADER_LEN
-}
-
-/// Reads what a command of the log gives the state machine, and says how many commands that are.
-pub(crate) fn decode<C: 'static>(
-    codec: &dyn CommandCodec<C>,
-    command: &Command,
-    into: &mut Vec<C>,
-) -> Result<usize, CodecError> {
-    if !command.is_group {
-        into.push(codec.decode(Encoded::new(&command.payload))?);
-        return Ok(1);
-    }
-    let before = into.len();
-    for part in parts(&command.payload, true) {
-        into.push(codec.decode(part?)?);
-    }
-    Ok(into.len() - before)
 }
 
 #[cfg(test)]

@@ -153,6 +153,7 @@ mod journal;
 mod lanes;
 mod leader_loss;
 mod lockout;
+mod machine_checks;
 mod node;
 mod once;
 mod options;
@@ -163,6 +164,7 @@ mod reading;
 mod reads;
 mod releases;
 mod remote;
+mod replay;
 mod request;
 mod router;
 mod session;
@@ -206,7 +208,7 @@ pub use crate::applied::{AppliedSlot, AppliedStream, StreamEnd};
 pub use crate::builder::Builder;
 pub use crate::change::Changed;
 pub use crate::client::Client;
-pub use crate::codec::{CodecError, CommandCodec, Encoded, Postcard};
+pub use crate::codec::{CodecError, CommandCodec, Encoded, LimitedPostcard, Postcard};
 pub use crate::divergence::{ComparisonStatus, Difference};
 pub use crate::error::{
     ClientError, MakeSnapshotError, ReconfigureError, Rejection, StartError, StopReason,

@@ -8,9 +8,12 @@
 //! Source: Schneider, "Implementing Fault-Tolerant Services Using the State Machine Approach".
 
 use core::fmt;
+use core::future::poll_fn;
+use core::task::Poll;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Level;
@@ -46,9 +49,8 @@ pub struct Batch<C> {
 /// What is replicated: a deterministic machine that takes commands in the order of the log.
 #[async_trait]
 pub trait StateMachine: Send + Sync + 'static {
-    /// What changes the state. The default codec cannot read back what needs the names of fields:
-    /// serde's attributes `tag`, `untagged`, `flatten` and `skip_serializing_if`; such a command is
-    /// rejected before it is proposed.
+    /// What changes the state. A command that the codec would not decode exactly as sent is rejected
+    /// before it is proposed; [`crate::Postcard`] lists the cases.
     type Command: Serialize + DeserializeOwned + Send + 'static;
     /// What a command answers.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
@@ -97,6 +99,9 @@ pub trait StateMachine: Send + Sync + 'static {
     /// up to it are not applied again; the node reads them all the same, as the table of sessions is
     /// made of the whole log. The default, [`Slot::ZERO`], is right for a machine in
     /// memory: it is rebuilt from the log.
+    ///
+    /// A slot beyond everything in the node's storage fails the start with
+    /// [`crate::StartError::AheadOfLog`].
     fn applied(&self) -> Slot {
         Slot::ZERO
     }
@@ -138,8 +143,20 @@ pub trait StateMachine: Send + Sync + 'static {
     /// An error stops the node, or has an older image restored at a start, if the log reaches back to that;
     /// the state may be anything then, for it is restored again before anything is applied. A machine with
     /// a durable state replaces it as a whole, together with its applied slot.
-    async fn restore(&mut self, _slot: Slot, _from: SnapshotStream) -> Result<(), SnapshotError> {
-        Err(SnapshotError::NotSupported)
+    ///
+    /// Implement it as `async fn restore(&mut self, slot: Slot, from: SnapshotStream)`. Without it the
+    /// node makes no snapshots and never trims its log, even if [`StateMachine::snapshot`] is implemented.
+    fn restore<'life0, 'async_trait>(
+        &'life0 mut self,
+        _slot: Slot,
+        _from: SnapshotStream,
+    ) -> BoxFuture<'async_trait, Result<(), SnapshotError>>
+    where
+        'life0: 'async_trait,
+        Self: 'async_trait,
+    {
+        // `machine_checks::implements_restore` recognises this future by its size of zero.
+        Box::pin(poll_fn(|_| Poll::Ready(Err(SnapshotError::NotSupported))))
     }
 }
 
@@ -147,7 +164,7 @@ pub trait StateMachine: Send + Sync + 'static {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// The state machine does not make snapshots.
+    /// The state machine does not implement this method.
     NotSupported,
     /// Reading or writing failed, or the stream holds something else.
     Io(std::io::Error),
@@ -163,7 +180,9 @@ pub enum SnapshotError {
 impl fmt::Display for SnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotSupported => f.write_str("the state machine does not make snapshots"),
+            Self::NotSupported => {
+                f.write_str("the state machine does not implement both `snapshot` and `restore`")
+            }
             Self::Io(error) => error.fmt(f),
             Self::Level { needed, known } => write!(
                 f,

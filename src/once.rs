@@ -13,11 +13,9 @@ use paxos_core::session::{SessionTable, Verdict};
 use paxos_core::value::{Batch, Command, CommandKind, Level};
 use serde::{Serialize, de::DeserializeOwned};
 
+use crate::codec::{Limits, checked};
 use crate::error::{ClientError, Rejection};
 use crate::metrics::Meters;
-
-/// Replies up to so many bytes are encoded without an allocation.
-const REPLY_LEN: usize = 256;
 
 /// What becomes of a command in the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -74,13 +72,17 @@ pub(crate) struct Once {
     known: Level,
     /// Of the commands of the batch that is being applied.
     fates: Vec<Fate>,
+    reply_limits: Limits,
+    /// Whether a reply that cannot be kept was logged. Only the first is.
+    has_warned: bool,
     meters: Arc<Meters>,
 }
 
 impl Once {
-    pub(crate) fn new(kept: Kept, known: Level, meters: Arc<Meters>) -> Self {
+    pub(crate) fn new(kept: Kept, known: Level, nesting_max: usize, meters: Arc<Meters>) -> Self {
         let Kept { table, level } = kept;
-        Self { table, level, known, fates: Vec::new(), meters }
+        let reply_limits = Limits::response(nesting_max);
+        Self { table, level, known, fates: Vec::new(), reply_limits, has_warned: false, meters }
     }
 
     pub(crate) fn level(&self) -> Level {
@@ -157,19 +159,18 @@ impl Once {
     }
 
     /// Keeps the reply of a command that was applied, if it may be asked for again.
-    pub(crate) fn keep(&mut self, command: &Command, reply: &impl Serialize) {
+    pub(crate) fn keep<R: Serialize + DeserializeOwned>(&mut self, command: &Command, reply: &R) {
         let CommandKind::InSession { session, request } = command.kind else { return };
-        let mut short = [0; REPLY_LEN];
-        if let Ok(bytes) = postcard::to_slice(reply, &mut short) {
-            self.table.keep(session, request, bytes);
-        } else if let Ok(bytes) = postcard::to_stdvec(reply) {
-            self.table.keep(session, request, &bytes);
+        let keep = |bytes: &[u8]| self.table.keep(session, request, bytes);
+        if let Err(error) = checked::encode_kept(reply, self.reply_limits, keep)
+            && !core::mem::replace(&mut self.has_warned, true)
+        {
+            tracing::warn!(%error, "cannot keep a reply; a retry of its command gets ReplyNotKept");
         }
-        // What cannot be written down is not kept.
     }
 
     /// What a client is told that waits for a command that was not applied in this slot.
-    pub(crate) fn recall<R: DeserializeOwned>(
+    pub(crate) fn recall<R: Serialize + DeserializeOwned>(
         &self,
         command: &Command,
         fate: Fate,
@@ -184,7 +185,7 @@ impl Once {
             None
         };
         // A type that serde cannot read back from what it wrote has no replies that can be kept.
-        let reply = kept.and_then(|bytes| postcard::from_bytes(bytes).ok());
+        let reply = kept.and_then(|bytes| checked::decode_kept(bytes));
         let meters = &self.meters;
         let met = if reply.is_some() { &meters.replies_recalled } else { &meters.replies_not_kept };
         met.add(1);

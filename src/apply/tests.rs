@@ -389,6 +389,7 @@ async fn u4_the_level_never_falls() {
     bed.applier.once = Once::new(
         Kept { table: SessionTable::new(Bounds::default()), level: Level::default() },
         Level { library: 9, machine: 9 },
+        crate::codec::DEFAULT_NESTING_MAX,
         Arc::clone(&bed.applier.side.shared.meters),
     );
     let named = [(2, 1), (1, 3), (0, 0), (2, 2)];

@@ -15,7 +15,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout_at;
 
-use crate::codec::{self, CodecError, CommandCodec, Postcard};
+use crate::codec::{CodecError, CommandCodec, Limits, Postcard, checked};
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::group::Payload;
 use crate::machine::StateMachine;
@@ -268,10 +268,17 @@ impl<M: StateMachine> RemoteClient<M> {
             Delivery::AtMostOnce => Asked::Plain(payload),
         };
         let Done { slot, payload } = self.call(asked).await?;
-        match codec::read(&payload) {
+        match self.decode_response(&payload) {
             Ok(reply) => Ok(Applied { slot, reply }),
-            Err(_) => Err(ClientError::ReplyNotKept { slot }),
+            Err(error) => {
+                tracing::warn!(%slot, %error, "a command was applied, but its reply is unreadable");
+                Err(ClientError::ReplyNotKept { slot })
+            }
         }
+    }
+
+    fn decode_response<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, CodecError> {
+        checked::decode(bytes, Some(Limits::response(self.codec.nesting_max())))
     }
 
     async fn call(&self, asked: Asked) -> Result<Done, ClientError> {
@@ -318,12 +325,13 @@ where
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
         let rejected = |rejection| Err(ClientError::Rejected(rejection));
-        let query = match postcard::to_stdvec(&query) {
-            Ok(bytes) => bytes.into(),
+        let query = match checked::encode_one_way(&query, Limits::request(self.codec.nesting_max()))
+        {
+            Ok(bytes) => bytes,
             Err(error) => return rejected(Rejection::Codec(error.to_string())),
         };
         let answer = self.call(Asked::Read(consistency, query)).await?;
-        codec::read(&answer.payload).or_else(|error| rejected(Rejection::Answer(error.0)))
+        self.decode_response(&answer.payload).or_else(|error| rejected(Rejection::Answer(error.0)))
     }
 }
 

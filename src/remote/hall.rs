@@ -24,7 +24,7 @@ use tokio::time::sleep_until;
 
 use crate::apply::ReplyTo;
 use crate::client::Client;
-use crate::codec::{self, CodecError, CommandCodec};
+use crate::codec::{CodecError, CommandCodec, Limits, checked};
 use crate::error::{ClientError, Rejection};
 use crate::group::{self, Payload};
 use crate::machine::StateMachine;
@@ -202,21 +202,27 @@ where
         name: Option<SessionRequest>,
         payload: Payload,
     ) -> Outcome {
+        let nesting_max = self.codec.nesting_max();
         for part in group::parts(&payload.bytes, payload.is_group) {
-            let command = part.and_then(|part| self.codec.decode(part)).map_err(codec_refuses)?;
-            client.admit(&command)?;
+            let command =
+                part.and_then(|part| self.codec.decode(part.with_nesting_max(nesting_max)));
+            client.admit(&command.map_err(codec_refuses)?)?;
         }
+        let limits = Limits::response(nesting_max);
         let name = name.map(|name| SessionRequest { session: of_a_client(name.session), ..name });
         let (slot, reply) = if payload.is_group {
             let applied = client.attempt_encoded(name, payload, ReplyTo::Group).await?;
-            (applied.slot, postcard::to_stdvec(&applied.reply))
+            (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
         } else {
             let applied = client.attempt_encoded(name, payload, ReplyTo::Command).await?;
-            (applied.slot, postcard::to_stdvec(&applied.reply))
+            (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
         };
         match reply {
-            Ok(bytes) => Ok(Done { slot, payload: bytes.into() }),
-            Err(_) => Err(ClientError::ReplyNotKept { slot }),
+            Ok(payload) => Ok(Done { slot, payload }),
+            Err(error) => {
+                tracing::warn!(%slot, %error, "applied a command, but cannot send its reply");
+                Err(ClientError::ReplyNotKept { slot })
+            }
         }
     }
 
@@ -236,10 +242,11 @@ where
     }
 
     async fn read(&self, client: &Client<M>, consistency: Consistency, query: &[u8]) -> Outcome {
-        let query = codec::read(query).map_err(codec_refuses)?;
-        let answer = client.read(consistency, query).await?;
-        match postcard::to_stdvec(&answer) {
-            Ok(bytes) => Ok(Done { slot: Slot::ZERO, payload: bytes.into() }),
+        let nesting_max = self.codec.nesting_max();
+        let query = checked::decode(query, Some(Limits::request(nesting_max)));
+        let answer = client.read(consistency, query.map_err(codec_refuses)?).await?;
+        match checked::encode_one_way(&answer, Limits::response(nesting_max)) {
+            Ok(payload) => Ok(Done { slot: Slot::ZERO, payload }),
             Err(error) => Err(ClientError::Rejected(Rejection::Answer(error.to_string()))),
         }
     }

@@ -445,4 +445,12 @@ impl<M: StateMachine> CommandCodec<M::Command> for Numbered<M> {
     fn check(&self, encoded: Encoded<'_>) -> Result<(), CodecError> {
         self.codec.check(encoded.slice(NUMBER_LEN..))
     }
+
+    fn encode_includes_check(&self) -> bool {
+        self.codec.encode_includes_check()
+    }
+
+    fn nesting_max(&self) -> usize {
+        self.codec.nesting_max()
+    }
 }

@@ -5,10 +5,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use paxos_core::ids::{ReplicaId, Slot};
 
 use super::ledger::Ledger;
 use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
+use crate::machine_checks::implements_restore;
 
 /// A state machine of one life of one node.
 pub(super) struct Watched<M: StateMachine> {
@@ -39,10 +41,24 @@ impl<M: StateMachine> StateMachine for Watched<M> {
         self.machine.snapshot().await
     }
 
-    async fn restore(&mut self, slot: Slot, from: SnapshotStream) -> Result<(), SnapshotError> {
-        self.machine.restore(slot, from).await?;
-        self.ledger.restored(self.id, slot, &self.machine);
-        Ok(())
+    // Not an `async fn`, so that the node can tell whether the inner machine implements it.
+    fn restore<'a, 'b>(
+        &'a mut self,
+        slot: Slot,
+        from: SnapshotStream,
+    ) -> BoxFuture<'b, Result<(), SnapshotError>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        if !implements_restore(&mut self.machine) {
+            return self.machine.restore(slot, from);
+        }
+        Box::pin(async move {
+            self.machine.restore(slot, from).await?;
+            self.ledger.restored(self.id, slot, &self.machine);
+            Ok(())
+        })
     }
 
     fn digest(&self) -> Option<StateDigest> {

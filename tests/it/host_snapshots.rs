@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use paxos::core::port::Storage;
 use paxos::{
-    Client, ClientError, Delivery, GroupId, MakeSnapshotError, MemoryFaults, Node, NodeOptions,
-    RequestNumber, SessionId, SessionRequest, Slot, SnapshotInfo, StartError, StopReason,
-    StreamEnd,
+    Client, ClientError, Config, Delivery, GroupId, MakeSnapshotError, MemoryFaults, Node,
+    NodeOptions, RequestNumber, SessionId, SessionRequest, Slot, SnapshotInfo, StartError,
+    StopReason, StreamEnd,
 };
 
 use crate::support::{Cluster, Kept, Marks, Op, PATIENCE, config, id, mark, marked, soon, until};
@@ -421,30 +421,27 @@ async fn p24_what_earlier_lives_left_counts_as_reserve() {
 /// Whoever took such an image for that of the log's last slot would apply the later ones twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p35_no_snapshot_is_made_of_a_machine_that_is_ahead_of_the_log() {
-    let mut cluster = Cluster::with(3, on_demand()).await;
-    let leader = cluster.leader().await;
-    let (behind, client) = ((leader + 1) % 3, cluster.node(leader).client().with_timeout(PATIENCE));
-    let applied = |cluster: &Cluster, place| cluster.node(place).status().replica.applied;
+    // Two voters: the leader's vote below cannot be chosen without the other, nor lost.
+    let config = Config { election_timeout: Duration::from_secs(2), ..config() };
+    let mut cluster = Cluster::tuned(2, config, on_demand()).await;
+    let behind = cluster.leader().await;
+    let applied = |cluster: &Cluster| cluster.node(behind).status().replica.applied;
     assert_eq!(mark(&cluster.node(behind).client(), 1).await, Ok(1));
+    let ahead = applied(&cluster).next();
+    cluster.network.set_faults(MemoryFaults { loss: 100, ..MemoryFaults::default() });
+    let client = cluster.node(behind).client().with_timeout(Duration::from_secs(1));
+    assert!(matches!(client.execute(Op::Mark(1)).await, Err(ClientError::Unknown(_))));
     cluster.nodes[behind].take().unwrap().shutdown().await;
-    let ahead = soon("a reply", async {
-        loop {
-            match client.execute_with(Delivery::ExactlyOnce, Op::Mark(1)).await {
-                Err(ClientError::Rejected(_)) => {}
-                outcome => break outcome.unwrap().slot,
-            }
-        }
-    })
-    .await;
-    cluster.network.isolate(id(behind));
+    // As after a crash that lost the commit record: the log holds only a vote for the last slot.
     let machine = Marks { counts: [(1, 2)].into(), included: ahead.number(), ..Marks::default() };
     cluster.start_node(behind, machine).await;
-    until("its own log", || applied(&cluster, behind) > Slot::ZERO).await;
+    until("its own log", || applied(&cluster) > Slot::ZERO).await;
     let refused = soon("an answer", cluster.node(behind).snapshot()).await.unwrap_err();
     assert!(refused.to_string().contains("ahead"), "{refused}");
-    cluster.network.heal();
-    until("the rest", || applied(&cluster, behind) >= ahead).await;
+    cluster.network.set_faults(MemoryFaults::default());
+    until("the rest", || applied(&cluster) >= ahead).await;
     assert!(soon("a snapshot", cluster.node(behind).snapshot()).await.unwrap().slot >= ahead);
+    assert_eq!(marked(&cluster.node(behind).client(), 1).await, 2);
 }
 
 /// S5: a machine that keeps its state is given no slot again, and its node still learns from them what was applied.

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod admin;
+mod codec;
 mod host_applied;
 mod host_backup;
 mod host_cluster;
@@ -26,6 +27,7 @@ mod host_stall;
 mod host_stops;
 mod host_transfer;
 mod host_upgrade;
+mod machine_checks;
 #[path = "../programs/examples.rs"]
 #[allow(dead_code, reason = "other programs are waited for; this one ends")]
 mod programs;

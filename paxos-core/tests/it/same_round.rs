@@ -289,6 +289,14 @@ fn a_follower_follows_no_leader_below_its_promise() {
     }
 }
 
+/// Waits longer than a hastened election does, and less than the election timeout.
+fn wait_without_a_leader(bed: &mut Bed) {
+    for _ in 0..9 {
+        bed.hear(&[2, 3], |_, heartbeat| heartbeat.connectivity = Connectivity::Quorum);
+        bed.pass(Duration::from_millis(50));
+    }
+}
+
 #[test]
 fn a_follower_leaves_time_only_to_a_candidate_above_the_leader_that_stepped_down() {
     for (led, candidate, role) in [(LOW, HIGH, Role::Follower), (HIGH, LOW, Role::Candidate)] {
@@ -296,13 +304,23 @@ fn a_follower_leaves_time_only_to_a_candidate_above_the_leader_that_stepped_down
         bed.pass(Config::default().heartbeat_interval);
         hear_leader(&mut bed, led);
         prepare(&mut bed, candidate);
-        // Longer than a hastened election waits, and shorter than the election timeout.
-        for _ in 0..9 {
-            bed.hear(&[2, 3], |_, heartbeat| heartbeat.connectivity = Connectivity::Quorum);
-            bed.pass(Duration::from_millis(50));
-        }
+        wait_without_a_leader(&mut bed);
         assert_eq!(bed.role(), role, "{led} stepped down for {candidate}");
     }
+}
+
+#[test]
+fn a_withheld_promise_to_the_lower_leader_does_not_hide_the_higher_candidate() {
+    let terms = LeaseTerms::new(Duration::from_millis(10), 1000).unwrap();
+    let mut bed = Bed::start(blank(1, &members(3, 8).with_lease(terms)), Config::default());
+    bed.pass(Config::default().heartbeat_interval);
+    hear_leader(&mut bed, LOW);
+    bed.receive(id(3), Confirm { ballot: HIGH, round: 1 });
+    prepare(&mut bed, LOW);
+    prepare(&mut bed, HIGH);
+    assert_eq!(bed.replica.counters().prepares_withheld, 1);
+    wait_without_a_leader(&mut bed);
+    assert_eq!(bed.role(), Role::Follower);
 }
 
 /// Replica 1 of 3 follows one leader, and gets a leadership transfer from another or the same.

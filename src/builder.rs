@@ -31,6 +31,7 @@ use crate::error::StartError;
 use crate::forward::{Forwarder, Gate};
 use crate::frame::Tunables;
 use crate::handover::Handover;
+use crate::history::{Checkpoints, HistoryCheck};
 use crate::journal::{Disk, Done, Found, Journal};
 use crate::machine::{SnapshotError, StateMachine};
 use crate::machine_checks::{check_applied, implements_restore, last_stored};
@@ -217,6 +218,7 @@ pub(crate) async fn revive<M: StateMachine>(
     let group = recovered.format.group;
     revived.shelf.known = store.list(group).map_err(StartError::Storage)?;
     revived.shelf.unfinished = store.unfinished(group).map_err(StartError::Storage)?;
+    revived.shelf.checkpoints = Checkpoints::load(store.as_mut(), group);
     let (replica, trimmed) = (recovered.format.replica, recovered.trimmed);
     let mut included = machine.applied();
     let mut first = None;
@@ -309,6 +311,8 @@ pub(crate) fn assemble<M: StateMachine>(
     let (format, life, now) = (recovered.format.clone(), recovered.incarnation, clock.now());
     // The table of sessions is made of the newest snapshot and the log after it.
     let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
+    let checkpoints = core::mem::take(&mut shelf.checkpoints);
+    let history = HistoryCheck::new(checkpoints, recovered.snapshot.as_ref(), recovered.committed);
     let replica = Replica::recover(config.clone(), recovered, reached, clock.seed(), now)
         .map_err(StartError::Recover)?;
     announce(&format, life, machine.applied());
@@ -353,6 +357,7 @@ pub(crate) fn assemble<M: StateMachine>(
         handover: Handover::default(),
         pages: Pages::default(),
         comparison: Comparison::default(),
+        history,
         releases: Releases::default(),
         disk: Disk::default(),
         room: Room::Ample,

@@ -49,7 +49,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     fn propose_all(&mut self, now: Time) {
-        if self.holds_commands() {
+        if self.holds_commands() || !self.history.is_verified() {
             return;
         }
         while let Some(mut parcel) = self.queue.next(now) {
@@ -146,7 +146,7 @@ impl<W: Waiter> Driver<W> {
 
     /// Sends this node's own commands to the leader, if one is known and linked.
     fn forward_all(&mut self, now: Time) {
-        let Some(ballot) = self.leader else { return };
+        let Some(ballot) = self.leader.filter(|_| self.history.is_verified()) else { return };
         let Some(target) = self.lives.get(&ballot.leader()).copied() else {
             return;
         };
@@ -245,6 +245,11 @@ impl<W: Waiter> Driver<W> {
             }
             Some(HostFrame::Mark { slot, digest, asks, .. }) => {
                 self.on_peer_mark(from, Mark { slot, digest }, asks);
+            }
+            Some(HostFrame::History { origin, frame }) => {
+                if self.lives.get(&from) == Some(&origin) {
+                    self.history.on_frame(from, frame);
+                }
             }
             Some(HostFrame::AskPoint { origin, sequence }) => {
                 self.on_ask_point(Asker { peer: from, origin, sequence }, now);

@@ -14,6 +14,7 @@ use paxos_core::port::Lane;
 use crate::driver::Driver;
 use crate::error::StopReason;
 use crate::frame::HostFrame;
+use crate::history::HistoryConflict;
 use crate::machine::StateDigest;
 use crate::releases::DIGESTS;
 use crate::waiters::Waiter;
@@ -50,6 +51,9 @@ pub struct ComparisonStatus {
     /// astray: that one stops by itself where a majority holds the other state; where there is none, as with two
     /// members, both go on and say this.
     pub differing: Option<Difference>,
+    /// A peer that committed different values than this node, whatever the state machine. The node
+    /// that disagrees with most members stops with [`StopReason::HistoryDiverged`].
+    pub history: Option<HistoryConflict>,
 }
 
 /// A digest of the state after a slot.
@@ -131,11 +135,12 @@ impl Comparison {
         other.map_or(Verdict::Open, |(digest, holders)| Verdict::Astray(digest, holders))
     }
 
-    pub(crate) fn status(&self) -> ComparisonStatus {
+    pub(crate) fn status(&self, history: Option<HistoryConflict>) -> ComparisonStatus {
         ComparisonStatus {
             newest: self.own.back().map(|mark| (mark.slot, mark.digest)),
             confirmed: self.confirmed,
             differing: self.differing,
+            history,
         }
     }
 }
@@ -264,13 +269,13 @@ mod tests {
     fn h3_where_nobody_can_tell_all_go_on_and_say_so() {
         let mut comparison = Comparison::default();
         comparison.note_own(mark(8, 1));
-        assert_eq!(comparison.status().differing, None);
+        assert_eq!(comparison.status(None).differing, None);
         comparison.note_heard(ReplicaId::new(2), mark(8, 2));
         assert_eq!(comparison.judge(Slot::new(8), &ids(2..=2)), Verdict::Open);
-        let differing = comparison.status().differing.unwrap();
+        let differing = comparison.status(None).differing.unwrap();
         assert_eq!((differing.own, differing.theirs), (StateDigest(1), StateDigest(2)));
         assert_eq!((differing.peer, differing.slot), (ReplicaId::new(2), Slot::new(8)));
-        assert_eq!(comparison.status().confirmed, None);
+        assert_eq!(comparison.status(None).confirmed, None);
     }
 
     #[test]
@@ -282,11 +287,11 @@ mod tests {
         for slot in [8, 16] {
             assert_eq!(comparison.judge(Slot::new(slot), &ids(2..=3)), Verdict::Open);
         }
-        assert_eq!(comparison.status().differing, None);
+        assert_eq!(comparison.status(None).differing, None);
         comparison.note_own(mark(16, 2));
         assert_eq!(comparison.judge(Slot::new(16), &ids(2..=3)), Verdict::Equal);
-        assert_eq!(comparison.status().confirmed, Some(Slot::new(16)));
-        assert_eq!(comparison.status().newest, Some((Slot::new(16), StateDigest(2))));
+        assert_eq!(comparison.status(None).confirmed, Some(Slot::new(16)));
+        assert_eq!(comparison.status(None).newest, Some((Slot::new(16), StateDigest(2))));
     }
 
     /// A peer that says much makes nobody remember much.

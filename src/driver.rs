@@ -33,6 +33,7 @@ use crate::divergence::Comparison;
 use crate::error::{ClientError, Rejection, StopReason};
 use crate::forward::{Forwarder, Gate};
 use crate::handover::Handover;
+use crate::history::HistoryCheck;
 use crate::journal::{Disk, Done, Job, Journal};
 use crate::options::NodeOptions;
 use crate::pulse::Pulses;
@@ -86,6 +87,7 @@ pub(crate) struct Driver<W> {
     pub(crate) pages: Pages,
     pub(crate) snapshots: Snapshots,
     pub(crate) comparison: Comparison,
+    pub(crate) history: HistoryCheck,
     pub(crate) releases: Releases,
     pub(crate) neighbours: Neighbours,
     pub(crate) succession: Succession,
@@ -253,8 +255,9 @@ impl<W: Waiter> Driver<W> {
         while self.stop.is_none() {
             self.dispatch(now);
             self.dispatch_reads(now);
-            let progress = self.drain(now);
-            let waits = !self.queue.is_empty() || self.reads.wants_ticket();
+            let progress = self.drain(now) | self.check_history(now);
+            let reads = !self.reads.is_empty() || !self.quorum_reads.is_empty();
+            let waits = !self.queue.is_empty() || reads;
             if !progress || !waits {
                 break;
             }
@@ -440,6 +443,7 @@ impl<W: Waiter> Driver<W> {
                     let bytes = value.encoded_len();
                     self.intake.unreported_bytes += bytes;
                     self.snapshots.handed_out(slot, bytes);
+                    self.history.on_committed(slot, &value);
                     self.intake.handed = slot;
                     values.push((slot, value));
                 }
@@ -597,6 +601,7 @@ impl<W: Waiter> Driver<W> {
             self.refuse_points(askers);
         }
         (self.leads, self.leader) = (leads, leader);
+        self.history.restart(self.replica.committed());
         let role = self.replica.role();
         self.trace(now, || Event::Role { role, leader });
         self.timer.published = None;
@@ -625,7 +630,7 @@ impl<W: Waiter> Driver<W> {
             published.core = self.replica.counters();
             published.transport = self.transport.counters();
             published.snapshots = self.snapshots.status();
-            published.comparison = self.comparison.status();
+            published.comparison = self.comparison.status(self.history_conflict());
             published.levels = self.releases.levels(self.replica.peers());
             published.mismatches = self.neighbours.mismatches(self.replica.peers());
             if published.membership != *self.replica.membership() {

@@ -477,6 +477,15 @@ pub enum StopReason {
         /// Who holds that.
         holders: Vec<ReplicaId>,
     },
+    /// This replica committed different values than more than half of all members. Typically
+    /// another replica's disk was restored from an old copy, and the cluster reused slots whose
+    /// values only this replica still had. Its data directory is left intact.
+    HistoryDiverged {
+        /// The first slot that differs, or the lowest that could be compared.
+        slot: Slot,
+        /// The members whose history differs from this replica's.
+        peers: Vec<ReplicaId>,
+    },
     /// This slot raises the log to a level that this release does not know: it was started in the place of a
     /// newer one, or was not there when all others knew it.
     Level {
@@ -518,6 +527,14 @@ impl fmt::Display for StopReason {
                  keep the directory to find out why, and have this replica replaced by an empty one, \
                  for its own snapshots may hold the wrong state",
                 Listed(holders)
+            ),
+            Self::HistoryDiverged { slot, peers } => write!(
+                f,
+                "this replica's history diverged from that of {} at {slot} or earlier, probably \
+                 because a data directory was restored from an old copy; its own directory is \
+                 intact and may hold acknowledged writes that the cluster lost, so keep it, and \
+                 replace this replica with an empty one under a new id",
+                Listed(peers)
             ),
             Self::Level { slot, needed, known } => {
                 let why = SnapshotError::Level { needed: *needed, known: *known };

@@ -13,6 +13,7 @@ use paxos_core::codec;
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot};
 use paxos_core::value::{Batch, Level, Value};
 
+use crate::history::HistoryFrame;
 use crate::machine::StateDigest;
 
 /// The version of these frames.
@@ -109,6 +110,12 @@ pub(crate) enum HostFrame {
         /// Whether the sender has not heard the receiver's digest of that slot.
         asks: bool,
     },
+    /// A step in comparing the committed histories.
+    History {
+        /// The sender's incarnation.
+        origin: Incarnation,
+        frame: HistoryFrame,
+    },
     /// What the sender's release knows. One that does not know this frame drops it.
     Announce {
         /// The sender's life.
@@ -152,6 +159,7 @@ pub(crate) enum HostFrame {
 /// kind 9 Tunables: election timeout u64 · largest frame u64 · largest message u64 · largest batch u64 ·
 ///                  window in bytes u64 · slots between digests u64; the sequence is the heartbeat interval;
 ///                  both times are nanoseconds
+/// kind 10 History: see docs/format-snapshot.md; the sequence is zero
 /// ```
 pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
     let mut head = BytesMut::with_capacity(64);
@@ -161,6 +169,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::Tunables { origin, tunables } => {
             (9, *origin, nanos(tunables.heartbeat_interval))
         }
+        HostFrame::History { origin, .. } => (10, *origin, 0),
         HostFrame::Forward { origin, sequence, .. } => (1, *origin, *sequence),
         HostFrame::Taken { origin, sequence, .. } => (2, *origin, *sequence),
         HostFrame::Refused { origin, sequence, .. } => (3, *origin, *sequence),
@@ -188,6 +197,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
             head.put_u64_le(ballot.round());
             head.put_u16_le(ballot.leader().number());
         }
+        HostFrame::History { frame, .. } => frame.put(&mut head),
         HostFrame::AskPoint { .. } | HostFrame::NoPoint { .. } => {}
         HostFrame::Point { slot, .. } => head.put_u64_le(slot.number()),
         HostFrame::Announce { known, asks, .. } => {
@@ -276,6 +286,7 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
             };
             HostFrame::Tunables { origin, tunables }
         }
+        10 if sequence == 0 => HostFrame::History { origin, frame: HistoryFrame::take(rest)? },
         _ => return None,
     };
     rest.is_empty().then_some(frame)
@@ -353,6 +364,7 @@ mod tests {
             digest_slots: 1,
         };
         frames.push(HostFrame::Tunables { origin, tunables });
+        frames.extend(HistoryFrame::samples().map(|frame| HostFrame::History { origin, frame }));
         for reason in [Refusal::NotLeader, Refusal::Busy, Refusal::TooLarge, Refusal::StorageFull] {
             frames.push(HostFrame::Refused { origin, sequence: 1, reason });
         }

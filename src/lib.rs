@@ -149,6 +149,7 @@ mod frame;
 mod group;
 mod handover;
 mod histogram;
+mod history;
 mod journal;
 mod lanes;
 mod leader_loss;
@@ -214,6 +215,7 @@ pub use crate::error::{
     ClientError, MakeSnapshotError, ReconfigureError, Rejection, StartError, StopReason,
     TransferError, TrimLogError, Uncertainty,
 };
+pub use crate::history::HistoryConflict;
 pub use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 pub use crate::memory::{MemoryFaults, MemoryNetwork, MemoryTransport};
 pub use crate::metrics::{Distribution, Metrics};

@@ -53,7 +53,8 @@ impl<W: Waiter> Driver<W> {
             Consistency::AtLeast(slot) => Some(slot),
             Consistency::Stale { lag_max } => self.reads.recent(lag_max, now),
         };
-        match known {
+        // A node whose history is disputed must not answer from its own state.
+        match known.filter(|_| self.history.is_verified() || self.history_conflict().is_none()) {
             Some(point) => self.tell(Item::Read(point, vec![waiting])),
             None => self.reads.push(waiting),
         }
@@ -68,6 +69,9 @@ impl<W: Waiter> Driver<W> {
             self.quorum_reads.ticketed(ticket);
         }
         self.reads.tend(now);
+        if !self.history.is_verified() {
+            return;
+        }
         if self.leads {
             if self.reads.wants_ticket()
                 && let Ok(ticket) = self.replica.read(now)
@@ -144,7 +148,14 @@ impl<W: Waiter> Driver<W> {
     pub(crate) fn on_quorum_reads_ready(&mut self, through: ReadTicket, point: Slot, now: Time) {
         self.trace(now, || Event::QuorumReadsReady { through: through.number(), point });
         let waiting = self.quorum_reads.settle(through);
-        self.send_on(point, waiting);
+        if self.history.is_verified() {
+            self.send_on(point, waiting);
+        } else {
+            // Retry in the next round. Holding the round back instead would hide a missing quorum.
+            for read in waiting {
+                self.quorum_reads.push(read);
+            }
+        }
     }
 
     /// The replica names none in time.

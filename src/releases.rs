@@ -9,7 +9,7 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use paxos_core::ids::{Incarnation, ReplicaId, Time};
 use paxos_core::port::Lane;
@@ -24,8 +24,10 @@ use crate::waiters::Waiter;
 pub(crate) const DIGESTS: u64 = 1;
 /// Nodes say how they are set.
 pub(crate) const TUNABLES: u64 = 2;
+/// Digests of the committed histories are compared.
+pub(crate) const HISTORY: u64 = 4;
 /// What this release knows of all that is optional between nodes.
-const FEATURES: u64 = DIGESTS | TUNABLES;
+const FEATURES: u64 = DIGESTS | TUNABLES | HISTORY;
 /// The pause between two questions grows to so many times the first.
 const PAUSE_MAX: u32 = 64;
 
@@ -48,12 +50,19 @@ struct Question {
 pub(crate) struct Releases {
     said: BTreeMap<ReplicaId, Said>,
     questions: BTreeMap<ReplicaId, Question>,
+    /// Peers that did not answer the first question in time.
+    silent: BTreeSet<ReplicaId>,
 }
 
 impl Releases {
     /// Whether the peer said that it knows this.
     pub(crate) fn knows(&self, peer: ReplicaId, feature: u64) -> bool {
         self.said.get(&peer).is_some_and(|said| said.features & feature == feature)
+    }
+
+    /// Whether the peer has announced features without this one, or is too old to announce any.
+    pub(crate) fn lacks(&self, peer: ReplicaId, feature: u64) -> bool {
+        (self.said.contains_key(&peer) || self.silent.contains(&peer)) && !self.knows(peer, feature)
     }
 
     /// Up to which level each of these knows the log, as far as it has said so.
@@ -64,6 +73,7 @@ impl Releases {
     /// Another life of this peer is linked: it may be of another release.
     fn begins(&mut self, peer: ReplicaId, question: Question) {
         self.said.remove(&peer);
+        self.silent.remove(&peer);
         self.questions.insert(peer, question);
     }
 
@@ -79,6 +89,7 @@ impl Releases {
             if question.at <= now {
                 question.pause = (question.pause * 2).min(pause_max);
                 question.at = now.after(question.pause);
+                self.silent.insert(*peer);
                 due.push(*peer);
             }
         }
@@ -174,6 +185,7 @@ impl<W: Waiter> Driver<W> {
         let pause = self.config.election_timeout;
         self.releases.begins(peer, Question { at: now.after(pause), pause });
         self.neighbours.begins(peer);
+        self.history.forget(peer);
         self.announce(peer, true);
     }
 
@@ -184,7 +196,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn announce(&mut self, to: ReplicaId, asks: bool) {
+    pub(crate) fn announce(&mut self, to: ReplicaId, asks: bool) {
         let known = self.shared.known;
         let frame = HostFrame::Announce { origin: self.life, features: FEATURES, known, asks };
         // What is lost is asked for again.

@@ -244,7 +244,24 @@ pub trait SnapshotStore: Send {
     /// Removes the finished snapshots of a group below this slot, but never the newest one. Those
     /// that are open can be read to their end.
     fn remove_below(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError>;
+
+    /// Durably and atomically replaces the group's note: at most [`NOTE_BYTES_MAX`] opaque bytes in
+    /// which the node keeps the history digests of its snapshots.
+    ///
+    /// The default discards the note. The node then cannot compare the slots in its snapshot with
+    /// its peers' after a restart.
+    fn save_note(&mut self, _group: GroupId, _note: &[u8]) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Returns the note that was last saved for the group, if any.
+    fn load_note(&mut self, _group: GroupId) -> Result<Option<Bytes>, StorageError> {
+        Ok(None)
+    }
 }
+
+/// The largest note that a node passes to [`SnapshotStore::save_note`].
+pub const NOTE_BYTES_MAX: usize = 4096;
 
 /// An image that is being written. Dropped unfinished, it is no snapshot; what was received of it may
 /// be gone on with.

@@ -13,6 +13,7 @@ mod block;
 #[cfg(feature = "ctl")]
 pub(crate) mod check;
 mod manifest;
+mod note;
 mod reader;
 mod stock;
 mod writer;
@@ -21,6 +22,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use bytes::Bytes;
 use paxos_core::ids::{GroupId, Slot};
 use paxos_core::port::{SnapshotReader, SnapshotStore, SnapshotWriter, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
@@ -177,6 +179,18 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
         own.finished.retain(|manifest| manifest.meta.slot >= through);
         own.damaged.retain(|at| at.slot >= through);
         kept.clear()
+    }
+
+    fn save_note(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), StorageError> {
+        let mut kept = self.kept();
+        kept.shelf(group)?;
+        kept.make_ready()?;
+        note::save(&kept.fs, &kept.dir, group, bytes)
+    }
+
+    fn load_note(&mut self, group: GroupId) -> Result<Option<Bytes>, StorageError> {
+        let kept = self.kept();
+        note::load(&kept.fs, &kept.dir, group)
     }
 }
 

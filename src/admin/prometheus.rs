@@ -88,6 +88,8 @@ fn about(page: &mut Page, status: &StatusReport) {
     page.gauge("disagreeing_peers", "Replicas that are not heeded, as they differ.", disagreeing);
     let mismatches = "Tunables of members that do not go together with the node's own.";
     page.gauge("tunable_mismatches", mismatches, status.mismatches.len());
+    let conflict = u64::from(status.history_conflict.is_some());
+    page.gauge("history_conflict", "1 while a peer's committed history differs.", conflict);
     let full = u64::from(status.room == Room::Full);
     page.gauge("storage_full", "1 while the log has no space for commands.", full);
     let in_flight = "Slots proposed and not chosen, as leader.";

@@ -107,6 +107,9 @@ pub struct StatusReport {
     pub repairing: Option<RepairReport>,
     /// Members whose tunables do not go together with its own, and how.
     pub mismatches: Vec<DisagreementReport>,
+    /// A peer that committed different values than this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_conflict: Option<ConflictReport>,
     /// What is on its way to each peer, as leader.
     pub flows: Vec<FlowReport>,
     /// The level that the log was raised to, as far as it is applied here.
@@ -115,6 +118,18 @@ pub struct StatusReport {
     pub known: LevelReport,
     /// Why it stopped, if it did.
     pub stopped: Option<String>,
+}
+
+/// A peer whose committed history differs from the reporting node's.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ConflictReport {
+    /// The peer.
+    #[serde(with = "plain")]
+    pub peer: ReplicaId,
+    /// The lowest slot at which the histories are known to differ.
+    #[serde(with = "plain")]
+    pub slot: Slot,
 }
 
 /// Slots of which a damaged log lost something.
@@ -438,6 +453,8 @@ impl StatusReport {
             disagreeing: differences(&status.disagreeing),
             repairing: status.repairing.map(|(first, last)| RepairReport { first, last }),
             mismatches: differences(&node.mismatches),
+            history_conflict: (node.comparison.history)
+                .map(|conflict| ConflictReport { peer: conflict.peer, slot: conflict.slot }),
             flows: status.flows.iter().map(FlowReport::of).collect(),
             level: node.level.into(),
             known: node.known.into(),

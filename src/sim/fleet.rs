@@ -776,7 +776,7 @@ where
         }
         let mut up = self.places.iter().flatten();
         if let Some(place) = up.find(|place| place.shared.meters.digests_differing.get() > 0) {
-            let differing = place.shared.status().comparison.differing;
+            let differing = place.shared.status().comparison;
             return Err(format!("two nodes hold different states: {differing:?}"));
         }
         if !at_end {

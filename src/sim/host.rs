@@ -388,6 +388,7 @@ impl<M: StateMachine> SimHost<M> {
             StopReason::Restore { .. } => Ending::Restore(reason.to_string()),
             StopReason::Apply { .. }
             | StopReason::Diverged { .. }
+            | StopReason::HistoryDiverged { .. }
             | StopReason::Level { .. }
             | StopReason::Undecodable { .. }
             | StopReason::Transport
@@ -457,5 +458,7 @@ impl<M: StateMachine> Host for SimHost<M> {
     }
 }
 
+#[cfg(test)]
+mod rollback_tests;
 #[cfg(test)]
 mod tests;

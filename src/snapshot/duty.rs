@@ -98,6 +98,9 @@ impl<W: Waiter> Driver<W> {
             }
         };
         if let Some(answer) = answer {
+            if let SnapshotFrame::Offer(meta) = &answer {
+                self.offer_checkpoint(from, meta);
+            }
             self.send_snapshot(from, &answer);
         }
     }
@@ -141,6 +144,7 @@ impl<W: Waiter> Driver<W> {
                     bytes: 0,
                     digest: paxos_core::snapshot::ImageDigest::default(),
                 };
+                self.checkpoint_own(&meta);
                 self.errand(Errand::Make { meta, head: head.encode(), image });
             }
             Given::Unchanged => {
@@ -154,7 +158,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn errand(&mut self, errand: Errand) {
+    pub(crate) fn errand(&mut self, errand: Errand) {
         if let Some(errands) = &self.snapshots.errands {
             // A thread that is gone has said why.
             let _ = errands.send(errand);
@@ -239,6 +243,7 @@ impl<W: Waiter> Driver<W> {
                 tracing::info!(replica = %self.id, %slot, "jumped to a snapshot");
                 self.shared.meters.snapshots_restored.add(1);
                 self.trace(now, || Event::Installed { slot });
+                self.history.on_installed(meta);
                 self.intake.handed = self.intake.handed.max(slot);
                 self.snapshots.trimmed = self.snapshots.trimmed.max(slot);
                 self.end_rounds(slot, now);
@@ -266,7 +271,10 @@ impl<W: Waiter> Driver<W> {
                 Act::Send(to, frame) => drop(self.send_snapshot(to, &frame)),
                 Act::Hold(meta) => self.errand(Errand::Hold(meta)),
                 Act::Write(bytes) => self.errand(Errand::Write(bytes)),
-                Act::Finish(meta) => self.errand(Errand::Finish(meta)),
+                Act::Finish(meta) => {
+                    self.checkpoint_received(&meta);
+                    self.errand(Errand::Finish(meta));
+                }
                 Act::LetGo => self.errand(Errand::LetGo),
                 Act::Restore(meta) => self.errand(Errand::Open(meta)),
             }

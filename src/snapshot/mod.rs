@@ -210,8 +210,8 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     pub(crate) fn new(start: Start, options: &NodeOptions, patience: Duration, now: Time) -> Self {
-        let Start { errands, known, unfit, unfinished, weights, trimmed, lacks, frame_bytes_max } =
-            start;
+        let Start { errands, known, unfit, unfinished, weights, trimmed, lacks, .. } = start;
+        let frame_bytes_max = start.frame_bytes_max;
         let most = frame_bytes_max.saturating_sub(CHUNK_HEAD_LEN).max(1);
         let chunk_bytes = options.snapshot_chunk_bytes.min(most);
         let receive = options.snapshot_receive_bytes_per_second;
@@ -339,6 +339,11 @@ impl Snapshots {
         lacking.map(needed).map_or(tail, |lacking| lacking.min(tail)).min(newest.slot)
     }
 
+    /// The snapshots in the store, oldest first.
+    pub(crate) fn known(&self) -> &[SnapshotMeta] {
+        &self.known
+    }
+
     pub(crate) fn status(&self) -> SnapshotStatus {
         SnapshotStatus {
             supported: self.errands.is_some(),
@@ -367,6 +372,7 @@ pub(crate) struct Start {
     /// The last slot that the state machine has applied and the log lost.
     pub(crate) lacks: Slot,
     pub(crate) frame_bytes_max: usize,
+    pub(crate) checkpoints: crate::history::Checkpoints,
 }
 
 #[cfg(test)]

@@ -60,6 +60,8 @@ pub(crate) enum Errand {
     Remove(Slot),
     /// Give somebody one to read.
     Lend(SnapshotMeta, LendOrder),
+    /// Replace the store's note.
+    SaveNote(Bytes),
 }
 
 /// A snapshot to be read.
@@ -171,15 +173,24 @@ impl Shelf {
             }
             Errand::Remove(below) => Some(Brought::Removed(self.remove(below))),
             Errand::Lend(meta, order) => {
-                let lent = match self.store.open(&meta) {
-                    Ok(Some(reader)) => Ok(Lent { meta, reader }),
-                    Ok(None) => Err("it was removed meanwhile".to_owned()),
-                    Err(error) => Err(error.to_string()),
-                };
-                // Whoever is gone does not mind.
-                let _ = order.send(lent);
+                // The caller may have given up.
+                let _ = order.send(self.lend(meta));
                 None
             }
+            Errand::SaveNote(note) => {
+                if let Err(error) = self.store.save_note(self.group, &note) {
+                    tracing::warn!(%error, "cannot store the history digest of a snapshot");
+                }
+                None
+            }
+        }
+    }
+
+    fn lend(&mut self, meta: SnapshotMeta) -> Result<Lent, String> {
+        match self.store.open(&meta) {
+            Ok(Some(reader)) => Ok(Lent { meta, reader }),
+            Ok(None) => Err("it was removed meanwhile".to_owned()),
+            Err(error) => Err(error.to_string()),
         }
     }
 

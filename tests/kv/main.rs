@@ -65,6 +65,7 @@ mod parsing;
 mod paxosctl;
 mod refusals;
 mod released_data;
+mod rollback;
 mod snapshots;
 #[cfg(target_os = "linux")]
 mod source;

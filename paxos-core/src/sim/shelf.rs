@@ -31,6 +31,7 @@ struct Images {
     /// By rising slots.
     finished: Vec<(SnapshotMeta, Bytes)>,
     received: Option<Received>,
+    note: Option<Bytes>,
     /// Counts the power failures, so that a hand from before has no hold.
     life: u64,
 }
@@ -68,6 +69,15 @@ fn digest_of(image: &[u8]) -> ImageDigest {
 }
 
 impl SnapshotStore for Shelf {
+    fn save_note(&mut self, _group: GroupId, note: &[u8]) -> Result<(), StorageError> {
+        self.images().note = Some(Bytes::copy_from_slice(note));
+        Ok(())
+    }
+
+    fn load_note(&mut self, _group: GroupId) -> Result<Option<Bytes>, StorageError> {
+        Ok(self.images().note.clone())
+    }
+
     fn list(&mut self, _group: GroupId) -> Result<Vec<SnapshotMeta>, StorageError> {
         Ok(self.images().finished.iter().map(|(meta, _)| meta.clone()).collect())
     }

@@ -25,6 +25,7 @@ pub(super) struct Kept {
     /// The latest writer of this replica's own image, and of a peer's.
     making_turn: u64,
     receiving_turn: u64,
+    note: Option<Bytes>,
 }
 
 impl Kept {
@@ -115,6 +116,15 @@ impl SnapshotStore for MemorySnapshots {
         let through = slot.min(kept.newest().map_or(Slot::ZERO, |meta| meta.slot));
         kept.finished.retain(|(meta, _)| meta.slot >= through);
         Ok(())
+    }
+
+    fn save_note(&mut self, group: GroupId, note: &[u8]) -> Result<(), StorageError> {
+        self.running(group)?.snapshots.note = Some(Bytes::copy_from_slice(note));
+        Ok(())
+    }
+
+    fn load_note(&mut self, group: GroupId) -> Result<Option<Bytes>, StorageError> {
+        Ok(self.running(group)?.snapshots.note.clone())
     }
 }
 

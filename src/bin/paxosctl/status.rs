@@ -265,6 +265,13 @@ fn of_a_node(report: &StatusReport) -> Vec<String> {
             lost.first, lost.last
         ));
     }
+    if let Some(conflict) = &report.history_conflict {
+        notes.push(format!(
+            "! {id} and {} committed different values at {} or earlier: replace the one that \
+             disagrees with the majority, and keep its directory",
+            conflict.peer, conflict.slot
+        ));
+    }
     for odd in &report.mismatches {
         notes.push(format!("! {id} and {} are set otherwise: {}", odd.peer, odd.what));
     }

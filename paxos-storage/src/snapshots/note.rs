@@ -1,0 +1,53 @@
+//! The file that holds a group's note: a few bytes that the node keeps beside its snapshots.
+//!
+//! The file is replaced atomically. Its contents, checksum included, are the node's concern.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use paxos_core::ids::GroupId;
+use paxos_core::port::{NOTE_BYTES_MAX, StorageError};
+
+use crate::fs::{FileSystem, read_up_to, sync, write_all};
+use crate::log::failed;
+
+fn path(dir: &Path, group: GroupId) -> PathBuf {
+    dir.join(format!("{:016x}.note", group.number()))
+}
+
+pub(super) fn load(
+    fs: &impl FileSystem,
+    dir: &Path,
+    group: GroupId,
+) -> Result<Option<Bytes>, StorageError> {
+    let path = path(dir, group);
+    if !fs.exists(&path).map_err(failed("cannot look for", &path))? {
+        return Ok(None);
+    }
+    let file = fs.open(&path).map_err(failed("cannot open", &path))?;
+    let note = read_up_to(&file, 0, NOTE_BYTES_MAX).map_err(failed("cannot read", &path))?;
+    Ok(Some(note.into()))
+}
+
+pub(super) fn save(
+    fs: &impl FileSystem,
+    dir: &Path,
+    group: GroupId,
+    note: &[u8],
+) -> Result<(), StorageError> {
+    let path = path(dir, group);
+    let temporary = path.with_extension("note.new");
+    match fs.remove(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(failed("cannot remove", &temporary)(error));
+        }
+        Ok(()) | Err(_) => {}
+    }
+    let mut file = fs.create(&temporary).map_err(failed("cannot create", &temporary))?;
+    write_all(&mut file, note, 0).map_err(failed("cannot write", &temporary))?;
+    sync(&mut file).map_err(failed("cannot sync", &temporary))?;
+    drop(file);
+    fs.rename(&temporary, &path).map_err(failed("cannot rename", &temporary))?;
+    fs.sync_dir(dir).map_err(failed("cannot sync", dir))
+}

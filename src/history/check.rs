@@ -1,0 +1,346 @@
+//! Compares this node's history digest with its peers' and decides whether it may serve clients.
+//!
+//! Does no I/O: frames to send collect in an outbox.
+//!
+//! # Invariants
+//!
+//! - Only digests of the same slot range are compared, so equal histories never conflict.
+//! - The state per peer is of fixed size, whatever the peer sends.
+//! - A report that asks for no reply is answered by at most a probe, and a binary search bounds
+//!   the number of probes.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::snapshot::SnapshotMeta;
+use paxos_core::value::Value;
+
+use super::chain::{Chain, HistoryDigest};
+use super::checkpoint::{Checkpoint, Checkpoints};
+use super::frame::HistoryFrame;
+
+/// A peer that committed different values than this node. See [`crate::ComparisonStatus::history`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct HistoryConflict {
+    /// The peer.
+    pub peer: ReplicaId,
+    /// The lowest slot at which the two histories are known to differ.
+    pub slot: Slot,
+}
+
+/// A binary search for the first slot at which two histories differ.
+#[derive(Clone, Copy, Debug)]
+struct Search {
+    /// Below this slot the histories are equal, or one of the nodes has forgotten the digests.
+    low: Slot,
+    /// The histories differ at this slot.
+    high: Slot,
+}
+
+impl Search {
+    fn next_probe(self) -> Option<Slot> {
+        (self.low < self.high).then(|| Slot::new(self.low.number().midpoint(self.high.number())))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// The highest slot at which the digests were equal since the leader last changed.
+    agreed: Option<Slot>,
+    /// The peer is below every slot that this node remembers, so nothing can be compared yet.
+    behind: bool,
+    /// The peer's last report said that it had verified its history.
+    verified: bool,
+    conflict: Option<Search>,
+    /// A frame about a slot that this node has not reached, with that slot.
+    deferred: Option<(Slot, HistoryFrame)>,
+    /// This node's latest report to the peer, and whether it said "verified".
+    reported: Option<(HistoryDigest, bool)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct HistoryCheck {
+    chain: Chain,
+    checkpoints: Checkpoints,
+    /// `checkpoints` changed and must be stored.
+    unsaved: bool,
+    /// The checkpoints of snapshots that peers have offered.
+    offered: Checkpoints,
+    peers: BTreeMap<ReplicaId, Peer>,
+    /// This node's committed slot when the leader last changed. Verification must reach it.
+    target: Slot,
+    verified: bool,
+    ticked: Time,
+    new_conflicts: Vec<HistoryConflict>,
+    outbox: Vec<(ReplicaId, HistoryFrame)>,
+}
+
+impl HistoryCheck {
+    /// Starts from the snapshot that the node restored, if any. `committed` is the log's prefix.
+    pub(crate) fn new(
+        checkpoints: Checkpoints,
+        snapshot: Option<&SnapshotMeta>,
+        committed: Slot,
+    ) -> Self {
+        let mut check = Self {
+            chain: Chain::new(HistoryDigest::empty(Slot::ZERO)),
+            checkpoints,
+            unsaved: false,
+            offered: Checkpoints::default(),
+            peers: BTreeMap::new(),
+            target: committed,
+            verified: false,
+            ticked: Time::ZERO,
+            new_conflicts: Vec::new(),
+            outbox: Vec::new(),
+        };
+        snapshot.into_iter().for_each(|meta| check.on_installed(meta));
+        check
+    }
+
+    /// Whether this node may serve clients. Rule H5.
+    pub(crate) fn is_verified(&self) -> bool {
+        self.verified
+    }
+
+    pub(crate) fn on_committed(&mut self, slot: Slot, value: &Value) {
+        self.chain.append(slot, value);
+    }
+
+    /// The snapshot replaces this node's history, and with it any conflict.
+    pub(crate) fn on_installed(&mut self, meta: &SnapshotMeta) {
+        let unknown = Checkpoint { digest: HistoryDigest::empty(meta.slot), clock: meta.clock };
+        let checkpoint = self.checkpoints.of(meta).unwrap_or(unknown);
+        self.checkpoints.insert(checkpoint);
+        self.chain = Chain::new(checkpoint.digest);
+        self.peers.values_mut().for_each(|peer| peer.conflict = None);
+    }
+
+    /// Records the digest of a snapshot that this node is about to write.
+    pub(super) fn on_own_snapshot(&mut self, meta: &SnapshotMeta) {
+        let digest = self.chain.at(meta.slot);
+        self.save(digest.map(|digest| Checkpoint { digest, clock: meta.clock }));
+    }
+
+    /// Records the digest that came with a snapshot that this node has received.
+    pub(super) fn on_received_snapshot(&mut self, meta: &SnapshotMeta) {
+        self.save(self.offered.of(meta));
+    }
+
+    fn save(&mut self, checkpoint: Option<Checkpoint>) {
+        if let Some(checkpoint) = checkpoint {
+            self.checkpoints.insert(checkpoint);
+            self.unsaved = true;
+        }
+    }
+
+    /// The note for the snapshot store, if it has changed. `stored` lists the store's snapshots.
+    pub(super) fn take_note(&mut self, stored: &[SnapshotMeta]) -> Option<Bytes> {
+        core::mem::take(&mut self.unsaved).then(|| {
+            self.checkpoints.retain_for(stored);
+            self.checkpoints.encode()
+        })
+    }
+
+    pub(super) fn offer(&mut self, to: ReplicaId, meta: &SnapshotMeta) {
+        let frame = self.checkpoints.of(meta).map(HistoryFrame::Snapshot);
+        self.outbox.extend(frame.map(|frame| (to, frame)));
+    }
+
+    /// Discards all agreement: histories can only fork under a new leader.
+    pub(crate) fn restart(&mut self, committed: Slot) {
+        (self.target, self.verified) = (committed, false);
+        for peer in self.peers.values_mut() {
+            *peer = Peer { conflict: peer.conflict, deferred: peer.deferred, ..Peer::default() };
+        }
+    }
+
+    /// Forgets a peer that has restarted or left.
+    pub(crate) fn forget(&mut self, peer: ReplicaId) {
+        self.peers.remove(&peer);
+    }
+
+    pub(crate) fn on_frame(&mut self, from: ReplicaId, frame: HistoryFrame) {
+        let (oldest, latest) = (self.chain.oldest(), self.chain.latest());
+        let peer = self.peers.entry(from).or_default();
+        match frame {
+            HistoryFrame::Report { digest, .. } | HistoryFrame::ProbeReply { digest, .. }
+                if digest.slot > latest.slot =>
+            {
+                // Keep the first: a node that always lags would never reach the newest.
+                peer.deferred.get_or_insert((digest.slot, frame));
+                self.reply_if_wanted(from, frame);
+            }
+            HistoryFrame::Report { digest, verified, .. } => {
+                (peer.verified, peer.behind) = (verified, digest.slot < oldest);
+                if digest.since == latest.since {
+                    self.compare(from, digest);
+                } else if digest.since < latest.since && !peer.behind {
+                    // Adopt the peer's digest at the lowest common slot, to compare all above it.
+                    self.outbox.push((from, HistoryFrame::Probe(oldest)));
+                }
+                self.reply_if_wanted(from, frame);
+            }
+            HistoryFrame::Probe(asked) => {
+                if let Some(digest) = self.chain.at(asked.max(oldest)) {
+                    self.outbox.push((from, HistoryFrame::ProbeReply { asked, digest }));
+                }
+            }
+            HistoryFrame::ProbeReply { digest, .. } if digest.since < latest.since => {
+                self.adopt(digest);
+            }
+            HistoryFrame::ProbeReply { asked, digest } => self.narrow(from, asked, digest),
+            HistoryFrame::Snapshot(checkpoint) => self.offered.insert(checkpoint),
+        }
+    }
+
+    fn reply_if_wanted(&mut self, to: ReplicaId, frame: HistoryFrame) {
+        if matches!(frame, HistoryFrame::Report { wants_reply: true, .. }) {
+            self.report(to, false);
+        }
+    }
+
+    fn report(&mut self, to: ReplicaId, wants_reply: bool) {
+        let (digest, verified) = (self.chain.latest(), self.verified);
+        self.peers.entry(to).or_default().reported = Some((digest, verified));
+        self.outbox.push((to, HistoryFrame::Report { digest, verified, wants_reply }));
+    }
+
+    fn compare(&mut self, from: ReplicaId, theirs: HistoryDigest) {
+        let Some(own) = self.chain.at(theirs.slot) else { return };
+        let peer = self.peers.entry(from).or_default();
+        if own == theirs {
+            peer.agreed = peer.agreed.max(Some(own.slot));
+            // Equal digests above a conflict: the peer has installed a snapshot of this history.
+            peer.conflict = peer.conflict.filter(|search| search.high > own.slot);
+        } else if peer.conflict.is_none() {
+            let search = Search { low: self.chain.oldest(), high: own.slot };
+            peer.conflict = Some(search);
+            self.new_conflicts.push(HistoryConflict { peer: from, slot: own.slot });
+            self.verified = false;
+            // Tell the peer at a slot that it has reached: it may never reach this node's latest.
+            let report = HistoryFrame::Report { digest: own, verified: false, wants_reply: false };
+            self.outbox.push((from, report));
+            self.outbox.extend(search.next_probe().map(|slot| (from, HistoryFrame::Probe(slot))));
+        }
+    }
+
+    /// Takes one step of the search for the first differing slot.
+    fn narrow(&mut self, from: ReplicaId, asked: Slot, theirs: HistoryDigest) {
+        let search = self.peers.get_mut(&from).and_then(|peer| peer.conflict.as_mut());
+        let Some(search) = search.filter(|search| search.next_probe() == Some(asked)) else {
+            return;
+        };
+        match self.chain.at(theirs.slot).filter(|own| own.since == theirs.since) {
+            Some(own) if own != theirs && theirs.slot == asked => search.high = asked,
+            // The peer remembers nothing lower.
+            Some(own) if own != theirs => {
+                search.high = search.high.min(theirs.slot);
+                search.low = search.high;
+            }
+            Some(_) | None => search.low = theirs.slot.max(asked).next(),
+        }
+        self.outbox.extend(search.next_probe().map(|slot| (from, HistoryFrame::Probe(slot))));
+    }
+
+    /// Takes a peer's word for the slots below this node's digest. Rule H7.
+    fn adopt(&mut self, theirs: HistoryDigest) {
+        let Some(own) = self.chain.at(theirs.slot) else { return };
+        let offset = theirs.sum.wrapping_sub(own.sum);
+        self.chain.rebase(theirs.since, offset);
+        self.checkpoints.rebase(own.since, theirs.since, offset);
+        self.unsaved = true;
+        self.peers.values_mut().for_each(|peer| peer.reported = None);
+    }
+
+    /// Handles the deferred frames whose slot this node has reached.
+    pub(super) fn catch_up(&mut self) {
+        let latest = self.chain.latest().slot;
+        while let Some((from, (_, frame))) = self
+            .peers
+            .iter_mut()
+            .find_map(|(id, peer)| Some((*id, peer.deferred.take_if(|(slot, _)| *slot <= latest)?)))
+        {
+            self.on_frame(from, frame);
+        }
+    }
+
+    /// Returns true at most once per `interval`.
+    pub(super) fn tick(&mut self, now: Time, interval: Duration) -> bool {
+        let is_due = now.since(self.ticked) >= interval;
+        if is_due {
+            self.ticked = now;
+        }
+        is_due
+    }
+
+    /// False while this node still replays what it had committed when the leader last changed.
+    pub(super) fn has_reached_target(&self) -> bool {
+        self.chain.latest().slot >= self.target
+    }
+
+    /// Sends a report to `to` if one is due. `periodic` is set about once per heartbeat; it reports
+    /// progress and retries lost frames.
+    pub(super) fn tend(&mut self, to: ReplicaId, periodic: bool) {
+        if !self.has_reached_target() {
+            return;
+        }
+        let latest = self.chain.latest();
+        let peer = self.peers.entry(to).or_default();
+        if periodic && let Some(slot) = peer.conflict.and_then(Search::next_probe) {
+            self.outbox.push((to, HistoryFrame::Probe(slot)));
+        }
+        let is_due = peer.reported.is_none_or(|(digest, verified)| {
+            verified != self.verified || periodic && (digest != latest || !self.verified)
+        });
+        if is_due {
+            self.report(to, !self.verified);
+        }
+    }
+
+    /// Whether the comparison with `peer` supports this node's history.
+    ///
+    /// A follower needs agreement on everything that it had committed. A leader's peers may lag,
+    /// so for a leader any common prefix counts.
+    pub(super) fn is_supported_by(&self, peer: ReplicaId, is_leader: bool) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| {
+            let needed = if is_leader { Slot::ZERO } else { self.target };
+            let agrees = peer.agreed.is_some_and(|slot| slot >= needed);
+            peer.conflict.is_none() && (agrees || is_leader && peer.behind)
+        })
+    }
+
+    /// Whether `peer` says that it has verified its own history.
+    pub(super) fn has_verified(&self, peer: ReplicaId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.verified)
+    }
+
+    pub(super) fn set_verified(&mut self) {
+        self.verified = true;
+    }
+
+    /// The conflicts with `members`, each with whether the search for its first slot has ended.
+    pub(super) fn conflicts<'a>(
+        &'a self,
+        members: &'a [ReplicaId],
+    ) -> impl Iterator<Item = (HistoryConflict, bool)> + 'a {
+        self.peers.iter().filter_map(|(id, peer)| {
+            let search = peer.conflict.filter(|_| members.contains(id))?;
+            Some((HistoryConflict { peer: *id, slot: search.high }, search.next_probe().is_none()))
+        })
+    }
+
+    pub(super) fn take_new_conflicts(&mut self) -> Vec<HistoryConflict> {
+        core::mem::take(&mut self.new_conflicts)
+    }
+
+    pub(super) fn take_frames(&mut self) -> Vec<(ReplicaId, HistoryFrame)> {
+        core::mem::take(&mut self.outbox)
+    }
+}
+
+#[cfg(test)]
+mod tests;

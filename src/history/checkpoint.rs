@@ -1,0 +1,138 @@
+//! The history digests of recent snapshots, which the snapshot store keeps as its note.
+//!
+//! They are stored beside the images because the image format has no room for them, and older
+//! releases must still be able to read images. The layout is in docs/format-snapshot.md.
+
+use bytes::{Buf, BufMut, Bytes};
+use paxos_core::ids::{GroupId, LogClock, Slot};
+use paxos_core::port::SnapshotStore;
+use paxos_core::snapshot::SnapshotMeta;
+
+use super::chain::HistoryDigest;
+
+const VERSION: u8 = 1;
+/// A store keeps two or three snapshots; the rest covers attempts that failed.
+const CHECKPOINTS_MAX: usize = 16;
+
+/// The history digest of a snapshot. Slot and clock identify the snapshot before its image exists.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Checkpoint {
+    pub(super) digest: HistoryDigest,
+    pub(super) clock: LogClock,
+}
+
+impl Checkpoint {
+    pub(super) fn put(self, out: &mut impl BufMut) {
+        put_digest(self.digest, out);
+        out.put_u64_le(self.clock.millis());
+    }
+
+    pub(super) fn take(rest: &mut impl Buf) -> Option<Self> {
+        let digest = take_digest(rest)?;
+        Some(Self { digest, clock: LogClock::from_millis(rest.try_get_u64_le().ok()?) })
+    }
+}
+
+pub(super) fn put_digest(digest: HistoryDigest, out: &mut impl BufMut) {
+    out.put_u64_le(digest.since.number());
+    out.put_u64_le(digest.slot.number());
+    out.put_u64_le(digest.sum);
+}
+
+pub(super) fn take_digest(rest: &mut impl Buf) -> Option<HistoryDigest> {
+    let mut number = || rest.try_get_u64_le().ok();
+    let (since, slot, sum) = (Slot::new(number()?), Slot::new(number()?), number()?);
+    (since <= slot).then_some(HistoryDigest { since, slot, sum })
+}
+
+/// The most recently added checkpoints.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Checkpoints(Vec<Checkpoint>);
+
+impl Checkpoints {
+    pub(super) fn of(&self, meta: &SnapshotMeta) -> Option<Checkpoint> {
+        let matches =
+            |known: &&Checkpoint| (known.digest.slot, known.clock) == (meta.slot, meta.clock);
+        self.0.iter().find(matches).copied()
+    }
+
+    pub(super) fn insert(&mut self, new: Checkpoint) {
+        self.0.retain(|known| (known.digest.slot, known.clock) != (new.digest.slot, new.clock));
+        if self.0.len() == CHECKPOINTS_MAX {
+            self.0.remove(0);
+        }
+        self.0.push(new);
+    }
+
+    /// Keeps the checkpoints of the given snapshots from being the next to be evicted.
+    pub(super) fn retain_for(&mut self, snapshots: &[SnapshotMeta]) {
+        for meta in snapshots {
+            self.of(meta).into_iter().for_each(|checkpoint| self.insert(checkpoint));
+        }
+    }
+
+    /// Extends the digests that begin at `from` down to `since`.
+    pub(super) fn rebase(&mut self, from: Slot, since: Slot, offset: u64) {
+        for Checkpoint { digest, .. } in &mut self.0 {
+            if digest.since == from {
+                (digest.since, digest.sum) = (since, digest.sum.wrapping_add(offset));
+            }
+        }
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = vec![VERSION];
+        self.0.iter().for_each(|checkpoint| checkpoint.put(&mut out));
+        out.put_u32_le(crc32c::crc32c(&out));
+        out.into()
+    }
+
+    /// Reads the store's note. Losing it only narrows the comparison, so errors are just logged.
+    pub(crate) fn load(store: &mut dyn SnapshotStore, group: GroupId) -> Self {
+        let loaded = store.load_note(group).map_err(|error| error.to_string()).and_then(|note| {
+            let decoded = note.map_or(Some(Self::default()), |note| Self::decode(&note));
+            decoded.ok_or_else(|| "the note is damaged".to_owned())
+        });
+        loaded.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the snapshots' history digests; using a peer's");
+            Self::default()
+        })
+    }
+
+    /// Returns `None` if the note is damaged or of another version.
+    pub(super) fn decode(note: &[u8]) -> Option<Self> {
+        let (body, check) = note.split_last_chunk()?;
+        let mut rest = body.strip_prefix(&[VERSION])?;
+        if crc32c::crc32c(body) != u32::from_le_bytes(*check) {
+            return None;
+        }
+        let mut checkpoints = Self::default();
+        while !rest.is_empty() {
+            checkpoints.insert(Checkpoint::take(&mut rest)?);
+        }
+        Some(checkpoints)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn note_is_bounded_and_any_damage_is_detected() {
+        let mut checkpoints = Checkpoints::default();
+        for slot in 1..100 {
+            let digest = HistoryDigest { since: Slot::ZERO, slot: Slot::new(slot), sum: !slot };
+            checkpoints.insert(Checkpoint { digest, clock: LogClock::from_millis(slot * 7) });
+        }
+        let note = checkpoints.encode();
+        assert_eq!(note.len(), 1 + CHECKPOINTS_MAX * 32 + 4);
+        assert_eq!(Checkpoints::decode(&note), Some(checkpoints));
+        for index in 0..note.len() {
+            let mut damaged = note.to_vec();
+            damaged[index] ^= 1;
+            assert_eq!(Checkpoints::decode(&damaged), None);
+            assert_eq!(Checkpoints::decode(&note[..index]), None);
+        }
+    }
+}

@@ -170,12 +170,15 @@ pub(crate) fn package_of(file: &Path) -> Option<&str> {
 }
 
 fn without_test_modules(tokens: &[Token]) -> Vec<Token> {
-    const START: [&str; 8] = ["#", "[", "cfg", "(", "test", ")", "]", "mod"];
+    const START: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
     let mut kept = Vec::new();
     let mut at = 0;
     while at < tokens.len() {
-        if tokens[at..].iter().take(START.len()).map(|token| token.key.as_str()).eq(START) {
-            at = closing(tokens, header_end(tokens, at));
+        if tokens[at..].iter().take(START.len()).map(|token| token.key.as_str()).eq(START)
+            && let open = header_end(tokens, at)
+            && tokens[open - 2].key == "mod"
+        {
+            at = closing(tokens, open);
         } else {
             kept.push(tokens[at].clone());
         }
@@ -270,8 +273,8 @@ impl Stack {
     fn push(&mut self) { self.len += 1; }
 }
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-mod tests {
+#[allow(unused)]
+pub(crate) mod tests {
     fn check() { assert!(self.len < MAX, "full"); }
 }"#;
 

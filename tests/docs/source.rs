@@ -81,8 +81,8 @@ pub(crate) fn all() -> Vec<Source> {
 pub(crate) fn libraries() -> Vec<Source> {
     let mut sources = all();
     sources.retain(|source| {
-        let measures = source.path.starts_with("benches/");
-        !measures && (source.path.starts_with("src/") || source.path.contains("/src/"))
+        let is_outside = source.path.starts_with("benches/") || source.path.starts_with("tests/");
+        !is_outside && (source.path.starts_with("src/") || source.path.contains("/src/"))
     });
     sources
 }

@@ -388,11 +388,11 @@ fn hosts(text: &str) -> Result<Vec<String>, String> {
     // An address of version 6 stands in brackets.
     let is_host = |host: &String| {
         let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-        !host.is_empty() && !host.contains(['/', ' ']) && (bare.is_some() || !host.contains(':'))
+        !host.is_empty() && !host.contains(is_forbidden) && (bare.is_some() || !host.contains(':'))
     };
     match hosts.iter().find(|host| !is_host(host)) {
         Some(host) => Err(format!(
-            "--hosts is names or addresses without ports, with commas between, not \"{host}\""
+            "--hosts is names or addresses without ports, with commas between, not {host:?}"
         )),
         None if hosts.len() > usize::from(REPLICAS_MAX) => {
             Err(format!("--hosts is 1 to {REPLICAS_MAX} hosts, not {}", hosts.len()))
@@ -401,12 +401,17 @@ fn hosts(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
+/// Whether no host name or address can contain this character.
+pub(crate) fn is_forbidden(character: char) -> bool {
+    character.is_control() || character.is_whitespace() || "/\\\"".contains(character)
+}
+
 fn address(name: &str, text: String) -> Result<String, String> {
-    let parts = text.rsplit_once(':');
+    let parts = text.rsplit_once(':').filter(|_| !text.contains(is_forbidden));
     if parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
         Ok(text)
     } else {
-        Err(format!("{name} is HOST:PORT, not {text}"))
+        Err(format!("{name} is HOST:PORT, not {}", text.escape_debug()))
     }
 }
 

@@ -20,7 +20,7 @@ use paxos::{ClusterId, Consistency, Epoch, Format, GroupId, ReplicaId};
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::cli::SnapshotPace;
+use crate::cli::{SnapshotPace, is_forbidden};
 use crate::limits::{LEASE_DRIFT_PPM, LEASE_MILLIS};
 
 /// The name of the file in a replica's directory.
@@ -206,6 +206,9 @@ fn mistake<T>(at: &Spanned<T>, what: &str) -> Mistake {
 
 /// A host or address, a colon and a port; names are looked up later.
 fn check_address(address: &Spanned<String>, name: &str) -> Result<(), Mistake> {
+    if address.get_ref().contains(char::is_control) {
+        return Err(mistake(address, &format!("{name} contains a control character")));
+    }
     let parts = address.get_ref().rsplit_once(':');
     match parts.map(|(host, port)| (host, port.parse::<u16>())) {
         Some((host, Ok(_))) if !host.is_empty() => Ok(()),
@@ -245,7 +248,7 @@ impl Settings {
              listen = \"{listen}\"\n\
              # The log, relative to this file. On a disk that keeps what was synced.\n\
              data = \"{data}\"\n\
-             # This replica's private key, mode 0600, relative to this file.\n\
+             # This replica's private key, mode 0600 or 0440, relative to this file.\n\
              key = \"{key}\"\n",
             replica = self.format.replica,
             count = self.format.membership.voters().len(),
@@ -290,7 +293,9 @@ fn push_members(text: &mut String, membership: &Membership) {
         .expect("writing to a string does not fail");
     }
     for member in membership.members() {
-        let address = member.addresses.first().map_or("", String::as_str);
+        // A stored address may hold any character; none may break out of the string.
+        let address =
+            member.addresses.first().map_or("", String::as_str).replace(is_forbidden, "?");
         write!(
             text,
             "\n[[member]]\nid = {}\naddress = \"{address}\"\npin = \"",

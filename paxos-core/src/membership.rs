@@ -50,6 +50,16 @@ impl Member {
     pub fn new(id: ReplicaId) -> Self {
         Self { id, addresses: Vec::new(), keys: Vec::new() }
     }
+
+    /// Refuses control characters in its addresses, except in those of `known`.
+    fn check_addresses(&self, known: Option<&Self>) -> Result<(), MembershipError> {
+        let is_new =
+            |address: &&String| known.is_none_or(|known| !known.addresses.contains(address));
+        if self.addresses.iter().filter(is_new).any(|address| address.contains(char::is_control)) {
+            return Err(MembershipError::ControlCharacter(self.id));
+        }
+        Ok(())
+    }
 }
 
 /// An observer that is to vote as soon as it has caught up.
@@ -168,6 +178,8 @@ pub enum MembershipError {
     TooMany,
     /// An address of this member is longer than [`ADDRESS_BYTES_MAX`].
     Address(ReplicaId),
+    /// An address of this member contains a control character, such as a line break.
+    ControlCharacter(ReplicaId),
 }
 
 impl fmt::Display for MembershipError {
@@ -192,6 +204,9 @@ impl fmt::Display for MembershipError {
             Self::Address(id) => {
                 write!(f, "an address of {id} is longer than {ADDRESS_BYTES_MAX} bytes")
             }
+            Self::ControlCharacter(id) => {
+                write!(f, "an address of {id} contains a control character, such as a line break")
+            }
         }
     }
 }
@@ -200,7 +215,11 @@ impl std::error::Error for MembershipError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             Self::Quorum { error, .. } => Some(error),
-            Self::Duplicate(_) | Self::Window(_) | Self::TooMany | Self::Address(_) => None,
+            Self::Duplicate(_)
+            | Self::Window(_)
+            | Self::TooMany
+            | Self::Address(_)
+            | Self::ControlCharacter(_) => None,
         }
     }
 }
@@ -212,6 +231,19 @@ impl Membership {
     /// One of a later epoch that is made so belongs to no cluster: a replica that is formatted with it would be
     /// heard by nobody (Q4), and does not start. What follows another is made by [`Membership::changed`].
     pub fn new(
+        epoch: Epoch,
+        voters: Vec<Member>,
+        observers: Vec<Member>,
+        rule: QuorumRule,
+        window: u32,
+    ) -> Result<Self, MembershipError> {
+        voters.iter().chain(&observers).try_for_each(|member| member.check_addresses(None))?;
+        Self::from_stored(epoch, voters, observers, rule, window)
+    }
+
+    /// As [`Membership::new`], but allows control characters in addresses: stored memberships may
+    /// have them.
+    pub(crate) fn from_stored(
         epoch: Epoch,
         mut voters: Vec<Member>,
         mut observers: Vec<Member>,

@@ -167,13 +167,15 @@ fn member(id: ReplicaId, addresses: Vec<String>, keys: &[String]) -> Result<Memb
     }
     let nowhere = |address: &&String| {
         let parts = address.rsplit_once(':');
-        !parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+        address.contains(char::is_control)
+            || !parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
     };
     if let Some(address) = addresses.iter().find(nowhere) {
-        return Err(format!("an address is HOST:PORT, not {address}"));
+        return Err(format!("an address is HOST:PORT, not {}", address.escape_debug()));
     }
     let keys = keys.iter().map(|text| {
-        pin_of(text).ok_or_else(|| format!("a key is 64 hexadecimal digits, not {text}"))
+        pin_of(text)
+            .ok_or_else(|| format!("a key is 64 hexadecimal digits, not {}", text.escape_debug()))
     });
     Ok(Member { id, addresses, keys: keys.collect::<Result<_, _>>()? })
 }

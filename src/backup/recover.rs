@@ -379,7 +379,9 @@ impl Survey {
         let (id, known) = (self.found.replica, known(&self.recovered));
         // One that was removed since has its address and its keys in an older one.
         let own = known.iter().flat_map(|known| known.members()).find(|member| member.id == id);
-        let member = own.cloned().unwrap_or_else(|| Member::new(id));
+        let mut member = own.cloned().unwrap_or_else(|| Member::new(id));
+        // A stored address may have control characters. It never resolves, and `new` refuses it.
+        member.addresses.retain(|address| !address.contains(char::is_control));
         let newest = newest(&self.recovered);
         let rule = QuorumRule::Majority;
         let alone = Membership::new(Epoch::FIRST, vec![member], Vec::new(), rule, newest.window())

@@ -72,6 +72,9 @@ impl Layout {
         let cluster = cluster.ok_or_else(|| wrong("cluster is 32 hexadecimal digits"))?;
         let mut members = Vec::new();
         for member in &file.member {
+            if member.clients.contains(char::is_control) {
+                return Err(wrong("clients contains a control character"));
+            }
             let pin = number_of::<32>(&member.pin);
             let pin: KeyPin = pin.ok_or_else(|| wrong("a pin is 64 hexadecimal digits"))?;
             let (id, addresses) = (ReplicaId::new(member.id), vec![member.peers.clone()]);

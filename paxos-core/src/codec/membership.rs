@@ -174,11 +174,13 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
     if !sorted(&voters) || !sorted(&observers) {
         return Err(DecodeError::Field("members"));
     }
-    let membership = Membership::new(epoch, voters, observers, rule, window);
+    let membership = Membership::from_stored(epoch, voters, observers, rule, window);
     let membership = membership.map_err(|error| match error {
         MembershipError::Quorum { .. } => DecodeError::Field("quorums"),
         MembershipError::Window(_) => DecodeError::Field("window"),
-        MembershipError::Address(_) => DecodeError::Field("address"),
+        MembershipError::Address(_) | MembershipError::ControlCharacter(_) => {
+            DecodeError::Field("address")
+        }
         MembershipError::Duplicate(_) | MembershipError::TooMany => DecodeError::Field("members"),
     })?;
     let membership = membership.with_joining(joining.iter().copied());

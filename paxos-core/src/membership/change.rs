@@ -192,7 +192,10 @@ impl Membership {
         observers: Vec<Member>,
         rule: QuorumRule,
     ) -> Result<Self, ChangeError> {
-        let next = Self::new(self.epoch.next(), voters, observers, rule, self.window)?;
+        for member in voters.iter().chain(&observers) {
+            member.check_addresses(self.members().find(|known| known.id == member.id))?;
+        }
+        let next = Self::from_stored(self.epoch.next(), voters, observers, rule, self.window)?;
         let next = next.with_joining(self.joining.iter().copied());
         let left = self.members().filter(|member| !next.contains(member.id));
         let left = left.map(|member| Former { id: member.id, keys: member.keys.clone() });

@@ -6,6 +6,7 @@
 )]
 
 mod accounts;
+mod addresses;
 mod agreement;
 mod athens;
 mod athens_log;

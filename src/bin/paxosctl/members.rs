@@ -54,7 +54,7 @@ fn table(report: &MembersReport) -> Table {
             votes.to_owned(),
             reached(report, *id).to_owned(),
             leads.to_owned(),
-            addresses,
+            addresses.escape_debug().to_string(),
         ]);
     }
     table

@@ -8,7 +8,7 @@
 //!
 //! runs the replica. Keys and logs stay in `replica-1` and so on, and never leave their machine. `cargo build --release --example
 //! three_machines` makes the program; its port is one for UDP. Where the address is not the machine's own, add
-//! `.listen("0.0.0.0:7200")` to the transport's options. Install a `tracing` subscriber to be told why a peer is not reached.
+//! `.listen("[::]:7200")` to the transport's options. Install a `tracing` subscriber to be told why a peer is not reached.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 

@@ -8,13 +8,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::time::Duration;
 
 use paxos::backup::Backup;
-use paxos::quic::{Carrier, Identity};
+use paxos::quic::{Carrier, Identity, listen_address};
 use paxos::storage::inspect::Inspection;
 use paxos::storage::{StagedDir, Wal, private};
 use paxos::{ClusterId, Consistency, Format, GroupId, KeyPin, Member, ReplicaId};
@@ -134,13 +134,6 @@ fn lay_out(dir: &Path, plan: Plan<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Where a replica listens that the others reach there: a name may mean loopback on its own machine.
-fn own_address(reached: &str) -> String {
-    let (host, port) = reached.rsplit_once(':').unwrap_or((reached, ""));
-    let is_literal = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    if is_literal { reached.to_owned() } else { format!("0.0.0.0:{port}") }
-}
-
 /// Writes the config beside the key, and formats the log.
 pub(crate) fn write_home(
     home: &Path,
@@ -151,7 +144,7 @@ pub(crate) fn write_home(
     let settings = Settings {
         format,
         clients: clients.to_owned(),
-        listen: own_address(listen),
+        listen: listen_address(listen),
         data: home.join(DATA_DIR),
         key: home.join(KEY_FILE),
         file: home.join(FILE),

@@ -7,6 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, RwLock};
 
 use paxos_core::membership::KeyPin;
+use rustls::pki_types::{CertificateDer, UnixTime};
+
+use crate::authority::Authority;
+use crate::certificate::{Chain, Rejection};
+use crate::close::Close;
+use crate::tls;
+use crate::wire::Code;
 
 /// Whom a listener lets in. Every client proves that it has its key; this says which keys are
 /// welcome.
@@ -18,6 +25,27 @@ pub enum ClientKeys {
     /// Whoever reaches the port, with any key: for networks where that proves enough. Bounds for each
     /// key do not hold a stranger who makes new ones.
     Anyone,
+    /// Every client whose certificate chains to this authority, is valid when it connects, and allows
+    /// TLS client authentication. Its names are not checked.
+    Certified(Authority),
+}
+
+/// The key that a client proved, and the certificates that it presented.
+#[derive(Clone, Debug)]
+pub(crate) struct Credentials {
+    pub(crate) pin: KeyPin,
+    certificate: CertificateDer<'static>,
+    intermediates: Vec<CertificateDer<'static>>,
+}
+
+impl Credentials {
+    pub(crate) fn of(chain: Option<&[CertificateDer<'static>]>) -> Result<Self, Close> {
+        let missing = || Close::ours(Code::Key, "it proved no key");
+        let (certificate, intermediates) =
+            chain.and_then(<[_]>::split_first).ok_or_else(missing)?;
+        let pin = tls::pin_of(certificate).map_err(|_| missing())?;
+        Ok(Self { pin, certificate: certificate.clone(), intermediates: intermediates.to_vec() })
+    }
 }
 
 /// The keys in force, shared by the verifier and the links.
@@ -28,6 +56,7 @@ pub(crate) struct SharedClients(Arc<RwLock<Allowed>>);
 enum Allowed {
     Pinned(BTreeSet<KeyPin>),
     Anyone,
+    Certified(Authority),
 }
 
 impl SharedClients {
@@ -35,11 +64,28 @@ impl SharedClients {
         Self(Arc::new(RwLock::new(Allowed::of(keys))))
     }
 
-    pub(crate) fn lets_in(&self, pin: &KeyPin) -> bool {
+    pub(crate) fn check(
+        &self,
+        pin: &KeyPin,
+        chain: Chain<'_>,
+        now: UnixTime,
+    ) -> Result<(), Rejection> {
         match &*self.0.read().expect("no holder of this lock panics") {
-            Allowed::Pinned(pins) => pins.contains(pin),
-            Allowed::Anyone => true,
+            Allowed::Pinned(pins) if pins.contains(pin) => Ok(()),
+            Allowed::Pinned(_) => Err(Rejection::Other(format!(
+                "its key {} is not that of a client who is let in",
+                tls::fingerprint(pin)
+            ))),
+            Allowed::Anyone => Ok(()),
+            Allowed::Certified(authority) => authority.verify_client(chain, now),
         }
+    }
+
+    /// Checks a client again after its handshake, as the allowed clients may have changed.
+    pub(crate) fn recheck(&self, client: &Credentials) -> Result<(), Close> {
+        let chain = (&client.certificate, &client.intermediates[..]);
+        let checked = self.check(&client.pin, chain, UnixTime::now());
+        checked.map_err(|why| Close::ours(Code::Key, why.to_string()))
     }
 
     pub(crate) fn replace(&self, keys: ClientKeys) {
@@ -52,6 +98,7 @@ impl Allowed {
         match keys {
             ClientKeys::Pinned(pins) => Self::Pinned(pins.into_iter().collect()),
             ClientKeys::Anyone => Self::Anyone,
+            ClientKeys::Certified(authority) => Self::Certified(authority),
         }
     }
 }

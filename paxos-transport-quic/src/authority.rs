@@ -1,93 +1,209 @@
-//! A certificate authority that says who is who, where keys are not to be pinned one by one.
+//! Authenticates members and clients by a certificate authority instead of pinned keys.
 //!
-//! Owns: [`Authority`], and which keys it vouched for. Members whose keys the membership pins need none.
-//! Invariants: (1) a certificate counts for the replica and the cluster that its name says, and for no other; (2) each
-//! handshake judges it anew, so that one that expired opens nothing; (3) whoever left the membership is out,
-//! whatever it shows.
+//! # Invariants
+//!
+//! - A certificate identifies at most one member.
+//! - Every handshake verifies the chain again, so an expired certificate opens no connection.
+//! - A replica that left the membership is refused, whatever its certificate.
 
 use core::fmt;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, RwLock};
 
 use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::membership::KeyPin;
 use rustls::RootCertStore;
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use webpki::{EndEntityCert, KeyUsage};
 
+use crate::bind::host_of;
+use crate::certificate::{Chain, Rejection};
 use crate::identity::IdentityError;
+use crate::pem_text;
 
-/// Vouches for the replicas of one cluster, in place of pins in the membership. Cheap to clone.
+/// The domain of [`Authority::name_of`].
+const REPLICA_DOMAIN: &str = ".paxos.internal";
+
+/// The addresses of each member.
+pub(crate) type Addresses = BTreeMap<ReplicaId, Vec<String>>;
+
+/// A certificate authority that identifies the replicas of one cluster, or its clients. Cheap to
+/// clone.
 ///
-/// It issues to each replica a certificate for the name [`Authority::name_of`], which that proves itself with
-/// ([`crate::Identity::with_certificates`]). Whoever can have such a name certified is that replica: give the cluster an
-/// authority of its own, or one that is careful. There are no lists of revoked certificates: take the member out.
+/// A replica's certificate ([`crate::Identity::with_certificates`]) must chain to this authority, be
+/// valid now, allow TLS server authentication, and have one of these as a subject alternative name:
+///
+/// - The replica name, [`Authority::name_of`]. A certificate with the replica name of any cluster
+///   is judged by that name only.
+/// - The host name or IP address in one of the member's addresses. Wildcards and hosts that several
+///   members share do not count, and a certificate for the hosts of two members is refused.
+///
+/// Anyone who can obtain such a certificate can act as that replica. If the authority also issues
+/// certificates to other programs on the members' hosts, use [`Authority::replica_names_only`].
+/// Revocation lists are not checked: remove the member instead.
 #[derive(Clone)]
-pub struct Authority(Arc<Office>);
-
-struct Office {
+pub struct Authority {
     cluster: ClusterId,
-    roots: RootCertStore,
-    /// Whose each key was when it was judged last; for links, which ask after their handshake.
-    vouched: RwLock<BTreeMap<KeyPin, ReplicaId>>,
+    roots: Arc<RootCertStore>,
+    accepts_hosts: bool,
+    /// The certificate with which each key last passed verification, for use after the handshake.
+    verified: Arc<RwLock<BTreeMap<KeyPin, CertificateDer<'static>>>>,
 }
 
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Authority").field("cluster", &self.0.cluster).finish_non_exhaustive()
+        f.debug_struct("Authority").field("cluster", &self.cluster).finish_non_exhaustive()
     }
 }
+
+/// Two authorities are equal if they were configured alike.
+impl PartialEq for Authority {
+    fn eq(&self, other: &Self) -> bool {
+        (self.cluster, self.accepts_hosts) == (other.cluster, other.accepts_hosts)
+            && self.roots.roots == other.roots.roots
+    }
+}
+
+impl Eq for Authority {}
 
 impl Authority {
-    /// That of a cluster, from its own certificates in PEM: one, or old and new while it changes.
+    /// Reads the authority's certificates from PEM: one, or the old and the new during a rotation.
     pub fn from_pem(cluster: ClusterId, pem: &str) -> Result<Self, IdentityError> {
+        let refused = |what| IdentityError::Certificate { what };
         let mut roots = RootCertStore::empty();
-        for certificate in certificates(pem)? {
-            let added = roots.add(certificate);
-            added.map_err(|source| IdentityError::Certificate { what: source.to_string() })?;
+        for certificate in pem_text::certificates(pem).map_err(refused)? {
+            roots.add(certificate).map_err(|error| refused(error.to_string()))?;
         }
-        Ok(Self(Arc::new(Office { cluster, roots, vouched: RwLock::default() })))
+        Ok(Self { cluster, roots: Arc::new(roots), accepts_hosts: true, verified: Arc::default() })
     }
 
-    /// The DNS name that a replica's certificate must be for, among others or alone.
+    /// Identifies members only by [`Authority::name_of`], never by their hosts.
+    #[must_use]
+    pub fn replica_names_only(self) -> Self {
+        Self { accepts_hosts: false, ..self }
+    }
+
+    /// The DNS name that identifies a replica wherever it runs.
     pub fn name_of(cluster: ClusterId, replica: ReplicaId) -> String {
-        format!("replica-{}.{cluster}.paxos.internal", replica.number())
+        format!("replica-{}.{cluster}{REPLICA_DOMAIN}", replica.number())
     }
 
-    /// Whose certificate it is, of these members; or why it is nobody's. Whoever shows one has not proved yet that the
-    /// key is its own: a refusal takes nothing from the member that has it.
-    pub(crate) fn judge(
+    /// The member that a certificate identifies. The other side has not yet proved that it holds
+    /// the key, so a rejection leaves the record of that key unchanged.
+    pub(crate) fn verify_member(
         &self,
         pin: &KeyPin,
-        (certificate, more): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+        chain: Chain<'_>,
         now: UnixTime,
-        mut members: impl Iterator<Item = ReplicaId>,
-    ) -> Result<ReplicaId, String> {
-        let Office { cluster, roots, vouched } = &*self.0;
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
-        let parsed = ParsedCertificate::try_from(certificate).map_err(|error| error.to_string())?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, more, now, algorithms.all)
-            .map_err(|error| format!("its certificate is not believed: {error}"))?;
-        let is_for = |id: &ReplicaId| {
-            let name = ServerName::try_from(Self::name_of(*cluster, *id));
-            name.is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
+        members: &Addresses,
+    ) -> Result<ReplicaId, Rejection> {
+        let certificate = self.verify(chain, now, (KeyUsage::server_auth(), "serverAuth"))?;
+        let Some(replica) = self.identify(chain.0, members) else {
+            return Err(Rejection::WrongName { names: dns_names(&certificate) });
         };
-        let owner = members.find(is_for).ok_or("its certificate is for no member")?;
-        vouched.write().expect("no holder of this lock panics").insert(*pin, owner);
-        Ok(owner)
+        let mut verified = self.verified.write().expect("no holder of this lock panics");
+        verified.insert(*pin, chain.0.clone().into_owned());
+        Ok(replica)
     }
 
-    pub(crate) fn owner(&self, pin: &KeyPin) -> Option<ReplicaId> {
-        self.0.vouched.read().expect("no holder of this lock panics").get(pin).copied()
+    /// The member that a certificate names.
+    fn identify(&self, certificate: &CertificateDer<'_>, members: &Addresses) -> Option<ReplicaId> {
+        let certificate = EndEntityCert::try_from(certificate).ok()?;
+        let names = dns_names(&certificate);
+        let is_for = |name: &str| {
+            let name = ServerName::try_from(name);
+            name.is_ok_and(|name| certificate.verify_is_valid_for_subject_name(&name).is_ok())
+        };
+        let mut ids = members.keys().copied();
+        if !self.accepts_hosts || names.iter().any(|name| name.ends_with(REPLICA_DOMAIN)) {
+            return ids.find(|id| is_for(&Self::name_of(self.cluster, *id)));
+        }
+        // `is_for` alone would also match a wildcard.
+        let has_host = |host: &String| {
+            names.contains(host) || (host.parse::<IpAddr>().is_ok() && is_for(host))
+        };
+        let mut owners = ids.filter(|id| exclusive_hosts(members, *id).iter().any(has_host));
+        owners.next().filter(|_| owners.next().is_none())
+    }
+
+    pub(crate) fn verify_client(&self, chain: Chain<'_>, now: UnixTime) -> Result<(), Rejection> {
+        self.verify(chain, now, (KeyUsage::client_auth(), "clientAuth")).map(drop)
+    }
+
+    fn verify<'a>(
+        &self,
+        (certificate, intermediates): Chain<'a>,
+        now: UnixTime,
+        (usage, usage_name): (KeyUsage, &'static str),
+    ) -> Result<EndEntityCert<'a>, Rejection> {
+        let rejected = |error| rejection(&error, usage_name);
+        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let parsed = EndEntityCert::try_from(certificate).map_err(rejected)?;
+        let roots = &self.roots.roots;
+        parsed
+            .verify_for_usage(algorithms.all, roots, intermediates, now, usage, None, None)
+            .map_err(rejected)?;
+        Ok(parsed)
+    }
+
+    /// The member that this key's last verified certificate names.
+    pub(crate) fn owner(&self, pin: &KeyPin, members: &Addresses) -> Option<ReplicaId> {
+        let verified = self.verified.read().expect("no holder of this lock panics");
+        self.identify(verified.get(pin)?, members)
+    }
+
+    /// The names that would identify `replica`, for error messages.
+    pub(crate) fn names_for(&self, replica: ReplicaId, members: &Addresses) -> String {
+        let name = Self::name_of(self.cluster, replica);
+        let hosts = exclusive_hosts(members, replica);
+        if !self.accepts_hosts {
+            name
+        } else if hosts.is_empty() {
+            format!("{name}, because it has no host to itself")
+        } else {
+            format!("{name}, or {} (no wildcard) and no other member's host", hosts.join(" or "))
+        }
+    }
+
+    /// The members that the certificates verified so far identify.
+    pub(crate) fn identified(&self, members: &Addresses) -> Vec<ReplicaId> {
+        let verified = self.verified.read().expect("no holder of this lock panics");
+        verified.values().filter_map(|certificate| self.identify(certificate, members)).collect()
     }
 }
 
-/// Those in a text in PEM, one at least.
-pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
-    let refused = |what: String| IdentityError::Certificate { what };
-    let all = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
-    let all = all.map_err(|error| refused(error.to_string()))?;
-    if all.is_empty() { Err(refused("there is none in the text".into())) } else { Ok(all) }
+fn dns_names(certificate: &EndEntityCert<'_>) -> Vec<String> {
+    certificate.valid_dns_names().map(str::to_ascii_lowercase).collect()
+}
+
+fn hosts_of(members: &Addresses, replica: ReplicaId) -> impl Iterator<Item = String> {
+    members.get(&replica).into_iter().flatten().map(|address| host_of(address))
+}
+
+/// The hosts of `replica` that no other member has.
+fn exclusive_hosts(members: &Addresses, replica: ReplicaId) -> Vec<String> {
+    let others = members.keys().filter(|id| **id != replica);
+    let taken: Vec<_> = others.flat_map(|id| hosts_of(members, *id)).collect();
+    hosts_of(members, replica).filter(|host| !taken.contains(host)).collect()
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "webpki has dozens of rare errors")]
+fn rejection(error: &webpki::Error, usage: &'static str) -> Rejection {
+    use webpki::Error;
+    match *error {
+        Error::CertExpired { time, not_after } => Rejection::Expired { now: time, not_after },
+        Error::CertNotValidYet { time, not_before } => {
+            Rejection::NotYetValid { now: time, not_before }
+        }
+        // A bad signature usually means another authority with the same name.
+        Error::UnknownIssuer
+        | Error::InvalidSignatureForPublicKey
+        | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => Rejection::UnknownIssuer,
+        Error::RequiredEkuNotFoundContext(_) => Rejection::Usage(usage),
+        Error::CaUsedAsEndEntity => Rejection::Other(
+            "its certificate is marked CA:TRUE; it needs one issued by the authority".into(),
+        ),
+        _ => Rejection::Other(format!("its certificate is invalid: {error}")),
+    }
 }

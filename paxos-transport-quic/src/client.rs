@@ -17,16 +17,19 @@ use paxos_core::port::{ClientConnector, ClientLink, Connecting};
 use quinn::{Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream};
 use tokio::time::timeout;
 
+use crate::authority::Authority;
 use crate::close::Close;
 use crate::endpoint::Purpose;
+use crate::expiry::ExpiryWatch;
 use crate::identity::{Form, Identity};
 use crate::listener::Share;
 use crate::options::{Limits, QuicError};
+use crate::send_errors::SendErrors;
 #[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::{Roster, SharedRoster};
 use crate::wire::Code;
-use crate::{connection, dial, endpoint};
+use crate::{bind, connection, dial, endpoint};
 
 /// How long the last bytes have to arrive before the connection is closed.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
@@ -35,6 +38,7 @@ const CLOSE_GRACE: Duration = Duration::from_secs(1);
 pub struct QuicConnector {
     means: Arc<Means>,
     order: Vec<ReplicaId>,
+    _expiry: ExpiryWatch,
 }
 
 struct Means {
@@ -43,6 +47,7 @@ struct Means {
     limits: Limits,
     /// The sockets of QUIC; none where nodes are reached over TCP.
     endpoints: Vec<Endpoint>,
+    send_errors: SendErrors,
 }
 
 impl fmt::Debug for QuicConnector {
@@ -68,14 +73,21 @@ impl QuicConnector {
         limits: Limits,
     ) -> Result<Self, QuicError> {
         Self::check(&limits)?;
-        let mut sockets = endpoint::bind("0.0.0.0:0")?;
-        // A machine without IPv6 reaches what is on IPv4.
-        sockets.extend(endpoint::bind("[::]:0").unwrap_or_default());
-        let endpoints = sockets
-            .into_iter()
-            .map(|socket| endpoint::endpoint(socket, &limits, None))
-            .collect::<Result<Vec<_>, _>>()?;
-        Self::by(nodes, identity, limits, endpoints)
+        let endpoints = Self::endpoints(&limits)?;
+        Self::by(nodes, identity, None, limits, endpoints)
+    }
+
+    /// As [`QuicConnector::with_limits`], but a node may also prove itself with a certificate from
+    /// `authority`, so `nodes` need no pins. Host names are those of the addresses in `nodes`.
+    pub fn with_authority(
+        nodes: &[Member],
+        identity: Identity,
+        authority: &Authority,
+        limits: Limits,
+    ) -> Result<Self, QuicError> {
+        Self::check(&limits)?;
+        let endpoints = Self::endpoints(&limits)?;
+        Self::by(nodes, identity, Some(authority), limits, endpoints)
     }
 
     /// Reaches the nodes over TCP with TLS 1.3, at the addresses where they listen so
@@ -87,7 +99,27 @@ impl QuicConnector {
         limits: Limits,
     ) -> Result<Self, QuicError> {
         Self::check(&limits)?;
-        Self::by(nodes, identity, limits, Vec::new())
+        Self::by(nodes, identity, None, limits, (Vec::new(), SendErrors::new()))
+    }
+
+    /// As [`QuicConnector::with_authority`], over TCP.
+    #[cfg(feature = "tcp")]
+    pub fn over_tcp_with_authority(
+        nodes: &[Member],
+        identity: Identity,
+        authority: &Authority,
+        limits: Limits,
+    ) -> Result<Self, QuicError> {
+        Self::check(&limits)?;
+        Self::by(nodes, identity, Some(authority), limits, (Vec::new(), SendErrors::new()))
+    }
+
+    /// One dual-stack socket, or an IPv4 socket where IPv6 is off.
+    fn endpoints(limits: &Limits) -> Result<(Vec<Endpoint>, SendErrors), QuicError> {
+        let errors = SendErrors::new();
+        let sockets = bind::udp("[::]:0")?.into_iter();
+        let open = |socket| endpoint::endpoint(socket, limits, Some(errors.runtime()));
+        Ok((sockets.map(open).collect::<Result<_, _>>()?, errors))
     }
 
     fn check(limits: &Limits) -> Result<(), QuicError> {
@@ -99,13 +131,16 @@ impl QuicConnector {
     fn by(
         nodes: &[Member],
         identity: Identity,
+        authority: Option<&Authority>,
         limits: Limits,
-        endpoints: Vec<Endpoint>,
+        (endpoints, send_errors): (Vec<Endpoint>, SendErrors),
     ) -> Result<Self, QuicError> {
-        let roster = Roster::of(nodes, None).map_err(QuicError::Roster)?;
+        let roster = Roster::of(nodes, authority).map_err(QuicError::Roster)?;
         let roster = SharedRoster::new(roster, Form::Certificate);
         let order = nodes.iter().map(|node| node.id).collect();
-        Ok(Self { means: Arc::new(Means { identity, roster, limits, endpoints }), order })
+        let expiry = ExpiryWatch::start(&identity, "client".into());
+        let means = Arc::new(Means { identity, roster, limits, endpoints, send_errors });
+        Ok(Self { means, order, _expiry: expiry })
     }
 }
 
@@ -118,14 +153,15 @@ impl ClientConnector for QuicConnector {
         let means = Arc::clone(&self.means);
         Box::pin(async move {
             let linked = means.link(to).await;
-            linked.map_err(|close| io::Error::new(io::ErrorKind::ConnectionRefused, close.text))
+            linked
+                .map_err(|close| io::Error::new(io::ErrorKind::ConnectionRefused, describe(close)))
         })
     }
 }
 
 impl Means {
     async fn link(&self, to: ReplicaId) -> Result<Box<dyn ClientLink>, Close> {
-        let Self { identity, roster, limits, endpoints } = self;
+        let Self { identity, roster, limits, endpoints, send_errors } = self;
         #[cfg(feature = "tcp")]
         if endpoints.is_empty() {
             let dial = |remote| tcp::client::dial(identity, roster, limits, to, remote);
@@ -133,7 +169,8 @@ impl Means {
             return Ok(Box::new(link));
         }
         let connection =
-            dial::reach(identity, roster, limits, endpoints, to, Purpose::Client).await?;
+            dial::reach(identity, roster, limits, endpoints, send_errors, to, Purpose::Client)
+                .await?;
         let streams = timeout(limits.handshake_timeout, connection.open_bi()).await;
         let streams = streams.map_err(|_| Close::lost("the node takes no stream"))??;
         let key = connection::key_of(&connection);
@@ -174,7 +211,7 @@ impl Stream {
             Box::pin(async move { timeout(2 * CLOSE_GRACE, connection.closed()).await.ok() })
         });
         ending.as_mut().poll(cx).map(|closed| match closed {
-            Some(error) => Err(aborted(Close::from(error).text)),
+            Some(error) => Err(aborted(describe(error.into()))),
             None => Ok(0),
         })
     }
@@ -199,10 +236,19 @@ impl Stream {
 
     fn fallen(&self, words: &dyn fmt::Display) -> io::Error {
         let text = match self.connection.close_reason() {
-            Some(reason) => Close::from(reason).text,
+            Some(reason) => describe(reason.into()),
             None => words.to_string(),
         };
         aborted(text)
+    }
+}
+
+/// Says whose certificate a refusal is about, as both ends present one.
+fn describe(close: Close) -> String {
+    if close.by_peer && close.is_about_certificate() {
+        format!("the node refused this client: {}", close.text)
+    } else {
+        close.text
     }
 }
 
@@ -220,7 +266,7 @@ impl ClientLink for Stream {
             Poll::Ready(Ok(0)) => self.poll_ending(cx),
             Poll::Ready(Ok(count)) => Poll::Ready(Ok(count)),
             Poll::Ready(Err(ReadError::ConnectionLost(error))) => {
-                Poll::Ready(Err(aborted(Close::from(error).text)))
+                Poll::Ready(Err(aborted(describe(error.into()))))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(self.fallen(&error))),
         }
@@ -246,7 +292,7 @@ impl ClientLink for Stream {
     }
 
     fn remote(&self) -> String {
-        self.connection.remote_address().to_string()
+        connection::unmapped(self.connection.remote_address()).to_string()
     }
 }
 

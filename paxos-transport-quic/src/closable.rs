@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::Instant;
 
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
 
 /// How long closed connections get to notify their peers before the sockets are closed. A peer
 /// that misses the notification notices by its idle timeout.
@@ -30,9 +30,8 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) struct Sockets(Arc<Tracking>);
 
 impl Sockets {
-    /// Tracks the sockets of `inner`, or of tokio.
-    pub(crate) fn new(inner: Option<Arc<dyn Runtime>>) -> Self {
-        let inner = inner.unwrap_or_else(|| Arc::new(TokioRuntime));
+    /// Tracks the sockets of `inner`.
+    pub(crate) fn new(inner: Arc<dyn Runtime>) -> Self {
         Self(Arc::new(Tracking { inner, sockets: Mutex::default() }))
     }
 

@@ -10,13 +10,17 @@ use std::io;
 
 use quinn::{ConnectionError, TransportErrorCode};
 #[cfg(feature = "tcp")]
-use rustls::{Error as TlsError, PeerIncompatible};
+use rustls::{AlertDescription, Error as TlsError, PeerIncompatible};
 
 use crate::wire::Code;
 
 /// RFC 8446 §6: what a lack of common ground, a refused certificate and a lack of common protocols are answered with.
 const ALERT_HANDSHAKE_FAILURE: u64 = 40;
+const ALERT_BAD_CERTIFICATE: u64 = 42;
+const ALERT_UNSUPPORTED_CERTIFICATE: u64 = 43;
+const ALERT_CERTIFICATE_EXPIRED: u64 = 45;
 const ALERT_CERTIFICATE_UNKNOWN: u64 = 46;
+const ALERT_UNKNOWN_CA: u64 = 48;
 const ALERT_NO_APPLICATION_PROTOCOL: u64 = 120;
 const NO_COMMON_PROTOCOL: &str = "no common version of the protocol, or the port is one for clients \
                                   where a replica dials, or the reverse";
@@ -59,6 +63,11 @@ impl Close {
         self.code.is_some_and(Code::is_refusal)
     }
 
+    /// Whether a certificate was refused, as opposed to a key that is not pinned.
+    pub(crate) fn is_about_certificate(&self) -> bool {
+        self.code == Some(Code::Key) && self.text.contains("its certificate")
+    }
+
     /// What a socket says, or TLS over it.
     #[cfg(feature = "tcp")]
     pub(crate) fn of_socket(error: &io::Error) -> Self {
@@ -81,9 +90,10 @@ impl Close {
             Self::ours(Code::Key, NO_COMMON_PROOF)
         } else if *tls == TlsError::NoApplicationProtocol {
             Self::ours(Code::Version, NO_COMMON_PROTOCOL)
-        } else if let TlsError::InvalidCertificate(_) = tls {
-            // The verifier's words stand in there.
-            Self::ours(Code::Key, pin_text(&format!("{tls:?}")))
+        } else if let TlsError::InvalidCertificate(error) = tls {
+            let alert = u8::from(AlertDescription::from(error.clone()));
+            let (code, text) = crypto(CRYPTO_ERRORS.start + u64::from(alert), tls.to_string());
+            Self { code, by_peer: false, text }
         } else {
             Self::ours(Code::Key, format!("TLS failed: {tls}"))
         }
@@ -143,8 +153,39 @@ fn crypto(code: u64, text: String) -> (Option<Code>, String) {
         ALERT_HANDSHAKE_FAILURE => (Some(Code::Key), NO_COMMON_PROOF.into()),
         ALERT_CERTIFICATE_UNKNOWN => (Some(Code::Key), pin_text(&text)),
         ALERT_NO_APPLICATION_PROTOCOL => (Some(Code::Version), NO_COMMON_PROTOCOL.into()),
-        _ => (Some(Code::Key), format!("TLS failed: {text}")),
+        _ => match certificate_problem(alert, &text) {
+            Some(why) => (Some(Code::Key), format!("its certificate is not believed: {why}")),
+            None => (Some(Code::Key), format!("TLS failed: {text}")),
+        },
     }
+}
+
+/// The problem that an alert stands for. `text` is the message of rustls, except where the alert was
+/// received over TCP, which carries no details.
+fn certificate_problem(alert: u64, text: &str) -> Option<String> {
+    let after = |marker| text.split_once(marker).map(|(_, details)| details);
+    Some(match alert {
+        ALERT_CERTIFICATE_EXPIRED => match (after("expired: "), after("not valid yet: ")) {
+            (Some(details), _) => format!("it has expired; renew it: {details}"),
+            (_, Some(details)) => format!("it is not yet valid; check the clocks: {details}"),
+            (None, None) => "it has expired or is not yet valid; check it and the clocks".into(),
+        },
+        ALERT_UNKNOWN_CA => {
+            "unknown issuer; check the authority, and include any intermediate certificates".into()
+        }
+        ALERT_UNSUPPORTED_CERTIFICATE => {
+            "wrong extended key usage; a replica needs serverAuth and a client clientAuth".into()
+        }
+        ALERT_BAD_CERTIFICATE if !text.contains("BadEncoding") => {
+            let names = after("only valid for ").map(|names| format!(" ({names})"));
+            format!(
+                "wrong name{}; it must name exactly one member, by its replica name or by a host \
+                 that no other member has",
+                names.unwrap_or_default()
+            )
+        }
+        _ => return None,
+    })
 }
 
 /// The verifier's own words, which rustls wraps into its own.

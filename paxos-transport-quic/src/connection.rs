@@ -126,7 +126,7 @@ impl Connection {
 
     pub(crate) fn remote_address(&self) -> SocketAddr {
         match self {
-            Self::Quic(connection) => connection.remote_address(),
+            Self::Quic(connection) => unmapped(connection.remote_address()),
             #[cfg(feature = "tcp")]
             Self::Tcp(connection) => connection.remote_address(),
         }
@@ -189,9 +189,19 @@ impl Connection {
 
 /// The key that the other side of a QUIC connection proved to have.
 pub(crate) fn key_of(connection: &quinn::Connection) -> Option<KeyPin> {
-    let identity = connection.peer_identity()?;
-    let certificates = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    tls::pin_of_proven(certificates.first()?).ok()
+    tls::pin_of_proven(certificates_of(connection)?.first()?).ok()
+}
+
+pub(crate) fn certificates_of(
+    connection: &quinn::Connection,
+) -> Option<Vec<CertificateDer<'static>>> {
+    connection.peer_identity()?.downcast().ok().map(|certificates| *certificates)
+}
+
+/// Undoes the mapping of IPv4 addresses into IPv6 that a dual-stack socket applies.
+pub(crate) fn unmapped(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
 }
 
 impl SendStream {

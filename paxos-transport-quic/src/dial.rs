@@ -30,6 +30,7 @@ use crate::identity::Identity;
 use crate::options::Limits;
 use crate::peer::Peer;
 use crate::resolve;
+use crate::send_errors::SendErrors;
 use crate::shared::Shared;
 #[cfg(feature = "tcp")]
 use crate::tcp;
@@ -171,10 +172,11 @@ pub(crate) async fn connect(
     peer: &Peer,
     purpose: Purpose,
 ) -> Result<Connection, Close> {
-    let Shared { identity, roster, limits, endpoints, .. } = shared;
+    let Shared { identity, roster, limits, endpoints, send_errors, .. } = shared;
     match shared.carrier {
         Carrier::Quic => {
-            let reached = reach(identity, roster, limits, endpoints, peer.id, purpose).await;
+            let reached =
+                reach(identity, roster, limits, endpoints, send_errors, peer.id, purpose).await;
             reached.map(Connection::Quic)
         }
         #[cfg(feature = "tcp")]
@@ -191,6 +193,7 @@ pub(crate) async fn reach(
     roster: &SharedRoster,
     limits: &Limits,
     endpoints: &[Endpoint],
+    send_errors: &SendErrors,
     replica: ReplicaId,
     purpose: Purpose,
 ) -> Result<quinn::Connection, Close> {
@@ -203,7 +206,7 @@ pub(crate) async fn reach(
         .map_err(|error| Close::lost(error.to_string()))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
     config.transport_config(endpoint::transport_config(limits, purpose));
-    let dial = |remote| connect_to(endpoints, limits, config.clone(), remote);
+    let dial = |remote| connect_to(endpoints, send_errors, limits, config.clone(), remote);
     first_that_answers(roster, replica, dial).await
 }
 
@@ -238,15 +241,16 @@ pub(crate) async fn first_that_answers<C, D: Future<Output = Result<C, Close>>>(
             Ok(connection) => return Ok(connection),
             Err(close) => close,
         };
-        failure = Some(match failure {
-            None => close,
-            Some(earlier) => {
-                let text = format!("{}; {}", earlier.text, close.text);
-                // A refusal says more than an address that did not answer.
-                Close { text, ..if earlier.is_refusal() { earlier } else { close } }
-            }
-        });
+        failure = Some(combine(failure, close));
     }
+}
+
+/// Keeps the reasons of all failed attempts.
+fn combine(earlier: Option<Close>, close: Close) -> Close {
+    let Some(earlier) = earlier else { return close };
+    let text = format!("{}; {}", earlier.text, close.text);
+    // A refusal says more than an address that did not answer.
+    Close { text, ..if earlier.is_refusal() { earlier } else { close } }
 }
 
 /// Dials what one name resolves to, one socket address after the other.
@@ -255,9 +259,10 @@ async fn dial_name<C, D: Future<Output = Result<C, Close>>>(
     dial: impl Fn(SocketAddr) -> D,
 ) -> Result<C, Close> {
     let addresses = resolve::lookup(&name).await;
+    let name = name.escape_debug().to_string();
     let addresses = addresses
         .map_err(|error| Close::lost(format!("address {name} cannot be resolved: {error}")))?;
-    let mut last = Close::lost(format!("address {name} resolves to nothing"));
+    let mut failure = None;
     for remote in addresses {
         match dial(remote).await {
             Ok(connection) => return Ok(connection),
@@ -267,17 +272,16 @@ async fn dial_name<C, D: Future<Output = Result<C, Close>>>(
                 } else {
                     format!("{name} ({remote}): {}", close.text)
                 };
-                if close.is_refusal() || !last.is_refusal() {
-                    last = close;
-                }
+                failure = Some(combine(failure, close));
             }
         }
     }
-    Err(last)
+    Err(failure.unwrap_or_else(|| Close::lost(format!("address {name} resolves to nothing"))))
 }
 
 async fn connect_to(
     endpoints: &[Endpoint],
+    send_errors: &SendErrors,
     limits: &Limits,
     config: ClientConfig,
     remote: SocketAddr,
@@ -289,14 +293,20 @@ async fn connect_to(
             "no socket of this address family: listen on IPv6, or give the peer an IPv4 address"
         })
     })?;
+    let send_error = send_errors.next(remote);
     let connecting = endpoint
         .connect_with(config, remote, tls::SERVER_NAME)
         .map_err(|error| Close::lost(error.to_string()))?;
-    match timeout(limits.handshake_timeout, connecting).await {
-        Ok(connected) => connected.map_err(Close::from),
-        Err(_) => {
-            Err(Close::lost("no answer: is it running, and is UDP open between here and there?"))
-        }
+    let mut connecting = core::pin::pin!(timeout(limits.handshake_timeout, connecting));
+    let silence =
+        || Close::lost("no answer: is it running, and is UDP open between here and there?");
+    tokio::select! {
+        connected = &mut connecting => Ok(connected.map_err(|_| silence())??),
+        // The error may be transient, so retransmissions get a chance before it counts.
+        error = send_error => match timeout(limits.initial_rtt * 10, &mut connecting).await {
+            Ok(Ok(connected)) => Ok(connected?),
+            Ok(Err(_)) | Err(_) => Err(Close::lost(error)),
+        },
     }
 }
 

@@ -6,8 +6,10 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
+use paxos_core::ids::ReplicaId;
 use quinn::{Endpoint, Runtime};
 
+use crate::bind;
 use crate::carrier::Carrier;
 use crate::endpoint;
 use crate::identity::Identity;
@@ -27,8 +29,8 @@ pub(crate) struct Told {
     pub(crate) runtime: Option<Arc<dyn Runtime>>,
     #[cfg(feature = "tcp")]
     pub(crate) tcp: Vec<std::net::TcpListener>,
-    /// What the membership says; listened on where nothing else was told.
-    pub(crate) own: Option<String>,
+    /// Its first address in the membership is listened on where nothing else was told.
+    pub(crate) replica: ReplicaId,
 }
 
 pub(crate) struct Doors {
@@ -56,19 +58,20 @@ impl Doors {
             tcp: Vec::new(),
             first: None,
         };
-        let Told { carriers, names, mut udp, runtime, own, .. } = told;
+        let Told { carriers, names, mut udp, runtime, replica, .. } = told;
+        let members = roster.current();
         #[cfg(feature = "tcp")]
         let mut tcp = told.tcp;
-        let names = |has_socket: bool| match &own {
-            _ if has_socket || !names.is_empty() => Ok(names.clone()),
-            Some(own) => Ok(vec![own.clone()]),
-            None => Err(QuicError::NoAddress),
+        let names = |has_socket: bool| match members.addresses(replica) {
+            _ if has_socket || !names.is_empty() => Ok(members.listen_addresses(replica, &names)),
+            [] => Err(QuicError::NoAddress),
+            own => Ok(members.listen_addresses(replica, &own[..1])),
         };
         for carrier in carriers {
             let first = match carrier {
                 Carrier::Quic => {
                     for name in names(!udp.is_empty())? {
-                        udp.extend(endpoint::bind(&name)?);
+                        udp.extend(bind::udp(&name)?);
                     }
                     for socket in udp.drain(..) {
                         let endpoint = endpoint::endpoint(socket, limits, runtime.clone())?;
@@ -79,7 +82,7 @@ impl Doors {
                 #[cfg(feature = "tcp")]
                 Carrier::Tcp | Carrier::TcpPlain => {
                     for name in names(!tcp.is_empty())? {
-                        tcp.extend(endpoint::bind_each(&name, |at| tcp::listen(at, limits))?);
+                        tcp.extend(bind::each(&name, |at| tcp::listen(at, limits))?);
                     }
                     for listener in tcp.drain(..) {
                         doors.tcp.push(tcp::Door::new(listener, carrier, identity, roster)?);

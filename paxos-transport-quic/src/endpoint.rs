@@ -1,58 +1,21 @@
 //! Sockets, and quinn's configuration.
 //!
-//! Owns: what is bound and with which parameters. Knows no peers.
+//! Owns: the parameters of endpoints and connections. Knows no peers.
 //! Invariants: send fairness stays on, for quinn pins a half-written stream otherwise, whatever the
 //! priorities; every window is bounded; migration is off, as replicas keep their addresses.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use quinn::{
     AckFrequencyConfig, Endpoint, EndpointConfig, Runtime, ServerConfig, TransportConfig, VarInt,
 };
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use socket2::SockRef;
 
 use crate::options::{Limits, QuicError};
 
 /// How much of a client's link either side holds in buffers before it is read or acknowledged.
 const CLIENT_WINDOW: u32 = 256 << 10;
-
-/// Binds every address that `name` stands for.
-pub(crate) fn bind(name: &str) -> Result<Vec<UdpSocket>, QuicError> {
-    bind_each(name, bind_one)
-}
-
-/// Binds every address that `name` stands for, with `bind`.
-pub(crate) fn bind_each<S>(
-    name: &str,
-    bind: impl Fn(SocketAddr) -> io::Result<S>,
-) -> Result<Vec<S>, QuicError> {
-    let resolved = |source| QuicError::Address { address: name.to_owned(), source };
-    let mut addresses: Vec<SocketAddr> = name.to_socket_addrs().map_err(resolved)?.collect();
-    addresses.sort_unstable();
-    addresses.dedup();
-    let bound = addresses.into_iter().map(|address| {
-        bind(address).map_err(|source| {
-            if source.kind() == io::ErrorKind::AddrInUse {
-                QuicError::InUse { address }
-            } else {
-                QuicError::Socket { address: address.to_string(), source }
-            }
-        })
-    });
-    bound.collect()
-}
-
-fn bind_one(address: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-    if address.is_ipv6() {
-        // The unspecified address serves both families; a given one serves its own.
-        socket.set_only_v6(!address.ip().is_unspecified())?;
-    }
-    socket.bind(&address.into())?;
-    Ok(socket.into())
-}
 
 /// Makes an endpoint that can dial; it takes no connections before it is given a server
 /// configuration.

@@ -18,7 +18,7 @@ use paxos_core::port::Lane;
 use tokio::time::timeout;
 
 use crate::close::{Close, WHEN_LET_IN};
-use crate::connection::{Connection, RecvStream, SendStream};
+use crate::connection::{Connection, RecvStream, SendStream, unmapped};
 use crate::endpoint::Purpose;
 use crate::inbox::Gate;
 use crate::lanes::{accept_lane, open_lane, receive_lane, send_lane};
@@ -33,7 +33,7 @@ pub(crate) async fn answer(
     remote: SocketAddr,
     connecting: impl Future<Output = Result<Option<Connection>, Close>>,
 ) {
-    let limit = shared.limits.handshake_timeout;
+    let (limit, remote) = (shared.limits.handshake_timeout, unmapped(remote));
     let connection = match timeout(limit, connecting).await {
         Ok(Ok(Some(connection))) => connection,
         Ok(Ok(None)) => return,

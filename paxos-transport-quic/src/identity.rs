@@ -1,9 +1,9 @@
-//! What a replica proves itself with: a key, kept in a file that only its owner may read.
+//! The private key and certificates of a replica or client, and the key file.
 //!
 //! Owns: [`Identity`] and the rules of its file. Knows no network.
 //! Invariants:
 //! 1. A key file appears whole or not at all, and never replaces one that is there.
-//! 2. A key that others can read is refused, not used with a warning.
+//! 2. A key file that its group can write, or that other users can access, is refused.
 //! 3. The pin depends on the public key alone, so the certificate around it is made anew at each
 //!    start and never expires in practice.
 //! 4. Every handshake asks for the key that is in force then.
@@ -12,9 +12,10 @@
 
 use core::fmt;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
+use std::time::{Duration, SystemTime};
 
 use paxos_core::membership::KeyPin;
 use rcgen::{CertificateParams, KeyPair};
@@ -24,11 +25,11 @@ use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use crate::authority::certificates;
-use crate::tls;
+use crate::certificate::Validity;
+use crate::{pem_text, private_key, tls};
 
-/// The largest key file that is read: a key takes a few hundred bytes.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
+/// The largest key file that is read: enough for a key with a bundle of certificates.
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The key of a replica, or of a client, with a certificate around it that the key itself signed.
 ///
@@ -44,6 +45,8 @@ struct Proof {
     /// The public key alone, where a certificate would stand.
     raw: Arc<CertifiedKey>,
     pin: KeyPin,
+    /// Whether the certificates were supplied rather than generated here.
+    is_issued: bool,
 }
 
 /// What a key is shown in.
@@ -79,6 +82,7 @@ pub struct CryptoError(pub(crate) Said);
 pub(crate) enum Said {
     Tls(rustls::Error),
     Key(rcgen::Error),
+    Text(String),
 }
 
 impl fmt::Display for CryptoError {
@@ -86,6 +90,7 @@ impl fmt::Display for CryptoError {
         match &self.0 {
             Said::Tls(error) => error.fmt(f),
             Said::Key(error) => error.fmt(f),
+            Said::Text(text) => f.write_str(text),
         }
     }
 }
@@ -105,7 +110,7 @@ pub enum IdentityError {
         /// The key file.
         path: PathBuf,
     },
-    /// The file's mode lets its group or others at the key.
+    /// The file's group can write it, or other users can access it.
     Exposed {
         /// The key file.
         path: PathBuf,
@@ -156,15 +161,13 @@ impl fmt::Display for IdentityError {
             Self::Missing { path } => write!(f, "there is no key file {}", path.display()),
             Self::Exposed { path, mode } => write!(
                 f,
-                "key file {} has mode {mode:04o}: others than its owner can reach the key; \
-                 set its mode to 0600",
+                "key file {} has mode {mode:04o}: other users can read or replace the key; set its \
+                 mode to 0600, or to 0440 if its group must read it (in Kubernetes, `defaultMode`)",
                 path.display()
             ),
-            Self::Malformed { path, source } => write!(
-                f,
-                "key file {} holds no private key in PEM that can sign: {source}",
-                path.display()
-            ),
+            Self::Malformed { path, source } => {
+                write!(f, "cannot use key file {}: {source}", path.display())
+            }
             Self::TooLarge { path } => write!(
                 f,
                 "key file {} is larger than {FILE_BYTES_MAX} bytes: it is no key",
@@ -202,7 +205,8 @@ impl Identity {
         Self::from_key(key)
     }
 
-    /// The key in the PEM file at `path`, which nobody but its owner may read.
+    /// Reads a file as [`Identity::from_pem`] does. Symbolic links are followed. The file's group may
+    /// read it but not write it, and other users must have no access.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, IdentityError> {
         let path = path.as_ref();
         let failed = |what| move |source| io_error(what, path, source);
@@ -214,16 +218,17 @@ impl Identity {
             Err(error) => return Err(io_error("open key file", path, error)),
         };
         let metadata = file.metadata().map_err(failed("inspect key file"))?;
+        if metadata.is_dir() {
+            return Err(io_error("read key file", path, io::ErrorKind::IsADirectory.into()));
+        }
         refuse_exposed(path, &metadata)?;
-        if metadata.len() > FILE_BYTES_MAX {
+        let mut bytes = Vec::new();
+        file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed("read key file"))?;
+        if bytes.len() as u64 > FILE_BYTES_MAX {
             return Err(IdentityError::TooLarge { path: path.into() });
         }
-        let pem = io::read_to_string(file).map_err(failed("read key file"))?;
-        let key = KeyPair::from_pem(&pem).map_err(|error| IdentityError::Malformed {
-            path: path.into(),
-            source: CryptoError(Said::Key(error)),
-        })?;
-        Self::from_key(key)
+        let malformed = |source| IdentityError::Malformed { path: path.into(), source };
+        Self::parse(&pem_text::from_bytes(&bytes), malformed)
     }
 
     /// The key at `path`; where there is no file, a new key, written there with mode 0600 and made
@@ -247,24 +252,53 @@ impl Identity {
         }
     }
 
-    /// The key in a text in PEM, from wherever it is kept.
+    /// Reads the first private key in PEM text, encoded as unencrypted PKCS#8, PKCS#1 or SEC1.
+    ///
+    /// Supported are ECDSA on P-256 and P-384, Ed25519, and RSA of 2048, 3072 or 4096 bits. If the
+    /// text also holds a certificate for the key, the certificates are used as in
+    /// [`Identity::with_certificates`]. Everything else in it is ignored.
     pub fn from_pem(pem: &str) -> Result<Self, IdentityError> {
-        let key = KeyPair::from_pem(pem).map_err(generate)?;
-        Self::from_key(key)
+        Self::parse(pem, |source| IdentityError::Unfit { source })
     }
 
-    /// The same key with certificates in PEM that an [`crate::Authority`] issued for it: the key's own first, then
-    /// those between it and the authority's.
+    fn parse(
+        pem: &str,
+        unusable: impl FnOnce(CryptoError) -> IdentityError,
+    ) -> Result<Self, IdentityError> {
+        let key = private_key::parse(pem).map_err(|why| unusable(CryptoError(Said::Text(why))))?;
+        let identity = Self::from_key(key)?;
+        Ok(identity.clone().with_certificates(pem).unwrap_or(identity))
+    }
+
+    /// The same key with the certificate that an [`crate::Authority`] issued for it and any
+    /// intermediate certificates, in PEM and in any order.
     pub fn with_certificates(self, pem: &str) -> Result<Self, IdentityError> {
+        let refused = |what| IdentityError::Certificate { what };
         let proof = self.proof();
-        let chain = certificates(pem)?;
-        let certified = CertifiedKey::new(chain, Arc::clone(&proof.certified.key));
-        let refused = |error: rustls::Error| IdentityError::Certificate {
-            what: format!("the first one is not for this key: {error}"),
-        };
-        certified.keys_match().map_err(refused)?;
-        let proof = Proof { certified: Arc::new(certified), ..proof };
-        Ok(Self(Arc::new(RwLock::new(proof))))
+        let mut chain = pem_text::certificates(pem).map_err(refused)?;
+        let own = chain.iter().position(|one| tls::pin_of(one).is_ok_and(|pin| pin == proof.pin));
+        let own = own.ok_or_else(|| match chain.iter().find_map(|one| tls::pin_of(one).err()) {
+            Some(error) => refused(format!("{error}; it must be X.509 version 3")),
+            None => refused("the certificates are not for this key".into()),
+        })?;
+        chain[..=own].rotate_right(1);
+        let certified = Arc::new(CertifiedKey::new(chain, Arc::clone(&proof.certified.key)));
+        Ok(Self(Arc::new(RwLock::new(Proof { certified, is_issued: true, ..proof }))))
+    }
+
+    /// When the first of its certificates expires, or `None` if it was given none.
+    pub fn expires_at(&self) -> Option<SystemTime> {
+        SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(self.validity()?.not_after))
+    }
+
+    pub(crate) fn is_issued(&self) -> bool {
+        self.proof().is_issued
+    }
+
+    /// The validity of the supplied certificate that expires first.
+    pub(crate) fn validity(&self) -> Option<Validity> {
+        let proof = Some(self.proof()).filter(|proof| proof.is_issued)?;
+        proof.certified.cert.iter().filter_map(Validity::of).min_by_key(|one| one.not_after)
     }
 
     /// SHA-256 of the public key: what the other replicas' membership names this one by, and what a
@@ -298,13 +332,15 @@ impl Identity {
         let public = tls::public_key_of(&certificate).expect("a certificate made here parses");
         let shown = |bytes| Arc::new(CertifiedKey::new(vec![bytes], Arc::clone(&signing)));
         let (certified, raw) = (shown(certificate), shown(public.to_vec().into()));
-        Ok(Self(Arc::new(RwLock::new(Proof { key: Arc::new(key), certified, raw, pin }))))
+        let proof = Proof { key: Arc::new(key), certified, raw, pin, is_issued: false };
+        Ok(Self(Arc::new(RwLock::new(proof))))
     }
 
     /// Writes the key beside `path` and links it there, which fails where something stands already.
     fn create(&self, path: &Path) -> Result<(), IdentityError> {
         let mut name = path.as_os_str().to_owned();
-        name.push(format!(".new-{}", std::process::id()));
+        // Named after the new key: a process id repeats at every start of a container.
+        name.push(format!(".new-{}", tls::fingerprint(&self.pin())));
         let beside = PathBuf::from(name);
         let failed = |what| move |source| io_error(what, path, source);
         let written = write_private(&beside, self.proof().key.serialize_pem().as_bytes())
@@ -373,8 +409,8 @@ fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
 #[cfg(unix)]
 fn refuse_exposed(path: &Path, metadata: &fs::Metadata) -> Result<(), IdentityError> {
     let mode = std::os::unix::fs::PermissionsExt::mode(&metadata.permissions()) & 0o7777;
-    let of_others = mode & 0o077;
-    if of_others == 0 { Ok(()) } else { Err(IdentityError::Exposed { path: path.into(), mode }) }
+    let forbidden = mode & 0o027;
+    if forbidden == 0 { Ok(()) } else { Err(IdentityError::Exposed { path: path.into(), mode }) }
 }
 
 /// Where files have no mode, the directory's access rules are the operator's to set.

@@ -21,7 +21,7 @@
 //! # fn run(format: Format, incarnation: paxos_core::ids::Incarnation)
 //! # -> Result<(), Box<dyn std::error::Error>> {
 //! let identity = Identity::load_or_generate("replica-1.key.pem")?;
-//! let options = QuicOptions::new(&format, identity).listen("0.0.0.0:7101");
+//! let options = QuicOptions::new(&format, identity).listen("[::]:7101");
 //! let mut transport = QuicTransport::new(options)?;
 //! transport.start(incarnation);
 //! # Ok(()) }
@@ -29,8 +29,10 @@
 
 mod admission;
 mod authority;
+mod bind;
 mod bulk;
 mod carrier;
+mod certificate;
 mod client;
 mod closable;
 mod close;
@@ -38,6 +40,7 @@ mod connection;
 mod dial;
 mod doors;
 mod endpoint;
+mod expiry;
 mod frames;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -50,9 +53,12 @@ mod lanes;
 mod listener;
 mod options;
 mod peer;
+mod pem_text;
+mod private_key;
 mod queue;
 mod resolve;
 pub mod runtime;
+mod send_errors;
 mod shared;
 #[cfg(feature = "tcp")]
 mod tcp;
@@ -62,6 +68,7 @@ mod wire;
 
 pub use admission::ClientKeys;
 pub use authority::Authority;
+pub use bind::listen_address;
 pub use carrier::{Carrier, UnknownCarrier};
 pub use client::QuicConnector;
 pub use identity::{CryptoError, Identity, IdentityError};

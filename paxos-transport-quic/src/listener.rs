@@ -13,9 +13,10 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use paxos_core::ids::ReplicaId;
-use paxos_core::membership::{KeyPin, Membership};
+use paxos_core::membership::Membership;
 use paxos_core::port::{ClientLink, ClientListener, Format, Released};
 use quinn::{Connection, Endpoint, Incoming};
 use tokio::runtime::Handle;
@@ -23,16 +24,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::admission::{ClientKeys, SharedClients};
+use crate::admission::{ClientKeys, Credentials, SharedClients};
 use crate::authority::Authority;
+use crate::bind;
 use crate::client::Stream;
 use crate::closable::{DRAIN_TIMEOUT, Sockets};
 use crate::close::Close;
 use crate::connection;
 use crate::endpoint::{self, Purpose};
+use crate::expiry::ExpiryWatch;
 use crate::handshakes::{Handshake, Handshakes};
 use crate::identity::Identity;
 use crate::options::{Limits, QuicError};
+use crate::send_errors::SendErrors;
 #[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::{self, Roster, Trust};
@@ -89,6 +93,7 @@ impl ListenOptions {
     }
 
     /// Has this authority say that the identity is the replica's, where the membership does not pin its key.
+    /// To admit clients by an authority, use [`ClientKeys::Certified`].
     #[must_use]
     pub fn authority(mut self, authority: Authority) -> Self {
         self.authority = Some(authority);
@@ -146,6 +151,7 @@ pub struct QuicListener {
     runtime: Handle,
     /// Of the first socket.
     address: Option<SocketAddr>,
+    _expiry: Option<ExpiryWatch>,
 }
 
 impl fmt::Debug for QuicListener {
@@ -168,7 +174,9 @@ struct Shared {
     endpoints: Vec<Endpoint>,
     numbers: AtomicU64,
     /// The connections that are handed out, so that they end when their key is not let in any more.
-    live: Mutex<BTreeMap<u64, (KeyPin, Line)>>,
+    live: Mutex<BTreeMap<u64, (Credentials, Line)>>,
+    /// When a refused certificate was last logged as a warning.
+    warned: Mutex<Option<Instant>>,
 }
 
 /// How this side ends a connection whose key is not let in any more.
@@ -214,16 +222,31 @@ impl Drop for Listed {
 impl Shared {
     /// Lists a connection, unless its key is not let in. It is listed first, so that a change at this very
     /// moment is noticed here or there.
-    fn admit(self: &Arc<Self>, key: KeyPin, line: Line) -> Result<Listed, Close> {
+    fn admit(self: &Arc<Self>, client: &Credentials, line: Line) -> Result<Listed, Close> {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        self.live.lock().expect("no holder of this lock panics").insert(number, (key, line));
+        let entry = (client.clone(), line);
+        self.live.lock().expect("no holder of this lock panics").insert(number, entry);
         let listed = Listed { shared: Arc::clone(self), number };
-        if self.clients.lets_in(&key) { Ok(listed) } else { Err(unknown()) }
+        self.clients.recheck(client).map(|()| listed)
     }
-}
 
-pub(crate) fn unknown() -> Close {
-    Close::ours(Code::Key, "its key is not that of a client who is let in")
+    /// Logs a failed handshake. Certificate problems are warnings, at a bounded rate.
+    fn log_failure(&self, remote: SocketAddr, close: &Close) {
+        let (remote, reason) = (connection::unmapped(remote), &close.text);
+        let mut warned = self.warned.lock().expect("no holder of this lock panics");
+        let is_due = warned.is_none_or(|at| at.elapsed() >= self.limits.refused_interval);
+        if close.is_about_certificate() && is_due {
+            *warned = Some(Instant::now());
+            drop(warned);
+            if close.by_peer {
+                tracing::warn!(%remote, reason, "a client refused this node's certificate");
+            } else {
+                tracing::warn!(%remote, reason, "refused a client's certificate");
+            }
+        } else {
+            tracing::debug!(%remote, reason, "no client");
+        }
+    }
 }
 
 impl QuicListener {
@@ -242,10 +265,10 @@ impl QuicListener {
             return Err(QuicError::Limits { rule: "connections_max must be above zero" });
         }
         let runtime = Handle::try_current().map_err(|_| QuicError::NoRuntime)?;
-        let closable = Sockets::new(None);
+        let closable = Sockets::new(SendErrors::new().runtime());
         let mut sockets = sockets;
-        for name in &listen {
-            sockets.extend(endpoint::bind(name)?);
+        for name in &members.listen_addresses(replica, &listen) {
+            sockets.extend(bind::udp(name)?);
         }
         let endpoints = sockets
             .into_iter()
@@ -253,13 +276,11 @@ impl QuicListener {
             .collect::<Result<Vec<_>, _>>()?;
         let clients = SharedClients::new(clients);
         #[cfg(feature = "tcp")]
-        let doors = {
-            let mut doors = Vec::new();
-            for name in &options.listen_tcp {
-                doors.extend(tcp::client::Door::open(name, &identity, &clients, &limits)?);
-            }
-            doors
-        };
+        let mut doors = Vec::new();
+        #[cfg(feature = "tcp")]
+        for name in &members.listen_addresses(replica, &options.listen_tcp) {
+            doors.extend(tcp::client::Door::open(name, &identity, &clients, &limits)?);
+        }
         let address = endpoints.first().and_then(|endpoint| endpoint.local_addr().ok());
         #[cfg(feature = "tcp")]
         let address = address.or_else(|| doors.first().and_then(tcp::client::Door::local_addr));
@@ -272,8 +293,9 @@ impl QuicListener {
             endpoint::server_config(crypto.map_err(QuicError::tls)?, &limits, Purpose::Client);
         let (sender, links) = mpsc::channel(BACKLOG);
         let connections = (Arc::new(Semaphore::new(connections_max)), connections_max);
-        let (numbers, live) = (AtomicU64::new(0), Mutex::default());
-        let shared = Arc::new(Shared { clients, members, limits, endpoints, numbers, live });
+        let (numbers, live, warned) = (AtomicU64::new(0), Mutex::default(), Mutex::default());
+        let shared =
+            Arc::new(Shared { clients, members, limits, endpoints, numbers, live, warned });
         let gate = Gate {
             shared: Arc::clone(&shared),
             connections: Arc::clone(&connections.0),
@@ -288,6 +310,7 @@ impl QuicListener {
         for door in doors {
             acceptors.push(tokio::spawn(accept_tcp(gate.clone(), door)));
         }
+        let watch = |_| ExpiryWatch::start(&identity, format!("client listener of {replica}"));
         Ok(Self {
             shared,
             links,
@@ -296,6 +319,7 @@ impl QuicListener {
             connections,
             runtime,
             address,
+            _expiry: options.authority.map(watch),
         })
     }
 
@@ -327,7 +351,7 @@ impl ListenerHandle {
         let mut live = self.shared.live.lock().expect("no holder of this lock panics");
         let all = core::mem::take(&mut *live).into_iter();
         let (stay, go): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            all.partition(|(_, (pin, _))| self.shared.clients.lets_in(pin));
+            all.partition(|(_, (client, _))| self.shared.clients.recheck(client).is_ok());
         *live = stay;
         drop(live);
         for (_, line) in go.into_values() {
@@ -405,7 +429,7 @@ impl Gate {
         match welcomed {
             // A listener that is gone takes no more.
             Ok(link) => drop(self.links.send(Box::new(link)).await),
-            Err(close) => tracing::debug!(%remote, reason = %close.text, "no client"),
+            Err(close) => self.shared.log_failure(remote, &close),
         }
         drop(handshake);
     }
@@ -449,8 +473,9 @@ async fn accept_tcp(gate: Gate, door: tcp::client::Door) {
             let limits = &gate.shared.limits;
             let welcoming = async {
                 let guest = visitor.secure(limits).await?;
-                let key = guest.key;
-                let admit = |cutter| Ok((connection, gate.shared.admit(key, Line::Tcp(cutter))?));
+                let client = guest.credentials.clone();
+                let admit =
+                    |cutter| Ok((connection, gate.shared.admit(&client, Line::Tcp(cutter))?));
                 guest.welcome(admit).await
             };
             let late = |_| Close::ours(Code::Timeout, "no handshake in time");
@@ -475,10 +500,11 @@ async fn welcome(
         connection.close(code.number(), close.text.as_bytes());
         close
     };
-    let key = connection::key_of(&connection).ok_or_else(|| refused(unknown()))?;
+    let client = Credentials::of(connection::certificates_of(&connection).as_deref());
+    let client = client.map_err(refused)?;
     let opened = timeout(limit, connection.accept_bi()).await;
     let opened = opened.map_err(late).and_then(|streams| streams.map_err(Close::from));
     let streams = opened.map_err(refused)?;
-    let listed = shared.admit(key, Line::Quic(connection.clone())).map_err(refused)?;
-    Ok(Stream::new(connection, streams, Some(key), Some((permit, listed))))
+    let listed = shared.admit(&client, Line::Quic(connection.clone())).map_err(refused)?;
+    Ok(Stream::new(connection, streams, Some(client.pin), Some((permit, listed))))
 }

@@ -111,6 +111,10 @@ impl QuicOptions {
     /// Listens on `address` (`host:port`, port 0 for any), and no more on those that the membership names for this
     /// replica; call it again for more. Peers dial what stands in the membership, which may differ, behind a
     /// translator for one.
+    ///
+    /// `[::]` listens on all interfaces over IPv6 and IPv4, or over IPv4 where IPv6 is off. If the
+    /// replica's own host name resolves to loopback, such as 127.0.1.1, it is treated as `[::]`
+    /// unless all peers are on loopback too. `localhost` and IP addresses are never widened.
     #[must_use]
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.listen.push(address.into());
@@ -348,6 +352,13 @@ pub enum QuicError {
         /// The first bytes of the identity's pin.
         fingerprint: String,
     },
+    /// The authority does not accept the identity's certificate as this replica's, so no peer would.
+    OwnCertificate {
+        /// This replica.
+        replica: ReplicaId,
+        /// The cause and the remedy.
+        reason: String,
+    },
     /// A key that is to be let in as a client's is pinned for this member: it would have a replica's
     /// rights at its peers. Give the client a key of its own.
     ClientIsMember(ReplicaId),
@@ -405,6 +416,9 @@ impl fmt::Display for QuicError {
                 f,
                 "the key of this identity, {fingerprint}, is not among those pinned for {replica}"
             ),
+            Self::OwnCertificate { replica, reason } => {
+ write!(f, "this identity cannot be used for {replica}: {reason}")
+}
             Self::ClientIsMember(id) => {
                 write!(f, "a key of {id} cannot be a client's too: give the client one of its own")
             }
@@ -414,7 +428,7 @@ impl fmt::Display for QuicError {
             ),
             Self::NoAddress => f.write_str("there is no address to listen on"),
             Self::Address { address, source } => {
-                write!(f, "address {address} cannot be resolved: {source}")
+                write!(f, "address {} cannot be resolved: {source}", address.escape_debug())
             }
             Self::InUse { address } => write!(f, "address {address} is in use"),
             Self::Socket { address, source } => {
@@ -441,6 +455,7 @@ impl std::error::Error for QuicError {
             Self::Tls(error) => Some(error),
             Self::NotMember(_)
             | Self::OwnKey { .. }
+            | Self::OwnCertificate { .. }
             | Self::ClientIsMember(_)
             | Self::NothingToCertify
             | Self::NoAddress

@@ -23,6 +23,7 @@ use crate::identity::Identity;
 use crate::inbox::Inbox;
 use crate::options::Limits;
 use crate::peer::{Candidate, Installed, Peer};
+use crate::send_errors::SendErrors;
 #[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::SharedRoster;
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     /// What peers are dialled over.
     pub(crate) carrier: Carrier,
     pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) send_errors: SendErrors,
     #[cfg(feature = "tcp")]
     pub(crate) tcp: Arc<tcp::Register>,
     pub(crate) inbox: Arc<Inbox>,
@@ -115,7 +117,7 @@ impl Shared {
         limits: Limits,
         roster: SharedRoster,
         carrier: Carrier,
-        endpoints: Vec<Endpoint>,
+        (endpoints, send_errors): (Vec<Endpoint>, SendErrors),
     ) -> Self {
         Self {
             cluster,
@@ -125,6 +127,7 @@ impl Shared {
             roster,
             carrier,
             endpoints,
+            send_errors,
             #[cfg(feature = "tcp")]
             tcp: Arc::default(),
             inbox: Arc::default(),
@@ -234,6 +237,7 @@ impl Shared {
             Code::Replica => "wrong replica id",
             Code::Version => "wrong version",
             Code::Incarnation => "wrong incarnation",
+            Code::Key if close.is_about_certificate() => "bad certificate",
             Code::Key => "wrong key",
             Code::Timeout => "too slow",
             Code::Removed => "a member no longer",

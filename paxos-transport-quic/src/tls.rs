@@ -26,13 +26,12 @@ use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, ServerConfig};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError,
-    PeerIncompatible, SignatureScheme,
-};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, SignatureScheme};
 
 use crate::admission::SharedClients;
-use crate::authority::Authority;
+use crate::authority::{Addresses, Authority};
+use crate::bind;
+use crate::certificate::{Chain, Rejection};
 use crate::close::WHEN_LET_IN;
 use crate::identity::{Form, Identity, Shown};
 use crate::options::QuicError;
@@ -58,7 +57,7 @@ pub(crate) struct Roster {
     /// Who else vouches for members.
     authority: Option<Authority>,
     owner_by_pin: BTreeMap<KeyPin, ReplicaId>,
-    addresses: BTreeMap<ReplicaId, Vec<String>>,
+    addresses: Addresses,
 }
 
 /// Why a membership cannot serve this transport.
@@ -115,29 +114,24 @@ impl Roster {
 
     /// Whose key it is: pinned, or vouched for in its last handshake.
     pub(crate) fn owner(&self, pin: &KeyPin) -> Option<ReplicaId> {
-        let vouched = || self.authority.as_ref()?.owner(pin).filter(|id| self.contains(*id));
+        let vouched = || self.authority.as_ref()?.owner(pin, &self.addresses);
         self.owner_by_pin.get(pin).copied().or_else(vouched)
     }
 
     /// Whose certificate it is: by its key, if that is pinned, or as the authority says; or why it is nobody's.
-    fn judge(
-        &self,
-        pin: &KeyPin,
-        chain: (&CertificateDer<'_>, &[CertificateDer<'_>]),
-        now: UnixTime,
-    ) -> Result<ReplicaId, String> {
+    fn judge(&self, pin: &KeyPin, chain: Chain<'_>, now: UnixTime) -> Result<ReplicaId, Rejection> {
         match (self.owner_by_pin.get(pin), &self.authority) {
             (Some(owner), None) => Ok(*owner),
             (Some(owner), Some(authority)) => {
                 // The pin decides. The authority records whether the key is valid without it too.
-                let _ = authority.judge(pin, chain, now, self.members());
+                let _ = authority.verify_member(pin, chain, now, &self.addresses);
                 Ok(*owner)
             }
-            (None, Some(authority)) => authority.judge(pin, chain, now, self.members()),
-            (None, None) => Err(format!(
+            (None, Some(authority)) => authority.verify_member(pin, chain, now, &self.addresses),
+            (None, None) => Err(Rejection::Other(format!(
                 "its key {} is not pinned for any member; {WHEN_LET_IN}",
                 fingerprint(pin)
-            )),
+            ))),
         }
     }
 
@@ -152,15 +146,48 @@ impl Roster {
         identity: &Identity,
     ) -> Result<(), QuicError> {
         let pin = identity.pin();
-        let owner = match &identity.certificates()[..] {
-            // What is wrong with it is told by the peers; here it counts that none of them would believe it.
-            [own, more @ ..] => self.judge(&pin, (own, more), UnixTime::now()).ok(),
-            [] => self.owner_by_pin.get(&pin).copied(),
-        };
-        if owner == Some(replica) {
+        let wrong_key = || QuicError::OwnKey { replica, fingerprint: fingerprint(&pin) };
+        let certificates = identity.certificates();
+        let verdict =
+            certificates.split_first().map(|chain| self.judge(&pin, chain, UnixTime::now()));
+        if matches!(verdict, Some(Ok(owner)) if owner == replica) {
             return Ok(());
         }
-        Err(QuicError::OwnKey { replica, fingerprint: fingerprint(&pin) })
+        let (None, Some(authority)) = (self.owner_by_pin.get(&pin), &self.authority) else {
+            return Err(wrong_key());
+        };
+        let names = authority.names_for(replica, &self.addresses);
+        let reason = match verdict.filter(|_| identity.is_issued()) {
+            Some(Ok(owner)) => {
+                format!("its certificate has the wrong name: it is {owner}'s; it must name {names}")
+            }
+            Some(Err(why @ Rejection::WrongName { .. })) => format!("{why}; it must name {names}"),
+            Some(Err(why)) => why.to_string(),
+            None if self.owner_by_pin.values().any(|id| *id == replica) => return Err(wrong_key()),
+            None => format!("it has no certificate; it needs one that names {names}"),
+        };
+        Err(QuicError::OwnCertificate { replica, reason })
+    }
+
+    /// Refuses a next roster in which another member's host makes a member's certificate ambiguous.
+    pub(crate) fn check_change(&self, next: &Self) -> Result<(), String> {
+        let Some(authority) = &self.authority else { return Ok(()) };
+        let still = authority.identified(&next.addresses);
+        let is_lost = |id: &ReplicaId| {
+            let is_pinned = next.owner_by_pin.values().any(|owner| owner == id);
+            next.addresses.get(id) == self.addresses.get(id) && !is_pinned && !still.contains(id)
+        };
+        authority.identified(&self.addresses).into_iter().find(is_lost).map_or(Ok(()), |id| {
+            Err(format!(
+                "a certificate would no longer identify {id}, because it names another member's \
+                 host: use another host, remove {id} first, or certify its replica name"
+            ))
+        })
+    }
+
+    /// The addresses that `replica` binds in order to be reachable at `names`.
+    pub(crate) fn listen_addresses(&self, replica: ReplicaId, names: &[String]) -> Vec<String> {
+        names.iter().map(|name| bind::reachable(name, replica, &self.addresses)).collect()
     }
 
     /// Whether whoever proved this key is that replica; without a key, whether there is such a replica.
@@ -387,18 +414,6 @@ struct Verifier {
     provider: Arc<CryptoProvider>,
 }
 
-/// Said in the handshake; both sides put it into words for people.
-#[derive(Debug)]
-struct PinRefused(String);
-
-impl fmt::Display for PinRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for PinRefused {}
-
 impl Verifier {
     fn judge(
         &self,
@@ -416,20 +431,19 @@ impl Verifier {
                     (Ok(_), None) => return Ok(()),
                     (Ok(owner), Some(expected)) if owner == expected => return Ok(()),
                     (Ok(owner), Some(expected)) => {
-                        format!("its key is that of {owner}, not of {expected}")
+                        Rejection::Other(format!("its key is that of {owner}, not of {expected}"))
                     }
                     // It gets no link, and is told so: greet.rs.
                     (Err(_), None) if roster.farewell(&pin).is_some() => return Ok(()),
                     (Err(why), _) => why,
                 }
             }
-            Trust::Clients(clients) if clients.lets_in(&pin) => return Ok(()),
-            Trust::Clients(_) => {
-                format!("its key {} is not that of a client who is let in", fingerprint(&pin))
-            }
+            Trust::Clients(clients) => match clients.check(&pin, (certificate, more), now) {
+                Ok(()) => return Ok(()),
+                Err(why) => why,
+            },
         };
-        let other = OtherError(Arc::new(PinRefused(refused)));
-        Err(Error::InvalidCertificate(CertificateError::Other(other)))
+        Err(refused.into())
     }
 
     fn verify(

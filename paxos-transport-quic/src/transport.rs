@@ -27,11 +27,13 @@ use crate::close::Close;
 use crate::connection::Connection;
 use crate::doors::{Doors, Told};
 use crate::endpoint::Purpose;
+use crate::expiry::ExpiryWatch;
 use crate::handshakes::Handshakes;
 use crate::identity::{Form, Identity};
 use crate::inbox::{Outlet, StopOnDrop};
 use crate::options::{QuicError, QuicOptions};
 use crate::peer::Peer;
+use crate::send_errors::SendErrors;
 use crate::shared::{Entry, Shared};
 #[cfg(feature = "tcp")]
 use crate::tcp;
@@ -42,6 +44,7 @@ use crate::{dial, endpoint, greet, wire};
 /// Frames between replicas over QUIC, or over what [`QuicOptions::carrier`] says.
 pub struct QuicTransport {
     shared: Arc<Shared>,
+    _expiry: Option<ExpiryWatch>,
     outlet: Outlet,
     server: Option<quinn::ServerConfig>,
     #[cfg(feature = "tcp")]
@@ -116,7 +119,8 @@ impl QuicTransport {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(QuicError::NoRuntime);
         }
-        let sockets = Sockets::new(options.runtime);
+        let send_errors = SendErrors::new();
+        let sockets = Sockets::new(options.runtime.unwrap_or_else(|| send_errors.runtime()));
         let told = Told {
             carriers,
             names: options.listen,
@@ -124,15 +128,16 @@ impl QuicTransport {
             runtime: Some(sockets.runtime()),
             #[cfg(feature = "tcp")]
             tcp: options.tcp_listeners,
-            own: roster.addresses(replica).first().cloned(),
+            replica,
         };
         let roster = SharedRoster::new(roster, options.form);
         let doors = Doors::open(told, &limits, &identity, &roster)?;
+        let expiry = options.authority.map(|_| ExpiryWatch::start(&identity, replica.to_string()));
         let trust = Trust::Members { roster: roster.clone(), expected: None };
         let alpn = [tls::ALPN_MAIN, tls::ALPN_BULK];
         let crypto = tls::server_config(&identity, trust, &alpn).map_err(QuicError::tls)?;
         let server = endpoint::server_config(crypto, &limits, Purpose::Main);
-        let endpoints = doors.endpoints;
+        let endpoints = (doors.endpoints, send_errors);
         let shared = Shared::new(cluster, replica, identity, limits, roster, carrier, endpoints);
         // The sockets die with this runtime, which need not be the host's.
         let stop = StopOnDrop(Arc::clone(&shared.inbox));
@@ -141,6 +146,7 @@ impl QuicTransport {
             core::future::pending::<()>().await;
         });
         Ok(Self {
+            _expiry: expiry,
             outlet: Outlet::new(Arc::clone(&shared.inbox)),
             shared: Arc::new(shared),
             server: Some(server),
@@ -234,7 +240,8 @@ impl Transport for QuicTransport {
             return Err(format!("{} has no address: nobody could dial it", member.id));
         }
         let roster = self.shared.roster.current();
-        Roster::of(members, roster.authority()).map(drop).map_err(|error| error.to_string())
+        let next = Roster::of(members, roster.authority()).map_err(|error| error.to_string())?;
+        roster.check_change(&next)
     }
 
     fn locked_out_by(&self, members: &[Member]) -> Vec<ReplicaId> {

@@ -54,6 +54,7 @@ mod faults;
 mod handover;
 #[cfg(target_os = "linux")]
 mod hostile;
+mod hosts;
 mod identity;
 mod lockout;
 mod logging;

@@ -24,13 +24,13 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::Socket;
-use super::meet::{self, key_of};
+use super::meet;
 use super::record::{self, BODY_MAX, Kind};
-use crate::admission::SharedClients;
+use crate::admission::{Credentials, SharedClients};
+use crate::bind;
 use crate::close::{Close, GONE};
-use crate::endpoint;
 use crate::identity::Identity;
-use crate::listener::{self, Share};
+use crate::listener::Share;
 use crate::options::{Limits, QuicError};
 use crate::tls::{self, SharedRoster, Trust};
 use crate::wire::Code;
@@ -102,11 +102,12 @@ pub(crate) async fn dial(
     Ok(stream)
 }
 
-/// An alert has no words of its own: it stands for a key that the listener does not know.
+/// An alert that names no certificate problem stands for a key that the listener does not know.
 fn refused(error: &io::Error) -> Close {
     let close = Close::of_socket(error);
-    let unknown = close.by_peer && close.code == Some(Code::Key);
-    if unknown { Close { by_peer: true, ..listener::unknown() } } else { close }
+    let unknown = close.by_peer && close.code == Some(Code::Key) && !close.is_about_certificate();
+    let text = "its key is not that of a client who is let in".into();
+    if unknown { Close { text, ..close } } else { close }
 }
 
 /// A socket where clients come in.
@@ -126,7 +127,7 @@ impl Door {
         let trust = Trust::Clients(clients.clone());
         let config = tls::server_tls(identity, trust, &[tls::ALPN_TCP_CLIENT]);
         let tls = TlsAcceptor::from(Arc::new(config.map_err(QuicError::tls)?));
-        let listeners = endpoint::bind_each(name, |at| meet::listen(at, limits))?;
+        let listeners = bind::each(name, |at| meet::listen(at, limits))?;
         let open = |listener| Ok(Self { listener: meet::adopt(listener)?, tls: tls.clone() });
         listeners.into_iter().map(open).collect()
     }
@@ -155,8 +156,8 @@ impl Visitor {
         watch(&self.stream, limits);
         let secured = self.tls.accept(self.stream).await;
         let stream = secured.map_err(|error| Close::of_socket(&error))?;
-        let key = key_of(stream.get_ref().1.peer_certificates())?;
-        Ok(Guest { socket: Box::new(stream), remote: self.remote, key })
+        let credentials = Credentials::of(stream.get_ref().1.peer_certificates())?;
+        Ok(Guest { socket: Box::new(stream), remote: self.remote, credentials })
     }
 }
 
@@ -164,7 +165,7 @@ impl Visitor {
 pub(crate) struct Guest {
     socket: Socket,
     remote: SocketAddr,
-    pub(crate) key: KeyPin,
+    pub(crate) credentials: Credentials,
 }
 
 impl Guest {
@@ -178,7 +179,7 @@ impl Guest {
         let share = admit(Cutter(Arc::downgrade(&line)))?;
         self.socket.write_all(&WELCOME).await.map_err(lost)?;
         self.socket.flush().await.map_err(lost)?;
-        let stream = Stream { line, key: self.key, remote: self.remote };
+        let stream = Stream { line, key: self.credentials.pin, remote: self.remote };
         stream.begin(self.socket, Some(share))?;
         Ok(stream)
     }

@@ -125,7 +125,7 @@ pub(super) fn adopt(listener: std::net::TcpListener) -> Result<TcpListener, Quic
 pub(super) async fn next(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
-            Ok(accepted) => return accepted,
+            Ok((stream, remote)) => return (stream, connection::unmapped(remote)),
             Err(error) => {
                 tracing::warn!(%error, "no connection can be taken");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -209,7 +209,7 @@ pub(super) async fn secure(
     Ok((Box::new(stream), key))
 }
 
-pub(super) fn key_of(certificates: Option<&[CertificateDer<'_>]>) -> Result<KeyPin, Close> {
+fn key_of(certificates: Option<&[CertificateDer<'_>]>) -> Result<KeyPin, Close> {
     let unknown = || Close::ours(Code::Key, "it proved no key");
     let certificate = certificates.and_then(<[_]>::first).ok_or_else(unknown)?;
     tls::pin_of_proven(certificate).map_err(|_| unknown())

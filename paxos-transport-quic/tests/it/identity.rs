@@ -30,7 +30,7 @@ fn an_exposed_or_broken_key_file_is_refused_by_name() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("key.pem");
     Identity::load_or_generate(&path).unwrap();
-    for mode in [0o640, 0o604, 0o620] {
+    for mode in [0o644, 0o604, 0o620, 0o660] {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         let error = Identity::load_or_generate(&path).unwrap_err();
         let text = error.to_string();

@@ -416,7 +416,7 @@ async fn an_authority_vouches_for_members_in_place_of_pins() {
     ] {
         let seat = Seat { member: third.member.clone(), ..Seat::new(3) };
         let refused = QuicTransport::new(start(seat, identity)).map(drop);
-        assert!(matches!(refused, Err(QuicError::OwnKey { .. })), "{why}: {refused:?}");
+        assert!(matches!(refused, Err(QuicError::OwnCertificate { .. })), "{why}: {refused:?}");
     }
     // Nor do its peers, when it does not ask first.
     let stranger = Office::open();

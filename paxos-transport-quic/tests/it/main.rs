@@ -12,12 +12,18 @@ mod quic {
     const CARRIER: paxos_transport_quic::Carrier = paxos_transport_quic::Carrier::Quic;
 
     mod attack;
+    mod certificates;
+    mod client_certificates;
     mod clients;
     mod hostile;
     mod identity;
+    mod key_files;
     mod keys;
     mod lanes;
     mod links;
+    #[cfg(target_os = "linux")]
+    mod networks;
+    mod pki;
     mod raw_keys;
     mod refusals;
     mod runtime;
@@ -30,10 +36,14 @@ mod tcp {
     const CARRIER: paxos_transport_quic::Carrier = paxos_transport_quic::Carrier::Tcp;
 
     mod attack;
+    mod certificates;
     mod hostile;
     mod keys;
     mod lanes;
     mod links;
+    #[cfg(target_os = "linux")]
+    mod networks;
+    mod pki;
     mod raw_keys;
     mod refusals;
     mod sockets;

@@ -1,0 +1,62 @@
+//! Finds keys and certificates in PEM text.
+//!
+//! Accepts what tools and editors produce: blocks in any order, text around them, indentation, any
+//! line ending, byte order marks, and files concatenated without a final newline.
+
+use rustls::pki_types::CertificateDer;
+
+const BEGIN: &str = "-----BEGIN ";
+
+/// A PEM block that has not been decoded yet.
+pub(crate) struct Block<'a> {
+    pub(crate) label: &'a str,
+    /// Everything after [`BEGIN`], up to the next block.
+    text: &'a str,
+}
+
+impl Block<'_> {
+    /// Whether the block is password-protected, in PKCS#8 or in OpenSSL's traditional format.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.label.starts_with("ENCRYPTED") || self.text.contains("4,ENCRYPTED")
+    }
+
+    pub(crate) fn decode(&self) -> Result<Vec<u8>, String> {
+        // The parser would take a blank line for the end of a header section.
+        let lines = self.text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
+        let body: Vec<_> = lines.filter(|line| !is_header(line)).collect();
+        let parsed = pem::parse(format!("{BEGIN}{}", body.join("\n")));
+        parsed.map(pem::Pem::into_contents).map_err(|_| {
+            format!("its {} block is truncated or is not base64", self.label.escape_debug())
+        })
+    }
+}
+
+fn is_header(line: &str) -> bool {
+    line.contains(':') && !line.contains("-----")
+}
+
+pub(crate) fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
+    text.split(BEGIN).skip(1).filter_map(|text| {
+        let (label, _) = text.lines().next()?.split_once("-----")?;
+        Some(Block { label, text })
+    })
+}
+
+/// The certificates in `text`, in order. There is at least one.
+pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let found = blocks(text).filter(|block| block.label == "CERTIFICATE");
+    let all: Vec<_> =
+        found.map(|block| block.decode().map(CertificateDer::from)).collect::<Result<_, _>>()?;
+    if all.is_empty() { Err("there is none in the text".into()) } else { Ok(all) }
+}
+
+/// Decodes a file as UTF-8, or as the UTF-16 that Windows PowerShell writes.
+pub(crate) fn from_bytes(bytes: &[u8]) -> String {
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => {
+            let units = rest.as_chunks().0.iter().map(|pair| u16::from_le_bytes(*pair));
+            String::from_utf16_lossy(&units.collect::<Vec<_>>())
+        }
+        _ => String::from_utf8_lossy(bytes).into_owned(),
+    }
+}

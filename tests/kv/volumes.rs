@@ -32,7 +32,9 @@ impl Host {
         let scratch = tempfile::tempdir().unwrap();
         let mut copy = Command::new("cp");
         assert!(copy.arg(binary()).arg(PAXOSCTL).arg(scratch.path()).status().unwrap().success());
-        ["", "kv", "paxosctl"].iter().for_each(|name| set_mode(&scratch.path().join(name), 0o755));
+        for name in ["", "kv", "paxosctl"] {
+            set_mode(&scratch.path().join(name), 0o755);
+        }
         let own = fs::metadata(scratch.path()).unwrap().uid();
         Self { scratch, service: if own == 0 { NOBODY } else { own } }
     }
@@ -63,7 +65,12 @@ impl Host {
         for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
             let (path, found) = (entry.path(), entry.metadata().unwrap());
             if entry.file_name() != "lost+found" {
-                assert_eq!((found.uid(), found.mode() & 0o077), (self.service, 0), "{path:?}");
+                assert_eq!(
+                    (found.uid(), found.mode() & 0o077),
+                    (self.service, 0),
+                    "{}",
+                    path.display()
+                );
                 if found.is_dir() {
                     self.assert_private_to_service(&path);
                 }

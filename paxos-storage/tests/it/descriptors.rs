@@ -32,8 +32,8 @@ fn is_limited_child(test: &str) -> bool {
         .env(MARK, "1")
         .output()
         .unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains("1 passed"), "{text}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && printed.contains("1 passed"), "{printed}");
     false
 }
 
@@ -92,7 +92,7 @@ fn snapshots_wait_for_a_descriptor_until_shutdown_and_do_not_starve_the_log() {
     let made = make(&mut store, 1, &image(1, 100)).unwrap();
     let mut hog = exhaust();
     let (sender, opened) = channel();
-    let opener = thread::spawn(move || {
+    let worker = thread::spawn(move || {
         let mut readers = Vec::new();
         loop {
             match store.open(&made) {
@@ -116,6 +116,6 @@ fn snapshots_wait_for_a_descriptor_until_shutdown_and_do_not_starve_the_log() {
     opened.recv_timeout(PATIENCE).unwrap();
     until_it_waits();
     shutdown.store(true, Ordering::Relaxed);
-    let error = opener.join().unwrap();
+    let error = worker.join().unwrap();
     assert!(error.contains("ulimit -n"), "{error}");
 }

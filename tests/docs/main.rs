@@ -9,6 +9,7 @@
 mod architecture;
 mod floors;
 mod patterns;
+mod protocol;
 mod readme;
 mod references;
 mod source;

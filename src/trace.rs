@@ -5,14 +5,14 @@
 //! Invariants: a sink sees events and changes none; the node never waits for it.
 
 use core::fmt::Debug;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::trace::Event;
@@ -21,6 +21,8 @@ use paxos_core::trace::Event;
 const LINES_MAX: usize = 65_536;
 /// Lines that were written reach the file within this time.
 const FLUSH_WITHIN: Duration = Duration::from_millis(100);
+/// How long dropping a trace waits for the reader of a pipe or a terminal.
+const READER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Is shown every event of a node.
 pub trait TraceSink: Debug + Send + Sync {
@@ -30,12 +32,17 @@ pub trait TraceSink: Debug + Send + Sync {
 }
 
 /// Writes events into a file by a thread of its own. Dropping it writes what is left.
+///
+/// The path may name a pipe. Its reader is not waited for at the start, and for two seconds at most
+/// when this is dropped.
 #[derive(Debug)]
 pub struct TraceFile {
     lines: Option<SyncSender<String>>,
     /// Left out since the last line that found room.
     lost: AtomicU64,
     writer: Mutex<Option<JoinHandle<()>>>,
+    /// Whether the path is a pipe or a device, whose reader may stall.
+    is_stream: bool,
 }
 
 impl TraceFile {
@@ -45,23 +52,19 @@ impl TraceFile {
     ///
     /// If the file cannot be made, or no thread can be started.
     pub fn create(path: &Path) -> io::Result<Self> {
-        let file = BufWriter::new(File::create(path)?);
+        let is_stream = fs::metadata(path).is_ok_and(|meta| !meta.is_file() && !meta.is_dir());
+        // Opening a named pipe blocks until it has a reader, so the thread does that.
+        let file = if is_stream { None } else { Some(File::create(path)?) };
         let (lines, waiting) = mpsc::sync_channel(LINES_MAX);
-        let shown = path.display().to_string();
+        let path = path.to_owned();
         let writer = thread::Builder::new().name("paxos-trace".into()).spawn(move || {
-            if let Err(error) = write_all(file, &waiting) {
-                tracing::warn!(path = shown, %error, "the trace ends here");
+            let file = file.map_or_else(|| File::create(&path), Ok);
+            if let Err(error) = file.and_then(|file| write_all(BufWriter::new(file), &waiting)) {
+                tracing::warn!(path = %path.display(), %error, "the trace ends here");
             }
         })?;
         let (lost, writer) = (AtomicU64::new(0), Mutex::new(Some(writer)));
-        Ok(Self { lines: Some(lines), lost, writer })
-    }
-
-    fn write(&self, line: String) {
-        let sent = self.lines.as_ref().is_some_and(|lines| lines.try_send(line).is_ok());
-        if !sent {
-            self.lost.fetch_add(1, Ordering::Relaxed);
-        }
+        Ok(Self { lines: Some(lines), lost, writer, is_stream })
     }
 }
 
@@ -84,7 +87,9 @@ impl TraceSink for TraceFile {
             Event::Note { text }.write_json(at, Some(replica), &mut line);
         }
         event.write_json(at, Some(replica), &mut line);
-        self.write(line);
+        if self.lines.as_ref().is_none_or(|lines| lines.try_send(line).is_err()) {
+            self.lost.fetch_add(lost + 1, Ordering::Relaxed);
+        }
     }
 }
 
@@ -92,10 +97,15 @@ impl Drop for TraceFile {
     fn drop(&mut self) {
         // Without a sender the thread writes what waits, and ends.
         self.lines = None;
-        if let Ok(mut writer) = self.writer.lock()
-            && let Some(writer) = writer.take()
-        {
-            let _ = writer.join();
+        let Some(writer) = self.writer.get_mut().ok().and_then(Option::take) else { return };
+        let deadline = Instant::now() + READER_TIMEOUT;
+        while self.is_stream && !writer.is_finished() {
+            if Instant::now() >= deadline {
+                tracing::warn!("the end of the trace is dropped: its reader is stalled");
+                return;
+            }
+            thread::sleep(Duration::from_millis(5));
         }
+        let _ = writer.join();
     }
 }

@@ -75,10 +75,12 @@ options:
 environment:
   KV_LOG           how much is logged to standard error: error, warn, info (the default) or debug
 
+docs/kv.md lists the Redis commands and the limits.
+
 error replies begin with a word that says what became of the command:
   BUSY, NOLEADER, TOOLARGE   certainly not carried out, and never will be
   UNKNOWN                    may have been applied, or may still be
-  ERR, NOPROTO               not carried out, as with Redis itself
+  ERR, NOPROTO, EXECABORT    not carried out, as with Redis itself
 ";
 
 const BASE_PORT_DEFAULT: u16 = 7000;

@@ -6,23 +6,81 @@
 
 use bytes::Bytes;
 
-use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::arguments::{
+    NAME_MAX, key, keys, shown, unknown, unknown_subcommand, uppercase, value, wrong_number,
+    wrong_number_unless,
+};
+use crate::limits::VALUE_BYTES_MAX;
 use crate::resp::{Reply, parse_integer};
-use crate::store::{Condition, Op, Read, Refusal, Write};
+use crate::session::{self, SessionCommand};
+use crate::store::{Condition, Op, Outcome, Read, Refusal, Write};
 
 /// What to do about a request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Request {
-    /// Execute this on the map.
-    Op(Op),
-    /// Say this.
-    Answer(Reply),
-    /// Say what this process knows of itself.
-    Info(InfoSection),
-    /// Say OK and close the connection.
-    Quit,
-    /// Say this error and close the connection: what follows is not meant as it stands there.
-    Refuse(&'static str),
+    /// A command that a transaction can queue. It has an operation on the map exactly if its reply
+    /// is [`Deferred::Outcome`].
+    Command(Option<Op>, Deferred),
+    Multi,
+    Exec,
+    Discard,
+    /// Discard the transaction and reset the session.
+    Reset,
+    /// Send this reply and close the connection.
+    Close(Reply),
+}
+
+impl Request {
+    /// A request that is answered with a fixed reply.
+    pub(crate) fn ready(reply: Reply) -> Self {
+        Self::Command(None, Deferred::Ready(reply))
+    }
+}
+
+/// A reply that is produced when the replies before it have been written.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum Deferred {
+    /// The outcome of the next operation.
+    Outcome(Shape),
+    Ready(Reply),
+    Info(Vec<InfoSection>),
+    Session(SessionCommand),
+}
+
+/// How an outcome becomes a reply. Several Redis commands share one replicated operation and differ
+/// only in this, so they need no new command in the log.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Shape {
+    Plain,
+    /// 1 if the write was done, else 0.
+    Flag,
+    /// The type of a key, from whether it exists.
+    Type,
+    /// The time to live of a key, from whether it exists: no key expires.
+    Expiry,
+    /// Always 0: there was no expiry to remove.
+    Zero,
+}
+
+impl Shape {
+    pub(crate) fn reply(self, outcome: Outcome) -> Reply {
+        let bulk = |value: Option<Bytes>| value.map_or(Reply::Nil, Reply::Bulk);
+        match (self, outcome) {
+            (_, Outcome::Refused(why)) => Reply::Error(refusal(why)),
+            (Self::Flag, outcome) => Reply::Integer((outcome == Outcome::Done).into()),
+            (Self::Type, Outcome::Integer(0)) => Reply::Simple("none"),
+            (Self::Type, _) => Reply::Simple("string"),
+            (Self::Expiry, Outcome::Integer(0)) => Reply::Integer(-2),
+            (Self::Expiry, _) => Reply::Integer(-1),
+            (Self::Zero, _) => Reply::Integer(0),
+            (Self::Plain, Outcome::Done) => Reply::OK,
+            (Self::Plain, Outcome::Integer(number)) => Reply::Integer(number),
+            (Self::Plain, Outcome::Value(value)) => bulk(value),
+            (Self::Plain, Outcome::Values(all)) => {
+                Reply::Array(all.into_iter().map(bulk).collect())
+            }
+        }
+    }
 }
 
 /// Which part of `INFO` is wanted.
@@ -36,87 +94,117 @@ pub(crate) enum InfoSection {
     Paxos,
     Snapshots,
     Keyspace,
-    /// One that this server does not have: an empty answer, as Redis gives.
-    Unknown,
 }
 
-/// Longer than any name of a command or an option.
-const NAME_MAX: usize = 16;
+/// An operation, and the shape of its reply.
+type Shaped = (Op, Shape);
 
 /// Turns a request into what to do. Takes the arguments out of the list.
 pub(crate) fn understand(arguments: &mut Vec<Bytes>) -> Request {
     let mut upper = [0; NAME_MAX];
     let name = uppercase(&arguments[0], &mut upper);
-    dispatch(name, arguments).unwrap_or_else(|error| Request::Answer(Reply::Error(error)))
+    dispatch(name, arguments).unwrap_or_else(|error| Request::ready(Reply::Error(error)))
 }
 
 fn dispatch(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> {
+    let shaped = match read(name, arguments)? {
+        None => write(name, arguments)?,
+        found => found,
+    };
+    match shaped {
+        Some((op, shape)) => Ok(Request::Command(Some(op), Deferred::Outcome(shape))),
+        None => local(name, arguments),
+    }
+}
+
+/// Commands that read the map.
+fn read(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String> {
     let given = arguments.len();
     let exactly = |count: usize| wrong_number_unless(given == count, name);
     let at_least = |count: usize| wrong_number_unless(given >= count, name);
-    let op = match name {
+    let mut exists = || exactly(2).and_then(|()| keys(arguments)).map(Read::Exists);
+    let (read, shape) = match name {
+        b"TYPE" => (exists()?, Shape::Type),
+        b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME" => (exists()?, Shape::Expiry),
+        b"PERSIST" => (exists()?, Shape::Zero),
         b"GET" => {
             exactly(2)?;
-            Op::Read(Read::Get(key(arguments, 1)?))
+            (Read::Get(key(arguments, 1)?), Shape::Plain)
         }
-        b"SET" => {
-            at_least(3)?;
-            set(arguments)?
-        }
-        b"GETDEL" => {
-            exactly(2)?;
-            Op::Write(Write::GetDel(key(arguments, 1)?))
-        }
-        b"DEL" => {
+        b"GETEX" => {
             at_least(2)?;
-            Op::Write(Write::Del(keys(arguments)?))
+            only_option(name, &arguments[2..], Some(b"PERSIST"))?;
+            (Read::Get(key(arguments, 1)?), Shape::Plain)
         }
-        b"EXISTS" => {
+        b"EXISTS" | b"TOUCH" => {
             at_least(2)?;
-            Op::Read(Read::Exists(keys(arguments)?))
-        }
-        b"INCR" => {
-            exactly(2)?;
-            add(arguments, 1)?
-        }
-        b"DECR" => {
-            exactly(2)?;
-            add(arguments, -1)?
-        }
-        b"INCRBY" => {
-            exactly(3)?;
-            let delta = parse_integer(&arguments[2]).ok_or(NOT_AN_INTEGER)?;
-            add(arguments, delta)?
-        }
-        b"APPEND" => {
-            exactly(3)?;
-            let (key, value) = (key(arguments, 1)?, value(arguments, 2)?);
-            Op::Write(Write::Append { key, value })
+            (Read::Exists(keys(arguments)?), Shape::Plain)
         }
         b"STRLEN" => {
             exactly(2)?;
-            Op::Read(Read::StrLen(key(arguments, 1)?))
+            (Read::StrLen(key(arguments, 1)?), Shape::Plain)
         }
         b"MGET" => {
             at_least(2)?;
-            Op::Read(Read::MGet(keys(arguments)?))
-        }
-        b"MSET" => {
-            wrong_number_unless(given >= 3 && given % 2 == 1, name)?;
-            mset(arguments)?
+            (Read::MGet(keys(arguments)?), Shape::Plain)
         }
         b"DBSIZE" => {
             exactly(1)?;
-            Op::Read(Read::DbSize)
+            (Read::DbSize, Shape::Plain)
         }
-        _ => return local(name, arguments),
+        _ => return Ok(None),
     };
-    Ok(Request::Op(op))
+    Ok(Some((Op::Read(read), shape)))
 }
 
-/// What is answered without the map.
+/// Commands that may change the map.
+fn write(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String> {
+    let given = arguments.len();
+    let exactly = |count: usize| wrong_number_unless(given == count, name);
+    let at_least = |count: usize| wrong_number_unless(given >= count, name);
+    let write = match name {
+        b"SET" => {
+            at_least(3)?;
+            let (condition, old) = set_options(&arguments[3..])?;
+            set(arguments, condition, old)?
+        }
+        b"SETNX" => exactly(3).and_then(|()| set(arguments, Condition::Absent, false))?,
+        b"GETSET" => exactly(3).and_then(|()| set(arguments, Condition::Always, true))?,
+        b"GETDEL" => Write::GetDel(exactly(2).and_then(|()| key(arguments, 1))?),
+        b"DEL" | b"UNLINK" => Write::Del(at_least(2).and_then(|()| keys(arguments))?),
+        b"DELEX" => {
+            at_least(2)?;
+            only_option(name, &arguments[2..], None)?;
+            Write::Del(keys(arguments)?)
+        }
+        b"INCR" => exactly(2).and_then(|()| add(arguments, 1))?,
+        b"DECR" => exactly(2).and_then(|()| add(arguments, -1))?,
+        b"INCRBY" | b"DECRBY" => {
+            exactly(3)?;
+            let amount = parse_integer(&arguments[2]).ok_or(NOT_AN_INTEGER)?;
+            let delta = if name == b"INCRBY" { Some(amount) } else { amount.checked_neg() };
+            add(arguments, delta.ok_or("ERR decrement would overflow")?)?
+        }
+        b"APPEND" => {
+            exactly(3)?;
+            Write::Append { key: key(arguments, 1)?, value: value(arguments, 2)? }
+        }
+        b"MSET" => {
+            wrong_number_unless(given >= 3 && given % 2 == 1, name)?;
+            mset(&mut arguments[1..])?
+        }
+        b"MSETEX" => at_least(4).and_then(|()| msetex(arguments))?,
+        _ => return Ok(None),
+    };
+    let shape = if matches!(name, b"SETNX" | b"MSETEX") { Shape::Flag } else { Shape::Plain };
+    Ok(Some((Op::Write(write), shape)))
+}
+
+/// Commands that are answered without the map.
 fn local(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> {
     let given = arguments.len();
+    let alone = |request| wrong_number_unless(given == 1, name).map(|()| request);
+    let deferred = |reply| Ok(Request::Command(None, reply));
     let reply = match name {
         b"PING" => {
             wrong_number_unless(given <= 2, name)?;
@@ -129,44 +217,56 @@ fn local(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> {
             wrong_number_unless(given == 2, name)?;
             Reply::Bulk(std::mem::take(&mut arguments[1]))
         }
-        b"INFO" => return Ok(Request::Info(info_section(&arguments[1..]))),
-        b"QUIT" => return Ok(Request::Quit),
-        b"MULTI" => {
-            return Ok(Request::Refuse(
-                "ERR there are no transactions here: what follows MULTI is not carried out",
-            ));
+        b"INFO" => return deferred(Deferred::Info(info_sections(&arguments[1..]))),
+        b"QUIT" => return Ok(Request::Close(Reply::OK)),
+        b"MULTI" => return alone(Request::Multi),
+        b"EXEC" => return alone(Request::Exec),
+        b"DISCARD" => return alone(Request::Discard),
+        b"RESET" => return alone(Request::Reset),
+        b"UNWATCH" => return alone(Request::ready(Reply::OK)),
+        b"WATCH" => return Err("ERR WATCH is not supported: no key is watched".into()),
+        b"SETEX" | b"PSETEX" | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" => {
+            return Err(format!("ERR {} is not supported: keys do not expire here", shown(name)));
         }
         // A page in a browser on this machine can reach this port.
         b"POST" | b"HOST:" => {
-            return Ok(Request::Refuse("ERR this is no server for HTTP: nothing is carried out"));
+            let why = "ERR this is not an HTTP server: nothing was done";
+            return Ok(Request::Close(Reply::Error(why.into())));
         }
         b"SELECT" => {
             wrong_number_unless(given == 2, name)?;
             match parse_integer(&arguments[1]) {
-                Some(0) => Reply::Simple("OK"),
+                Some(0) => Reply::OK,
                 Some(_) => return Err("ERR DB index is out of range".into()),
                 None => return Err("ERR invalid DB index".into()),
             }
         }
-        b"HELLO" => hello(&arguments[1..])?,
+        b"HELLO" => return deferred(Deferred::Session(session::hello(&arguments[1..])?)),
+        b"AUTH" => session::auth(&arguments[1..]).map(|()| Reply::OK)?,
+        b"CLIENT" => match session::client(&arguments[1..])? {
+            Some(command) => return deferred(Deferred::Session(command)),
+            None => Reply::OK,
+        },
         b"COMMAND" => command(&arguments[1..])?,
         b"CONFIG" => config(arguments)?,
-        b"CLIENT" => client(arguments)?,
         _ => return Err(unknown(arguments)),
     };
-    Ok(Request::Answer(reply))
+    Ok(Request::ready(reply))
 }
 
-fn set(arguments: &mut [Bytes]) -> Result<Op, String> {
+/// The condition of a `SET`, and whether it returns the old value.
+fn set_options(options: &[Bytes]) -> Result<(Condition, bool), String> {
     let mut condition = Condition::Always;
     let mut old = false;
-    for option in &arguments[3..] {
+    for option in options {
         let mut upper = [0; NAME_MAX];
         match (uppercase(option, &mut upper), condition) {
             (b"NX", Condition::Always | Condition::Absent) => condition = Condition::Absent,
             (b"XX", Condition::Always | Condition::Present) => condition = Condition::Present,
             (b"GET", _) => old = true,
-            (b"EX" | b"PX" | b"EXAT" | b"PXAT" | b"KEEPTTL" | b"IFEQ" | b"IFGT", _) => {
+            // No key has an expiry to keep.
+            (b"KEEPTTL", _) => {}
+            (b"EX" | b"PX" | b"EXAT" | b"PXAT" | b"IFEQ" | b"IFNE" | b"IFDEQ" | b"IFDNE", _) => {
                 return Err(format!(
                     "ERR the option {} of SET is not supported here: NX, XX and GET are",
                     shown(option)
@@ -175,93 +275,46 @@ fn set(arguments: &mut [Bytes]) -> Result<Op, String> {
             _ => return Err("ERR syntax error".into()),
         }
     }
-    Ok(Op::Write(Write::Set {
-        key: key(arguments, 1)?,
-        value: value(arguments, 2)?,
-        condition,
-        old,
-    }))
+    Ok((condition, old))
 }
 
-fn add(arguments: &mut [Bytes], delta: i64) -> Result<Op, String> {
-    let key = key(arguments, 1)?;
-    Ok(Op::Write(Write::Add { key, delta }))
+/// Refuses all options of a command but one that has no effect here.
+fn only_option(name: &[u8], options: &[Bytes], allowed: Option<&[u8]>) -> Result<(), String> {
+    let is_allowed = |option: &&Bytes| allowed.is_some_and(|it| option.eq_ignore_ascii_case(it));
+    options.iter().find(|option| !is_allowed(option)).map_or(Ok(()), |option| {
+        Err(format!("ERR the option {} of {} is not supported here", shown(option), shown(name)))
+    })
 }
 
-fn mset(arguments: &mut [Bytes]) -> Result<Op, String> {
-    let pairs = (1..arguments.len())
-        .step_by(2)
-        .map(|at| Ok((key(arguments, at)?, value(arguments, at + 1)?)))
-        .collect::<Result<_, String>>()?;
-    Ok(Op::Write(Write::MSet(pairs)))
+fn set(arguments: &mut [Bytes], condition: Condition, old: bool) -> Result<Write, String> {
+    Ok(Write::Set { key: key(arguments, 1)?, value: value(arguments, 2)?, condition, old })
 }
 
-fn keys(arguments: &mut [Bytes]) -> Result<Vec<Bytes>, String> {
-    (1..arguments.len()).map(|at| key(arguments, at)).collect()
+fn add(arguments: &mut [Bytes], delta: i64) -> Result<Write, String> {
+    Ok(Write::Add { key: key(arguments, 1)?, delta })
 }
 
-fn key(arguments: &mut [Bytes], at: usize) -> Result<Bytes, String> {
-    bounded(arguments, at, "key", KEY_BYTES_MAX)
+fn mset(pairs: &mut [Bytes]) -> Result<Write, String> {
+    let pairs = pairs.chunks_exact_mut(2).map(|pair| Ok((key(pair, 0)?, value(pair, 1)?)));
+    pairs.collect::<Result<_, _>>().map(Write::MSet)
 }
 
-fn value(arguments: &mut [Bytes], at: usize) -> Result<Bytes, String> {
-    bounded(arguments, at, "value", VALUE_BYTES_MAX)
-}
-
-fn bounded(
-    arguments: &mut [Bytes],
-    at: usize,
-    what: &str,
-    bytes_max: usize,
-) -> Result<Bytes, String> {
-    let argument = std::mem::take(&mut arguments[at]);
-    if argument.len() > bytes_max {
-        return Err(format!(
-            "TOOLARGE a {what} has at most {bytes_max} bytes, this one has {}; nothing was done",
-            argument.len()
-        ));
-    }
-    Ok(argument)
-}
-
-fn hello(options: &[Bytes]) -> Result<Reply, String> {
-    match options.first().map(|version| parse_integer(version)) {
-        None | Some(Some(2)) => {}
-        Some(Some(_)) => return Err("NOPROTO unsupported protocol version".into()),
-        Some(None) => {
-            return Err("ERR Protocol version is not an integer or out of range".into());
-        }
-    }
-    let mut rest = options.iter().skip(1);
-    while let Some(option) = rest.next() {
-        let mut upper = [0; NAME_MAX];
-        match uppercase(option, &mut upper) {
-            b"SETNAME" if rest.next().is_some() => {}
-            b"AUTH" => return Err("ERR this server has no passwords".into()),
-            _ => return Err("ERR Syntax error in HELLO option".into()),
-        }
-    }
-    Ok(Reply::Array(vec![
-        Reply::text("server"),
-        Reply::text("multi-paxos kv"),
-        Reply::text("version"),
-        Reply::text(env!("CARGO_PKG_VERSION")),
-        Reply::text("proto"),
-        Reply::Integer(2),
-        Reply::text("mode"),
-        Reply::text("standalone"),
-        Reply::text("role"),
-        Reply::text("master"),
-        Reply::text("modules"),
-        Reply::Array(Vec::new()),
-    ]))
+/// `MSETEX count key value... [options]`, which without options is `MSET`.
+fn msetex(arguments: &mut [Bytes]) -> Result<Write, String> {
+    let count = parse_integer(&arguments[1]).and_then(|count| usize::try_from(count).ok());
+    let count = count.filter(|count| *count > 0).ok_or("ERR invalid numkeys value")?;
+    let split = arguments[2..].split_at_mut_checked(count.saturating_mul(2));
+    let (pairs, options) = split.ok_or("ERR wrong number of key-value pairs")?;
+    only_option(b"MSETEX", options, Some(b"KEEPTTL"))?;
+    mset(pairs)
 }
 
 /// Tables of commands are for clients' hints: this server has none.
 fn command(arguments: &[Bytes]) -> Result<Reply, String> {
     let mut upper = [0; NAME_MAX];
     match arguments.first().map(|sub| uppercase(sub, &mut upper)) {
-        None | Some(b"DOCS" | b"INFO" | b"LIST") => Ok(Reply::Array(Vec::new())),
+        None | Some(b"INFO" | b"LIST") => Ok(Reply::Array(Vec::new())),
+        Some(b"DOCS") => Ok(Reply::Map(Vec::new())),
         Some(b"COUNT") => Ok(Reply::Integer(0)),
         Some(_) => Err(unknown_subcommand(&arguments[0], "COMMAND")),
     }
@@ -275,34 +328,28 @@ fn config(arguments: &[Bytes]) -> Result<Reply, String> {
             for name in &arguments[2..] {
                 let mut upper = [0; NAME_MAX];
                 match uppercase(name, &mut upper) {
-                    b"SAVE" => pairs.extend([Reply::text("save"), Reply::text("")]),
+                    b"SAVE" => pairs.push(("save", Reply::text(""))),
                     // Every acknowledged write is on the disks of an accept quorum.
-                    b"APPENDONLY" => pairs.extend([Reply::text("appendonly"), Reply::text("yes")]),
+                    b"APPENDONLY" => pairs.push(("appendonly", Reply::text("yes"))),
                     _ => {}
                 }
             }
-            Ok(Reply::Array(pairs))
+            Ok(Reply::Map(pairs))
         }
         None | Some(b"GET") => Err(wrong_number(b"CONFIG")),
         Some(_) => Err(unknown_subcommand(&arguments[1], "CONFIG")),
     }
 }
 
-fn client(arguments: &[Bytes]) -> Result<Reply, String> {
-    let mut upper = [0; NAME_MAX];
-    match arguments.get(1).map(|sub| uppercase(sub, &mut upper)) {
-        Some(b"SETNAME" | b"SETINFO" | b"NO-EVICT" | b"NO-TOUCH") => Ok(Reply::Simple("OK")),
-        Some(b"GETNAME") => Ok(Reply::Nil),
-        None => Err(wrong_number(b"CLIENT")),
-        Some(_) => Err(unknown_subcommand(&arguments[1], "CLIENT")),
+/// The sections that `INFO` names, each once. Unknown ones are left out, as in Redis.
+fn info_sections(names: &[Bytes]) -> Vec<InfoSection> {
+    if names.is_empty() {
+        return vec![InfoSection::All];
     }
-}
-
-fn info_section(arguments: &[Bytes]) -> InfoSection {
-    let mut upper = [0; NAME_MAX];
-    match arguments {
-        [one] => match uppercase(one, &mut upper) {
-            b"ALL" | b"DEFAULT" | b"EVERYTHING" => InfoSection::All,
+    let mut sections = Vec::new();
+    for name in names {
+        let section = match uppercase(name, &mut [0; NAME_MAX]) {
+            b"ALL" | b"DEFAULT" | b"EVERYTHING" => return vec![InfoSection::All],
             b"SERVER" => InfoSection::Server,
             b"CLIENTS" => InfoSection::Clients,
             b"MEMORY" => InfoSection::Memory,
@@ -310,17 +357,19 @@ fn info_section(arguments: &[Bytes]) -> InfoSection {
             b"PAXOS" => InfoSection::Paxos,
             b"SNAPSHOTS" => InfoSection::Snapshots,
             b"KEYSPACE" => InfoSection::Keyspace,
-            _ => InfoSection::Unknown,
-        },
-        // Of several sections, all are given: whoever asks finds what was asked for.
-        _ => InfoSection::All,
+            _ => continue,
+        };
+        if !sections.contains(&section) {
+            sections.push(section);
+        }
     }
+    sections
 }
 
-pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 
 /// The reply to an operation that changed nothing.
-pub(crate) fn refusal(refusal: Refusal) -> String {
+fn refusal(refusal: Refusal) -> String {
     match refusal {
         Refusal::NotAnInteger => NOT_AN_INTEGER.into(),
         Refusal::Overflow => "ERR increment or decrement would overflow".into(),
@@ -333,45 +382,4 @@ pub(crate) fn refusal(refusal: Refusal) -> String {
             crate::limits::REPLY_BYTES_MAX
         ),
     }
-}
-
-fn wrong_number_unless(right: bool, name: &[u8]) -> Result<(), String> {
-    if right { Ok(()) } else { Err(wrong_number(name)) }
-}
-
-fn wrong_number(name: &[u8]) -> String {
-    format!(
-        "ERR wrong number of arguments for '{}' command",
-        name.to_ascii_lowercase().escape_ascii()
-    )
-}
-
-fn unknown(arguments: &[Bytes]) -> String {
-    let mut text =
-        format!("ERR unknown command '{}', with args beginning with: ", shown(&arguments[0]));
-    for argument in arguments[1..].iter().take(3) {
-        text.push('\'');
-        text.push_str(&shown(argument));
-        text.push_str("' ");
-    }
-    text
-}
-
-fn unknown_subcommand(sub: &[u8], of: &str) -> String {
-    format!("ERR unknown subcommand '{}'. {of} has few of them here.", shown(sub))
-}
-
-/// An argument as an error may show it: short, and printable.
-fn shown(argument: &[u8]) -> String {
-    argument[..argument.len().min(64)].escape_ascii().to_string()
-}
-
-/// The name in capitals; one that is too long to be any comes out empty.
-fn uppercase<'room>(name: &[u8], room: &'room mut [u8; NAME_MAX]) -> &'room [u8] {
-    let Some(upper) = room.get_mut(..name.len()) else {
-        return &[];
-    };
-    upper.copy_from_slice(name);
-    upper.make_ascii_uppercase();
-    upper
 }

@@ -10,6 +10,7 @@
 //! round of the log, its order cannot be lost to a retry that overtakes, and while a group is under
 //! way the client's next requests gather in the socket and become the next group. A group of reads
 //! alone is not written to the log as a command: it is a query.
+//! A transaction is a command of its own, after the group before it.
 //! Source: the book's Request Pipeline and Request Batch, on the side of the clients.
 
 use std::io;
@@ -23,24 +24,27 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::backend::{Backend, Executed, Failure};
+use crate::backend::{Backend, Failure};
 use crate::budget::Lease;
-use crate::command::{self, InfoSection, Request};
+use crate::command::{self, Deferred, Request};
+use crate::group::Group;
 use crate::limits::{
     GROUP_BYTES_SOFT, GROUP_COMMANDS_MAX, LINGER_TIMEOUT, OUT_BYTES_KEPT, READ_BYTES_MIN,
     WRITE_BYTES, WRITE_TIMEOUT,
 };
+use crate::read_ahead::ReadAhead;
 use crate::resp::{Parser, Reply, write_array_head, write_bulk_head};
 use crate::server::Shared;
-use crate::store::{Op, Outcome, Read};
+use crate::session::{Session, SessionCommand};
+use crate::store::Outcome;
+use crate::transaction::Transaction;
 
 /// What is said in one place of the replies.
 #[derive(Debug)]
 enum Planned {
-    /// The outcome of the next operation of the group.
-    Outcome,
-    Answer(Reply),
-    Info(InfoSection),
+    Reply(Deferred),
+    /// The reply to `EXEC`. Always the last of its plan.
+    Exec(Box<Transaction>),
 }
 
 /// What follows when the planned replies are sent.
@@ -54,40 +58,6 @@ enum Next {
     Close,
 }
 
-/// The operations of a group, by what the cheapest way to execute them is.
-#[derive(Debug)]
-enum Group {
-    Reads(Vec<Read>),
-    Mixed(Vec<Op>),
-}
-
-impl Group {
-    fn push(&mut self, op: Op) {
-        match (&mut *self, op) {
-            (Self::Reads(reads), Op::Read(read)) => reads.push(read),
-            (Self::Reads(reads), op @ Op::Write(_)) => {
-                let mut ops: Vec<_> = mem::take(reads).into_iter().map(Op::Read).collect();
-                ops.push(op);
-                *self = Self::Mixed(ops);
-            }
-            (Self::Mixed(ops), op) => ops.push(op),
-        }
-    }
-
-    async fn execute<B: Backend>(self, backend: &B) -> Result<(Vec<Outcome>, Self), Failure> {
-        Ok(match self {
-            Self::Reads(reads) => {
-                let Executed { outcomes, rest } = backend.read(reads).await?;
-                (outcomes, Self::Reads(rest))
-            }
-            Self::Mixed(ops) => {
-                let Executed { outcomes, rest } = backend.execute(ops).await?;
-                (outcomes, Self::Mixed(rest))
-            }
-        })
-    }
-}
-
 /// A client's connection.
 #[derive(Debug)]
 pub(crate) struct Connection<B> {
@@ -95,25 +65,32 @@ pub(crate) struct Connection<B> {
     backend: B,
     shared: Arc<Shared>,
     lease: Lease,
+    read_ahead: ReadAhead,
     parser: Parser,
     /// The arguments of one request; kept for its allocation.
     arguments: Vec<Bytes>,
     plan: Vec<Planned>,
     group: Group,
+    /// Open between `MULTI` and `EXEC`.
+    transaction: Option<Box<Transaction>>,
+    session: Session,
     out: Vec<u8>,
 }
 
 impl<B: Backend> Connection<B> {
     pub(crate) fn new(socket: TcpStream, backend: B, shared: Arc<Shared>) -> Self {
         Self {
+            session: Session::new(socket.peer_addr().ok()),
+            transaction: None,
             socket,
             backend,
             lease: Lease::new(Arc::clone(&shared.budget)),
+            read_ahead: ReadAhead::new(Arc::clone(&shared.budget)),
             shared,
             parser: Parser::new(),
             arguments: Vec::new(),
             plan: Vec::new(),
-            group: Group::Reads(Vec::new()),
+            group: Group::default(),
             out: Vec::new(),
         }
     }
@@ -147,10 +124,14 @@ impl<B: Backend> Connection<B> {
         if self.parser.capacity() > WRITE_BYTES {
             self.parser.shrink();
         }
+        let was_read_ahead = self.read_ahead.move_to(self.parser.buffer_mut());
         if !self.make_room() {
-            self.say(&no_room());
+            self.say(no_room());
             self.flush().await?;
             return Ok(false);
+        }
+        if was_read_ahead {
+            return Ok(true);
         }
         let mut room = self.room();
         let mut read = self.socket.read_buf(self.parser.buffer_mut()).await?;
@@ -189,131 +170,185 @@ impl<B: Backend> Connection<B> {
             if self.plan.len() == GROUP_COMMANDS_MAX || bytes >= GROUP_BYTES_SOFT {
                 return Next::Again;
             }
-            match self.parser.next(&mut self.arguments) {
+            let request = match self.parser.next(&mut self.arguments) {
                 Ok(false) => return Next::Receive,
-                Ok(true) => {}
-                Err(error) => {
-                    self.plan.push(Planned::Answer(Reply::Error(error.to_string())));
-                    return Next::Close;
+                Ok(true) => {
+                    if let Some(transaction) = &mut self.transaction {
+                        transaction.retain(&mut self.arguments);
+                    }
+                    command::understand(&mut self.arguments)
                 }
-            }
+                Err(error) if error.is_recoverable() => {
+                    Request::ready(Reply::Error(error.to_string()))
+                }
+                Err(error) => Request::Close(Reply::Error(error.to_string())),
+            };
             bytes += before - self.parser.unread();
-            match command::understand(&mut self.arguments) {
-                Request::Op(op) => {
-                    self.group.push(op);
-                    self.plan.push(Planned::Outcome);
-                }
-                Request::Answer(reply) => self.plan.push(Planned::Answer(reply)),
-                Request::Info(section) => self.plan.push(Planned::Info(section)),
-                Request::Quit => {
-                    self.plan.push(Planned::Answer(Reply::Simple("OK")));
-                    return Next::Close;
-                }
-                Request::Refuse(why) => {
-                    self.plan.push(Planned::Answer(Reply::Error(why.to_owned())));
-                    return Next::Close;
-                }
+            if let Some(next) = self.plan_request(request) {
+                return next;
             }
         }
+    }
+
+    /// Plans the reply to one request. Returns what follows if that completes the plan.
+    fn plan_request(&mut self, request: Request) -> Option<Next> {
+        let error = |text: &str| Deferred::Ready(Reply::Error(text.into()));
+        let reply = match (request, &mut self.transaction) {
+            (Request::Command(op, reply), Some(transaction)) => {
+                Deferred::Ready(transaction.queue(op, reply))
+            }
+            (Request::Command(op, reply), None) => {
+                if let Some(op) = op {
+                    self.group.push(op);
+                }
+                reply
+            }
+            (Request::Multi, Some(_)) => error("ERR MULTI calls can not be nested"),
+            (Request::Multi, closed @ None) => {
+                *closed = Some(Box::new(Transaction::new(Arc::clone(&self.shared.budget))));
+                Deferred::Ready(Reply::OK)
+            }
+            (Request::Exec, None) => error("ERR EXEC without MULTI"),
+            (Request::Exec, open @ Some(_)) => {
+                self.plan.extend(open.take().map(Planned::Exec));
+                return Some(Next::Again);
+            }
+            (Request::Discard, None) => error("ERR DISCARD without MULTI"),
+            (Request::Discard, open @ Some(_)) => {
+                *open = None;
+                Deferred::Ready(Reply::OK)
+            }
+            (Request::Reset, transaction) => {
+                *transaction = None;
+                Deferred::Session(SessionCommand::Reset)
+            }
+            (Request::Close(reply), _) => {
+                self.plan.push(Planned::Reply(Deferred::Ready(reply)));
+                return Some(Next::Close);
+            }
+        };
+        self.plan.push(Planned::Reply(reply));
+        None
     }
 
     /// Executes the group and sends what was planned.
     async fn answer(&mut self) -> io::Result<()> {
         let mut plan = mem::take(&mut self.plan);
-        let mut group = mem::replace(&mut self.group, Group::Reads(Vec::new()));
+        let mut group = mem::take(&mut self.group);
         let mut outcomes = Vec::new().into_iter();
         let mut failure = None;
         self.shared.commands.fetch_add(plan.len() as u64, Ordering::Relaxed);
         for planned in plan.drain(..) {
-            match planned {
-                Planned::Answer(reply) => reply.write(&mut self.out),
-                Planned::Info(section) => {
-                    Reply::Bulk(Bytes::from(self.backend.info(section))).write(&mut self.out);
+            let reply = match planned {
+                Planned::Reply(reply) => reply,
+                Planned::Exec(transaction) => {
+                    // Boxed, so that connections without transactions do not carry its state.
+                    Box::pin(self.exec(*transaction)).await?;
+                    continue;
                 }
-                Planned::Outcome => {
-                    if outcomes.len() == 0 && failure.is_none() {
-                        match group.execute(&self.backend).await {
-                            Ok((first, rest)) => {
-                                self.hold(&first).await?;
-                                (outcomes, group) = (first.into_iter(), rest);
-                            }
-                            Err(error) => {
-                                failure = Some(error.to_string());
-                                group = Group::Reads(Vec::new());
-                            }
-                        }
+            };
+            let has_outcome = matches!(reply, Deferred::Outcome(_));
+            if has_outcome && outcomes.len() == 0 && failure.is_none() {
+                match mem::take(&mut group).execute(&self.backend).await {
+                    Ok((first, rest)) => {
+                        self.hold(first.iter().map(Outcome::bytes).sum()).await?;
+                        (outcomes, group) = (first.into_iter(), rest);
                     }
-                    match (outcomes.next(), &failure) {
-                        (Some(outcome), _) => self.write_outcome(outcome).await?,
-                        (None, Some(failure)) => self.say(failure),
-                        (None, None) => self.say("ERR this command has no outcome: a bug"),
-                    }
+                    Err(error) => failure = Some(error.to_string()),
                 }
             }
-            if self.out.len() >= WRITE_BYTES {
-                self.flush().await?;
-            }
+            let reply = match &failure {
+                Some(failure) if has_outcome => Reply::Error(failure.clone()),
+                _ => self.resolve(reply, &mut outcomes),
+            };
+            self.write(reply).await?;
         }
         self.plan = plan;
         self.flush().await
     }
 
-    /// Leases what the values of replies take until they are sent.
-    async fn hold(&mut self, outcomes: &[Outcome]) -> io::Result<()> {
-        let bytes: usize = outcomes.iter().map(Outcome::bytes).sum();
+    /// Applies a transaction and writes the reply to its `EXEC`.
+    async fn exec(&mut self, transaction: Transaction) -> io::Result<()> {
+        let (replies, mut outcomes) = match transaction.execute(&self.backend).await {
+            Ok(applied) => applied,
+            Err(error) => return self.write(Reply::Error(error)).await,
+        };
+        self.hold(outcomes.prefetched_bytes).await?;
+        write_array_head(&mut self.out, replies.len());
+        for reply in replies {
+            let reply = self.resolve(reply, &mut outcomes);
+            self.write(reply).await?;
+        }
+        Ok(())
+    }
+
+    fn resolve(&mut self, reply: Deferred, outcomes: &mut impl Iterator<Item = Outcome>) -> Reply {
+        match reply {
+            Deferred::Outcome(shape) => match outcomes.next() {
+                Some(outcome) => shape.reply(outcome),
+                None => Reply::Error("ERR this command has no outcome: a bug".into()),
+            },
+            Deferred::Ready(reply) => reply,
+            Deferred::Info(sections) => {
+                let texts: Vec<_> = sections.into_iter().map(|it| self.backend.info(it)).collect();
+                Reply::Verbatim(texts.join("\r\n"))
+            }
+            Deferred::Session(command) => self.session.execute(command),
+        }
+    }
+
+    /// Leases the bytes that the values of replies take until they are sent.
+    async fn hold(&mut self, bytes: usize) -> io::Result<()> {
         if bytes < WRITE_BYTES || self.lease.resize(self.parser.capacity() + bytes) {
             return Ok(());
         }
         self.say(
             "UNKNOWN the replies do not fit the server's buffers at this moment; the commands were \
-             applied",
+             applied"
+                .into(),
         );
         self.flush().await?;
         Err(io::ErrorKind::OutOfMemory.into())
     }
 
-    async fn write_outcome(&mut self, outcome: Outcome) -> io::Result<()> {
-        match outcome {
-            Outcome::Done => self.out.extend_from_slice(b"+OK\r\n"),
-            Outcome::Integer(number) => Reply::Integer(number).write(&mut self.out),
-            Outcome::Value(value) => self.write_value(value).await?,
-            Outcome::Values(values) => {
-                write_array_head(&mut self.out, values.len());
-                for value in values {
-                    self.write_value(value).await?;
-                }
-            }
-            Outcome::Refused(refusal) => self.say(&command::refusal(refusal)),
-        }
-        Ok(())
-    }
-
-    /// A large value is sent from where it lies; a small one is copied to the others.
-    async fn write_value(&mut self, value: Option<Bytes>) -> io::Result<()> {
-        let Some(value) = value else {
-            Reply::Nil.write(&mut self.out);
-            return Ok(());
+    async fn write(&mut self, reply: Reply) -> io::Result<()> {
+        let Reply::Array(items) = reply else {
+            return self.write_item(reply).await;
         };
-        if value.len() < WRITE_BYTES {
-            Reply::Bulk(value).write(&mut self.out);
-            return Ok(());
+        write_array_head(&mut self.out, items.len());
+        for item in items {
+            self.write_item(item).await?;
         }
-        write_bulk_head(&mut self.out, value.len());
-        self.flush().await?;
-        send(&mut self.socket, &value).await?;
-        self.out.extend_from_slice(b"\r\n");
         Ok(())
     }
 
-    fn say(&mut self, error: &str) {
-        Reply::Error(error.to_owned()).write(&mut self.out);
+    /// A large value is sent from where it lies; anything else is copied to the other replies.
+    async fn write_item(&mut self, reply: Reply) -> io::Result<()> {
+        if let Reply::Bulk(value) = &reply
+            && value.len() >= WRITE_BYTES
+        {
+            write_bulk_head(&mut self.out, value.len());
+            self.flush().await?;
+            send(&mut self.socket, &mut self.read_ahead, value).await?;
+            self.out.extend_from_slice(b"\r\n");
+            return Ok(());
+        }
+        reply.write(self.session.protocol, &mut self.out);
+        if self.out.len() >= WRITE_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    fn say(&mut self, error: String) {
+        Reply::Error(error).write(self.session.protocol, &mut self.out);
     }
 
     async fn flush(&mut self) -> io::Result<()> {
         if self.out.is_empty() {
             return Ok(());
         }
-        send(&mut self.socket, &self.out).await?;
+        send(&mut self.socket, &mut self.read_ahead, &self.out).await?;
         self.out.clear();
         // What long replies needed is not kept for ever.
         self.out.shrink_to(OUT_BYTES_KEPT);
@@ -334,10 +369,15 @@ impl<B: Backend> Connection<B> {
 }
 
 /// Writes all of it, or gives the client up.
-async fn send(socket: &mut TcpStream, bytes: &[u8]) -> io::Result<()> {
-    timeout(WRITE_TIMEOUT, socket.write_all(bytes))
-        .await
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+async fn send(socket: &mut TcpStream, read_ahead: &mut ReadAhead, bytes: &[u8]) -> io::Result<()> {
+    let (reader, mut writer) = socket.split();
+    tokio::select! {
+        biased;
+        sent = timeout(WRITE_TIMEOUT, writer.write_all(bytes)) => {
+            sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        }
+        never = read_ahead.fill(reader) => match never {},
+    }
 }
 
 fn no_room() -> String {

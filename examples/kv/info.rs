@@ -38,7 +38,6 @@ pub(crate) fn text(
         InfoSection::Paxos => vec![paxos(status, image)],
         InfoSection::Snapshots => vec![snapshots(&status.snapshots, metrics)],
         InfoSection::Keyspace => vec![keyspace(image)],
-        InfoSection::Unknown => Vec::new(),
     };
     sections.join("\r\n")
 }
@@ -71,7 +70,7 @@ fn server(shared: &Shared) -> String {
 fn clients(shared: &Shared) -> String {
     Section::new("Clients")
         .line("connected_clients", shared.connections())
-        .line("maxclients", crate::limits::CONNECTIONS_MAX)
+        .line("maxclients", shared.clients_max)
         .0
 }
 

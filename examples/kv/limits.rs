@@ -15,6 +15,14 @@ pub(crate) const VALUE_BYTES_MAX: usize = 512 << 10;
 pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// The most arguments of a request, its name included.
 pub(crate) const ARGUMENTS_MAX: usize = 1025;
+/// A request over these limits is discarded and its connection goes on, unless it claims more bytes
+/// or arguments than this. Redis takes no longer argument either.
+pub(crate) const DISCARDED_MAX: usize = 512 << 20;
+/// The longest name of a client, or name or version of its library.
+pub(crate) const LABEL_BYTES_MAX: usize = 256;
+/// The most bytes and arguments of the commands of one transaction, which is one command of the log.
+pub(crate) const TRANSACTION_BYTES_MAX: usize = 3 << 19;
+pub(crate) const TRANSACTION_ARGUMENTS_MAX: usize = 1 << 17;
 /// The longest line of an inline command.
 pub(crate) const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The most commands of one connection that are answered together. A client may send more: they
@@ -29,7 +37,7 @@ pub(crate) const BATCH_BYTES_MAX: usize = 2 << 20;
 pub(crate) const REPLY_BYTES_SOFT: usize = 1 << 20;
 /// The largest reply to one command: `MGET` of more is refused.
 pub(crate) const REPLY_BYTES_MAX: usize = 1 << 20;
-/// The most clients of one replica at a time.
+/// The most clients of one replica at a time, if the limit on open files allows.
 pub(crate) const CONNECTIONS_MAX: usize = 10_000;
 /// The least room for one read from a client. Idle connections hold about twice as much.
 pub(crate) const READ_BYTES_MIN: usize = 4 << 10;

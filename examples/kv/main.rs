@@ -6,14 +6,19 @@
 //! Owns: the program's course from its arguments to its exit. Every fault before the start is one
 //! line on standard error and a non-zero exit; a node that stops by itself ends the process.
 
+mod acceptor;
 mod admin;
+mod arguments;
 mod backend;
 mod budget;
 mod cli;
 mod command;
 mod config;
 mod connection;
+mod console;
+mod descriptors;
 mod digest;
+mod group;
 mod image;
 mod info;
 mod join;
@@ -22,14 +27,15 @@ mod log;
 mod machine;
 mod map;
 mod memory;
+mod read_ahead;
 mod replica;
 mod resp;
 mod server;
+mod session;
 mod setup;
 mod store;
+mod transaction;
 
-use std::fmt;
-use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -43,8 +49,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::budget::Budget;
 use crate::cli::{Invocation, LOOPBACK, Links, Newcomer, SnapshotPace};
 use crate::config::Settings;
+use crate::console::say;
+use crate::descriptors::Allowance;
 use crate::join::Laid;
-use crate::limits::BUFFERS_BYTES_MAX;
+use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::replica::{Prepared, Replica};
 use crate::setup::Plan;
 
@@ -63,13 +71,15 @@ fn main() -> ExitCode {
             return ExitCode::from(EXIT_USAGE);
         }
     };
-    match run(invocation) {
+    let code = match run(invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             complain(&error);
             ExitCode::FAILURE
         }
-    }
+    };
+    console::finish();
+    code
 }
 
 fn run(invocation: Invocation) -> Result<(), String> {
@@ -194,7 +204,7 @@ fn demo_settings(data: &Path, base_port: Option<u16>) -> Result<Vec<Settings>, S
 
 /// Runs replicas until a signal comes or one of them stops by itself.
 fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Result<(), String> {
-    log::start();
+    log::start()?;
     let mut builder = Builder::new_multi_thread();
     if let Some(threads) = threads {
         builder.worker_threads(threads);
@@ -208,15 +218,16 @@ fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Resu
         let members = settings[0].format.membership.voters().len();
         let bound = memory::bound_besides_data(settings.len(), members);
         let signal = interrupted()?;
+        let allowance = Allowance::claim(settings.len(), CONNECTIONS_MAX)?;
         let (mut prepared, network) = (Vec::new(), MemoryNetwork::new());
         for settings in settings {
             let id = settings.format.replica;
-            let ready = Prepared::new(settings, &network).await;
+            let ready = Prepared::new(settings, &network, allowance).await;
             prepared.push((id, ready.map_err(|error| format!("{id}: {error}"))?));
         }
         let mut replicas = Vec::new();
         for (id, prepared) in prepared {
-            let started = prepared.start(budget.clone(), bound).await;
+            let started = prepared.start(budget.clone(), bound, allowance.clients).await;
             replicas.push(started.map_err(|error| format!("{id}: {error}"))?);
         }
         banner(&replicas, bound);
@@ -310,13 +321,7 @@ fn banner(replicas: &[Replica], bound: usize) {
     }
 }
 
-/// Prints a line to whoever still reads.
-fn say(text: impl fmt::Display) {
-    let mut out = std::io::stdout().lock();
-    let _written = writeln!(out, "{text}").and_then(|()| out.flush());
-}
-
 /// Prints a line about a fault.
 fn complain(text: &str) {
-    let _written = writeln!(std::io::stderr().lock(), "kv: {}", text.replace('\n', " "));
+    console::error_line(&format!("kv: {}", text.replace('\n', " ")));
 }

@@ -26,6 +26,7 @@ use crate::backend::{Backend, Executed, Failure};
 use crate::budget::Budget;
 use crate::command::InfoSection;
 use crate::config::Settings;
+use crate::descriptors::Allowance;
 use crate::info;
 use crate::limits::{BATCH_BYTES_MAX, CONNECTIONS_MAX};
 use crate::machine::{Command, Machine, Published};
@@ -83,7 +84,11 @@ pub(crate) struct Replica {
 
 impl Prepared {
     /// Takes hold of everything that a replica needs; without carriers its peers are on `network`. The error is one line.
-    pub(crate) async fn new(settings: Settings, network: &MemoryNetwork) -> Result<Self, String> {
+    pub(crate) async fn new(
+        settings: Settings,
+        network: &MemoryNetwork,
+        allowance: Allowance,
+    ) -> Result<Self, String> {
         let identity = Identity::load(&settings.key).map_err(|error| {
             let missing = matches!(error, IdentityError::Missing { .. });
             let action = ": restore it from a backup, or leave this replica off";
@@ -99,6 +104,7 @@ impl Prepared {
             let options = QuicOptions::new(&settings.format, identity).listen(&settings.listen);
             let options =
                 others.iter().copied().fold(options.carrier(*dialled), QuicOptions::also_listen);
+            let options = options.limits(allowance.transport_limits());
             Peers::Sockets(
                 QuicTransport::new(options).map_err(|error| no_peers(&settings, &error))?.into(),
             )
@@ -113,6 +119,7 @@ impl Prepared {
         self,
         budget: Arc<Budget>,
         memory_bound: usize,
+        clients_max: usize,
     ) -> Result<Replica, String> {
         let published = Published::default();
         let pace = self.settings.pace;
@@ -143,7 +150,7 @@ impl Prepared {
             .map_err(|error| error.to_string())?;
         let admin = admin::open(&node, &self.settings).await?;
         let node = Arc::new(node);
-        let shared = Shared::new(budget, memory_bound);
+        let shared = Shared::new(budget, memory_bound, clients_max);
         let backend = NodeBackend {
             client: node.client(),
             consistency: self.settings.reads,

@@ -1,4 +1,4 @@
-//! The Redis protocol, version 2: requests in, replies out.
+//! The Redis protocol, versions 2 and 3: requests in, replies out.
 //!
 //! Owns: the bytes of one connection that are read and not yet understood ([`Parser`]), and the
 //! shape of every reply ([`Reply`]). Knows no command and opens no socket.
@@ -12,12 +12,12 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{ARGUMENTS_MAX, DISCARDED_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// Longer than the line of any length in 64 bits.
 const LENGTH_LINE_MAX: usize = 32;
 
-/// Why a connection cannot go on: what follows in the stream has no known beginning.
+/// Why bytes are not a request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum ProtocolError {
     /// The number of arguments is not a number.
@@ -36,6 +36,14 @@ pub(crate) enum ProtocolError {
     TooManyArguments(usize),
     /// More bytes than a request may have.
     RequestTooLarge(usize),
+}
+
+impl ProtocolError {
+    /// Whether the parser discards the request and goes on. After other errors it is unknown where
+    /// the next request begins, and the connection must end.
+    pub(crate) fn is_recoverable(&self) -> bool {
+        matches!(self, Self::TooManyArguments(size) | Self::RequestTooLarge(size) if *size <= DISCARDED_MAX)
+    }
 }
 
 impl fmt::Display for ProtocolError {
@@ -85,11 +93,19 @@ pub(crate) struct Parser {
     expecting: Expecting,
     /// The arguments of the present request, as places in the buffer.
     ranges: Vec<Range<usize>>,
+    /// Whether the present request is over a limit, and its bytes are dropped as they arrive.
+    discarding: bool,
 }
 
 impl Parser {
     pub(crate) fn new() -> Self {
-        Self { buffer: BytesMut::new(), at: 0, expecting: Expecting::Request, ranges: Vec::new() }
+        Self {
+            buffer: BytesMut::new(),
+            at: 0,
+            expecting: Expecting::Request,
+            ranges: Vec::new(),
+            discarding: false,
+        }
     }
 
     /// Where received bytes are put: at its end.
@@ -115,7 +131,8 @@ impl Parser {
     }
 
     /// Puts the arguments of the next request, its name first, into `arguments`, or says that more
-    /// bytes are needed. An empty request is skipped. After an error the connection ends.
+    /// bytes are needed. An empty request is skipped. Call it again only after an error that
+    /// [is recoverable](ProtocolError::is_recoverable).
     pub(crate) fn next(&mut self, arguments: &mut Vec<Bytes>) -> Result<bool, ProtocolError> {
         arguments.clear();
         loop {
@@ -136,6 +153,9 @@ impl Parser {
                 Expecting::Length { left } => self.length(left)?,
                 Expecting::Argument { left, bytes } => self.argument(left, bytes)?,
             };
+            if self.discarding {
+                self.discard();
+            }
             if !complete {
                 return Ok(false);
             }
@@ -148,6 +168,18 @@ impl Parser {
                 return Ok(true);
             }
         }
+    }
+
+    /// Drops what has arrived of a request that is over a limit.
+    fn discard(&mut self) {
+        self.ranges.clear();
+        self.buffer.advance(std::mem::take(&mut self.at));
+        if let Expecting::Argument { bytes, .. } = &mut self.expecting {
+            let arrived = self.buffer.len().min(*bytes);
+            self.buffer.advance(arrived);
+            *bytes -= arrived;
+        }
+        self.discarding = self.expecting != Expecting::Request;
     }
 
     /// Cuts what is understood off the buffer.
@@ -166,11 +198,12 @@ impl Parser {
             // A negative number of arguments is an empty request, as Redis has it.
             return Ok(true);
         };
-        if left > ARGUMENTS_MAX {
-            return Err(ProtocolError::TooManyArguments(left));
-        }
         if left > 0 {
             self.expecting = Expecting::Length { left };
+        }
+        if left > ARGUMENTS_MAX {
+            self.discarding = true;
+            return Err(ProtocolError::TooManyArguments(left));
         }
         Ok(true)
     }
@@ -187,10 +220,12 @@ impl Parser {
         };
         let bytes = usize::try_from(length).map_err(|_| ProtocolError::BulkLength)?;
         let total = self.at.saturating_add(bytes).saturating_add(2);
-        if total > REQUEST_BYTES_MAX {
+        self.expecting = Expecting::Argument { left, bytes };
+        // A request gets one error, unless a later argument is too long even to discard.
+        if total > if self.discarding { DISCARDED_MAX } else { REQUEST_BYTES_MAX } {
+            self.discarding = true;
             return Err(ProtocolError::RequestTooLarge(total));
         }
-        self.expecting = Expecting::Argument { left, bytes };
         Ok(true)
     }
 
@@ -345,6 +380,13 @@ fn hex_digit(digit: u8) -> u8 {
     }
 }
 
+/// The version of the protocol. Requests are the same in both; RESP3 has more types of replies.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Protocol {
+    Resp2 = 2,
+    Resp3 = 3,
+}
+
 /// One reply, or a part of one: an array is its head followed by its items.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reply {
@@ -360,16 +402,22 @@ pub(crate) enum Reply {
     Nil,
     /// Several replies as one.
     Array(Vec<Reply>),
+    /// Named replies. In RESP2, an array of alternating names and replies.
+    Map(Vec<(&'static str, Reply)>),
+    /// Text to be shown as it is. In RESP2, a bulk reply.
+    Verbatim(String),
 }
 
 impl Reply {
+    pub(crate) const OK: Self = Self::Simple("OK");
+
     /// A bulk reply of a text.
     pub(crate) fn text(text: &'static str) -> Self {
         Self::Bulk(Bytes::from_static(text.as_bytes()))
     }
 
     /// Puts the bytes of this reply behind what is in `out`.
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, protocol: Protocol, out: &mut Vec<u8>) {
         match self {
             Self::Simple(text) => write_line(out, b'+', text.as_bytes()),
             Self::Error(text) => {
@@ -383,30 +431,57 @@ impl Reply {
                 }
             }
             Self::Integer(number) => write_number(out, b':', *number),
-            Self::Bulk(bytes) => {
-                write_bulk_head(out, bytes.len());
-                out.extend_from_slice(bytes);
-                out.extend_from_slice(b"\r\n");
-            }
-            Self::Nil => out.extend_from_slice(b"$-1\r\n"),
+            Self::Bulk(bytes) => write_bulk(out, bytes),
+            Self::Nil => out.extend_from_slice(match protocol {
+                Protocol::Resp2 => b"$-1\r\n",
+                Protocol::Resp3 => b"_\r\n",
+            }),
             Self::Array(items) => {
                 write_array_head(out, items.len());
                 for item in items {
-                    item.write(out);
+                    item.write(protocol, out);
                 }
+            }
+            Self::Map(entries) => {
+                match protocol {
+                    Protocol::Resp2 => write_array_head(out, 2 * entries.len()),
+                    Protocol::Resp3 => write_length(out, b'%', entries.len()),
+                }
+                for (name, value) in entries {
+                    write_bulk(out, name.as_bytes());
+                    value.write(protocol, out);
+                }
+            }
+            Self::Verbatim(text) if protocol == Protocol::Resp2 => write_bulk(out, text.as_bytes()),
+            Self::Verbatim(text) => {
+                const FORMAT: &[u8] = b"txt:";
+                write_length(out, b'=', FORMAT.len() + text.len());
+                out.extend_from_slice(FORMAT);
+                out.extend_from_slice(text.as_bytes());
+                out.extend_from_slice(b"\r\n");
             }
         }
     }
 }
 
+fn write_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_bulk_head(out, bytes.len());
+    out.extend_from_slice(bytes);
+    out.extend_from_slice(b"\r\n");
+}
+
 /// The length line of a bulk reply; the bytes and a line end follow.
 pub(crate) fn write_bulk_head(out: &mut Vec<u8>, bytes: usize) {
-    write_number(out, b'$', i64::try_from(bytes).expect("a length in memory fits 63 bits"));
+    write_length(out, b'$', bytes);
 }
 
 /// The length line of an array; its items follow.
 pub(crate) fn write_array_head(out: &mut Vec<u8>, items: usize) {
-    write_number(out, b'*', i64::try_from(items).expect("a length in memory fits 63 bits"));
+    write_length(out, b'*', items);
+}
+
+fn write_length(out: &mut Vec<u8>, kind: u8, length: usize) {
+    write_number(out, kind, i64::try_from(length).expect("a length in memory fits 63 bits"));
 }
 
 fn write_line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {

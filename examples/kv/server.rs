@@ -1,25 +1,26 @@
 //! Listens for clients of one replica and runs their connections.
 //!
 //! Owns: the listener, the count of connections and what they share. Knows nothing of requests.
-//! Invariants: at most [`CONNECTIONS_MAX`] connections; when [`serve`] returns, none is left.
+//! Invariants: at most [`Shared::clients_max`] connections; when [`serve`] returns, none is left.
 
-use std::io;
+use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use tokio::io::AsyncWriteExt;
+use tokio::io::{self, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::timeout;
 
+use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
 use crate::backend::Backend;
 use crate::budget::Budget;
 use crate::connection::Connection;
-use crate::limits::{CONNECTIONS_MAX, DRAIN_TIMEOUT};
+use crate::limits::DRAIN_TIMEOUT;
 
-/// How long to wait when the system has no room for another connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The reply to a connection over the limit. Clients match on Redis's wording.
+const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// What the connections of one replica share.
 #[derive(Debug)]
@@ -27,6 +28,8 @@ pub(crate) struct Shared {
     pub(crate) started: Instant,
     /// The most bytes that the process takes besides its data.
     pub(crate) memory_bound: usize,
+    /// The most connections at a time.
+    pub(crate) clients_max: usize,
     /// Bytes that connections may hold.
     pub(crate) budget: Arc<Budget>,
     /// Commands answered.
@@ -39,21 +42,22 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(budget: Arc<Budget>, memory_bound: usize) -> Arc<Self> {
+    pub(crate) fn new(budget: Arc<Budget>, memory_bound: usize, clients_max: usize) -> Arc<Self> {
         Arc::new(Self {
             memory_bound,
+            clients_max,
             started: Instant::now(),
             budget,
             commands: AtomicU64::new(0),
             accepted: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            slots: Arc::new(Semaphore::new(clients_max)),
         })
     }
 
     /// The connections open at the moment.
     pub(crate) fn connections(&self) -> usize {
-        CONNECTIONS_MAX - self.slots.available_permits()
+        self.clients_max - self.slots.available_permits()
     }
 }
 
@@ -67,22 +71,19 @@ pub(crate) async fn serve<B: Backend>(
 ) {
     // Each connection holds a sender; the receiver ends when the last one is dropped.
     let (alive, mut all_gone) = mpsc::channel::<()>(1);
+    let mut acceptor = Acceptor::new(listener, Arc::clone(&shared.slots));
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = acceptor.next() => accepted,
             _ = closing.wait_for(|closing| *closing) => break,
         };
-        let socket = match accepted {
-            Ok((socket, _)) => socket,
-            Err(error) => {
-                pause(&error).await;
+        let (socket, slot) = match accepted {
+            Accepted::Admitted(socket, slot) => (socket, slot),
+            Accepted::Surplus(socket, permit) => {
+                shared.refused.fetch_add(1, Ordering::Relaxed);
+                refuse(socket, permit);
                 continue;
             }
-        };
-        let Ok(slot) = Arc::clone(&shared.slots).try_acquire_owned() else {
-            shared.refused.fetch_add(1, Ordering::Relaxed);
-            refuse(socket);
-            continue;
         };
         shared.accepted.fetch_add(1, Ordering::Relaxed);
         let connection = Connection::new(socket, backend.clone(), Arc::clone(&shared));
@@ -94,7 +95,7 @@ pub(crate) async fn serve<B: Backend>(
             drop((slot, alive));
         });
     }
-    drop((listener, alive));
+    drop((acceptor, alive));
     if timeout(DRAIN_TIMEOUT, all_gone.recv()).await.is_err() {
         tracing::warn!(
             connections = shared.connections(),
@@ -103,21 +104,21 @@ pub(crate) async fn serve<B: Backend>(
     }
 }
 
-/// Says why before closing; a client that does not listen is not waited for.
-fn refuse(mut socket: TcpStream) {
+/// Tells a surplus client why it is disconnected.
+fn refuse(mut socket: TcpStream, permit: Option<OwnedSemaphorePermit>) {
+    let Some(permit) = permit else {
+        // Tokio does not know yet that a new socket is writable; the system call does not block.
+        let _sent = socket.into_std().and_then(|mut socket| socket.write_all(REFUSAL));
+        return;
+    };
+    // Closing with a request unread would reset the connection, which can discard the reply.
+    let linger = async move {
+        socket.write_all(REFUSAL).await?;
+        socket.shutdown().await?;
+        io::copy(&mut socket, &mut io::sink()).await
+    };
     tokio::spawn(async move {
-        let said = socket.write_all(b"-ERR max number of clients reached\r\n");
-        if let Ok(Ok(())) = timeout(Duration::from_secs(1), said).await {
-            let _closed = socket.shutdown().await;
-        }
+        let _closed = timeout(REFUSAL_TIMEOUT, linger).await;
+        drop(permit);
     });
-}
-
-/// Accepting fails for one connection that is gone already, or for want of file descriptors: the
-/// latter would fail again at once.
-async fn pause(error: &io::Error) {
-    if error.kind() != io::ErrorKind::ConnectionAborted {
-        tracing::warn!(%error, "cannot take another connection; is `ulimit -n` too low?");
-        sleep(ACCEPT_PAUSE).await;
-    }
 }

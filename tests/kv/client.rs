@@ -13,6 +13,10 @@ pub(crate) enum Answer {
     Bulk(Vec<u8>),
     Nil,
     Array(Vec<Answer>),
+    /// The types of RESP3.
+    Null,
+    Map(Vec<(Answer, Answer)>),
+    Verbatim(String),
 }
 
 impl Answer {
@@ -102,8 +106,25 @@ impl Client {
                 let items = (0..number()?).map(|_| self.receive());
                 Answer::Array(items.collect::<io::Result<_>>()?)
             }
+            "_" => Answer::Null,
+            "%" => {
+                let entries = (0..number()?).map(|_| Ok((self.receive()?, self.receive()?)));
+                Answer::Map(entries.collect::<io::Result<_>>()?)
+            }
+            "=" => {
+                let text = self.receive_raw(usize::try_from(number()?).unwrap())?;
+                assert_eq!(self.receive_raw(2)?, "\r\n");
+                Answer::Verbatim(text)
+            }
             _ => return Err(io::ErrorKind::InvalidData.into()),
         })
+    }
+
+    /// Waits for exactly `length` bytes of text.
+    pub(crate) fn receive_raw(&mut self, length: usize) -> io::Result<String> {
+        let mut bytes = vec![0; length];
+        self.stream.read_exact(&mut bytes)?;
+        Ok(String::from_utf8(bytes).unwrap())
     }
 
     /// Whether the server closed the connection without another reply.

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -59,8 +60,11 @@ pub(crate) struct Process {
 
 impl Process {
     pub(crate) fn start<A: AsRef<OsStr>>(arguments: &[A]) -> Self {
-        let mut child = Command::new(binary())
-            .args(arguments)
+        Self::spawn(Command::new(binary()).args(arguments))
+    }
+
+    pub(crate) fn spawn(command: &mut Command) -> Self {
+        let mut child = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -72,6 +76,14 @@ impl Process {
             collect(child.stderr.take().unwrap(), &output),
         ];
         Self { child, output, readers }
+    }
+
+    /// Starts it with standard output and standard error on `stream`, which is not collected.
+    pub(crate) fn start_writing_to<A: AsRef<OsStr>>(arguments: &[A], stream: &OwnedFd) -> Self {
+        let mut command = Command::new(binary());
+        command.args(arguments).stdin(Stdio::null());
+        command.stdout(stream.try_clone().unwrap()).stderr(stream.try_clone().unwrap());
+        Self { child: command.spawn().unwrap(), output: Arc::default(), readers: Vec::new() }
     }
 
     pub(crate) fn output(&self) -> String {

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::command::{Request, refusal, understand};
+use crate::command::{Deferred, Request, understand};
 use crate::resp::Reply;
+use crate::session::Session;
 use crate::store::{Op, Outcome, Store, Write};
 
 /// The reply to a line of words.
@@ -11,26 +12,14 @@ fn say(store: &mut Store, line: &str) -> Reply {
     let mut arguments: Vec<_> =
         line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     match understand(&mut arguments) {
-        Request::Answer(reply) => reply,
-        Request::Op(op) => {
+        Request::Command(None, Deferred::Ready(reply)) => reply,
+        Request::Command(None, Deferred::Session(command)) => Session::new(None).execute(command),
+        Request::Command(Some(op), Deferred::Outcome(shape)) => {
             let mut executed = store.execute(vec![op]);
             assert!(executed.rest.is_empty());
-            reply(executed.outcomes.pop().unwrap())
+            shape.reply(executed.outcomes.pop().unwrap())
         }
-        other @ (Request::Info(_) | Request::Quit | Request::Refuse(_)) => {
-            panic!("{line}: {other:?}")
-        }
-    }
-}
-
-fn reply(outcome: Outcome) -> Reply {
-    let value = |value: Option<Bytes>| value.map_or(Reply::Nil, Reply::Bulk);
-    match outcome {
-        Outcome::Done => Reply::Simple("OK"),
-        Outcome::Integer(number) => Reply::Integer(number),
-        Outcome::Value(bytes) => value(bytes),
-        Outcome::Values(values) => Reply::Array(values.into_iter().map(value).collect()),
-        Outcome::Refused(why) => Reply::Error(refusal(why)),
+        other => panic!("{line}: {other:?}"),
     }
 }
 
@@ -41,6 +30,11 @@ fn shown(reply: &Reply) -> String {
         Reply::Integer(number) => format!(":{number}"),
         Reply::Bulk(bytes) => format!("{:?}", std::str::from_utf8(bytes).unwrap()),
         Reply::Nil => "nil".into(),
+        Reply::Verbatim(text) => format!("={text}"),
+        Reply::Map(entries) => {
+            let entries = entries.iter().map(|(name, value)| format!("{name}: {}", shown(value)));
+            format!("{{{}}}", entries.collect::<Vec<_>>().join(" "))
+        }
         Reply::Array(items) => {
             format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" "))
         }
@@ -92,14 +86,40 @@ const SCRIPT: &[(&str, &str)] = &[
     ("FLY a b", "-ERR unknown command 'FLY', with args beginning with: 'a' 'b' "),
     ("SELECT 0", "OK"),
     ("SELECT 1", "-ERR DB index is out of range"),
-    ("COMMAND DOCS", "[]"),
+    ("COMMAND DOCS", "{}"),
     ("COMMAND COUNT", ":0"),
-    ("CONFIG GET save", "[\"save\" \"\"]"),
-    ("CONFIG GET appendonly", "[\"appendonly\" \"yes\"]"),
-    ("CONFIG GET nothing", "[]"),
+    ("CONFIG GET save", "{save: \"\"}"),
+    ("CONFIG GET appendonly", "{appendonly: \"yes\"}"),
+    ("CONFIG GET nothing", "{}"),
     ("CLIENT SETNAME me", "OK"),
     ("CLIENT SETINFO LIB-NAME x", "OK"),
-    ("HELLO 3", "-NOPROTO unsupported protocol version"),
+    ("HELLO 4", "-NOPROTO unsupported protocol version"),
+    ("HELLO 3 AUTH default", "-ERR Syntax error in HELLO option 'AUTH'"),
+    ("AUTH default secret", "OK"),
+    ("AUTH other secret", "-WRONGPASS invalid username-password pair or user is disabled."),
+    ("CLIENT SETNAME", "-ERR wrong number of arguments for 'client|setname' command"),
+    ("DECRBY d 3", ":-3"),
+    ("DECRBY d -9223372036854775808", "-ERR decrement would overflow"),
+    ("SETNX d 1", ":0"),
+    ("SETNX e 1", ":1"),
+    ("GETSET e 2", "\"1\""),
+    ("SET e 3 KEEPTTL", "OK"),
+    ("GETEX e persist", "\"3\""),
+    ("GETEX e EX 1", "-ERR the option EX of GETEX is not supported here"),
+    ("SETEX e 1 x", "-ERR SETEX is not supported: keys do not expire here"),
+    ("TYPE e", "string"),
+    ("TYPE none", "none"),
+    ("TTL e", ":-1"),
+    ("PTTL none", ":-2"),
+    ("PERSIST e", ":0"),
+    ("TOUCH d e none", ":2"),
+    ("MSETEX 2 f 1 g 2 KEEPTTL", ":1"),
+    ("MSETEX 2 f 1", "-ERR wrong number of key-value pairs"),
+    ("MSETEX 1 f 5 NX", "-ERR the option NX of MSETEX is not supported here"),
+    ("DELEX f IFEQ 2", "-ERR the option IFEQ of DELEX is not supported here"),
+    ("MGET f g", "[\"1\" \"2\"]"),
+    ("DELEX f", ":1"),
+    ("UNLINK d e f", ":2"),
 ];
 
 #[test]
@@ -108,7 +128,7 @@ fn commands_answer_as_redis_does() {
     for (line, expected) in SCRIPT {
         assert_eq!(shown(&say(store, line)), *expected, "{line}");
     }
-    assert!(matches!(say(store, "HELLO 2 SETNAME me"), Reply::Array(_)));
+    assert!(matches!(say(store, "HELLO 2 SETNAME me"), Reply::Map(_)));
 }
 
 #[test]

@@ -1,28 +1,28 @@
 //! What is logged: when, by whom, and how loudly.
 
-use std::time::Duration;
-
 use crate::client::Answer;
 use crate::cluster::{Cluster, Process, free_base_port};
 use crate::examples::wait_for;
-use crate::log::utc;
 use crate::paxosctl::settled;
 
 #[test]
-fn times_are_utc() {
-    // Leap days, their absence in 2100, and the ends of years.
-    let known = [
-        (0, 0, "1970-01-01T00:00:00.000Z"),
-        (951_782_400, 1, "2000-02-29T00:00:00.001Z"),
-        (1_709_251_199, 999, "2024-02-29T23:59:59.999Z"),
-        (1_709_251_200, 0, "2024-03-01T00:00:00.000Z"),
-        (1_767_225_599, 0, "2025-12-31T23:59:59.000Z"),
-        (4_107_542_400, 0, "2100-03-01T00:00:00.000Z"),
-    ];
-    for (seconds, millis, text) in known {
-        let time = Duration::from_secs(seconds) + Duration::from_millis(millis);
-        assert_eq!(utc(time), text);
-    }
+fn times_are_utc_to_the_millisecond() {
+    let pattern = crate::console::timestamp().replace(|char: char| char.is_ascii_digit(), "0");
+    assert_eq!(pattern, "0000-00-00T00:00:00.000Z");
+}
+
+#[test]
+fn control_characters_are_escaped() {
+    let mut cluster = Cluster::laid_out(1);
+    // A socket cannot be opened as a file, and the warning about that names its path.
+    let trace = cluster.scratch().join("a\nforged\u{1b}[2J");
+    let _socket = std::os::unix::net::UnixListener::bind(&trace).unwrap();
+    cluster.start_with(1, &["--trace-out", trace.to_str().unwrap()]);
+    let line = wait_for("the warning", || {
+        let output = cluster.process(1).output();
+        output.lines().find(|line| line.contains("the trace ends here")).map(str::to_owned)
+    });
+    assert!(line.contains(r"a\nforged\u{1b}[2J"), "{line}");
 }
 
 #[test]

@@ -14,6 +14,10 @@
 #[path = "../programs/examples.rs"]
 mod examples;
 
+#[path = "../../examples/kv/acceptor.rs"]
+mod acceptor;
+#[path = "../../examples/kv/arguments.rs"]
+mod arguments;
 #[path = "../../examples/kv/backend.rs"]
 mod backend;
 #[path = "../../examples/kv/budget.rs"]
@@ -24,26 +28,35 @@ mod cli;
 mod command;
 #[path = "../../examples/kv/connection.rs"]
 mod connection;
+#[path = "../../examples/kv/console.rs"]
+mod console;
 #[path = "../../examples/kv/digest.rs"]
 mod digest;
+#[path = "../../examples/kv/group.rs"]
+mod group;
 #[path = "../../examples/kv/image.rs"]
 mod image;
 #[path = "../../examples/kv/limits.rs"]
 mod limits;
-#[path = "../../examples/kv/log.rs"]
-mod log;
 #[path = "../../examples/kv/map.rs"]
 mod map;
+#[path = "../../examples/kv/read_ahead.rs"]
+mod read_ahead;
 #[path = "../../examples/kv/resp.rs"]
 mod resp;
 #[path = "../../examples/kv/server.rs"]
 mod server;
+#[path = "../../examples/kv/session.rs"]
+mod session;
 #[path = "../../examples/kv/store.rs"]
 mod store;
+#[path = "../../examples/kv/transaction.rs"]
+mod transaction;
 
 mod client;
 mod cluster;
 mod commands;
+mod connection_limit;
 mod damage;
 #[cfg(target_os = "linux")]
 mod deaf;
@@ -64,14 +77,18 @@ mod mistakes;
 mod options;
 mod parsing;
 mod paxosctl;
+mod redis_clients;
 mod refusals;
 mod released_data;
+mod resp3;
 mod rollback;
 mod snapshots;
 #[cfg(target_os = "linux")]
 mod source;
+mod stalled_output;
 mod succession;
 mod sustained;
+mod transactions;
 mod transports;
 mod volumes;
 mod wire;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::resp::{Parser, ProtocolError, Reply, parse_integer};
+use crate::resp::{Parser, Protocol, ProtocolError, Reply, parse_integer};
 
 type Requests = Vec<Vec<Bytes>>;
 
@@ -121,6 +121,29 @@ fn requests_up_to_the_bounds_pass() {
 }
 
 #[test]
+fn an_oversized_request_gets_one_error_and_is_not_buffered() {
+    let large = vec![b'v'; REQUEST_BYTES_MAX];
+    let many: Vec<&[u8]> = vec![b"x"; ARGUMENTS_MAX + 1];
+    let stream = [encode(&[b"MSET", &large, &large, b""]), encode(&many), encode(&[b"PING"])];
+    for step in [1, 7, 1460] {
+        let (mut parser, mut arguments) = (Parser::new(), Vec::new());
+        let mut seen = Vec::new();
+        for piece in stream.concat().chunks(step) {
+            parser.buffer_mut().extend_from_slice(piece);
+            loop {
+                match parser.next(&mut arguments) {
+                    Ok(false) => break,
+                    Ok(true) => seen.push(Ok(arguments.clone())),
+                    Err(error) => seen.push(Err(error.is_recoverable())),
+                }
+            }
+            assert!(parser.unread() < 64);
+        }
+        assert_eq!(seen, [Err(true), Err(true), Ok(words(&[b"PING"]))], "in pieces of {step}");
+    }
+}
+
+#[test]
 fn a_length_that_is_only_claimed_allocates_nothing() {
     let mut parser = Parser::new();
     let mut arguments = Vec::new();
@@ -223,7 +246,7 @@ fn replies_have_the_bytes_of_the_protocol() {
         Reply::Array(vec![]),
     ]);
     let mut out = Vec::new();
-    reply.write(&mut out);
+    reply.write(Protocol::Resp2, &mut out);
     let expected: &[u8] = b"*6\r\n+OK\r\n-ERR two  lines\r\n:-42\r\n$4\r\na\r\nb\r\n$-1\r\n*0\r\n";
     assert_eq!(out, expected);
 }

@@ -14,7 +14,8 @@ use crate::budget::Budget;
 use crate::client::{Answer, Client, encode};
 use crate::command::InfoSection;
 use crate::limits::{
-    BUFFERS_BYTES_MAX, GROUP_COMMANDS_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX,
+    BUFFERS_BYTES_MAX, CONNECTIONS_MAX, GROUP_COMMANDS_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX,
+    VALUE_BYTES_MAX,
 };
 use crate::server::{Shared, serve};
 use crate::store::{Op, Read, Store};
@@ -23,11 +24,11 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A map of this process alone, that can be told to fail.
 #[derive(Clone, Debug, Default)]
-struct Local {
+pub(crate) struct Local {
     store: Arc<Mutex<Store>>,
-    failure: Arc<Mutex<Option<Failure>>>,
+    pub(crate) failure: Arc<Mutex<Option<Failure>>>,
     /// How many operations each group had.
-    groups: Arc<Mutex<Vec<usize>>>,
+    pub(crate) groups: Arc<Mutex<Vec<usize>>>,
 }
 
 impl Local {
@@ -60,8 +61,8 @@ impl Backend for Local {
     }
 }
 
-struct Server {
-    local: Local,
+pub(crate) struct Server {
+    pub(crate) local: Local,
     address: std::net::SocketAddr,
     shared: Arc<Shared>,
     closing: watch::Sender<bool>,
@@ -70,14 +71,14 @@ struct Server {
 }
 
 impl Server {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self::with_budget(BUFFERS_BYTES_MAX)
     }
 
-    fn with_budget(bytes: usize) -> Self {
+    pub(crate) fn with_budget(bytes: usize) -> Self {
         let runtime = Runtime::new().unwrap();
         let local = Local::default();
-        let shared = Shared::new(Budget::new(bytes), 0);
+        let shared = Shared::new(Budget::new(bytes), 0, CONNECTIONS_MAX);
         let (closing, closed) = watch::channel(false);
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
@@ -86,12 +87,12 @@ impl Server {
         Self { local, address, shared, closing, task, runtime }
     }
 
-    fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         Client::connect(self.address, PATIENCE).unwrap()
     }
 
     /// Stops, and checks that nothing is left leased.
-    fn stop(self, budget: usize) {
+    pub(crate) fn stop(self, budget: usize) {
         self.closing.send_replace(true);
         self.runtime.block_on(self.task).unwrap();
         assert_eq!(self.shared.connections(), 0);
@@ -186,7 +187,11 @@ fn sizes_up_to_the_limits_work_and_beyond_them_are_named() {
     for _ in 0..20 {
         assert_eq!(client.receive().unwrap(), Answer::Bulk(value.clone()));
     }
-    let huge = format!("*2\r\n$3\r\nGET\r\n${REQUEST_BYTES_MAX}\r\n");
+    let oversized = [b"SET".as_slice(), b"k", &vec![0; 3 * REQUEST_BYTES_MAX]];
+    assert_eq!(client.call(&oversized).unwrap().error_word(), "TOOLARGE");
+    assert_eq!(client.call(&vec!["DEL"; 5000]).unwrap().error_word(), "TOOLARGE");
+    assert_eq!(client.say("GET k").unwrap(), Answer::Nil);
+    let huge = format!("*2\r\n$3\r\nGET\r\n${}\r\n", u32::MAX);
     client.send_raw(huge.as_bytes()).unwrap();
     assert_eq!(client.receive().unwrap().error_word(), "TOOLARGE");
     assert!(client.is_at_end());
@@ -281,17 +286,29 @@ fn quit_answers_and_closes() {
     server.stop(BUFFERS_BYTES_MAX);
 }
 
-/// A library sends a transaction at once, and was told that it failed after a part of it was carried out. A page in a
-/// browser can have lines sent to a port of its own machine.
+/// A page in a browser can have lines sent to a port of its own machine.
 #[test]
-fn what_is_meant_otherwise_is_not_carried_out() {
+fn lines_of_an_http_request_are_not_executed() {
     let server = Server::start();
-    for head in ["MULTI", "POST / HTTP/1.1\r\nHost: x"] {
-        let mut client = server.client();
-        client.send_raw(format!("{head}\r\nSET a 1\r\n").as_bytes()).unwrap();
-        assert!(matches!(client.receive().unwrap(), Answer::Error(_)));
-        assert!(client.is_at_end());
-    }
+    let mut client = server.client();
+    client.send_raw(b"POST / HTTP/1.1\r\nHost: x\r\nSET a 1\r\n").unwrap();
+    assert!(matches!(client.receive().unwrap(), Answer::Error(_)));
+    assert!(client.is_at_end());
     assert_eq!(server.client().say("GET a").unwrap(), Answer::Nil);
+    server.stop(BUFFERS_BYTES_MAX);
+}
+
+/// redis-py reads no reply until it has sent the whole pipeline.
+#[test]
+fn a_pipeline_larger_than_the_socket_buffers_does_not_deadlock() {
+    let server = Server::start();
+    let mut client = server.client();
+    let values: Vec<_> = (0..100).map(|round| vec![round; 400_000]).collect();
+    for value in &values {
+        client.send(&[b"ECHO".as_slice(), value]).unwrap();
+    }
+    for value in values {
+        assert!(client.receive().unwrap() == Answer::Bulk(value));
+    }
     server.stop(BUFFERS_BYTES_MAX);
 }

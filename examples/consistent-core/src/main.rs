@@ -10,11 +10,17 @@
 //!
 //! Owns: the program's course from its arguments to its exit.
 
+#[path = "../../kv/acceptor.rs"]
+mod acceptor;
 mod api;
 mod cli;
 #[cfg(test)]
 mod client;
 mod clocks;
+#[path = "../../kv/console.rs"]
+mod console;
+#[path = "../../kv/descriptors.rs"]
+mod descriptors;
 #[path = "../../kv/digest.rs"]
 mod digest;
 mod layout;
@@ -27,8 +33,6 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -40,6 +44,8 @@ use tokio::signal::unix::{SignalKind, signal};
 #[cfg(test)]
 use crate::api::messages;
 use crate::cli::Invocation;
+use crate::console::{LogWriter, say};
+use crate::descriptors::Allowance;
 use crate::layout::Layout;
 use crate::replica::Replica;
 
@@ -55,13 +61,15 @@ fn main() -> ExitCode {
             return ExitCode::from(EXIT_USAGE);
         }
     };
-    match run(invocation) {
+    let code = match run(invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             complain(&error);
             ExitCode::FAILURE
         }
-    }
+    };
+    console::finish();
+    code
 }
 
 fn run(invocation: Invocation) -> Result<(), String> {
@@ -92,18 +100,20 @@ fn run(invocation: Invocation) -> Result<(), String> {
 
 /// Runs members until a signal comes or one of them stops by itself.
 fn start(homes: &[PathBuf], carriers: &[Carrier]) -> Result<(), String> {
+    console::start()?;
     let level = std::env::var("CORE_LOG").ok().and_then(|level| level.parse().ok());
     tracing_subscriber::fmt()
         .with_max_level(level.unwrap_or(tracing::Level::INFO))
-        .with_writer(std::io::stderr)
+        .with_writer(|| LogWriter)
         .init();
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| format!("the asynchronous runtime cannot start: {error}"))?;
     runtime.block_on(async {
         let signal = interrupted()?;
+        let allowance = Allowance::claim(homes.len(), server::CONNECTIONS_MAX)?;
         let mut replicas = Vec::new();
         for home in homes {
-            let started = Replica::start(Layout::load(home)?, carriers).await;
+            let started = Replica::start(Layout::load(home)?, carriers, allowance).await;
             replicas.push(started.map_err(|error| format!("{}: {error}", home.display()))?);
         }
         banner(&replicas, homes);
@@ -167,14 +177,7 @@ fn banner(replicas: &[Replica], homes: &[PathBuf]) {
     }
 }
 
-/// Prints a line to whoever still reads.
-fn say(text: impl fmt::Display) {
-    let mut out = std::io::stdout().lock();
-    let _written = writeln!(out, "{text}").and_then(|()| out.flush());
-}
-
 /// Prints a line about a fault.
 fn complain(text: &str) {
-    let _written =
-        writeln!(std::io::stderr().lock(), "consistent-core: {}", text.replace('\n', " "));
+    console::error_line(&format!("consistent-core: {}", text.replace('\n', " ")));
 }

@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use crate::clocks::{self, Clocks};
+use crate::descriptors::Allowance;
 use crate::layout::Layout;
 use crate::machine::{Machine, Query};
 use crate::member::Member;
@@ -46,7 +47,11 @@ async fn catch_up(node: &Node<Machine>) {
 
 impl Replica {
     /// Starts the member of a directory. The error is one line.
-    pub(crate) async fn start(layout: Layout, carriers: &[Carrier]) -> Result<Self, String> {
+    pub(crate) async fn start(
+        layout: Layout,
+        carriers: &[Carrier],
+        allowance: Allowance,
+    ) -> Result<Self, String> {
         let layout = Arc::new(layout);
         let (identity, log) = (layout.identity()?, layout.log()?);
         let listener = TcpListener::bind(layout.clients()).await.map_err(|error| {
@@ -57,7 +62,7 @@ impl Replica {
             options = options.carrier(*dialled);
             options = others.iter().fold(options, |options, other| options.also_listen(*other));
         }
-        let transport = QuicTransport::new(options);
+        let transport = QuicTransport::new(options.limits(allowance.transport_limits()));
         let transport = transport.map_err(|error| format!("no transport to the peers: {error}"))?;
         let clocks = Arc::new(Clocks::default());
         let machine = Machine::new(Arc::clone(&clocks));
@@ -77,7 +82,7 @@ impl Replica {
         let member = Member::new(Arc::clone(&node), clocks, pulse, Arc::clone(&layout));
         let serving = async move {
             catch_up(&member.node).await;
-            server::serve(listener, member).await;
+            server::serve(listener, member, allowance.clients).await;
         };
         let tasks = [tokio::spawn(serving), tokio::spawn(keeper)];
         Ok(Self { layout, node, _admin: admin, tasks })

@@ -6,55 +6,79 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
 
+use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
 use crate::member::Member;
 use crate::{api, pages};
 
-/// One more waits until another has left.
-const CONNECTIONS_MAX: usize = 4096;
+/// The most clients of one member at a time, if the limit on open files allows.
+pub(crate) const CONNECTIONS_MAX: usize = 4096;
 /// So many calls of one connection are answered at once.
 const CALLS_MAX: u32 = 4096;
 /// A client that does not answer for so long is gone, whatever became of its connection.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 const ASKED_EACH: Duration = Duration::from_secs(30);
-/// After an error of the listener, such as too many open files.
-const PAUSE: Duration = Duration::from_millis(100);
+const REFUSAL: &str = "max number of clients reached: close idle connections or use another member";
 
-/// Serves clients until it is dropped, and all connections with it.
-pub(crate) async fn serve(listener: TcpListener, member: Member) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+/// Serves up to `clients_max` clients until it is dropped, and all connections with it.
+pub(crate) async fn serve(listener: TcpListener, member: Member, clients_max: usize) {
+    let mut acceptor = Acceptor::new(listener, Arc::new(Semaphore::new(clients_max)));
     let mut connections = JoinSet::new();
     loop {
-        let place = Arc::clone(&places).acquire_owned().await;
-        let place = place.expect("nobody closes the semaphore");
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                connections.spawn(connection(stream, member.connect(), place));
+        match acceptor.next().await {
+            Accepted::Admitted(stream, permit) => {
+                connections.spawn(connection(stream, member.connect(), permit));
             }
-            Err(error) => {
-                tracing::warn!(%error, "a client cannot be let in");
-                tokio::time::sleep(PAUSE).await;
+            Accepted::Surplus(stream, Some(permit)) => {
+                connections.spawn(refuse(stream, permit));
             }
+            Accepted::Surplus(_, None) => {}
         }
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn connection(stream: TcpStream, member: Member, _place: OwnedSemaphorePermit) {
+fn is_grpc(call: &Request<Incoming>) -> bool {
+    let kind = call.headers().get(header::CONTENT_TYPE);
+    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Answers a surplus client's calls with `Unavailable` or 503 for a moment, then disconnects it.
+async fn refuse(stream: TcpStream, _permit: OwnedSemaphorePermit) {
+    let answer = service_fn(|call: Request<Incoming>| async move {
+        if is_grpc(&call) {
+            return Ok(Status::unavailable(REFUSAL).into_http());
+        }
+        Response::builder()
+            .status(StatusCode::SERVICE_UNAVAILABLE)
+            .body(Body::new(Full::new(Bytes::from(format!("{REFUSAL}\n")))))
+    });
+    let mut server = auto::Builder::new(TokioExecutor::new());
+    server.http1().keep_alive(false);
+    let serving = server.serve_connection(TokioIo::new(stream), answer);
+    let _ended = timeout(REFUSAL_TIMEOUT, serving).await;
+}
+
+async fn connection(stream: TcpStream, member: Member, _permit: OwnedSemaphorePermit) {
     // Answers are small, and are waited for.
     let _set = stream.set_nodelay(true);
-    let answer = service_fn(move |call: http::Request<hyper::body::Incoming>| {
+    let answer = service_fn(move |call: Request<Incoming>| {
         let member = member.clone();
         async move {
-            let kind = call.headers().get(http::header::CONTENT_TYPE);
-            let grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-            Ok::<_, Infallible>(if grpc {
+            Ok::<_, Infallible>(if is_grpc(&call) {
                 api::answer(member, call).await
             } else {
                 pages::answer(&member, &call)

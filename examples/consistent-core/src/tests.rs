@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request};
 
 use crate::client::{Client, Watching};
+use crate::descriptors::Allowance;
 use crate::layout::{self, Layout};
 use crate::messages::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, HashKvRequest,
@@ -47,7 +48,8 @@ impl Core {
         let mut replicas = Vec::new();
         for id in 1..=running {
             let layout = Layout::load(&home.join(id.to_string())).unwrap();
-            replicas.push(Replica::start(layout, &[Carrier::default()]).await.unwrap());
+            let allowance = Allowance::of(1024, crate::server::CONNECTIONS_MAX);
+            replicas.push(Replica::start(layout, &[Carrier::default()], allowance).await.unwrap());
         }
         Self { port, replicas, _dir: dir }
     }

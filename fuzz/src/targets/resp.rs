@@ -7,7 +7,7 @@ use bytes::Bytes;
 use paxos_core::fuzzing::Input;
 
 use crate::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX};
-use crate::resp::{Parser, ProtocolError, Reply, write_array_head};
+use crate::resp::{Parser, Protocol, ProtocolError, Reply, write_array_head};
 
 type Requests = Vec<Vec<Bytes>>;
 
@@ -47,6 +47,7 @@ fn requests<'a>(
                     assert!(bytes <= received.min(REQUEST_BYTES_MAX), "no byte comes twice");
                     requests.push(arguments.clone());
                 }
+                Err(error) if error.is_recoverable() => {}
                 Err(error) => return (requests, Err(error)),
             }
         }
@@ -61,7 +62,7 @@ fn written(request: &[Bytes]) -> Vec<u8> {
     let mut out = Vec::new();
     write_array_head(&mut out, request.len());
     for argument in request {
-        Reply::Bulk(argument.clone()).write(&mut out);
+        Reply::Bulk(argument.clone()).write(Protocol::Resp2, &mut out);
     }
     out
 }
@@ -69,7 +70,7 @@ fn written(request: &[Bytes]) -> Vec<u8> {
 /// A reply's text cannot begin another reply.
 fn one_line(reply: &Reply) {
     let mut out = Vec::new();
-    reply.write(&mut out);
+    reply.write(Protocol::Resp2, &mut out);
     let text = out.strip_suffix(b"\r\n").expect("a reply ends with its line");
     assert!(!text.contains(&b'\r') && !text.contains(&b'\n'), "an error is one line");
 }

@@ -82,7 +82,8 @@ async fn released_directory_keeps_keys_history_leases_and_membership_and_accepts
     let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(MEMBERS));
     unpack(dir.path(), port);
     let layout = Layout::load(&dir.path().join("core/1")).unwrap();
-    let replica = Replica::start(layout, &[Carrier::default()]).await.unwrap();
+    let allowance = crate::descriptors::Allowance::of(1024, crate::server::CONNECTIONS_MAX);
+    let replica = Replica::start(layout, &[Carrier::default()], allowance).await.unwrap();
     let client = Client::connect(&format!("127.0.0.1:{port}")).await.unwrap();
 
     let (in_snapshot, in_log) = (round("snapshot", 2), round("log", 16));

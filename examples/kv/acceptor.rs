@@ -1,0 +1,107 @@
+//! Accepts client connections up to a limit, and sets the surplus aside to be refused.
+//!
+//! The consistent core uses this file too.
+//!
+//! # Invariants
+//!
+//! - Admitted and lingering connections each hold a permit, so their descriptors are bounded.
+//! - A failing `accept` is retried after a pause, and warnings are rate-limited.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The most refused connections that stay open while their clients read the reason.
+const LINGERING_MAX: usize = 16;
+/// How long each of them may stay open.
+pub(crate) const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause after a failed `accept`. Without a free descriptor it would fail again at once.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The least time between two warnings of one kind.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A new connection. Its permit must be kept until it is closed.
+#[derive(Debug)]
+pub(crate) enum Accepted {
+    Admitted(TcpStream, OwnedSemaphorePermit),
+    /// Over the limit. With a permit it may linger for [`REFUSAL_TIMEOUT`]; without one it must be
+    /// closed at once.
+    Surplus(TcpStream, Option<OwnedSemaphorePermit>),
+}
+
+/// A listener with a connection limit.
+#[derive(Debug)]
+pub(crate) struct Acceptor {
+    listener: TcpListener,
+    slots: Arc<Semaphore>,
+    lingering: Arc<Semaphore>,
+    refusals: Throttle,
+    failures: Throttle,
+}
+
+impl Acceptor {
+    /// Admits one connection for each permit of `slots`.
+    pub(crate) fn new(listener: TcpListener, slots: Arc<Semaphore>) -> Self {
+        Self {
+            listener,
+            slots,
+            lingering: Arc::new(Semaphore::new(LINGERING_MAX)),
+            refusals: Throttle::default(),
+            failures: Throttle::default(),
+        }
+    }
+
+    /// Waits for the next connection. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Accepted {
+        let socket = loop {
+            match self.listener.accept().await {
+                Ok((socket, _)) => break socket,
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    if let Some(failures) = self.failures.count() {
+                        let port = self.port();
+                        tracing::warn!(port, failures, %error, "cannot accept a client; retrying");
+                    }
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        };
+        if let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() {
+            return Accepted::Admitted(socket, slot);
+        }
+        if let Some(refused) = self.refusals.count() {
+            tracing::warn!(
+                port = self.port(),
+                refused,
+                "max number of clients reached: refusing new connections until others close"
+            );
+        }
+        Accepted::Surplus(socket, Arc::clone(&self.lingering).try_acquire_owned().ok())
+    }
+
+    fn port(&self) -> Option<u16> {
+        self.listener.local_addr().ok().map(|address| address.port())
+    }
+}
+
+/// Rate-limits one kind of warning.
+#[derive(Debug, Default)]
+struct Throttle {
+    total: u64,
+    warned: Option<Instant>,
+}
+
+impl Throttle {
+    /// Counts an occurrence. Returns the total so far if a warning is due.
+    fn count(&mut self) -> Option<u64> {
+        self.total += 1;
+        if self.warned.is_some_and(|warned| warned.elapsed() < WARNING_INTERVAL) {
+            return None;
+        }
+        self.warned = Some(Instant::now());
+        Some(self.total)
+    }
+}

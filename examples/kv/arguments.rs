@@ -1,0 +1,77 @@
+//! Checks on the arguments of a request, and their errors in Redis's wording.
+
+use bytes::Bytes;
+
+use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+
+/// Longer than any name of a command or an option.
+pub(crate) const NAME_MAX: usize = 16;
+
+pub(crate) fn keys(arguments: &mut [Bytes]) -> Result<Vec<Bytes>, String> {
+    (1..arguments.len()).map(|at| key(arguments, at)).collect()
+}
+
+pub(crate) fn key(arguments: &mut [Bytes], at: usize) -> Result<Bytes, String> {
+    bounded(arguments, at, "key", KEY_BYTES_MAX)
+}
+
+pub(crate) fn value(arguments: &mut [Bytes], at: usize) -> Result<Bytes, String> {
+    bounded(arguments, at, "value", VALUE_BYTES_MAX)
+}
+
+fn bounded(
+    arguments: &mut [Bytes],
+    at: usize,
+    what: &str,
+    bytes_max: usize,
+) -> Result<Bytes, String> {
+    let argument = std::mem::take(&mut arguments[at]);
+    if argument.len() > bytes_max {
+        return Err(format!(
+            "TOOLARGE a {what} has at most {bytes_max} bytes, this one has {}; nothing was done",
+            argument.len()
+        ));
+    }
+    Ok(argument)
+}
+
+pub(crate) fn wrong_number_unless(right: bool, name: &[u8]) -> Result<(), String> {
+    if right { Ok(()) } else { Err(wrong_number(name)) }
+}
+
+pub(crate) fn wrong_number(name: &[u8]) -> String {
+    format!(
+        "ERR wrong number of arguments for '{}' command",
+        name.to_ascii_lowercase().escape_ascii()
+    )
+}
+
+pub(crate) fn unknown(arguments: &[Bytes]) -> String {
+    let mut text =
+        format!("ERR unknown command '{}', with args beginning with: ", shown(&arguments[0]));
+    for argument in arguments[1..].iter().take(3) {
+        text.push('\'');
+        text.push_str(&shown(argument));
+        text.push_str("' ");
+    }
+    text
+}
+
+pub(crate) fn unknown_subcommand(sub: &[u8], of: &str) -> String {
+    format!("ERR unknown subcommand '{}'. kv does not support it for {of}.", shown(sub))
+}
+
+/// An argument as an error may show it: short, and printable.
+pub(crate) fn shown(argument: &[u8]) -> String {
+    argument[..argument.len().min(64)].escape_ascii().to_string()
+}
+
+/// The name in capitals; one that is too long to be any comes out empty.
+pub(crate) fn uppercase<'room>(name: &[u8], room: &'room mut [u8; NAME_MAX]) -> &'room [u8] {
+    let Some(upper) = room.get_mut(..name.len()) else {
+        return &[];
+    };
+    upper.copy_from_slice(name);
+    upper.make_ascii_uppercase();
+    upper
+}

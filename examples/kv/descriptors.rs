@@ -1,0 +1,64 @@
+//! Divides the process's file descriptors between its replicas, and between their ports.
+//!
+//! Clients get only what is left after the log, snapshots, peers and the admin socket have their
+//! reserve, so no number of connections can starve a replica. The consistent core uses this file too.
+
+use std::fs;
+
+use paxos::quic::Limits;
+
+/// A replica's full reserve: 128 sockets in TCP handshakes, 16 admin connections, 16 clients being
+/// refused, and 96 for links to peers, the log and snapshots.
+const RESERVE_MAX: usize = 256;
+/// The reserve under a very low limit.
+const RESERVE_MIN: usize = 64;
+/// Clients that a replica accepts however low the limit is.
+const CLIENTS_MIN: usize = 4;
+
+/// One replica's part of the descriptor limit.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Allowance {
+    /// The most client connections.
+    pub(crate) clients: usize,
+    reserve: usize,
+}
+
+impl Allowance {
+    /// Raises the soft limit to the hard limit, and divides it between `replicas` that would each
+    /// like `clients_max` connections. Warns if they get fewer.
+    pub(crate) fn claim(replicas: usize, clients_max: usize) -> Result<Self, String> {
+        let limit = rlimit::increase_nofile_limit(u64::MAX)
+            .or_else(|_| rlimit::Resource::NOFILE.get_soft())
+            .map_err(|error| format!("cannot read the limit on open files: {error}"))?;
+        // Includes whatever the parent process left open.
+        let open = fs::read_dir("/dev/fd").map_or(0, Iterator::count);
+        let free = usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(open);
+        let allowance = Self::of(free / replicas, clients_max);
+        if allowance.clients < clients_max {
+            let (clients, needed) =
+                (allowance.clients, open + replicas * (clients_max + RESERVE_MAX));
+            tracing::warn!(
+                "the limit of {limit} open files allows {clients} client connections per replica; \
+                 raise it (`ulimit -Hn`, LimitNOFILE) to {needed} for {clients_max}"
+            );
+        }
+        Ok(allowance)
+    }
+
+    /// The allowance of a replica that may use this many descriptors.
+    pub(crate) fn of(descriptors: usize, clients_max: usize) -> Self {
+        let reserve = (descriptors / 2).clamp(RESERVE_MIN, RESERVE_MAX);
+        let clients = descriptors.saturating_sub(reserve).max(CLIENTS_MIN).min(clients_max);
+        Self { clients, reserve }
+    }
+
+    /// Transport limits under which strangers on the peers' TCP port stay within the reserve.
+    pub(crate) fn transport_limits(self) -> Limits {
+        let limits = Limits::default();
+        if self.reserve == RESERVE_MAX {
+            return limits;
+        }
+        // A handshake has up to two sockets.
+        Limits { handshakes_max: self.reserve / 8, ..limits }
+    }
+}

@@ -1,0 +1,190 @@
+//! `MULTI` and `EXEC`: queues a connection's commands and applies all of them or none.
+//!
+//! A transaction is one ordinary log command, which replicas of every release execute without
+//! interleaving. However, the store stops in the middle of a command once the outcomes hold
+//! [`REPLY_BYTES_SOFT`] of values. So that it cannot stop between two writes, the command is
+//! rearranged:
+//!
+//! 1. A prefetch: one `GET` for each key whose value the transaction returns.
+//! 2. The operations, in forms that return no values.
+//!
+//! The store can now stop only in the prefetch, before any write, and the transaction is refused.
+//! Otherwise the returned values are computed by replaying the transaction on a scratch store that
+//! holds the prefetched keys. That is exact, because no write depends on another key.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::Arc;
+use std::vec::IntoIter;
+
+use bytes::Bytes;
+
+use crate::backend::{Backend, Failure};
+use crate::budget::{Budget, Lease};
+use crate::command::Deferred;
+use crate::group::Group;
+use crate::limits::{REPLY_BYTES_SOFT, TRANSACTION_ARGUMENTS_MAX, TRANSACTION_BYTES_MAX};
+use crate::resp::Reply;
+use crate::store::{Op, Outcome, Read, Store, Write};
+
+/// The memory that an argument takes besides its bytes, with its share of operation and reply.
+const ARGUMENT_OVERHEAD_BYTES: usize = 256;
+
+/// The commands queued since `MULTI`.
+#[derive(Debug)]
+pub(crate) struct Transaction {
+    ops: Vec<Op>,
+    replies: Vec<Deferred>,
+    bytes: usize,
+    arguments: usize,
+    lease: Lease,
+    /// Whether a command was refused, so that `EXEC` must apply nothing.
+    aborted: bool,
+}
+
+impl Transaction {
+    pub(crate) fn new(budget: Arc<Budget>) -> Self {
+        let lease = Lease::new(budget);
+        Self { ops: Vec::new(), replies: Vec::new(), bytes: 0, arguments: 0, lease, aborted: false }
+    }
+
+    /// Copies a request out of the receive buffer, which it would keep alive, and counts its size.
+    pub(crate) fn retain(&mut self, arguments: &mut [Bytes]) {
+        self.arguments += arguments.len();
+        for argument in arguments {
+            self.bytes += argument.len();
+            *argument = Bytes::copy_from_slice(argument);
+        }
+    }
+
+    /// Queues the command that was last retained, and returns the immediate reply.
+    pub(crate) fn queue(&mut self, op: Option<Op>, reply: Deferred) -> Reply {
+        if let Deferred::Ready(error @ Reply::Error(_)) = reply {
+            self.abort();
+            return error;
+        }
+        if !self.aborted {
+            if let Err(failure) = self.reserve() {
+                self.abort();
+                return Reply::Error(failure.to_string());
+            }
+            self.ops.extend(op);
+            self.replies.push(reply);
+        }
+        Reply::Simple("QUEUED")
+    }
+
+    fn reserve(&mut self) -> Result<(), Failure> {
+        if self.bytes > TRANSACTION_BYTES_MAX || self.arguments > TRANSACTION_ARGUMENTS_MAX {
+            return Err(Failure::TooLarge(format!(
+                "a transaction has at most {TRANSACTION_BYTES_MAX} bytes in \
+                 {TRANSACTION_ARGUMENTS_MAX} arguments: split it, or pipeline without MULTI"
+            )));
+        }
+        if !self.lease.resize(self.bytes + self.arguments * ARGUMENT_OVERHEAD_BYTES) {
+            return Err(Failure::Busy("the buffers for clients' requests are full".into()));
+        }
+        Ok(())
+    }
+
+    fn abort(&mut self) {
+        (self.ops, self.replies, self.aborted) = (Vec::new(), Vec::new(), true);
+        let released = self.lease.resize(0);
+        debug_assert!(released, "shrinking a lease cannot fail");
+    }
+
+    /// Applies the transaction. The error is the reply to `EXEC`.
+    pub(crate) async fn execute<B: Backend>(
+        mut self,
+        backend: &B,
+    ) -> Result<(Vec<Deferred>, Outcomes), String> {
+        if self.aborted {
+            return Err("EXECABORT Transaction discarded because of previous errors.".into());
+        }
+        let keys: BTreeSet<_> = self.ops.iter().flat_map(returned_keys).cloned().collect();
+        let mut group = Group::default();
+        for key in &keys {
+            group.push(Op::Read(Read::Get(key.clone())));
+        }
+        self.ops.iter().filter_map(without_values).for_each(|op| group.push(op));
+        let mut applied = Vec::new().into_iter();
+        if !group.is_empty() {
+            let (outcomes, rest) = group.execute(backend).await.map_err(|why| why.to_string())?;
+            if !rest.is_empty() {
+                let why = format!(
+                    "the values that a transaction reads must total less than {REPLY_BYTES_SOFT} \
+                     bytes: split it, or pipeline without MULTI"
+                );
+                return Err(Failure::TooLarge(why).to_string());
+            }
+            applied = outcomes.into_iter();
+        }
+        let mut scratch = (!keys.is_empty()).then(Store::default);
+        let mut prefetched_bytes = 0;
+        for (key, outcome) in keys.iter().zip(&mut applied) {
+            prefetched_bytes += outcome.bytes();
+            if let (Some(scratch), Outcome::Value(Some(value))) = (&mut scratch, outcome) {
+                scratch.recall(key, value);
+            }
+        }
+        let ops = mem::take(&mut self.ops).into_iter();
+        Ok((self.replies, Outcomes { ops, applied, scratch, prefetched_bytes, _lease: self.lease }))
+    }
+}
+
+/// The outcome of each operation of an applied transaction. They are computed one at a time, so
+/// that many versions of a large value are never in memory together.
+#[derive(Debug)]
+pub(crate) struct Outcomes {
+    ops: IntoIter<Op>,
+    /// The outcomes from the log, after those of the prefetch.
+    applied: IntoIter<Outcome>,
+    /// `None` if the transaction returns no values.
+    scratch: Option<Store>,
+    pub(crate) prefetched_bytes: usize,
+    _lease: Lease,
+}
+
+impl Iterator for Outcomes {
+    type Item = Outcome;
+
+    fn next(&mut self) -> Option<Outcome> {
+        let op = self.ops.next()?;
+        let returns_values = !returned_keys(&op).is_empty();
+        let applied = without_values(&op).and_then(|_| self.applied.next());
+        let replayed =
+            self.scratch.as_mut().and_then(|store| store.execute(vec![op]).outcomes.pop());
+        if returns_values { replayed } else { applied }
+    }
+}
+
+/// The keys whose values are in the operation's outcome.
+fn returned_keys(op: &Op) -> &[Bytes] {
+    match op {
+        Op::Read(Read::Get(key))
+        | Op::Write(Write::GetDel(key) | Write::Set { key, old: true, .. }) => {
+            std::slice::from_ref(key)
+        }
+        Op::Read(Read::MGet(keys)) => keys,
+        Op::Read(Read::Exists(_) | Read::StrLen(_) | Read::DbSize)
+        | Op::Write(
+            Write::Set { old: false, .. }
+            | Write::Del(_)
+            | Write::Add { .. }
+            | Write::Append { .. }
+            | Write::MSet(_),
+        ) => &[],
+    }
+}
+
+/// An operation with the same effect and no values in its outcome; `None` if it only reads values.
+fn without_values(op: &Op) -> Option<Op> {
+    match op.clone() {
+        Op::Read(Read::Get(_) | Read::MGet(_)) => None,
+        Op::Write(Write::GetDel(key)) => Some(Op::Write(Write::Del(vec![key]))),
+        Op::Write(Write::Set { key, value, condition, .. }) => {
+            Some(Op::Write(Write::Set { key, value, condition, old: false }))
+        }
+        op @ (Op::Read(_) | Op::Write(_)) => Some(op),
+    }
+}

@@ -1,0 +1,95 @@
+//! A reader of the output or the trace that stops reading stops no replica.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::Command;
+
+use crate::client::Answer;
+use crate::cluster::{Cluster, Process};
+use crate::console::Queue;
+use crate::examples::{PATIENCE, wait_for};
+
+/// A stream whose buffer is full, like the socket of a hung log collector, and its reading end.
+fn full_stream() -> (OwnedFd, UnixStream) {
+    let (mut writer, reader) = UnixStream::pair().unwrap();
+    writer.set_nonblocking(true).unwrap();
+    let is_full = (0..1 << 20).any(|_| writer.write(&[b'\n'; 64]).is_err());
+    assert!(is_full);
+    writer.set_nonblocking(false).unwrap();
+    reader.set_read_timeout(Some(PATIENCE)).unwrap();
+    (writer.into(), reader)
+}
+
+fn serves_and_exits(cluster: &Cluster, kv: &mut Process, writes: usize) {
+    let mut client = cluster.client(1);
+    for _ in 0..writes {
+        wait_for("a write", || (client.say("SET a 1").unwrap() == Answer::ok()).then_some(()));
+    }
+    kv.signal("TERM");
+    assert_eq!(kv.wait(), 0);
+}
+
+#[test]
+fn full_or_closed_output_blocks_neither_serving_nor_exit() {
+    for is_closed in [false, true] {
+        let cluster = Cluster::laid_out(1);
+        let (stream, reader) = full_stream();
+        let _reader = (!is_closed).then_some(reader);
+        let arguments = ["serve".into(), cluster.home(1)];
+        serves_and_exits(&cluster, &mut Process::start_writing_to(&arguments, &stream), 1);
+    }
+}
+
+#[test]
+fn a_fatal_error_is_written_before_exit_and_does_not_wait_for_ever() {
+    let cluster = Cluster::laid_out(1);
+    fs::remove_file(cluster.home(1).join("key.pem")).unwrap();
+    let arguments = ["serve".into(), cluster.home(1)];
+    let mut kv = Process::start(&arguments);
+    assert_eq!(kv.wait(), 1);
+    assert!(kv.output().lines().last().unwrap().contains("key.pem"), "{}", kv.output());
+    let (stream, _reader) = full_stream();
+    assert_eq!(Process::start_writing_to(&arguments, &stream).wait(), 1);
+}
+
+#[test]
+fn a_trace_into_a_stalled_or_unopened_pipe_blocks_neither_serving_nor_exit() {
+    for has_reader in [true, false] {
+        let mut cluster = Cluster::laid_out(1);
+        let pipe = cluster.scratch().join("trace");
+        assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        // Opened for writing too, so that the open does not wait.
+        let _reader =
+            has_reader.then(|| File::options().read(true).write(true).open(&pipe).unwrap());
+        cluster.start_with(1, &["--trace-out", pipe.to_str().unwrap()]);
+        let mut kv = cluster.processes[0].take().unwrap();
+        serves_and_exits(&cluster, &mut kv, if has_reader { 300 } else { 1 });
+        assert!(kv.output().contains("its reader is stalled"), "{}", kv.output());
+    }
+}
+
+#[test]
+fn a_full_queue_drops_its_oldest_lines_and_says_how_many() {
+    const LINES: u64 = 3000;
+    let (stream, reader) = full_stream();
+    let queue = Queue::spawn(stream.into(), Some(|lines| format!("dropped {lines}\n"))).unwrap();
+    (0..LINES).for_each(|number| queue.push(format!("{number:01000}\n")));
+    let (mut next, mut dropped) = (0, 0);
+    let lines = BufReader::new(reader).lines().map(Result::unwrap);
+    for line in lines.filter(|line| !line.is_empty()) {
+        if let Some(count) = line.strip_prefix("dropped ") {
+            let count: u64 = count.parse().unwrap();
+            (next, dropped) = (next + count, dropped + count);
+            continue;
+        }
+        assert_eq!(line.parse(), Ok(next));
+        next += 1;
+        if next == LINES {
+            break;
+        }
+    }
+    assert_eq!(next, LINES);
+    assert!(dropped > LINES / 2, "{dropped}");
+}

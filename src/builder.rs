@@ -24,6 +24,7 @@ use crate::applied::Pages;
 use crate::apply::{Applier, ReplyTo, recall};
 use crate::change::Changes;
 use crate::clock::{Clock, SystemClock};
+use crate::clock_watch::ClockWatch;
 use crate::codec::{CommandCodec, Postcard};
 use crate::divergence::Comparison;
 use crate::driver::{Driver, Intake, Stage, Timer};
@@ -311,10 +312,7 @@ pub(crate) fn assemble<M: StateMachine>(
     let (format, life, now) = (recovered.format.clone(), recovered.incarnation, clock.now());
     // The table of sessions is made of the newest snapshot and the log after it.
     let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
-    let checkpoints = core::mem::take(&mut shelf.checkpoints);
-    let history = HistoryCheck::new(checkpoints, recovered.snapshot.as_ref(), recovered.committed);
-    let replica = Replica::recover(config.clone(), recovered, reached, clock.seed(), now)
-        .map_err(StartError::Recover)?;
+    let (replica, history) = recover(&config, recovered, &mut shelf, reached, clock.seed(), now)?;
     announce(&format, life, machine.applied());
     trace_start(&options, &replica, reached, now);
     let published = Published::first(&replica, transport.counters());
@@ -341,8 +339,7 @@ pub(crate) fn assemble<M: StateMachine>(
         neighbours: Neighbours::new(Tunables::of(&config, &options, transport.frame_bytes_max())),
         config,
         options,
-        // A generator of this kind never leaves zero.
-        random: clock.seed() | 1,
+        random: clock.seed() | 1, // Xorshift never leaves zero.
         shared: Arc::clone(&shared),
         transport,
         journal,
@@ -366,6 +363,7 @@ pub(crate) fn assemble<M: StateMachine>(
         intake: Intake::new(reached),
         timer: Timer::new(clock.alarm(), now),
         stage: Stage::Act,
+        clock_watch: ClockWatch::new(&replica, now),
         clock,
         replica,
     };
@@ -379,6 +377,21 @@ impl<M: StateMachine> Builder<M> {
         config.map_err(|error| StartError::Recover(RecoverError::Config(error)))?;
         self.options.check(&self.config)
     }
+}
+
+/// Rebuilds the replica and its history check from what the storage holds.
+fn recover(
+    config: &Config,
+    recovered: Recovered,
+    shelf: &mut snapshot::Start,
+    reached: Slot,
+    seed: u64,
+    now: Time,
+) -> Result<(Replica, HistoryCheck), StartError> {
+    let checkpoints = core::mem::take(&mut shelf.checkpoints);
+    let history = HistoryCheck::new(checkpoints, recovered.snapshot.as_ref(), recovered.committed);
+    let replica = Replica::recover(config.clone(), recovered, reached, seed, now);
+    Ok((replica.map_err(StartError::Recover)?, history))
 }
 
 /// Shows that a replica starts to whoever asked to see it.

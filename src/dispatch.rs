@@ -60,8 +60,10 @@ impl<W: Waiter> Driver<W> {
             }
             let commands = core::mem::take(&mut parcel.commands);
             let count = commands.len() as u64;
-            match self.replica.propose(commands, self.clock.wall(), now) {
+            let stamp = self.stamp();
+            match self.replica.propose(commands, stamp.clock, now) {
                 Ok(proposed) => {
+                    self.stamped(stamp);
                     let (slot, ballot) = (proposed.slot, proposed.ballot);
                     self.trace(now, || Event::Proposed { slot, ballot });
                     let meters = &self.shared.meters;
@@ -251,6 +253,7 @@ impl<W: Waiter> Driver<W> {
                     self.history.on_frame(from, frame);
                 }
             }
+            Some(HostFrame::Clock { origin, reading }) => self.on_reading(from, origin, reading),
             Some(HostFrame::AskPoint { origin, sequence }) => {
                 self.on_ask_point(Asker { peer: from, origin, sequence }, now);
             }

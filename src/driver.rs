@@ -28,6 +28,7 @@ use crate::applied::Pages;
 use crate::apply::{Item, SWEEP_INTERVAL};
 use crate::change::Changes;
 use crate::clock::{Alarm, Clock};
+use crate::clock_watch::ClockWatch;
 use crate::dispatch::Carried;
 use crate::divergence::Comparison;
 use crate::error::{ClientError, Rejection, StopReason};
@@ -64,6 +65,7 @@ pub(crate) struct Driver<W> {
     pub(crate) config: Config,
     pub(crate) options: NodeOptions,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clock_watch: ClockWatch,
     pub(crate) random: u64,
     pub(crate) shared: Arc<Shared>,
     pub(crate) transport: Box<dyn Transport>,
@@ -356,15 +358,6 @@ impl<W: Waiter> Driver<W> {
         self.intake.events = events;
     }
 
-    fn note_pulse(&mut self, from: ReplicaId, message: &Message, now: Time) {
-        let interval = self.config.heartbeat_interval;
-        if matches!(message.body, Body::Heartbeat(_))
-            && let Some(delay) = self.pulses.heard(from, interval, now)
-        {
-            self.shared.meters.heartbeat_delay.record_duration(delay);
-        }
-    }
-
     fn on_done(&mut self, now: Time) {
         let mut finished = core::mem::take(&mut self.intake.done);
         for done in finished.drain(..) {
@@ -623,10 +616,10 @@ impl<W: Waiter> Driver<W> {
             return;
         }
         self.timer.published = Some(now);
-        let status = self.replica.status();
+        let (status, clock) = (self.replica.status(), self.check_clocks());
         let (disagreeing, repairing) = (status.disagreeing.clone(), status.repairing);
         let before = self.shared.published(|published| {
-            (published.at, published.room) = (now, self.room);
+            (published.at, published.room, published.clock) = (now, self.room, clock);
             published.core = self.replica.counters();
             published.transport = self.transport.counters();
             published.snapshots = self.snapshots.status();

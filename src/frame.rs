@@ -10,7 +10,7 @@ use core::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use paxos_core::ballot::Ballot;
 use paxos_core::codec;
-use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot};
+use paxos_core::ids::{GroupId, Incarnation, LogClock, ReplicaId, Slot};
 use paxos_core::value::{Batch, Level, Value};
 
 use crate::history::HistoryFrame;
@@ -48,6 +48,17 @@ pub(crate) struct Tunables {
     pub(crate) window_bytes: u64,
     /// After how many slots states are compared.
     pub(crate) digest_slots: u64,
+}
+
+/// A node's clocks at one moment.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Reading {
+    pub(crate) wall: LogClock,
+    /// Its estimate of log time.
+    pub(crate) log: LogClock,
+    /// The highest stamp that it knows in the log, which the estimate runs on from.
+    pub(crate) highest: LogClock,
+    pub(crate) leads: bool,
 }
 
 /// A frame of the host's channel.
@@ -134,6 +145,13 @@ pub(crate) enum HostFrame {
         /// Its tunables.
         tunables: Tunables,
     },
+    /// The sender's clocks.
+    Clock {
+        /// The sender's incarnation.
+        origin: Incarnation,
+        /// What they show.
+        reading: Reading,
+    },
     /// They are certainly not proposed, and never will be by this life.
     Refused {
         /// The life of the receiver.
@@ -160,6 +178,8 @@ pub(crate) enum HostFrame {
 ///                  window in bytes u64 · slots between digests u64; the sequence is the heartbeat interval;
 ///                  both times are nanoseconds
 /// kind 10 History: see docs/format-snapshot.md; the sequence is zero
+/// kind 11 Clock:  log time u64 · highest stamp u64 · leads u8 (0 or 1); the sequence is the wall clock;
+///                  all three are milliseconds since 1970
 /// ```
 pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
     let mut head = BytesMut::with_capacity(64);
@@ -170,6 +190,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
             (9, *origin, nanos(tunables.heartbeat_interval))
         }
         HostFrame::History { origin, .. } => (10, *origin, 0),
+        HostFrame::Clock { origin, reading } => (11, *origin, reading.wall.millis()),
         HostFrame::Forward { origin, sequence, .. } => (1, *origin, *sequence),
         HostFrame::Taken { origin, sequence, .. } => (2, *origin, *sequence),
         HostFrame::Refused { origin, sequence, .. } => (3, *origin, *sequence),
@@ -177,9 +198,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::Point { origin, sequence, .. } => (5, *origin, *sequence),
         HostFrame::NoPoint { origin, sequence } => (6, *origin, *sequence),
     };
-    head.put_u8(VERSION);
-    head.put_u8(kind);
-    head.put_bytes(0, 6);
+    head.put_slice(&[VERSION, kind, 0, 0, 0, 0, 0, 0]);
     head.put_u64_le(group.number());
     head.put_u64_le(origin.bits());
     head.put_u64_le(sequence);
@@ -216,6 +235,11 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::Mark { digest, asks, .. } => {
             head.put_u128_le(digest.0);
             head.put_u8(u8::from(*asks));
+        }
+        HostFrame::Clock { reading, .. } => {
+            head.put_u64_le(reading.log.millis());
+            head.put_u64_le(reading.highest.millis());
+            head.put_u8(u8::from(reading.leads));
         }
         HostFrame::Refused { reason, .. } => head.put_u8(match reason {
             Refusal::NotLeader => 0,
@@ -287,9 +311,15 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
             HostFrame::Tunables { origin, tunables }
         }
         10 if sequence == 0 => HostFrame::History { origin, frame: HistoryFrame::take(rest)? },
+        11 => HostFrame::Clock { origin, reading: reading(sequence, rest)? },
         _ => return None,
     };
     rest.is_empty().then_some(frame)
+}
+
+fn reading(wall: u64, rest: &mut Bytes) -> Option<Reading> {
+    let [wall, log, highest] = [wall, u64_le(rest)?, u64_le(rest)?].map(LogClock::from_millis);
+    Some(Reading { wall, log, highest, leads: flag(rest)? })
 }
 
 /// A tunable of centuries is one of some centuries less.
@@ -320,7 +350,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
     use super::*;
-    use paxos_core::ids::{ClientId, LogClock, RequestNumber};
+    use paxos_core::ids::{ClientId, RequestNumber};
     use paxos_core::value::Command;
 
     fn frames() -> Vec<HostFrame> {
@@ -351,6 +381,9 @@ mod tests {
             let slot = Slot::new(1024);
             let digest = StateDigest(1 << 99);
             frames.push(HostFrame::Mark { origin, slot, digest, asks });
+            let [wall, log, highest] = [1 << 40, u64::MAX, 5].map(LogClock::from_millis);
+            let reading = Reading { wall, log, highest, leads: asks };
+            frames.push(HostFrame::Clock { origin, reading });
             let known = Level { library: 3, machine: 1 << 20 };
             frames.push(HostFrame::Announce { origin, features: 1 << 40 | 1, known, asks });
         }

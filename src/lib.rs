@@ -140,6 +140,7 @@ mod builder;
 mod change;
 mod client;
 mod clock;
+mod clock_watch;
 mod dispatch;
 mod divergence;
 mod driver;
@@ -154,6 +155,7 @@ mod journal;
 mod lanes;
 mod leader_loss;
 mod lockout;
+mod log_time;
 mod machine_checks;
 mod node;
 mod once;
@@ -216,6 +218,7 @@ pub use crate::error::{
     TransferError, TrimLogError, Uncertainty,
 };
 pub use crate::history::HistoryConflict;
+pub use crate::log_time::ClockStatus;
 pub use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 pub use crate::memory::{MemoryFaults, MemoryNetwork, MemoryTransport};
 pub use crate::metrics::{Distribution, Metrics};

@@ -40,7 +40,8 @@ pub struct Batch<C> {
     pub slot: Slot,
     /// The leader's clock: the one clock that a state machine may look at. A batch that a later leader
     /// adopted keeps its own, so it may be lower than that of the batch before: whoever expires by
-    /// it keeps the highest so far in the state.
+    /// it keeps the highest so far in the state. It measures durations, and need not be the date: see
+    /// [`crate::ClockStatus`].
     pub clock: LogClock,
     /// The commands. Never empty.
     pub commands: Vec<C>,

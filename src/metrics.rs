@@ -167,6 +167,12 @@ meters! {
         digests_compared,
         /// Times that a peer's digest was found to differ: it, or this node, went astray.
         digests_differing,
+        /// Gauge: how far log time is ahead of this node's wall clock.
+        log_clock_ahead_seconds,
+        /// Gauge: how far this node's wall clock is from the median of the voters' clocks.
+        clock_skew_seconds,
+        /// Batches not stamped with this leader's wall clock, because it was ahead of the voters'.
+        clock_readings_refused,
         /// Reads of the log.
         loads,
         /// How often the node woke up.

@@ -8,6 +8,10 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use paxos_core::ids::{ReplicaId, Time};
+use paxos_core::message::{Body, Message};
+
+use crate::driver::Driver;
+use crate::waiters::Waiter;
 
 /// When the last heartbeat of each linked peer came.
 #[derive(Debug, Default)]
@@ -29,6 +33,19 @@ impl Pulses {
     /// The link to this peer fell, or is a new one.
     pub(crate) fn forget(&mut self, peer: ReplicaId) {
         self.0.remove(&peer);
+    }
+}
+
+impl<W: Waiter> Driver<W> {
+    /// Measures the delay of a heartbeat, and answers it with a clock reading if one is due.
+    pub(crate) fn note_pulse(&mut self, from: ReplicaId, message: &Message, now: Time) {
+        let interval = self.config.heartbeat_interval;
+        if matches!(message.body, Body::Heartbeat(_))
+            && let Some(delay) = self.pulses.heard(from, interval, now)
+        {
+            self.shared.meters.heartbeat_delay.record_duration(delay);
+            self.send_reading(from, now);
+        }
     }
 }
 

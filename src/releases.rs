@@ -26,8 +26,10 @@ pub(crate) const DIGESTS: u64 = 1;
 pub(crate) const TUNABLES: u64 = 2;
 /// Digests of the committed histories are compared.
 pub(crate) const HISTORY: u64 = 4;
+/// Nodes exchange clock readings.
+pub(crate) const CLOCKS: u64 = 8;
 /// What this release knows of all that is optional between nodes.
-const FEATURES: u64 = DIGESTS | TUNABLES | HISTORY;
+const FEATURES: u64 = DIGESTS | TUNABLES | HISTORY | CLOCKS;
 /// The pause between two questions grows to so many times the first.
 const PAUSE_MAX: u32 = 64;
 
@@ -223,6 +225,7 @@ impl<W: Waiter> Driver<W> {
             self.announce(from, false);
         }
         self.tell_tunables(from, features);
+        self.begin_readings(from);
     }
 }
 

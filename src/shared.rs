@@ -25,6 +25,7 @@ use crate::clock::Clock;
 use crate::divergence::ComparisonStatus;
 use crate::error::{ClientError, MakeSnapshotError, ReconfigureError, StopReason, TransferError};
 use crate::lanes::{Lane, Lanes};
+use crate::log_time::ClockStatus;
 use crate::metrics::{Meters, Metrics};
 use crate::options::NodeOptions;
 use crate::session::Numbering;
@@ -46,6 +47,8 @@ pub struct NodeStatus {
     pub comparison: ComparisonStatus,
     /// Members whose tunables do not go together with this node's, and how.
     pub mismatches: Vec<(ReplicaId, Mismatch)>,
+    /// How its wall clock relates to log time and to the other voters' clocks.
+    pub clock: ClockStatus,
     /// What the log was raised to, as far as it is applied here: see [`crate::Node::raise`].
     pub level: Level,
     /// What this node's release knows.
@@ -114,6 +117,7 @@ pub(crate) struct Published {
     /// What each peer said that it knows.
     pub(crate) levels: Vec<(ReplicaId, Option<Level>)>,
     pub(crate) mismatches: Vec<(ReplicaId, Mismatch)>,
+    pub(crate) clock: ClockStatus,
     pub(crate) membership: Membership,
     /// With those that are still needed, oldest first.
     pub(crate) memberships: Vec<(Option<Slot>, Arc<Membership>)>,
@@ -151,6 +155,7 @@ impl Published {
             comparison: ComparisonStatus::default(),
             levels: replica.peers().iter().map(|peer| (*peer, None)).collect(),
             mismatches: Vec::new(),
+            clock: ClockStatus::default(),
             core: replica.counters(),
             transport,
         }
@@ -417,6 +422,7 @@ impl Shared {
             snapshots: published.snapshots.clone(),
             comparison: published.comparison,
             mismatches: published.mismatches.clone(),
+            clock: published.clock,
             level: self.level(),
             known: self.known,
             stopped: None,

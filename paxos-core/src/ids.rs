@@ -361,7 +361,8 @@ const fn whole_nanos(duration: Duration) -> u64 {
     seconds.saturating_add(duration.subsec_nanos() as u64)
 }
 
-/// The leader's wall clock, in milliseconds since 1970, as written into a batch.
+/// Log time, in milliseconds since 1970: the leader's wall clock as written into a batch. If a wrong
+/// clock once put it ahead, it stays ahead and runs on at the real rate.
 ///
 /// Sessions, time-to-live and leases of applications expire by it and by nothing else. A new batch
 /// never has a lower clock than those before it; one that a later leader adopts keeps its own, so

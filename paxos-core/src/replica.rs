@@ -315,7 +315,8 @@ impl Replica {
         self.hand_out();
     }
 
-    /// Proposes one batch of commands, in the next slot. `clock` is the host's wall clock. Commands
+    /// Proposes one batch of commands, in the next slot. `clock` is the host's wall clock, raised to
+    /// [`Replica::log_clock`] if lower: a host keeps it advancing while the wall clock is behind. Commands
     /// that are handed back were certainly not proposed.
     pub fn propose(
         &mut self,
@@ -333,6 +334,11 @@ impl Replica {
                 Ok(Proposed { slot, ballot })
             }
         }
+    }
+
+    /// The highest clock of any batch that this replica knows. Its next batch gets at least this.
+    pub fn log_clock(&self) -> LogClock {
+        self.clock
     }
 
     /// Asks for a read point: [`Output::ReadsReady`] names one, or [`Output::ReadsLost`] says that

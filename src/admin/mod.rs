@@ -26,9 +26,10 @@ mod wire;
 pub use change::ChangeRequest;
 pub use options::{AdminError, AdminOptions};
 pub use report::{
-    ChangeReport, ConflictReport, DisagreementReport, ExportReport, FlowReport, GovernsReport,
-    JoiningReport, LeadershipReport, LevelReport, MemberReport, MembersReport, QuorumReport,
-    RaiseReport, RepairReport, SnapshotReport, StatusReport, TransferReport, TrimReport,
+    ChangeReport, ClockReport, ConflictReport, DisagreementReport, ExportReport, FlowReport,
+    GovernsReport, JoiningReport, LeadershipReport, LevelReport, MemberReport, MembersReport,
+    QuorumReport, RaiseReport, RepairReport, SnapshotReport, StatusReport, TransferReport,
+    TrimReport,
 };
 pub use rule::{RuleRequest, RuleTextError, WeightRequest};
 pub use serve::AdminServing;

@@ -110,6 +110,9 @@ pub struct StatusReport {
     /// A peer that committed different values than this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_conflict: Option<ConflictReport>,
+    /// Its clock offsets. Absent in the answer of a release that does not measure them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock: Option<ClockReport>,
     /// What is on its way to each peer, as leader.
     pub flows: Vec<FlowReport>,
     /// The level that the log was raised to, as far as it is applied here.
@@ -130,6 +133,20 @@ pub struct ConflictReport {
     /// The lowest slot at which the histories are known to differ.
     #[serde(with = "plain")]
     pub slot: Slot,
+}
+
+/// How a node's wall clock relates to log time and to the other voters' clocks.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ClockReport {
+    /// How far log time is ahead of the wall clock.
+    #[serde(rename = "log_ahead_ms", with = "plain")]
+    pub log_ahead: Duration,
+    /// The wall clock minus the median of the voters' clocks, in milliseconds.
+    #[serde(rename = "skew_ms")]
+    pub skew_millis: i64,
+    /// What is wrong and what to do, if an offset is too large.
+    pub alarm: Option<String>,
 }
 
 /// Slots of which a damaged log lost something.
@@ -455,6 +472,11 @@ impl StatusReport {
             mismatches: differences(&node.mismatches),
             history_conflict: (node.comparison.history)
                 .map(|conflict| ConflictReport { peer: conflict.peer, slot: conflict.slot }),
+            clock: Some(ClockReport {
+                log_ahead: node.clock.log_ahead,
+                skew_millis: node.clock.skew_millis,
+                alarm: node.clock.alarm(),
+            }),
             flows: status.flows.iter().map(FlowReport::of).collect(),
             level: node.level.into(),
             known: node.known.into(),

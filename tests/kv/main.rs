@@ -54,6 +54,8 @@ mod store;
 mod transaction;
 
 mod client;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod clocks;
 mod cluster;
 mod commands;
 mod connection_limit;

@@ -444,7 +444,9 @@ async fn dropping_a_pin_locks_out_only_a_key_that_the_authority_does_not_vouch_f
     hosts[0].up(2).await;
     hosts[1].up(1).await;
     let mut unpinned = members.voters().to_vec();
-    unpinned.iter_mut().for_each(|member| member.keys.clear());
+    for member in &mut unpinned {
+        member.keys.clear();
+    }
     // A pin overrides the authority, so the key of replica 2 would prove replica 1.
     let mut misplaced = unpinned.clone();
     misplaced[0].keys = members.members().map(|member| member.keys[0]).collect();

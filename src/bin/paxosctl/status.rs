@@ -275,6 +275,9 @@ fn of_a_node(report: &StatusReport) -> Vec<String> {
     for odd in &report.mismatches {
         notes.push(format!("! {id} and {} are set otherwise: {}", odd.peer, odd.what));
     }
+    if let Some(alarm) = report.clock.as_ref().and_then(|clock| clock.alarm.as_ref()) {
+        notes.push(format!("! {id}: {alarm}"));
+    }
     for flow in report.flows.iter().filter(|flow| flow.probed) {
         notes.push(format!("! {} does not keep up with {id}, or is not heard", flow.peer));
     }

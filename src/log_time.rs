@@ -1,0 +1,234 @@
+//! Log time: the clock that a leader stamps batches with.
+//!
+//! Log time follows the leader's wall clock and never goes back (V1), so a reading from the future
+//! cannot be taken back. This module keeps such readings out where it can, and keeps log time
+//! running where it could not. Nodes exchange a [`Reading`] about once a second for both purposes.
+//!
+//! # Invariants
+//!
+//! - A stamp is at least the previous one plus the monotonic time since, less [`SLEW`].
+//! - A wall clock more than [`TOLERANCE`] ahead of the voters' median is not stamped.
+//! - Peers' wall clocks only ever lower a stamp.
+//! - Nothing here affects safety: any stamp is valid once the replica has applied V1 to it.
+
+use core::fmt;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use paxos_core::ids::{LogClock, ReplicaId, Time};
+use paxos_core::quorum::VOTERS_MAX;
+
+use crate::frame::Reading;
+
+/// Clocks that differ by no more than this agree. Well above network delay and NTP error.
+const TOLERANCE: Duration = Duration::from_secs(5);
+/// While log time is ahead of the wall clock it runs slow by one part in this many. That exceeds
+/// the error of a quartz clock, so small offsets shrink instead of adding up.
+const SLEW: u32 = 1000;
+
+/// How a node's wall clock relates to log time and to the other voters' clocks.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct ClockStatus {
+    /// How far log time ([`crate::Batch::clock`]) is ahead of this node's wall clock.
+    pub log_ahead: Duration,
+    /// This node's wall clock minus the median of the voters' clocks, in milliseconds.
+    pub skew_millis: i64,
+}
+
+impl ClockStatus {
+    /// What an operator should know, if an offset exceeds five seconds.
+    pub fn alarm(&self) -> Option<String> {
+        if self.is_skewed() {
+            let side = if self.skew_millis > 0 { "ahead of" } else { "behind" };
+            Some(format!(
+                "the wall clock is {} {side} that of other voters: check time synchronization on \
+                 every member",
+                Span(self.skew())
+            ))
+        } else if self.log_ahead > TOLERANCE {
+            Some(format!(
+                "log time is {} ahead of the wall clock: a leader's clock was ahead, or this one \
+                 is behind. Timeouts still expire at the real rate, but Batch::clock is not the \
+                 date; check time synchronization on every member",
+                Span(self.log_ahead)
+            ))
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn is_skewed(&self) -> bool {
+        self.skew() > TOLERANCE
+    }
+
+    pub(crate) fn skew(&self) -> Duration {
+        Duration::from_millis(self.skew_millis.unsigned_abs())
+    }
+}
+
+/// A duration in the largest unit that keeps it readable.
+struct Span(Duration);
+
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.as_secs() {
+            seconds @ 0..600 => write!(f, "{seconds} s"),
+            seconds @ 600..36_000 => write!(f, "{} min", seconds / 60),
+            seconds @ 36_000..864_000 => write!(f, "{} h", seconds / 3600),
+            seconds => write!(f, "{} days", seconds / 86_400),
+        }
+    }
+}
+
+/// The value of some clock at a moment of this node's monotonic clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sample {
+    pub(crate) clock: LogClock,
+    pub(crate) at: Time,
+}
+
+impl Sample {
+    /// What a wall clock that showed this shows at `now`.
+    fn wall_at(self, now: Time) -> LogClock {
+        plus(self.clock, now.since(self.at))
+    }
+
+    /// What log time that showed this shows at `now`.
+    fn log_at(self, now: Time) -> LogClock {
+        let elapsed = now.since(self.at);
+        plus(self.clock, elapsed.saturating_sub(elapsed / SLEW))
+    }
+}
+
+fn plus(clock: LogClock, time: Duration) -> LogClock {
+    let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    LogClock::from_millis(clock.millis().saturating_add(millis))
+}
+
+/// A peer's latest [`Reading`].
+#[derive(Clone, Copy, Debug)]
+struct PeerClocks {
+    wall: Sample,
+    log: Sample,
+    highest: LogClock,
+}
+
+/// The clock for one batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp {
+    pub(crate) clock: LogClock,
+    /// Whether the wall clock was too far ahead of the voters' to be used.
+    pub(crate) wall_refused: bool,
+    /// The anchor from here on. It moves only when the wall clock leads: moving it with every
+    /// batch would drop the fractions of a millisecond between batches.
+    anchor: Sample,
+}
+
+/// One node's estimate of log time.
+#[derive(Debug)]
+pub(crate) struct LogTime {
+    /// The highest stamp that this node knows in the log.
+    highest: LogClock,
+    anchor: Sample,
+    /// Whether the anchor comes from a leader's clock. One taken from the log is only a lower
+    /// bound, since the batch may be old; peers that know the same batch may know its age.
+    anchor_is_live: bool,
+    peers: BTreeMap<ReplicaId, PeerClocks>,
+}
+
+impl LogTime {
+    pub(crate) fn new(highest: LogClock, now: Time) -> Self {
+        let anchor = Sample { clock: highest, at: now };
+        Self { highest, anchor, anchor_is_live: false, peers: BTreeMap::new() }
+    }
+
+    /// Takes note of the highest stamp in the log, however it got there.
+    pub(crate) fn observe(&mut self, highest: LogClock, now: Time) {
+        if highest > self.highest {
+            self.highest = highest;
+            self.anchor = Sample { clock: highest, at: now };
+            self.anchor_is_live = false;
+        }
+    }
+
+    /// Records a peer's reading. `from_leader` is whether this node follows that peer.
+    pub(crate) fn hear(&mut self, peer: ReplicaId, reading: Reading, from_leader: bool, now: Time) {
+        let Reading { wall, log, highest, leads } = reading;
+        let (wall, log) = (Sample { clock: wall, at: now }, Sample { clock: log, at: now });
+        self.peers.insert(peer, PeerClocks { wall, log, highest });
+        // A stamp that this node has not seen may never be chosen.
+        if from_leader && leads && highest == self.highest {
+            (self.anchor, self.anchor_is_live) = (log, true);
+        }
+    }
+
+    /// Drops the readings of the peers for which `keep` is false.
+    pub(crate) fn retain(&mut self, keep: impl Fn(ReplicaId) -> bool) {
+        self.peers.retain(|peer, _| keep(*peer));
+    }
+
+    /// What to tell peers.
+    pub(crate) fn reading(&self, wall: Sample, leads: bool) -> Reading {
+        let log = self.best_anchor(wall.at).log_at(wall.at);
+        Reading { wall: wall.clock, log, highest: self.highest, leads }
+    }
+
+    /// The clock for a new batch. Changes nothing until [`LogTime::proposed`].
+    pub(crate) fn stamp(&self, wall: Sample, votes: impl Fn(ReplicaId) -> bool) -> Stamp {
+        let median = self.median(wall, votes);
+        let wall_refused = wall.clock > plus(median, TOLERANCE);
+        let trusted = if wall_refused { median } else { wall.clock };
+        let anchor = self.best_anchor(wall.at);
+        let running = anchor.log_at(wall.at);
+        if trusted > running {
+            Stamp { clock: trusted, wall_refused, anchor: Sample { clock: trusted, at: wall.at } }
+        } else {
+            Stamp { clock: running, wall_refused, anchor }
+        }
+    }
+
+    /// A batch with this stamp was proposed.
+    pub(crate) fn proposed(&mut self, stamp: Stamp) {
+        self.highest = self.highest.max(stamp.clock);
+        (self.anchor, self.anchor_is_live) = (stamp.anchor, true);
+    }
+
+    pub(crate) fn status(&self, wall: Sample, votes: impl Fn(ReplicaId) -> bool) -> ClockStatus {
+        let (own, median) = (wall.clock.millis(), self.median(wall, votes).millis());
+        let log = self.best_anchor(wall.at).log_at(wall.at).millis();
+        let skew = i64::try_from(own.abs_diff(median)).unwrap_or(i64::MAX);
+        ClockStatus {
+            log_ahead: Duration::from_millis(log.saturating_sub(own)),
+            skew_millis: if own < median { -skew } else { skew },
+        }
+    }
+
+    fn best_anchor(&self, now: Time) -> Sample {
+        if self.anchor_is_live {
+            return self.anchor;
+        }
+        let peers = self.peers.values().filter(|peer| peer.highest == self.highest);
+        let best = peers.map(|peer| peer.log).chain([self.anchor]);
+        best.max_by_key(|sample| sample.log_at(now)).unwrap_or(self.anchor)
+    }
+
+    /// The median of this node's wall clock and those of the voters that sent one. Of two middle
+    /// values it takes the lower: a late stamp can be made up for, an early one cannot.
+    fn median(&self, wall: Sample, votes: impl Fn(ReplicaId) -> bool) -> LogClock {
+        let peers = self.peers.iter().filter(|(peer, _)| votes(**peer));
+        let clocks = peers.map(|(_, peer)| peer.wall.wall_at(wall.at)).chain([wall.clock]);
+        // No allocation: this runs for every batch.
+        let mut sorted = [LogClock::default(); VOTERS_MAX + 1];
+        let mut count = 0;
+        for (place, clock) in sorted.iter_mut().zip(clocks) {
+            *place = clock;
+            count += 1;
+        }
+        sorted[..count].sort_unstable();
+        sorted[(count - 1) / 2]
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -326,7 +326,8 @@ fn fill(
     let zeros = vec![0; PIECE.min(size as usize)];
     let mut offset = 0;
     while offset < size {
-        if closing.load(Ordering::Relaxed) {
+        // A spare of a single piece is always finished.
+        if offset > 0 && closing.load(Ordering::Relaxed) {
             return Err(io::Error::other("the log is closing"));
         }
         let piece = zeros.len().min((size - offset) as usize);

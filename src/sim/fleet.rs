@@ -289,7 +289,6 @@ where
             drawn.session_ttl = rng.duration(Duration::from_millis(40), Duration::from_millis(200));
         }
         let node_options = if usual { NodeOptions::default() } else { drawn };
-        let codec = Arc::clone(&setting.codec);
         // With few clients nothing ever waits for another; with many, queues and windows fill.
         let count = setting.limits.clients.max(1) * *rng.pick(&[1, 1, 2, 4, 8]);
         let pause_max = *rng.pick(&[10, 50, 250]);
@@ -314,7 +313,7 @@ where
         );
         Self {
             common: Common {
-                codec,
+                codec: Arc::clone(&setting.codec),
                 options: node_options,
                 sessions,
                 ledger: Arc::new(ledger),

@@ -12,8 +12,8 @@ use crate::durable::Write;
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot};
 use crate::port::{Recovered, StorageError};
 use crate::quorum::VoterSet;
-use crate::sim::chronicle::Chronicle;
-use crate::sim::disk::Harm;
+use crate::sim::check::sorted_map::Chronicle;
+use crate::sim::env::disk::Harm;
 use crate::value::Value;
 
 /// What a disk proved, beside the promise and the committed prefix, and has to give back.

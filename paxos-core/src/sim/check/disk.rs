@@ -8,7 +8,7 @@ use crate::ballot::Ballot;
 use crate::durable::{Write, WriteBatch, WriteSequence};
 use crate::ids::{ReplicaId, Slot};
 use crate::port::Recovered;
-use crate::sim::disk::Harm;
+use crate::sim::env::disk::Harm;
 use crate::value::Value;
 
 /// The promise that a write makes or implies.

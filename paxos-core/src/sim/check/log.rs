@@ -5,7 +5,7 @@ use core::hash::{Hash, Hasher};
 use super::{Check, Invariant};
 use crate::ids::{ClientId, ReplicaId, RequestNumber, Slot};
 use crate::output::{Glance, Proposed, Status};
-use crate::sim::rng::mix;
+use crate::sim::env::rng::mix;
 use crate::value::{Command, Value};
 
 /// Twice as many messages as a replica lets wait for its disk before it leaves repetitions

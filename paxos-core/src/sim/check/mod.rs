@@ -8,13 +8,15 @@
 mod damage;
 mod disk;
 mod grant;
-mod lives;
+mod incarnations;
 mod log;
 mod members;
+pub(super) mod observe;
 mod read;
 mod round;
 mod sent;
 mod snapshot;
+pub(super) mod sorted_map;
 mod violation;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,18 +24,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub(super) use read::ReadKind;
+pub(crate) use read::ReadKind;
 pub use violation::{Invariant, Violation};
 
 use self::damage::Held;
 use self::grant::Grants;
-use super::chronicle::Chronicle;
+use self::sorted_map::Chronicle;
 use crate::ballot::Ballot;
 use crate::durable::{Write, WriteSequence};
 use crate::ids::{ClientId, Epoch, Incarnation, LogClock, ReplicaId, RequestNumber, Slot};
 use crate::membership::Membership;
 use crate::quorum::VoterSet;
-use crate::sim::disk::Harm;
+use crate::sim::env::disk::Harm;
 use crate::snapshot::SnapshotMeta;
 use crate::value::Value;
 
@@ -243,7 +245,7 @@ impl Check {
     }
 
     /// The highest slot with a vote on a replica's disk.
-    pub(super) fn durable_vote(&self, id: ReplicaId) -> Slot {
+    pub(crate) fn durable_vote(&self, id: ReplicaId) -> Slot {
         self.replicas[usize::from(id.number()) - 1].durable_vote
     }
 

@@ -3,7 +3,7 @@
 use super::{Check, Invariant};
 use crate::ids::{LogClock, ReplicaId, Slot};
 use crate::port::Recovered;
-use crate::sim::disk::Harm;
+use crate::sim::env::disk::Harm;
 use crate::snapshot::SnapshotMeta;
 
 /// The slot of the newest snapshot that was given back.

@@ -10,7 +10,7 @@ use super::Replica;
 use super::event::{Acceptor, Ballot, Entry, Life, Report, Value};
 use super::quorums::{Quorums, Set};
 use super::verdict::Rule;
-use crate::sim::chronicle::Chronicle;
+use crate::sim::check::sorted_map::Chronicle;
 
 /// One attempt to lead.
 #[derive(Clone, Debug)]

@@ -37,7 +37,7 @@ pub use proposer::Justification;
 pub use quorums::Quorums;
 pub use verdict::{Invariant, Rule, Verdict};
 
-use super::chronicle::Chronicle;
+use crate::sim::check::sorted_map::Chronicle;
 use campaign::{Campaign, Page};
 use members::Roll;
 use verdict::{Broken, Judged, require};

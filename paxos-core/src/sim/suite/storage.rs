@@ -14,8 +14,8 @@
 //! ```
 
 mod cases;
+mod harness;
 mod images;
-mod life;
 mod memory;
 #[cfg(test)]
 mod tests;

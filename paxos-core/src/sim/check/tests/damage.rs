@@ -4,7 +4,7 @@ use std::io;
 
 use super::*;
 use crate::port::StorageError;
-use crate::sim::disk::Harm;
+use crate::sim::env::disk::Harm;
 
 fn io_error() -> StorageError {
     StorageError::Io { what: "cannot write".to_owned(), source: io::Error::other("injected") }

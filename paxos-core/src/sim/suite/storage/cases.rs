@@ -3,7 +3,7 @@
 //! Owns: what is done to a storage, and what is said of it where it does something else.
 
 use super::Checked;
-use super::life::{
+use super::harness::{
     Life, Made, ballot, difference, expected, expected_load, history, range, value, vote,
 };
 use crate::durable::Write;

@@ -3,7 +3,7 @@
 //! Owns: [`snapshots`]. A storage that keeps none is not checked.
 
 use super::Checked;
-use super::life::{GROUP, Life, Made, format};
+use super::harness::{GROUP, Life, Made, format};
 use crate::ids::{LogClock, Slot};
 use crate::port::{SnapshotStore, StorageError};
 use crate::snapshot::{Governs, ImageHasher, SnapshotMeta};

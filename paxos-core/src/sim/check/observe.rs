@@ -1,0 +1,719 @@
+//! Tells the refinement monitor what happens in a cluster, in the monitor's words.
+//!
+//! Owns: [`Observer`]: the translation, and the writes of each replica that its disk has not
+//! attested yet. It is told the same events as [`crate::sim::Check`], by the same hooks, and shares
+//! nothing else with it, so that each of the two can be wrong alone.
+//! Invariant: what a replica became (leader, further committed) is told before what it did next.
+
+use core::hash::Hash;
+use std::collections::{BTreeSet, VecDeque};
+
+use crate::ballot::Ballot as CoreBallot;
+use crate::durable::{Write, WriteBatch, WriteSequence};
+use crate::ids::{Incarnation, ReplicaId, Slot};
+use crate::membership::Membership;
+use crate::message::{self, Body, SlotState};
+use crate::port;
+use crate::quorum::{QuorumRule, VoterSet};
+use crate::sim::monitor::{
+    self, Acceptor, Ballot, Entry, Event, Kind, Life, Message, Monitor, Quorums, Recovered, Report,
+    Value, Verdict,
+};
+use crate::snapshot::{Governs, SnapshotMeta};
+use crate::trace::Digest;
+use crate::value::{Command, Value as CoreValue};
+
+/// The monitor, and what is needed to speak to it.
+#[derive(Debug)]
+pub(crate) struct Observer {
+    monitor: Monitor,
+    verdict: Option<Verdict>,
+    places: Vec<Place>,
+    saw_replacement: bool,
+    /// Whose disks ever called a slot lost.
+    damaged: BTreeSet<ReplicaId>,
+    /// Batches of hosts.
+    witnessed: BTreeSet<u128>,
+    /// Memberships that were described.
+    described: BTreeSet<u128>,
+    values: Vec<Value>,
+    entries: Vec<Entry>,
+}
+
+/// The rule in the monitor's words.
+fn quorums_of(membership: &Membership) -> Option<Quorums> {
+    // Places are in rising order of ids.
+    let voters: Vec<u8> = membership.voters().iter().map(|voter| acceptor(voter.id).0).collect();
+    let bits = |places: &VoterSet| places.iter().map(|place| 1 << voters[place]).sum();
+    let all = bits(&membership.all_voters());
+    let weighted = |weight: &dyn Fn(usize) -> u16, prepare, accept| {
+        let mut weights = vec![0; usize::from(voters.last().copied().unwrap_or_default()) + 1];
+        for (place, voter) in voters.iter().enumerate() {
+            weights[usize::from(*voter)] = u64::from(weight(place));
+        }
+        Quorums::weighted(weights, prepare, accept)
+    };
+    match membership.quorums().rule() {
+        QuorumRule::Majority => Quorums::majority(all),
+        QuorumRule::Counts { prepare, accept } => {
+            weighted(&|_| 1, u64::from(*prepare), u64::from(*accept))
+        }
+        QuorumRule::Weights { weights, prepare, accept } => {
+            weighted(&|place| weights[place], u64::from(*prepare), u64::from(*accept))
+        }
+        QuorumRule::Sets { prepare, accept } => {
+            let bits = |sets: &[VoterSet]| sets.iter().map(bits).collect();
+            Quorums::listed(all, bits(prepare), bits(accept))
+        }
+    }
+}
+
+/// A membership in the monitor's words.
+fn membership_of(membership: &Membership) -> monitor::Membership {
+    let observers = membership.observers().iter().map(|member| 1 << acceptor(member.id).0).sum();
+    monitor::Membership {
+        digest: print_of(membership),
+        epoch: u64::from(membership.epoch().number()),
+        quorums: quorums_of(membership).expect("a membership has quorums that intersect"),
+        observers,
+        window: u64::from(membership.window()),
+    }
+}
+
+/// Tells two memberships apart.
+fn print_of(membership: &Membership) -> u128 {
+    let mut digest = Digest::new();
+    membership.hash(&mut digest);
+    digest.value()
+}
+
+/// What was told of one replica.
+#[derive(Debug, Default)]
+struct Place {
+    /// Facts that are on the way to the disk.
+    pending: VecDeque<(WriteSequence, Event<'static>)>,
+    committed: u64,
+    reign: Option<CoreBallot>,
+}
+
+impl Observer {
+    /// Replicas are numbered from 1, and the first membership is this one.
+    pub(crate) fn new(membership: &Membership, places: usize) -> Self {
+        Self {
+            monitor: Monitor::new(membership_of(membership)),
+            verdict: None,
+            places: (0..places).map(|_| Place::default()).collect(),
+            saw_replacement: false,
+            damaged: BTreeSet::new(),
+            witnessed: BTreeSet::new(),
+            described: BTreeSet::new(),
+            values: Vec::new(),
+            entries: Vec::new(),
+        }
+    }
+
+    /// The first step that the protocol does not allow.
+    pub(crate) fn verdict(&self) -> Option<&Verdict> {
+        self.verdict.as_ref()
+    }
+
+    /// Every slot up to this one is chosen, as the monitor sees it.
+    pub(crate) fn chosen_prefix(&self) -> Slot {
+        Slot::new(self.monitor.chosen_prefix())
+    }
+
+    /// Whether a directory was ever put in the place of another.
+    pub(crate) fn saw_replacement(&self) -> bool {
+        self.saw_replacement
+    }
+
+    fn place(&mut self, id: ReplicaId) -> &mut Place {
+        &mut self.places[usize::from(id.number()) - 1]
+    }
+
+    fn tell(&mut self, event: &Event<'_>) {
+        tell(&mut self.monitor, &mut self.verdict, event);
+    }
+
+    /// A batch of these commands may be proposed.
+    pub(crate) fn submitted(&mut self, commands: &[Command]) {
+        self.tell(&Event::Submitted { batch: digest_of(commands) });
+    }
+
+    /// A host proposes a batch of commands that clients asked for. As a host makes its batches
+    /// itself, one that is seen first is taken to have been submitted once.
+    pub(crate) fn witnessed(&mut self, commands: &[Command]) {
+        if self.witnessed.insert(digest_of(commands)) {
+            self.submitted(commands);
+        }
+    }
+
+    /// Says what a value means that is seen for the first time.
+    fn describe(&mut self, value: &CoreValue) {
+        if let CoreValue::Membership(membership) = value
+            && self.described.insert(print_of(membership))
+        {
+            self.tell(&Event::Described { membership: &membership_of(membership) });
+        }
+    }
+
+    /// Another directory was put in the place of a replica's.
+    pub(crate) fn replaced(&mut self, id: ReplicaId) {
+        self.saw_replacement = true;
+        self.tell(&Event::Replaced { at: acceptor(id) });
+    }
+
+    /// What a replica is, before anybody sees what it did because of that.
+    pub(crate) fn became(&mut self, id: ReplicaId, reign: Option<CoreBallot>, committed: Slot) {
+        if let Some(ballot) = reign {
+            self.reigns(id, ballot);
+        }
+        let through = committed.number();
+        if std::mem::replace(&mut self.place(id).committed, through) != through {
+            self.tell(&Event::Committed { at: acceptor(id), through });
+        }
+    }
+
+    fn reigns(&mut self, id: ReplicaId, reign: CoreBallot) {
+        if self.place(id).reign.replace(reign) != Some(reign) {
+            self.tell(&Event::BecameLeader { at: acceptor(id), ballot: ballot(reign) });
+        }
+    }
+
+    /// What a leader votes for is what it proposes.
+    pub(crate) fn proposes(&mut self, id: ReplicaId, batch: &WriteBatch) {
+        for write in batch.writes() {
+            if let Write::Accepted { slot, ballot: voted, value: what } = write
+                && voted.leader() == id
+            {
+                let (slot, value, ballot) = (slot.number(), value(what), ballot(*voted));
+                self.describe(what);
+                self.reigns(id, *voted);
+                self.tell(&Event::Proposed { ballot, slot, value });
+            }
+        }
+    }
+
+    /// A replica handed out a batch of writes.
+    pub(crate) fn handed_out(&mut self, id: ReplicaId, batch: &WriteBatch) {
+        let at = acceptor(id);
+        self.proposes(id, batch);
+        for write in batch.writes() {
+            let fact = match write {
+                Write::Promised(promised) => {
+                    Event::PromiseDurable { at, ballot: ballot(*promised) }
+                }
+                Write::Accepted { slot, ballot: voted, value: what } => {
+                    let (slot, value, ballot) = (slot.number(), value(what), ballot(*voted));
+                    Event::VoteDurable { at, slot, ballot, value }
+                }
+                Write::Chosen { slot, value: chosen } => {
+                    Event::ChosenDurable { at, slot: slot.number(), value: value(chosen) }
+                }
+                Write::Committed(slot) => Event::PrefixDurable { at, committed: slot.number() },
+                Write::Peer { peer, incarnation } => {
+                    Event::LifeDurable { at, peer: acceptor(*peer), life: life(*incarnation) }
+                }
+                Write::Trimmed(slot) => {
+                    let through = slot.number();
+                    self.tell(&Event::Trimmed { at, through });
+                    Event::TrimDurable { at, through }
+                }
+                Write::Governs { from, membership } => {
+                    let membership = print_of(membership);
+                    Event::GovernsDurable { at, from: from.number(), membership }
+                }
+                Write::Refused { .. } => continue,
+            };
+            self.place(id).pending.push_back((batch.sequence(), fact));
+        }
+    }
+
+    /// A replica's disk attested every batch up to this one.
+    pub(crate) fn attested(&mut self, id: ReplicaId, through: WriteSequence) {
+        let pending = &mut self.places[usize::from(id.number()) - 1].pending;
+        while let Some((sequence, fact)) = pending.front()
+            && *sequence <= through
+        {
+            tell(&mut self.monitor, &mut self.verdict, fact);
+            pending.pop_front();
+        }
+    }
+
+    /// A replica's process ended.
+    pub(crate) fn stopped(&mut self, id: ReplicaId) {
+        let place = self.place(id);
+        // A proof that came with others may be told after the power failed.
+        *place = Place { pending: core::mem::take(&mut place.pending), ..Place::default() };
+        self.tell(&Event::Stopped { at: acceptor(id) });
+    }
+
+    /// A replica starts, from what its storage gave back.
+    pub(crate) fn started(&mut self, id: ReplicaId, recovered: &port::Recovered, applied: Slot) {
+        let at = acceptor(id);
+        let entry = |vote: &port::RecoveredVote| {
+            let (ballot, value) = (ballot(vote.ballot), value(&vote.value));
+            Entry { slot: vote.slot.number(), report: Report::Accepted { ballot, value } }
+        };
+        let mut entries: Vec<Entry> = recovered.votes.iter().map(entry).collect();
+        let snapshot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
+        let held = applied.max(snapshot);
+        // What is applied needs no vote, and yet a log tells of each one above its recorded prefix.
+        let told = held.min(recovered.committed);
+        let needed = recovered.lost.iter().filter(|slot| **slot > told);
+        let missing = needed.clone().next().filter(|slot| **slot <= recovered.committed);
+        let missing = missing.map(|slot| slot.number() - 1);
+        entries.extend(needed.map(|slot| {
+            let up_to = recovered.promised.map_or(Ballot { round: 0, leader: at }, ballot);
+            Entry { slot: slot.number(), report: Report::Unknown { up_to } }
+        }));
+        if !recovered.lost.is_empty() {
+            self.damaged.insert(id);
+        }
+        if self.damaged.contains(&id) {
+            // The vote beside a chosen value may be lost alone.
+            let voted = |at: Slot| recovered.votes.iter().any(|vote| vote.slot == at);
+            let alone = recovered.chosen.iter().filter(|(slot, _)| !voted(*slot));
+            entries.extend(alone.map(|(slot, chosen)| Entry {
+                slot: slot.number(),
+                report: Report::Chosen(value(chosen)),
+            }));
+        }
+        entries.sort_unstable_by_key(|entry| entry.slot);
+        let lives = recovered.peers.iter().map(|(peer, of)| (acceptor(*peer), life(*of)));
+        let lives: Vec<(Acceptor, Life)> = lives.collect();
+        let committed = recovered.committed.number();
+        if let Some(meta) = &recovered.snapshot {
+            // One may have survived whose end was never told.
+            self.kept(id, meta);
+        }
+        self.tell(&Event::Started {
+            at,
+            life: life(recovered.incarnation),
+            recovered: Recovered {
+                promised: recovered.promised.map(ballot),
+                committed,
+                entries: &entries,
+                lives: &lives,
+                applied: applied.number(),
+                snapshot: recovered.snapshot.as_ref().map_or(0, |meta| meta.slot.number()),
+                trimmed: recovered.trimmed.number(),
+                epoch: u64::from(recovered.format.membership.epoch().number()),
+            },
+        });
+        for Governs { from, membership } in &recovered.governs {
+            let (from, membership) = (from.number(), print_of(membership));
+            self.tell(&Event::GovernsDurable { at, from, membership });
+        }
+        for (slot, chosen) in &recovered.chosen {
+            self.tell(&Event::ChosenDurable { at, slot: slot.number(), value: value(chosen) });
+        }
+        let place = self.place(id);
+        place.committed = missing.unwrap_or(committed.max(applied.number()));
+        place.pending.clear();
+    }
+
+    /// A snapshot is durable.
+    pub(crate) fn kept(&mut self, id: ReplicaId, meta: &SnapshotMeta) {
+        let governs = meta.governs.iter().map(|of| (of.from.number(), print_of(&of.membership)));
+        let governs: Vec<(u64, u128)> = governs.collect();
+        let snapshot = monitor::Snapshot {
+            slot: meta.slot.number(),
+            image: meta.digest.0,
+            clock: meta.clock.millis(),
+            governs: &governs,
+        };
+        self.tell(&Event::SnapshotDurable { at: acceptor(id), snapshot });
+    }
+
+    /// A replica lacks what peers have trimmed, and asks one of them for a snapshot.
+    pub(crate) fn wants(&mut self, id: ReplicaId, from: ReplicaId) {
+        self.tell(&Event::SnapshotWanted { at: acceptor(id), from: acceptor(from) });
+    }
+
+    /// A replica and its state machine jumped to a snapshot.
+    pub(crate) fn installed(&mut self, id: ReplicaId, slot: Slot) {
+        self.place(id).committed = slot.number();
+        self.tell(&Event::Installed { at: acceptor(id), slot: slot.number() });
+    }
+
+    /// A value was handed to a state machine.
+    pub(crate) fn applied(&mut self, id: ReplicaId, slot: Slot, what: &CoreValue) {
+        let (slot, value) = (slot.number(), value(what));
+        self.tell(&Event::Applied { at: acceptor(id), slot, value, state: None });
+    }
+
+    /// A message left; to every peer if `to` is `None`.
+    pub(crate) fn left(
+        &mut self,
+        from: ReplicaId,
+        to: Option<ReplicaId>,
+        message: &message::Message,
+    ) {
+        match &message.body {
+            Body::Accept(accept) => self.reigns(from, accept.ballot),
+            Body::Commit(commit) => self.reigns(from, commit.ballot),
+            Body::Transfer(transfer) => self.reigns(from, transfer.ballot),
+            Body::Heartbeat(heartbeat) => {
+                if let Some(own) = heartbeat.leader.filter(|leader| leader.leader() == from) {
+                    self.reigns(from, own);
+                }
+            }
+            Body::Prepare(_)
+            | Body::Promise(_)
+            | Body::Accepted(_)
+            | Body::Reject(_)
+            | Body::Fetch(_)
+            | Body::Fetched(_)
+            | Body::Refused(_)
+            | Body::Removed(_)
+            | Body::Confirm(_)
+            | Body::Confirmed(_)
+            | Body::Survey(_)
+            | Body::Surveyed(_) => {}
+        }
+        self.with_message(message, |message, life| Event::Left {
+            from: acceptor(from),
+            life,
+            to: to.map(acceptor),
+            message,
+        });
+    }
+
+    /// A message is handed to its receiver.
+    pub(crate) fn delivered(&mut self, from: ReplicaId, to: ReplicaId, message: &message::Message) {
+        self.with_message(message, |message, life| Event::Delivered {
+            from: acceptor(from),
+            life,
+            to: acceptor(to),
+            message,
+        });
+    }
+
+    fn with_message(
+        &mut self,
+        message: &message::Message,
+        event: impl for<'a> FnOnce(Message<'a>, Life) -> Event<'a>,
+    ) {
+        let life = life(message.origin.incarnation);
+        let (mut values, mut entries): (&[Value], &[Entry]) = (&[], &[]);
+        match &message.body {
+            Body::Accept(accept) => {
+                accept.values.iter().for_each(|value| self.describe(value));
+                values = refill(&mut self.values, accept.values.iter().map(value));
+            }
+            Body::Fetched(fetched) => {
+                values = refill(&mut self.values, fetched.values.iter().map(value));
+            }
+            Body::Promise(promise) => {
+                entries = refill(&mut self.entries, promise.entries.iter().map(entry));
+            }
+            Body::Prepare(_)
+            | Body::Accepted(_)
+            | Body::Reject(_)
+            | Body::Commit(_)
+            | Body::Heartbeat(_)
+            | Body::Fetch(_)
+            | Body::Refused(_)
+            | Body::Confirm(_)
+            | Body::Confirmed(_)
+            | Body::Transfer(_)
+            | Body::Removed(_)
+            | Body::Survey(_)
+            | Body::Surveyed(_) => {}
+        }
+        let event = event(said(&message.body, values, entries), life);
+        tell(&mut self.monitor, &mut self.verdict, &event);
+    }
+}
+
+/// The first verdict is kept.
+fn tell(monitor: &mut Monitor, verdict: &mut Option<Verdict>, event: &Event<'_>) {
+    if verdict.is_none()
+        && let Err(first) = monitor.observe(event)
+    {
+        *verdict = Some(first);
+    }
+}
+
+fn refill<T>(buffer: &mut Vec<T>, items: impl Iterator<Item = T>) -> &[T] {
+    buffer.clear();
+    buffer.extend(items);
+    buffer
+}
+
+fn said<'a>(body: &Body, values: &'a [Value], entries: &'a [Entry]) -> Message<'a> {
+    match body {
+        Body::Prepare(m) => Message::Prepare { ballot: ballot(m.ballot), from: m.from.number() },
+        Body::Promise(m) => Message::Promise {
+            ballot: ballot(m.ballot),
+            committed: m.committed.number(),
+            from: m.from.number(),
+            through: (m.through != Slot::MAX).then(|| m.through.number()),
+            entries,
+        },
+        Body::Accept(m) => Message::Accept {
+            ballot: ballot(m.ballot),
+            committed: m.committed.number(),
+            first: m.first.number(),
+            values,
+        },
+        Body::Accepted(m) => Message::Accepted {
+            ballot: ballot(m.ballot),
+            first: m.first.number(),
+            last: m.last.number(),
+        },
+        Body::Reject(m) => {
+            Message::Reject { refused: ballot(m.refused), promised: ballot(m.promised) }
+        }
+        Body::Commit(m) => {
+            Message::Commit { ballot: ballot(m.ballot), committed: m.committed.number() }
+        }
+        Body::Heartbeat(m) => {
+            let (committed, held) = (m.committed.number(), m.held.number());
+            Message::Heartbeat { committed, leader: m.leader.map(ballot), held }
+        }
+        Body::Fetch(_) => Message::Fetch,
+        Body::Fetched(m) => Message::Fetched {
+            first: m.first.number(),
+            values,
+            committed: m.committed.number(),
+            trimmed: m.trimmed.number(),
+        },
+        Body::Refused(m) => {
+            Message::Refused { refused: life(m.refused), remembered: life(m.remembered) }
+        }
+        Body::Confirm(m) => Message::Confirm { ballot: ballot(m.ballot) },
+        Body::Confirmed(m) => Message::Confirmed { ballot: ballot(m.ballot) },
+        Body::Removed(m) => {
+            Message::Removed { epoch: u64::from(m.epoch.number()), from: m.from.number() }
+        }
+        Body::Transfer(m) => {
+            Message::Transfer { ballot: ballot(m.ballot), committed: m.committed.number() }
+        }
+        Body::Survey(_) => Message::Survey,
+        Body::Surveyed(m) => {
+            Message::Surveyed { committed: m.committed.number(), highest: m.highest.number() }
+        }
+    }
+}
+
+fn entry(entry: &message::PromiseEntry) -> Entry {
+    let report = match &entry.state {
+        SlotState::Accepted(at, what) => {
+            Report::Accepted { ballot: ballot(*at), value: value(what) }
+        }
+        SlotState::Chosen(what) => Report::Chosen(value(what)),
+        SlotState::Unknown(up_to) => Report::Unknown { up_to: ballot(*up_to) },
+    };
+    Entry { slot: entry.slot.number(), report }
+}
+
+fn acceptor(id: ReplicaId) -> Acceptor {
+    Acceptor(u8::try_from(id.number() - 1).expect("a simulated cluster has few replicas"))
+}
+
+fn ballot(ballot: CoreBallot) -> Ballot {
+    Ballot { round: ballot.round(), leader: acceptor(ballot.leader()) }
+}
+
+fn life(incarnation: Incarnation) -> Life {
+    let nonce = incarnation.nonce();
+    let (directory, start) = (u64::from(nonce >> 16), u64::from(nonce & 0xffff));
+    Life { directory, boot: u64::from(incarnation.boot()), start }
+}
+
+fn value(value: &CoreValue) -> Value {
+    match value {
+        CoreValue::Noop => Value { digest: 0, kind: Kind::Noop },
+        CoreValue::Membership(membership) => {
+            Value { digest: print_of(membership), kind: Kind::Membership }
+        }
+        CoreValue::Batch(batch) => {
+            let clock = batch.clock().millis();
+            Value { digest: batch.digest(digest_of), kind: Kind::Batch { clock } }
+        }
+    }
+}
+
+/// Tells the commands of two batches apart.
+fn digest_of(commands: &[Command]) -> u128 {
+    let mut digest = Digest::new();
+    commands.hash(&mut digest);
+    digest.value()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+    use super::*;
+    use crate::ids::{ClusterId, Epoch, GroupId};
+    use crate::message::{Accept, Origin, Prepare, Promise};
+    use crate::port::Format;
+    use crate::sim::monitor::Rule;
+
+    const LEADER: ReplicaId = ReplicaId::new(1);
+    const OTHER: ReplicaId = ReplicaId::new(2);
+    const BALLOT: CoreBallot = CoreBallot::new(1, LEADER);
+
+    fn life_of(id: ReplicaId) -> Incarnation {
+        Incarnation::first(u32::from(id.number()) << 16)
+    }
+
+    fn origin(replica: ReplicaId) -> Origin {
+        Origin {
+            cluster: ClusterId::new(1),
+            group: GroupId::new(1),
+            epoch: Epoch::FIRST,
+            membership: crate::agreement::MembershipDigest::default(),
+            replica,
+            incarnation: life_of(replica),
+        }
+    }
+
+    fn says(replica: ReplicaId, body: impl Into<Body>) -> message::Message {
+        message::Message { origin: origin(replica), body: body.into() }
+    }
+
+    /// What a replica finds in a directory that was just formatted, but for its peers' lives.
+    fn formatted(id: ReplicaId, life: Incarnation) -> port::Recovered {
+        let ids = [1, 2, 3].map(ReplicaId::new);
+        let format = Format {
+            cluster: ClusterId::new(1),
+            group: GroupId::new(1),
+            replica: id,
+            membership: Membership::voters_only(ids).unwrap(),
+        };
+        let mut recovered = port::Recovered::formatted(format, life);
+        recovered.peers = ids.iter().map(|peer| (*peer, life_of(*peer))).collect();
+        recovered
+    }
+
+    /// Three replicas run, and remember each other.
+    fn started() -> Observer {
+        let ids = [1, 2, 3].map(ReplicaId::new);
+        let mut observer = Observer::new(&Membership::voters_only(ids).unwrap(), 3);
+        for id in ids {
+            observer.started(id, &formatted(id, life_of(id)), Slot::ZERO);
+        }
+        observer
+    }
+
+    /// A replica writes its promise; the proof comes later or never.
+    fn writes_promise(observer: &mut Observer, id: ReplicaId) -> WriteSequence {
+        let sequence = WriteSequence::default().next();
+        let batch = WriteBatch::new(origin(id), sequence, vec![Write::Promised(BALLOT)]);
+        observer.handed_out(id, &batch);
+        sequence
+    }
+
+    fn campaign(proved: bool) -> Observer {
+        let mut observer = started();
+        let sequence = writes_promise(&mut observer, LEADER);
+        observer.attested(LEADER, sequence);
+        let prepare = says(LEADER, Prepare { ballot: BALLOT, from: Slot::FIRST });
+        observer.left(LEADER, None, &prepare);
+        observer.delivered(LEADER, OTHER, &prepare);
+        let sequence = writes_promise(&mut observer, OTHER);
+        if proved {
+            observer.attested(OTHER, sequence);
+        }
+        let promise = Promise {
+            ballot: BALLOT,
+            committed: Slot::ZERO,
+            from: Slot::FIRST,
+            through: Slot::MAX,
+            entries: Vec::new(),
+        };
+        let promise = says(OTHER, promise);
+        observer.left(OTHER, Some(LEADER), &promise);
+        observer.delivered(OTHER, LEADER, &promise);
+        observer.became(LEADER, Some(BALLOT), Slot::ZERO);
+        observer
+    }
+
+    #[test]
+    fn what_is_attested_is_told_to_the_monitor_and_what_is_not_is_missed() {
+        assert_eq!(campaign(true).verdict(), None);
+        let verdict = campaign(false).verdict().cloned().unwrap();
+        assert_eq!(verdict.rule, Rule::D1, "{verdict}");
+    }
+
+    #[test]
+    fn what_was_on_its_way_to_the_disk_is_forgotten_in_a_crash() {
+        let mut observer = started();
+        let _unproved = writes_promise(&mut observer, LEADER);
+        observer.stopped(LEADER);
+        let recovered = |observer: &mut Observer, promised| {
+            let mut recovered = formatted(LEADER, life_of(LEADER).following(0));
+            recovered.promised = promised;
+            observer.started(LEADER, &recovered, Slot::ZERO);
+        };
+        recovered(&mut observer, None);
+        assert_eq!(observer.verdict(), None);
+        // What was attested must come back, even if the proof was the last thing that happened.
+        let mut observer = started();
+        let sequence = writes_promise(&mut observer, LEADER);
+        observer.stopped(LEADER);
+        observer.attested(LEADER, sequence);
+        recovered(&mut observer, None);
+        assert_eq!(observer.verdict().map(|verdict| verdict.rule), Some(Rule::A1));
+    }
+
+    /// Where the state machine is durable, a slot may be applied before it is on record as committed. A replica
+    /// that lost its vote in such a slot called it lost, and the observer kept that from the monitor, which then
+    /// missed the vote (seed 701097 at depth log).
+    #[test]
+    fn x1_a_vote_that_is_lost_in_an_applied_slot_is_told_as_lost() {
+        let recovers = |lost: &[Slot]| {
+            let mut observer = campaign(true);
+            let sequence = WriteSequence::default().next().next();
+            let vote =
+                Write::Accepted { slot: Slot::FIRST, ballot: BALLOT, value: CoreValue::Noop };
+            let accept = says(
+                LEADER,
+                Accept {
+                    ballot: BALLOT,
+                    committed: Slot::ZERO,
+                    first: Slot::FIRST,
+                    values: vec![CoreValue::Noop],
+                },
+            );
+            for id in [LEADER, OTHER] {
+                observer.handed_out(id, &WriteBatch::new(origin(id), sequence, vec![vote.clone()]));
+                if id == LEADER {
+                    observer.left(LEADER, None, &accept);
+                    observer.delivered(LEADER, OTHER, &accept);
+                }
+                observer.attested(id, sequence);
+            }
+            observer.stopped(OTHER);
+            let mut recovered = formatted(OTHER, life_of(OTHER).following(0));
+            (recovered.promised, recovered.lost) = (Some(BALLOT), lost.to_vec());
+            observer.started(OTHER, &recovered, Slot::FIRST);
+            observer.verdict().map(|verdict| verdict.rule)
+        };
+        assert_eq!(recovers(&[]), Some(Rule::D2), "a vote that is not called lost is missed");
+        assert_eq!(recovers(&[Slot::FIRST]), None);
+    }
+
+    #[test]
+    fn digests_tell_batches_apart() {
+        let command = |client, request, payload: &'static [u8]| {
+            let (client, request) =
+                (crate::ids::ClientId::new(client), crate::ids::RequestNumber::new(request));
+            Command::apply(client, request, bytes::Bytes::from_static(payload))
+        };
+        let one = command(1, 1, b"a");
+        let digests = [
+            digest_of(std::slice::from_ref(&one)),
+            digest_of(&[command(1, 1, b"b")]),
+            digest_of(&[command(1, 2, b"a")]),
+            digest_of(&[command(2, 1, b"a")]),
+            digest_of(&[command(1, 1, b"a\0")]),
+            digest_of(&[one.clone(), one]),
+        ];
+        assert_eq!(BTreeSet::from(digests).len(), 6);
+    }
+}

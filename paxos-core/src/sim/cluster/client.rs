@@ -1,0 +1,258 @@
+//! Clients of a simulated cluster, and what each of their commands came to.
+//!
+//! Owns: [`Client`]. Every command is unique and, once it may have been proposed, never sent again:
+//! it ends as committed, rejected (certainly not in the log, for ever) or unknown.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+
+use super::options::{Options, Temper};
+use crate::ids::{ClientId, ReplicaId, RequestNumber, Slot, Time};
+use crate::output::{NotProposed, Proposed};
+use crate::quorum::VoterSet;
+use crate::sim::cluster::{Cluster, Due};
+use crate::sim::env::rng::Rng;
+use crate::sim::fault::inject::{ids_of, seat};
+use crate::value::{Command, Value};
+
+/// How often a client that acts reads too, of a thousand times.
+const READS: u32 = 400;
+/// The same of quorum reads.
+const QUORUM_READS: u32 = 250;
+/// How many commands a client asks for at once, at least, when the faults have ended: a calm cluster teaches
+/// little, and would be half of a run's events.
+const LATE_COMMANDS: u64 = 16;
+
+/// Commands on their way through one life of one replica.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    pub(crate) commands: Vec<Command>,
+    pub(crate) at: ReplicaId,
+    pub(crate) proposed: Proposed,
+    pub(crate) since: Time,
+}
+
+impl Attempt {
+    /// Whether this value, found in the slot, is the one that was proposed.
+    pub(crate) fn is_in(&self, value: &Value) -> bool {
+        matches!(value, Value::Batch(batch) if batch.commands() == self.commands)
+    }
+}
+
+/// One client.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) id: ClientId,
+    /// How many commands it has still to make.
+    pub(crate) left: u64,
+    pub(crate) last: u64,
+    pub(crate) hint: Option<ReplicaId>,
+    /// Certainly not proposed so far.
+    pub(crate) waiting: Vec<Command>,
+    /// Since when one or another of them has.
+    waiting_since: Time,
+    /// How many of those fit one batch.
+    together: usize,
+    pub(crate) attempts: Vec<Attempt>,
+}
+
+impl Client {
+    pub(crate) fn new(number: u64, commands: u64) -> Self {
+        Self {
+            id: ClientId::new(number),
+            left: commands,
+            last: 0,
+            hint: None,
+            waiting: Vec::new(),
+            waiting_since: Time::ZERO,
+            together: usize::MAX,
+            attempts: Vec::new(),
+        }
+    }
+
+    /// What to send next: what was refused, or new commands.
+    fn next(&mut self, options: &Options, rng: &mut Rng, is_late: bool) -> (Vec<Command>, bool) {
+        if !self.waiting.is_empty() {
+            let count = self.together.min(self.waiting.len());
+            return (self.waiting.drain(..count).collect(), false);
+        }
+        let drawn = rng.between(1, options.commands_max);
+        let count = self.left.min(if is_late { drawn.max(LATE_COMMANDS) } else { drawn });
+        self.left -= count;
+        let command = |_| {
+            self.last += 1;
+            let size = rng.between(8, options.payload_max) as usize;
+            let mut payload = vec![self.id.number() as u8; size];
+            payload[..8].copy_from_slice(&self.last.to_le_bytes());
+            Command::apply(self.id, RequestNumber::new(self.last), Bytes::from(payload))
+        };
+        ((0..count).map(command).collect(), true)
+    }
+
+    /// Whom to ask: mostly who is believed to lead, of those that are reached.
+    pub(crate) fn target(&self, reached: VoterSet, rng: &mut Rng) -> ReplicaId {
+        let any = any_of(reached, rng);
+        let hint = self.hint.filter(|hint| reached.contains(seat(*hint)));
+        if rng.chance(800) { hint.unwrap_or(any) } else { any }
+    }
+
+    /// Whether something that was asked at `since` or before has come to nothing yet: it waits to
+    /// be taken by anybody, or was taken by one of these.
+    pub(crate) fn waits_since(&self, since: Time, by: impl Fn(ReplicaId) -> bool) -> bool {
+        let refused = !self.waiting.is_empty() && self.waiting_since <= since;
+        refused || self.attempts.iter().any(|attempt| attempt.since <= since && by(attempt.at))
+    }
+
+    fn wait(&mut self, commands: Vec<Command>, now: Time, new: bool) {
+        if new {
+            self.waiting_since = now;
+        }
+        self.waiting.splice(..0, commands);
+    }
+
+    /// Nothing more to send, nothing unresolved.
+    pub(crate) fn is_done(&self) -> bool {
+        self.left == 0 && self.waiting.is_empty() && self.attempts.is_empty()
+    }
+}
+
+/// Who has one of these seats.
+fn any_of(seats: VoterSet, rng: &mut Rng) -> ReplicaId {
+    ids_of(seats).nth(rng.below(seats.len() as u64) as usize).expect("somebody is reached")
+}
+
+impl Cluster {
+    /// The seats of those whom clients reach.
+    fn reached(&self) -> VoterSet {
+        self.core.map_or(self.placed, |core| core.without(self.unplaced()))
+    }
+
+    /// A replica applied a slot: whoever proposed there through it knows what became of it.
+    pub(crate) fn resolve_attempts(&mut self, id: ReplicaId, slot: Slot, value: &Value) {
+        for client in &mut self.clients {
+            let here = |attempt: &mut Attempt| attempt.at == id && attempt.proposed.slot == slot;
+            for attempt in client.attempts.extract_if(.., here) {
+                let count = attempt.commands.len() as u64;
+                if attempt.is_in(value) {
+                    self.totals.committed += count;
+                } else {
+                    self.totals.rejected += count;
+                    for command in &attempt.commands {
+                        self.check.rejected(command.client, command.request);
+                    }
+                }
+            }
+        }
+    }
+
+    /// A replica jumped over slots: what became of what was proposed there, it cannot tell.
+    pub(crate) fn give_up_attempts(&mut self, id: ReplicaId, through: Slot) {
+        for client in &mut self.clients {
+            let here = |attempt: &mut Attempt| attempt.at == id && attempt.proposed.slot <= through;
+            for attempt in client.attempts.extract_if(.., here) {
+                self.totals.unknown += attempt.commands.len() as u64;
+            }
+        }
+    }
+
+    /// The client of a process that is gone never hears what became of its commands.
+    pub(crate) fn forget_attempts(&mut self, id: ReplicaId) {
+        for client in &mut self.clients {
+            let here = |attempt: &mut Attempt| attempt.at == id;
+            for attempt in client.attempts.extract_if(.., here) {
+                self.totals.unknown += attempt.commands.len() as u64;
+            }
+        }
+    }
+
+    /// How many clients have commands to make, or wait for an answer.
+    pub(crate) fn open_clients(&self) -> usize {
+        match &self.fleet {
+            Some(fleet) => fleet.open(),
+            None => self.clients.iter().filter(|client| !client.is_done()).count(),
+        }
+    }
+
+    /// How many commands the busiest client has still to make.
+    pub(crate) fn commands_left(&self) -> u64 {
+        let left = self.clients.iter().map(|client| client.left).max().unwrap_or_default();
+        self.fleet.as_ref().map_or(left, |fleet| fleet.left())
+    }
+
+    pub(crate) fn client_acts(&mut self, place: usize) {
+        if self.fleet.is_some() {
+            return self.fleet_acts(place);
+        }
+        let now = self.now;
+        let config = &self.options.config;
+        let patience = (config.election_timeout + config.election_jitter) * 8;
+        let (core, chosen) = (self.core, self.check.chosen_prefix());
+        // What the core has decided its members must tell; what nobody decides stays unknown.
+        let late = |attempt: &mut Attempt| {
+            let owed = core.is_some_and(|core| core.contains(seat(attempt.at)))
+                && attempt.proposed.slot <= chosen;
+            now.since(attempt.since) > patience && !owed
+        };
+        let client = &mut self.clients[place];
+        for attempt in client.attempts.extract_if(.., late) {
+            self.totals.unknown += attempt.commands.len() as u64;
+        }
+        self.trim();
+        let client = &mut self.clients[place];
+        let (commands, new) = client.next(&self.options, &mut self.rng, !self.under_faults);
+        if !commands.is_empty() {
+            self.totals.commands += if new { commands.len() as u64 } else { 0 };
+            let at = self.clients[place].target(self.reached(), &mut self.rng);
+            self.client_asks(place, at, commands, new);
+        }
+        if self.rng.chance(READS) {
+            let at = self.clients[place].target(self.reached(), &mut self.rng);
+            for _ in 0..self.rng.between(1, 3) {
+                self.read(at);
+            }
+        }
+        if self.rng.chance(QUORUM_READS) {
+            // Of anybody: that is what they are for.
+            let at = any_of(self.reached(), &mut self.rng);
+            for _ in 0..self.rng.between(1, 3) {
+                self.read_quorum(at);
+            }
+        }
+        if !self.clients[place].is_done() {
+            let pause_max = match self.options.temper {
+                _ if !self.under_faults => 40,
+                Temper::Hurried => 70,
+                Temper::Leisurely => 250,
+            };
+            let pause = Duration::from_millis(self.rng.between(5, pause_max));
+            self.queue(now.after(pause), Due::Client(place));
+        }
+    }
+
+    fn client_asks(&mut self, place: usize, at: ReplicaId, commands: Vec<Command>, new: bool) {
+        let since = self.now;
+        match self.propose(at, &commands) {
+            None => {
+                self.clients[place].hint = None;
+                self.clients[place].wait(commands, since, new);
+            }
+            Some(Ok(proposed)) => {
+                if self.under_faults {
+                    self.totals.commands_under_faults += commands.len() as u64;
+                }
+                self.clients[place].attempts.push(Attempt { commands, at, proposed, since });
+            }
+            Some(Err(error)) => {
+                let client = &mut self.clients[place];
+                if let NotProposed::NotLeader { hint } = error.reason {
+                    client.hint = hint;
+                }
+                if let NotProposed::TooLarge { .. } = error.reason {
+                    client.together = (error.commands.len() / 2).max(1);
+                }
+                client.wait(error.commands, since, new);
+            }
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! One place of a cluster: a process, its disk, its clock and its state machine.
+//!
+//! Owns: [`Node`], plain state. The cluster drives it.
+//! Invariant: the disk's jobs are done in the order in which the replica handed them out, and a
+//! proof is given to the life that asked for it or to none.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use super::host::Process;
+use super::snapshots::Keeper;
+use crate::config::Config;
+use crate::durable::WriteBatch;
+use crate::ids::{LogClock, ReplicaId, Slot, Time};
+use crate::output::{Glance, Halt, LoadTicket};
+use crate::port::LoadRange;
+use crate::sim::env::disk::CrashStorage;
+use crate::sim::fault::Fact;
+use crate::sim::fault::disk_failure::Failure;
+use crate::sim::fault::hold::Survivors;
+
+/// Work for a disk.
+#[derive(Debug)]
+pub(crate) enum Job {
+    Persist(WriteBatch),
+    Load(LoadTicket, LoadRange),
+    /// Whether there is room again.
+    Look,
+}
+
+/// How a node's clock relates to the true time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock {
+    /// What it showed at `since`, in nanoseconds.
+    pub(crate) origin: u64,
+    /// The true time from which on it runs at this rate.
+    pub(crate) since: Time,
+    /// How fast it runs, in millionths of the true speed; at 0 it stands still.
+    pub(crate) rate: u64,
+    /// How far the wall clock is off, in milliseconds.
+    pub(crate) wall_offset: i64,
+}
+
+impl Clock {
+    pub(crate) const fn new(origin: u64, rate: u64) -> Self {
+        Self { origin, since: Time::ZERO, rate, wall_offset: 0 }
+    }
+
+    pub(crate) fn local(self, now: Time) -> Time {
+        let passed = now.nanos().saturating_sub(self.since.nanos());
+        // In 64 bits while they last: hours of simulated time.
+        let passed = match passed.checked_mul(self.rate) {
+            Some(scaled) => scaled / 1_000_000,
+            None => (u128::from(passed) * u128::from(self.rate) / 1_000_000) as u64,
+        };
+        Time::from_nanos(self.origin + passed)
+    }
+
+    /// The first true time at which the clock shows `local` or more; the end of time if it stands
+    /// still before that.
+    pub(crate) fn global(self, local: Time) -> Time {
+        let passed = local.nanos().saturating_sub(self.origin);
+        if passed == 0 {
+            return self.since;
+        }
+        if self.rate == 0 {
+            return Time::from_nanos(u64::MAX);
+        }
+        let passed = match passed.checked_mul(1_000_000) {
+            Some(scaled) => scaled.div_ceil(self.rate),
+            None => (u128::from(passed) * 1_000_000).div_ceil(u128::from(self.rate)) as u64,
+        };
+        self.since.after(Duration::from_nanos(passed))
+    }
+
+    pub(crate) fn wall(self, now: Time) -> LogClock {
+        let shown = 1_700_000_000_000 + self.local(now).nanos() / 1_000_000;
+        LogClock::from_millis(shown.saturating_add_signed(self.wall_offset))
+    }
+
+    /// Runs at another rate from now on, and shows what it showed.
+    pub(crate) fn set_rate(&mut self, now: Time, rate: u64) {
+        *self = Self { origin: self.local(now).nanos(), since: now, rate, ..*self };
+    }
+}
+
+/// What a process finds at its start.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Directory {
+    /// What its last life left.
+    Its,
+    /// A copy of an earlier life, with a state machine as old.
+    OldCopy,
+}
+
+/// One place.
+#[derive(Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "what befalls a place comes in any combination")]
+pub(crate) struct Node {
+    /// None while it is down.
+    pub(crate) process: Option<Process>,
+    pub(crate) halted: Option<Halt>,
+    /// Why its storage stopped it.
+    pub(crate) failed: Option<Failure>,
+    pub(crate) storage: Box<dyn CrashStorage>,
+    pub(crate) config: Config,
+    pub(crate) clock: Clock,
+    /// Counts the starts, so that events of an earlier life find nobody.
+    pub(crate) life: u32,
+    pub(crate) jobs: VecDeque<Job>,
+    /// How many of the jobs the disk is doing.
+    pub(crate) busy: usize,
+    /// The true time for which the next timer event is queued.
+    pub(crate) armed: Option<Time>,
+    /// What the process asked for: the local time at which it wants to wake up.
+    pub(crate) wake_at: Option<Time>,
+    pub(crate) paused_until: Time,
+    /// It led when it was last looked at.
+    pub(crate) led: bool,
+    /// Handed to the state machine.
+    pub(crate) applied: Slot,
+    /// What the state machine said it holds.
+    pub(crate) applied_said: Slot,
+    pub(crate) applying: bool,
+    /// What a durable state machine gives back after a crash at least.
+    pub(crate) applied_durable: Slot,
+    pub(crate) trimmed: Slot,
+    pub(crate) keeper: Keeper,
+    pub(crate) directory: Directory,
+    /// What was last seen of it in this life, to tell when it changes.
+    pub(crate) seen: Option<Glance>,
+    /// A script keeps the disk from doing anything.
+    pub(crate) disk_held: bool,
+    /// What the next crash leaves of the facts that are being written.
+    pub(crate) survivors: Survivors,
+}
+
+impl Node {
+    pub(crate) fn new(storage: Box<dyn CrashStorage>, config: Config, clock: Clock) -> Self {
+        Self {
+            process: None,
+            halted: None,
+            failed: None,
+            storage,
+            config,
+            clock,
+            life: 0,
+            jobs: VecDeque::new(),
+            busy: 0,
+            armed: None,
+            wake_at: None,
+            paused_until: Time::ZERO,
+            led: false,
+            applied: Slot::ZERO,
+            applied_said: Slot::ZERO,
+            applying: false,
+            applied_durable: Slot::ZERO,
+            trimmed: Slot::ZERO,
+            keeper: Keeper::default(),
+            directory: Directory::Its,
+            seen: None,
+            disk_held: false,
+            survivors: Survivors::Drawn,
+        }
+    }
+
+    /// A process has just started, with a state machine that holds so much.
+    pub(crate) fn begin(&mut self, applied: Slot, now: Time) {
+        self.halted = None;
+        self.failed = None;
+        self.life += 1;
+        self.seen = None;
+        self.armed = None;
+        self.wake_at = None;
+        self.applying = false;
+        self.paused_until = now;
+        self.applied = applied;
+        self.applied_said = applied;
+        self.applied_durable = applied;
+    }
+
+    /// Takes the writes that were not proved out of the queue; reads are forgotten.
+    pub(crate) fn unproved(&mut self) -> Vec<WriteBatch> {
+        self.busy = 0;
+        let batch = |job| match job {
+            Job::Persist(batch) => Some(batch),
+            Job::Load(..) | Job::Look => None,
+        };
+        self.jobs.drain(..).filter_map(batch).collect()
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// The peer of a bare replica that is at this place among its peers.
+    pub(crate) fn peer(&self, place: usize) -> Option<ReplicaId> {
+        let Some(Process::Replica(replica)) = &self.process else { return None };
+        replica.peers().get(place).copied()
+    }
+
+    /// Whether a write that states such a fact is on its way to the disk.
+    pub(crate) fn is_writing(&self, fact: Fact) -> bool {
+        self.jobs.iter().any(|job| match job {
+            Job::Persist(batch) => batch.writes().iter().any(|write| fact.is_in(write)),
+            Job::Load(..) | Job::Look => false,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_has_reached_what_its_alarm_was_set_to() {
+        for rate in [900_000, 999_999, 1_000_000, 1_000_001, 1_100_000] {
+            let clock = Clock::new(12_345, rate);
+            for nanos in [12_345, 12_346, 1_000_003, 999_999_999_999] {
+                let local = Time::from_nanos(nanos);
+                assert!(clock.local(clock.global(local)) >= local, "{rate} {nanos}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_clock_that_stands_still_rings_never_and_goes_on_where_it_stood() {
+        let at = |seconds: u64| Time::from_nanos(seconds * 1_000_000_000);
+        let mut clock = Clock::new(0, 1_000_000);
+        clock.set_rate(at(2), 0);
+        assert_eq!(clock.local(at(9)), at(2));
+        assert_eq!(clock.global(at(2)), at(2));
+        assert_eq!(clock.global(at(3)), Time::from_nanos(u64::MAX));
+        clock.set_rate(at(10), 500_000);
+        assert_eq!(clock.local(at(12)), at(3));
+        assert_eq!(clock.global(at(3)), at(12));
+        let wall = clock.wall(at(12));
+        clock.wall_offset = -3_600_000;
+        assert!(clock.wall(at(12)) < wall);
+    }
+}

@@ -1,0 +1,147 @@
+//! Reads of bare replicas: asked by clients, and judged when their point is named.
+//!
+//! Owns: nothing; a part of the cluster. A read has no answer here: what is judged is its point.
+
+use super::host::Process;
+use crate::ballot::Ballot;
+use crate::ids::{Epoch, ReplicaId, Slot, Time};
+use crate::output::{QuorumReadLoss, ReadError, ReadTicket};
+use crate::sim::check::ReadKind;
+use crate::sim::cluster::Cluster;
+use crate::sim::report::marks::Mark;
+use crate::trace::Event;
+
+impl Cluster {
+    /// Asks a bare replica for a read point; none while it is down or stands still.
+    pub fn read(&mut self, id: ReplicaId) -> Option<Result<ReadTicket, ReadError>> {
+        let now = self.now;
+        let node = self.node_mut(id);
+        if node.paused_until > now {
+            return None;
+        }
+        let local = node.clock.local(now);
+        let replica = node.process.as_mut().and_then(Process::replica)?;
+        let before = replica.counters();
+        let ran_out = replica.lease_until().is_some_and(|until| until <= local);
+        let asked = replica.read(local);
+        if let Ok(ticket) = asked {
+            self.totals.reads += 1;
+            self.check.read_asked(id, ReadKind::Led, ticket);
+            self.log(id, &Event::ReadAsked { ticket: ticket.number() });
+        }
+        self.drain(id);
+        if let Some(Process::Replica(replica)) = &self.node(id).process {
+            let counters = replica.counters();
+            // Alone, and no round began: it does not wait for another round to end.
+            let waits = counters.read_rounds == before.read_rounds && replica.reads_waiting() == 1;
+            let here = self.check.governing(replica.committed().next()).epoch();
+            let moved = counters.lease_reads > before.lease_reads && here > Epoch::FIRST;
+            let marks = [
+                (waits, Mark::ReadsWaited),
+                (moved, Mark::LeaseMoved),
+                (ran_out, Mark::LeaseRanOut),
+            ];
+            for (met, mark) in marks {
+                if met {
+                    self.watch.meet(mark);
+                }
+            }
+        }
+        Some(asked)
+    }
+
+    pub(crate) fn reads_ready(&mut self, id: ReplicaId, through: ReadTicket, point: Slot) {
+        let waiting = self.check.reads_waiting(id, ReadKind::Led, through);
+        if waiting > 1 {
+            self.watch.meet(Mark::ReadsShared);
+        }
+        self.totals.reads_ready += waiting as u64;
+        self.check.point_is_promised(id, point);
+        if self.lease_of(id).is_none() {
+            self.check.point_is_answered(id, ReadKind::Led, through, point);
+        }
+        self.check.reads_ready(id, ReadKind::Led, through, point);
+        self.log(id, &Event::ReadsReady { through: through.number(), point });
+    }
+
+    /// Asks a bare replica for what a prepare quorum knows; none while it is down or stands still.
+    pub fn read_quorum(&mut self, id: ReplicaId) -> Option<Result<ReadTicket, ReadError>> {
+        let now = self.now;
+        let node = self.node_mut(id);
+        if node.paused_until > now {
+            return None;
+        }
+        let local = node.clock.local(now);
+        let asked = node.process.as_mut().and_then(Process::replica)?.read_quorum(local);
+        if let Ok(ticket) = asked {
+            self.totals.quorum_reads += 1;
+            self.check.read_asked(id, ReadKind::Quorum, ticket);
+            self.log(id, &Event::QuorumReadAsked { ticket: ticket.number() });
+        }
+        self.drain(id);
+        Some(asked)
+    }
+
+    pub(crate) fn quorum_reads_ready(&mut self, id: ReplicaId, through: ReadTicket, point: Slot) {
+        let waiting = self.check.reads_waiting(id, ReadKind::Quorum, through);
+        self.totals.quorum_reads_ready += waiting as u64;
+        if let Some(glance) = self.glance(id) {
+            if glance.leader.is_none() {
+                self.watch.meet(Mark::LeaderlessRead);
+            }
+            // What was committed by then was told before: the point made the read wait.
+            if self.node(id).seen.map_or(Slot::ZERO, |seen| seen.committed) < point {
+                self.watch.meet(Mark::QuorumReadWaited);
+            }
+        }
+        self.check.point_is_answered(id, ReadKind::Quorum, through, point);
+        self.check.reads_ready(id, ReadKind::Quorum, through, point);
+        self.log(id, &Event::QuorumReadsReady { through: through.number(), point });
+    }
+
+    pub(crate) fn quorum_reads_lost(
+        &mut self,
+        id: ReplicaId,
+        through: ReadTicket,
+        reason: QuorumReadLoss,
+    ) {
+        self.watch.meet(match reason {
+            QuorumReadLoss::Unreached => Mark::QuorumReadUnreached,
+            QuorumReadLoss::Unsettled { .. } => Mark::QuorumReadUnsettled,
+        });
+        let waiting = self.check.reads_waiting(id, ReadKind::Quorum, through);
+        self.totals.quorum_reads_lost += waiting as u64;
+        self.check.reads_lost(id, ReadKind::Quorum, through);
+        self.log(id, &Event::QuorumReadsLost { through: through.number(), reason });
+    }
+
+    /// Until when a bare replica relies on a lease, if it does now.
+    pub(crate) fn lease_of(&self, id: ReplicaId) -> Option<Time> {
+        let node = self.node(id);
+        let Some(Process::Replica(replica)) = &node.process else { return None };
+        replica.lease_until().filter(|until| node.clock.local(self.now) < *until)
+    }
+
+    /// A value was chosen: whoever holds a lease by its own clock leads at that ballot or a higher one.
+    pub(crate) fn compare_leases(&mut self, slot: Slot, chosen: Ballot) {
+        if self.options.lease.is_none() {
+            return;
+        }
+        for id in self.ids() {
+            let process = self.node(id).process.as_ref();
+            let Some((at, until)) = process.and_then(Process::lease) else {
+                continue;
+            };
+            if self.node(id).clock.local(self.now) < until {
+                self.check.lease_held(id, at, slot, chosen);
+            }
+        }
+    }
+
+    pub(crate) fn reads_lost(&mut self, id: ReplicaId, through: ReadTicket) {
+        self.watch.meet(Mark::ReadsLost);
+        self.totals.reads_lost += self.check.reads_waiting(id, ReadKind::Led, through) as u64;
+        self.check.reads_lost(id, ReadKind::Led, through);
+        self.log(id, &Event::ReadsLost { through: through.number() });
+    }
+}

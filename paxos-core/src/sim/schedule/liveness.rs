@@ -1,0 +1,628 @@
+//! The end of a random run: some of the cluster is well for good, the rest is ill for good, and
+//! progress is demanded.
+//!
+//! Owns: the quorum-connected core, what becomes of the others, and every bound on progress.
+//! Invariants: the core holds a prepare and an accept quorum, is fully connected and up; nobody
+//! outside it is connected, both ways, to as many as could lead; nothing changes any more.
+//! Source: the liveness mode of `TigerBeetle`'s simulator: faults that heal in the end never show
+//! a replica that disturbs for ever.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+
+use super::portfolio::{any_order, draw_weather};
+use crate::ballot::Ballot;
+use crate::ids::{ClientId, Priority, ReplicaId, RequestNumber, Slot, Time};
+use crate::message::Connectivity;
+use crate::quorum::VoterSet;
+use crate::sim::check::Invariant;
+use crate::sim::cluster::Cluster;
+use crate::sim::cluster::host::Process;
+use crate::sim::env::kind::Kind;
+use crate::sim::env::network::{Flap, Weather};
+use crate::sim::env::rng::Rng;
+use crate::sim::fault::inject::{ids_of, seat};
+use crate::sim::fault::{Ambush, Blow, Cue, Target};
+use crate::value::Command;
+
+/// The client that asks whether the cluster serves again.
+pub(crate) const PROBE: ClientId = ClientId::new(1_000_000);
+/// A leader in the core has a new command committed within so many election timeouts: one to miss
+/// the old leader, and up to three campaigns. The issue's bound; invariants L1 and L9.
+pub const SERVE_WITHIN: u32 = 4;
+/// What clients had asked before is resolved within so many: the new leader, twice over, and what
+/// is missing to be fetched. Invariant L2.
+pub(crate) const RESOLVE_WITHIN: u32 = 10;
+/// Every member of the core has everything within so many, beside the time that clients take.
+pub(crate) const CONVERGE_WITHIN: u32 = 40;
+/// So many are then watched in one run of twenty, in which nobody else may lead, and nothing may be left in
+/// flight. Invariant L3.
+const REST: u32 = 20;
+/// The same in the other runs, at most: a quiet cluster teaches little, and would be half of their events.
+const SHORT_REST: u32 = 3;
+/// The slowest and the fastest clock of the core, in millionths of the true speed.
+const CLOCKS: (u64, u64) = (900_000, 1_100_000);
+
+/// What is wrong for good with a replica outside the core.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Plight {
+    /// It is up, behind links that are cut, one-way, lossy or flapping.
+    Remote,
+    /// It is down.
+    Down,
+    /// It stands still.
+    Paused,
+    /// Its clock stands still, and it answers.
+    Frozen,
+    /// It loses its power whenever it sends a heartbeat.
+    Crashing,
+}
+
+const PLIGHTS: [Plight; 8] = [
+    Plight::Remote,
+    Plight::Remote,
+    Plight::Remote,
+    Plight::Remote,
+    Plight::Down,
+    Plight::Paused,
+    Plight::Frozen,
+    Plight::Crashing,
+];
+
+/// A set of replicas that can serve without the others.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Core {
+    pub(crate) members: VoterSet,
+    /// The election timeout, with its random part, by the slowest clock and the longest timers of
+    /// the core.
+    timeout: Duration,
+}
+
+impl Core {
+    pub(crate) fn holds(&self, id: ReplicaId) -> bool {
+        self.members.contains(seat(id))
+    }
+}
+
+/// Demands progress of a random core; a violation says what was missing.
+pub(crate) fn demand_progress(cluster: &mut Cluster) {
+    let core = cluster.settle_core();
+    let is_alone_and_damaged =
+        core.members.len() == 1 && ids_of(core.members).all(|only| cluster.may_lack(only));
+    if cluster.options.newcomers > 0 && (!cluster.may_serve(core.members) || is_alone_and_damaged) {
+        // Somebody was lost at the moment at which a change made it needed, or a change sent all away who could
+        // repair the one that is left: nobody promises more.
+        cluster.totals.stranded += 1;
+        return cluster.remark("too many disks are lost".to_owned());
+    }
+    let since = cluster.now;
+    let steps = [serves_again, resolves, converges, outwaits_echoes, rests];
+    for step in steps {
+        step(cluster, core, since);
+        if cluster.violation().is_some() {
+            return;
+        }
+    }
+}
+
+impl Cluster {
+    /// Heals a core, lets everybody else's troubles last for ever, and says who is in the core.
+    pub(crate) fn settle_core(&mut self) -> Core {
+        let members = self.draw_core();
+        self.network.calm();
+        self.trouble.disarm();
+        let quick = self.options.config.heartbeat_interval / 8;
+        self.options.disk_delay_max = self.options.disk_delay_max.min(quick);
+        self.options.apply_delay_max = self.options.apply_delay_max.min(quick);
+        let mut timeout = Duration::ZERO;
+        for id in self.ids().filter(|id| members.contains(seat(*id))) {
+            let rate = self.node(id).clock.rate.clamp(CLOCKS.0, CLOCKS.1);
+            let rate = self.options.clock_rate(rate);
+            self.set_clock_rate(id, rate);
+            self.resume(id);
+            self.calm_disk(id);
+            let config = &self.node(id).config;
+            let local = config.election_timeout + config.election_jitter;
+            let nanos = local.as_nanos() * 1_000_000 / u128::from(rate);
+            timeout = timeout.max(Duration::from_nanos(nanos as u64));
+            self.restart(id);
+        }
+        self.core = Some(members);
+        let ids: Vec<ReplicaId> = ids_of(members).collect();
+        if let Some(fleet) = &mut self.fleet {
+            fleet.reach(&ids);
+        }
+        self.remark(format!("the core is {ids:?}"));
+        for id in self.ids() {
+            if !members.contains(seat(id)) {
+                self.leave_outside(id, members);
+            }
+        }
+        Core { members, timeout }
+    }
+
+    /// Who may be healed: not those whose disks are lost.
+    fn draw_core(&mut self) -> VoterSet {
+        let mut left: Vec<ReplicaId> = self.ids().filter(|id| !self.is_lost(*id)).collect();
+        if self.options.newcomers > 0 {
+            // Whoever has been removed for good is nobody's concern, and newcomers may be let in yet. One whose
+            // storage gave up over a read that went astray is as good as the others: it is started again.
+            left.retain(|id| self.node(*id).halted.is_none());
+            left.extend(ids_of(self.unplaced()));
+        }
+        let mut core = VoterSet::EMPTY;
+        // Whoever has caught up is made a voter at any moment, and is needed from then on.
+        for membership in self.check.needed() {
+            for joining in membership.joining().iter().filter(|of| !self.is_lost(of.id)) {
+                core.insert(seat(joining.id));
+            }
+        }
+        left.retain(|id| !core.contains(seat(*id)));
+        let everybody = self.rng.chance(250);
+        let spare = self.rng.below(3);
+        let mut more = spare;
+        let mut lacking = VoterSet::EMPTY;
+        for id in self.ids().filter(|id| self.may_lack(*id)) {
+            lacking.insert(seat(id));
+        }
+        while !left.is_empty() {
+            if self.may_serve(core.without(lacking)) && !everybody {
+                if more == 0 {
+                    break;
+                }
+                more -= 1;
+            }
+            let place = self.rng.below(left.len() as u64) as usize;
+            core.insert(seat(left.swap_remove(place)));
+        }
+        let mut forgotten = VoterSet::EMPTY;
+        for id in ids_of(core).filter(|id| self.is_forgotten(*id, core)) {
+            forgotten.insert(seat(id));
+        }
+        core.without(forgotten)
+    }
+
+    /// Whether a replica lost something of its log, or may find so when it reads there. Until it has that again it may
+    /// answer no Prepare, or doubt a slot: the others have to be a quorum without it (protocol.md §19).
+    fn may_lack(&self, id: ReplicaId) -> bool {
+        match self.status(id) {
+            Some(status) => status.repairing.is_some() || self.check.has_rotted_unseen(id),
+            None => self.check.has_rotted(id),
+        }
+    }
+
+    /// Whether these places hold quorums of every membership that is needed.
+    fn may_serve(&self, places: VoterSet) -> bool {
+        self.check.needed().iter().all(|membership| {
+            let set = membership.voters_where(|id| places.contains(seat(id)));
+            let quorums = membership.quorums();
+            quorums.is_prepare_quorum(set) && quorums.is_accept_quorum(set)
+        })
+    }
+
+    /// Those of the core that are members, or may not know yet that they are none.
+    fn serving(&self, core: Core) -> impl Iterator<Item = ReplicaId> {
+        let newest = self.check.newest();
+        let serves = move |id: &ReplicaId| {
+            newest.contains(*id) || !self.is_spent(*id) && !self.is_forgotten(*id, core.members)
+        };
+        self.ids().filter(move |id| core.holds(*id)).filter(serves)
+    }
+
+    /// Whether a replica was away until nobody of the core was a member whom it knows: nobody tells it that it
+    /// is removed, and it can do nothing.
+    fn is_forgotten(&self, id: ReplicaId, core: VoterSet) -> bool {
+        let newest = self.check.newest();
+        match &self.node(id).process {
+            Some(Process::Replica(replica)) => {
+                let tells = |peer: &ReplicaId| core.contains(seat(*peer)) && newest.contains(*peer);
+                let knows = replica.peers().iter().any(tells);
+                !newest.contains(id) && !knows
+            }
+            Some(Process::Host(_)) | None => false,
+        }
+    }
+
+    /// Whether a replica has its directory, or has stopped, or finds nobody whom it knows.
+    fn is_harmless(&self, id: ReplicaId, core: Core) -> bool {
+        !self.is_wiped(id) || self.has_stopped(id) || self.is_forgotten(id, core.members)
+    }
+
+    /// Whether changes of the membership are over: everybody knows the newest one, nobody joins.
+    fn is_changed(&self, core: Core) -> bool {
+        let newest = self.check.newest();
+        let joining = newest.joining().iter().any(|joining| core.holds(joining.id));
+        !joining
+            && self.serving(core).all(|id| {
+                let status = self.status(id);
+                newest.contains(id) && status.is_some_and(|s| s.epoch == newest.epoch())
+            })
+    }
+
+    fn leave_outside(&mut self, id: ReplicaId, core: VoterSet) {
+        if self.is_wiped(id) {
+            // Whoever lost its disk must stop as soon as it is heard.
+            self.resume(id);
+            self.set_clock_rate(id, 1_000_000);
+            self.restart(id);
+            self.remark(format!("{id} lost its disk, and is heard"));
+            return;
+        }
+        let plight = if self.options.newcomers > 0 {
+            // One that is heard now and then may be let in as a voter, and needed from then on.
+            Plight::Down
+        } else {
+            *self.rng.pick(&PLIGHTS)
+        };
+        self.remark(format!("{id} stays outside: {plight:?}"));
+        match plight {
+            Plight::Remote => {
+                self.resume(id);
+                self.restart(id);
+            }
+            Plight::Down => {
+                self.crash(id);
+                self.trouble.down.insert(seat(id));
+            }
+            Plight::Paused => {
+                self.restart(id);
+                self.node_mut(id).paused_until = Time::from_nanos(u64::MAX);
+            }
+            Plight::Frozen => {
+                self.restart(id);
+                // It stands still, unless leases need a bound.
+                let still = self.options.clock_rate(0);
+                self.set_clock_rate(id, still);
+            }
+            Plight::Crashing => {
+                self.restart(id);
+                let down = self.options.config.heartbeat_interval;
+                let down = any_order(&mut self.rng, down, down * 8);
+                self.lie_in_wait(Ambush {
+                    whom: Target::One(id),
+                    cue: Cue::Sending(Kind::Heartbeat),
+                    after: 0,
+                    times: u32::MAX,
+                    blow: Blow::Crash(down),
+                });
+            }
+        }
+        self.break_links(id, core);
+    }
+
+    /// Cuts one way at least to as many of the core that this replica could not lead, and does
+    /// anything to its other links.
+    fn break_links(&mut self, id: ReplicaId, core: VoterSet) {
+        let mut severed = VoterSet::EMPTY;
+        let mut left: Vec<ReplicaId> = ids_of(core).collect();
+        loop {
+            let reached = self.format.membership.all_voters().without(severed);
+            let quorums = self.format.membership.quorums();
+            let leads = quorums.is_prepare_quorum(reached) && quorums.is_accept_quorum(reached);
+            if left.is_empty() || !leads && self.rng.chance(500) {
+                break;
+            }
+            let place = self.rng.below(left.len() as u64) as usize;
+            severed.insert(seat(left.swap_remove(place)));
+        }
+        for other in self.ids().filter(|other| *other != id) {
+            let choice = self.rng.below(if severed.contains(seat(other)) { 3 } else { 7 });
+            match choice {
+                0 => self.network.cut(id, other),
+                1 => self.network.cut(other, id),
+                2 => {
+                    self.network.cut(id, other);
+                    self.network.cut(other, id);
+                }
+                3 => {
+                    let flap = self.draw_flap();
+                    self.network.flap(id, other, flap);
+                    let flap = if self.rng.chance(500) { flap } else { self.draw_flap() };
+                    self.network.flap(other, id, flap);
+                }
+                4 => {
+                    let weather = draw_weather(&mut self.rng);
+                    self.network.set_link_weather(id, other, Some(weather));
+                }
+                5 => {
+                    let weather = Weather { loss: 900, ..draw_weather(&mut self.rng) };
+                    self.network.set_link_weather(other, id, Some(weather));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    pub(crate) fn draw_flap(&mut self) -> Flap {
+        let timeout = self.options.election_timeout();
+        let period = any_order(&mut self.rng, Duration::from_millis(10), timeout * 4);
+        Flap { period, open: period * self.rng.between(1, 9) as u32 / 10 }
+    }
+
+    /// Who of the core leads, as it says itself: of several the one with the highest ballot.
+    fn leader_in(&self, core: Core) -> Option<ReplicaId> {
+        let members = self.ids().filter(|id| core.holds(*id));
+        members.filter_map(|id| self.process(id)?.reign()).max().map(Ballot::leader)
+    }
+
+    fn priority_of(&self, ballot: Ballot) -> Priority {
+        self.node(ballot.leader()).config.priority
+    }
+
+    fn describe(&self) -> String {
+        let of = |id: ReplicaId| match self.status(id) {
+            Some(s) => format!(
+                "r{}: {} of {:?}, promised {:?}, committed {}, applied {}, in flight {}, \
+                 unproved {}, votes {}, ahead {}, {:?}; ",
+                id.number(),
+                s.role,
+                s.leader.map(|ballot| ballot.to_string()),
+                s.promised.map(|ballot| ballot.to_string()),
+                s.committed.number(),
+                s.applied.number(),
+                s.slots_in_flight,
+                s.writes_pending,
+                s.votes_held,
+                s.values_ahead,
+                s.connectivity,
+            ),
+            None => format!("r{}: down; ", id.number()),
+        };
+        let core = self.core.map(|core| ids_of(core).collect::<Vec<_>>());
+        format!("core {core:?}; {}", self.ids().map(of).collect::<String>())
+    }
+
+    /// Something did not happen in time.
+    pub(crate) fn no_progress(&mut self, what: &str) {
+        let detail = self.describe();
+        self.check.fail(Invariant::Progress, || format!("{what}: {detail}"));
+    }
+
+    /// What is left at a replica that should hold nothing, by name. A peer that starts again and
+    /// again makes work for the disk for ever; nothing else does.
+    fn leftover(&self, id: ReplicaId) -> Option<&'static str> {
+        let Some(status) = self.status(id) else {
+            return Some("it is down");
+        };
+        if !self.is_quiet(id) || status.writes_pending > 0 {
+            return Some("work for its disk or state machine");
+        }
+        if status.messages_waiting > 0 {
+            return Some("messages that wait for its disk");
+        }
+        let is_reached = |peer| self.core.is_none_or(|core| core.contains(seat(peer)));
+        if status.flows.iter().any(|flow| flow.slots > 0 && is_reached(flow.peer)) {
+            return Some("proposals that a peer has not answered");
+        }
+        self.lag(id)
+    }
+
+    /// What a replica of the core lacks, or has not got rid of, by name.
+    fn lag(&self, id: ReplicaId) -> Option<&'static str> {
+        let Some(status) = self.status(id) else {
+            return Some("it is down");
+        };
+        let prefix = self.check.chosen_prefix();
+        let window = self.format.membership.window() as usize;
+        let leftovers = [
+            (status.committed != prefix, "another committed prefix than is chosen"),
+            (status.applied != prefix, "values that are not applied"),
+            (status.slots_in_flight > 0, "slots in flight"),
+            (status.bytes_in_flight > 0, "bytes in flight"),
+            (status.values_ahead > 0, "chosen values behind a gap"),
+            (status.slots_being_applied > 0, "slots being applied"),
+            (status.reads_waiting > 0, "reads that wait"),
+            (status.quorum_reads_waiting > 0, "quorum reads that wait"),
+            (status.transferring.is_some(), "a leader that makes way"),
+            // Votes that nobody asked for again stay until their slot is decided.
+            (status.votes_held > 2 * window, "more votes than twice the window"),
+        ];
+        leftovers.into_iter().find(|(is_left, _)| *is_left).map(|(_, what)| what)
+    }
+}
+
+/// A new command is chosen, and the leader knows it, soon after the faults: one that is asked for
+/// here, or one of a client, which may take the only place in a window. Above what was proposed
+/// before stands nothing else.
+fn serves_again(cluster: &mut Cluster, core: Core, since: Time) {
+    let before = cluster.check.last_slot();
+    let pause = cluster.options.config.heartbeat_interval / 2;
+    let (mut next, mut request) = (cluster.now, 0);
+    let mut asked: Vec<(ReplicaId, Slot, RequestNumber)> = Vec::new();
+    let served = cluster.run_until_done(core.timeout * SERVE_WITHIN, |cluster| {
+        let newest = cluster.fleet.as_ref().and_then(|fleet| fleet.newest_served());
+        if newest >= Some(since) {
+            return true;
+        }
+        let knows = |id| cluster.process(id).is_some_and(|it| it.committed() > before);
+        if cluster.fleet.is_none() && cluster.leader_in(core).is_some_and(knows) {
+            return true;
+        }
+        for (id, slot, number) in &asked {
+            if cluster.check.slot_of(PROBE, *number) == Some(*slot) {
+                let glance = cluster.glance(*id);
+                return glance.is_some_and(|glance| glance.committed >= *slot);
+            }
+        }
+        if cluster.now < next {
+            return false;
+        }
+        if let Some(id) = cluster.leader_in(core) {
+            next = cluster.now.after(pause);
+            if cluster.fleet.is_some() {
+                cluster.fleet_probes(id);
+                return false;
+            }
+            request += 1;
+            let number = RequestNumber::new(request);
+            let command = Command::apply(PROBE, number, Bytes::from_static(b"probe"));
+            if let Some(Ok(proposed)) = cluster.propose(id, &[command]) {
+                asked.push((id, proposed.slot, number));
+            }
+        }
+        false
+    });
+    if !served {
+        let timeouts = SERVE_WITHIN;
+        cluster.no_progress(&format!("no new command chosen within {timeouts} election timeouts"));
+    }
+}
+
+/// What clients asked before the faults ended comes to something.
+fn resolves(cluster: &mut Cluster, core: Core, since: Time) {
+    let limit = since.after(core.timeout * RESOLVE_WITHIN);
+    let within = limit.since(cluster.now);
+    let poll = Duration::from_millis(5);
+    let mut next = cluster.now;
+    let resolved = cluster.run_until_done(within, |cluster| {
+        if cluster.now < next {
+            return false;
+        }
+        next = cluster.now.after(poll);
+        let asks = |id| cluster.serving(core).any(|serving| serving == id);
+        cluster.clients.iter().all(|client| !client.waits_since(since, asks))
+    });
+    if !resolved {
+        let timeouts = RESOLVE_WITHIN;
+        cluster.no_progress(&format!("requests unresolved after {timeouts} election timeouts"));
+    }
+}
+
+/// Every command is resolved, everything chosen is applied everywhere in the core, and whoever
+/// lost its disk has stopped.
+fn converges(cluster: &mut Cluster, core: Core, _since: Time) {
+    let left = cluster.commands_left();
+    // What clients have not asked yet comes on top, at a leisurely pace.
+    let timeouts = CONVERGE_WITHIN + u32::try_from(left).unwrap_or(u32::MAX / 2) / 2;
+    let poll = Duration::from_millis(5);
+    let mut next = Time::ZERO;
+    let mut leader = (None, cluster.now);
+    let done = cluster.run_until_done(core.timeout * timeouts, |cluster| {
+        if cluster.now < next {
+            return false;
+        }
+        next = cluster.now.after(poll);
+        // What was said before the faults ended may still unseat a leader for one timeout.
+        let agreed = agreed_leader(cluster, core);
+        if agreed != leader.0 {
+            leader = (agreed, cluster.now);
+        }
+        let settled = cluster.now.since(leader.1) > core.timeout;
+        agreed.is_some()
+            && settled
+            && cluster.open_clients() == 0
+            && cluster.serving(core).all(|id| cluster.lag(id).is_none())
+            && cluster.is_changed(core)
+            && cluster.ids().all(|id| cluster.is_harmless(id, core))
+    });
+    if !done {
+        let open = cluster.open_clients();
+        let agreed = agreed_leader(cluster, core).map(|ballot| ballot.to_string());
+        let left: Vec<_> =
+            cluster.serving(core).filter_map(|id| Some((id, cluster.lag(id)?))).collect();
+        let serving: Vec<_> = cluster.ids().filter(|id| !cluster.is_harmless(*id, core)).collect();
+        cluster.no_progress(&format!(
+            "not converged: {open} clients wait, leader {agreed:?}, left {left:?}, lost and \
+             not stopped {serving:?}"
+        ));
+    }
+}
+
+/// The ballot that every member of the core follows, and whose leader knows that it leads.
+fn agreed_leader(cluster: &Cluster, core: Core) -> Option<Ballot> {
+    let mut leaders = cluster.serving(core).map(|id| cluster.process(id)?.leader());
+    let first = leaders.next()??;
+    let leads = leaders.all(|leader| leader == Some(first))
+        && core.holds(first.leader())
+        && cluster.process(first.leader()).is_some_and(|leader| {
+            leader.reign().is_some() && leader.connectivity() == Connectivity::Quorum
+        });
+    leads.then_some(first)
+}
+
+/// How many election timeouts a run rests at its end. Drawn apart, so that a seed means the same up to there.
+fn draw_rest(seed: u64) -> u32 {
+    let mut rng = Rng::new(seed ^ 0x0000_4e57);
+    if rng.chance(50) { REST } else { rng.between(1, SHORT_REST.into()) as u32 }
+}
+
+/// A replica that was cut off takes itself for connected for an election timeout, by its own timers and clock (E1),
+/// and may campaign meanwhile. Where there is such a one, the rest begins after that.
+fn outwaits_echoes(cluster: &mut Cluster, core: Core, since: Time) {
+    let left = (cluster.options.election_timeout() * 2).saturating_sub(cluster.now.since(since));
+    let may_campaign = |id| {
+        let status = cluster.status(id).filter(|_| !core.holds(id));
+        status.is_some_and(|s| s.connectivity == Connectivity::Quorum && s.leader.is_none())
+    };
+    if !left.is_zero() && cluster.ids().any(may_campaign) {
+        cluster.run_for(left);
+        converges(cluster, core, since);
+    }
+}
+
+/// Nobody disturbs the leader, and nothing is left in flight; but that a leader makes way for one that
+/// is preferred, each time for one of higher priority.
+///
+/// A replica outside that promised a higher ballot before, and is heard at last, unseats the leader
+/// once: the leader could not go on without it if it were needed.
+fn rests(cluster: &mut Cluster, core: Core, since: Time) {
+    let ballot = agreed_leader(cluster, core);
+    let outside = cluster.ids().filter(|id| !core.holds(*id));
+    let mut excuses = outside.filter(|id| cluster.promised(*id) > ballot).count();
+    let rest = core.timeout * draw_rest(cluster.options.seed);
+    let begin = cluster.now;
+    loop {
+        let before = agreed_leader(cluster, core);
+        cluster.run_for(rest);
+        // One leader may be making way for another at this very moment.
+        let settled = |cluster: &mut Cluster| agreed_leader(cluster, core).is_some();
+        let _ = cluster.run_until_done(core.timeout * SERVE_WITHIN, settled);
+        let after = agreed_leader(cluster, core);
+        if before == after {
+            break;
+        }
+        // A leader makes way for one that is preferred, and that one for nobody less so.
+        if let (Some(before), Some(after)) = (before, after)
+            && cluster.priority_of(before) < cluster.priority_of(after)
+        {
+            continue;
+        }
+        if excuses == 0 {
+            return cluster.no_progress(&format!("no stable leader: {before:?}, then {after:?}"));
+        }
+        excuses -= 1;
+        converges(cluster, core, since);
+        if cluster.violation().is_some() {
+            return;
+        }
+    }
+    let mut busy: Vec<ReplicaId> = cluster.serving(core).collect();
+    // A short rest gives nobody less time to finish.
+    let left = (core.timeout * REST).saturating_sub(cluster.now.since(begin)) + core.timeout;
+    let idle = cluster.run_until_done(left, |cluster| {
+        busy.retain(|id| cluster.leftover(*id).is_some());
+        busy.is_empty()
+    });
+    if !idle {
+        let what: Vec<_> = busy.iter().map(|id| (*id, cluster.leftover(*id))).collect();
+        let detail = cluster.describe();
+        cluster.check.fail(Invariant::EmptyWhenIdle, || format!("{what:?}: {detail}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_run_of_twenty_rests_long_and_none_is_without_rest() {
+        let mut rests = [0; REST as usize + 1];
+        for seed in 0..8000 {
+            rests[draw_rest(seed) as usize] += 1;
+        }
+        assert!((320..480).contains(&rests[REST as usize]), "{rests:?}");
+        assert!(rests[1..=SHORT_REST as usize].iter().all(|count| *count > 2000), "{rests:?}");
+        assert_eq!(rests.iter().filter(|count| **count > 0).count(), SHORT_REST as usize + 1);
+    }
+}

@@ -1,0 +1,184 @@
+//! One random run: a phase with faults, and a phase in which progress is demanded of a core.
+//!
+//! Owns: [`run_seed`]. The same seed gives the same run, to the last event.
+//! Invariant: safety is checked throughout; progress is demanded only after the faults, within
+//! bounds counted in election timeouts.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::liveness::demand_progress;
+use super::plan::{Plan, Profile};
+use crate::ids::Time;
+use crate::port::Format;
+use crate::sim::check::{Invariant, Violation};
+use crate::sim::cluster::client::Client;
+use crate::sim::cluster::drive::count_living;
+use crate::sim::cluster::host::Fleet;
+use crate::sim::cluster::options::Options;
+use crate::sim::cluster::{Cluster, Due};
+use crate::sim::env::disk::{CrashStorage, SimDisk};
+use crate::sim::fault::inject::seat;
+use crate::sim::report::Totals;
+use crate::sim::report::trace::Trace;
+
+/// How large random runs are.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// How faults are drawn.
+    pub profile: Profile,
+    /// The fewest replicas: 1 to 9.
+    pub replicas_min: u16,
+    /// The most replicas: at least the fewest, at most 9.
+    pub replicas_max: u16,
+    /// How many clients.
+    pub clients: u64,
+    /// How many commands of all clients together.
+    pub commands: u64,
+    /// How many clusters of a thousand have leases.
+    pub leases: u32,
+    /// Whether the membership of some clusters changes.
+    pub changes: bool,
+    /// Whether each message is encoded, decoded and compared with itself as it leaves.
+    pub codec: bool,
+    /// How many events the trace remembers, beside a hash of all. None if it needs neither: that is a twentieth faster.
+    pub trace_capacity: Option<usize>,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            profile: Profile::Mixed,
+            replicas_min: 1,
+            replicas_max: 9,
+            clients: 3,
+            commands: 100,
+            leases: 300,
+            changes: true,
+            codec: true,
+            trace_capacity: Some(0),
+        }
+    }
+}
+
+/// What came of a run.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    /// The seed.
+    pub seed: u64,
+    /// The first broken invariant.
+    pub violation: Option<Violation>,
+    /// What it saw.
+    pub totals: Totals,
+    /// The same for every run of this seed; none if the limits ask for none.
+    pub hash: Option<u128>,
+    /// The last events; none where the limits keep none.
+    pub trace: Trace,
+}
+
+/// Runs a seed on simulated disks.
+pub fn run_seed(seed: u64, limits: &Limits) -> Outcome {
+    run_seed_on(seed, limits, |format| Box::new(SimDisk::new(format)))
+}
+
+/// Runs a seed on storages that `make` formats.
+pub fn run_seed_on(
+    seed: u64,
+    limits: &Limits,
+    make: impl FnMut(Format) -> Box<dyn CrashStorage>,
+) -> Outcome {
+    run_plan_on(&Plan::new(seed, limits), limits, make)
+}
+
+/// Runs a plan on storages that `make` formats. Of the limits, only the clients count.
+pub fn run_plan_on(
+    plan: &Plan,
+    limits: &Limits,
+    make: impl FnMut(Format) -> Box<dyn CrashStorage>,
+) -> Outcome {
+    let cluster = Cluster::with_storage(plan.options.clone(), make);
+    run_cluster(cluster, plan, limits)
+}
+
+/// Runs a seed with whole nodes: `fleet` is given the options of the cluster, to change where its
+/// hosts need others, and makes who makes the hosts and speaks for their clients.
+pub fn run_seed_of_hosts(
+    seed: u64,
+    limits: &Limits,
+    make: impl FnMut(Format) -> Box<dyn CrashStorage>,
+    fleet: impl FnOnce(&mut Options) -> Box<dyn Fleet>,
+) -> Outcome {
+    let mut plan = Plan::new(seed, &Limits { changes: false, ..limits.clone() });
+    if limits.changes {
+        plan = plan.with_moves();
+    }
+    let fleet = fleet(&mut plan.options);
+    let cluster = Cluster::with_fleet(plan.options.clone(), make, fleet);
+    run_cluster(cluster, &plan, limits)
+}
+
+fn run_cluster(cluster: Cluster, plan: &Plan, limits: &Limits) -> Outcome {
+    run_course(cluster, |cluster| course(cluster, plan, limits))
+}
+
+/// Lets a course happen to a cluster, and says what came of it.
+pub(crate) fn run_course(mut cluster: Cluster, course: impl FnOnce(&mut Cluster)) -> Outcome {
+    let course = || course(&mut cluster);
+    // A failed assertion is reported like a broken invariant, with the trace that led to it.
+    let panic = catch_unwind(AssertUnwindSafe(course)).err();
+    if let Some(panic) = panic {
+        let text = panic.downcast_ref::<String>().cloned();
+        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
+        let detail = || text.unwrap_or_else(|| "a panic without words".to_owned());
+        cluster.check.fail(Invariant::NoPanic, detail);
+    } else {
+        count_living(&mut cluster);
+        cluster.count_fleet();
+    }
+    cluster.totals.seeds = 1;
+    Outcome {
+        seed: cluster.options.seed,
+        violation: cluster.check.violation().cloned(),
+        hash: cluster.trace.hash(),
+        trace: cluster.trace,
+        totals: cluster.totals,
+    }
+}
+
+fn course(cluster: &mut Cluster, plan: &Plan, limits: &Limits) {
+    let hosted = cluster.fleet.as_ref().map(|fleet| fleet.clients());
+    for client in 0..hosted.unwrap_or_default() {
+        cluster.queue(Time::ZERO, Due::Client(client));
+    }
+    let bare = if hosted.is_some() { 0 } else { limits.clients };
+    for number in 0..bare {
+        let share = limits.commands / limits.clients;
+        let first = if number == 0 { limits.commands % limits.clients } else { 0 };
+        cluster.clients.push(Client::new(number + 1, share + first));
+        cluster.queue(Time::ZERO, Due::Client(number as usize));
+    }
+    for (kind, lose_after, repeat_after) in &plan.forced {
+        cluster.network.force(*kind, *lose_after, *repeat_after);
+    }
+    for id in &plan.doomed {
+        cluster.trouble.doomed.insert(seat(*id));
+    }
+    cluster.under_faults = true;
+    for (at, fault) in &plan.faults {
+        cluster.run_until(*at);
+        if cluster.violation().is_some() {
+            // The trace ends with what broke it.
+            break;
+        }
+        cluster.suffer(fault);
+    }
+    cluster.run_until(plan.end);
+    cluster.under_faults = false;
+    if cluster.violation().is_none() {
+        demand_progress(cluster);
+    }
+    if let Some(fleet) = &mut cluster.fleet
+        && let Err(wrong) = fleet.verdict(true)
+    {
+        cluster.check.fail(Invariant::Answers, || wrong);
+    }
+}

@@ -1,0 +1,211 @@
+//! The storm scheduler: a small cluster, and a fault every few round trips.
+//!
+//! Owns: `Gust`, a family of short faults, and how a storm is drawn of them. The other schedulers wait for
+//! election timers, and so have a handful of ballots in a run. Here replicas campaign on the spot, messages are
+//! sieved by kind and come again much later, and records are lost while they matter: what takes four
+//! coincidences happens within some hundred seeds.
+//! Invariant: nothing happens that protocol.md does not allow for; safety never rested on timers.
+//! Source: the nondeterministic steps of a specification, as in docs/spec; `FoundationDB`'s `BUGGIFY`.
+
+use core::time::Duration;
+
+use super::portfolio::{any_order, swarm_weights, weighted};
+use super::run::Limits;
+use super::settings::draw_options;
+use crate::ids::{ReplicaId, Time};
+use crate::sim::cluster::options::{Options, Temper};
+use crate::sim::env::disk::DiskFault;
+use crate::sim::env::kind::Kind;
+use crate::sim::env::network::{Rule, Weather};
+use crate::sim::env::rng::Rng;
+use crate::sim::fault::{Fault, Side, Target};
+
+const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// A family of short faults.
+#[derive(Clone, Copy, Debug)]
+enum Gust {
+    Campaign,
+    Restart,
+    Sever,
+    /// One kind of message is lost or late, on some ways.
+    Sieve,
+    Hang,
+    Pause,
+    Transfer,
+    Change,
+    LoseRecord,
+    /// A leader is outbid, and hears of nothing but what is chosen.
+    Usurp,
+    /// Two leaders propose changes that nobody hears of, and the next one finds both.
+    Rivals,
+    WallClock,
+}
+
+const GUSTS: [Gust; 12] = [
+    Gust::Campaign,
+    Gust::Restart,
+    Gust::Sever,
+    Gust::Sieve,
+    Gust::Hang,
+    Gust::Pause,
+    Gust::Transfer,
+    Gust::Change,
+    Gust::LoseRecord,
+    Gust::Usurp,
+    Gust::Rivals,
+    Gust::WallClock,
+];
+
+/// What would tell a leader that it was outbid.
+const TELLING: [Kind; 5] =
+    [Kind::Prepare, Kind::Accept, Kind::Commit, Kind::Reject, Kind::Heartbeat];
+
+/// The cluster of a storm: few replicas and slots, so that what happens, happens to the same ones.
+pub(crate) fn draw_cluster(seed: u64, limits: &Limits, rng: &mut Rng) -> Options {
+    let within = |replicas: u16| replicas.clamp(limits.replicas_min, limits.replicas_max);
+    let small = Limits { replicas_min: within(3), replicas_max: within(5), ..limits.clone() };
+    let options = draw_options(seed, &small, rng);
+    let changes = limits.changes && rng.chance(400);
+    Options {
+        newcomers: if changes { rng.between(1, 4) as u16 } else { 0 },
+        window: *rng.pick(&[1, 2, 3, 4, 8]),
+        disk_delay_max: any_order(rng, ms(1), ms(16)),
+        apply_delay_max: any_order(rng, ms(1), ms(128)),
+        tail_max: 2,
+        commands_max: 1,
+        temper: Temper::Hurried,
+        ..options
+    }
+}
+
+/// The faults of a storm, and when it ends.
+pub(crate) fn draw_faults(options: &Options, rng: &mut Rng) -> (Vec<(Time, Fault)>, Time) {
+    let end = Time::ZERO.after(rng.duration(ms(1200), ms(2400)));
+    let mut weights: [u64; GUSTS.len()] = swarm_weights(rng);
+    // Where members may change they do, whatever else this storm is made of.
+    weights[Gust::Change as usize] = u64::from(options.newcomers.min(1)) * 32;
+    weights[Gust::Campaign as usize] += 2;
+    let lull = any_order(rng, ms(20), ms(160));
+    let mut storm = Storm { options, rng, at: Time::ZERO, faults: Vec::new() };
+    storm.begin();
+    while storm.at < end {
+        let gust = GUSTS[weighted(&weights, storm.rng)];
+        storm.blow(gust);
+        storm.wait(ms(1), lull);
+    }
+    // What a gust began it ends, and members stay where the cluster is not made for changes.
+    let faults = storm
+        .faults
+        .into_iter()
+        .filter(|(_, fault)| options.newcomers > 0 || !matches!(fault, Fault::Change(_)));
+    (faults.map(|(at, fault)| (at.min(end), fault)).collect(), end)
+}
+
+/// A storm, as far as it is drawn.
+struct Storm<'a> {
+    options: &'a Options,
+    rng: &'a mut Rng,
+    at: Time,
+    faults: Vec<(Time, Fault)>,
+}
+
+impl Storm<'_> {
+    fn push(&mut self, fault: Fault) {
+        self.faults.push((self.at, fault));
+    }
+
+    fn wait(&mut self, low: Duration, high: Duration) {
+        self.at = self.at.after(self.rng.duration(low, high));
+    }
+
+    fn founder(&mut self) -> ReplicaId {
+        ReplicaId::new(self.rng.between(1, u64::from(self.options.replicas)) as u16)
+    }
+
+    fn begin(&mut self) {
+        let loss = *self.rng.pick(&[0, 0, 100, 300]);
+        self.push(Fault::Weather(Weather { loss, ..Weather::CALM }));
+        if self.rng.chance(600) {
+            let (share, within) = (self.rng.between(50, 400), any_order(self.rng, ms(50), ms(800)));
+            self.push(Fault::Echo(share as u32, within));
+        }
+        self.push(Fault::Campaign(Target::Any));
+    }
+
+    fn blow(&mut self, gust: Gust) {
+        let time = any_order(self.rng, ms(5), self.options.config.election_timeout);
+        let fault = match gust {
+            Gust::Campaign => Fault::Campaign(Target::Any),
+            Gust::Restart => Fault::Crash(Target::Any, time),
+            Gust::Sever => {
+                let side = *self.rng.pick(&[Side::Both, Side::In, Side::Out]);
+                Fault::Sever(Target::Any, side, time * 2)
+            }
+            Gust::Sieve => self.sieve(time),
+            Gust::Pause => Fault::Pause(Target::Leader, time * 3),
+            Gust::Hang => Fault::Disk(self.founder(), DiskFault::Hang(time)),
+            Gust::Transfer => Fault::Transfer(self.founder()),
+            Gust::Change => Fault::Change(self.rng.bits()),
+            Gust::LoseRecord => Fault::LoseRecord(Target::Any),
+            Gust::WallClock => Fault::WallClock(self.founder(), self.rng.below(400).cast_signed()),
+            Gust::Usurp => return self.usurp(),
+            Gust::Rivals => return self.rivals(),
+        };
+        self.push(fault);
+    }
+
+    fn sieve(&mut self, late: Duration) -> Fault {
+        let of_votes = [Kind::Prepare, Kind::Promise, Kind::Accept, Kind::Accepted];
+        let kinds: &[Kind] = if self.rng.chance(500) { &of_votes } else { &Kind::ALL };
+        let kind = *self.rng.pick(kinds);
+        let [from, to] = [(); 2].map(|()| self.rng.chance(400).then(|| self.founder()));
+        match self.rng.below(5) {
+            0 => Fault::Pass,
+            1 => Fault::Delay(Rule { kind, from, to }, late),
+            _ => Fault::Drop(Rule { kind, from, to }),
+        }
+    }
+
+    /// Somebody is elected, and what it proposes from then on reaches nobody.
+    fn elect_unheard(&mut self) -> ReplicaId {
+        let leader = self.founder();
+        self.push(Fault::Campaign(Target::One(leader)));
+        self.wait(ms(15), ms(50));
+        self.push(Fault::Drop(Rule { from: Some(leader), ..Rule::all(Kind::Accept) }));
+        leader
+    }
+
+    fn keep_in_the_dark(&mut self, leader: ReplicaId) {
+        for kind in TELLING {
+            self.push(Fault::Drop(Rule { to: Some(leader), ..Rule::all(kind) }));
+        }
+    }
+
+    fn usurp(&mut self) {
+        let leader = self.elect_unheard();
+        self.keep_in_the_dark(leader);
+        // By a slow clock it misses its quorum late.
+        self.push(Fault::ClockRate(leader, self.options.clock_rate(300_000)));
+        self.wait(ms(1), ms(40));
+        self.push(Fault::Campaign(Target::Follower));
+        let dark = any_order(self.rng, ms(50), ms(800));
+        self.wait(dark, dark);
+        self.push(Fault::ClockRate(leader, 1_000_000));
+        self.push(Fault::Pass);
+        self.push(Fault::Campaign(Target::Leader));
+    }
+
+    fn rivals(&mut self) {
+        let first = self.elect_unheard();
+        self.keep_in_the_dark(first);
+        self.wait(ms(1), ms(60));
+        self.blow(Gust::Change);
+        self.elect_unheard();
+        self.blow(Gust::Change);
+        self.push(Fault::Pass);
+        self.push(Fault::Campaign(Target::Leader));
+    }
+}

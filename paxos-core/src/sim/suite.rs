@@ -1,5 +1,0 @@
-//! Suites that adapters of the ports run, ours and strangers'.
-//!
-//! Owns: nothing; each module beneath is the suite of one port.
-
-pub mod storage;

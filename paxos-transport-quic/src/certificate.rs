@@ -22,6 +22,10 @@ pub(crate) struct Validity {
 impl Validity {
     /// Reads the field of RFC 5280 §4.1, which `webpki` checks but does not expose. Used for
     /// warnings only, and only on this process's own certificates.
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "a method path would fix the lifetimes of the reader"
+    )]
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let fields = |der: &[u8]| {
             yasna::parse_der(der, |reader| reader.collect_sequence_of(|field| field.read_der()))

@@ -65,7 +65,7 @@ fn to_pkcs8(key: &[u8], algorithm: &[u64], curve: Option<&[u64]>) -> Vec<u8> {
                 identifier.next().write_oid(&ObjectIdentifier::from_slice(algorithm));
                 match curve {
                     Some(curve) => {
-                        identifier.next().write_oid(&ObjectIdentifier::from_slice(curve))
+                        identifier.next().write_oid(&ObjectIdentifier::from_slice(curve));
                     }
                     None => identifier.next().write_null(),
                 }

@@ -318,6 +318,9 @@ impl<W: Waiter> Driver<W> {
                         Ok(message) if self.room == Room::Full && needs_space(&message) => {
                             self.shared.meters.dropped_no_room.add(1);
                         }
+                        // The core fetches again, from another peer if there is one.
+                        Ok(Message { body: Body::Fetched(_), .. })
+                            if !self.may_learn_from(from) => {}
                         Ok(message) => {
                             self.note_pulse(from, &message, now);
                             self.trace(now, || Event::Received { from, packet: packet(&message) });

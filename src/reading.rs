@@ -53,8 +53,11 @@ impl<W: Waiter> Driver<W> {
             Consistency::AtLeast(slot) => Some(slot),
             Consistency::Stale { lag_max } => self.reads.recent(lag_max, now),
         };
-        // A node whose history is disputed must not answer from its own state.
-        match known.filter(|_| self.history.is_verified() || self.history_conflict().is_none()) {
+        match known {
+            // A node whose history is disputed must not answer from its own state.
+            Some(_) if !self.history.is_verified() && self.history_conflict().is_some() => {
+                self.shared.turn_down(waiting, ClientError::Rejected(Rejection::NoQuorum));
+            }
             Some(point) => self.tell(Item::Read(point, vec![waiting])),
             None => self.reads.push(waiting),
         }

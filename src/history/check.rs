@@ -50,15 +50,23 @@ impl Search {
 struct Peer {
     /// The highest slot at which the digests were equal since the leader last changed.
     agreed: Option<Slot>,
-    /// The peer is below every slot that this node remembers, so nothing can be compared yet.
-    behind: bool,
+    /// This node has handled a report of the peer, whether or not it could be compared.
+    examined: bool,
+    /// The peer's last report said that it is verified, or compatible with this node.
+    is_safe_source: bool,
     /// The peer's last report said that it had verified its history.
     verified: bool,
     conflict: Option<Search>,
     /// A frame about a slot that this node has not reached, with that slot.
     deferred: Option<(Slot, HistoryFrame)>,
-    /// This node's latest report to the peer, and whether it said "verified".
-    reported: Option<(HistoryDigest, bool)>,
+    /// This node's latest report to the peer, with its flags `verified` and `compatible`.
+    reported: Option<(HistoryDigest, [bool; 2])>,
+}
+
+impl Peer {
+    fn is_compatible(&self) -> bool {
+        self.examined && self.conflict.is_none()
+    }
 }
 
 #[derive(Debug)]
@@ -164,6 +172,13 @@ impl HistoryCheck {
     }
 
     pub(crate) fn on_frame(&mut self, from: ReplicaId, frame: HistoryFrame) {
+        if let HistoryFrame::Report { verified, compatible, .. } = frame {
+            self.peers.entry(from).or_default().is_safe_source = verified || compatible;
+        }
+        self.handle(from, frame);
+    }
+
+    fn handle(&mut self, from: ReplicaId, frame: HistoryFrame) {
         let (oldest, latest) = (self.chain.oldest(), self.chain.latest());
         let peer = self.peers.entry(from).or_default();
         match frame {
@@ -175,10 +190,10 @@ impl HistoryCheck {
                 self.reply_if_wanted(from, frame);
             }
             HistoryFrame::Report { digest, verified, .. } => {
-                (peer.verified, peer.behind) = (verified, digest.slot < oldest);
+                (peer.verified, peer.examined) = (verified, true);
                 if digest.since == latest.since {
                     self.compare(from, digest);
-                } else if digest.since < latest.since && !peer.behind {
+                } else if digest.since < latest.since && digest.slot >= oldest {
                     // Adopt the peer's digest at the lowest common slot, to compare all above it.
                     self.outbox.push((from, HistoryFrame::Probe(oldest)));
                 }
@@ -198,15 +213,20 @@ impl HistoryCheck {
     }
 
     fn reply_if_wanted(&mut self, to: ReplicaId, frame: HistoryFrame) {
-        if matches!(frame, HistoryFrame::Report { wants_reply: true, .. }) {
+        // A digest from the middle of a replay could be below a fork, and vouch for either side.
+        if matches!(frame, HistoryFrame::Report { wants_reply: true, .. })
+            && self.has_reached_target()
+        {
             self.report(to, false);
         }
     }
 
     fn report(&mut self, to: ReplicaId, wants_reply: bool) {
         let (digest, verified) = (self.chain.latest(), self.verified);
-        self.peers.entry(to).or_default().reported = Some((digest, verified));
-        self.outbox.push((to, HistoryFrame::Report { digest, verified, wants_reply }));
+        let peer = self.peers.entry(to).or_default();
+        let compatible = peer.is_compatible();
+        peer.reported = Some((digest, [verified, compatible]));
+        self.outbox.push((to, HistoryFrame::Report { digest, verified, wants_reply, compatible }));
     }
 
     fn compare(&mut self, from: ReplicaId, theirs: HistoryDigest) {
@@ -222,7 +242,12 @@ impl HistoryCheck {
             self.new_conflicts.push(HistoryConflict { peer: from, slot: own.slot });
             self.verified = false;
             // Tell the peer at a slot that it has reached: it may never reach this node's latest.
-            let report = HistoryFrame::Report { digest: own, verified: false, wants_reply: false };
+            let report = HistoryFrame::Report {
+                digest: own,
+                verified: false,
+                wants_reply: false,
+                compatible: false,
+            };
             self.outbox.push((from, report));
             self.outbox.extend(search.next_probe().map(|slot| (from, HistoryFrame::Probe(slot))));
         }
@@ -264,7 +289,7 @@ impl HistoryCheck {
             .iter_mut()
             .find_map(|(id, peer)| Some((*id, peer.deferred.take_if(|(slot, _)| *slot <= latest)?)))
         {
-            self.on_frame(from, frame);
+            self.handle(from, frame);
         }
     }
 
@@ -293,8 +318,9 @@ impl HistoryCheck {
         if periodic && let Some(slot) = peer.conflict.and_then(Search::next_probe) {
             self.outbox.push((to, HistoryFrame::Probe(slot)));
         }
-        let is_due = peer.reported.is_none_or(|(digest, verified)| {
-            verified != self.verified || periodic && (digest != latest || !self.verified)
+        let is_due = peer.reported.is_none_or(|(digest, flags)| {
+            flags != [self.verified, peer.is_compatible()]
+                || periodic && (digest != latest || !self.verified)
         });
         if is_due {
             self.report(to, !self.verified);
@@ -304,12 +330,20 @@ impl HistoryCheck {
     /// Whether the comparison with `peer` supports this node's history.
     ///
     /// A follower needs agreement on everything that it had committed. A leader's peers may lag,
-    /// so for a leader any common prefix counts.
+    /// so for a leader a common prefix counts, unless it ends below a known conflict.
     pub(super) fn is_supported_by(&self, peer: ReplicaId, is_leader: bool) -> bool {
+        let disputed = self.peers.values().filter_map(|peer| Some(peer.conflict?.high)).min();
+        let needed = if is_leader { Slot::ZERO } else { self.target };
+        let needed = needed.max(disputed.unwrap_or_default());
         self.peers.get(&peer).is_some_and(|peer| {
-            let needed = if is_leader { Slot::ZERO } else { self.target };
-            let agrees = peer.agreed.is_some_and(|slot| slot >= needed);
-            peer.conflict.is_none() && (agrees || is_leader && peer.behind)
+            peer.conflict.is_none() && peer.agreed.is_some_and(|slot| slot >= needed)
+        })
+    }
+
+    /// Whether values and snapshots from `peer` may extend this node's history. Rule H8.
+    pub(super) fn may_learn_from(&self, peer: ReplicaId) -> bool {
+        self.peers.get(&peer).map_or(!self.verified, |peer| {
+            peer.conflict.is_none() && (peer.is_safe_source || !self.verified)
         })
     }
 

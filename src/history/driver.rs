@@ -88,6 +88,11 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
+    /// Whether fetched values and snapshots from `peer` are accepted.
+    pub(crate) fn may_learn_from(&self, peer: ReplicaId) -> bool {
+        self.releases.lacks(peer, HISTORY) || self.history.may_learn_from(peer)
+    }
+
     /// The conflict at the lowest slot.
     pub(crate) fn history_conflict(&self) -> Option<HistoryConflict> {
         let conflicts = self.history.conflicts(self.replica.peers());

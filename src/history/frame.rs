@@ -14,6 +14,8 @@ pub(crate) enum HistoryFrame {
         /// The sender has verified its history since the leader last changed.
         verified: bool,
         wants_reply: bool,
+        /// The sender has examined a report of the receiver and found no conflict.
+        compatible: bool,
     },
     /// Asks for the digest at this slot, or at the lowest remembered slot above it.
     Probe(Slot),
@@ -26,10 +28,12 @@ pub(crate) enum HistoryFrame {
 impl HistoryFrame {
     pub(crate) fn put(self, out: &mut impl BufMut) {
         match self {
-            Self::Report { digest, verified, wants_reply } => {
+            Self::Report { digest, verified, wants_reply, compatible } => {
                 out.put_u8(1);
                 put_digest(digest, out);
-                out.put_u8(u8::from(verified) | u8::from(wants_reply) << 1);
+                out.put_u8(
+                    u8::from(verified) | u8::from(wants_reply) << 1 | u8::from(compatible) << 2,
+                );
             }
             Self::Probe(slot) => {
                 out.put_u8(2);
@@ -51,8 +55,9 @@ impl HistoryFrame {
         Some(match rest.try_get_u8().ok()? {
             1 => {
                 let digest = take_digest(rest)?;
-                let flags = rest.try_get_u8().ok().filter(|flags| *flags < 4)?;
-                Self::Report { digest, verified: flags & 1 != 0, wants_reply: flags & 2 != 0 }
+                let flags = rest.try_get_u8().ok().filter(|flags| *flags < 8)?;
+                let [verified, wants_reply, compatible] = [1, 2, 4].map(|bit| flags & bit != 0);
+                Self::Report { digest, verified, wants_reply, compatible }
             }
             2 => Self::Probe(Slot::new(rest.try_get_u64_le().ok()?)),
             3 => {
@@ -70,7 +75,7 @@ impl HistoryFrame {
         let digest = HistoryDigest { since: Slot::new(2), slot: Slot::new(9), sum: u64::MAX - 5 };
         let clock = paxos_core::ids::LogClock::from_millis(77);
         [
-            Self::Report { digest, verified: false, wants_reply: true },
+            Self::Report { digest, verified: false, wants_reply: true, compatible: true },
             Self::Probe(Slot::new(4)),
             Self::ProbeReply { asked: Slot::new(4), digest },
             Self::Snapshot(Checkpoint { digest, clock }),

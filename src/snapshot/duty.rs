@@ -59,6 +59,9 @@ impl<W: Waiter> Driver<W> {
             self.shared.meters.dropped_undecodable.add(1);
             return;
         };
+        if matches!(frame, SnapshotFrame::Offer(_)) && !self.may_learn_from(from) {
+            return;
+        }
         let snapshots = &mut self.snapshots;
         let known = &snapshots.known;
         let answer = match frame {

@@ -116,3 +116,29 @@ fn fork_below_a_snapshot_is_found_after_a_restart_or_a_transfer() {
         assert_eq!(located(&b), Some(20));
     }
 }
+
+/// **H8** A node takes no fetched value and no snapshot from a peer whose history differs. Once it satisfies
+/// H5, it takes them only from a peer that satisfies H5 too, or has seen its digest and found no difference.
+#[test]
+fn h8_verified_node_learns_only_from_a_compatible_peer() {
+    for (start, fork, learns) in [(0, None, true), (0, Some(5), false), (20, None, true)] {
+        let (mut a, mut ahead) = (node(0, 10, None), node(start, 30, fork));
+        assert!(a.may_learn_from(B), "catching up must not wait for verification");
+        a.set_verified();
+        assert!(!a.may_learn_from(B));
+        exchange(&mut a, &mut ahead);
+        assert_eq!(a.may_learn_from(B), learns);
+    }
+}
+
+#[test]
+fn peer_that_replays_or_cannot_be_compared_does_not_vouch_for_a_leader() {
+    let mut replaying = node(0, 3, None);
+    replaying.restart(Slot::new(30));
+    for (mut leader, mut peer) in
+        [(node(0, 30, Some(5)), replaying), (node(20, 30, None), node(0, 10, None))]
+    {
+        exchange(&mut leader, &mut peer);
+        assert!(!leader.is_supported_by(B, true));
+    }
+}

@@ -1,7 +1,7 @@
-//! One replica against a plain account of what it owes, under inputs at random or in all small cases.
+//! Checks one replica against a simple reference model, with random or exhaustive small inputs.
 //!
-//! A cluster of honest replicas seldom gets one of them into these corners: a value that is chosen behind a gap,
-//! an answer to a reign long past. Here the test plays the peers, and goes there at once.
+//! A cluster of correct replicas rarely reaches corner cases such as a value chosen beyond a gap or
+//! a reply to a long-deposed leader. These tests play the peers and construct such cases directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use crate::bed::{
 
 const CASES: u64 = 200;
 
-/// The membership that follows, with one observer more.
+/// Returns the next membership, with one more observer.
 fn grown(membership: &Membership) -> Membership {
     membership.changed(Change::AddObserver(Member::new(id(9)))).unwrap()
 }
 
-/// Replica 2 leads, and has this value chosen.
+/// Delivers `value` as chosen in slot `at`, with replica 2 as the leader.
 fn learn(bed: &mut Bed, at: Slot, value: Value) {
     bed.receive(
         id(2),
@@ -37,7 +37,7 @@ fn learn(bed: &mut Bed, at: Slot, value: Value) {
     assert_eq!(bed.committed(), at);
 }
 
-/// A1, A2, A4, A7, over restarts. Slot 1 stays a gap.
+/// Rules A1, A2, A4 and A7, across restarts. Slot 1 stays a gap.
 #[test]
 fn an_acceptor_votes_and_tells_as_its_account_says() {
     let membership = members(5, 8);
@@ -83,7 +83,7 @@ fn an_acceptor_votes_and_tells_as_its_account_says() {
     }
 }
 
-/// D6, on a disk whose reads overtake its writes.
+/// Rule D6, on a disk whose reads can overtake its writes.
 #[test]
 fn nothing_is_read_back_or_applied_before_it_is_durable() {
     let mut loads = 0;
@@ -119,7 +119,7 @@ fn nothing_is_read_back_or_applied_before_it_is_durable() {
     assert!(loads > CASES, "{loads} loads");
 }
 
-/// R2: of five voters, two beside the leader.
+/// Rule R2: with five voters, the leader needs two other confirmations.
 #[test]
 fn a_read_is_ready_when_a_quorum_confirmed_its_round_at_its_ballot() {
     for seed in 0..CASES {
@@ -146,7 +146,7 @@ fn a_read_is_ready_when_a_quorum_confirmed_its_round_at_its_ballot() {
     }
 }
 
-/// M8, for each window and each slot that its membership may stand in.
+/// Rule M8, for each window size and each slot in which the joiner's membership is chosen.
 #[test]
 fn a_joiner_campaigns_once_its_membership_governs_the_next_slot() {
     for (window, stands) in (1..=4).flat_map(|window| (1..=3).map(move |at| (window, at))) {
@@ -171,7 +171,7 @@ fn a_joiner_campaigns_once_its_membership_governs_the_next_slot() {
     }
 }
 
-/// D7, by whatever messages the life before told of its disk.
+/// Rule D7, for each kind of message in which the previous incarnation reported its durable state.
 #[test]
 fn a_life_is_refused_if_it_holds_less_than_was_ever_told() {
     for seed in 0..CASES {
@@ -186,7 +186,7 @@ fn a_life_is_refused_if_it_holds_less_than_was_ever_told() {
                 (true, true) => bed.receive(id(2), accepted(under, at, at)),
                 (true, false) => bed.receive(id(2), promise(under, 1, Slot::ZERO, Vec::new())),
                 (false, true) => bed.hear(&[2], |_, heartbeat| heartbeat.durable = slot(at)),
-                // What a heartbeat calls promised need not be durable.
+                // The promise in a heartbeat is not necessarily durable.
                 (false, false) => bed.hear(&[2], |_, heartbeat| heartbeat.promised = Some(under)),
             }
             ballots.extend(tells_ballot.then_some(under));
@@ -203,8 +203,8 @@ fn a_life_is_refused_if_it_holds_less_than_was_ever_told() {
     }
 }
 
-/// B3, for each past of three slots: whoever learns a founded log from its first slot on agrees with the
-/// founders on who governs.
+/// Rule B3, for every three-slot bootstrap log: a replica that learns the log from slot 1 ends up
+/// with the same membership as the bootstrapped replicas.
 #[test]
 fn no_past_changes_who_governs_a_founded_cluster() {
     let first = members(3, 1);

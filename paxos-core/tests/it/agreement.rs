@@ -1,5 +1,5 @@
-//! Replicas that were formatted with different memberships: they find out, say so, and count nothing
-//! of each other (docs/protocol.md §4, Q4).
+//! Replicas formatted with different memberships detect the mismatch, report it and ignore each
+//! other's messages (docs/protocol.md §4, Q4).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ fn three() -> Membership {
     formatted(&[1, 2, 3], &[], QuorumRule::Majority, 8)
 }
 
-/// Says this in the name of a peer whose newest membership is that one.
+/// Delivers `body` from a peer whose newest membership is `theirs`.
 fn say(bed: &mut Bed, from: u16, theirs: &Membership, body: impl Into<Body>) {
     let (epoch, membership) = (theirs.epoch(), theirs.foundation());
     let origin = Origin { epoch, membership, ..bed.origin_of(id(from)) };
@@ -73,14 +73,15 @@ fn q4_who_disagrees_is_neither_counted_nor_answered() {
     assert_eq!((bed.role(), bed.replica.status().promised), (Role::Leader, Some(own)));
     assert_eq!(bed.replica.counters().dropped_disagreeing, before + 3);
 
-    // Once it was formatted anew, it is a peer like any other.
+    // Once reformatted with the right membership, the peer counts again.
     bed.receive(id(2), Confirmed { ballot: own, round: 1 });
     assert_eq!(bed.replica.status().disagreeing, []);
     assert_eq!(bed.reads_ready.len(), 1);
 }
 
-/// Two of three changed the membership while the third, which was told other leases, was not heard. From then on it
-/// was, as epochs differed: it confirmed rounds, and kept to nobody.
+/// Regression: two of three replicas changed the membership while ignoring the third, which was
+/// formatted with different lease terms. Once the epochs differed they accepted its messages, so it
+/// confirmed read rounds without honouring any lease.
 #[test]
 fn q4_who_was_told_other_leases_is_heard_in_no_epoch() {
     let drift = 100_000;
@@ -100,7 +101,7 @@ fn q4_who_was_told_other_leases_is_heard_in_no_epoch() {
     let confirmed = Confirmed { ballot: own, round: 1 };
     say(&mut bed, 3, &three(), confirmed);
     assert_eq!(bed.reads_ready, [], "it knows the epoch before");
-    // As if others had got it to change in the same way.
+    // The peer has gone through the same change.
     let theirs = three().changed(Change::AddObserver(observer)).unwrap();
     say(&mut bed, 3, &theirs, confirmed);
     assert_eq!(bed.reads_ready, [], "or the same");
@@ -113,8 +114,8 @@ fn q4_who_was_told_other_leases_is_heard_in_no_epoch() {
     assert_eq!(bed.reads_ready.len(), 1);
 }
 
-/// A replica that is to join is formatted with the membership that its operator expects. Another change may
-/// come first: what the cluster was founded with is the same.
+/// A joiner is formatted with the membership that its operator expects. If another change is chosen
+/// first, the joiner is still accepted, because the cluster's first membership is the same.
 #[test]
 fn who_joins_with_a_membership_that_came_otherwise_is_heard() {
     let second = three().changed(Change::AddObserver(Member::new(id(4)))).unwrap();
@@ -130,7 +131,7 @@ fn who_joins_with_a_membership_that_came_otherwise_is_heard() {
     bed.sync();
     assert_eq!((&bed.halted, bed.committed()), (&None, slot(9)));
     assert_eq!(bed.replica.status().epoch, Epoch::new(3));
-    // So may a snapshot tell.
+    // The same holds if the memberships arrive in a snapshot.
     let mut bed = Bed::start(blank(4, &second), Config::default());
     let mut meta = snapshot(9, &other);
     meta.governs = vec![
@@ -141,8 +142,8 @@ fn who_joins_with_a_membership_that_came_otherwise_is_heard() {
     assert_eq!(bed.replica.status().epoch, Epoch::new(3));
 }
 
-/// Two directories were prepared at once, and the other one's replica was added and promoted first: this one
-/// passes two memberships without itself before the one that names it, and is no former member.
+/// Several joiners are prepared at once and others are added first. This joiner sees two
+/// memberships that do not include it, and must not conclude that it was removed.
 #[test]
 fn who_joins_passes_memberships_that_do_not_name_it() {
     let expected = three().changed(Change::AddObserver(Member::new(id(4)))).unwrap();
@@ -168,7 +169,8 @@ fn who_joins_passes_memberships_that_do_not_name_it() {
     assert_eq!(bed.halted, None);
 }
 
-/// With a quorum that disagrees nobody is connected, so nobody campaigns, and a leader steps down.
+/// If a quorum has a mismatched membership, the replica is not quorum-connected: it steps down and
+/// does not campaign.
 #[test]
 fn a_quorum_that_disagrees_leaves_nobody_to_lead() {
     let theirs = formatted(&[1, 2, 3], &[], QuorumRule::Majority, 64);
@@ -192,7 +194,7 @@ fn a_quorum_that_disagrees_leaves_nobody_to_lead() {
     assert_eq!(bed.replica.status().connected_peers, []);
 }
 
-/// A replica that is no member here, and believes that it is, is named too; how many are is bounded.
+/// Non-members that claim to be members are also reported, up to a limit.
 #[test]
 fn strangers_that_believe_they_are_members_are_named_up_to_a_bound() {
     let theirs = formatted(&[1, 2, 3, 4], &[], QuorumRule::Majority, 8);
@@ -203,7 +205,7 @@ fn strangers_that_believe_they_are_members_are_named_up_to_a_bound() {
         say(&mut bed, number, &theirs, Prepare { ballot: ballot(1, number), from: slot(1) });
     }
     assert_eq!(bed.replica.status().disagreeing.len(), 95);
-    // Another cluster is another matter.
+    // A message from another cluster counts as foreign, not as a mismatch.
     let origin = Origin {
         cluster: paxos_core::ids::ClusterId::new(0xC2),
         membership: theirs.foundation(),
@@ -239,7 +241,7 @@ fn a_digest_tells_members_quorums_and_windows_apart() {
         let other = formatted(&[1, 2, 3], &[], rule.clone(), 8);
         assert_eq!(differs(&other), Some(Disagreement::Quorums), "{rule:?}");
     }
-    // No window is taken for another.
+    // Every window size has a distinct digest.
     let windows: BTreeSet<MembershipDigest> = (1..=WINDOW_MAX)
         .map(|window| formatted(&[1, 2, 3], &[], majority(), window).digest())
         .collect();
@@ -247,7 +249,7 @@ fn a_digest_tells_members_quorums_and_windows_apart() {
     let window = formatted(&[1, 2, 3], &[], majority(), 9);
     assert_eq!(differs(&window), Some(Disagreement::Window));
 
-    // Where a member is reached, and by which keys, is its machine's business.
+    // Addresses and keys are not part of the digest.
     let mut voters: Vec<Member> = [1, 2, 3].map(|number| Member::new(id(number))).into();
     voters[1].addresses.push("two.example:7101".to_owned());
     voters[2].keys.push([7; 32]);
@@ -255,8 +257,7 @@ fn a_digest_tells_members_quorums_and_windows_apart() {
     assert_eq!(differs(&other), None);
 }
 
-/// Every two of many memberships that people may write differ, and in six bytes.
-/// Replicas of different releases compare them.
+/// Replicas of different releases compare these six-byte digests, so they must never change.
 #[test]
 fn digests_are_the_same_in_every_release() {
     let digest = |membership: &Membership| membership.foundation().to_bytes();

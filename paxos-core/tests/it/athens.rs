@@ -1,9 +1,11 @@
-//! The book's walk-through of Paxos: five servers, three clients, two crashed proposers, and a
-//! value that is chosen while nobody knows it. Every message is played by hand on the core for one
-//! value; the transcript is compared with tests/golden/athens.txt (set `GOLDEN=write` to write it
-//! anew). `athens_log` plays it in a log.
+//! The book's Paxos walk-through: five servers, three clients, two crashed proposers, and a value
+//! that is chosen before any server knows it.
 //!
-//! Source: Joshi, "Patterns of Distributed Systems", the pattern Paxos.
+//! The test delivers each message explicitly to the single-decree core and compares the transcript
+//! with tests/golden/athens.txt (`GOLDEN=write` regenerates it). `athens_log` runs the same
+//! scenario on the replicated log.
+//!
+//! Source: Joshi, "Patterns of Distributed Systems", the Paxos pattern.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,7 +24,7 @@ fn server(name: &str) -> ReplicaId {
     id(NAMES.iter().position(|known| *known == name).unwrap() as u16 + 1)
 }
 
-/// The disk writes, and what waited may leave.
+/// Completes the write and returns the message that was waiting for it.
 fn written<S, M>(write: Write<S>, gated: Gated<M>) -> M {
     let Ok(message) = gated.open(&write.into_durable()) else { panic!("its own proof opens it") };
     message
@@ -33,7 +35,7 @@ struct Story {
     transcript: String,
 }
 
-/// A server that a client asked: it proposes, and its own acceptor answers without a message.
+/// A server that is proposing a client's value. It calls its local acceptor directly.
 struct Asked {
     name: Value,
     proposer: Proposer<Value>,

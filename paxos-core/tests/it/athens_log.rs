@@ -1,8 +1,9 @@
-//! The walk-through of athens.rs in the first slot of a log: five servers, three clients, two crashed proposers, and a
-//! value that is chosen while nobody knows it. Every message is played by hand; the transcript is
-//! compared with tests/golden/athens-log.txt (set `GOLDEN=write` to write it anew).
+//! The walk-through of athens.rs, run in the first slot of a replicated log.
 //!
-//! Source: Joshi, "Patterns of Distributed Systems", the pattern Paxos.
+//! The test delivers each message explicitly and compares the transcript with
+//! tests/golden/athens-log.txt (`GOLDEN=write` regenerates it).
+//!
+//! Source: Joshi, "Patterns of Distributed Systems", the Paxos pattern.
 
 use std::fmt::Write as _;
 
@@ -31,7 +32,7 @@ impl Story {
         writeln!(self.transcript, "{line}").unwrap();
     }
 
-    /// The server finds nobody leading, and asks for promises.
+    /// Lets the server time out without a leader and start a campaign.
     fn campaign(&mut self, name: &str, reachable: [&str; 2]) {
         let peers = reachable.map(server);
         let ballot = self.bed(name).campaign(&peers);
@@ -39,7 +40,8 @@ impl Story {
         self.tell(&format!("{name} campaigns with ballot {ballot}"));
     }
 
-    /// Delivers the newest message of this kind between the two, and lets the disk finish.
+    /// Delivers the newest message of this kind from `from` to `to` and completes the resulting
+    /// writes.
     fn deliver(&mut self, from: &str, to: &str, kind: &str) {
         let receiver = id(server(to));
         let meant = |recipients: &Recipients| {

@@ -1,5 +1,5 @@
-//! A test bed for one replica: the test plays the network, the disk, the state machine and the
-//! clock, and sees everything that leaves.
+//! A test harness for one replica. The test acts as network, disk, state machine and clock, and
+//! sees every output.
 
 use std::time::Duration;
 
@@ -66,14 +66,14 @@ pub(crate) fn members(count: u16, window: u32) -> Membership {
     Membership::new(epoch, voters, Vec::new(), QuorumRule::Majority, window).unwrap()
 }
 
-/// So many voters with a window of eight slots.
+/// Returns a membership of `count` voters with a window of eight slots.
 pub(crate) fn voters_under(count: u16, rule: QuorumRule) -> Membership {
     let voters = (1..=count).map(|number| Member::new(id(number))).collect();
     let epoch = paxos_core::ids::Epoch::FIRST;
     Membership::new(epoch, voters, Vec::new(), rule, 8).unwrap()
 }
 
-/// What a storage that was only formatted gives.
+/// Returns the state recovered from freshly formatted storage.
 pub(crate) fn blank(own: u16, membership: &Membership) -> Recovered {
     let format = Format {
         cluster: CLUSTER,
@@ -84,7 +84,7 @@ pub(crate) fn blank(own: u16, membership: &Membership) -> Recovered {
     Recovered::formatted(format, Incarnation::first(0))
 }
 
-/// What a storage gives that remembers exactly these writes.
+/// Returns the state recovered from storage that holds exactly `writes`.
 pub(crate) fn remembered(own: u16, membership: &Membership, writes: &[Write]) -> Recovered {
     let mut recovered = blank(own, membership);
     recovered.start = Start::Again;
@@ -121,7 +121,7 @@ pub(crate) fn remembered(own: u16, membership: &Membership, writes: &[Write]) ->
     recovered
 }
 
-/// What is said of a snapshot of this slot, made under this membership.
+/// Returns the metadata of a snapshot taken at slot `at` under `membership`.
 pub(crate) fn snapshot(at: u64, membership: &Membership) -> SnapshotMeta {
     SnapshotMeta {
         group: GroupId::default(),
@@ -133,35 +133,36 @@ pub(crate) fn snapshot(at: u64, membership: &Membership) -> SnapshotMeta {
     }
 }
 
-/// One replica, and everything around it.
+/// A replica and the recorded outputs.
 pub(crate) struct Bed {
     pub(crate) replica: Replica,
     pub(crate) own: ReplicaId,
     pub(crate) now: Time,
-    /// What left, oldest first.
+    /// Messages sent, oldest first.
     pub(crate) sent: Vec<(Recipients, Body)>,
-    /// Handed to the disk and not durable.
+    /// Write batches that are submitted but not yet durable.
     pub(crate) pending: Vec<WriteBatch>,
-    /// Durable, oldest first.
+    /// Durable writes, oldest first.
     pub(crate) disk: Vec<Write>,
     pub(crate) applied: Vec<(Slot, Value)>,
     pub(crate) loads: Vec<(LoadTicket, LoadRange)>,
     pub(crate) halted: Option<Halt>,
-    /// Read points that were named, and tickets that were given up.
+    /// Reads that completed, with their read index.
     pub(crate) reads_ready: Vec<(ReadTicket, Slot)>,
     pub(crate) reads_lost: Vec<ReadTicket>,
     pub(crate) quorum_reads_ready: Vec<(ReadTicket, Slot)>,
     pub(crate) quorum_reads_lost: Vec<(ReadTicket, QuorumReadLoss)>,
-    /// Whose snapshots were wanted, and above which slot.
+    /// Snapshot requests: the peer to ask and the slot that the snapshot must exceed.
     pub(crate) wanted: Vec<(ReplicaId, Slot)>,
-    /// The last heartbeat that this replica sent.
+    /// Sequence number of this replica's last heartbeat.
     pulse: u64,
-    /// The last heartbeats that the test sent in the peers' names.
+    /// Sequence number of the last heartbeat sent on behalf of the peers.
     peer_pulse: u64,
 }
 
 impl Bed {
-    /// A replica that was just formatted, among `count` voters, acquainted with all of them.
+    /// Starts a freshly formatted replica among `count` voters. It has already seen every peer's
+    /// incarnation.
     pub(crate) fn new(own: u16, count: u16) -> Self {
         let membership = members(count, 8);
         Self::start(blank(own, &membership), Config::default())
@@ -223,7 +224,7 @@ impl Bed {
         }
     }
 
-    /// Executes everything that needs no disk.
+    /// Processes outputs until the replica is idle. Writes and loads stay pending.
     pub(crate) fn drain(&mut self) {
         loop {
             match self.replica.poll_output() {
@@ -254,7 +255,7 @@ impl Bed {
         }
     }
 
-    /// Makes everything that was handed to the disk durable.
+    /// Makes all pending writes durable.
     pub(crate) fn sync(&mut self) {
         while !self.pending.is_empty() {
             let batch = self.pending.remove(0);
@@ -276,14 +277,14 @@ impl Bed {
         self.drain();
     }
 
-    /// A peer's newest heartbeat, which echoes this replica's newest.
+    /// Returns a peer heartbeat that echoes this replica's latest one.
     pub(crate) fn pulse_of_a_peer(&self) -> Heartbeat {
         let incarnation = self.replica.incarnation();
         let echo = Echo { peer: self.own, incarnation, sequence: self.pulse };
         Heartbeat { echoes: vec![echo], ..self.idle_heartbeat() }
     }
 
-    /// Heartbeats from these peers, each echoing this replica's newest.
+    /// Delivers a heartbeat from each of `peers`, echoing this replica's latest one.
     pub(crate) fn hear(&mut self, peers: &[u16], change: impl Fn(u16, &mut Heartbeat)) {
         self.peer_pulse += 1;
         for peer in peers {
@@ -293,7 +294,7 @@ impl Bed {
         }
     }
 
-    /// Lets time pass in heartbeats, all peers in `peers` alive, until a campaign begins.
+    /// Advances time, with heartbeats from `peers`, until the replica starts a campaign.
     pub(crate) fn campaign(&mut self, peers: &[u16]) -> Ballot {
         for _ in 0..40 {
             self.pass(Config::default().heartbeat_interval);
@@ -305,7 +306,7 @@ impl Bed {
         panic!("a connected replica without a leader campaigns");
     }
 
-    /// Becomes leader with empty promises from these peers.
+    /// Makes the replica leader, using empty promises from `peers`.
     pub(crate) fn lead(&mut self, peers: &[u16]) -> Ballot {
         let ballot = self.campaign(peers);
         self.sync();
@@ -337,7 +338,7 @@ impl Bed {
         std::mem::take(&mut self.sent)
     }
 
-    /// The messages of one kind that left.
+    /// Returns the sent messages that `pick` selects.
     pub(crate) fn sent_of<T>(&self, pick: impl Fn(&Body) -> Option<T>) -> Vec<T> {
         self.sent.iter().filter_map(|(_, body)| pick(body)).collect()
     }
@@ -359,7 +360,7 @@ impl Bed {
     }
 }
 
-/// The only page of a promise.
+/// Returns a single-page promise.
 pub(crate) fn promise(
     ballot: Ballot,
     from: u64,

@@ -1,9 +1,10 @@
-//! Changes of the membership at random, with crashes, cuts and losses in between: nothing that was
-//! acknowledged is lost, no read is stale, and every change ends by itself once things are well. Half of the
-//! clusters have leases, by clocks that are off by as much as these allow.
+//! Random membership changes interleaved with crashes, partitions and message loss.
 //!
-//! What is checked is reckoned by a judge of its own, from what the disks hold and which membership
-//! governs each slot: agreement, that what is proposed is safe, that nobody stops too early.
+//! No acknowledged command may be lost, no read may be stale, and every change must complete once
+//! the faults stop. Half of the clusters use leases, with the maximum clock drift that these allow.
+//!
+//! An independent checker (`Judge`) uses only the disks' contents and each slot's membership to
+//! verify agreement, that proposals are safe, and that no replica stops too early.
 
 #[path = "changes/judge.rs"]
 mod judge;
@@ -23,7 +24,8 @@ fn from_env(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Lets what is under way end; `what` says what was.
+/// Heals all faults and runs until the cluster is settled. `what` names the step in the panic
+/// message.
 fn settle(world: &mut World, seed: u64, what: &str) {
     world.heal();
     for _ in 0..2_400 {
@@ -50,7 +52,7 @@ fn run_seed(seed: u64) -> Met {
         if world.judge.prefix > before {
             break;
         }
-        // It may be lost with a leader that makes way, so it is asked again.
+        // A leadership transfer can drop the proposal, so retry.
         world.leader().map(|leader| world.propose(leader));
     }
     assert!(world.judge.prefix > before, "seed {seed}: no command is chosen\n{}", world.status());
@@ -91,12 +93,12 @@ fn r47_no_seed_loses_anything_while_members_come_and_go() {
             met.moved_leases,
         ];
         assert!(all.iter().all(|count| *count > 20), "{met:?}");
-        // A Transfer out of the past rarely finds anybody who heeds it.
+        // A stale Transfer is usually ignored, so the threshold is lower.
         assert!(met.provoked > 10, "{met:?}");
     }
 }
 
-/// One replica, three, five, three, one, three, under load, with a crash somewhere in each step.
+/// Resizes a cluster under load through 1, 3, 5, 3, 1 and 3 voters, with a crash in each step.
 fn grow_and_shrink(seed: u64) {
     let mut world = World::new(seed, 1);
     let mut fresh = 2;

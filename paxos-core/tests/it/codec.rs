@@ -1,8 +1,8 @@
-//! Decoding: the same bytes back, and an error for everything else.
+//! Valid encodings round-trip, and all other input is rejected.
 //!
-//! That no allocation follows a claimed length rests on the codec's structure: it allocates for
-//! items only after `Reader::count` bounded their number by the bytes that are there, or grows a
-//! vector item by item, each of which consumed bytes. The tests claim 4 GiB in every place.
+//! The codec never allocates based on an unchecked length: either `Reader::count` has limited the
+//! item count by the remaining bytes, or the vector grows one decoded item at a time. The tests
+//! claim 4 GiB in every length field.
 
 use bytes::Bytes;
 use paxos_core::ballot::Ballot;
@@ -27,7 +27,7 @@ proptest! {
     fn every_message_comes_back(message in samples::any_message()) {
         let bytes = joined(&message);
         prop_assert_eq!(codec::decode(&bytes), Ok(message.clone()));
-        // A decoded message is passed on with the bytes it came in.
+        // Re-encoding a decoded message gives the original bytes.
         let again = joined(&codec::decode(&bytes).unwrap());
         prop_assert_eq!(again, bytes);
     }
@@ -105,7 +105,7 @@ fn values_of(message: &Message) -> Vec<&Value> {
     }
 }
 
-/// Reads an entry of the golden file as what its name says it is; the bytes it gives again.
+/// Decodes `bytes` as the type that the golden entry's name indicates, and re-encodes the result.
 pub(crate) fn decode_named(name: &str, bytes: Bytes) -> Result<Bytes, DecodeError> {
     let value_kind = match name {
         "value/noop" => 0,
@@ -146,7 +146,7 @@ fn a_claimed_length_allocates_nothing() {
                 let mut claiming = bytes.to_vec();
                 claiming[at..at + 4].copy_from_slice(&claim.to_le_bytes());
                 let claiming = Bytes::from(claiming);
-                // In some places the four bytes are not a length, and the message stays valid.
+                // At some offsets the four bytes are not a length, and the message stays valid.
                 if let Ok(again) = decode_named(&name, claiming.clone()) {
                     assert_eq!(again, claiming, "{name} changed at {at}");
                 }
@@ -241,12 +241,13 @@ fn fields_that_no_sender_writes_are_refused() {
     ));
 }
 
-/// Explicit quorums come from a peer like everything else: bounded, of voters that there are, in
-/// rising order, each meeting each.
+/// Explicit quorum sets are untrusted input. They must be limited in number, contain only existing
+/// voters, be sorted, and intersect.
 #[test]
 fn explicit_quorums_that_no_sender_writes_are_refused() {
     let bytes = &golden::stored()["value/membership-sets"];
-    // Three voters; the kind of rule; two of each kind; {0, 1}, {0, 2}; {0}, {1, 2}.
+    // After the voter count: the rule kind, two prepare and two accept sets, then {0, 1}, {0, 2}
+    // and {0}, {1, 2}.
     assert_eq!(bytes[12..15], [3, 2, 2]);
     let with = |at: usize, set: u32| {
         let mut changed = bytes.to_vec();
@@ -265,11 +266,11 @@ fn explicit_quorums_that_no_sender_writes_are_refused() {
     ] {
         assert_eq!(with(at, set), refused, "{what}");
     }
-    // The same sets, the other way round.
+    // The same sets in descending order.
     let mut falling = bytes.to_vec();
     falling[15..23].copy_from_slice(&[0b101, 0, 0, 0, 0b011, 0, 0, 0]);
     assert_eq!(codec::decode_membership(&falling), refused);
-    // Sets that are not there, and more than may be.
+    // Set counts that are zero or exceed the limit.
     for counts in [[0, 2], [2, 0], [255, 255], [129, 1]] {
         let mut changed = bytes.to_vec();
         changed[13..15].copy_from_slice(&counts);

@@ -1,4 +1,4 @@
-//! Tunables: what the profiles set, and what a message may take.
+//! Settings: the two profiles and the maximum message size.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use paxos_core::value::{Batch, Command, Value};
 use crate::bed::{ballot, command, id, slot};
 use crate::samples;
 
-/// The table in the documentation, with every duration in which the profiles differ.
+/// The table in the module documentation lists every duration in which the profiles differ.
 #[test]
 fn the_table_of_near_and_far_is_true() {
     let lines = include_str!("../../src/config.rs").lines();
@@ -43,7 +43,7 @@ fn the_table_of_near_and_far_is_true() {
     for (row, expected) in rows.iter().zip(&expected) {
         assert!(row.starts_with(expected.as_str()), "{row} is {expected}");
     }
-    // What is not in the table is the same in both.
+    // All other settings are the same in both profiles.
     let same = Config {
         heartbeat_interval: near.heartbeat_interval,
         election_timeout: near.election_timeout,
@@ -66,8 +66,8 @@ fn len(body: impl Into<Body>) -> usize {
     codec::encode(&message).iter().map(bytes::Bytes::len).sum()
 }
 
-/// A page of a promise, of fetched values, one large batch by itself, and a heartbeat in the largest
-/// membership all fit what the config says they take.
+/// A full Promise page, a full Fetched page, a maximum-size batch and a heartbeat in the largest
+/// membership all fit in `message_bytes_max`.
 #[test]
 fn no_message_takes_more_than_the_config_says() {
     for (batch_bytes_max, page_bytes_max) in
@@ -76,7 +76,7 @@ fn no_message_takes_more_than_the_config_says() {
         let config = Config { batch_bytes_max, page_bytes_max, ..Config::default() };
         let most = config.message_bytes_max();
         let voted = ballot(u64::MAX, u16::MAX);
-        // One batch of the largest size, in a page by itself.
+        // A page that holds a single maximum-size batch.
         let around = codec::BATCH_HEADER_LEN + codec::COMMAND_HEADER_LEN;
         let payload = batch_bytes_max.saturating_sub(around);
         let large = Command { payload: vec![7; payload].into(), ..command("") };
@@ -91,7 +91,7 @@ fn no_message_takes_more_than_the_config_says() {
         let entry =
             |value| PromiseEntry { slot: slot(2), state: SlotState::Accepted(voted, value) };
         assert!(batch_bytes_max < around || len(promise(vec![entry(large.clone())])) <= most);
-        // As many no-ops as a page takes.
+        // A page filled with no-ops.
         let count = page_bytes_max / codec::PROMISE_ENTRY_LEN;
         let entries: Vec<PromiseEntry> = (0..count as u64)
             .map(|at| PromiseEntry { slot: slot(at + 2), ..entry(Value::Noop) })

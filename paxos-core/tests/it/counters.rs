@@ -1,5 +1,5 @@
-//! What a replica counts. Whatever a peer says raises a counter at most (ARCHITECTURE.md), and each counter says
-//! one thing to whoever reads it.
+//! Replica counters. An invalid or stale peer message does no more than increment a counter, and
+//! each counter has a single meaning.
 
 use paxos_core::config::Config;
 use paxos_core::ids::{Epoch, Incarnation, ReplicaId, Slot};
@@ -14,7 +14,7 @@ use paxos_core::quorum::QuorumRule;
 use crate::bed::{Bed, accept, accepted, ballot, blank, id, promise, slot, value};
 use crate::members::{change, leader, set};
 
-/// A replica, and what its counters said that they should not.
+/// A replica and the counter mismatches seen so far.
 struct Counted {
     bed: Bed,
     wrong: Vec<String>,
@@ -25,7 +25,7 @@ impl Counted {
         Self { bed, wrong: Vec::new() }
     }
 
-    /// This counts as so much, and as nothing else.
+    /// Runs `act` and checks that the counters change exactly as `count` changes them.
     fn when(&mut self, what: &str, act: impl FnOnce(&mut Bed), count: fn(&mut Counters)) {
         let mut expected = self.bed.replica.counters();
         act(&mut self.bed);
@@ -47,7 +47,7 @@ impl Counted {
     }
 }
 
-/// Voters 1 to 3, of whom this is the first, and 4 who observes.
+/// Starts replica 1 in a membership of voters 1 to 3 and observer 4.
 fn follower() -> Counted {
     let voters = (1..=3).map(|number| Member::new(id(number))).collect();
     let (observers, rule) = (vec![Member::new(id(4))], QuorumRule::Majority);
@@ -120,7 +120,7 @@ fn what_other_lives_say_is_counted() {
     all.when("another directory", |bed| says(bed, id(3), other, commit()), stale);
     all.bed.hear(&[3], |_, heartbeat| heartbeat.durable = slot(2));
     all.when("no heartbeat before", |bed| says(bed, id(3), next, commit()), stale);
-    // Its promise waits for the disk, as they do.
+    // The promise waits for the disk, like the messages below.
     all.told(3, Prepare { ballot: ballot(1, 3), from: slot(1) }, |_| {});
     let beat = all.bed.pulse_of_a_peer();
     let few = |bed: &mut Bed| (0..16).for_each(|_| says(bed, id(2), next, beat.clone().into()));

@@ -1,5 +1,5 @@
-//! Rules X2 and X3: what a replica says and does whose disk lost something in the middle of its log. And A7, which keeps
-//! a later loss from going unnoticed.
+//! Rules X2 and X3, for a replica that lost records in the middle of its log, and rule A7, which
+//! prevents such a loss from going undetected.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ fn accepted(at: u64, round: u64, text: &str) -> Write {
     Write::Accepted { slot: slot(at), ballot: ballot(round, 2), value: value(text) }
 }
 
-/// A log with a vote in each of so many slots, of which so many are committed, and these are lost.
+/// Returns a recovered log with votes in `slots` slots, `committed` of them committed, and the
+/// slots in `lost` damaged.
 fn damaged(slots: u64, committed: u64, lost: &[u64]) -> Recovered {
     let votes = (1..=slots).filter(|at| !lost.contains(at)).map(|at| accepted(at, 1, "old"));
     let writes: Vec<_> = votes.chain([Write::Committed(slot(committed))]).collect();
@@ -32,7 +33,7 @@ fn damaged(slots: u64, committed: u64, lost: &[u64]) -> Recovered {
     recovered
 }
 
-/// What replica 1 answers when replica 2 asks for its promise of a higher ballot.
+/// Sends a Prepare with a higher ballot from replica 2 and returns the entries of the promise.
 fn told(bed: &mut Bed) -> Vec<(u64, SlotState)> {
     let round = bed.replica.status().promised.map_or(1, |promised| promised.round() + 1);
     bed.receive(id(2), Prepare { ballot: ballot(round, 2), from: slot(1) });
@@ -90,7 +91,7 @@ fn x2_lost_vote_is_unknown_until_the_next_one() {
     assert_eq!(bed.replica.status().repairing, None);
 }
 
-/// A candidate is an acceptor like the others: of what it lost itself it knows nothing (P5).
+/// A candidate treats its own lost votes like those of any other acceptor (P5).
 #[test]
 fn x2_candidate_heeds_its_own_doubt() {
     let mut bed = Bed::start(damaged(3, 1, &[3]), Config::default());
@@ -110,8 +111,8 @@ fn x2_candidate_heeds_its_own_doubt() {
     assert_eq!(proposed.iter().map(text).collect::<Vec<_>>(), ["old", "theirs"]);
 }
 
-/// What a promiser lost was no later vote than the ballot that it names: a vote there or above decides anyway.
-/// Otherwise two damaged voters of three could keep each other from leading for ever.
+/// A lost vote is no newer than the ballot reported with it, so a known vote at or above that
+/// ballot decides the slot. Otherwise two damaged voters out of three could block every election.
 #[test]
 fn p5_lost_vote_is_outweighed_by_one_that_is_named() {
     for (named, role) in [(2, Role::Candidate), (3, Role::Leader)] {
@@ -127,9 +128,9 @@ fn p5_lost_vote_is_outweighed_by_one_that_is_named() {
     }
 }
 
-/// A leader that was elected before a change governed had the promises of a quorum of the new voters, one of which
-/// had lost what it may have accepted in their first slot. It asked nobody else, heeded no promise that came
-/// later, and proposed nothing there for ever.
+/// Regression: a leader elected before a membership change had promises from a quorum of the new
+/// voters, one of which had lost its vote in their first slot. The leader asked no other voter,
+/// ignored later promises, and never proposed in that slot.
 #[test]
 fn p5_sitting_leader_asks_on_where_a_new_voter_lost_a_vote() {
     let (mut bed, own) = leader();
@@ -169,13 +170,13 @@ fn x3_lost_value_is_fetched_before_anything_is_promised() {
     bed.receive(id(2), accept(ballot(5, 2), 5, &["old"], 0));
     bed.sync();
     assert!(!bed.disk.iter().any(|write| matches!(write, Write::Accepted { .. })));
-    // A read of what may have been accepted here has to wait for all of it.
+    // A quorum read must wait for every slot in which this replica may have voted.
     bed.receive(id(3), Survey { round: 1 });
     let named = bed.sent_of(|body| if let Body::Surveyed(s) = body { Some(*s) } else { None });
     assert_eq!(named[0].highest, slot(7));
     assert_eq!(named[0].committed, slot(2));
 
-    // Two slots are asked for, and what follows is read from the log.
+    // The two lost slots are fetched, and the rest is loaded from the log.
     for _ in 0..3 {
         bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(6));
         bed.pass(HEARTBEAT);
@@ -199,8 +200,8 @@ fn x3_lost_value_is_fetched_before_anything_is_promised() {
     assert_eq!(told(&mut bed).len(), 1, "it promises again");
 }
 
-/// Members that leave count on what is held (M6), so that a value which was fetched again is held when it is
-/// durable again. Found by reading: it was held as soon as it came.
+/// Departing members rely on the durable committed prefix (M6), so a refetched value counts towards
+/// it only once it is durable again.
 #[test]
 fn m6_regained_value_is_held_once_it_is_durable() {
     let mut bed = Bed::start(damaged(4, 4, &[2]), Config::default());
@@ -216,7 +217,7 @@ fn m6_regained_value_is_held_once_it_is_durable() {
     assert_eq!((bed.committed(), bed.replica.held()), (slot(4), slot(4)), "it was never lost");
 }
 
-/// A state machine that has applied a slot needs its value no more, and says nothing false about it.
+/// A lost value is not needed if the state machine has already applied its slot.
 #[test]
 fn x3_lost_value_that_is_applied_holds_up_nothing() {
     for applied in [2, 3].map(slot) {
@@ -227,8 +228,8 @@ fn x3_lost_value_that_is_applied_holds_up_nothing() {
     }
 }
 
-/// What a log was to have after a slot that it lost, and has not when it is read, is got from the others too: the replica
-/// would ask its log for ever.
+/// If a load does not return values that the log should hold after a lost slot, the replica fetches
+/// them from peers. Otherwise it would retry the load forever.
 #[test]
 fn x3_value_that_the_log_lacks_after_all_is_fetched() {
     let mut bed = Bed::start(damaged(4, 4, &[1]), Config::default());
@@ -249,8 +250,8 @@ fn x3_value_that_the_log_lacks_after_all_is_fetched() {
     assert_eq!(asked.first(), Some(&Fetch { from: slot(2), through: slot(2) }));
 }
 
-/// A snapshot that ends below the record makes good what it includes, and no more. Found by reading a mutant that
-/// no test noticed: a replica that took the snapshot's slot for all that it had on record promised, and named nothing above it.
+/// A snapshot below the recorded committed prefix repairs only the slots that it covers. A replica
+/// that promised at this point would omit the recorded slots above the snapshot.
 #[test]
 fn x3_snapshot_below_the_record_is_no_reason_to_promise() {
     let mut bed = Bed::start(damaged(8, 8, &[3]), Config::default());
@@ -262,7 +263,8 @@ fn x3_snapshot_below_the_record_is_no_reason_to_promise() {
     assert_eq!(bed.replica.counters().prepares_withheld, 1);
 }
 
-/// The first heartbeat tells as much as the life before told (D7), whatever was lost of it.
+/// The first heartbeat reports at least what the previous incarnation reported (D7), despite the
+/// damage.
 #[test]
 fn d7_damaged_replica_tells_what_it_told_before() {
     let mut bed = Bed::start(damaged(6, 3, &[2, 6]), Config::default());
@@ -271,6 +273,6 @@ fn d7_damaged_replica_tells_what_it_told_before() {
         bed.sent_of(|body| if let Body::Heartbeat(h) = body { Some(h.clone()) } else { None });
     assert_eq!((told[0].committed, told[0].durable), (slot(1), slot(6)));
     assert_eq!(told[0].promised, Some(ballot(4, 3)));
-    // Members that leave count on what this one holds (M6).
+    // Departing members rely on this value (M6).
     assert_eq!(told[0].held, slot(1));
 }

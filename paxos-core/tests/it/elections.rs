@@ -1,4 +1,4 @@
-//! Campaigns on slow disks: the rule of docs/protocol.md §10 on them, quoted word for word, and clusters that live by it.
+//! Campaigns on slow disks (docs/protocol.md §10), on a single replica and in simulated clusters.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::bed::{Bed, ballot, id, promise, slot};
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
-/// Peers that are alive, of whom `promised` say that they have promised this ballot, for so many heartbeats.
+/// Runs for `heartbeats` intervals with heartbeats from `peers`. Those in `promised` report that
+/// they promised `own`.
 fn wait(bed: &mut Bed, heartbeats: u32, peers: &[u16], promised: &[u16], own: Ballot) {
     for _ in 0..heartbeats {
         bed.pass(HEARTBEAT);
@@ -37,14 +38,15 @@ fn e12_a_campaign_waits_for_slow_disks() {
     bed.take_sent();
     wait(&mut bed, 18, &[2, 3, 4, 5], &[2, 3], own);
     assert_eq!((bed.role(), bed.replica.counters().campaigns), (Role::Candidate, 1));
-    // Replica 2 has told everything, and hears that it is of use.
+    // Replica 2 has sent its whole promise, and is asked again so that it knows the campaign is
+    // alive.
     let asked =
         |to: u16, from| (Recipients::One(id(to)), Body::from(Prepare { ballot: own, from }));
     assert!(bed.sent.contains(&asked(2, Slot::MAX)) && bed.sent.contains(&asked(3, slot(1))));
     bed.receive(id(3), promise(own, 1, Slot::ZERO, Vec::new()));
     assert_eq!(bed.role(), Role::Leader);
 
-    // What takes longer than a disk may is given up, and others get the time to campaign.
+    // After `disk_stall` the campaign is abandoned, and other replicas get time to campaign.
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2, 3]);
     bed.sync();
@@ -58,8 +60,9 @@ fn e12_a_campaign_waits_for_slow_disks() {
     assert_eq!(bed.replica.counters().campaigns, 2);
 }
 
-/// Who had told everything dropped the question that asks for no slot, and outbid the candidate that waited for others: with
-/// three slow disks among five, two fast ones did so in turn for ever.
+/// Regression: a voter that had sent its whole promise dropped the Prepare that asks for no slot,
+/// timed out, and outbid the waiting candidate. With three slow disks out of five, the two fast
+/// replicas outbid each other forever.
 #[test]
 fn e12_who_has_told_everything_waits_too() {
     let mut bed = Bed::new(1, 5);
@@ -76,7 +79,8 @@ fn e12_who_has_told_everything_waits_too() {
     assert_eq!(bed.replica.counters().dropped_absurd, 0);
 }
 
-/// Who has not promised is no slow disk, nor is a quorum that has answered.
+/// The campaign is not extended for voters that have not promised, or for a quorum that has already
+/// replied.
 #[test]
 fn e12_a_campaign_that_waits_for_others_is_given_up() {
     let mut bed = Bed::new(1, 5);
@@ -85,7 +89,7 @@ fn e12_a_campaign_that_waits_for_others_is_given_up() {
     wait(&mut bed, 8, &[2, 3, 4, 5], &[2], own);
     assert_eq!(bed.replica.counters().campaigns, 2);
 
-    // Both that answered lost what they may have accepted in a slot: others have to tell.
+    // Both replies report a lost vote in slot 1, so promises from other voters are needed.
     let mut bed = Bed::new(1, 5);
     let own = bed.campaign(&[2, 3, 4, 5]);
     bed.sync();
@@ -97,7 +101,7 @@ fn e12_a_campaign_that_waits_for_others_is_given_up() {
     assert_eq!(bed.replica.counters().campaigns, 2);
 }
 
-/// Nor is anything waited for while somebody leads, whom others hear and this replica does not.
+/// The campaign is not extended while peers report a leader that this replica cannot reach.
 #[test]
 fn e12_a_campaign_beside_a_leader_is_given_up() {
     let mut bed = Bed::new(1, 5);
@@ -113,7 +117,7 @@ fn e12_a_campaign_beside_a_leader_is_given_up() {
     assert_eq!((bed.role(), bed.replica.counters().campaigns), (Role::Follower, 1));
 }
 
-/// The candidate's own disk is waited for as well, until it has stalled.
+/// The campaign also waits for the candidate's own disk, up to `disk_stall`.
 #[test]
 fn e12_a_campaign_waits_for_the_disk_of_its_candidate() {
     let mut bed = Bed::new(1, 3);
@@ -130,7 +134,7 @@ fn e12_a_campaign_waits_for_the_disk_of_its_candidate() {
     assert_eq!((bed.role(), bed.replica.counters().campaigns), (Role::Follower, 1));
 }
 
-/// Rule E3: a leader that shows up makes a campaign needless, however old its ballot is.
+/// Rule E3: a live leader ends the campaign, however old its ballot is.
 #[test]
 fn e3_a_campaign_ends_when_a_leader_is_heard() {
     let mut bed = Bed::new(1, 3);
@@ -144,8 +148,8 @@ fn e3_a_campaign_ends_when_a_leader_is_heard() {
     assert_eq!(bed.role(), Role::Follower);
 }
 
-/// Disks that take up to ten seconds for a write, twenty times an election timeout: each campaign was given up before its
-/// promises were durable, and the next had them written once more.
+/// Regression: with writes of up to ten seconds (twenty election timeouts), each campaign was
+/// abandoned before its promises were durable, and the next one needed new writes.
 #[test]
 fn e12_a_cluster_on_slow_disks_elects_a_leader() {
     for seed in 0..20 {

@@ -1,5 +1,4 @@
-//! Flow control: the rules of docs/protocol.md §8 on it, each quoted word for word, and a slow
-//! follower under load in virtual time.
+//! Flow control: the rules of docs/protocol.md §8, and a slow follower under load in virtual time.
 
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use crate::bed::{Bed, accepted, blank, command, id, members, slot, value};
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
-/// To whom Accepts of which first slots left since the last look, and how many values each carried.
+/// Takes the Accepts sent since the last call, as (recipients, first slot, number of values).
 fn sent(bed: &mut Bed) -> Vec<(Recipients, u64, usize)> {
     let sent = bed.take_sent().into_iter();
     sent.filter_map(|(to, body)| {
@@ -32,7 +31,7 @@ fn flow(bed: &Bed, peer: u16) -> PeerFlow {
     *flows.iter().find(|flow| flow.peer == id(peer)).unwrap()
 }
 
-/// A leader among three that hears both peers, with a window of two slots.
+/// Starts a leader of three voters with a window of two slots and both peers connected.
 fn leading(config: Config) -> (Bed, paxos_core::ballot::Ballot) {
     let mut bed = Bed::start(blank(1, &members(3, 2)), config);
     let own = bed.campaign(&[2, 3]);
@@ -60,7 +59,7 @@ fn f1_a_peer_that_does_not_keep_up_is_held_back() {
     assert!(flow(&bed, 3).probed && !flow(&bed, 2).probed);
     assert_eq!(bed.replica.counters().proposals_held_back, 1);
 
-    // Bytes count too, and where nothing counts a message goes whatever its size.
+    // The byte limit applies too, but a peer with nothing in flight is sent a message of any size.
     let value = value("a").encoded_len();
     let config =
         Config { window_bytes_max: 2 * value, batch_bytes_max: value, ..Config::default() };
@@ -77,7 +76,7 @@ fn f1_a_peer_that_does_not_keep_up_is_held_back() {
     assert_eq!(flow(&bed, 3).bytes, 2 * value);
 }
 
-/// A leader takes batches and values in flight up to their bounds, and not a byte more.
+/// The limits on batch size and in-flight bytes are exact.
 #[test]
 fn what_is_proposed_is_bounded_to_the_byte() {
     let propose = |bed: &mut Bed, commands: &[&str]| {
@@ -137,11 +136,11 @@ fn f3_a_probed_peer_goes_on_once_it_accepts() {
         settle(&mut bed, number);
     }
     assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (4, true));
-    // Some of it answered is not all of it.
+    // A partial acknowledgement does not end probing.
     bed.receive(id(3), accepted(own, 1, 3));
     bed.propose("b");
     assert_eq!(settle(&mut bed, 6), [(Recipients::One(id(2)), 6, 1)]);
-    // It fetched the rest: it may have fallen behind again, so one message goes.
+    // The peer fetched the rest but may have fallen behind again, so it is sent a single probe.
     bed.hear(&[2], |_, _| {});
     bed.hear(&[3], |_, heartbeat| heartbeat.committed = slot(5));
     assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (0, true));
@@ -149,7 +148,7 @@ fn f3_a_probed_peer_goes_on_once_it_accepts() {
     assert_eq!(settle(&mut bed, 7), [(Recipients::AllPeers, 7, 1)]);
     bed.propose("d");
     assert_eq!(settle(&mut bed, 8), [(Recipients::One(id(2)), 8, 1)]);
-    // What was not sent in between does not matter; the answer to the probe does.
+    // The reply to the probe ends probing, even though some slots were skipped.
     bed.receive(id(3), accepted(own, 7, 7));
     assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (0, false));
     for number in 9..=10 {
@@ -164,17 +163,18 @@ fn f3_a_probed_peer_goes_on_once_it_accepts() {
     bed.propose("g");
     assert_eq!(sent(&mut bed), [(Recipients::One(id(2)), 14, 1)]);
     assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (4, true));
-    // A part of the prefix is no sign that it keeps up; the rest is, and what is in flight follows.
+    // Fetching part of the committed prefix does not end probing. Fetching the rest does, and the
+    // in-flight values are then sent.
     bed.receive(id(3), Fetch { from: slot(11), through: slot(12) });
     assert_eq!((sent(&mut bed), flow(&bed, 3).probed), (Vec::new(), true));
     bed.receive(id(3), Fetch { from: slot(11), through: slot(13) });
     assert_eq!(sent(&mut bed), [(Recipients::One(id(3)), 14, 1)]);
     assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (3, false));
     assert_eq!(bed.replica.status().flows.len(), 2);
-    // A reign that ends counts nothing any more.
+    // Stepping down clears the flow state.
     bed.receive(id(2), crate::bed::accept(crate::bed::ballot(99, 2), 15, &["x"], 13));
     assert_eq!(bed.replica.status().flows, []);
-    // Nor does it in the next one: it counts what that sends.
+    // After re-election, only what the new leadership sends is counted.
     bed.sync();
     bed.lead(&[2]);
     assert_eq!((flow(&bed, 2).slots, flow(&bed, 3).slots), (2, 2), "slots 14 and 15 were adopted");
@@ -201,7 +201,7 @@ fn f4_an_unanswered_page_shrinks_to_a_value() {
     let first = pages.iter().position(|page| !page.is_empty()).unwrap();
     assert_eq!(pages[first], [(1, 3)], "a whole page at first");
     assert_eq!(pages[first + 1], [(1, 1)], "then a single value");
-    // Whoever answers gets the next page at once.
+    // A reply triggers the next page immediately.
     bed.take_sent();
     bed.receive(id(2), accepted(own, 1, 1));
     assert_eq!(sent(&mut bed), [(Recipients::One(id(2)), 2, 2)]);
@@ -214,11 +214,12 @@ const SLOW: u16 = 3;
 const PAYLOAD: usize = 500;
 const WINDOW: u32 = 8;
 
-/// A leader that is given as much as it takes.
+/// A cluster whose leader is kept saturated with commands.
 struct Load {
     script: Script,
     requests: u64,
-    /// The most messages that waited on the way to the slow follower, and bytes that counted.
+    /// Peak number of messages queued for the slow follower. `bytes` is its peak of in-flight
+    /// bytes.
     backlog: u64,
     bytes: usize,
 }
@@ -239,7 +240,7 @@ impl Load {
         };
         let mut script = Script::with(options);
         script.elect(1);
-        // All ways take the same time: who is the second of a quorum makes no difference.
+        // All links have the same delay, so it does not matter which follower completes the quorum.
         let way = Duration::from_millis(5);
         let weather = Weather { delay_min: way, delay_max: way, ..Weather::CALM };
         script.cluster().network().set_weather(weather);
@@ -250,7 +251,7 @@ impl Load {
         self.script.status(number).committed
     }
 
-    /// How many slots are committed within so long under full load.
+    /// Runs at full load for `duration` and returns the number of slots committed.
     fn run(&mut self, duration: Duration) -> u64 {
         let before = self.committed(1);
         let end = self.script.cluster().now().after(duration);
@@ -271,7 +272,7 @@ impl Load {
         while self.offer() {}
     }
 
-    /// Whether the leader takes one more command.
+    /// Proposes one command and returns whether the leader accepted it.
     fn offer(&mut self) -> bool {
         self.requests += 1;
         let request = RequestNumber::new(self.requests);
@@ -279,7 +280,7 @@ impl Load {
         matches!(self.script.cluster().propose(id(1), &[command]), Some(Ok(_)))
     }
 
-    /// Lets values to the follower pass one after the other, each for so long.
+    /// Limits the links to the slow follower to one value per `pace`.
     fn slow(&mut self, pace: Option<Duration>) {
         for from in [1, 2] {
             let network = self.script.cluster().network();
@@ -301,12 +302,12 @@ fn a_follower_at_a_hundredth_of_the_speed_costs_the_others_nothing_and_catches_u
     load.run(window);
     for _ in 0..5 {
         fast.push(load.run(window));
-        // A hundredth of what it would be sent.
+        // Limit the follower to a hundredth of the commit rate.
         let rate = u32::try_from(fast[fast.len() - 1]).unwrap();
         load.slow(Some(window * 100 / rate));
         slow.push(load.run(window));
         load.slow(None);
-        // It catches up while the load goes on.
+        // The follower catches up while the load continues.
         load.run(window);
         let lag = load.committed(1).distance_from(load.committed(SLOW));
         assert!(lag <= u64::from(4 * WINDOW), "it lags by {lag} slots");
@@ -314,8 +315,7 @@ fn a_follower_at_a_hundredth_of_the_speed_costs_the_others_nothing_and_catches_u
     let (fast, slow) = (median(fast), median(slow));
     assert!(fast > 200, "{fast} slots in {window:?} are no load");
     assert!(slow * 100 >= fast * 85, "{slow} slots instead of {fast}");
-    // What waits for it is bounded: twice the window.
-    // Repetitions come on top: a value at a time.
+    // The backlog is limited to twice the window, plus a few single-value retransmissions.
     let most = u64::from(2 * WINDOW) + 4;
     assert!((4..=most).contains(&load.backlog), "{} messages wait", load.backlog);
     assert!((1..=64 << 10).contains(&load.bytes), "{} bytes wait", load.bytes);
@@ -330,15 +330,15 @@ fn a_slow_follower_that_is_needed_is_not_held_back() {
     let mut load = Load::new();
     load.script.shape(&Shape::Isolate(id(2)));
     load.slow(Some(Duration::from_millis(5)));
-    // Each value passes in 5 ms.
+    // The link carries one value every 5 ms.
     let slots = load.run(Duration::from_secs(2));
     assert!(slots >= 300, "{slots} slots");
     let held = load.script.status(1).flows;
     assert!(held.iter().any(|flow| flow.peer == id(SLOW) && !flow.probed), "{held:?}");
 }
 
-/// Invariant L10. The ways to both followers carry a hundred values a second; what is offered beyond is refused, and
-/// neither waits on those ways nor fills them with repetitions.
+/// Invariant L10. The links to both followers carry 100 values per second. Excess load is rejected,
+/// and neither queues on the links nor fills them with retransmissions.
 #[test]
 fn l10_three_times_what_the_links_carry_costs_no_goodput() {
     let (pace, seconds) = (Duration::from_millis(10), 10);
@@ -357,7 +357,8 @@ fn l10_three_times_what_the_links_carry_costs_no_goodput() {
     load.script.expect_applied(&[1, 2, 3], 1);
 }
 
-/// A replica that lags asks for no more than its disk takes, and for the rest as soon as that has caught up.
+/// A lagging replica fetches no faster than its disk writes, and resumes as soon as the disk
+/// catches up.
 #[test]
 fn what_is_fetched_waits_for_the_disk_and_for_no_timer() {
     let mut bed = Bed::new(1, 3);

@@ -1,5 +1,4 @@
-//! Founding a cluster on slots that another left: the rules of docs/protocol.md §17, one by one, each
-//! quoted word for word.
+//! Bootstrapping a cluster from another cluster's log: the rules of docs/protocol.md §17.
 
 use bytes::Bytes;
 use paxos_core::config::Config;
@@ -44,7 +43,7 @@ fn batch(clock: u64, commands: Vec<Command>) -> Value {
     Value::Batch(Batch::new(LogClock::from_millis(clock), commands))
 }
 
-/// A table in which [`OLD`] is known, and its request 1 applied.
+/// Returns a session table in which [`OLD`] is open and its request 1 is applied.
 fn table(clock: u64) -> SessionTable {
     let mut table = SessionTable::new(Bounds::default());
     table.begin(LogClock::from_millis(clock));
@@ -57,7 +56,8 @@ fn meta(at: u64, clock: u64, membership: &Membership) -> SnapshotMeta {
     SnapshotMeta { clock: LogClock::from_millis(clock), ..snapshot(at, membership) }
 }
 
-/// The writes of a replica of three that begins with a snapshot of slot 4 and these values after it.
+/// Returns the last slot and the writes of one of three replicas, bootstrapped from a snapshot at
+/// slot 4 followed by `values`.
 fn writes(own: u16, values: &[Value]) -> (Slot, Vec<Write>) {
     let membership = members(3, 8);
     let facts = founded(&meta(4, 50, &members(5, 8)), GroupId::default(), &membership);
@@ -70,14 +70,14 @@ fn writes(own: u16, values: &[Value]) -> (Slot, Vec<Write>) {
     (last, batch.iter().flat_map(WriteBatch::writes).cloned().collect())
 }
 
-/// The slots that are said to be chosen, with their values.
+/// Returns the slots and values of the `Chosen` writes.
 fn chosen(writes: &[Write]) -> impl Iterator<Item = (u64, &Value)> {
     writes.iter().filter_map(|write| {
         if let Write::Chosen { slot, value } = write { Some((slot.number(), value)) } else { None }
     })
 }
 
-/// What its storage gives when it is started.
+/// Returns the state recovered from such a replica's storage.
 fn started(own: u16, values: &[Value]) -> Recovered {
     let membership = members(3, 8);
     let (_, writes) = writes(own, values);
@@ -103,7 +103,7 @@ fn b1_of_the_other_cluster_there_are_slots_and_nothing_else() {
         assert_eq!(Founding::begin(used, None).unwrap_err(), FoundingError::NotEmpty);
     }
 
-    // A member of the other cluster, back from where it was, is not answered, whatever it promised.
+    // A member of the old cluster gets no reply, however high its ballot.
     let mut bed = Bed::start(recovered, Config::default());
     let prepare = Prepare { ballot: ballot(99, 2), from: slot(1) };
     let origin = bed.origin_of(id(2));
@@ -132,7 +132,7 @@ fn b2_every_replica_begins_with_the_same_slots() {
     }
     let mut bed = Bed::start(started(1, &values), Config::default());
     assert_eq!((bed.committed(), bed.replica.status().trimmed), (slot(8), slot(4)));
-    // Nothing is proposed down there, and the next command gets the slot after it.
+    // Nothing is proposed in the bootstrapped slots, and the next command gets the slot after them.
     let led = bed.campaign(&[2, 3]);
     bed.receive(id(2), promise(led, 9, slot(8), Vec::new()));
     bed.sync();
@@ -157,7 +157,7 @@ fn b3_the_first_membership_governs_from_the_first_slot_on() {
     let [governs] = after.governs.as_slice() else { panic!("one membership governs") };
     assert_eq!((governs.from, &governs.membership), (Slot::FIRST, &new));
     assert_eq!((after.bytes, after.digest), (before.bytes, before.digest));
-    // Facts that say something else are refused.
+    // Snapshot metadata that does not match the membership or the session table is rejected.
     let begun = Founding::begin(blank(1, &new), Some((&before, &table(50))));
     assert_eq!(begun.unwrap_err(), FoundingError::Foreign);
     let facts = founded(&before, GroupId::default(), &new);
@@ -204,11 +204,11 @@ fn b4_the_last_slots_close_every_session() {
         panic!("{writes:?}")
     };
     assert_eq!(closing.commands().len(), 2, "{closing:?}");
-    // Many are closed by several batches.
+    // A large number of sessions is closed in several batches.
     let many = (1..=3000).map(|number| in_kind(opening(SessionId::new(number)), "")).collect();
     let (last, _) = self::writes(1, &[batch(60, many)]);
     assert_eq!(last, slot(4 + 1 + 3));
-    // Where there is nothing, there is nothing to close.
+    // An empty log has no sessions to close.
     let founding = Founding::begin(blank(1, &members(3, 8)), None).unwrap();
     let (last, batch) = founding.finish();
     assert_eq!((last, batch.is_none()), (Slot::ZERO, true));
@@ -227,7 +227,7 @@ fn b5_the_writes_say_what_is_trimmed_then_what_is_chosen_then_what_is_committed(
     assert_eq!(chosen(&all).map(|(at, _)| at).collect::<Vec<_>>(), [5, 6, 7]);
     assert_eq!(all.len(), 5, "and nothing else: {all:?}");
 
-    // In batches, one after the other, of the life that nobody lives.
+    // Batches are numbered consecutively and belong to an incarnation that never runs.
     let membership = members(3, 8);
     let mut founding = Founding::begin(blank(1, &membership), None).unwrap();
     assert!(founding.take_batch().is_none());
@@ -281,14 +281,14 @@ fn b6_what_may_have_been_told_is_kept() {
     let expected = expected.map(|(slot, text, grounds)| (slot, text.to_owned(), grounds));
     assert_eq!(kept, expected);
     assert_eq!(salvage(&blank(1, &members(3, 8))), []);
-    // A snapshot says that its slots are committed where the log does not.
+    // A snapshot marks its slots as committed even if the log does not.
     let snapshot = Some(meta(5, 0, &members(3, 8)));
     let jumped = Recovered { snapshot, ..survivor };
     let first = salvage(&jumped).into_iter().next().map(|kept| kept.slot);
     assert_eq!(first, Some(slot(6)));
 }
 
-/// A survivor's promise to a Prepare would say the same: the salvage is what P2 makes of it alone.
+/// Salvage gives the same values as rule P2 applied to the survivor's promise only.
 #[test]
 fn what_is_salvaged_is_what_a_leader_would_have_adopted() {
     let history = [

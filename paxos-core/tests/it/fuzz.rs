@@ -1,6 +1,7 @@
-//! Decoding of bytes that nobody encoded: no panic, and what is taken is taken whole.
+//! Decodes random and mutated bytes. Decoding must not panic, and any input that it accepts must
+//! re-encode to the same bytes.
 //!
-//! `FUZZ_CASES` sets the number of inputs of each kind, `FUZZ_SEED` the first seed.
+//! `FUZZ_CASES` sets the number of inputs of each kind and `FUZZ_SEED` the first seed.
 
 use bytes::Bytes;
 use paxos_core::codec;
@@ -40,7 +41,7 @@ fn for_each_seed(case: impl Fn(&mut Random) -> (String, Vec<u8>)) {
     for seed in first..first + setting("FUZZ_CASES", 20_000) {
         let (name, bytes) = case(&mut Random(seed));
         let bytes = Bytes::from(bytes);
-        // A bug shows as a panic inside; the seed is in the message of the one that follows.
+        // Catch the decoder's panic so that the failure message can include the seed.
         let outcome = std::panic::catch_unwind(|| decode_named(&name, bytes.clone()));
         assert!(outcome.is_ok(), "seed {seed}: decoding {name} panicked");
         if let Ok(Ok(again)) = outcome {
@@ -97,7 +98,7 @@ fn mutate(bytes: &mut Vec<u8>, random: &mut Random, entries: &[(String, Bytes)])
         }
         4 => bytes.insert(at, random.next() as u8),
         _ => {
-            // The front of this entry with the back of another.
+            // Splice the start of this entry onto the end of another.
             let (_, other) = &entries[random.below(entries.len())];
             bytes.truncate(at);
             bytes.extend_from_slice(&other[at.min(other.len())..]);

@@ -1,8 +1,8 @@
-//! The bytes on the wire and in the log do not change unnoticed.
+//! Detects accidental changes to the wire and log encodings.
 //!
-//! `tests/golden/codec.txt` holds one line for each: a name and the bytes in hex. After a wanted
-//! change of the format, and of its version, `GOLDEN_WRITE=1 cargo test -p paxos-core golden`
-//! writes the file anew.
+//! Each line of `tests/golden/codec.txt` holds a name and the bytes in hex. After a deliberate
+//! format change and version bump, regenerate it with `GOLDEN_WRITE=1 cargo test -p paxos-core
+//! golden`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -35,7 +35,7 @@ fn unhex(text: &str) -> Bytes {
         .collect()
 }
 
-/// The names and bytes that the file must hold.
+/// Returns the entries that the file must hold.
 fn encoded() -> BTreeMap<String, Bytes> {
     let messages = samples::messages().into_iter().map(|(name, message)| {
         (format!("message/{name}"), codec::encode(&message).concat().into())
@@ -46,7 +46,7 @@ fn encoded() -> BTreeMap<String, Bytes> {
     messages.chain(values).collect()
 }
 
-/// The entries of the file.
+/// Reads the entries of the file.
 pub(crate) fn stored() -> BTreeMap<String, Bytes> {
     let text = std::fs::read_to_string(path()).expect("the golden file exists");
     text.lines()
@@ -89,7 +89,7 @@ fn golden_bytes_decode_to_the_samples() {
     }
 }
 
-/// The kinds that a decoder knows: those for which it does not answer "unknown kind".
+/// Returns the kinds for which the decoder does not report an unknown kind.
 fn known_kinds(decode: impl Fn(u8) -> Option<DecodeError>) -> Vec<u8> {
     (0..=u8::MAX).filter(|kind| decode(*kind) != Some(DecodeError::Kind(*kind))).collect()
 }
@@ -163,7 +163,7 @@ fn golden_file_has_every_slot_state_and_command_kind() {
     present.sort_unstable();
     assert_eq!(present, known);
 
-    // A command of a kind is the envelope and what each kind demands beyond it, which is nothing here.
+    // Changing the kind byte is enough to find out whether the decoder knows a command kind.
     let first = stored()["value/batch"].clone();
     let version = first[codec::BATCH_HEADER_LEN + 1];
     let known: Vec<u8> = (0..=u8::MAX)

@@ -1,5 +1,5 @@
-//! Guards of the protocol that a mutant showed to be tested by random runs alone, or by nothing.
-//! Each test breaks with the mutant that its comment names.
+//! Direct tests for protocol checks that mutation testing showed to be covered only by random runs,
+//! or not at all. Each test fails under the mutant named in its comment.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn voted(at: u64, round: u64, leader: u16, text: &str) -> PromiseEntry {
     PromiseEntry { slot: slot(at), state: SlotState::Accepted(ballot(round, leader), value(text)) }
 }
 
-/// Mutant `promise-page-claims-the-rest`: a page that was full would claim that nothing follows.
+/// Mutant `promise-page-claims-the-rest`: a full page would claim to be the last one.
 #[test]
 fn a_page_of_a_promise_covers_only_what_it_speaks_of() {
     let config = Config { page_bytes_max: 100, ..Config::default() };
@@ -47,8 +47,8 @@ fn a_page_of_a_promise_covers_only_what_it_speaks_of() {
     }
 }
 
-/// Mutant `promise-omits-chosen`: a value known to be chosen beyond a gap, with a vote for another
-/// value below it or none, would not be named as chosen.
+/// Mutant `promise-omits-chosen`: a value known to be chosen beyond a gap would not be reported as
+/// chosen, whether or not the slot also holds a vote for another value.
 #[test]
 fn a_promise_names_what_is_known_to_be_chosen_beyond_a_gap() {
     let vote =
@@ -63,8 +63,8 @@ fn a_promise_names_what_is_known_to_be_chosen_beyond_a_gap() {
     assert_eq!(bed.promises().pop().unwrap().entries, expected);
 }
 
-/// Mutants `prepare-under-a-foreign-ballot` and `accept-under-a-foreign-ballot`: a ballot belongs
-/// to the replica that it names, and nobody else asks or proposes under it.
+/// Mutants `prepare-under-a-foreign-ballot` and `accept-under-a-foreign-ballot`: only the replica
+/// named in a ballot may send Prepare or Accept with it.
 #[test]
 fn nobody_asks_or_proposes_under_the_ballot_of_another() {
     let mut bed = Bed::new(1, 3);
@@ -76,7 +76,7 @@ fn nobody_asks_or_proposes_under_the_ballot_of_another() {
     assert!(!bed.has_sent("Promise") && !bed.has_sent("Accepted"));
 }
 
-/// Mutant `accepted-beats-chosen`: a vote below it would take the place of the chosen value.
+/// Mutant `accepted-beats-chosen`: an older vote would replace the chosen value.
 #[test]
 fn a_chosen_value_beats_every_vote_whoever_is_heard_first() {
     for chosen_first in [true, false] {
@@ -108,8 +108,8 @@ fn a_promise_counts_for_its_own_ballot() {
     assert_eq!(bed.role(), Role::Leader);
 }
 
-/// Mutant `absurd-vote-far-away`: nobody votes further than twice the window above its prefix, so
-/// no candidate fills a gap as long as a stranger likes.
+/// Mutant `absurd-vote-far-away`: no acceptor votes more than two windows above its committed
+/// prefix, so a faulty peer cannot make a candidate fill an arbitrarily long gap.
 #[test]
 fn a_promise_that_names_what_nobody_can_have_accepted_is_dropped() {
     let mut bed = Bed::new(1, 3);
@@ -165,8 +165,8 @@ fn who_belongs_elsewhere_or_says_it_is_another_is_not_heard() {
     assert_eq!(bed.replica.status().promised, None);
 }
 
-/// Mutant `vouches-for-one-who-denies-it`: replica 3 still vouches for replica 2, which itself says
-/// that it does not lead.
+/// Mutant `vouches-for-one-who-denies-it`: replica 3 still reports replica 2 as leader, but replica
+/// 2 itself does not.
 #[test]
 fn nobody_waits_for_a_leader_that_denies_it() {
     let mut bed = Bed::new(1, 3);
@@ -210,8 +210,8 @@ fn a_fetch_that_is_not_answered_goes_to_another_peer() {
     assert!(turns.len() >= 2 && turns.iter().all(|turned| *turned), "{asked:?}");
 }
 
-/// Mutant `duel-without-back-off`: a candidate that was outbid waits at most a heartbeat and a
-/// jitter, 350 ms; one that was outbid again and again waits longer, and never more than a heartbeat and
+/// Mutant `duel-without-back-off`: a candidate that is outbid once waits at most one heartbeat
+/// interval plus one jitter (350 ms). Repeated losses increase the wait, up to one interval plus
 /// eight jitters.
 #[test]
 fn candidates_that_outbid_each_other_wait_longer_each_time() {
@@ -227,12 +227,12 @@ fn candidates_that_outbid_each_other_wait_longer_each_time() {
     }
     let longest = waits[1..].iter().max().unwrap();
     assert!(*longest >= Duration::from_millis(600), "{waits:?}");
-    // The bed looks once in a heartbeat.
+    // The harness advances time in whole heartbeat intervals.
     assert!(*longest <= Duration::from_millis(2_200), "{waits:?}");
 }
 
-/// Mutant `record-of-the-prefix-without-the-vote`: what survives of a batch is a prefix of it, so
-/// the record of a prefix stands behind the votes that it rests on.
+/// Mutant `record-of-the-prefix-without-the-vote`: a crash can leave any prefix of a batch, so the
+/// `Committed` record must follow the votes that it covers.
 #[test]
 fn the_prefix_is_recorded_behind_the_votes_that_it_rests_on() {
     let mut bed = Bed::new(1, 3);
@@ -255,8 +255,8 @@ fn votes_are_held_for_what_is_not_committed() {
     assert_eq!(bed.replica.status().votes_held, 1);
 }
 
-/// Mutant `log-read-before-it-is-written`: values that left memory are asked back only behind the
-/// write that holds them.
+/// Mutant `log-read-before-it-is-written`: a load of evicted values is issued only after the write
+/// that stores them.
 #[test]
 fn a_read_of_the_log_follows_the_writes_before_it() {
     let config = Config { tail_bytes_max: 1, ..Config::default() };
@@ -291,7 +291,8 @@ fn a_read_of_the_log_follows_the_writes_before_it() {
     }
 }
 
-/// Mutant `value-loaded-before-durable`: of what left memory, as much is read back as is durable.
+/// Mutant `value-loaded-before-durable`: evicted values are loaded only up to the last durable
+/// slot.
 #[test]
 fn what_left_memory_is_read_back_as_far_as_it_is_durable() {
     let config = Config { tail_bytes_max: 1, ..Config::default() };
@@ -307,10 +308,11 @@ fn what_left_memory_is_read_back_as_far_as_it_is_durable() {
     assert_eq!((range.from, range.through), (slot(1), slot(3)));
 }
 
-/// A host reads what was handed out to be applied, and no more: from memory, or by a range of the log.
+/// The host can read only slots already delivered to the state machine, either from memory or
+/// through a load.
 #[test]
 fn the_host_reads_the_log_as_far_as_it_was_handed_out() {
-    // The last value stays in memory, whatever the bound.
+    // The last value stays in memory regardless of the limit.
     let config = Config { tail_bytes_max: 1, ..Config::default() };
     let mut bed = Bed::start(blank(1, &members(3, 8)), config);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
@@ -339,8 +341,8 @@ fn the_host_reads_the_log_as_far_as_it_was_handed_out() {
     assert_eq!(bed.replica.read_log(slot(2), slot(9)), begin);
 }
 
-/// Mutant `new-life-answered-at-once`: the second message of a life waits as the first one does,
-/// and so does an answer that asserts nothing about the disk.
+/// Mutant `new-life-answered-at-once`: every message from a new incarnation waits until that
+/// incarnation is durably recorded, even if the reply does not depend on the disk.
 #[test]
 fn nothing_is_answered_before_the_life_that_asks_is_remembered() {
     let mut bed = Bed::new(1, 3);
@@ -359,7 +361,7 @@ fn nothing_is_answered_before_the_life_that_asks_is_remembered() {
     assert_eq!(bed.take_sent(), [(); 2].map(|()| (Recipients::One(id(2)), reject.into())));
 }
 
-/// Found by cargo-mutants: a Prepare that is repeated is answered again, and not written again.
+/// A retransmitted Prepare is answered again without a second write.
 #[test]
 fn a_repeated_prepare_costs_no_write() {
     let mut bed = Bed::new(1, 3);
@@ -371,8 +373,8 @@ fn a_repeated_prepare_costs_no_write() {
     assert_eq!(bed.disk.iter().filter(|w| **w == Write::Promised(ballot(1, 3))).count(), 1);
 }
 
-/// Mutant `two-chosen-values-kept-quiet`: a peer that holds another value as chosen proves that an
-/// assumption was broken.
+/// Mutant `two-chosen-values-kept-quiet`: a peer with a different chosen value proves that a safety
+/// assumption was violated.
 #[test]
 fn two_values_chosen_in_one_slot_halt_the_replica() {
     let mut bed = Bed::new(1, 3);
@@ -384,8 +386,9 @@ fn two_values_chosen_in_one_slot_halt_the_replica() {
     assert_eq!(bed.halted, Some(Halt::AgreementBroken { slot: slot(1) }));
 }
 
-/// Mutant `watermark-from-whoever-vouches`: a follower that vouches for a leader says how far its own
-/// prefix reaches, perhaps by another ballot: that is a reason to fetch.
+/// Mutant `watermark-from-whoever-vouches`: a follower's committed prefix may have been chosen
+/// under another ballot than its current leader's. It triggers a fetch but does not commit local
+/// votes.
 #[test]
 fn the_prefix_of_one_who_vouches_is_no_watermark() {
     let mut bed = Bed::new(1, 3);
@@ -405,8 +408,8 @@ fn the_prefix_of_one_who_vouches_is_no_watermark() {
     assert_eq!(bed.committed(), slot(1), "the leader's own word is one");
 }
 
-/// Mutant `unasked-page-leaves-a-gap`: what a page brings beyond a gap is dropped, so that no peer
-/// makes this replica hold values that nothing bounds.
+/// Mutant `unasked-page-leaves-a-gap`: fetched values beyond a gap are dropped, so a peer cannot
+/// make the replica buffer values without limit.
 #[test]
 fn a_page_that_leaves_a_gap_is_dropped() {
     let mut bed = Bed::new(1, 3);
@@ -424,13 +427,13 @@ fn a_page_that_leaves_a_gap_is_dropped() {
     assert_eq!(bed.committed(), slot(2), "slot 3 is asked for again");
 }
 
-/// A host's timers ring up to a millisecond late. If each heartbeat were due an interval after the one
-/// before was sent, all that delay would add up, and peers would see every one of them late.
+/// Host timers fire up to a millisecond late. If each heartbeat were scheduled from the previous
+/// send time, the delays would accumulate and peers would see every heartbeat as late.
 #[test]
 fn heartbeats_keep_their_beat_though_timers_ring_late() {
     let mut bed = Bed::new(1, 3);
     bed.pass(Duration::ZERO);
-    // Every other one rings a millisecond late.
+    // Every other timer fires a millisecond late.
     let steps = [(99, false), (2, true), (97, false), (2, true)];
     for (millis, is_due) in steps.into_iter().cycle().take(40) {
         bed.take_sent();
@@ -439,8 +442,8 @@ fn heartbeats_keep_their_beat_though_timers_ring_late() {
     }
 }
 
-/// Whichever of its numbers is beyond all that can be reached, a message is dropped for it. Breaks with any of `&&` in
-/// `Body::is_plausible` made an `||`.
+/// A message is dropped if any one of its numbers is implausibly large. Fails if any `&&` in
+/// `Body::is_plausible` becomes `||`.
 #[test]
 fn one_absurd_number_is_enough() {
     let (far, absurd, own) = (Slot::new(1 << 63), ballot(1 << 63, 2), ballot(1, 2));
@@ -495,7 +498,8 @@ fn one_absurd_number_is_enough() {
     }
 }
 
-/// Mutant `stuck-leader-waits-twice`: the first look at its progress had nothing to compare with.
+/// Mutant `stuck-leader-waits-twice`: the leader's first progress check would have no baseline to
+/// compare with.
 #[test]
 fn a_leader_that_gets_no_nearer_to_a_reported_prefix_steps_down_within_one_timeout() {
     let (mut bed, config) = (Bed::new(1, 3), Config::default());

@@ -1,4 +1,8 @@
-//! Errors of published teaching code, each a scenario that shows it (research/patterns.md §3).
+//! Regression scenarios for errors in the teaching code published with "Patterns of Distributed
+//! Systems".
+//!
+//! "The workshop" is the `distrib-patterns-workshop` project, `replicate` is the author's other
+//! example project, and "the article" is the pattern's original article on martinfowler.com.
 
 use core::time::Duration;
 
@@ -14,8 +18,8 @@ const fn id(number: u16) -> ReplicaId {
 
 const MOMENT: Duration = Duration::from_millis(20);
 
-/// The workshop's `MultiPaxos.logIndex` counts own appends only: a first-time leader proposed its
-/// first command over a chosen one, and the new command was lost. Source: patterns.md §3 N1.
+/// The workshop's `MultiPaxos.logIndex` counts only local appends, so a first-time leader proposes
+/// over a chosen slot and its command is lost.
 #[test]
 fn n01_append_after_failover() {
     let mut script = Script::new(3);
@@ -32,8 +36,8 @@ fn n01_append_after_failover() {
     script.expect_applied(&[1, 2, 3], 4);
 }
 
-/// The workshop's promise leaves chosen entries out: a candidate that missed them saw free slots
-/// and proposed something else there. Source: patterns.md §3 N2.
+/// The workshop's promises omit chosen entries, so a candidate that missed them treats the slots as
+/// free and proposes other values.
 #[test]
 fn n02_candidate_missed_chosen() {
     let mut script = Script::new(3);
@@ -53,14 +57,15 @@ fn n02_candidate_missed_chosen() {
     script.expect_applied(&[1, 2, 3], 4);
 }
 
-/// The workshop assigns `promisedGeneration` where it must take the higher: a late quorum or a
-/// stale rejection lowered a promise. Source: patterns.md §3 N3.
+/// The workshop assigns `promisedGeneration` instead of taking the maximum, so a late quorum or a
+/// stale rejection lowers a promise.
 #[test]
 fn n03_promise_never_decreases() {
     let mut script = Script::new(3);
     script.elect(1);
     let old = script.status(1).leader;
-    // The old leader goes on under its ballot while the others move on, then all is told at once.
+    // The isolated leader keeps its ballot while the others elect a new one. Then the partition
+    // heals.
     script.isolate(1);
     let leader = script.expect_leader_among(4, |leader| leader != 1);
     script.heal();
@@ -79,7 +84,7 @@ fn n03_promise_never_decreases() {
         highest.iter().all(|promised| *promised > old)
     });
     assert_eq!(lowered, None);
-    // Nor by a crash.
+    // A crash does not lower the promise either.
     for replica in 1..=3_u16 {
         script.crash(replica);
         script.restart(replica);
@@ -88,7 +93,7 @@ fn n03_promise_never_decreases() {
     }
 }
 
-/// Two slots, of which only the second reached the followers.
+/// Proposes in two slots, of which only the second reaches the followers.
 fn gap(script: &mut Script) -> (Slot, Slot) {
     script.elect(1);
     script.drop_kind(Kind::Accept, Some(1), None);
@@ -103,8 +108,8 @@ fn gap(script: &mut Script) -> (Slot, Slot) {
     (first, second)
 }
 
-/// The workshop never fills empty slots with a no-op: execution stalled for ever at the first gap
-/// that a dead leader left. Source: patterns.md §3 N4.
+/// The workshop never fills empty slots with no-ops, so execution stalls at the first gap left by a
+/// crashed leader.
 #[test]
 fn n04_leader_change_with_gaps() {
     let mut script = Script::new(3);
@@ -121,8 +126,8 @@ fn n04_leader_change_with_gaps() {
     script.expect_applied(&[1, 2, 3], 4);
 }
 
-/// `replicate` looks only at entries that exist, so a missing slot counted as committed: values
-/// were applied across a hole, and twice later. Source: patterns.md §3 N5.
+/// `replicate` checks only entries that exist, so a missing slot counts as committed. Values are
+/// applied across the gap and applied again later.
 #[test]
 fn n05_applied_strictly_one_after_another() {
     let mut script = Script::new(3);
@@ -138,8 +143,8 @@ fn n05_applied_strictly_one_after_another() {
     assert_eq!(script.status(1).applied, second);
 }
 
-/// In both projects a commit is sent once and no heartbeat carries it: a follower that missed it
-/// never learned that the value is chosen. Source: patterns.md §3 N6.
+/// Both projects send each commit once and omit it from heartbeats, so a follower that misses it
+/// never learns that the value is chosen.
 #[test]
 fn n06_lost_learn() {
     let mut script = Script::new(3);
@@ -148,7 +153,8 @@ fn n06_lost_learn() {
     script.commit(1, b"once", 1);
     script.run_for(MOMENT);
     script.expect_applied(&[1, 2, 3], 2);
-    // And where the watermark comes in no message at all, it does when messages flow again.
+    // If every message that carries the committed prefix is lost, the follower catches up once the
+    // loss stops.
     for kind in [Kind::Accept, Kind::Heartbeat, Kind::Fetched] {
         script.drop_kind(kind, Some(1), Some(3));
     }
@@ -159,8 +165,9 @@ fn n06_lost_learn() {
     script.expect_applied(&[1, 2, 3], 4);
 }
 
-/// Both keep promise, votes and round counter in memory: a restarted acceptor forgets what it
-/// promised. A known id with an empty directory is refused. Source: patterns.md §3 N7.
+/// Both projects keep the promise, votes and round counter in memory, so a restarted acceptor
+/// forgets its promise. Here, peers refuse a known replica id that restarts with an empty
+/// directory.
 #[test]
 fn n07_amnesia_is_refused() {
     let mut script = Script::new(3);
@@ -176,14 +183,14 @@ fn n07_amnesia_is_refused() {
     script.commit(1, b"without it", 4);
 }
 
-/// `replicate` starts its round counter at 1 after every restart: two lives led under one ballot.
-/// Here each life of a candidate takes a ballot of its own. Source: patterns.md §3 N7.
+/// `replicate` resets its round counter to 1 on restart, so two incarnations lead with the same
+/// ballot. Here, each incarnation uses a new ballot.
 #[test]
 fn n07_no_ballot_is_used_by_two_lives() {
     let mut script = Script::new(3);
     script.elect(1);
     let mut last = script.status(1).leader;
-    // Nobody else may win meanwhile.
+    // Prevent the other replicas from winning.
     for other in [2, 3] {
         script.drop_kind(Kind::Prepare, Some(other), None);
     }
@@ -199,13 +206,13 @@ fn n07_no_ballot_is_used_by_two_lives() {
     }
 }
 
-/// Both answer a failed quorum as a failed command; their own test then finds that command applied
-/// after the next election. The outcome is unknown until the slot is. Source: patterns.md §3 N8.
+/// Both projects report a missed quorum as a failed command, although the command can be applied
+/// after the next election. The outcome is unknown until the slot is chosen.
 #[test]
 fn n08_unknown_outcome() {
     let mut script = Script::new(3);
     script.elect(1);
-    // The votes are cast, and the leader dies before it hears of them.
+    // The followers vote, but the leader crashes before receiving the votes.
     script.drop_kind(Kind::Accepted, None, Some(1));
     let slot = script.propose(1, b"maybe").unwrap().slot;
     script.run_for(MOMENT);
@@ -218,7 +225,7 @@ fn n08_unknown_outcome() {
     script.restart(1);
     script.expect_applied(&[1, 2, 3], 4);
 
-    // No vote but the leader's own is cast: the same silence, and it is never applied.
+    // Only the leader votes. The client sees the same silence, but this command is never applied.
     let leader = script.expect_leader(4);
     let others = (1..=3).filter(|other| *other != leader);
     script.drop_kind(Kind::Accept, Some(leader), None);
@@ -234,8 +241,8 @@ fn n08_unknown_outcome() {
     assert_eq!(script.payloads(slot), [b"instead"]);
 }
 
-/// The article's `runPaxos` returns success though the accept round had no quorum, if the value was
-/// the caller's own. Without an accept quorum nothing is committed. Source: patterns.md §3 N9.
+/// The article's `runPaxos` returns success without an accept quorum if the value was the caller's
+/// own. Here, nothing is committed without an accept quorum.
 #[test]
 fn n09_accept_quorum_denied_is_never_acknowledged() {
     let mut script = Script::new(5);
@@ -256,8 +263,8 @@ fn n09_accept_quorum_denied_is_never_acknowledged() {
     assert_eq!(script.payloads(slot), [b"denied"]);
 }
 
-/// The article's high-water mark sorts upwards and takes element n/2: with an even n only half of
-/// the servers hold it. Any two quorums that must meet share a voter. Source: patterns.md §3 N10.
+/// The article's high-water mark sorts in ascending order and takes element n/2, which only half of
+/// the servers hold when n is even. Here, every prepare quorum intersects every accept quorum.
 #[test]
 fn n10_quorums_intersect_for_even_counts_too() {
     for voters in 1..=9_u16 {
@@ -286,7 +293,7 @@ fn set_of(bits: u32) -> VoterSet {
     set
 }
 
-/// As before, in a cluster: two of four replicas choose nothing. Source: patterns.md §3 N10.
+/// The same error at cluster level: half of the replicas must not be able to choose a value.
 #[test]
 fn n10_half_of_an_even_cluster_chooses_nothing() {
     for replicas in [2, 4, 6] {

@@ -1,5 +1,8 @@
-//! Leases among clocks (docs/protocol.md §12): reads stay fresh as long as clocks keep within the bound,
-//! and the checks notice when they do not. Leases and changes of the membership, on one replica.
+//! Leases (docs/protocol.md §12).
+//!
+//! Simulated clusters show that reads are fresh while clock drift is within the limit, and that the
+//! checker detects overlapping leases when it is not. Single-replica tests cover leases across
+//! membership changes.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -16,9 +19,9 @@ use paxos_core::value::Value;
 
 use crate::bed::{Bed, accepted, ballot, blank, id, promise, remembered, slot, value};
 
-/// A leader with a lease is cut off, its clock from then on at this rate, in millionths; the others
-/// elect another and go on; it is asked for reads all the while. How many of them its lease served, and
-/// what was broken.
+/// Isolates a lease-holding leader, sets its clock to `rate` (in millionths) and keeps reading from
+/// it while the others elect a new leader. Returns the number of lease reads and the invariant
+/// violated, if any.
 fn reads_of_a_leader_cut_off(seed: u64, drift_ppm: u32, rate: u32) -> (u64, Option<Invariant>) {
     let mut options = Options::new(seed, 3);
     options.lease = LeaseTerms::new(Duration::from_millis(450), drift_ppm).ok();
@@ -41,7 +44,7 @@ fn reads_of_a_leader_cut_off(seed: u64, drift_ppm: u32, rate: u32) -> (u64, Opti
             return (served, Some(violation.invariant));
         }
         if step % 20 == 0 {
-            // Whoever does not lead refuses.
+            // Non-leaders reject the proposal.
             for other in (1..=3).filter(|other| *other != leader) {
                 let _ = script.propose(other, &step.to_le_bytes());
             }
@@ -88,13 +91,14 @@ fn terms(millis: u64) -> LeaseTerms {
     LeaseTerms::new(Duration::from_millis(millis), 1000).unwrap()
 }
 
-/// Voters 1 to 3, and 4 and 5 who observe.
+/// Returns a membership of voters 1 to 3 and observers 4 and 5.
 fn first() -> Membership {
     let (voters, observers) = (members(&[1, 2, 3]), members(&[4, 5]));
     Membership::new(Epoch::FIRST, voters, observers, QuorumRule::Majority, 8).unwrap()
 }
 
-/// Replica 1, which leads this membership, and has committed this change in slot 1: it governs from slot 9 on.
+/// Starts replica 1 as leader of `first` and commits `change` in slot 1, so that it takes effect at
+/// slot 9.
 fn leader_before(first: &Membership, change: Change) -> (Bed, Ballot) {
     let mut bed = Bed::start(blank(1, first), Config::default());
     let own = bed.lead(&[2]);
@@ -107,21 +111,22 @@ fn leader_before(first: &Membership, change: Change) -> (Bed, Ballot) {
     (bed, own)
 }
 
-/// The same with leases, and a change to voters 1, 4 and 5.
+/// Like `leader_before`, with leases and a change to voters 1, 4 and 5.
 fn leader_before_others() -> (Bed, Ballot) {
     let (voters, observers) = (members(&[1, 4, 5]), members(&[2, 3]));
     let others = Change::Set { voters, observers, rule: QuorumRule::Majority };
     leader_before(&first().with_lease(terms(400)), others)
 }
 
-/// Everybody is alive, and says that its disk knows this prefix; the leader begins another round.
+/// Delivers heartbeats that report `held` as every peer's durable committed prefix, then lets the
+/// leader start another round.
 fn beat(bed: &mut Bed, held: u64) {
     bed.hear(&[2, 3, 4, 5], |_, heartbeat| heartbeat.held = slot(held));
     bed.pass(Config::default().heartbeat_interval);
     bed.sync();
 }
 
-/// These replicas confirm the newest round.
+/// Delivers confirmations of the latest round from the replicas in `by`.
 fn confirm(bed: &mut Bed, own: Ballot, by: &[u16]) {
     let round = bed.replica.counters().read_rounds;
     for peer in by {
@@ -129,7 +134,8 @@ fn confirm(bed: &mut Bed, own: Ballot, by: &[u16]) {
     }
 }
 
-/// What the old voters granted would let a leader read while the new ones elect another.
+/// A lease from the old voters would let the leader serve reads while the new voters elect another
+/// leader.
 #[test]
 fn r7_a_lease_is_of_those_who_govern_the_next_slot() {
     let (mut bed, own) = leader_before_others();
@@ -161,7 +167,8 @@ fn r7_a_lease_is_of_those_who_govern_the_next_slot() {
     assert_eq!(bed.replica.counters().lease_reads, 2);
 }
 
-/// The old voters may stop once the new ones hold their slots: a round that waits for them would wait for ever.
+/// The old voters may stop once the new ones have their slots, so a round that waits for them could
+/// hang.
 #[test]
 fn a_round_of_voters_who_are_needed_no_more_is_asked_of_the_new_ones() {
     let (mut bed, own) = leader_before_others();
@@ -173,7 +180,8 @@ fn a_round_of_voters_who_are_needed_no_more_is_asked_of_the_new_ones() {
     assert_eq!(bed.reads_ready, [(waits, slot(8))]);
 }
 
-/// Rule R1, whatever lease there is: what the voters to come name may have been chosen and told.
+/// Rule R1 applies even with a lease: a value reported by the new voters may already be chosen and
+/// acknowledged.
 #[test]
 fn r1_a_lease_serves_no_read_before_what_new_voters_name_is_committed() {
     let (mut bed, own) = leader_before_others();
@@ -192,8 +200,9 @@ fn r1_a_lease_serves_no_read_before_what_new_voters_name_is_committed() {
     assert_eq!(bed.reads_ready, [(waits, slot(9))]);
 }
 
-/// Voters who granted another leader a lease answer no Prepare: whoever waits for them leads nobody. One that
-/// answered, lost a vote in the next slot and is gone changes nothing.
+/// Voters that granted a lease to another leader ignore Prepare, so a leader waiting for them
+/// cannot progress and must step down. A reply from one voter that lost its vote in the next slot
+/// and then crashed makes no difference.
 #[test]
 fn a_leader_whose_next_voters_stay_with_another_steps_down() {
     for one_answered in [false, true] {
@@ -218,8 +227,8 @@ fn a_leader_whose_next_voters_stay_with_another_steps_down() {
     }
 }
 
-/// Where there are no leases nobody stays with another for long: who is silent is asked on. And who has promised
-/// has said all that there is to wait for.
+/// Without leases, silent voters cannot be bound to another leader, so the leader keeps asking.
+/// With leases, a leader that already has its promises has nothing to wait for.
 #[test]
 fn a_leader_that_no_lease_can_keep_waiting_stays() {
     let (voters, observers) = (members(&[1, 4, 5]), members(&[2, 3]));
@@ -238,8 +247,8 @@ fn a_leader_that_no_lease_can_keep_waiting_stays() {
     }
 }
 
-/// One voter became two, the second with a disk that took 1.3 s for a sync. The first stepped down while that
-/// promised, again and again, and gave up each campaign before the promise was durable.
+/// Regression: a cluster grew from one voter to two, and the new voter's fsync took 1.3 s. The
+/// leader repeatedly stepped down and abandoned each campaign before the promise was durable.
 #[test]
 fn a_leader_whose_next_voters_have_slow_disks_stays() {
     let (mut bed, own) = leader_before_others();
@@ -249,7 +258,7 @@ fn a_leader_whose_next_voters_have_slow_disks_stays() {
     while bed.now < waits_since.after(config.election_timeout * 10) {
         bed.pass(config.heartbeat_interval);
         bed.sync();
-        // 5 is still with another leader, and is not needed.
+        // Replica 5 still follows another leader, but is not needed for the quorum.
         bed.hear(&[2, 3, 4, 5], |peer, heartbeat| {
             heartbeat.promised = (peer != 5).then_some(own);
         });
@@ -299,7 +308,7 @@ fn r13_whoever_grants_waits_for_the_longest_lease_that_it_knows() {
     bed.receive(id(1), Confirm { ballot: own, round: 1 });
     assert!(!promises(&mut bed, 799), "the old terms govern up to slot 8");
     assert!(promises(&mut bed, 800));
-    // So it does when it starts again.
+    // The same applies after a restart.
     let mut bed = Bed::start(remembered(2, &before, &bed.disk), Config::default());
     assert_eq!(bed.replica.membership().lease(), None);
     assert!(!promises(&mut bed, 399));

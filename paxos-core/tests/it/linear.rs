@@ -1,4 +1,4 @@
-//! The linearizability checker against brute force, and against planted errors.
+//! Tests the linearizability checker against brute force and against injected errors.
 
 use paxos_core::sim::linear::{
     Budget, CasCall, CasRegister, CasReply, Counter, CounterCall, CounterReply, Failure, History,
@@ -6,9 +6,9 @@ use paxos_core::sim::linear::{
     RegisterReply, Specification, Verdict, check,
 };
 
-/// Whether some order explains the history, by trying every subset of the operations that may be
-/// left out and every order of the rest, without memory, list or partition. Of the checker it shares
-/// the specification alone; objects are told apart by key in one common state.
+/// Decides linearizability by trying every order of every admissible subset of operations, without
+/// memoization or partitioning. It shares only the specification with the checker, and keeps all
+/// keys in one state.
 fn brute_force<S: Specification>(spec: &S, history: &History<S::Call, S::Reply>) -> bool {
     fn go<S: Specification>(
         spec: &S,
@@ -50,8 +50,8 @@ fn brute_force<S: Specification>(spec: &S, history: &History<S::Call, S::Reply>)
     go(spec, history.operations(), 0, &[])
 }
 
-/// Replays an order that the checker gave: every answered operation is in it once, real time is
-/// kept, and the specification gives every answer.
+/// Validates the checker's order: it contains each completed operation once, respects real time,
+/// and yields every recorded reply.
 fn replay<S: Specification>(spec: &S, history: &History<S::Call, S::Reply>, verdict: &Verdict) {
     let Verdict::Linearizable { order } = verdict else { panic!("not linearizable: {verdict:?}") };
     let operations = history.operations();
@@ -103,8 +103,8 @@ impl Random {
     }
 }
 
-/// A history of up to `most` operations of an object that works, seen by clients whose calls
-/// overlap, spoilt in most cases by some answers from nowhere.
+/// Generates up to `most` overlapping operations on a correct object. In most histories, some
+/// replies are then replaced with random ones.
 fn random_history<S: Specification>(
     spec: &S,
     random: &mut Random,
@@ -151,7 +151,7 @@ fn random_history<S: Specification>(
     history
 }
 
-/// Compares the checker with brute force; 1 if the history is linearizable.
+/// Compares the checker with brute force. Returns 1 if the history is linearizable and 0 otherwise.
 fn judge<S: Specification>(spec: &S, history: &History<S::Call, S::Reply>) -> u64 {
     let verdict = check(spec, history, Budget::default());
     let expected = brute_force(spec, history);
@@ -234,7 +234,7 @@ fn judge_counter(random: &mut Random) -> u64 {
     judge(&Counter, &history)
 }
 
-/// Judges `count` histories of each specification, and returns how many of all were linearizable.
+/// Checks `count` histories per specification and returns the total number that were linearizable.
 fn compare(count: u64, seed: u64) -> u64 {
     let mut random = Random(seed);
     let mut linearizable = 0;
@@ -249,7 +249,7 @@ fn compare(count: u64, seed: u64) -> u64 {
 #[test]
 fn agrees_with_brute_force() {
     let linearizable = compare(5_000, 1);
-    // Both verdicts are common, so that agreement means something.
+    // The comparison is only meaningful if both verdicts are common.
     assert!((4_000..16_000).contains(&linearizable), "{linearizable} of 20000");
 }
 
@@ -260,7 +260,7 @@ fn agrees_with_brute_force_on_a_million_histories() {
     assert!((200_000..800_000).contains(&linearizable), "{linearizable} of 1000000");
 }
 
-/// A long history of many clients on few keys, honest but for what the test plants.
+/// Generates a long linearizable history with many clients and few keys.
 fn long_history(operations: u64) -> History<KeyValueCall<u64, u64>, KeyValueReply<u64>> {
     let spec = KeyValue::new();
     let mut history = History::new();
@@ -285,7 +285,7 @@ fn long_history(operations: u64) -> History<KeyValueCall<u64, u64>, KeyValueRepl
         };
         let (begun, ended) = (number * 10, number * 10 + random.below(60));
         let id = history.invoke(number % 7, call, begun);
-        // Few, because the search must consider that each may take effect at any later moment.
+        // Keep pending operations rare: the search must try each one at every later point.
         if !random.chance(1) {
             history.complete(id, reply, ended);
         }

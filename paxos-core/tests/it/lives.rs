@@ -1,4 +1,4 @@
-//! What a replica tells of its disk from one life to the next.
+//! The durable state that a replica reports across incarnations.
 
 use paxos_core::config::Config;
 use paxos_core::durable::Write;
@@ -9,7 +9,8 @@ use paxos_core::replica::Replica;
 
 use crate::bed::{Bed, accept, accepted, ballot, id, members, remembered, slot, snapshot};
 
-/// D7 from the other side: whatever a life told, the next one tells, as long as the disk keeps it.
+/// Rule D7, sender side: with an intact disk, a new incarnation reports at least what the previous
+/// one did.
 #[test]
 fn d7_what_a_life_told_of_its_disk_the_next_one_tells_at_once() {
     let membership = members(3, 8);
@@ -41,8 +42,8 @@ fn d7_what_a_life_told_of_its_disk_the_next_one_tells_at_once() {
     }
 }
 
-/// D7 from the other side: a replica that started later than the life that is remembered, and forgot
-/// what that one told, is as useless as a wiped one.
+/// Rule D7, sender side: a newer incarnation that is refused for having lost state halts, like a
+/// wiped replica.
 #[test]
 fn d7_a_later_life_that_is_refused_stops() {
     let mut bed = Bed::new(1, 3);
@@ -54,7 +55,8 @@ fn d7_a_later_life_that_is_refused_stops() {
     assert_eq!(bed.halted, Some(Halt::Refused { by: id(2), remembered, own }));
 }
 
-/// The next life knows what this one had committed: its record goes with the next write, or with the next heartbeat.
+/// The committed prefix is written with the next write or the next heartbeat, so that it survives a
+/// restart.
 #[test]
 fn a_committed_prefix_is_soon_on_record_though_nothing_else_is_written() {
     let mut bed = Bed::new(1, 3);
@@ -70,7 +72,7 @@ fn a_committed_prefix_is_soon_on_record_though_nothing_else_is_written() {
     assert!(is_recorded(&bed));
 }
 
-/// A refusal of a life that is over is no word about this one.
+/// A refusal addressed to another incarnation does not affect this one.
 #[test]
 fn a_refusal_of_an_earlier_life_stops_nobody() {
     let mut bed = Bed::new(1, 3);
@@ -80,7 +82,7 @@ fn a_refusal_of_an_earlier_life_stops_nobody() {
     assert_eq!(bed.halted, None);
 }
 
-/// What a host asks for that is about to stop.
+/// A host requests this write before shutting down.
 #[test]
 fn a_committed_prefix_is_put_on_record_when_it_is_asked_for() {
     let mut bed = Bed::new(1, 3);

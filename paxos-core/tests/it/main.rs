@@ -1,4 +1,4 @@
-//! Tests of the core through its public surface.
+//! Tests of the core's public API.
 
 #![allow(
     clippy::unwrap_used,

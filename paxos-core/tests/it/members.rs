@@ -1,5 +1,4 @@
-//! Changes of the membership: the rules M1 to M12 of docs/protocol.md §4, each quoted word for word and
-//! checked on one replica.
+//! Membership changes: rules M1 to M12 of docs/protocol.md §4, checked on a single replica.
 
 use std::sync::Arc;
 
@@ -27,7 +26,7 @@ fn member(number: u16) -> Member {
     Member::new(id(number))
 }
 
-/// A first membership with a window of eight slots.
+/// Returns a first membership with a window of eight slots.
 fn first(voters: &[u16], observers: &[u16]) -> Membership {
     let members = |ids: &[u16]| ids.iter().copied().map(member).collect();
     let rule = QuorumRule::Majority;
@@ -43,7 +42,7 @@ pub(crate) fn set(voters: &[u16], observers: &[u16]) -> Change {
     }
 }
 
-/// Replica 1, which leads voters 1 to 3 with 4 to 6 observing.
+/// Starts replica 1 as leader of voters 1 to 3, with observers 4 to 6.
 pub(crate) fn leader() -> (Bed, Ballot) {
     let mut bed = Bed::start(blank(1, &first(&[1, 2, 3], &[4, 5, 6])), Config::default());
     let own = bed.lead(&[2]);
@@ -59,7 +58,7 @@ pub(crate) fn change(bed: &mut Bed, change: Change) -> Result<Slot, ReconfigureE
     Ok(proposed.slot)
 }
 
-/// These replicas accept what this leader proposed in these slots.
+/// Delivers votes for slots `first..=last` from the replicas in `by`.
 pub(crate) fn accept_from(bed: &mut Bed, own: Ballot, by: &[u16], first: u64, last: u64) {
     bed.sync();
     for peer in by {
@@ -68,7 +67,8 @@ pub(crate) fn accept_from(bed: &mut Bed, own: Ballot, by: &[u16], first: u64, la
     bed.sync();
 }
 
-/// These replicas say that their disks know the prefix up to here.
+/// Delivers heartbeats in which the replicas in `by` report `held` as their durable committed
+/// prefix.
 fn hold(bed: &mut Bed, by: &[u16], held: u64) {
     bed.pass(Config::default().heartbeat_interval);
     bed.sync();
@@ -107,7 +107,7 @@ fn m1_p16_a_membership_governs_alpha_slots_after_its_own() {
     assert_eq!(governs, [&Write::Governs { from: slot(11), membership: second }]);
     assert_eq!(bed.replica.membership().epoch(), Epoch::new(2));
     assert!(is_peer(&bed, 4) && !is_peer(&bed, 5) && !is_peer(&bed, 6));
-    // A snapshot that names another one of that epoch is of another log.
+    // A snapshot with a different membership for that epoch belongs to another log.
     let other = bed.replica.accepts_snapshot(&meta(20, &[(11, &rival)]));
     assert_eq!(other, Err(InstallError::Membership));
 }
@@ -140,7 +140,7 @@ fn m12_a_membership_that_cannot_follow_halts_a_replica() {
     }
 }
 
-/// A snapshot of a slot says who governs the slots above it, as far as the slots in it tell.
+/// A snapshot lists the memberships in effect after its slot, as far as they were chosen by then.
 #[test]
 fn m1_a_snapshot_says_who_governs_above_it() {
     let (mut bed, own) = leader();
@@ -155,7 +155,7 @@ fn m1_a_snapshot_says_who_governs_above_it() {
     assert_eq!(above(&bed, 1), [(1, 1), (9, 2)]);
     assert_eq!(above(&bed, 7), [(1, 1), (9, 2)]);
     assert_eq!(above(&bed, 8), [(9, 2)]);
-    // Another replica starts with it, and knows who governs.
+    // A replica that starts from the snapshot knows the current membership.
     let mut recovered = blank(2, &first(&[1, 2, 3], &[4, 5, 6]));
     recovered.snapshot = Some(SnapshotMeta {
         group: GroupId::default(),
@@ -169,7 +169,7 @@ fn m1_a_snapshot_says_who_governs_above_it() {
     assert_eq!(other.replica.membership().epoch(), Epoch::new(2));
 }
 
-/// What is said of a snapshot of this slot, when these memberships govern after it.
+/// Returns the metadata of a snapshot at slot `at`, with the memberships in effect after it.
 fn meta(at: u64, governs: &[(u64, &Membership)]) -> SnapshotMeta {
     let says = |(from, membership): &(u64, &Membership)| {
         let membership = (*membership).clone();
@@ -185,7 +185,7 @@ fn meta(at: u64, governs: &[(u64, &Membership)]) -> SnapshotMeta {
     }
 }
 
-/// p17: A snapshot or a restart brought back an older membership (`NuRaft` 186, etcd).
+/// p17: in `NuRaft` and etcd, a snapshot or a restart brought back an older membership.
 #[test]
 fn m7_p17_a_snapshot_brings_its_memberships_and_they_go_on_record_first() {
     let base = first(&[1, 2, 3], &[4, 5, 6]);
@@ -210,11 +210,11 @@ fn m7_p17_a_snapshot_brings_its_memberships_and_they_go_on_record_first() {
     ];
     bed.sync();
     assert_eq!(bed.disk, jump);
-    // Those of the two that govern open slots are its peers, and nobody whom the log knew before.
+    // The peers are the members of these two memberships only.
     assert_eq!(bed.replica.peers(), [id(1), id(4), id(7)]);
     assert_eq!(bed.replica.membership(), &fourth);
     assert_eq!(bed.replica.governs_above(slot(40)), Some(snapshot.governs.clone()));
-    // However much of the write is there, the next life knows the same.
+    // Recovery gives the same state wherever the write is torn.
     for torn in 0..=jump.len() {
         let mut recovered = remembered(2, &base, &jump[..torn]);
         recovered.snapshot = Some(snapshot.clone());
@@ -227,7 +227,8 @@ fn m7_p17_a_snapshot_brings_its_memberships_and_they_go_on_record_first() {
     }
 }
 
-/// It is behind every log, and was formatted with a membership that it never saw there.
+/// The joiner is behind every peer's log, and never sees the slot that holds the membership it was
+/// formatted with.
 #[test]
 fn m8_whoever_joins_may_begin_with_a_snapshot() {
     let base = first(&[1, 2, 3], &[]);
@@ -235,12 +236,12 @@ fn m8_whoever_joins_may_begin_with_a_snapshot() {
     let third = second.changed(set(&[1, 2, 3, 4], &[])).unwrap();
     let mut bed = Bed::start(blank(4, &second), Config::default());
     assert_eq!(bed.replica.governs_above(slot(0)), None, "it makes no snapshot");
-    // One that was made before anybody knew of it leaves it joining.
+    // After a snapshot that predates its addition, the replica is still joining.
     assert_eq!(bed.replica.install(&meta(20, &[(1, &base)]), bed.now), Ok(()));
     bed.drain();
     assert_eq!(bed.replica.membership(), &second);
     assert_eq!(bed.replica.role(), Role::Observer);
-    // The next names it, and a voter in it.
+    // The next snapshot includes it as a voter.
     let governs = [(22, &second), (35, &third)];
     assert_eq!(bed.replica.install(&meta(30, &governs), bed.now), Ok(()));
     bed.drain();
@@ -250,7 +251,7 @@ fn m8_whoever_joins_may_begin_with_a_snapshot() {
     bed.campaign(&[1, 2, 3]);
 }
 
-/// The sitting leader jumps over slots in which others were let in, and asks them.
+/// A leader installs a snapshot that adds voters, and must send them Prepare.
 #[test]
 fn m2_a_leader_that_installs_a_snapshot_asks_the_voters_it_names() {
     let mut bed = Bed::start(blank(1, &first(&[1, 2, 3], &[4, 5, 6])), Config::default());
@@ -288,13 +289,13 @@ fn m2_the_sitting_leader_asks_new_voters_before_it_uses_them() {
     bed.take_sent();
     let refused = bed.replica.propose(vec![command("a")], LogClock::default(), bed.now);
     assert_eq!(refused.unwrap_err().reason, NotProposed::Busy, "4 and 5 have not promised");
-    // 2 and 3 were asked once; that they promise again makes no quorum of 1, 4 and 5.
+    // Promises from the old voters 2 and 3 do not count towards a quorum of 1, 4 and 5.
     for peer in [2, 3] {
         bed.receive(id(peer), promise(own, 9, slot(8), Vec::new()));
     }
     assert!(!bed.has_sent("Accept"));
-    // 4 accepted something there from a leader that nobody else remembers: it is adopted, and the gap
-    // before it filled.
+    // Replica 4 reports a vote that no other replica has. The leader adopts it and fills the gap
+    // before it.
     let state = SlotState::Accepted(ballot(0, 5), value("old"));
     let entries = vec![PromiseEntry { slot: slot(10), state }];
     bed.receive(id(4), promise(own, 9, slot(8), entries));
@@ -318,7 +319,7 @@ fn m3_votes_count_by_the_membership_of_their_slot() {
     bed.propose("a");
     accept_from(&mut bed, own, &[2, 3], 9, 9);
     assert_eq!(bed.committed(), slot(8), "2 and 3 do not vote in slot 9");
-    // 4 knows no membership but the first.
+    // Replica 4 knows only the first membership.
     let origin = paxos_core::message::Origin {
         epoch: Epoch::FIRST,
         membership: first(&[1, 2, 3], &[4, 5, 6]).digest(),
@@ -363,7 +364,7 @@ fn m4_one_change_at_a_time() {
     assert_eq!(change(&mut bed, set(&[1, 2, 4], &[])), Ok(slot(18)));
 }
 
-/// A leader that would not reach those who will vote does not let them vote.
+/// A leader rejects a change whose quorums it cannot reach.
 #[test]
 fn m4_a_change_that_would_end_the_reign_is_refused() {
     let mut bed = Bed::start(blank(1, &first(&[1, 2, 3, 4], &[])), Config::default());
@@ -375,7 +376,8 @@ fn m4_a_change_that_would_end_the_reign_is_refused() {
     assert_eq!(change(&mut bed, pair), Ok(slot(1)));
 }
 
-/// One that is chosen behind a gap is in flight too: what follows it unseen would govern nothing.
+/// A change chosen beyond a gap is still in flight. A second change proposed before the gap closes
+/// would have no effect.
 #[test]
 fn m4_a_change_behind_a_gap_is_under_way() {
     let (mut bed, own) = leader();
@@ -432,7 +434,7 @@ fn m6_the_old_membership_is_needed_until_the_new_one_holds_its_slots() {
     assert_eq!(bed.replica.status().promised, Some(own));
 }
 
-/// What is on record is what survives: a prefix that is committed and not recorded is not held.
+/// The heartbeat's `held` is the durably recorded committed prefix, not the one in memory.
 #[test]
 fn m6_held_is_what_the_disk_has_a_record_of() {
     let mut bed = Bed::new(2, 3);
@@ -464,7 +466,8 @@ fn m6_whoever_is_removed_stops_and_says_so() {
     assert_eq!(bed.halted, Some(Halt::Removed { epoch: Epoch::new(4), from: slot(70) }));
 }
 
-/// Whoever removed a replica sends it no heartbeats, which a new life of any other peer must begin with.
+/// A new incarnation must normally start with a heartbeat, but a removed replica is not sent
+/// heartbeats.
 #[test]
 fn m6_a_new_life_of_the_remover_is_heeded_without_a_heartbeat() {
     let mut bed = Bed::new(2, 3);
@@ -478,7 +481,8 @@ fn m6_a_new_life_of_the_remover_is_heeded_without_a_heartbeat() {
     assert_eq!(bed.halted, Some(Halt::Removed { epoch: Epoch::new(4), from: slot(70) }));
 }
 
-/// It may have been removed before, and be on its way out again: until its slots are held it is needed.
+/// The replica may have been removed, re-added and removed again. It is needed until the slots of
+/// its latest membership are durable elsewhere.
 #[test]
 fn m6_what_was_said_of_an_earlier_absence_stops_nobody() {
     let first = first(&[1, 2, 3], &[]);
@@ -498,7 +502,7 @@ fn m6_what_was_said_of_an_earlier_absence_stops_nobody() {
     assert_eq!(bed.halted, Some(Halt::Removed { epoch: Epoch::new(3), from: slot(17) }));
 }
 
-/// A replica that sees by itself that it is needed no more stops without being told.
+/// A replica that can tell that it is no longer needed halts without a Removed message.
 #[test]
 fn m6_a_removed_replica_stops_when_others_hold_its_slots() {
     let mut bed = Bed::start(blank(3, &first(&[1, 2, 3], &[])), Config::default());
@@ -535,7 +539,7 @@ fn m7_who_governs_is_on_record_first() {
     let at = |is: fn(&Write) -> bool| bed.disk.iter().position(is).unwrap();
     let governs = at(|write| matches!(write, Write::Governs { .. }));
     assert!(governs < at(|write| matches!(write, Write::Committed(_))));
-    // The next life knows it, even if nothing says that the slot is committed.
+    // The next incarnation knows the membership even without a `Committed` record.
     let writes: Vec<_> = bed.disk.drain(..).filter(|w| !matches!(w, Write::Committed(_))).collect();
     let again = Bed::start(remembered(2, &first(&[1, 2, 3], &[]), &writes), Config::default());
     assert_eq!(again.replica.membership().epoch(), Epoch::new(2));
@@ -546,7 +550,7 @@ fn m7_who_governs_is_on_record_first() {
 #[test]
 fn m8_whoever_joins_learns_who_governs_before_it_campaigns() {
     let second = first(&[1, 2], &[3]).changed(set(&[1, 2, 3], &[])).unwrap();
-    // It is formatted with a membership in which it votes, and has not seen it in the log.
+    // The replica is formatted with a membership in which it votes, but has not seen it in the log.
     let mut bed = Bed::start(blank(3, &second), Config::default());
     for _ in 0..40 {
         bed.pass(Config::default().heartbeat_interval);
@@ -558,7 +562,7 @@ fn m8_whoever_joins_learns_who_governs_before_it_campaigns() {
     bed.receive(id(1), Accept { ballot: own, committed: slot(1), first: slot(1), values });
     bed.sync();
     assert_eq!(bed.committed(), slot(1));
-    // The first one governs up to slot 8, and nothing says here who votes in it.
+    // The first membership is in effect up to slot 8, and this replica does not know its voters.
     for _ in 0..40 {
         bed.pass(Config::default().heartbeat_interval);
         bed.hear(&[1, 2], |_, _| {});
@@ -625,7 +629,7 @@ fn m10_a_removed_leader_finishes_and_makes_way() {
     bed.hear(&[2, 3], fit);
     assert_eq!(bed.replica.transferring(), None, "it has slots of its own left");
     accept_from(&mut bed, own, &[2], 2, 8);
-    // It votes no more, and its vote counts no more.
+    // The leader is no longer a voter, so its vote does not count.
     bed.receive(id(3), promise(own, 2, slot(8), Vec::new()));
     bed.receive(id(2), promise(own, 9, slot(8), Vec::new()));
     bed.propose("a");
@@ -638,9 +642,9 @@ fn m10_a_removed_leader_finishes_and_makes_way() {
     assert!(bed.replica.transferring().is_some() && bed.has_sent("Transfer"));
 }
 
-/// A leader was asked to make way for a voter while slots were in flight. The last one that this voter
-/// had a vote in was among them, and it was told to campaign all the same: it won the old voters, and had
-/// to make way at once. Found by the refinement monitor, in seeds 2690 and 2776 of the simulator.
+/// Regression: a leadership transfer started while the target's last slot as a voter was in flight.
+/// The target was still told to campaign, won with the old voters, and had to transfer leadership
+/// again immediately.
 #[test]
 fn e8_who_votes_no_more_when_its_time_comes_does_not_take_over() {
     let fit = |_, heartbeat: &mut paxos_core::message::Heartbeat| {
@@ -665,7 +669,8 @@ fn e8_who_votes_no_more_when_its_time_comes_does_not_take_over() {
     }
 }
 
-/// Those whom it leads listen to it until it has made way, whatever their disks hold.
+/// Followers keep a removed leader as a peer until it has transferred leadership, even if their
+/// disks no longer need it.
 #[test]
 fn m10_a_removed_leader_is_heard_while_it_makes_way() {
     let mut bed = Bed::start(blank(2, &first(&[1, 2, 3], &[])), Config::default());
@@ -695,7 +700,7 @@ fn m10_a_removed_leader_is_heard_while_it_makes_way() {
     );
     bed.sync();
     assert!(bed.has_sent("Accepted"));
-    // It is gone.
+    // The leader stops.
     for _ in 0..20 {
         bed.pass(Config::default().heartbeat_interval);
         bed.sync();
@@ -704,7 +709,7 @@ fn m10_a_removed_leader_is_heard_while_it_makes_way() {
     assert!(!is_peer(&bed, 1));
 }
 
-/// The voters of the slot after the read point confirm it, and no others.
+/// Only the voters of the slot after the read index can confirm it.
 #[test]
 fn a_read_point_is_confirmed_by_those_who_govern_the_next_slot() {
     let (mut bed, own) = leader();
@@ -726,7 +731,7 @@ fn a_read_point_is_confirmed_by_those_who_govern_the_next_slot() {
     assert_eq!(bed.reads_ready, [(ticket, slot(8))]);
 }
 
-/// While the new voters govern later slots alone, they confirm nothing.
+/// The new voters cannot confirm a read before their membership is in effect.
 #[test]
 fn a_read_point_below_the_boundary_is_confirmed_by_the_old_voters() {
     let (mut bed, own) = leader();
@@ -742,8 +747,8 @@ fn a_read_point_below_the_boundary_is_confirmed_by_the_old_voters() {
     assert_eq!(bed.reads_ready, [(ticket, slot(1))]);
 }
 
-/// A replica that is not known here yet, and knows a later membership, is answered: the side that counts
-/// decides who counts.
+/// An unknown replica with a later epoch gets a reply. It is the candidate that decides whose
+/// promises count.
 #[test]
 fn a_stranger_of_a_later_epoch_is_answered() {
     let mut bed = Bed::new(2, 3);
@@ -759,8 +764,8 @@ fn a_stranger_of_a_later_epoch_is_answered() {
     assert_eq!(bed.replica.counters().dropped_foreign, 1);
 }
 
-/// While a change is open the leader reaches quorums of both memberships, or says that it does not, and
-/// makes way.
+/// During a change, the leader must reach quorums of both memberships. Otherwise it reports partial
+/// connectivity and steps down.
 #[test]
 fn e2_a_leader_that_does_not_reach_the_voters_to_come_steps_down() {
     let (mut bed, own) = leader();
@@ -772,7 +777,7 @@ fn e2_a_leader_that_does_not_reach_the_voters_to_come_steps_down() {
     while bed.replica.role() == Role::Leader {
         assert!(beats < 20, "it stays");
         bed.pass(config.heartbeat_interval);
-        // Those to come are silent; the others are all a quorum before.
+        // The new voters are silent, while the old ones still form a quorum.
         bed.hear(&[2, 3, 6], |_, _| {});
         beats += 1;
     }

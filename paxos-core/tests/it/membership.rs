@@ -1,4 +1,4 @@
-//! Memberships: what can be built, and that weights stay with their voters.
+//! Building, validating and changing a `Membership`.
 
 use std::error::Error;
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn build(voters: Vec<Member>, observers: Vec<Member>) -> Result<Membership, Memb
     Membership::new(Epoch::FIRST, voters, observers, QuorumRule::Majority, 8)
 }
 
-/// Why the quorum rule was refused.
+/// Extracts the quorum error from a rejected membership.
 fn why(refused: Result<Membership, MembershipError>) -> QuorumError {
     match refused {
         Err(MembershipError::Quorum { error, .. }) => error,
@@ -111,7 +111,7 @@ fn a_rule_that_does_not_intersect_makes_no_membership() {
     );
 }
 
-/// The places of a grid are those in which the voters were given, whatever their ids.
+/// Grid positions follow the order in which the voters were given, not their ids.
 #[test]
 fn sets_follow_their_voters_when_members_are_sorted() {
     let rule = QuorumRule::grid(2, 3).unwrap();
@@ -131,7 +131,7 @@ fn sets_follow_their_voters_when_members_are_sorted() {
     assert!(!membership.quorums().is_accept_quorum(of(&[9, 2])));
 }
 
-/// Weights and sets that do not fit are refused with the replicas' ids, and never a panic.
+/// Invalid weights and sets give an error that names the replicas, never a panic.
 #[test]
 fn a_rule_that_does_not_fit_names_the_replicas() {
     let sets = |prepare: &[&[usize]], accept: &[&[usize]]| {
@@ -163,7 +163,7 @@ fn a_rule_that_does_not_fit_names_the_replicas() {
     assert_eq!(why(refused), QuorumError::WeightCount { weights: 2, voters: 3 });
 }
 
-/// As many voters as there may be are sorted like fewer, and one more is refused for that.
+/// Sorting works with the maximum number of voters, and one more voter is rejected.
 #[test]
 fn sets_follow_as_many_voters_as_there_may_be() {
     let falling: Vec<u16> = (1..=VOTERS_MAX as u16 + 1).rev().collect();
@@ -187,8 +187,8 @@ fn a_first_membership_is_majorities_with_the_default_window() {
     assert!(membership.observers().is_empty());
 }
 
-/// A grant of a second by a clock that is a thousandth too fast is over before a leader whose clock is a
-/// thousandth too slow has counted 0.998002 of them: rounded down, never up.
+/// With the grantor's clock 0.1% fast and the leader's 0.1% slow, a one-second grant expires just
+/// before the leader has counted 0.998002 s. The result must be rounded down.
 #[test]
 fn a_lease_is_held_for_as_long_as_clocks_within_the_bound_allow() {
     let terms = LeaseTerms::new(Duration::from_secs(1), 1000).unwrap();
@@ -204,7 +204,7 @@ fn a_refusal_for_its_quorums_says_why() {
     assert!(MembershipError::TooMany.source().is_none());
 }
 
-/// What a change makes of who is a member, votes, observes, and is to vote.
+/// Applies `change` and checks that the epoch advances.
 fn changed(membership: &Membership, change: Change) -> Membership {
     let next = membership.changed(change).unwrap();
     assert_eq!(next.epoch(), membership.epoch().next());
@@ -229,7 +229,7 @@ fn who_moves_has_other_addresses_and_nobody_else_has() {
     assert_eq!(membership.changed(Change::Addresses(moved(5))), Err(unknown));
 }
 
-/// Rule M9: whoever is to vote observes until then, once, and beside others who are to vote.
+/// Rule M9: a future voter is listed once as an observer, and several may be joining at a time.
 #[test]
 fn whoever_is_to_vote_observes_once_and_is_asked_for_once() {
     let membership = build(ids(&[1, 2, 3]), ids(&[4])).unwrap();

@@ -1,5 +1,5 @@
-//! What was decided, reckoned from the disks alone: an account of its own of who governs which slot, and
-//! of what those voters made durable.
+//! An independent checker that derives the chosen values and each slot's membership from durable
+//! writes only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use paxos_core::value::Value;
 
 type Votes = BTreeMap<Ballot, (Value, BTreeSet<ReplicaId>)>;
 
-/// What has become durable, and what follows from it.
+/// The durable votes and promises of all replicas, and the log that they imply.
 pub(super) struct Judge {
-    /// Memberships with the first slots that they govern.
+    /// Each membership with the first slot for which it is in effect.
     governs: Vec<(Slot, Arc<Membership>)>,
     votes: BTreeMap<Slot, Votes>,
     promised: BTreeMap<ReplicaId, Ballot>,
     pub(super) chosen: BTreeMap<Slot, Value>,
     pub(super) prefix: Slot,
-    /// The longest prefix that any replica took for committed.
+    /// The longest committed prefix that any replica has reported.
     pub(super) known: Slot,
-    /// What was chosen since this was last taken, and at which ballot first.
+    /// Slots chosen since this list was last taken, each with the ballot that first chose it.
     pub(super) fresh: Vec<(Slot, Ballot)>,
 }
 
@@ -44,7 +44,7 @@ impl Judge {
         &self.governs.last().unwrap().1
     }
 
-    /// Every member of any membership so far.
+    /// Returns every replica that has ever been a member.
     pub(super) fn ever(&self) -> BTreeSet<ReplicaId> {
         self.governs.iter().flat_map(|(_, m)| m.members()).map(|member| member.id).collect()
     }
@@ -53,7 +53,7 @@ impl Judge {
         self.governs.iter().rev().find(|(from, _)| *from <= at).unwrap().1.clone()
     }
 
-    /// A fact is on a replica's disk.
+    /// Records that `write` is durable on replica `by`.
     pub(super) fn durable(&mut self, by: ReplicaId, write: &Write) {
         match write {
             Write::Promised(ballot) => self.promise(by, *ballot),
@@ -82,7 +82,7 @@ impl Judge {
         *promised = (*promised).max(ballot);
     }
 
-    /// Looks whether those who govern a slot have chosen something in it.
+    /// Checks whether an accept quorum of the slot's membership has chosen a value.
     fn count(&mut self, at: Slot) {
         let membership = self.governing(at);
         let window = u64::from(membership.window());
@@ -115,7 +115,7 @@ impl Judge {
         }
     }
 
-    /// A message leaves: what is proposed is safe, by what the disks of those who govern its slot say.
+    /// Checks that every value in an outgoing Accept is safe, given the disks of its slot's voters.
     pub(super) fn sent(&self, by: ReplicaId, committed: Slot, body: &Body) {
         let Body::Accept(Accept { ballot, first, values, .. }) = body else { return };
         for (offset, value) in values.iter().enumerate() {
@@ -127,8 +127,8 @@ impl Judge {
         }
     }
 
-    /// Some prepare quorum accepts nothing below the ballot any more, and the highest vote below it in
-    /// that quorum is for this value, or there is none.
+    /// Asserts that some prepare quorum has promised at least `ballot`, and that its highest vote
+    /// below `ballot`, if any, is for `value`.
     fn require_safe(&self, at: Slot, ballot: Ballot, value: &Value, membership: &Membership) {
         if self.chosen.get(&at) == Some(value) {
             return;
@@ -145,7 +145,7 @@ impl Judge {
         assert!(safe, "{ballot} proposes in {at} what no prepare quorum of its voters permits");
     }
 
-    /// Whether a replica that nobody needs is told so.
+    /// Asserts that replica `id`, which halted as removed in `epoch`, is no longer needed.
     pub(super) fn may_stop(&self, id: ReplicaId, epoch: Epoch) {
         let membership = self.governs.iter().find(|(_, m)| m.epoch() == epoch);
         let (from, membership) = membership.expect("it was told of one that governs");

@@ -1,5 +1,5 @@
-//! A cluster that comes and goes: replicas on simulated disks, a lossy network, a client, an operator who
-//! changes the membership, and crashes in between.
+//! A simulated cluster with changing membership: simulated disks, a lossy network, a client, an
+//! operator and crashes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,40 +24,40 @@ use super::judge::Judge;
 const CLUSTER: ClusterId = ClusterId::new(1);
 const GROUP: GroupId = GroupId::new(1);
 const WINDOW: u32 = 8;
-/// How far clocks are off in millionths, where there are leases.
+/// Maximum clock drift in parts per million, in runs with leases.
 const DRIFT_PPM: u32 = 100_000;
-/// Ids are never used again, and the first ones run out late.
+/// Highest replica id. Ids are never reused, so the limit is generous.
 pub(super) const IDS: u16 = 40;
 
 fn id(number: u16) -> ReplicaId {
     ReplicaId::new(number)
 }
 
-/// A process on a directory.
+/// A replica process and its disk.
 struct Node {
     disk: SimDisk,
     replica: Option<Replica>,
     pending: VecDeque<WriteBatch>,
-    /// What its clock shows after a million of true time.
+    /// Clock rate: local ticks per million ticks of true time.
     rate: u32,
-    /// By its own clock.
+    /// Next timer deadline, in local time.
     wake_at: Option<Time>,
-    /// What its state machine has applied in this life.
+    /// Values applied by this incarnation.
     applied: Vec<Value>,
-    /// The prefix that was known when each of its reads was asked.
+    /// For each pending read, the committed prefix known when it was requested.
     reads: BTreeMap<ReadTicket, Slot>,
     quorum_reads: BTreeMap<ReadTicket, Slot>,
     pub(super) removed: bool,
 }
 
 impl Node {
-    /// What its clock shows.
+    /// Converts true time to this node's local time.
     fn local(&self, now: Time) -> Time {
         let nanos = u128::from(now.nanos()) * u128::from(self.rate) / 1_000_000;
         Time::from_nanos(nanos as u64)
     }
 
-    /// When it is to be woken.
+    /// Returns the next timer deadline in true time.
     fn due(&self) -> Option<Time> {
         let rate = u128::from(self.rate);
         let due = |at: Time| (u128::from(at.nanos()) * 1_000_000).div_ceil(rate) as u64;
@@ -73,7 +73,7 @@ enum Event {
     Provoke { whom: ReplicaId },
 }
 
-/// What a run met.
+/// Coverage counters for a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Met {
     pub(super) changes: u64,
@@ -85,9 +85,9 @@ pub(super) struct Met {
     pub(super) handed_over: u64,
     pub(super) reads: u64,
     pub(super) quorum_reads: u64,
-    /// Campaigns without a reason.
+    /// Campaigns triggered by an injected Transfer.
     pub(super) provoked: u64,
-    /// Reads that a lease served, and those of them by voters that came with a change.
+    /// Reads served by a lease. `moved_leases` counts those after a membership change.
     pub(super) lease_reads: u64,
     pub(super) moved_leases: u64,
 }
@@ -100,16 +100,16 @@ pub(super) struct World {
     order: u64,
     pub(super) judge: Judge,
     cut: BTreeSet<(ReplicaId, ReplicaId)>,
-    /// How many messages of a thousand are lost, and how many come twice.
+    /// Per-mille probability that a message is lost, and also that it is duplicated.
     loss: u32,
-    /// How many come much later than the others.
+    /// Per-mille probability that a message is heavily delayed.
     late: u32,
     next_id: u16,
     requests: u64,
-    /// What a client was told is done.
+    /// Requests acknowledged to the client, by slot.
     acknowledged: BTreeMap<Slot, u64>,
     proposed: BTreeMap<(ReplicaId, Slot), u64>,
-    /// Whether there may be leases, by clocks that are off.
+    /// Whether this run uses leases and clock drift.
     leases: bool,
     pub(super) met: Met,
 }
@@ -120,7 +120,7 @@ impl World {
         let members = (1..=voters).map(|number| Member::new(id(number))).collect();
         let rule = QuorumRule::Majority;
         let first = Membership::new(Epoch::FIRST, members, Vec::new(), rule, WINDOW).unwrap();
-        // Drawn apart, so that whatever else a seed means does not depend on it.
+        // A separate generator keeps the rest of the seed's schedule independent of this choice.
         let leases = Rng::new(seed ^ 0x1ea5_e000).chance(500);
         let first = if leases {
             first.with_lease(LeaseTerms::new(Duration::from_millis(400), DRIFT_PPM).unwrap())
@@ -200,7 +200,8 @@ impl World {
         self.drain(of);
     }
 
-    /// Whoever holds a lease by its own clock leads at the ballot of whatever is chosen, or above.
+    /// Asserts that no replica holds a lease (by its local clock) at a ballot lower than that of a
+    /// newly chosen value.
     fn compare_leases(&mut self) {
         for (at, chosen) in std::mem::take(&mut self.judge.fresh) {
             for (id, node) in &self.nodes {
@@ -233,7 +234,7 @@ impl World {
         Duration::from_micros(self.rng.between(low, high))
     }
 
-    /// Executes what a replica puts out.
+    /// Processes a replica's outputs until it is idle.
     fn drain(&mut self, of: ReplicaId) {
         loop {
             let node = self.nodes.get_mut(&of).unwrap();
@@ -303,7 +304,8 @@ impl World {
         }
     }
 
-    /// Whether a command was applied where it was proposed is seen by what stands there.
+    /// Acknowledges `request` if it is the command that was applied in the slot where it was
+    /// proposed.
     fn acknowledge(&mut self, by: ReplicaId, at: Slot, request: u64) {
         let value = self.nodes[&by].applied.last();
         if let Some(Value::Batch(batch)) = value
@@ -319,14 +321,14 @@ impl World {
         }
         let copies = if self.rng.chance(self.loss) { 2 } else { 1 };
         for _ in 0..copies {
-            // Some come when nobody remembers the question, and are as true as they were.
+            // Some messages arrive long after the request that they answer.
             let late = self.rng.chance(self.late);
             let delay = if late { self.within(6_000, 1_500_000) } else { self.within(300, 6_000) };
             self.at(delay, Event::Deliver { to, message: message.clone() });
         }
     }
 
-    /// Lets time pass, as far as the next event and no further than this.
+    /// Runs the next event or timer. Returns false if none is due by `end`.
     fn step(&mut self, end: Time) -> bool {
         let due = self.nodes.iter().filter_map(|(id, node)| Some((node.due()?, *id))).min();
         let next = self.events.first_key_value().map(|((at, _), _)| *at);
@@ -386,7 +388,7 @@ impl World {
         self.format_newcomers();
     }
 
-    /// Whoever is a member of a membership that is known to be chosen gets a directory, formatted with it.
+    /// Formats and starts each member of the newest chosen membership that does not exist yet.
     fn format_newcomers(&mut self) {
         let membership = self.judge.newest().clone();
         let members: Vec<_> = membership.members().map(|member| member.id).collect();
@@ -417,7 +419,7 @@ impl World {
         self.nodes.get_mut(&id).unwrap().replica.as_mut().unwrap()
     }
 
-    /// What a replica's clock shows.
+    /// Returns a replica's local time.
     fn local(&self, id: ReplicaId) -> Time {
         self.nodes.get(&id).map_or(self.now, |node| node.local(self.now))
     }
@@ -465,10 +467,10 @@ impl World {
         })
     }
 
-    /// A change that makes sense to whoever leads, or nearly.
+    /// Picks a random change that is usually valid for `membership`.
     fn any_change(&mut self, membership: &Membership) -> Option<Change> {
         if self.leases && self.rng.chance(200) {
-            // By clocks that are as good as before.
+            // The drift limit stays the same.
             let millis = *self.rng.pick(&[0, 100, 250, 400]);
             let terms = LeaseTerms::new(Duration::from_millis(millis), DRIFT_PPM);
             return Some(Change::Leases(terms.ok()));
@@ -521,8 +523,8 @@ impl World {
         self.drain(at);
     }
 
-    /// A replica campaigns as if the leader that it follows had made way, which it has not: elections are
-    /// about liveness alone, and nothing that is safe may depend on when they begin.
+    /// Injects a Transfer that the leader never sent, so that `whom` campaigns. Safety must not
+    /// depend on when elections start.
     fn provoke(&mut self, whom: ReplicaId) {
         let replica = self.nodes[&whom].replica.as_ref();
         let Some(ballot) = replica.and_then(Replica::leader) else { return };
@@ -538,7 +540,7 @@ impl World {
             replica: from,
             incarnation: leader.incarnation(),
         };
-        // What it has committed is no news to it.
+        // Use the receiver's own committed prefix, so that it learns nothing from the message.
         let committed = self.replica(whom).status().committed;
         let body = Transfer { ballot, committed, released: 0 }.into();
         let now = self.local(whom);
@@ -548,8 +550,8 @@ impl World {
         self.drain(whom);
     }
 
-    /// A leader is cut off from most for a moment, and one of those campaigns at once: what it was granted
-    /// has to hold them back.
+    /// Briefly partitions the leader from most replicas and makes those campaign. The leases that
+    /// they granted must block the election.
     fn usurp(&mut self, leader: ReplicaId) {
         let up = self.up();
         let far: Vec<_> =
@@ -584,11 +586,12 @@ impl World {
         self.at(length, Event::Heal { links });
     }
 
-    /// A random thing happens.
+    /// Performs one random fault or request.
     pub(super) fn trouble(&mut self) {
         let up = self.up();
         if self.leases {
-            // A lease answers at once: whoever believes that it leads is asked.
+            // A lease read completes immediately, so read from every replica that believes it is
+            // leader.
             for leader in up.iter().copied().filter(|id| self.is_leading(*id)).collect::<Vec<_>>() {
                 self.read(leader);
             }
@@ -622,15 +625,15 @@ impl World {
         self.nodes[&id].replica.as_ref().is_some_and(|r| r.role() == Role::Leader)
     }
 
-    /// Everything is well again.
+    /// Restores all links and stops message loss and delay.
     pub(super) fn heal(&mut self) {
         self.cut.clear();
         (self.loss, self.late) = (0, 0);
         self.events.retain(|_, event| !matches!(event, Event::Heal { .. }));
     }
 
-    /// Whether nothing is left to be done: somebody leads, no change is under way, nobody joins, whoever
-    /// is a member has applied the same, and whoever is not has stopped.
+    /// Checks that there is a leader, no change or promotion is pending, all members have applied
+    /// the same log, and all non-members have stopped.
     pub(super) fn is_settled(&self) -> Result<(), String> {
         let leader = self.leader().ok_or("nobody leads")?;
         let replica = self.nodes[&leader].replica.as_ref().unwrap();
@@ -644,7 +647,8 @@ impl World {
                 && !other.peers().iter().any(|peer| membership.contains(*peer))
                 && other.status().connectivity == Connectivity::Partial
             {
-                // It was away until nobody was left whom it knows: nobody tells it, and it can do nothing.
+                // All the peers that it knows were removed while it was down. It cannot be notified
+                // and can do no harm.
                 continue;
             }
             if member == node.removed || member != node.replica.is_some() {
@@ -661,7 +665,7 @@ impl World {
         Ok(())
     }
 
-    /// What clients were told is in the log, and the log is what everybody applied.
+    /// Asserts that every acknowledged request is in the log, and updates the coverage counters.
     pub(super) fn audit(&mut self) {
         for (at, request) in &self.acknowledged {
             let Some(Value::Batch(batch)) = self.judge.chosen.get(at) else {
@@ -687,7 +691,8 @@ impl World {
     }
 }
 
-/// Reads up to this ticket got this point. Returns how many.
+/// Completes the reads up to `through`, asserting that read index `point` is not stale. Returns
+/// their number.
 fn served(reads: &mut BTreeMap<ReadTicket, Slot>, through: ReadTicket, point: Slot) -> u64 {
     let later = reads.split_off(&ReadTicket::new(through.number() + 1));
     let answered = std::mem::replace(reads, later);

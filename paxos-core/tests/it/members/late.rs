@@ -1,15 +1,16 @@
-//! Promises that come after a reign began, from voters of a membership that came into the window since.
+//! Promises that reach an established leader from the voters of a newly chosen membership.
 
 use super::*;
 
-/// A voter that was asked late may know of a value that another leader got chosen where this one proposed.
+/// A late promise may report that another leader got a different value chosen in a slot where this
+/// leader proposed.
 #[test]
 fn p8_a_late_promise_that_contradicts_a_leader_ends_its_reign() {
     for (chosen, role) in [(Value::Noop, Role::Leader), (value("x"), Role::Follower)] {
         let (mut bed, own) = leader();
         change(&mut bed, set(&[1, 4, 5], &[2, 3])).unwrap();
         assert_eq!(bed.replica.counters().changes, 1);
-        // No-ops fill the slots before the change governs.
+        // No-ops fill the slots before the change takes effect.
         accept_from(&mut bed, own, &[2], 1, 1);
         let entry = PromiseEntry { slot: slot(8), state: SlotState::Chosen(chosen) };
         bed.receive(id(4), promise(own, 2, slot(1), vec![entry]));
@@ -17,7 +18,8 @@ fn p8_a_late_promise_that_contradicts_a_leader_ends_its_reign() {
     }
 }
 
-/// What such voters report as committed is fetched, and nothing is proposed in it.
+/// The leader fetches the slots that a late promise reports as committed, and does not propose in
+/// them.
 #[test]
 fn m2_a_late_promise_may_report_a_longer_prefix() {
     let (mut bed, own) = leader();
@@ -37,7 +39,7 @@ fn m2_a_late_promise_may_report_a_longer_prefix() {
     assert_eq!(bed.propose("a").slot, slot(11));
 }
 
-/// §8: the voter that reported it is gone, and nobody else has it.
+/// §8: the voter that reported the prefix is down, and no other replica has it.
 #[test]
 fn a_leader_that_gets_no_nearer_to_a_prefix_reported_late_steps_down_within_one_timeout() {
     let ((mut bed, own), config) = (leader(), Config::default());

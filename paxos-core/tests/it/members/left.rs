@@ -1,4 +1,4 @@
-//! Replicas that left, and are told so: rule M11.
+//! Notifying removed replicas: rule M11.
 
 use super::*;
 

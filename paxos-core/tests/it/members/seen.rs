@@ -1,8 +1,8 @@
-//! What a replica says of its membership, and to whom.
+//! The membership information that a replica exposes.
 
 use super::*;
 
-/// What an operator and the host see of a change.
+/// A change as seen by the host and the operator.
 #[test]
 fn a_leader_says_whom_it_has_to_do_with() {
     let (mut bed, own) = leader();
@@ -26,7 +26,7 @@ fn a_leader_says_whom_it_has_to_do_with() {
     assert_eq!(of, [(id(7), None, Slot::ZERO)], "it has told of nothing yet");
 }
 
-/// Who never was a member is not told that it was removed.
+/// A replica that was never a member is not sent Removed.
 #[test]
 fn a_stranger_is_told_nothing() {
     let mut bed = Bed::new(1, 3);

@@ -13,6 +13,7 @@
 
 mod check;
 mod cluster;
+mod deprecated;
 mod env;
 mod fault;
 pub mod linear;
@@ -24,21 +25,28 @@ pub mod suite;
 
 pub use check::{Check, Invariant, Violation};
 pub use cluster::Cluster;
-pub use cluster::host::{Act, Birth, Effect, Ending, Fleet, Host, Moment, Stimulus, Tally};
-pub use cluster::options::{Machine, Options, Temper};
-pub use env::disk::{CrashStorage, DiskFault, Harm, SimDisk};
+pub use cluster::host::{
+    ClientAction, ClockReadings, Effect, Fleet, Host, HostInit, HostInput, RequestCounts,
+    StopReason,
+};
+pub use cluster::options::{Machine, Options, Workload};
+#[allow(deprecated, reason = "the former names stay exported")]
+pub use deprecated::{Act, Ambush, Birth, Moment, Tally, Weather};
+#[doc(hidden)]
+pub use deprecated::{Blow, Cue, Ending, Fact, Harm, Spot, Stimulus, Temper};
+pub use env::disk::{CrashStorage, DiskFault, FaultImpact, SimDisk};
 pub use env::kind::Kind;
-pub use env::network::{Fate, Flap, Network, Rule, Shape, Weather};
+pub use env::network::{Fate, Flap, LinkQuality, Network, Rule, Shape};
 pub use env::rng::Rng;
 pub use fault::atlas::Atlas;
 pub use fault::disk_failure::Failure;
 pub use fault::hold::{Held, Survivors};
-pub use fault::{Ambush, Blow, Cue, Fact, Fault, FaultKind, Side, Target};
+pub use fault::{Fault, FaultAction, FaultKind, Side, Target, Trigger, TriggeredFault, WriteKind};
 pub use report::Totals;
 pub use report::diagram::Diagram;
 pub use report::marks::{Mark, Marks};
 pub use report::trace::{Record, Trace};
-pub use schedule::directed::Spot;
+pub use schedule::directed::Scenario;
 pub use schedule::downtime::{
     Downtime, Measured, SERVE_WITHIN, STAY, run_preset_of_hosts, run_preset_on,
 };

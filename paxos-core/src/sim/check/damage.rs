@@ -6,22 +6,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::snapshot::newest_of;
-use super::{Check, Invariant, SlotHistory, place_of};
+use super::{Check, Invariant, SlotHistory, index_of};
 use crate::ballot::Ballot;
 use crate::durable::Write;
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot};
 use crate::port::{Recovered, StorageError};
 use crate::quorum::VoterSet;
-use crate::sim::check::sorted_map::Chronicle;
-use crate::sim::env::disk::Harm;
+use crate::sim::check::sorted_map::SortedMap;
+use crate::sim::env::disk::FaultImpact;
 use crate::value::Value;
 
 /// What a disk proved, beside the promise and the committed prefix, and has to give back.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct DurableState {
     /// The last vote in each slot.
-    votes: Chronicle<Slot, (Ballot, Value)>,
-    chosen: Chronicle<Slot, Value>,
+    votes: SortedMap<Slot, (Ballot, Value)>,
+    chosen: SortedMap<Slot, Value>,
     peers: BTreeMap<ReplicaId, Incarnation>,
     clock: LogClock,
     trimmed: Slot,
@@ -32,7 +32,7 @@ pub(super) struct Held {
     has_rotted: bool,
 }
 
-impl Held {
+impl DurableState {
     pub(super) fn note(&mut self, write: &Write) {
         match write {
             Write::Accepted { slot, ballot, value } => {
@@ -57,7 +57,7 @@ impl Held {
         }
     }
 
-    pub(super) fn life_of(&self, peer: ReplicaId) -> Option<Incarnation> {
+    pub(super) fn incarnation_of(&self, peer: ReplicaId) -> Option<Incarnation> {
         self.peers.get(&peer).copied()
     }
 
@@ -98,11 +98,11 @@ impl Held {
     pub(super) fn forgotten(
         &self,
         recovered: &Recovered,
-        harms: &BTreeSet<Harm>,
+        harms: &BTreeSet<FaultImpact>,
     ) -> Option<String> {
         let above = recovered.committed.max(recovered.trimmed).next();
         let vote = self.votes.range(above..).find(|(slot, (ballot, _))| {
-            if settles(recovered, *slot) {
+            if needs_no_vote(recovered, *slot) {
                 return false;
             }
             let mut votes = recovered.votes.iter();
@@ -121,12 +121,12 @@ impl Held {
         if let Some((slot, _)) = chosen {
             return Some(format!("that {slot} is chosen"));
         }
-        let peer = self.peers.iter().find(|(peer, life)| {
+        let peer = self.peers.iter().find(|(peer, incarnation)| {
             let mut peers = recovered.peers.iter();
-            !peers.any(|(id, found)| id == *peer && found.boot() >= life.boot())
+            !peers.any(|(id, found)| id == *peer && found.boot() >= incarnation.boot())
         });
-        if let Some((peer, life)) = peer {
-            return Some(format!("life {life} of {peer}"));
+        if let Some((peer, incarnation)) = peer {
+            return Some(format!("life {incarnation} of {peer}"));
         }
         if self.refused {
             return Some("that a peer refused it".to_owned());
@@ -135,13 +135,13 @@ impl Held {
             return Some(format!("the clock {:?}", self.clock));
         }
         // Where a whole write is gone, more of the log may come back than was asked for: X1 holds of all of it then.
-        let is_owed = !harms.contains(&Harm::Gap);
+        let is_owed = !harms.contains(&FaultImpact::Gap);
         (is_owed && recovered.trimmed < self.trimmed)
             .then(|| format!("its trim to {}", self.trimmed))
     }
 
     /// Whether this disk tells what was chosen in a slot at that ballot.
-    fn tells(&self, slot: Slot, value: &Value, chosen_at: Ballot) -> bool {
+    fn reveals(&self, slot: Slot, value: &Value, chosen_at: Ballot) -> bool {
         let vote = self.votes.get(slot);
         self.chosen.contains(slot)
             || vote.is_some_and(|(ballot, voted)| *ballot >= chosen_at && voted == value)
@@ -150,7 +150,7 @@ impl Held {
 
 /// Whether a recovery needs no vote to tell of a slot: it calls it lost, or says what is chosen there, having
 /// lost the vote beside it.
-pub(super) fn settles(recovered: &Recovered, slot: Slot) -> bool {
+pub(super) fn needs_no_vote(recovered: &Recovered, slot: Slot) -> bool {
     recovered.lost.binary_search(&slot).is_ok()
         || !recovered.lost.is_empty() && recovered.chosen.iter().any(|(at, _)| *at == slot)
 }
@@ -159,8 +159,10 @@ impl Check {
     /// Whether a disk that was told to lie gives back less than what it proved.
     pub fn forgets(&self, by: ReplicaId, recovered: &Recovered) -> bool {
         let replica = &self.replicas[usize::from(by.number()) - 1];
-        let older = replica.life.is_some_and(|life| life.boot() >= recovered.incarnation.boot());
-        replica.harms.contains(&Harm::Amnesia)
+        let older = replica
+            .incarnation
+            .is_some_and(|incarnation| incarnation.boot() >= recovered.incarnation.boot());
+        replica.harms.contains(&FaultImpact::Amnesia)
             && (older
                 || recovered.promised < replica.durable_promised
                 || recovered.committed < replica.durable_committed
@@ -169,32 +171,32 @@ impl Check {
     }
 
     /// A fault was ordered for a replica's disk.
-    pub fn disk_struck(&mut self, id: ReplicaId, harm: Harm) {
+    pub fn disk_fault_injected(&mut self, id: ReplicaId, harm: FaultImpact) {
         let replica = self.replica(id);
         replica.harms.insert(harm);
-        replica.held.has_rotted |= harm == Harm::Loss;
+        replica.held.has_rotted |= harm == FaultImpact::Loss;
     }
 
     /// Whether a fault was ordered for a replica's disk.
-    pub fn is_struck(&self, id: ReplicaId) -> bool {
+    pub fn has_disk_fault(&self, id: ReplicaId) -> bool {
         !self.replicas[usize::from(id.number()) - 1].harms.is_empty()
     }
 
     /// Whether another replica than this one said that it lost something, and has not recorded it since.
     pub fn does_any_lack(&self, but: ReplicaId) -> bool {
-        let own = place_of(but);
+        let own = index_of(but);
         let mut replicas = self.replicas.iter().enumerate();
-        replicas.any(|(place, replica)| place != own && !replica.held.lost.is_empty())
+        replicas.any(|(index, replica)| index != own && !replica.held.lost.is_empty())
     }
 
     /// Whether a bit of a replica's log ever rotted.
     pub fn has_rotted(&self, id: ReplicaId) -> bool {
-        self.replicas[usize::from(id.number()) - 1].harms.contains(&Harm::Loss)
+        self.replicas[usize::from(id.number()) - 1].harms.contains(&FaultImpact::Loss)
     }
 
     /// Whether one did since the replica last read all of it.
     pub fn has_rotted_unseen(&self, id: ReplicaId) -> bool {
-        self.replicas[place_of(id)].held.has_rotted
+        self.replicas[index_of(id)].held.has_rotted
     }
 
     /// Whether a replica lost its memory in a way that its peers notice.
@@ -205,8 +207,8 @@ impl Check {
     /// Whether a replica remembers another's last life durably, and so refuses an older one.
     pub fn remembers(&self, by: ReplicaId, id: ReplicaId) -> bool {
         let of = |id: ReplicaId| &self.replicas[usize::from(id.number()) - 1];
-        let life = of(id).life;
-        life.is_some() && of(by).held.peers.get(&id).copied() == life
+        let incarnation = of(id).incarnation;
+        incarnation.is_some() && of(by).held.peers.get(&id).copied() == incarnation
     }
 
     /// An old copy was put in the place of a replica's directory: what came after it cannot be
@@ -218,9 +220,9 @@ impl Check {
         replica.told_once = replica.told();
         replica.durable_committed = Slot::ZERO;
         replica.durable_vote = Slot::ZERO;
-        replica.held = Held::default();
+        replica.held = DurableState::default();
         replica.snapshot = Slot::ZERO;
-        replica.life = None;
+        replica.incarnation = None;
         replica.wiped = true;
     }
 
@@ -228,17 +230,17 @@ impl Check {
     pub fn storage_failed(&mut self, id: ReplicaId, error: &StorageError, starts: bool) {
         let replica = self.replica(id);
         let explained = match error {
-            StorageError::Io { .. } => replica.harms.contains(&Harm::Passing),
+            StorageError::Io { .. } => replica.harms.contains(&FaultImpact::Passing),
             // A flipped bit stops no replica for good.
             StorageError::Corrupt { .. } if starts => {
-                replica.harms.iter().any(|harm| *harm != Harm::Loss)
+                replica.harms.iter().any(|harm| *harm != FaultImpact::Loss)
             }
             // What goes astray on its way to the reader looks like damage.
             StorageError::Corrupt { .. } | StorageError::Mismatch { .. } => {
                 !replica.harms.is_empty()
             }
             StorageError::Refused { .. } => replica.wiped,
-            StorageError::NotFormatted { .. } => replica.harms.contains(&Harm::Amnesia),
+            StorageError::NotFormatted { .. } => replica.harms.contains(&FaultImpact::Amnesia),
             StorageError::AlreadyFormatted { .. }
             | StorageError::AlreadyOpen { .. }
             | StorageError::Poisoned => false,
@@ -290,7 +292,7 @@ impl Check {
     /// Whoever may still answer a Prepare tells of every chosen value.
     pub(super) fn require_stable(&mut self, when: &str) {
         let lost = self.slots.iter().find_map(|(slot, history)| {
-            let others = self.ignorant_of(*slot, history)?;
+            let others = self.voters_without(*slot, history)?;
             self.governing(*slot).quorums().is_prepare_quorum(others).then_some(*slot)
         });
         self.require(lost.is_none(), Invariant::ChosenStable, || {
@@ -299,7 +301,7 @@ impl Check {
     }
 
     /// The voters that may answer and do not hold what is chosen in a slot, if anything is.
-    fn ignorant_of(&self, slot: Slot, history: &SlotHistory) -> Option<VoterSet> {
+    fn voters_without(&self, slot: Slot, history: &SlotHistory) -> Option<VoterSet> {
         let (chosen, chosen_at) = (history.chosen.as_ref()?, history.chosen_at?);
         let (mut others, mut copies, mut losses) = (VoterSet::EMPTY, 0, 0);
         for (voter, member) in self.governing(slot).voters().iter().enumerate() {
@@ -310,7 +312,7 @@ impl Check {
                 continue;
             }
             let holds = replica.durable_committed.max(replica.snapshot) >= slot
-                || replica.held.tells(slot, chosen, chosen_at);
+                || replica.held.reveals(slot, chosen, chosen_at);
             copies += usize::from(holds);
             // Who was wiped or rolled back is refused by those who know; who is gone stays so.
             if !holds && !replica.gone && !replica.wiped {

@@ -1,14 +1,14 @@
 //! What the observer makes of writes, proofs, crashes and recoveries.
 
-use super::damage::Held;
+use super::damage::DurableState;
 use super::round::Rounds;
 use super::snapshot::newest_of;
-use super::{Check, Invariant, place_of};
+use super::{Check, Invariant, index_of};
 use crate::ballot::Ballot;
 use crate::durable::{Write, WriteBatch, WriteSequence};
 use crate::ids::{ReplicaId, Slot};
 use crate::port::Recovered;
-use crate::sim::env::disk::Harm;
+use crate::sim::env::disk::FaultImpact;
 use crate::value::Value;
 
 /// The promise that a write makes or implies.
@@ -133,9 +133,9 @@ impl Check {
         replica.told_once = replica.told();
         replica.durable_committed = Slot::ZERO;
         replica.durable_vote = Slot::ZERO;
-        replica.held = Held::default();
+        replica.held = DurableState::default();
         replica.snapshot = Slot::ZERO;
-        replica.life = None;
+        replica.incarnation = None;
         replica.wiped = true;
     }
 
@@ -157,7 +157,7 @@ impl Check {
         self.require_prefix(by, recovered.committed, "recovers");
         let replica = self.replica(by);
         replica.pending.clear();
-        replica.life = Some(recovered.incarnation);
+        replica.incarnation = Some(recovered.incarnation);
         replica.promised = recovered.promised;
         replica.durable_promised = recovered.promised;
         replica.told_once = replica.told();
@@ -179,14 +179,14 @@ impl Check {
         replica.window_bytes_max = window_bytes_max;
         replica.held.begin(recovered);
         replica.lost_once.extend(&recovered.lost);
-        replica.harms.remove(&Harm::Amnesia);
+        replica.harms.remove(&FaultImpact::Amnesia);
         self.require_stable("a replica starts");
     }
 
     fn check_recovered(&mut self, by: ReplicaId, recovered: &Recovered) {
         let replica = self.replica(by);
         let (promised, written) = (replica.durable_promised, replica.promised);
-        let (committed, life) = (replica.durable_committed, replica.life);
+        let (committed, incarnation) = (replica.durable_committed, replica.incarnation);
         let wiped = replica.wiped;
         let missing = replica.held.forgotten(recovered, &replica.harms);
         let is_known = |slot: &Slot| replica.held.may_call_lost(*slot);
@@ -202,20 +202,21 @@ impl Check {
             let found = recovered.promised;
             format!("{by} recovers promise {found:?}, proved {promised:?}, written {written:?}")
         });
-        let newer = life.is_none_or(|life| life.boot() < recovered.incarnation.boot());
+        let newer =
+            incarnation.is_none_or(|incarnation| incarnation.boot() < recovered.incarnation.boot());
         self.require(newer && recovered.committed >= committed, Invariant::RecoveryExact, || {
             format!("{by} recovers an older life or committed prefix")
         });
-        let seat = place_of(by);
+        let index = index_of(by);
         let mut lost = None;
         let above = recovered.committed.max(recovered.trimmed).next();
         for (slot, history) in self.slots.range(above..) {
-            let votes = history.votes.iter().filter(|v| v.voters.contains(seat));
+            let votes = history.votes.iter().filter(|v| v.voters.contains(index));
             let highest = votes.map(|vote| vote.ballot).max();
             let found = recovered.votes.iter().find(|vote| vote.slot == *slot);
-            let is_repaired = self.replicas[seat].lost_once.contains(slot)
+            let is_repaired = self.replicas[index].lost_once.contains(slot)
                 && recovered.chosen.iter().any(|(at, _)| at == slot);
-            let settled = is_repaired || super::damage::settles(recovered, *slot);
+            let settled = is_repaired || super::damage::needs_no_vote(recovered, *slot);
             if found.map(|vote| vote.ballot) < highest && !wiped && !settled {
                 lost = Some(*slot);
             }

@@ -7,7 +7,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::{Check, Invariant, place_of};
+use super::{Check, Invariant, index_of};
 use crate::ballot::Ballot;
 use crate::ids::{Epoch, Incarnation, ReplicaId, Slot, Time};
 use crate::membership::{LeaseTerms, Membership};
@@ -36,7 +36,7 @@ pub(super) struct Grants {
     /// The highest round that it was told is given up, by leader and boot counter.
     released: BTreeMap<(ReplicaId, u32), u64>,
     /// Until when this life elects nobody.
-    sits_out_until: Time,
+    lease_wait_until: Time,
 }
 
 impl Grants {
@@ -60,12 +60,12 @@ impl Grants {
 
 impl Check {
     /// A replica that was just recovered starts when its clock shows this. Rule R9.
-    pub fn sits_out(&mut self, by: ReplicaId, at: Time) {
+    pub fn start_lease_wait(&mut self, by: ReplicaId, at: Time) {
         let (recorded, applied) = self.replica(by).began;
         let prefix = recorded.max(applied);
         let (lasts, epoch) = (self.grant_lasts(by, prefix), self.governing(prefix.next()).epoch());
         let grants = &mut self.replica(by).grants;
-        grants.sits_out_until = at.after(lasts);
+        grants.lease_wait_until = at.after(lasts);
         // The terms of a membership whose slots it has all committed bind it no more, as no lease of theirs lasts (R13).
         grants.given.retain(|grant| grant.epoch >= epoch);
     }
@@ -83,12 +83,12 @@ impl Check {
 
     fn grants(&mut self, by: ReplicaId, confirmed: &Confirmed, at: Time) {
         let Confirmed { ballot, round } = *confirmed;
-        let boot = self.ballots.get(&ballot).map_or(0, |life| life.boot());
-        let prefix = self.replicas[place_of(by)].committed;
+        let boot = self.ballots.get(&ballot).map_or(0, |incarnation| incarnation.boot());
+        let prefix = self.replicas[index_of(by)].committed;
         let until = at.after(self.grant_lasts(by, prefix));
         let epoch = self.governing(prefix.next()).epoch();
         let replica = self.replica(by);
-        let (own, grants) = (replica.life, &mut replica.grants);
+        let (own, grants) = (replica.incarnation, &mut replica.grants);
         grants.expire(at);
         // What it granted before it started it does not know. R9 has it elect nobody meanwhile, and whoever was
         // elected without it may be confirmed.
@@ -117,7 +117,7 @@ impl Check {
         let forbids = |held: &Ballot| *held < ballot && held.leader() != ballot.leader();
         let why = match grants.given.iter().map(|grant| grant.ballot).find(forbids) {
             Some(held) => format!("while it grants {held} a lease"),
-            None if at < grants.sits_out_until => "within a lease of its start".to_owned(),
+            None if at < grants.lease_wait_until => "within a lease of its start".to_owned(),
             None => return,
         };
         self.fail(Invariant::GrantsKept, || format!("{by} {what} {ballot} {why}"));
@@ -129,7 +129,7 @@ impl Check {
         let lasts = |of: &Membership| of.lease().map_or(Duration::ZERO, LeaseTerms::duration);
         let open =
             [committed.next(), committed.plus(self.window())].map(|slot| self.governing(slot));
-        let formatted = self.replicas[place_of(by)].formatted;
+        let formatted = self.replicas[index_of(by)].formatted;
         let known = open.into_iter().filter(|membership| Some(membership.epoch()) >= formatted);
         let shortest = || self.governs.iter().map(|(_, membership)| lasts(membership)).min();
         known.map(|membership| lasts(membership)).max().or_else(shortest).unwrap_or_default()

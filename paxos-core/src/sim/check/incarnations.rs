@@ -8,11 +8,11 @@ use crate::message::{Origin, Refused};
 
 impl Check {
     /// An answer to this life of a peer left a replica. Rule D5.
-    pub fn answers(&mut self, by: ReplicaId, peer: ReplicaId, life: Incarnation) {
-        let known = self.replica(by).held.life_of(peer);
-        let holds = known.is_some_and(|known| known == life || known.succeeds(life));
+    pub fn answers(&mut self, by: ReplicaId, peer: ReplicaId, incarnation: Incarnation) {
+        let known = self.replica(by).held.incarnation_of(peer);
+        let holds = known.is_some_and(|known| known == incarnation || known.succeeds(incarnation));
         self.require(holds, Invariant::DurableBeforeSent, || {
-            format!("{by} answers life {life} of {peer}; its disk remembers {known:?}")
+            format!("{by} answers life {incarnation} of {peer}; its disk remembers {known:?}")
         });
     }
 
@@ -20,13 +20,13 @@ impl Check {
     pub(super) fn heard_refusal(&mut self, by: ReplicaId, from: Origin, refused: Refused) {
         let is_heard = self.governs.len() == 1
             && self.remembers(by, from.replica)
-            && self.replica(from.replica).life == Some(from.incarnation);
+            && self.replica(from.replica).incarnation == Some(from.incarnation);
         let replica = self.replica(by);
-        replica.is_refused |= is_heard && replica.life == Some(refused.refused);
+        replica.is_refused |= is_heard && replica.incarnation == Some(refused.refused);
     }
 
     /// Something left a replica.
-    pub(super) fn speaks(&mut self, by: ReplicaId) {
+    pub(super) fn check_not_refused(&mut self, by: ReplicaId) {
         let is_refused = self.replica(by).is_refused;
         self.require(!is_refused, Invariant::RefusedStops, || format!("{by} goes on speaking"));
     }

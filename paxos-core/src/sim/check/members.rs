@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::{Check, Invariant, place_of};
+use super::{Check, Invariant, index_of};
 use crate::ids::{Epoch, ReplicaId, Slot};
 use crate::membership::Membership;
 use crate::quorum::VoterSet;
@@ -53,7 +53,7 @@ impl Check {
     /// Whether these replicas, by their places, are an accept quorum for a slot.
     pub(super) fn is_accept_quorum(&self, slot: Slot, places: VoterSet) -> bool {
         let membership = self.governing(slot);
-        let voters = membership.voters_where(|id| places.contains(place_of(id)));
+        let voters = membership.voters_where(|id| places.contains(index_of(id)));
         membership.quorums().is_accept_quorum(voters)
     }
 
@@ -89,17 +89,17 @@ impl Check {
     /// Whether an accept quorum of the membership at this place of the list has had every slot before
     /// it on record. Of those whose disks were taken away since, no prepare quorum can be had that
     /// leaves out all the others.
-    fn is_held(&self, place: usize) -> bool {
-        let (from, membership) = &self.governs[place];
-        let had = |id| self.replicas[place_of(id)].told() >= from.previous();
+    fn is_held(&self, index: usize) -> bool {
+        let (from, membership) = &self.governs[index];
+        let had = |id| self.replicas[index_of(id)].told() >= from.previous();
         membership.quorums().is_accept_quorum(membership.voters_where(had))
     }
 
     /// A replica stops because the membership of this epoch goes on without it. Rule M6.
     pub fn removed(&mut self, id: ReplicaId, epoch: Epoch) {
-        let place = self.governs.iter().position(|(_, membership)| membership.epoch() == epoch);
+        let index = self.governs.iter().position(|(_, membership)| membership.epoch() == epoch);
         let fits =
-            place.is_some_and(|place| !self.governs[place].1.contains(id) && self.is_held(place));
+            index.is_some_and(|index| !self.governs[index].1.contains(id) && self.is_held(index));
         self.require(fits, Invariant::NoHalt, || {
             format!("{id} stops, as {epoch} needs it no more, which is not so")
         });
@@ -109,7 +109,7 @@ impl Check {
     /// next one's voters do not hold yet, and every one that is proposed and may yet be chosen.
     pub fn needed(&self) -> Vec<Arc<Membership>> {
         let last = self.governs.len() - 1;
-        let held = (0..=last).rev().find(|place| self.is_held(*place));
+        let held = (0..=last).rev().find(|index| self.is_held(*index));
         let known = self.governs[held.unwrap_or_default()..].iter();
         let mut needed: Vec<_> = known.map(|(_, membership)| membership.clone()).collect();
         let newest = self.newest().epoch();

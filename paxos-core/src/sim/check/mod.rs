@@ -27,15 +27,15 @@ use bytes::Bytes;
 pub(crate) use read::ReadKind;
 pub use violation::{Invariant, Violation};
 
-use self::damage::Held;
+use self::damage::DurableState;
 use self::grant::Grants;
-use self::sorted_map::Chronicle;
+use self::sorted_map::SortedMap;
 use crate::ballot::Ballot;
 use crate::durable::{Write, WriteSequence};
 use crate::ids::{ClientId, Epoch, Incarnation, LogClock, ReplicaId, RequestNumber, Slot};
 use crate::membership::Membership;
 use crate::quorum::VoterSet;
-use crate::sim::env::disk::Harm;
+use crate::sim::env::disk::FaultImpact;
 use crate::snapshot::SnapshotMeta;
 use crate::value::Value;
 
@@ -70,7 +70,7 @@ struct SlotHistory {
     reason = "what happened to a disk comes in any combination"
 )]
 struct ReplicaHistory {
-    life: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
     /// The highest ballot in writes handed out, in this life or before.
     promised: Option<Ballot>,
     durable_promised: Option<Ballot>,
@@ -103,11 +103,11 @@ struct ReplicaHistory {
     wiped: bool,
     /// The promise that went with it.
     promised_once: Option<Ballot>,
-    held: Held,
+    held: DurableState,
     /// The slots that it ever called lost: their votes stay lost when the chosen values are back.
     lost_once: BTreeSet<Slot>,
     /// What the faults ordered for its disk may do. A lie counts until the next start.
-    harms: BTreeSet<Harm>,
+    harms: BTreeSet<FaultImpact>,
     /// It said that it is damaged, or was left off, and never answers again.
     gone: bool,
 }
@@ -120,7 +120,7 @@ impl ReplicaHistory {
 }
 
 /// The place of a replica in sets of voters.
-fn place_of(id: ReplicaId) -> usize {
+fn index_of(id: ReplicaId) -> usize {
     usize::from(id.number()) - 1
 }
 
@@ -135,7 +135,7 @@ struct CommandHistory {
 
 /// The same of every request of every client.
 #[derive(Debug, Default)]
-struct Commands(Chronicle<ClientId, Chronicle<RequestNumber, CommandHistory>>);
+struct Commands(SortedMap<ClientId, SortedMap<RequestNumber, CommandHistory>>);
 
 impl Commands {
     fn get(&self, client: ClientId, request: RequestNumber) -> Option<&CommandHistory> {
@@ -144,7 +144,7 @@ impl Commands {
 
     /// A request that is not known yet is from here on.
     fn of(&mut self, client: ClientId, request: RequestNumber) -> &mut CommandHistory {
-        self.0.entry(client, Chronicle::default).entry(request, CommandHistory::default)
+        self.0.entry(client, SortedMap::default).entry(request, CommandHistory::default)
     }
 }
 
@@ -157,7 +157,7 @@ pub struct Check {
     window: u64,
     /// Memberships that were chosen and govern nothing.
     voids: u64,
-    slots: Chronicle<Slot, SlotHistory>,
+    slots: SortedMap<Slot, SlotHistory>,
     /// Every slot up to this one is chosen.
     chosen_prefix: Slot,
     /// The highest ballot at which anything in it was chosen first, and its highest clock.
@@ -182,7 +182,7 @@ impl Check {
             window: u64::from(first.window()),
             governs: vec![(Slot::FIRST, Arc::new(first))],
             voids: 0,
-            slots: Chronicle::default(),
+            slots: SortedMap::default(),
             chosen_prefix: Slot::ZERO,
             chosen_at: (None, LogClock::default()),
             known: Slot::ZERO,
@@ -260,14 +260,14 @@ impl Check {
 
     /// A ballot stands in a Prepare, an Accept or a leader's own vote.
     fn use_ballot(&mut self, ballot: Ballot, by: ReplicaId) {
-        let life = self.replica(by).life;
-        let Some(life) = life else { return };
+        let incarnation = self.replica(by).incarnation;
+        let Some(incarnation) = incarnation else { return };
         self.require(ballot.leader() == by, Invariant::BallotUnique, || {
             format!("{by} used ballot {ballot}")
         });
-        let owner = *self.ballots.entry(ballot).or_insert(life);
-        self.require(owner == life, Invariant::BallotUnique, || {
-            format!("{by} used ballot {ballot} in life {life} and in life {owner}")
+        let owner = *self.ballots.entry(ballot).or_insert(incarnation);
+        self.require(owner == incarnation, Invariant::BallotUnique, || {
+            format!("{by} used ballot {ballot} in life {incarnation} and in life {owner}")
         });
     }
 
@@ -334,15 +334,15 @@ impl Check {
         if self.is_wiped(by) {
             return;
         }
-        let voter = place_of(by);
+        let voter = index_of(by);
         let history = self.slots.entry(slot, SlotHistory::default);
         let known = history.votes.iter().position(|vote| vote.ballot == ballot);
-        let place = known.unwrap_or_else(|| {
+        let index = known.unwrap_or_else(|| {
             let (value, voters) = (value.clone(), VoterSet::EMPTY);
             history.votes.push(Vote { ballot, value, voters });
             history.votes.len() - 1
         });
-        let vote = &mut history.votes[place];
+        let vote = &mut history.votes[index];
         vote.voters.insert(voter);
         let (same, voters) = (vote.value == *value, vote.voters);
         self.require(same, Invariant::OneValuePerBallot, || {

@@ -10,14 +10,14 @@ use std::collections::{BTreeSet, VecDeque};
 
 use crate::ballot::Ballot as CoreBallot;
 use crate::durable::{Write, WriteBatch, WriteSequence};
-use crate::ids::{Incarnation, ReplicaId, Slot};
+use crate::ids::{Incarnation as CoreIncarnation, ReplicaId, Slot};
 use crate::membership::Membership;
 use crate::message::{self, Body, SlotState};
 use crate::port;
 use crate::quorum::{QuorumRule, VoterSet};
 use crate::sim::monitor::{
-    self, Acceptor, Ballot, Entry, Event, Kind, Life, Message, Monitor, Quorums, Recovered, Report,
-    Value, Verdict,
+    self, Acceptor, Ballot, Entry, Event, Incarnation, Kind, Message, Monitor, Quorums, Recovered,
+    Report, Value, Verdict,
 };
 use crate::snapshot::{Governs, SnapshotMeta};
 use crate::trace::Digest;
@@ -28,7 +28,7 @@ use crate::value::{Command, Value as CoreValue};
 pub(crate) struct Observer {
     monitor: Monitor,
     verdict: Option<Verdict>,
-    places: Vec<Place>,
+    places: Vec<ReplicaView>,
     saw_replacement: bool,
     /// Whose disks ever called a slot lost.
     damaged: BTreeSet<ReplicaId>,
@@ -72,7 +72,7 @@ fn quorums_of(membership: &Membership) -> Option<Quorums> {
 fn membership_of(membership: &Membership) -> monitor::Membership {
     let observers = membership.observers().iter().map(|member| 1 << acceptor(member.id).0).sum();
     monitor::Membership {
-        digest: print_of(membership),
+        digest: fingerprint(membership),
         epoch: u64::from(membership.epoch().number()),
         quorums: quorums_of(membership).expect("a membership has quorums that intersect"),
         observers,
@@ -81,7 +81,7 @@ fn membership_of(membership: &Membership) -> monitor::Membership {
 }
 
 /// Tells two memberships apart.
-fn print_of(membership: &Membership) -> u128 {
+fn fingerprint(membership: &Membership) -> u128 {
     let mut digest = Digest::new();
     membership.hash(&mut digest);
     digest.value()
@@ -89,7 +89,7 @@ fn print_of(membership: &Membership) -> u128 {
 
 /// What was told of one replica.
 #[derive(Debug, Default)]
-struct Place {
+struct ReplicaView {
     /// Facts that are on the way to the disk.
     pending: VecDeque<(WriteSequence, Event<'static>)>,
     committed: u64,
@@ -102,7 +102,7 @@ impl Observer {
         Self {
             monitor: Monitor::new(membership_of(membership)),
             verdict: None,
-            places: (0..places).map(|_| Place::default()).collect(),
+            places: (0..places).map(|_| ReplicaView::default()).collect(),
             saw_replacement: false,
             damaged: BTreeSet::new(),
             witnessed: BTreeSet::new(),
@@ -127,7 +127,7 @@ impl Observer {
         self.saw_replacement
     }
 
-    fn place(&mut self, id: ReplicaId) -> &mut Place {
+    fn place(&mut self, id: ReplicaId) -> &mut ReplicaView {
         &mut self.places[usize::from(id.number()) - 1]
     }
 
@@ -151,7 +151,7 @@ impl Observer {
     /// Says what a value means that is seen for the first time.
     fn describe(&mut self, value: &CoreValue) {
         if let CoreValue::Membership(membership) = value
-            && self.described.insert(print_of(membership))
+            && self.described.insert(fingerprint(membership))
         {
             self.tell(&Event::Described { membership: &membership_of(membership) });
         }
@@ -166,7 +166,7 @@ impl Observer {
     /// What a replica is, before anybody sees what it did because of that.
     pub(crate) fn became(&mut self, id: ReplicaId, reign: Option<CoreBallot>, committed: Slot) {
         if let Some(ballot) = reign {
-            self.reigns(id, ballot);
+            self.note_leader(id, ballot);
         }
         let through = committed.number();
         if std::mem::replace(&mut self.place(id).committed, through) != through {
@@ -174,7 +174,7 @@ impl Observer {
         }
     }
 
-    fn reigns(&mut self, id: ReplicaId, reign: CoreBallot) {
+    fn note_leader(&mut self, id: ReplicaId, reign: CoreBallot) {
         if self.place(id).reign.replace(reign) != Some(reign) {
             self.tell(&Event::BecameLeader { at: acceptor(id), ballot: ballot(reign) });
         }
@@ -188,7 +188,7 @@ impl Observer {
             {
                 let (slot, value, ballot) = (slot.number(), value(what), ballot(*voted));
                 self.describe(what);
-                self.reigns(id, *voted);
+                self.note_leader(id, *voted);
                 self.tell(&Event::Proposed { ballot, slot, value });
             }
         }
@@ -220,7 +220,7 @@ impl Observer {
                     Event::TrimDurable { at, through }
                 }
                 Write::Governs { from, membership } => {
-                    let membership = print_of(membership);
+                    let membership = fingerprint(membership);
                     Event::GovernsDurable { at, from: from.number(), membership }
                 }
                 Write::Refused { .. } => continue,
@@ -244,7 +244,8 @@ impl Observer {
     pub(crate) fn stopped(&mut self, id: ReplicaId) {
         let place = self.place(id);
         // A proof that came with others may be told after the power failed.
-        *place = Place { pending: core::mem::take(&mut place.pending), ..Place::default() };
+        *place =
+            ReplicaView { pending: core::mem::take(&mut place.pending), ..ReplicaView::default() };
         self.tell(&Event::Stopped { at: acceptor(id) });
     }
 
@@ -281,7 +282,7 @@ impl Observer {
         }
         entries.sort_unstable_by_key(|entry| entry.slot);
         let lives = recovered.peers.iter().map(|(peer, of)| (acceptor(*peer), life(*of)));
-        let lives: Vec<(Acceptor, Life)> = lives.collect();
+        let lives: Vec<(Acceptor, Incarnation)> = lives.collect();
         let committed = recovered.committed.number();
         if let Some(meta) = &recovered.snapshot {
             // One may have survived whose end was never told.
@@ -302,7 +303,7 @@ impl Observer {
             },
         });
         for Governs { from, membership } in &recovered.governs {
-            let (from, membership) = (from.number(), print_of(membership));
+            let (from, membership) = (from.number(), fingerprint(membership));
             self.tell(&Event::GovernsDurable { at, from, membership });
         }
         for (slot, chosen) in &recovered.chosen {
@@ -315,7 +316,7 @@ impl Observer {
 
     /// A snapshot is durable.
     pub(crate) fn kept(&mut self, id: ReplicaId, meta: &SnapshotMeta) {
-        let governs = meta.governs.iter().map(|of| (of.from.number(), print_of(&of.membership)));
+        let governs = meta.governs.iter().map(|of| (of.from.number(), fingerprint(&of.membership)));
         let governs: Vec<(u64, u128)> = governs.collect();
         let snapshot = monitor::Snapshot {
             slot: meta.slot.number(),
@@ -351,12 +352,12 @@ impl Observer {
         message: &message::Message,
     ) {
         match &message.body {
-            Body::Accept(accept) => self.reigns(from, accept.ballot),
-            Body::Commit(commit) => self.reigns(from, commit.ballot),
-            Body::Transfer(transfer) => self.reigns(from, transfer.ballot),
+            Body::Accept(accept) => self.note_leader(from, accept.ballot),
+            Body::Commit(commit) => self.note_leader(from, commit.ballot),
+            Body::Transfer(transfer) => self.note_leader(from, transfer.ballot),
             Body::Heartbeat(heartbeat) => {
                 if let Some(own) = heartbeat.leader.filter(|leader| leader.leader() == from) {
-                    self.reigns(from, own);
+                    self.note_leader(from, own);
                 }
             }
             Body::Prepare(_)
@@ -393,7 +394,7 @@ impl Observer {
     fn with_message(
         &mut self,
         message: &message::Message,
-        event: impl for<'a> FnOnce(Message<'a>, Life) -> Event<'a>,
+        event: impl for<'a> FnOnce(Message<'a>, Incarnation) -> Event<'a>,
     ) {
         let life = life(message.origin.incarnation);
         let (mut values, mut entries): (&[Value], &[Entry]) = (&[], &[]);
@@ -422,7 +423,7 @@ impl Observer {
             | Body::Survey(_)
             | Body::Surveyed(_) => {}
         }
-        let event = event(said(&message.body, values, entries), life);
+        let event = event(convert_message(&message.body, values, entries), life);
         tell(&mut self.monitor, &mut self.verdict, &event);
     }
 }
@@ -442,7 +443,7 @@ fn refill<T>(buffer: &mut Vec<T>, items: impl Iterator<Item = T>) -> &[T] {
     buffer
 }
 
-fn said<'a>(body: &Body, values: &'a [Value], entries: &'a [Entry]) -> Message<'a> {
+fn convert_message<'a>(body: &Body, values: &'a [Value], entries: &'a [Entry]) -> Message<'a> {
     match body {
         Body::Prepare(m) => Message::Prepare { ballot: ballot(m.ballot), from: m.from.number() },
         Body::Promise(m) => Message::Promise {
@@ -517,17 +518,17 @@ fn ballot(ballot: CoreBallot) -> Ballot {
     Ballot { round: ballot.round(), leader: acceptor(ballot.leader()) }
 }
 
-fn life(incarnation: Incarnation) -> Life {
+fn life(incarnation: CoreIncarnation) -> Incarnation {
     let nonce = incarnation.nonce();
     let (directory, start) = (u64::from(nonce >> 16), u64::from(nonce & 0xffff));
-    Life { directory, boot: u64::from(incarnation.boot()), start }
+    Incarnation { directory, boot: u64::from(incarnation.boot()), start }
 }
 
 fn value(value: &CoreValue) -> Value {
     match value {
         CoreValue::Noop => Value { digest: 0, kind: Kind::Noop },
         CoreValue::Membership(membership) => {
-            Value { digest: print_of(membership), kind: Kind::Membership }
+            Value { digest: fingerprint(membership), kind: Kind::Membership }
         }
         CoreValue::Batch(batch) => {
             let clock = batch.clock().millis();
@@ -557,8 +558,8 @@ mod tests {
     const OTHER: ReplicaId = ReplicaId::new(2);
     const BALLOT: CoreBallot = CoreBallot::new(1, LEADER);
 
-    fn life_of(id: ReplicaId) -> Incarnation {
-        Incarnation::first(u32::from(id.number()) << 16)
+    fn incarnation_of(id: ReplicaId) -> CoreIncarnation {
+        CoreIncarnation::first(u32::from(id.number()) << 16)
     }
 
     fn origin(replica: ReplicaId) -> Origin {
@@ -568,7 +569,7 @@ mod tests {
             epoch: Epoch::FIRST,
             membership: crate::agreement::MembershipDigest::default(),
             replica,
-            incarnation: life_of(replica),
+            incarnation: incarnation_of(replica),
         }
     }
 
@@ -577,7 +578,7 @@ mod tests {
     }
 
     /// What a replica finds in a directory that was just formatted, but for its peers' lives.
-    fn formatted(id: ReplicaId, life: Incarnation) -> port::Recovered {
+    fn formatted(id: ReplicaId, life: CoreIncarnation) -> port::Recovered {
         let ids = [1, 2, 3].map(ReplicaId::new);
         let format = Format {
             cluster: ClusterId::new(1),
@@ -586,7 +587,7 @@ mod tests {
             membership: Membership::voters_only(ids).unwrap(),
         };
         let mut recovered = port::Recovered::formatted(format, life);
-        recovered.peers = ids.iter().map(|peer| (*peer, life_of(*peer))).collect();
+        recovered.peers = ids.iter().map(|peer| (*peer, incarnation_of(*peer))).collect();
         recovered
     }
 
@@ -595,7 +596,7 @@ mod tests {
         let ids = [1, 2, 3].map(ReplicaId::new);
         let mut observer = Observer::new(&Membership::voters_only(ids).unwrap(), 3);
         for id in ids {
-            observer.started(id, &formatted(id, life_of(id)), Slot::ZERO);
+            observer.started(id, &formatted(id, incarnation_of(id)), Slot::ZERO);
         }
         observer
     }
@@ -646,7 +647,7 @@ mod tests {
         let _unproved = writes_promise(&mut observer, LEADER);
         observer.stopped(LEADER);
         let recovered = |observer: &mut Observer, promised| {
-            let mut recovered = formatted(LEADER, life_of(LEADER).following(0));
+            let mut recovered = formatted(LEADER, incarnation_of(LEADER).following(0));
             recovered.promised = promised;
             observer.started(LEADER, &recovered, Slot::ZERO);
         };
@@ -689,7 +690,7 @@ mod tests {
                 observer.attested(id, sequence);
             }
             observer.stopped(OTHER);
-            let mut recovered = formatted(OTHER, life_of(OTHER).following(0));
+            let mut recovered = formatted(OTHER, incarnation_of(OTHER).following(0));
             (recovered.promised, recovered.lost) = (Some(BALLOT), lost.to_vec());
             observer.started(OTHER, &recovered, Slot::FIRST);
             observer.verdict().map(|verdict| verdict.rule)

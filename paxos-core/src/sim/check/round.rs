@@ -3,7 +3,7 @@
 //! A point that too few have confirmed is nearly always right, as nobody else was elected meanwhile. So it is held
 //! against what its replica was sent, and not only against what was chosen (protocol.md R1, R2, R7, R10, R12, R13).
 
-use super::{Check, Invariant, ReadKind, place_of};
+use super::{Check, Invariant, ReadKind, index_of};
 use crate::ballot::Ballot;
 use crate::ids::{Epoch, ReplicaId, Slot, Time};
 use crate::message::{Body, Message};
@@ -21,14 +21,14 @@ struct Series {
 
 impl Series {
     fn answer(&mut self, from: ReplicaId, round: u64) {
-        let place = place_of(from);
-        self.answered.resize(self.answered.len().max(place + 1), 0);
-        self.answered[place] = self.answered[place].max(round);
+        let index = index_of(from);
+        self.answered.resize(self.answered.len().max(index + 1), 0);
+        self.answered[index] = self.answered[index].max(round);
     }
 
     /// Whether a replica answered this round or a later one.
     fn has_answered(&self, id: ReplicaId, round: u64) -> bool {
-        self.answered.get(place_of(id)).is_some_and(|answered| *answered >= round)
+        self.answered.get(index_of(id)).is_some_and(|answered| *answered >= round)
     }
 }
 
@@ -92,7 +92,7 @@ impl Check {
             return;
         }
         let (from, membership) = self.span_of(committed.next());
-        let knows = |place: &usize| self.replicas[*place].told().plus(self.window()) >= *from;
+        let knows = |index: &usize| self.replicas[*index].told().plus(self.window()) >= *from;
         let informed = (0..self.replicas.len()).filter(knows).collect();
         let renewal = Renewal { round, at, epoch: membership.epoch(), informed };
         let rounds = &mut self.replica(by).rounds;
@@ -106,14 +106,14 @@ impl Check {
         let rounds = &mut replica.rounds;
         if let Body::Promise(promise) = &message.body {
             if rounds.turn_to(promise.ballot) && promise.through == Slot::MAX {
-                rounds.promised.insert(place_of(from));
+                rounds.promised.insert(index_of(from));
             }
         } else if let Body::Confirmed(confirmed) = &message.body {
             if rounds.turn_to(confirmed.ballot) {
                 rounds.confirms.answer(from, confirmed.round);
             }
         } else if let Body::Surveyed(surveyed) = &message.body
-            && Some(surveyed.asker) == replica.life
+            && Some(surveyed.asker) == replica.incarnation
         {
             rounds.surveys.answer(from, surveyed.round);
         }
@@ -123,7 +123,7 @@ impl Check {
     pub fn point_is_promised(&mut self, by: ReplicaId, point: Slot) {
         let promised = self.replica(by).rounds.promised;
         let membership = self.governing(point.next());
-        let voters = membership.voters_where(|id| id == by || promised.contains(place_of(id)));
+        let voters = membership.voters_where(|id| id == by || promised.contains(index_of(id)));
         self.require(
             membership.quorums().is_prepare_quorum(voters),
             Invariant::ReadsFounded,
@@ -140,7 +140,7 @@ impl Check {
         point: Slot,
     ) {
         let Some(round) = self.first_round_for(by, kind, through) else { return };
-        let series = self.replicas[place_of(by)].rounds.series(kind);
+        let series = self.replicas[index_of(by)].rounds.series(kind);
         let membership = self.governing(point.next());
         let voters = membership.voters_where(|id| id == by || series.has_answered(id, round));
         let stands = match kind {
@@ -155,7 +155,7 @@ impl Check {
     /// A leader with this prefix relies on a lease until its clock shows this. Rules R7 and R13.
     pub fn lease_is_granted(&mut self, by: ReplicaId, committed: Slot, until: Time) {
         let membership = self.governing(committed.next());
-        let (rounds, epoch) = (&self.replicas[place_of(by)].rounds, membership.epoch());
+        let (rounds, epoch) = (&self.replicas[index_of(by)].rounds, membership.epoch());
         if rounds.lease == Some((epoch, until)) {
             return;
         }
@@ -167,7 +167,7 @@ impl Check {
         let grants = |renewal: &Renewal| {
             let Renewal { round, at, informed, .. } = *renewal;
             let granted =
-                |id| informed.contains(place_of(id)) && rounds.confirms.has_answered(id, round);
+                |id| informed.contains(index_of(id)) && rounds.confirms.has_answered(id, round);
             renewal.epoch == epoch
                 && membership.lease().is_some_and(|terms| until <= at.after(terms.held()))
                 && is_quorum(&granted)

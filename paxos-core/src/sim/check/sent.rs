@@ -1,6 +1,6 @@
 //! What the observer makes of messages that leave, and arrive.
 
-use super::{Check, Invariant, place_of};
+use super::{Check, Invariant, index_of};
 use crate::ballot::Ballot;
 use crate::ids::{ReplicaId, Slot};
 use crate::message::{
@@ -25,7 +25,7 @@ impl Check {
 
     /// A message left a replica whose committed prefix is `committed`.
     pub fn sent(&mut self, by: ReplicaId, message: &Message, committed: Slot) {
-        self.speaks(by);
+        self.check_not_refused(by);
         match &message.body {
             Body::Prepare(prepare) => self.sent_prepare(by, prepare),
             Body::Promise(promise) => self.sent_promise(by, promise),
@@ -91,7 +91,7 @@ impl Check {
         if self.is_wiped(by) {
             return;
         }
-        let seat = place_of(by);
+        let index = index_of(by);
         for entry in &promise.entries {
             let slot = entry.slot;
             match &entry.state {
@@ -100,7 +100,9 @@ impl Check {
                     let durable = history.is_some_and(|history| {
                         let mut votes = history.votes.iter();
                         votes.any(|vote| {
-                            vote.ballot == *at && vote.voters.contains(seat) && vote.value == *value
+                            vote.ballot == *at
+                                && vote.voters.contains(index)
+                                && vote.value == *value
                         })
                     });
                     self.require(durable, Invariant::DurableBeforeSent, || {
@@ -111,7 +113,7 @@ impl Check {
                 SlotState::Unknown(_) => {}
             }
         }
-        if let Some(slot) = self.untold(seat, promise) {
+        if let Some(slot) = self.unreported_vote(index, promise) {
             self.fail(Invariant::PromiseComplete, || {
                 format!("{by} promises {ballot} and keeps its vote in {slot} to itself")
             });
@@ -119,7 +121,7 @@ impl Check {
     }
 
     /// A slot in which the promiser voted below the ballot and of which the page says less.
-    fn untold(&self, seat: usize, promise: &Promise) -> Option<Slot> {
+    fn unreported_vote(&self, index: usize, promise: &Promise) -> Option<Slot> {
         let from = promise.from.max(promise.committed.next());
         if from > promise.through {
             return None;
@@ -127,7 +129,7 @@ impl Check {
         let mut entries = promise.entries.iter().peekable();
         for (slot, history) in self.slots.range(from..=promise.through) {
             let votes = history.votes.iter();
-            let below = votes.filter(|v| v.voters.contains(seat) && v.ballot < promise.ballot);
+            let below = votes.filter(|v| v.voters.contains(index) && v.ballot < promise.ballot);
             let Some(highest) = below.map(|vote| vote.ballot).max() else {
                 continue;
             };
@@ -168,7 +170,7 @@ impl Check {
         let members = membership.voters().iter();
         let highest: Vec<Option<Option<Ballot>>> = members
             .map(|member| {
-                let seat = place_of(member.id);
+                let index = index_of(member.id);
                 let replica = &self.replicas[usize::from(member.id.number()) - 1];
                 // Nothing below a promise that is on disk is voted for again.
                 let promised = if replica.wiped {
@@ -180,16 +182,16 @@ impl Check {
                 (promised >= Some(ballot)).then(|| {
                     let votes = self.slots.get(slot).map(|history| &history.votes);
                     let votes = votes.into_iter().flatten();
-                    let below = votes.filter(|v| v.ballot < ballot && v.voters.contains(seat));
+                    let below = votes.filter(|v| v.ballot < ballot && v.voters.contains(index));
                     below.map(|vote| vote.ballot).max()
                 })
             })
             .collect();
         let permitted = |limit: Option<Ballot>| {
             let mut set = VoterSet::EMPTY;
-            for (seat, vote) in highest.iter().enumerate() {
+            for (index, vote) in highest.iter().enumerate() {
                 if vote.is_some_and(|vote| vote <= limit) {
-                    set.insert(seat);
+                    set.insert(index);
                 }
             }
             quorums.is_prepare_quorum(set)
@@ -209,14 +211,14 @@ impl Check {
         if self.is_wiped(by) {
             return;
         }
-        let seat = place_of(by);
+        let index = index_of(by);
         let ballot = accepted.ballot;
         let mut slot = accepted.first;
         while slot <= accepted.last && self.violation.is_none() {
             let history = self.slots.get(slot);
             let durable = history.is_some_and(|history| {
                 let mut votes = history.votes.iter();
-                votes.any(|vote| vote.ballot == ballot && vote.voters.contains(seat))
+                votes.any(|vote| vote.ballot == ballot && vote.voters.contains(index))
             });
             self.require(durable, Invariant::DurableBeforeSent, || {
                 format!("{by} says it accepted {slot} at {ballot}; its disk does not hold that")

@@ -3,7 +3,7 @@
 use super::{Check, Invariant};
 use crate::ids::{LogClock, ReplicaId, Slot};
 use crate::port::Recovered;
-use crate::sim::env::disk::Harm;
+use crate::sim::env::disk::FaultImpact;
 use crate::snapshot::SnapshotMeta;
 
 /// The slot of the newest snapshot that was given back.
@@ -67,7 +67,7 @@ impl Check {
         let (found, kept) = (newest_of(recovered), self.replica(by).snapshot);
         // One that is damaged may give way to the one before it, where the log reaches back to that.
         let harms = &self.replica(by).harms;
-        let may_differ = harms.contains(&Harm::Damage) || harms.contains(&Harm::Gap);
+        let may_differ = harms.contains(&FaultImpact::Damage) || harms.contains(&FaultImpact::Gap);
         self.require(found >= kept || may_differ, Invariant::RecoveryExact, || {
             format!("{by} kept a snapshot of {kept} and recovers {found}")
         });

@@ -36,25 +36,25 @@ keys!(Slot, ClientId, RequestNumber);
 
 /// Entries in the order of their keys.
 #[derive(Clone, Debug)]
-pub(crate) struct Chronicle<K, V>(Vec<(K, V)>);
+pub(crate) struct SortedMap<K, V>(Vec<(K, V)>);
 
-impl<K, V> Default for Chronicle<K, V> {
+impl<K, V> Default for SortedMap<K, V> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<K: Key, V> FromIterator<(K, V)> for Chronicle<K, V> {
+impl<K: Key, V> FromIterator<(K, V)> for SortedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
-        let mut chronicle = Self::default();
+        let mut map = Self::default();
         for (key, value) in entries {
-            chronicle.insert(key, value);
+            map.insert(key, value);
         }
-        chronicle
+        map
     }
 }
 
-impl<K: Key, V> Chronicle<K, V> {
+impl<K: Key, V> SortedMap<K, V> {
     /// Where a key is, or else where it belongs.
     fn find(&self, key: K) -> Result<usize, usize> {
         let len = self.0.len();
@@ -77,8 +77,8 @@ impl<K: Key, V> Chronicle<K, V> {
     }
 
     fn places(&self, keys: &impl RangeBounds<K>) -> core::ops::Range<usize> {
-        let below = |key: &K| self.find(*key).unwrap_or_else(|place| place);
-        let through = |key: &K| self.find(*key).map_or_else(|place| place, |place| place + 1);
+        let below = |key: &K| self.find(*key).unwrap_or_else(|index| index);
+        let through = |key: &K| self.find(*key).map_or_else(|index| index, |index| index + 1);
         let start = match keys.start_bound() {
             Bound::Included(key) => below(key),
             Bound::Excluded(key) => through(key),
@@ -97,8 +97,8 @@ impl<K: Key, V> Chronicle<K, V> {
     }
 
     pub(crate) fn get_mut(&mut self, key: K) -> Option<&mut V> {
-        let place = self.find(key).ok()?;
-        Some(&mut self.0[place].1)
+        let index = self.find(key).ok()?;
+        Some(&mut self.0[index].1)
     }
 
     pub(crate) fn contains(&self, key: K) -> bool {
@@ -107,17 +107,17 @@ impl<K: Key, V> Chronicle<K, V> {
 
     /// The value of a key, which is made if there is none.
     pub(crate) fn entry(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
-        let place = self.find(key).unwrap_or_else(|place| {
-            self.0.insert(place, (key, make()));
-            place
+        let index = self.find(key).unwrap_or_else(|index| {
+            self.0.insert(index, (key, make()));
+            index
         });
-        &mut self.0[place].1
+        &mut self.0[index].1
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V) {
         match self.find(key) {
-            Ok(place) => self.0[place].1 = value,
-            Err(place) => self.0.insert(place, (key, value)),
+            Ok(index) => self.0[index].1 = value,
+            Err(index) => self.0.insert(index, (key, value)),
         }
     }
 
@@ -156,7 +156,7 @@ mod tests {
     fn compare<K: Key + core::fmt::Debug>(draw: impl Fn(&mut Rng) -> K) {
         let mut rng = Rng::new(1);
         for _ in 0..100 {
-            let (mut ours, mut tree) = (Chronicle::default(), BTreeMap::new());
+            let (mut ours, mut tree) = (SortedMap::default(), BTreeMap::new());
             for value in 0..60 {
                 let [key, other] = [draw(&mut rng), draw(&mut rng)];
                 assert_eq!(ours.get(key), tree.get(&key));
@@ -176,7 +176,7 @@ mod tests {
                     tree.insert(key, value);
                 }
             }
-            let backwards: Chronicle<_, _> = tree.clone().into_iter().rev().collect();
+            let backwards: SortedMap<_, _> = tree.clone().into_iter().rev().collect();
             assert!(backwards.iter().eq(ours.iter()));
             assert!(ours.iter().copied().eq(tree));
         }

@@ -213,7 +213,7 @@ impl World {
     }
 
     #[track_caller]
-    fn assert_whole(&self) {
+    fn assert_no_violation(&self) {
         assert_eq!(self.check.violation(), None);
     }
 
@@ -250,7 +250,7 @@ fn a_correct_history_breaks_nothing() {
     );
     world.accept(b, slot(1), &value(1));
     world.vote(3, slot(1), b, &value(1));
-    world.assert_whole();
+    world.assert_no_violation();
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn two_values_chosen_in_one_slot_break_agreement() {
     // As if replica 2 had forgotten its vote: the rule that forbids the Accept is switched off.
     world.check.slots.get_mut(slot(1)).unwrap().proposed.push((b, Value::Noop));
     world.vote(3, slot(1), b, &Value::Noop);
-    world.assert_whole();
+    world.assert_no_violation();
     world.vote(2, slot(1), b, &Value::Noop);
     world.assert_broken(Invariant::Agreement);
 }
@@ -298,7 +298,7 @@ fn a_second_value_at_one_ballot_is_seen() {
     world.promise(&[1, 2], b);
     world.submit(1, slot(1), b);
     world.accept(b, slot(1), &value(1));
-    world.assert_whole();
+    world.assert_no_violation();
     world.accept(b, slot(1), &Value::Noop);
     world.assert_broken(Invariant::OneValuePerBallot);
 }
@@ -310,7 +310,7 @@ fn a_ballot_of_two_lives_is_seen() {
     world.send(1, prepare(ballot(1, 1)));
     let recovered = Recovered { promised: Some(ballot(1, 1)), ..world.recovered(1, 2) };
     world.recover(1, &recovered);
-    world.assert_whole();
+    world.assert_no_violation();
     world.send(1, prepare(ballot(1, 1)));
     world.assert_broken(Invariant::BallotUnique);
 }
@@ -352,7 +352,7 @@ fn a_vote_below_the_promise_is_seen() {
     world.promise(&[1, 2, 3], ballot(1, 1));
     world.accept(ballot(1, 1), slot(1), &Value::Noop);
     world.promise(&[2], ballot(2, 3));
-    world.assert_whole();
+    world.assert_no_violation();
     world.vote(2, slot(1), ballot(1, 1), &Value::Noop);
     world.assert_broken(Invariant::VoteAtPromise);
 }
@@ -384,7 +384,7 @@ fn what_is_sent_before_it_is_durable_is_seen() {
     world.promise(&[1, 2], b);
     world.accept(b, slot(1), &Value::Noop);
     let _unproved = world.write(2, vec![accepted_write(slot(1), b)]);
-    world.assert_whole();
+    world.assert_no_violation();
     let (first, last) = (slot(1), slot(1));
     world.send(2, Accepted { ballot: b, first, last });
     world.assert_broken(Invariant::DurableBeforeSent);
@@ -418,7 +418,7 @@ fn a_promise_that_keeps_a_vote_to_itself_is_seen() {
     world.accept(ballot(1, 1), slot(1), &Value::Noop);
     world.vote(2, slot(1), ballot(1, 1), &Value::Noop);
     world.promise(&[2], ballot(2, 3));
-    world.assert_whole();
+    world.assert_no_violation();
     let promise = Promise {
         ballot: ballot(2, 3),
         committed: Slot::ZERO,
@@ -443,7 +443,7 @@ fn an_accept_that_passes_over_the_highest_vote_is_seen() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.promise(&[2, 3], ballot(2, 3));
-    world.assert_whole();
+    world.assert_no_violation();
     world.accept(ballot(2, 3), slot(1), &Value::Noop);
     world.assert_broken(Invariant::SafeAt);
 }
@@ -475,7 +475,7 @@ fn a_committed_prefix_that_shrinks_is_seen() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.check.observed(id(1), &Glance { committed: slot(1), ..World::glance() });
-    world.assert_whole();
+    world.assert_no_violation();
     world.check.observed(id(1), &World::glance());
     world.assert_broken(Invariant::CommittedPrefix);
 }
@@ -486,7 +486,7 @@ fn applying_twice_out_of_order_or_what_is_not_chosen_is_seen() {
         let mut world = World::new();
         (1..=3).for_each(|n| world.choose(n, slot(n)));
         world.check.applied(id(2), slot(first.0), &value(first.1));
-        world.assert_whole();
+        world.assert_no_violation();
         world.check.applied(id(2), slot(second.0), &value(second.1));
         world.assert_broken(Invariant::AppliedInOrder);
     }
@@ -551,7 +551,7 @@ fn a_rejected_command_in_the_log_is_seen_whichever_comes_first() {
     world.promise(&[1, 2], b);
     world.accept(b, slot(1), &value(1));
     world.vote(1, slot(1), b, &value(1));
-    world.assert_whole();
+    world.assert_no_violation();
     world.vote(2, slot(1), b, &value(1));
     world.assert_broken(Invariant::RejectedStaysOut);
 }
@@ -568,7 +568,7 @@ fn a_command_in_two_slots_is_seen() {
 fn a_clock_that_goes_back_is_seen() {
     let mut world = World::new();
     world.choose_value(1, slot(1), &value_at(1, 20));
-    world.assert_whole();
+    world.assert_no_violation();
     world.choose_value(2, slot(2), &value_at(2, 10));
     world.assert_broken(Invariant::ClockMonotonic);
 }
@@ -584,7 +584,7 @@ fn a_storage_that_loses_or_invents_a_vote_is_seen() {
             world.accept(b, slot(1), &Value::Noop);
             world.vote(2, slot(1), b, &Value::Noop);
         }
-        world.assert_whole();
+        world.assert_no_violation();
         let recovered = Recovered { promised: Some(b), votes: found, ..world.recovered(2, 2) };
         world.recover(2, &recovered);
         world.assert_broken(Invariant::RecoveryExact);
@@ -608,7 +608,7 @@ fn a_read_point_below_what_was_known_is_seen() {
         let first = ReadTicket::new(1);
         world.check.read_asked(id(1), kind, first);
         assert_eq!(world.check.reads_waiting(id(1), kind, first), 1);
-        world.assert_whole();
+        world.assert_no_violation();
         world.check.reads_ready(id(1), kind, first, Slot::ZERO);
         world.assert_broken(Invariant::ReadsFresh);
 

@@ -7,13 +7,13 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::options::{Options, Temper};
+use super::options::{Options, Workload};
 use crate::ids::{ClientId, ReplicaId, RequestNumber, Slot, Time};
 use crate::output::{NotProposed, Proposed};
 use crate::quorum::VoterSet;
 use crate::sim::cluster::{Cluster, Due};
 use crate::sim::env::rng::Rng;
-use crate::sim::fault::inject::{ids_of, seat};
+use crate::sim::fault::inject::{ids_of, index_of};
 use crate::value::{Command, Value};
 
 /// How often a client that acts reads too, of a thousand times.
@@ -93,7 +93,7 @@ impl Client {
     /// Whom to ask: mostly who is believed to lead, of those that are reached.
     pub(crate) fn target(&self, reached: VoterSet, rng: &mut Rng) -> ReplicaId {
         let any = any_of(reached, rng);
-        let hint = self.hint.filter(|hint| reached.contains(seat(*hint)));
+        let hint = self.hint.filter(|hint| reached.contains(index_of(*hint)));
         if rng.chance(800) { hint.unwrap_or(any) } else { any }
     }
 
@@ -118,14 +118,14 @@ impl Client {
 }
 
 /// Who has one of these seats.
-fn any_of(seats: VoterSet, rng: &mut Rng) -> ReplicaId {
-    ids_of(seats).nth(rng.below(seats.len() as u64) as usize).expect("somebody is reached")
+fn any_of(indices: VoterSet, rng: &mut Rng) -> ReplicaId {
+    ids_of(indices).nth(rng.below(indices.len() as u64) as usize).expect("somebody is reached")
 }
 
 impl Cluster {
     /// The seats of those whom clients reach.
     fn reached(&self) -> VoterSet {
-        self.core.map_or(self.placed, |core| core.without(self.unplaced()))
+        self.core.map_or(self.provisioned, |core| core.without(self.unprovisioned()))
     }
 
     /// A replica applied a slot: whoever proposed there through it knows what became of it.
@@ -180,9 +180,9 @@ impl Cluster {
         self.fleet.as_ref().map_or(left, |fleet| fleet.left())
     }
 
-    pub(crate) fn client_acts(&mut self, place: usize) {
+    pub(crate) fn client_acts(&mut self, index: usize) {
         if self.fleet.is_some() {
-            return self.fleet_acts(place);
+            return self.fleet_acts(index);
         }
         let now = self.now;
         let config = &self.options.config;
@@ -190,24 +190,24 @@ impl Cluster {
         let (core, chosen) = (self.core, self.check.chosen_prefix());
         // What the core has decided its members must tell; what nobody decides stays unknown.
         let late = |attempt: &mut Attempt| {
-            let owed = core.is_some_and(|core| core.contains(seat(attempt.at)))
+            let owed = core.is_some_and(|core| core.contains(index_of(attempt.at)))
                 && attempt.proposed.slot <= chosen;
             now.since(attempt.since) > patience && !owed
         };
-        let client = &mut self.clients[place];
+        let client = &mut self.clients[index];
         for attempt in client.attempts.extract_if(.., late) {
             self.totals.unknown += attempt.commands.len() as u64;
         }
         self.trim();
-        let client = &mut self.clients[place];
+        let client = &mut self.clients[index];
         let (commands, new) = client.next(&self.options, &mut self.rng, !self.under_faults);
         if !commands.is_empty() {
             self.totals.commands += if new { commands.len() as u64 } else { 0 };
-            let at = self.clients[place].target(self.reached(), &mut self.rng);
-            self.client_asks(place, at, commands, new);
+            let at = self.clients[index].target(self.reached(), &mut self.rng);
+            self.client_asks(index, at, commands, new);
         }
         if self.rng.chance(READS) {
-            let at = self.clients[place].target(self.reached(), &mut self.rng);
+            let at = self.clients[index].target(self.reached(), &mut self.rng);
             for _ in 0..self.rng.between(1, 3) {
                 self.read(at);
             }
@@ -219,32 +219,32 @@ impl Cluster {
                 self.read_quorum(at);
             }
         }
-        if !self.clients[place].is_done() {
+        if !self.clients[index].is_done() {
             let pause_max = match self.options.temper {
                 _ if !self.under_faults => 40,
-                Temper::Hurried => 70,
-                Temper::Leisurely => 250,
+                Workload::Hurried => 70,
+                Workload::Leisurely => 250,
             };
             let pause = Duration::from_millis(self.rng.between(5, pause_max));
-            self.queue(now.after(pause), Due::Client(place));
+            self.queue(now.after(pause), Due::Client(index));
         }
     }
 
-    fn client_asks(&mut self, place: usize, at: ReplicaId, commands: Vec<Command>, new: bool) {
+    fn client_asks(&mut self, index: usize, at: ReplicaId, commands: Vec<Command>, new: bool) {
         let since = self.now;
         match self.propose(at, &commands) {
             None => {
-                self.clients[place].hint = None;
-                self.clients[place].wait(commands, since, new);
+                self.clients[index].hint = None;
+                self.clients[index].wait(commands, since, new);
             }
             Some(Ok(proposed)) => {
                 if self.under_faults {
                     self.totals.commands_under_faults += commands.len() as u64;
                 }
-                self.clients[place].attempts.push(Attempt { commands, at, proposed, since });
+                self.clients[index].attempts.push(Attempt { commands, at, proposed, since });
             }
             Some(Err(error)) => {
-                let client = &mut self.clients[place];
+                let client = &mut self.clients[index];
                 if let NotProposed::NotLeader { hint } = error.reason {
                     client.hint = hint;
                 }

@@ -1,6 +1,6 @@
 //! How what is due happens, and how outputs are executed.
 
-use super::host::{Process, Stimulus};
+use super::host::{HostInput, Process};
 use super::node::{Job, Node};
 use crate::codec;
 use crate::durable::{WriteBatch, WriteSequence};
@@ -13,7 +13,7 @@ use crate::sim::check::Invariant;
 use crate::sim::cluster::{Cluster, Due};
 use crate::sim::env::kind::Kind;
 use crate::sim::env::network::Fate;
-use crate::sim::fault::{Cue, Fact};
+use crate::sim::fault::{Trigger, WriteKind};
 use crate::sim::report::marks::Mark;
 use crate::trace::{Delivery, Event, Packet};
 use crate::value::Value;
@@ -25,27 +25,27 @@ use std::sync::Arc;
 const OUTPUTS_MAX: usize = 100_000;
 
 impl Cluster {
-    pub(crate) fn happen(&mut self, due: Due) {
-        let (id, life) = match &due {
+    pub(crate) fn dispatch(&mut self, due: Due) {
+        let (id, generation) = match &due {
             Due::Client(client) => return self.client_acts(*client),
             Due::Links => return self.tend_links(),
-            Due::Restart(id, life) => {
-                if self.node(*id).life == *life {
+            Due::Restart(id, generation) => {
+                if self.node(*id).generation == *generation {
                     self.restart(*id);
                 }
                 return;
             }
-            Due::Deliver { to, .. } | Due::Parcel { to, .. } => (*to, None),
-            Due::Disk(id, life)
-            | Due::Timer(id, life)
-            | Due::Applied(id, life)
-            | Due::Snapshot(id, life, _)
-            | Due::Asked(id, life)
-            | Due::Part(id, life, _)
-            | Due::Link(id, life, ..) => (*id, Some(*life)),
+            Due::Deliver { to, .. } | Due::SnapshotMessage { to, .. } => (*to, None),
+            Due::Disk(id, generation)
+            | Due::Timer(id, generation)
+            | Due::Applied(id, generation)
+            | Due::Snapshot(id, generation, _)
+            | Due::Asked(id, generation)
+            | Due::Part(id, generation, _)
+            | Due::Link(id, generation, ..) => (*id, Some(*generation)),
         };
         let node = self.node(id);
-        if !node.is_up() || life.is_some_and(|life| life != node.life) {
+        if !node.is_up() || generation.is_some_and(|generation| generation != node.generation) {
             return;
         }
         if node.paused_until > self.now {
@@ -53,7 +53,7 @@ impl Cluster {
         }
         match due {
             Due::Deliver { from, packet, .. } => self.arrives(id, from, packet),
-            Due::Parcel { from, parcel, .. } => self.parcel(id, from, *parcel),
+            Due::SnapshotMessage { from, message, .. } => self.snapshot_message(id, from, *message),
             Due::Snapshot(_, _, task) => self.snapshot_step(id, task),
             Due::Disk(..) => self.disk_is_done(id),
             Due::Timer(..) => {
@@ -61,11 +61,11 @@ impl Cluster {
                     self.node_mut(id).armed = None;
                     self.log_with(id, || Event::Timeout);
                     if self.fleet.is_some() {
-                        return self.turn(id, Stimulus::Timer);
+                        return self.turn(id, HostInput::Timer);
                     }
                     self.input(id, Replica::handle_timeout);
                     if self.options.newcomers > 0 {
-                        self.check_farewell(id);
+                        self.check_removal_notice(id);
                     }
                 }
             }
@@ -77,8 +77,8 @@ impl Cluster {
                 self.log_with(id, || Event::Applied { through });
                 self.input(id, |replica, now| replica.handle_applied(through, now));
             }
-            Due::Asked(..) => self.turn(id, Stimulus::Asked),
-            Due::Part(_, _, part) => self.turn(id, Stimulus::Part(part)),
+            Due::Asked(..) => self.turn(id, HostInput::Asked),
+            Due::Part(_, _, part) => self.turn(id, HostInput::Part(part)),
             Due::Link(_, _, peer) => self.tell_link(id, peer),
             Due::Client(_) | Due::Restart(..) | Due::Links => {}
         }
@@ -86,10 +86,10 @@ impl Cluster {
 
     /// A packet reaches a process that runs, unless an ambush waited for it.
     fn arrives(&mut self, id: ReplicaId, from: ReplicaId, packet: Packet) {
-        if self.trouble.is_lurking()
+        if self.fault_state.has_triggers()
             && let Some(message) = packet.message()
         {
-            self.cue(id, Cue::Hearing(Kind::of(&message.body)));
+            self.trigger(id, Trigger::Hearing(Kind::of(&message.body)));
             if !self.node(id).is_up() {
                 return;
             }
@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     pub(crate) fn drain(&mut self, id: ReplicaId) {
-        self.notice_reign(id);
+        self.notice_leadership(id);
         for _ in 0..OUTPUTS_MAX {
             let process = self.node_mut(id).process.as_mut();
             let Some(replica) = process.and_then(Process::replica) else {
@@ -155,7 +155,7 @@ impl Cluster {
     pub(crate) fn persists(&mut self, id: ReplicaId, batch: WriteBatch) {
         self.check.handed_out(id, &batch);
         self.observe(|observer| observer.handed_out(id, &batch));
-        self.watch.handed_out(id, &batch);
+        self.coverage.handed_out(id, &batch);
         self.log_with(id, || Event::Persist {
             sequence: batch.sequence(),
             writes: batch.writes().to_vec(),
@@ -164,7 +164,7 @@ impl Cluster {
     }
 
     /// Tells the monitor what a bare replica became, before anything that it did because of that.
-    fn notice_reign(&mut self, id: ReplicaId) {
+    fn notice_leadership(&mut self, id: ReplicaId) {
         let process = self.node_mut(id).process.as_mut();
         if let Some(replica) = process.and_then(Process::replica) {
             let (reign, committed) = (replica.reign(), replica.committed());
@@ -176,7 +176,7 @@ impl Cluster {
     fn notice(&mut self, id: ReplicaId, glance: &Glance) {
         let node = self.node_mut(id);
         let (before, apply_max) = (node.seen.replace(*glance), node.config.apply_slots_max);
-        self.watch.observed(id, glance, self.options.window, apply_max);
+        self.coverage.observed(id, glance, self.options.window, apply_max);
         let Glance { role, leader, committed, .. } = *glance;
         if before.is_none_or(|before| (before.role, before.leader) != (role, leader)) {
             self.log_with(id, || Event::Role { role, leader });
@@ -207,23 +207,23 @@ impl Cluster {
 
     /// Gives the disk and the state machine of a replica what waits for them, unless an ambush comes first.
     fn go_on(&mut self, id: ReplicaId) {
-        if self.trouble.is_lurking()
+        if self.fault_state.has_triggers()
             && let Some(process) = &self.node(id).process
         {
-            self.cue_settled(id, process.reign().is_some());
+            self.trigger_settled(id, process.reign().is_some());
         }
         let node = self.node_mut(id);
         if !node.is_up() {
             return;
         }
-        let life = node.life;
+        let generation = node.generation;
         if node.busy == 0 && !node.jobs.is_empty() && !node.disk_held {
             node.busy = node.jobs.len();
             let slow =
-                if node.is_writing(Fact::Any) { node.storage.delay() } else { Duration::ZERO };
+                if node.is_writing(WriteKind::Any) { node.storage.delay() } else { Duration::ZERO };
             let delay_max = self.options.disk_delay_max;
             let delay = self.rng.duration(Duration::from_micros(10), delay_max) + slow;
-            self.queue(self.now.after(delay), Due::Disk(id, life));
+            self.queue(self.now.after(delay), Due::Disk(id, generation));
         }
         let node = self.node(id);
         // A host's state machine works in a part of the host.
@@ -231,7 +231,7 @@ impl Cluster {
         if is_bare && !node.applying && node.applied > node.applied_said {
             let delay_max = self.options.apply_delay_max;
             let delay = self.rng.duration(Duration::ZERO, delay_max);
-            self.queue(self.now.after(delay), Due::Applied(id, life));
+            self.queue(self.now.after(delay), Due::Applied(id, generation));
             self.node_mut(id).applying = true;
         }
     }
@@ -248,10 +248,10 @@ impl Cluster {
             return;
         };
         let at = node.clock.global(local).max(now);
-        let life = node.life;
+        let generation = node.generation;
         if node.armed != Some(at) {
             node.armed = Some(at);
-            self.queue(at, Due::Timer(id, life));
+            self.queue(at, Due::Timer(id, generation));
         }
     }
 
@@ -266,7 +266,7 @@ impl Cluster {
         self.totals.refusals += u64::from(matches!(halt, Halt::Refused { .. }));
         self.crash(id);
         self.node_mut(id).halted = Some(halt);
-        self.place_newcomers();
+        self.provision_newcomers();
     }
 
     fn send(&mut self, from: ReplicaId, to: Recipients, message: Message) {
@@ -277,21 +277,21 @@ impl Cluster {
         };
         self.check_sent(from, single, &message);
         if kind == Kind::Confirm && single.is_some() {
-            self.watch.meet(Mark::ConfirmRetried);
+            self.coverage.hit(Mark::ConfirmRetried);
         }
         let packet = self.pack(message);
         match to {
             Recipients::One(peer) => self.post(from, peer, kind, packet),
             // Whoever votes may change, and with them the peers.
             Recipients::AllPeers => {
-                for place in 0.. {
-                    let Some(peer) = self.node(from).peer(place) else { break };
+                for index in 0.. {
+                    let Some(peer) = self.node(from).peer(index) else { break };
                     self.post(from, peer, kind, packet.clone());
                 }
             }
         }
-        if self.trouble.is_lurking() {
-            self.cue(from, Cue::Sending(kind));
+        if self.fault_state.has_triggers() {
+            self.trigger(from, Trigger::Sending(kind));
         }
     }
 
@@ -336,7 +336,7 @@ impl Cluster {
             self.check.keeps_grant(from, message, at);
         }
         self.observe(|observer| observer.left(from, to, message));
-        self.watch.sent(from, message);
+        self.coverage.sent(from, message);
     }
 
     pub(crate) fn post(&mut self, from: ReplicaId, to: ReplicaId, kind: Kind, packet: Packet) {
@@ -351,14 +351,14 @@ impl Cluster {
         let fate = self.network.fate_of(from, to, kind, values, self.now);
         self.totals.lost[kind.index()] += u64::from(fate == Fate::Lost);
         if kind == Kind::Promise && matches!(fate, Fate::Lost | Fate::Cut) {
-            packet.message().into_iter().for_each(|message| self.watch.lost(from, message));
+            packet.message().into_iter().for_each(|message| self.coverage.lost(from, message));
         }
         self.totals.repeated[kind.index()] += u64::from(matches!(fate, Fate::Twice(..)));
-        self.meet(from, to, packet, fate);
+        self.transmit(from, to, packet, fate);
     }
 
     /// Lets a packet have its fate.
-    pub(crate) fn meet(&mut self, from: ReplicaId, to: ReplicaId, packet: Packet, fate: Fate) {
+    pub(crate) fn transmit(&mut self, from: ReplicaId, to: ReplicaId, packet: Packet, fate: Fate) {
         let (delivery, delay, again) = match fate {
             Fate::Cut => (Delivery::Cut, None, None),
             Fate::Lost => (Delivery::Lost, None, None),
@@ -422,14 +422,14 @@ impl Cluster {
     }
 
     fn persist(&mut self, id: ReplicaId, batches: Vec<WriteBatch>) {
-        let facts = if self.trouble.is_lurking() { facts_of(&batches) } else { Vec::new() };
+        let facts = if self.fault_state.has_triggers() { facts_of(&batches) } else { Vec::new() };
         let storage = &mut self.node_mut(id).storage;
         let proofs = match storage.persist(batches) {
             Ok(proofs) => proofs,
             Err(error) => return self.storage_failed(id, error),
         };
         let room = storage.room();
-        self.cue_written(id, &facts);
+        self.trigger_written(id, &facts);
         if !self.node(id).is_up() {
             return;
         }
@@ -437,7 +437,7 @@ impl Cluster {
             for proof in &proofs {
                 self.proved(id, proof.through());
             }
-            return self.turn(id, Stimulus::Durable(proofs, room));
+            return self.turn(id, HostInput::Durable(proofs, room));
         }
         for proof in proofs {
             self.proved(id, proof.through());
@@ -453,7 +453,7 @@ impl Cluster {
         self.log(id, &Event::Durable { through });
         let fresh = self.check.take_chosen();
         if !fresh.is_empty() {
-            self.place_newcomers();
+            self.provision_newcomers();
         }
         for (slot, ballot) in fresh {
             if let Some(value) = self.check.chosen(slot).cloned() {
@@ -471,7 +471,7 @@ impl Cluster {
         self.check.loaded(id, range.from, &loaded.values);
         self.log(id, &Event::Loaded { values: loaded.values.len() });
         if self.fleet.is_some() {
-            return self.turn(id, Stimulus::Loaded(ticket, loaded));
+            return self.turn(id, HostInput::Loaded(ticket, loaded));
         }
         self.input(id, |replica, now| {
             replica.handle_loaded(ticket, loaded, now);
@@ -480,26 +480,26 @@ impl Cluster {
 }
 
 /// The kinds of facts in these batches.
-fn facts_of(batches: &[WriteBatch]) -> Vec<Fact> {
-    let states = |fact: &Fact| {
+fn facts_of(batches: &[WriteBatch]) -> Vec<WriteKind> {
+    let states = |fact: &WriteKind| {
         let mut writes = batches.iter().flat_map(WriteBatch::writes);
         writes.any(|write| fact.is_in(write))
     };
-    Fact::ALL.into_iter().filter(states).collect()
+    WriteKind::ALL.into_iter().filter(states).collect()
 }
 
 /// Every count of the lives that go on.
-pub(crate) fn count_living(cluster: &mut Cluster) {
+pub(crate) fn count_running(cluster: &mut Cluster) {
     let living = cluster.nodes.iter().filter_map(|node: &Node| node.process.as_ref());
     for process in living {
         let counters = process.counters();
         cluster.totals.count(&counters);
-        cluster.watch.counted(&counters);
+        cluster.coverage.counted(&counters);
     }
     let (governing, void) = cluster.check.memberships();
-    cluster.watch.meet_often(Mark::MembershipGoverns, governing);
-    cluster.watch.meet_often(Mark::MembershipVoid, void);
+    cluster.coverage.hit_times(Mark::MembershipGoverns, governing);
+    cluster.coverage.hit_times(Mark::MembershipVoid, void);
     cluster.totals.of_hosts = cluster.fleet.is_some();
-    cluster.totals.marks.add(cluster.watch.marks());
+    cluster.totals.marks.add(cluster.coverage.marks());
     cluster.totals.events += cluster.trace.events();
 }

@@ -28,7 +28,7 @@ use crate::value::{Command, Value};
 
 /// The time of a turn, as the host's clocks show it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Moment {
+pub struct ClockReadings {
     /// The true time, which no host can see. For what clients are told and when.
     pub now: Time,
     /// The host's monotonic clock.
@@ -39,7 +39,7 @@ pub struct Moment {
 
 /// What a host wakes up for.
 #[derive(Debug)]
-pub enum Stimulus {
+pub enum HostInput {
     /// It has just started.
     Start,
     /// A frame arrived.
@@ -106,12 +106,12 @@ pub enum Effect {
     /// A part of the host has work, and is to have its turn as soon as a thread is free for it.
     Later(u32),
     /// The host ended by itself; it has no more turns.
-    Stopped(Ending),
+    Stopped(StopReason),
 }
 
 /// Why a host ended by itself.
 #[derive(Clone, Debug)]
-pub enum Ending {
+pub enum StopReason {
     /// It was asked to, and had finished what it could.
     Shutdown,
     /// Its replica halted.
@@ -128,7 +128,7 @@ pub enum Ending {
 pub trait Host: Debug {
     /// Takes in what happened, does everything that can be done at once, and pushes what it did to
     /// `effects`, in order.
-    fn turn(&mut self, stimulus: Stimulus, moment: Moment, effects: &mut Vec<Effect>);
+    fn turn(&mut self, input: HostInput, moment: ClockReadings, effects: &mut Vec<Effect>);
 
     /// What its replica says of itself.
     fn status(&self) -> Status;
@@ -144,7 +144,7 @@ pub trait Host: Debug {
 }
 
 /// What a host starts from.
-pub struct Birth {
+pub struct HostInit {
     /// What the storage gave back.
     pub recovered: Recovered,
     /// The tunables of its replica.
@@ -152,15 +152,15 @@ pub struct Birth {
     /// Feeds every random choice of the host.
     pub seed: u64,
     /// When.
-    pub moment: Moment,
+    pub moment: ClockReadings,
     /// Where its snapshots are kept, if its storage keeps any.
     pub snapshots: Option<Box<dyn SnapshotStore>>,
 }
 
-impl Debug for Birth {
+impl Debug for HostInit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { recovered, config, seed, moment, .. } = self;
-        f.debug_struct("Birth")
+        f.debug_struct("HostInit")
             .field("recovered", recovered)
             .field("config", config)
             .field("seed", seed)
@@ -171,7 +171,7 @@ impl Debug for Birth {
 
 /// What a client did.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Act {
+pub struct ClientAction {
     /// Where it asked for something, so that this host gets a turn.
     pub asked: Option<ReplicaId>,
     /// When it wants to act again; `None` when it never does.
@@ -180,7 +180,7 @@ pub struct Act {
 
 /// What became of clients' requests so far.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Tally {
+pub struct RequestCounts {
     /// Asked for.
     pub asked: u64,
     /// Asked for before the faults ended.
@@ -200,7 +200,7 @@ pub struct Tally {
 /// Makes the hosts of a cluster, and acts for their clients.
 pub trait Fleet: Debug {
     /// Starts a host. The one before it at this place is gone.
-    fn start(&mut self, birth: Birth) -> Box<dyn Host>;
+    fn start(&mut self, init: HostInit) -> Box<dyn Host>;
 
     /// The process at this place is gone.
     fn stopped(&mut self, id: ReplicaId, now: Time);
@@ -209,7 +209,7 @@ pub trait Fleet: Debug {
     fn clients(&self) -> usize;
 
     /// Lets a client do what it wants. `is_up` says which processes run.
-    fn act(&mut self, client: usize, now: Time, under_faults: bool, rng: &mut Rng) -> Act;
+    fn act(&mut self, client: usize, now: Time, under_faults: bool, rng: &mut Rng) -> ClientAction;
 
     /// Clients reach only these from here on; what was asked of others they give up, and nobody can
     /// say what comes of it.
@@ -235,7 +235,7 @@ pub trait Fleet: Debug {
     fn is_submitted(&self, command: &Command) -> bool;
 
     /// What became of the requests.
-    fn tally(&self) -> Tally;
+    fn tally(&self) -> RequestCounts;
 
     /// What is wrong with the answers given so far; `at_end` when nothing more will be asked.
     fn verdict(&mut self, at_end: bool) -> Result<(), String>;

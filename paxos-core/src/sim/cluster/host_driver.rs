@@ -4,7 +4,9 @@
 //! decoded and judged as they leave, writes as they are handed out, values as they are applied.
 //! Invariant: what a host does is judged and carried out in the order in which it did it.
 
-use super::host::{Act, Effect, Ending, Moment, Process, Stimulus, Tally};
+use super::host::{
+    ClientAction, ClockReadings, Effect, HostInput, Process, RequestCounts, StopReason,
+};
 use super::node::Job;
 use crate::durable::{Write, WriteBatch};
 use crate::ids::{ReplicaId, Slot};
@@ -13,7 +15,7 @@ use crate::port::{Channel, Frame, LoadRange};
 use crate::sim::check::Invariant;
 use crate::sim::cluster::{Cluster, Due};
 use crate::sim::env::kind::Kind;
-use crate::sim::fault::Cue;
+use crate::sim::fault::Trigger;
 use crate::trace::{Event, Packet, Sealed};
 use crate::value::Value;
 use core::time::Duration;
@@ -51,11 +53,11 @@ impl Cluster {
             Packet::Snapshot(sealed) => (Channel::Snapshot, sealed),
             Packet::Shared(_) => unreachable!("hosts send bytes"),
         };
-        self.turn(id, Stimulus::Frame { from, channel, bytes: sealed.bytes().clone() });
+        self.turn(id, HostInput::Frame { from, channel, bytes: sealed.bytes().clone() });
     }
 
     /// Gives a host its turn, and carries out what it did.
-    pub(crate) fn turn(&mut self, id: ReplicaId, stimulus: Stimulus) {
+    pub(crate) fn turn(&mut self, id: ReplicaId, input: HostInput) {
         let now = self.now;
         let node = self.node_mut(id);
         let (local, wall) = (node.clock.local(now), node.clock.wall(now));
@@ -63,7 +65,7 @@ impl Cluster {
             return;
         };
         let mut effects = Vec::with_capacity(8);
-        host.turn(stimulus, Moment { now, local, wall }, &mut effects);
+        host.turn(input, ClockReadings { now, local, wall }, &mut effects);
         let glance = host.glance();
         let mut leaving = None;
         // What it says of itself after a jump is to be seen after the jump.
@@ -102,12 +104,12 @@ impl Cluster {
                 if let Some(Leaving { packet, kind, .. }) = leaving {
                     if let Some(kind) = kind {
                         self.post(id, to, *kind, packet.clone());
-                        if self.trouble.is_lurking() {
-                            self.cue(id, Cue::Sending(*kind));
+                        if self.fault_state.has_triggers() {
+                            self.trigger(id, Trigger::Sending(*kind));
                         }
                     } else {
                         let fate = self.network.host_fate(id, to, self.now);
-                        self.meet(id, to, packet.clone(), fate);
+                        self.transmit(id, to, packet.clone(), fate);
                     }
                 }
             }
@@ -133,28 +135,28 @@ impl Cluster {
             }
             Effect::WakeAt(local) => self.arm(id, local),
             Effect::Later(part) => {
-                let life = self.node(id).life;
+                let generation = self.node(id).generation;
                 let delay = self.rng.duration(Duration::ZERO, self.options.apply_delay_max);
-                self.queue(self.now.after(delay), Due::Part(id, life, part));
+                self.queue(self.now.after(delay), Due::Part(id, generation, part));
             }
             Effect::Stopped(ending) => self.host_ends(id, ending),
         }
     }
 
-    fn host_ends(&mut self, id: ReplicaId, ending: Ending) {
+    fn host_ends(&mut self, id: ReplicaId, ending: StopReason) {
         match ending {
-            Ending::Halt(halt) => self.halt(id, halt),
+            StopReason::Halt(halt) => self.halt(id, halt),
             // What was written last was waited for or not: a crash here is the harder case.
-            Ending::Shutdown => self.crash_and_come_back(id),
+            StopReason::Shutdown => self.crash_and_come_back(id),
             // Who failed the storage decides when the process starts again.
-            Ending::Storage if self.node(id).failed.is_some() => self.crash(id),
-            Ending::Storage => {
+            StopReason::Storage if self.node(id).failed.is_some() => self.crash(id),
+            StopReason::Storage => {
                 let detail = || format!("{id} stops for its storage, which did not fail");
                 self.check.fail(Invariant::NoHalt, detail);
             }
             // What a disk gives back wrong once, its next life reads whole.
-            Ending::Restore(_) if self.check.is_struck(id) => self.crash_and_come_back(id),
-            Ending::Restore(what) | Ending::Failure(what) => {
+            StopReason::Restore(_) if self.check.has_disk_fault(id) => self.crash_and_come_back(id),
+            StopReason::Restore(what) | StopReason::Failure(what) => {
                 self.check.fail(Invariant::NoHalt, || format!("{id} stops: {what}"));
                 self.crash(id);
             }
@@ -237,7 +239,7 @@ impl Cluster {
     pub(crate) fn fleet_acts(&mut self, client: usize) {
         let (now, under_faults) = (self.now, self.under_faults);
         let Some(fleet) = &mut self.fleet else { return };
-        let Act { asked, again } = fleet.act(client, now, under_faults, &mut self.rng);
+        let ClientAction { asked, again } = fleet.act(client, now, under_faults, &mut self.rng);
         if let Some(id) = asked {
             self.asked(id);
         }
@@ -258,7 +260,7 @@ impl Cluster {
     /// Takes over what the fleet counted.
     pub(crate) fn count_fleet(&mut self) {
         let Some(fleet) = &self.fleet else { return };
-        let Tally { asked, asked_under_faults, answered, rejected, unknown, endings, met } =
+        let RequestCounts { asked, asked_under_faults, answered, rejected, unknown, endings, met } =
             fleet.tally();
         self.totals.commands += asked;
         self.totals.commands_under_faults += asked_under_faults;
@@ -270,12 +272,12 @@ impl Cluster {
     }
 
     fn asked(&mut self, id: ReplicaId) {
-        let life = self.node(id).life;
-        self.queue(self.now, Due::Asked(id, life));
+        let generation = self.node(id).generation;
+        self.queue(self.now, Due::Asked(id, generation));
     }
 
     /// A process ended: its links, and its clients' hopes, end with it.
-    pub(crate) fn host_is_gone(&mut self, id: ReplicaId) {
+    pub(crate) fn host_stopped(&mut self, id: ReplicaId) {
         self.links.forget(id);
         if let Some(fleet) = &mut self.fleet {
             fleet.stopped(id, self.now);

@@ -2,16 +2,16 @@
 
 use core::time::Duration;
 
-use super::host::{Birth, Moment, Process, Stimulus};
+use super::host::{ClockReadings, HostInit, HostInput, Process};
 use super::node::Directory;
 use super::options::Machine;
-use super::snapshots::{Keeper, read_state};
+use super::snapshots::{SnapshotState, read_state};
 use crate::ids::{ReplicaId, Slot};
 use crate::port::{Recovered, StorageError};
 use crate::replica::Replica;
 use crate::sim::cluster::{Cluster, Due};
 use crate::sim::fault::hold::Survivors;
-use crate::sim::fault::inject::seat;
+use crate::sim::fault::inject::index_of;
 use crate::sim::report::marks::Mark;
 use crate::trace::Event;
 
@@ -26,14 +26,14 @@ impl Cluster {
             return;
         };
         let unproved = node.unproved();
-        node.keeper = Keeper::default();
+        node.snapshot_state = SnapshotState::default();
         self.observe(|observer| observer.stopped(id));
         let node = self.node_mut(id);
         let writes = unproved.iter().map(|batch| batch.writes().len()).sum();
         node.led = false;
         let counters = process.counters();
         self.totals.count(&counters);
-        self.watch.counted(&counters);
+        self.coverage.counted(&counters);
         self.totals.crashes += 1;
         self.totals.torn_tails += u64::from(writes > 0);
         self.log(id, &Event::Crashed { unproved: writes });
@@ -52,20 +52,20 @@ impl Cluster {
         self.forget_attempts(id);
         // What the process held in memory goes before anybody hears of it.
         drop(process);
-        self.host_is_gone(id);
+        self.host_stopped(id);
     }
 
     /// Starts a replica that is down; nothing if it is not, or stays down.
     pub fn restart(&mut self, id: ReplicaId) {
-        if !self.node(id).is_up() && !self.trouble.down.contains(seat(id)) {
+        if !self.node(id).is_up() && !self.fault_state.down.contains(index_of(id)) {
             self.start(id);
         }
     }
 
     /// Starts a replica that is down after some time.
     pub fn restart_after(&mut self, id: ReplicaId, down: Duration) {
-        let life = self.node(id).life;
-        self.queue(self.now.after(down), Due::Restart(id, life));
+        let generation = self.node(id).generation;
+        self.queue(self.now.after(down), Due::Restart(id, generation));
     }
 
     /// Stops a replica's process for some time: what comes meanwhile is seen late, all at once.
@@ -95,7 +95,7 @@ impl Cluster {
         node.failed = None;
         self.check.wiped(id);
         self.observe(|observer| observer.replaced(id));
-        self.trouble.wiped.insert(seat(id));
+        self.fault_state.wiped.insert(index_of(id));
         self.totals.wipes += 1;
     }
 
@@ -141,10 +141,10 @@ impl Cluster {
             {
                 let state = read_state(store.as_mut(), meta, self.options.image_scale)?;
                 self.check.restored(id, newest, state);
-                self.watch.meet(Mark::SnapshotRestored);
+                self.coverage.hit(Mark::SnapshotRestored);
             }
         }
-        self.node_mut(id).keeper = Keeper::new(store, newest);
+        self.node_mut(id).snapshot_state = SnapshotState::new(store, newest);
         Ok(applied.max(newest))
     }
 
@@ -155,12 +155,12 @@ impl Cluster {
             let node = self.node(id);
             (node.directory == Directory::OldCopy, node.halted.is_some())
         };
-        if self.trouble.copies.contains(seat(id)) && !is_halted {
-            self.trouble.down.insert(seat(id));
+        if self.fault_state.copies.contains(index_of(id)) && !is_halted {
+            self.fault_state.down.insert(index_of(id));
             return true;
         }
         if is_copy {
-            self.trouble.copies.insert(seat(id));
+            self.fault_state.copies.insert(index_of(id));
         }
         false
     }
@@ -184,7 +184,7 @@ impl Cluster {
             Ok(mut recovered) => recovered.pop().expect("storage holds one group"),
             Err(error) => return self.start_failed(id, &error),
         };
-        if self.trouble.is_lurking() && self.cue_recovering(id) {
+        if self.fault_state.has_triggers() && self.trigger_recovering(id) {
             return;
         }
         if self.check.forgets(id, &recovered) {
@@ -207,18 +207,18 @@ impl Cluster {
         let bytes_max = node.config.window_bytes_max;
         self.totals.older_snapshots += u64::from(self.check.lacks_a_snapshot(id, &recovered));
         self.totals.damage_borne += u64::from(!recovered.lost.is_empty());
-        self.watch.started(id, &recovered, applied);
+        self.coverage.started(id, &recovered, applied);
         self.check.recovered(id, &recovered, applied, bytes_max);
-        self.check.sits_out(id, self.node(id).clock.local(now));
+        self.check.start_lease_wait(id, self.node(id).clock.local(now));
         self.observe(|observer| observer.started(id, &recovered, applied));
         self.audit(id, &recovered);
         let node = &mut self.nodes[usize::from(id.number()) - 1];
         let (local, wall) = (node.clock.local(now), node.clock.wall(now));
         let config = node.config.clone();
         node.process = Some(if let Some(fleet) = &mut self.fleet {
-            let moment = Moment { now, local, wall };
-            let snapshots = node.keeper.take_store();
-            Process::Host(fleet.start(Birth { recovered, config, seed, moment, snapshots }))
+            let moment = ClockReadings { now, local, wall };
+            let snapshots = node.snapshot_state.take_store();
+            Process::Host(fleet.start(HostInit { recovered, config, seed, moment, snapshots }))
         } else {
             let replica = Replica::recover(config, recovered, applied, seed, local);
             let replica = replica.expect("what storage gave back is what was written");
@@ -227,7 +227,7 @@ impl Cluster {
         node.begin(applied, now);
         self.log(id, &Event::Started { incarnation, applied });
         if self.fleet.is_some() {
-            return self.turn(id, Stimulus::Start);
+            return self.turn(id, HostInput::Start);
         }
         self.drain(id);
     }

@@ -6,7 +6,7 @@
 
 use core::time::Duration;
 
-use super::host::Stimulus;
+use super::host::HostInput;
 use crate::ids::{Incarnation, ReplicaId};
 use crate::sim::cluster::{Cluster, Due};
 
@@ -24,7 +24,7 @@ pub(crate) struct Links {
     ends: Vec<Vec<Option<Incarnation>>>,
 }
 
-const fn place(id: ReplicaId) -> usize {
+const fn index_of(id: ReplicaId) -> usize {
     id.number() as usize - 1
 }
 
@@ -35,11 +35,11 @@ impl Links {
 
     /// A process ended, and its links with it; the peers do not know yet.
     pub(crate) fn forget(&mut self, id: ReplicaId) {
-        self.ends[place(id)].fill(None);
+        self.ends[index_of(id)].fill(None);
     }
 
     fn end(&mut self, at: ReplicaId, peer: ReplicaId) -> &mut Option<Incarnation> {
-        &mut self.ends[place(at)][place(peer)]
+        &mut self.ends[index_of(at)][index_of(peer)]
     }
 }
 
@@ -58,13 +58,14 @@ impl Cluster {
     }
 
     fn tend_link(&mut self, one: ReplicaId, other: ReplicaId) {
-        let life = |id| self.glance(id).map(|glance| glance.incarnation);
-        let lives = (life(one), life(other));
+        let incarnation = |id| self.glance(id).map(|glance| glance.incarnation);
+        let incarnations = (incarnation(one), incarnation(other));
         let now = self.now;
         let is_cut =
             self.network.is_blocked(one, other, now) || self.network.is_blocked(other, one, now);
         let is_whole = |links: &mut Links| {
-            (*links.end(other, one), *links.end(one, other)) == lives && lives.0.is_some()
+            (*links.end(other, one), *links.end(one, other)) == incarnations
+                && incarnations.0.is_some()
         };
         if is_whole(&mut self.links) && !is_cut {
             if self.under_faults && self.rng.chance(RESET) {
@@ -73,10 +74,12 @@ impl Cluster {
             }
             return;
         }
-        if let (Some(life), Some(other_life), false) = (lives.0, lives.1, is_cut) {
+        if let (Some(incarnation), Some(other_incarnation), false) =
+            (incarnations.0, incarnations.1, is_cut)
+        {
             if !self.under_faults || !self.rng.chance(NOT_YET) {
-                self.set_link(one, other, Some(other_life));
-                self.set_link(other, one, Some(life));
+                self.set_link(one, other, Some(other_incarnation));
+                self.set_link(other, one, Some(incarnation));
             }
             return;
         }
@@ -87,20 +90,20 @@ impl Cluster {
         }
     }
 
-    fn set_link(&mut self, at: ReplicaId, peer: ReplicaId, life: Option<Incarnation>) {
-        *self.links.end(at, peer) = life;
-        let process = self.node(at).life;
+    fn set_link(&mut self, at: ReplicaId, peer: ReplicaId, incarnation: Option<Incarnation>) {
+        *self.links.end(at, peer) = incarnation;
+        let process = self.node(at).generation;
         self.queue(self.now, Due::Link(at, process, peer));
     }
 
     /// Tells a host of its link. One that stood still meanwhile is told how it is, not how it was:
     /// what was put off may come out of order.
     pub(crate) fn tell_link(&mut self, at: ReplicaId, peer: ReplicaId) {
-        let stimulus = match *self.links.end(at, peer) {
-            Some(life) => Stimulus::Up(peer, life),
-            None => Stimulus::Down(peer),
+        let input = match *self.links.end(at, peer) {
+            Some(incarnation) => HostInput::Up(peer, incarnation),
+            None => HostInput::Down(peer),
         };
-        self.turn(at, stimulus);
+        self.turn(at, input);
     }
 }
 

@@ -23,12 +23,12 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use self::client::Client;
-use self::event_queue::Agenda;
+use self::event_queue::EventQueue;
 use self::host::{Fleet, Process};
 use self::link::Links;
 use self::node::{Clock, Node};
 use self::options::{Machine, Options};
-use self::snapshots::{Parcel, Task};
+use self::snapshots::{SnapshotMessage, Task};
 use crate::ballot::Ballot;
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId, Time};
 use crate::membership::{Member, Membership};
@@ -42,10 +42,10 @@ use crate::sim::env::disk::{CrashStorage, SimDisk};
 use crate::sim::env::network::Network;
 use crate::sim::env::rng::Rng;
 use crate::sim::fault::hold::Holds;
-use crate::sim::fault::inject::{Trouble, ids_of};
+use crate::sim::fault::inject::{FaultState, ids_of};
 use crate::sim::monitor::Verdict;
 use crate::sim::report::Totals;
-use crate::sim::report::marks::Watch;
+use crate::sim::report::marks::MarkDetector;
 use crate::sim::report::trace::Trace;
 use crate::trace::{Event, Packet};
 use crate::value::Command;
@@ -72,10 +72,10 @@ pub(crate) enum Due {
     /// The next step of an image that a place makes or takes.
     Snapshot(ReplicaId, u32, Task),
     /// Something about images is on its way.
-    Parcel {
+    SnapshotMessage {
         from: ReplicaId,
         to: ReplicaId,
-        parcel: Box<Parcel>,
+        message: Box<SnapshotMessage>,
     },
     Restart(ReplicaId, u32),
     Client(usize),
@@ -86,7 +86,7 @@ impl Due {
     const fn whose(&self) -> Option<ReplicaId> {
         match self {
             Self::Deliver { to: id, .. }
-            | Self::Parcel { to: id, .. }
+            | Self::SnapshotMessage { to: id, .. }
             | Self::Snapshot(id, ..)
             | Self::Disk(id, _)
             | Self::Timer(id, _)
@@ -104,7 +104,7 @@ impl Due {
 pub struct Cluster {
     pub(crate) options: Options,
     pub(crate) now: Time,
-    agenda: Agenda<Due>,
+    event_queue: EventQueue<Due>,
     pub(crate) rng: Rng,
     pub(crate) network: Network,
     /// In which one message after the other is encoded.
@@ -114,7 +114,7 @@ pub struct Cluster {
     pub(crate) holds: Holds,
     pub(crate) nodes: Vec<Node>,
     /// Those that a chosen membership has named, and whose directories an operator has formatted.
-    pub(crate) placed: VoterSet,
+    pub(crate) provisioned: VoterSet,
     /// Where the places hold whole nodes: their maker, and their clients.
     pub(crate) fleet: Option<Box<dyn Fleet>>,
     pub(crate) links: Links,
@@ -122,11 +122,11 @@ pub struct Cluster {
     pub(crate) check: Check,
     observer: Observer,
     pub(crate) trace: Trace,
-    pub(crate) watch: Watch,
+    pub(crate) coverage: MarkDetector,
     pub(crate) totals: Totals,
     /// Faults are going on: counts go to the totals of that phase.
     pub(crate) under_faults: bool,
-    pub(crate) trouble: Trouble,
+    pub(crate) fault_state: FaultState,
     /// The replicas that clients reach and that must serve, once the faults have ended.
     pub(crate) core: Option<VoterSet>,
     pub(crate) format: Format,
@@ -205,24 +205,24 @@ impl Cluster {
         let nodes = (1..=places).map(node).collect();
         Self {
             now: Time::ZERO,
-            agenda: Agenda::new(),
+            event_queue: EventQueue::new(),
             network: Network::new(usize::from(places), rng.fork()),
             buffer: Vec::new(),
             envelopes: Vec::new(),
             holds: Holds::default(),
             rng,
             nodes,
-            placed: VoterSet::first(usize::from(options.replicas)),
+            provisioned: VoterSet::first(usize::from(options.replicas)),
             fleet: None,
             links: Links::new(usize::from(places)),
             clients: Vec::new(),
             observer: Observer::new(&membership, usize::from(places)),
             check: Check::new(membership, usize::from(places)),
             trace: Trace::new(options.trace_capacity),
-            watch: Watch::default(),
+            coverage: MarkDetector::default(),
             totals: Totals::default(),
             under_faults: false,
-            trouble: Trouble::default(),
+            fault_state: FaultState::default(),
             core: None,
             options,
             format,
@@ -241,12 +241,12 @@ impl Cluster {
 
     /// The ids of all replicas that are or were members.
     pub fn ids(&self) -> impl Iterator<Item = ReplicaId> + use<> {
-        ids_of(self.placed)
+        ids_of(self.provisioned)
     }
 
     /// The seats that wait for newcomers.
-    pub(crate) fn unplaced(&self) -> VoterSet {
-        VoterSet::first(self.nodes.len()).without(self.placed)
+    pub(crate) fn unprovisioned(&self) -> VoterSet {
+        VoterSet::first(self.nodes.len()).without(self.provisioned)
     }
 
     /// The network, to change.
@@ -318,7 +318,7 @@ impl Cluster {
     /// Whether a replica stopped for good: it halted, or its storage gives nothing back.
     pub fn has_stopped(&self, id: ReplicaId) -> bool {
         let node = self.node(id);
-        !node.is_up() && self.is_spent(id)
+        !node.is_up() && self.is_permanently_down(id)
     }
 
     /// Whether nothing waits for a replica's disk or state machine.
@@ -346,7 +346,7 @@ impl Cluster {
     }
 
     pub(crate) fn log(&mut self, id: ReplicaId, event: &Event) {
-        self.watch.event(id, event);
+        self.coverage.event(id, event);
         self.trace.push(self.now, Some(id), event);
     }
 
@@ -361,7 +361,7 @@ impl Cluster {
     }
 
     pub(crate) fn queue(&mut self, at: Time, due: Due) {
-        self.agenda.put(at, due);
+        self.event_queue.put(at, due);
     }
 
     /// Lets a replica's process go on at once: what waited for it happens now, in its order.
@@ -375,7 +375,7 @@ impl Cluster {
 
     /// What waits for a replica's process up to one time waits up to another.
     pub(crate) fn wait_until(&mut self, id: ReplicaId, before: Time, after: Time) {
-        self.agenda.shift(before, after, |due| due.whose() == Some(id));
+        self.event_queue.shift(before, after, |due| due.whose() == Some(id));
     }
 
     /// Lets the next event happen; false if nothing is due up to `limit`, which is the time then,
@@ -384,12 +384,12 @@ impl Cluster {
         if self.check.violation().is_some() {
             return false;
         }
-        let Some((at, due)) = self.agenda.take(limit) else {
+        let Some((at, due)) = self.event_queue.take(limit) else {
             self.now = self.now.max(limit);
             return false;
         };
         self.now = self.now.max(at);
-        self.happen(due);
+        self.dispatch(due);
         true
     }
 

@@ -8,14 +8,14 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::host::Process;
-use super::snapshots::Keeper;
+use super::snapshots::SnapshotState;
 use crate::config::Config;
 use crate::durable::WriteBatch;
 use crate::ids::{LogClock, ReplicaId, Slot, Time};
 use crate::output::{Glance, Halt, LoadTicket};
 use crate::port::LoadRange;
 use crate::sim::env::disk::CrashStorage;
-use crate::sim::fault::Fact;
+use crate::sim::fault::WriteKind;
 use crate::sim::fault::disk_failure::Failure;
 use crate::sim::fault::hold::Survivors;
 
@@ -106,7 +106,7 @@ pub(crate) struct Node {
     pub(crate) config: Config,
     pub(crate) clock: Clock,
     /// Counts the starts, so that events of an earlier life find nobody.
-    pub(crate) life: u32,
+    pub(crate) generation: u32,
     pub(crate) jobs: VecDeque<Job>,
     /// How many of the jobs the disk is doing.
     pub(crate) busy: usize,
@@ -125,7 +125,7 @@ pub(crate) struct Node {
     /// What a durable state machine gives back after a crash at least.
     pub(crate) applied_durable: Slot,
     pub(crate) trimmed: Slot,
-    pub(crate) keeper: Keeper,
+    pub(crate) snapshot_state: SnapshotState,
     pub(crate) directory: Directory,
     /// What was last seen of it in this life, to tell when it changes.
     pub(crate) seen: Option<Glance>,
@@ -144,7 +144,7 @@ impl Node {
             storage,
             config,
             clock,
-            life: 0,
+            generation: 0,
             jobs: VecDeque::new(),
             busy: 0,
             armed: None,
@@ -156,7 +156,7 @@ impl Node {
             applying: false,
             applied_durable: Slot::ZERO,
             trimmed: Slot::ZERO,
-            keeper: Keeper::default(),
+            snapshot_state: SnapshotState::default(),
             directory: Directory::Its,
             seen: None,
             disk_held: false,
@@ -168,7 +168,7 @@ impl Node {
     pub(crate) fn begin(&mut self, applied: Slot, now: Time) {
         self.halted = None;
         self.failed = None;
-        self.life += 1;
+        self.generation += 1;
         self.seen = None;
         self.armed = None;
         self.wake_at = None;
@@ -194,13 +194,13 @@ impl Node {
     }
 
     /// The peer of a bare replica that is at this place among its peers.
-    pub(crate) fn peer(&self, place: usize) -> Option<ReplicaId> {
+    pub(crate) fn peer(&self, index: usize) -> Option<ReplicaId> {
         let Some(Process::Replica(replica)) = &self.process else { return None };
-        replica.peers().get(place).copied()
+        replica.peers().get(index).copied()
     }
 
     /// Whether a write that states such a fact is on its way to the disk.
-    pub(crate) fn is_writing(&self, fact: Fact) -> bool {
+    pub(crate) fn is_writing(&self, fact: WriteKind) -> bool {
         self.jobs.iter().any(|job| match job {
             Job::Persist(batch) => batch.writes().iter().any(|write| fact.is_in(write)),
             Job::Load(..) | Job::Look => false,

@@ -19,7 +19,7 @@ pub enum Machine {
 
 /// How clients and the operator ask while there are faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Temper {
+pub enum Workload {
     /// A few times a second.
     Leisurely,
     /// Several times as often, at whole nodes in sessions that soon expire, and for changes of much at once.
@@ -70,7 +70,7 @@ pub struct Options {
     /// The most bytes of a command's payload: at least 8.
     pub payload_max: u64,
     /// How clients and the operator ask while there are faults.
-    pub temper: Temper,
+    pub temper: Workload,
     /// How many events the trace remembers, beside a hash of all; none if it needs neither.
     pub trace_capacity: Option<usize>,
 }
@@ -98,7 +98,7 @@ impl Options {
             codec: true,
             commands_max: 3,
             payload_max: 31,
-            temper: Temper::Leisurely,
+            temper: Workload::Leisurely,
             trace_capacity: Some(400),
         }
     }

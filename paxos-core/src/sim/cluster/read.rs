@@ -43,7 +43,7 @@ impl Cluster {
             ];
             for (met, mark) in marks {
                 if met {
-                    self.watch.meet(mark);
+                    self.coverage.hit(mark);
                 }
             }
         }
@@ -53,7 +53,7 @@ impl Cluster {
     pub(crate) fn reads_ready(&mut self, id: ReplicaId, through: ReadTicket, point: Slot) {
         let waiting = self.check.reads_waiting(id, ReadKind::Led, through);
         if waiting > 1 {
-            self.watch.meet(Mark::ReadsShared);
+            self.coverage.hit(Mark::ReadsShared);
         }
         self.totals.reads_ready += waiting as u64;
         self.check.point_is_promised(id, point);
@@ -87,11 +87,11 @@ impl Cluster {
         self.totals.quorum_reads_ready += waiting as u64;
         if let Some(glance) = self.glance(id) {
             if glance.leader.is_none() {
-                self.watch.meet(Mark::LeaderlessRead);
+                self.coverage.hit(Mark::LeaderlessRead);
             }
             // What was committed by then was told before: the point made the read wait.
             if self.node(id).seen.map_or(Slot::ZERO, |seen| seen.committed) < point {
-                self.watch.meet(Mark::QuorumReadWaited);
+                self.coverage.hit(Mark::QuorumReadWaited);
             }
         }
         self.check.point_is_answered(id, ReadKind::Quorum, through, point);
@@ -105,7 +105,7 @@ impl Cluster {
         through: ReadTicket,
         reason: QuorumReadLoss,
     ) {
-        self.watch.meet(match reason {
+        self.coverage.hit(match reason {
             QuorumReadLoss::Unreached => Mark::QuorumReadUnreached,
             QuorumReadLoss::Unsettled { .. } => Mark::QuorumReadUnsettled,
         });
@@ -139,7 +139,7 @@ impl Cluster {
     }
 
     pub(crate) fn reads_lost(&mut self, id: ReplicaId, through: ReadTicket) {
-        self.watch.meet(Mark::ReadsLost);
+        self.coverage.hit(Mark::ReadsLost);
         self.totals.reads_lost += self.check.reads_waiting(id, ReadKind::Led, through) as u64;
         self.check.reads_lost(id, ReadKind::Led, through);
         self.log(id, &Event::ReadsLost { through: through.number() });

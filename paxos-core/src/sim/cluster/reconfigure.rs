@@ -4,8 +4,8 @@
 //! for it and its peers; what governs then is [`crate::sim::Check`]'s account.
 //! Invariant: an id is given to one replica, and never again once it was removed.
 
-use super::host::{Process, Stimulus};
-use super::options::Temper;
+use super::host::{HostInput, Process};
+use super::options::Workload;
 use crate::ids::ReplicaId;
 use crate::membership::{Change, LeaseTerms, Member, Membership};
 use crate::output::{Proposed, ReconfigureError};
@@ -13,7 +13,7 @@ use crate::port::Format;
 use crate::quorum::QuorumRule;
 use crate::sim::cluster::Cluster;
 use crate::sim::env::rng::Rng;
-use crate::sim::fault::inject::{ids_of, seat};
+use crate::sim::fault::inject::{ids_of, index_of};
 use crate::sim::report::marks::Mark;
 
 /// More voters than this are not asked for.
@@ -45,16 +45,16 @@ impl Cluster {
         if self.fleet.is_some() {
             let moved = Rng::new(bits).pick(&self.ids().collect::<Vec<_>>()).to_owned();
             if self.node(leader).paused_until <= self.now {
-                self.turn(leader, Stimulus::Moved(moved));
+                self.turn(leader, HostInput::Moved(moved));
             }
             return;
         }
         let process = self.node_mut(leader).process.as_mut();
         let Some(replica) = process.and_then(Process::replica) else { return };
         let membership = replica.membership().clone();
-        let mut free = ids_of(self.unplaced());
+        let mut free = ids_of(self.unprovisioned());
         let fresh = free.find(|id| !membership.contains(*id)).map(Member::new);
-        let is_rash = self.options.temper == Temper::Hurried && bits.is_multiple_of(3);
+        let is_rash = self.options.temper == Workload::Hurried && bits.is_multiple_of(3);
         let change = match self.options.lease {
             Some(terms) if bits.is_multiple_of(5) => Some(draw_lease(terms, bits / 5)),
             Some(_) | None if is_rash => {
@@ -65,7 +65,7 @@ impl Cluster {
         let Some(change) = change else { return };
         // An operator takes nobody out whom the others cannot do without, as far as that is known by now.
         let next = membership.changed(change.clone());
-        if next.is_ok_and(|next| self.bears(&next, None)) {
+        if next.is_ok_and(|next| self.tolerates(&next, None)) {
             // A refusal changes nothing.
             let _ = self.change(leader, change);
         }
@@ -73,22 +73,24 @@ impl Cluster {
 
     /// Whoever is a member of a membership that is known to be chosen gets a directory, formatted with
     /// it, and is started.
-    pub(crate) fn place_newcomers(&mut self) {
+    pub(crate) fn provision_newcomers(&mut self) {
         // A newcomer remembers nobody, and would believe a directory that forgot what it promised.
-        if self.is_anybody_replaced() {
+        if self.is_any_directory_replaced() {
             return;
         }
         let newest = self.check.newest().clone();
         for member in newest.members() {
             let id = member.id;
-            if usize::from(id.number()) > self.nodes.len() || self.placed.contains(seat(id)) {
+            if usize::from(id.number()) > self.nodes.len()
+                || self.provisioned.contains(index_of(id))
+            {
                 continue;
             }
             let Format { cluster, group, .. } = self.format;
             let membership = (*newest).clone();
             let node = self.node_mut(id);
             node.storage = node.storage.blank(Format { cluster, group, replica: id, membership });
-            self.placed.insert(seat(id));
+            self.provisioned.insert(index_of(id));
             self.remark(format!("{id} joins with {}", newest.epoch()));
             let soon = self.options.config.heartbeat_interval;
             let delay = self.rng.duration(core::time::Duration::ZERO, soon);
@@ -97,8 +99,8 @@ impl Cluster {
     }
 
     /// Whom a bare replica would have its transport send away must be needed no more. Rule M11.
-    pub(crate) fn check_farewell(&mut self, id: ReplicaId) {
-        let Some(Process::Replica(replica)) = &self.nodes[seat(id)].process else { return };
+    pub(crate) fn check_removal_notice(&mut self, id: ReplicaId) {
+        let Some(Process::Replica(replica)) = &self.nodes[index_of(id)].process else { return };
         if let Some(([.., last], message)) = replica.farewell() {
             self.check.removed(last.id, message.origin.epoch);
         }
@@ -107,9 +109,9 @@ impl Cluster {
     /// A replica has stopped, as a later membership goes on without it. It stays down.
     pub(crate) fn is_removed(&mut self, id: ReplicaId) {
         self.totals.removals += 1;
-        self.trouble.down.insert(seat(id));
+        self.fault_state.down.insert(index_of(id));
         if self.node(id).led {
-            self.watch.meet(Mark::LeaderRemoved);
+            self.coverage.hit(Mark::LeaderRemoved);
         }
     }
 }

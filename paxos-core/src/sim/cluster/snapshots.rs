@@ -58,7 +58,7 @@ impl Image {
 
 /// What is said about images.
 #[derive(Clone, Debug)]
-pub(crate) enum Parcel {
+pub(crate) enum SnapshotMessage {
     /// Whoever has a snapshot of a slot above this one is to say so.
     Ask(Slot),
     /// This is the newest.
@@ -74,11 +74,11 @@ pub(crate) enum Parcel {
 /// What is to be done next.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Task {
-    Make,
-    Take,
+    Create,
+    Receive,
 }
 
-struct Making {
+struct Creating {
     meta: SnapshotMeta,
     image: Bytes,
     at: usize,
@@ -86,7 +86,7 @@ struct Making {
     writer: Option<Box<dyn SnapshotWriter>>,
 }
 
-struct Taking {
+struct Receiving {
     meta: SnapshotMeta,
     from: ReplicaId,
     /// How much it held when progress was last looked for.
@@ -97,30 +97,33 @@ struct Taking {
 
 /// What a place does about snapshots in one life.
 #[derive(Default)]
-pub(crate) struct Keeper {
+pub(crate) struct SnapshotState {
     store: Option<Box<dyn SnapshotStore>>,
     /// The newest that is durable.
     newest: Slot,
-    making: Option<Making>,
-    taking: Option<Taking>,
+    creating: Option<Creating>,
+    receiving: Option<Receiving>,
 }
 
-impl fmt::Debug for Keeper {
+impl fmt::Debug for SnapshotState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let making = self.making.as_ref().map(|making| (&making.meta, making.at));
-        let taking = self.taking.as_ref().map(|taking| (&taking.meta, taking.from, taking.seen));
+        let creating = self.creating.as_ref().map(|creating| (&creating.meta, creating.at));
+        let receiving = self
+            .receiving
+            .as_ref()
+            .map(|receiving| (&receiving.meta, receiving.from, receiving.seen));
         f.debug_struct("Keeper")
             .field("newest", &self.newest)
-            .field("making", &making)
-            .field("taking", &taking)
+            .field("making", &creating)
+            .field("taking", &receiving)
             .finish_non_exhaustive()
     }
 }
 
-impl Keeper {
+impl SnapshotState {
     /// Of a life that begins with this newest snapshot.
     pub(crate) fn new(store: Option<Box<dyn SnapshotStore>>, newest: Slot) -> Self {
-        Self { store, newest, making: None, taking: None }
+        Self { store, newest, creating: None, receiving: None }
     }
 
     /// For a host, which does all this by itself.
@@ -149,27 +152,28 @@ pub(crate) fn read_state(
 }
 
 impl Cluster {
-    fn keeper(&mut self, id: ReplicaId) -> &mut Keeper {
-        &mut self.node_mut(id).keeper
+    fn snapshot_state(&mut self, id: ReplicaId) -> &mut SnapshotState {
+        &mut self.node_mut(id).snapshot_state
     }
 
     /// The slot of a replica's newest durable snapshot, as far as its present life knows.
     pub(crate) fn newest_snapshot(&self, id: ReplicaId) -> Slot {
-        self.node(id).keeper.newest
+        self.node(id).snapshot_state.newest
     }
 
     /// Whether a replica has received a part of an image, and not all of it.
-    pub(crate) fn is_taking(&self, id: ReplicaId) -> bool {
-        let taking = self.node(id).keeper.taking.as_ref();
-        let held = |taking: &Taking| taking.writer.as_ref().map_or(0, |writer| writer.held());
-        taking.is_some_and(|taking| (1..taking.meta.bytes).contains(&held(taking)))
+    pub(crate) fn is_receiving(&self, id: ReplicaId) -> bool {
+        let receiving = self.node(id).snapshot_state.receiving.as_ref();
+        let held =
+            |receiving: &Receiving| receiving.writer.as_ref().map_or(0, |writer| writer.held());
+        receiving.is_some_and(|receiving| (1..receiving.meta.bytes).contains(&held(receiving)))
     }
 
     fn do_soon(&mut self, id: ReplicaId, task: Task) {
-        let life = self.node(id).life;
+        let generation = self.node(id).generation;
         let most = self.options.disk_delay_max;
         let delay = self.rng.duration(Duration::from_micros(10), most);
-        self.queue(self.now.after(delay), Due::Snapshot(id, life, task));
+        self.queue(self.now.after(delay), Due::Snapshot(id, generation, task));
     }
 
     /// Whether the power fails at this step.
@@ -191,19 +195,20 @@ impl Cluster {
         }
         self.check.storage_failed(id, &error, false);
         self.remark(format!("{id} gives an image up: {error}"));
-        let keeper = self.keeper(id);
-        (keeper.making, keeper.taking) = (None, None);
+        let snapshot_state = self.snapshot_state(id);
+        (snapshot_state.creating, snapshot_state.receiving) = (None, None);
     }
 
     /// What is received is of no use once a snapshot of that slot, or a later one, was made here. One that was
     /// received and could not be read again is received anew.
-    fn give_up_what_is_old(&mut self, id: ReplicaId) {
+    fn drop_stale_receive(&mut self, id: ReplicaId) {
         let committed = self.glance(id).map_or(Slot::ZERO, |glance| glance.committed);
-        let Keeper { newest, taking, .. } = &mut self.node_mut(id).keeper;
+        let SnapshotState { newest, receiving, .. } = &mut self.node_mut(id).snapshot_state;
         let made = committed.min(*newest);
-        let is_old = |taking: &mut Taking| taking.writer.is_some() && taking.meta.slot <= made;
-        if taking.take_if(is_old).is_some() {
-            self.watch.meet(Mark::InstallOvertaken);
+        let is_old =
+            |receiving: &mut Receiving| receiving.writer.is_some() && receiving.meta.slot <= made;
+        if receiving.take_if(is_old).is_some() {
+            self.coverage.hit(Mark::InstallOvertaken);
         }
     }
 
@@ -218,7 +223,9 @@ impl Cluster {
         let node = self.node_mut(id);
         let Some(replica) = node.process.as_mut().and_then(Process::replica) else { return };
         let Some(governs) = replica.governs_above(slot) else { return };
-        let Keeper { store: Some(store), newest, making: None, .. } = &mut node.keeper else {
+        let SnapshotState { store: Some(store), newest, creating: None, .. } =
+            &mut node.snapshot_state
+        else {
             return;
         };
         if slot <= *newest {
@@ -235,8 +242,9 @@ impl Cluster {
         let clock = self.check.clock_through(slot);
         let meta = SnapshotMeta { group: GROUP, slot, clock, governs, bytes, digest };
         self.check.snapshot_made(id, &meta);
-        self.keeper(id).making = Some(Making { meta, image, at: 0, writer: Some(writer) });
-        self.do_soon(id, Task::Make);
+        self.snapshot_state(id).creating =
+            Some(Creating { meta, image, at: 0, writer: Some(writer) });
+        self.do_soon(id, Task::Create);
     }
 
     /// The next step of what this place makes or takes.
@@ -245,8 +253,8 @@ impl Cluster {
             return;
         }
         match task {
-            Task::Make => self.make(id),
-            Task::Take => self.take(id),
+            Task::Create => self.make(id),
+            Task::Receive => self.take(id),
         }
     }
 
@@ -255,36 +263,36 @@ impl Cluster {
     }
 
     fn make(&mut self, id: ReplicaId) {
-        let Some(mut making) = self.keeper(id).making.take() else { return };
-        let done = match making.writer.take() {
-            Some(mut writer) if making.at < making.image.len() => {
-                let rest = making.image.len() - making.at;
-                let end = making.at + rest.min(self.draw_chunk_len());
-                let written = writer.write(&making.image[making.at..end]);
-                making.at = end;
-                making.writer = Some(writer);
+        let Some(mut creating) = self.snapshot_state(id).creating.take() else { return };
+        let done = match creating.writer.take() {
+            Some(mut writer) if creating.at < creating.image.len() => {
+                let rest = creating.image.len() - creating.at;
+                let end = creating.at + rest.min(self.draw_chunk_len());
+                let written = writer.write(&creating.image[creating.at..end]);
+                creating.at = end;
+                creating.writer = Some(writer);
                 written
             }
             Some(writer) => {
-                let finished = writer.finish(&making.meta);
+                let finished = writer.finish(&creating.meta);
                 if finished.is_ok() {
-                    self.kept(id, &making.meta);
+                    self.kept(id, &creating.meta);
                 }
                 finished
             }
             None => {
-                self.input(id, |replica, _| replica.handle_snapshot(&making.meta));
+                self.input(id, |replica, _| replica.handle_snapshot(&creating.meta));
                 if self.options.trim {
                     // Not behind a newer one that was received meanwhile, and is not installed yet.
-                    self.trim_behind(id, making.meta.slot);
+                    self.trim_behind(id, creating.meta.slot);
                 }
                 return;
             }
         };
         match done {
             Ok(()) => {
-                self.keeper(id).making = Some(making);
-                self.do_soon(id, Task::Make);
+                self.snapshot_state(id).creating = Some(creating);
+                self.do_soon(id, Task::Create);
             }
             Err(error) => self.image_failed(id, error),
         }
@@ -292,7 +300,7 @@ impl Cluster {
 
     /// A snapshot is durable.
     pub(crate) fn kept(&mut self, id: ReplicaId, meta: &SnapshotMeta) {
-        let newest = &mut self.keeper(id).newest;
+        let newest = &mut self.snapshot_state(id).newest;
         *newest = meta.slot.max(*newest);
         self.totals.snapshots += 1;
         self.check.snapshot_kept(id, meta);
@@ -316,15 +324,15 @@ impl Cluster {
             through = lowest.unwrap_or(through);
         }
         // What was received and is not installed yet goes with the other older ones.
-        node.keeper
-            .taking
-            .take_if(|taking| removes && taking.writer.is_none() && taking.meta.slot < made);
-        let store = node.keeper.store.as_mut().filter(|_| removes);
+        node.snapshot_state.receiving.take_if(|receiving| {
+            removes && receiving.writer.is_none() && receiving.meta.slot < made
+        });
+        let store = node.snapshot_state.store.as_mut().filter(|_| removes);
         if let Some(Err(error)) = store.map(|store| store.remove_below(GROUP, made)) {
             return self.image_failed(id, error);
         }
         if held_back {
-            self.watch.meet(Mark::TrimHeldBack);
+            self.coverage.hit(Mark::TrimHeldBack);
         }
         self.trim_through(id, through);
     }
@@ -332,7 +340,7 @@ impl Cluster {
     /// Trims the log of a bare replica behind its newest snapshot, as far as that is applied.
     pub(crate) fn trim_all(&mut self, id: ReplicaId) {
         if let Some(glance) = self.glance(id) {
-            let through = self.keeper(id).newest.min(glance.applied);
+            let through = self.snapshot_state(id).newest.min(glance.applied);
             self.trim_through(id, through);
         }
     }
@@ -360,10 +368,13 @@ impl Cluster {
     pub(crate) fn snapshot_wanted(&mut self, id: ReplicaId, from: ReplicaId, above: Slot) {
         self.log(id, &Event::SnapshotWanted { from, above });
         self.observe(|observer| observer.wants(id, from));
-        let Keeper { store: Some(store), taking, .. } = &mut self.node_mut(id).keeper else {
+        let SnapshotState { store: Some(store), receiving, .. } =
+            &mut self.node_mut(id).snapshot_state
+        else {
             return;
         };
-        if let Some(under_way) = taking.as_mut().filter(|taking| taking.meta.slot > above) {
+        if let Some(under_way) = receiving.as_mut().filter(|receiving| receiving.meta.slot > above)
+        {
             let Some(writer) = &under_way.writer else { return };
             let (held, before) = (writer.held(), under_way.seen);
             under_way.seen = held;
@@ -373,67 +384,75 @@ impl Cluster {
             // Another one may have the same image, and goes on where this one stopped.
             let changed = core::mem::replace(&mut under_way.from, from) != from;
             if changed && held > 0 {
-                self.watch.meet(Mark::SnapshotOfTwo);
+                self.coverage.hit(Mark::SnapshotOfTwo);
             }
             return self.read_on(id);
         }
-        *taking = None;
+        *receiving = None;
         match store.unfinished(GROUP) {
-            Ok(Some(meta)) if meta.slot > above => self.begin_to_take(id, from, meta),
-            Ok(Some(_) | None) => self.say(id, from, Parcel::Ask(above)),
+            Ok(Some(meta)) if meta.slot > above => self.begin_receiving(id, from, meta),
+            Ok(Some(_) | None) => self.send_snapshot_message(id, from, SnapshotMessage::Ask(above)),
             Err(error) => self.image_failed(id, error),
         }
     }
 
-    fn begin_to_take(&mut self, id: ReplicaId, from: ReplicaId, meta: SnapshotMeta) {
-        let Some(store) = &mut self.keeper(id).store else { return };
+    fn begin_receiving(&mut self, id: ReplicaId, from: ReplicaId, meta: SnapshotMeta) {
+        let Some(store) = &mut self.snapshot_state(id).store else { return };
         let writer = match store.receive(&meta) {
             Ok(writer) => writer,
             Err(error) => return self.image_failed(id, error),
         };
         let held = writer.held();
         if held > 0 {
-            self.watch.meet(Mark::SnapshotResumed);
+            self.coverage.hit(Mark::SnapshotResumed);
         }
-        self.keeper(id).taking = Some(Taking { meta, from, seen: held, writer: Some(writer) });
+        self.snapshot_state(id).receiving =
+            Some(Receiving { meta, from, seen: held, writer: Some(writer) });
         self.read_on(id);
     }
 
     /// Asks for the next part, or finishes what is whole.
     fn read_on(&mut self, id: ReplicaId) {
-        let Some(Taking { meta, from, writer: Some(writer), .. }) = &self.keeper(id).taking else {
+        let Some(Receiving { meta, from, writer: Some(writer), .. }) =
+            &self.snapshot_state(id).receiving
+        else {
             return;
         };
         let (held, from) = (writer.held(), *from);
         if held < meta.bytes {
-            let parcel = Parcel::Read(meta.slot, meta.digest, held);
-            self.say(id, from, parcel);
+            let message = SnapshotMessage::Read(meta.slot, meta.digest, held);
+            self.send_snapshot_message(id, from, message);
         } else {
-            self.do_soon(id, Task::Take);
+            self.do_soon(id, Task::Receive);
         }
     }
 
-    fn say(&mut self, from: ReplicaId, to: ReplicaId, parcel: Parcel) {
+    fn send_snapshot_message(&mut self, from: ReplicaId, to: ReplicaId, message: SnapshotMessage) {
         let (first, again) = match self.network.host_fate(from, to, self.now) {
             Fate::Cut | Fate::Lost => return,
             Fate::Once(delay) => (delay, None),
             Fate::Twice(delay, again) => (delay, Some(again)),
         };
-        let parcel = Box::new(parcel);
+        let message = Box::new(message);
         if let Some(again) = again {
-            let parcel = parcel.clone();
-            self.queue(self.now.after(again), Due::Parcel { from, to, parcel });
+            let message = message.clone();
+            self.queue(self.now.after(again), Due::SnapshotMessage { from, to, message });
         }
-        self.queue(self.now.after(first), Due::Parcel { from, to, parcel });
+        self.queue(self.now.after(first), Due::SnapshotMessage { from, to, message });
     }
 
     /// Something about images arrives.
-    pub(crate) fn parcel(&mut self, id: ReplicaId, from: ReplicaId, parcel: Parcel) {
-        match parcel {
-            Parcel::Ask(above) => match self.snapshots_of(id) {
+    pub(crate) fn snapshot_message(
+        &mut self,
+        id: ReplicaId,
+        from: ReplicaId,
+        message: SnapshotMessage,
+    ) {
+        match message {
+            SnapshotMessage::Ask(above) => match self.snapshots_of(id) {
                 Ok(mut known) => {
                     if let Some(newest) = known.pop().filter(|meta| meta.slot > above) {
-                        self.say(id, from, Parcel::Offer(newest));
+                        self.send_snapshot_message(id, from, SnapshotMessage::Offer(newest));
                     } else if self.check.has_rotted(id) {
                         // Its log lost a slot that its state machine has: a node makes one then (protocol.md §19).
                         self.snapshot(id);
@@ -441,38 +460,40 @@ impl Cluster {
                 }
                 Err(error) => self.image_failed(id, error),
             },
-            Parcel::Offer(meta) => {
+            SnapshotMessage::Offer(meta) => {
                 let node = self.node_mut(id);
                 let replica = node.process.as_mut().and_then(Process::replica);
                 let accepts =
                     replica.is_some_and(|replica| replica.accepts_snapshot(&meta).is_ok());
-                if accepts && node.keeper.taking.is_none() {
-                    self.begin_to_take(id, from, meta);
+                if accepts && node.snapshot_state.receiving.is_none() {
+                    self.begin_receiving(id, from, meta);
                 }
             }
-            Parcel::Read(slot, digest, offset) => self.serve(id, from, slot, digest, offset),
-            Parcel::Chunk(slot, digest, offset, bytes) => {
+            SnapshotMessage::Read(slot, digest, offset) => {
+                self.serve(id, from, slot, digest, offset);
+            }
+            SnapshotMessage::Chunk(slot, digest, offset, bytes) => {
                 self.chunk(id, slot, digest, offset, &bytes);
             }
-            Parcel::Gone(slot, digest) => {
-                let taking = &mut self.keeper(id).taking;
+            SnapshotMessage::Gone(slot, digest) => {
+                let receiving = &mut self.snapshot_state(id).receiving;
                 // One that is whole needs nobody any more, though an answer to an earlier question comes late.
-                let is_it = |taking: &mut Taking| {
-                    taking.writer.is_some()
-                        && taking.from == from
-                        && (taking.meta.slot, taking.meta.digest) == (slot, digest)
+                let is_it = |receiving: &mut Receiving| {
+                    receiving.writer.is_some()
+                        && receiving.from == from
+                        && (receiving.meta.slot, receiving.meta.digest) == (slot, digest)
                 };
-                if taking.take_if(is_it).is_some() {
+                if receiving.take_if(is_it).is_some() {
                     let above = self.glance(id).map_or(Slot::ZERO, |glance| glance.committed);
-                    self.watch.meet(Mark::SnapshotGone);
-                    self.say(id, from, Parcel::Ask(above));
+                    self.coverage.hit(Mark::SnapshotGone);
+                    self.send_snapshot_message(id, from, SnapshotMessage::Ask(above));
                 }
             }
         }
     }
 
     fn snapshots_of(&mut self, id: ReplicaId) -> Result<Vec<SnapshotMeta>, StorageError> {
-        let store = self.keeper(id).store.as_mut();
+        let store = self.snapshot_state(id).store.as_mut();
         store.map_or_else(|| Ok(Vec::new()), |store| store.list(GROUP))
     }
 
@@ -486,7 +507,7 @@ impl Cluster {
     ) {
         let len = self.draw_chunk_len();
         let known = self.snapshots_of(id);
-        let Some(store) = &mut self.keeper(id).store else { return };
+        let Some(store) = &mut self.snapshot_state(id).store else { return };
         let part = known.and_then(|known| {
             let found = known.iter().find(|meta| (meta.slot, meta.digest) == (slot, digest));
             let Some(meta) = found else { return Ok(None) };
@@ -494,15 +515,21 @@ impl Cluster {
             reader.map(|mut reader| reader.read_at(offset, len)).transpose()
         });
         match part {
-            Ok(Some(bytes)) => self.say(id, to, Parcel::Chunk(slot, digest, offset, bytes)),
-            Ok(None) => self.say(id, to, Parcel::Gone(slot, digest)),
+            Ok(Some(bytes)) => self.send_snapshot_message(
+                id,
+                to,
+                SnapshotMessage::Chunk(slot, digest, offset, bytes),
+            ),
+            Ok(None) => self.send_snapshot_message(id, to, SnapshotMessage::Gone(slot, digest)),
             Err(error) => self.image_failed(id, error),
         }
     }
 
     fn chunk(&mut self, id: ReplicaId, slot: Slot, digest: ImageDigest, offset: u64, bytes: &[u8]) {
-        self.give_up_what_is_old(id);
-        let Some(Taking { meta, writer: Some(writer), .. }) = &mut self.keeper(id).taking else {
+        self.drop_stale_receive(id);
+        let Some(Receiving { meta, writer: Some(writer), .. }) =
+            &mut self.snapshot_state(id).receiving
+        else {
             return;
         };
         // What comes again, or is of another image, is no news.
@@ -519,28 +546,28 @@ impl Cluster {
 
     /// Finishes what was received, and after that lets it take the place of the log.
     fn take(&mut self, id: ReplicaId) {
-        self.give_up_what_is_old(id);
-        let Some(mut taking) = self.keeper(id).taking.take() else { return };
-        if let Some(writer) = taking.writer.take() {
-            if writer.held() < taking.meta.bytes {
+        self.drop_stale_receive(id);
+        let Some(mut receiving) = self.snapshot_state(id).receiving.take() else { return };
+        if let Some(writer) = receiving.writer.take() {
+            if writer.held() < receiving.meta.bytes {
                 // It was asked to finish twice, and began anew in between.
-                taking.writer = Some(writer);
-                self.keeper(id).taking = Some(taking);
+                receiving.writer = Some(writer);
+                self.snapshot_state(id).receiving = Some(receiving);
                 return;
             }
-            if let Err(error) = writer.finish(&taking.meta) {
+            if let Err(error) = writer.finish(&receiving.meta) {
                 return self.image_failed(id, error);
             }
-            self.kept(id, &taking.meta);
-            self.keeper(id).taking = Some(taking);
-            return self.do_soon(id, Task::Take);
+            self.kept(id, &receiving.meta);
+            self.snapshot_state(id).receiving = Some(receiving);
+            return self.do_soon(id, Task::Receive);
         }
-        self.install(id, &taking.meta);
+        self.install(id, &receiving.meta);
     }
 
     fn install(&mut self, id: ReplicaId, meta: &SnapshotMeta) {
         let scale = self.options.image_scale;
-        let Some(store) = &mut self.keeper(id).store else { return };
+        let Some(store) = &mut self.snapshot_state(id).store else { return };
         let state = match read_state(store.as_mut(), meta, scale) {
             Ok(state) => state,
             Err(error) => return self.image_failed(id, error),
@@ -566,13 +593,13 @@ impl Cluster {
                 node.trimmed = slot;
                 self.installed(id, meta, Some(state));
                 if joined && knows {
-                    self.watch.meet(Mark::JoinedBySnapshot);
+                    self.coverage.hit(Mark::JoinedBySnapshot);
                 }
                 if led == crate::output::Role::Leader {
-                    self.watch.meet(Mark::InstalledByLeader);
+                    self.coverage.hit(Mark::InstalledByLeader);
                 }
             }
-            Err(InstallError::Old { .. }) => self.watch.meet(Mark::InstallOvertaken),
+            Err(InstallError::Old { .. }) => self.coverage.hit(Mark::InstallOvertaken),
             // It was refused, and writes that down before its process ends.
             Err(InstallError::Halted) => {}
             Err(error) => {

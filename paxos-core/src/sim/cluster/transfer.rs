@@ -2,7 +2,7 @@
 //!
 //! Owns: nothing; a part of the cluster. Whether a leader does, and for whom, is for it to decide.
 
-use super::host::Stimulus;
+use super::host::HostInput;
 use crate::ids::ReplicaId;
 use crate::output::TransferError;
 use crate::sim::cluster::Cluster;
@@ -20,13 +20,13 @@ impl Cluster {
     }
 
     /// An operator asks whoever leads to make way.
-    pub(crate) fn ask_to_make_way(&mut self, to: ReplicaId) {
+    pub(crate) fn request_transfer(&mut self, to: ReplicaId) {
         let Some(leader) = self.leader() else { return };
         if self.fleet.is_none() {
             // A refusal changes nothing.
             let _ = self.transfer(leader, to);
         } else if self.node(leader).paused_until <= self.now {
-            self.turn(leader, Stimulus::Transfer(to));
+            self.turn(leader, HostInput::Transfer(to));
         }
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::rng::Rng;
-use super::snapshot_store::Shelf;
+use super::snapshot_store::SimSnapshotStore;
 use crate::ballot::Ballot;
 use crate::durable::{Durable, Write, WriteBatch};
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot};
@@ -62,7 +62,7 @@ pub enum DiskFault {
 
 /// What a [`DiskFault`] may do to a replica.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub enum Harm {
+pub enum FaultImpact {
     /// The process may have to stop. Nothing proved is lost, and a later start succeeds.
     Passing,
     /// One record that was proved may be unreadable. A start finds out, and the replica gets what it lost
@@ -79,7 +79,7 @@ pub enum Harm {
 
 impl DiskFault {
     /// What it may do.
-    pub const fn harm(self) -> Harm {
+    pub const fn harm(self) -> FaultImpact {
         match self {
             Self::ReadError
             | Self::WriteError
@@ -88,11 +88,11 @@ impl DiskFault {
             | Self::Full
             | Self::Space
             | Self::Slow(_)
-            | Self::Hang(_) => Harm::Passing,
-            Self::Rot | Self::LostValue => Harm::Loss,
-            Self::RotSnapshot => Harm::Damage,
-            Self::LostWrite | Self::StrayWrite => Harm::Gap,
-            Self::Lie | Self::RollBack => Harm::Amnesia,
+            | Self::Hang(_) => FaultImpact::Passing,
+            Self::Rot | Self::LostValue => FaultImpact::Loss,
+            Self::RotSnapshot => FaultImpact::Damage,
+            Self::LostWrite | Self::StrayWrite => FaultImpact::Gap,
+            Self::Lie | Self::RollBack => FaultImpact::Amnesia,
         }
     }
 }
@@ -138,7 +138,7 @@ pub trait CrashStorage: Storage + Debug {
 
 /// The faults that [`SimDisk`] knows.
 #[derive(Debug, Default)]
-struct Troubles {
+struct ActiveFaults {
     reads_fail: bool,
     /// The next write fails, after so many of its facts.
     writes_fail: Option<u64>,
@@ -152,7 +152,7 @@ struct Troubles {
 pub struct SimDisk {
     format: Format,
     /// The last life, and who refused it.
-    life: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
     refused: Option<(ReplicaId, Incarnation)>,
     promised: Option<Ballot>,
     votes: BTreeMap<Slot, (Ballot, Value)>,
@@ -163,8 +163,8 @@ pub struct SimDisk {
     clock: LogClock,
     peers: BTreeMap<ReplicaId, Incarnation>,
     governs: Vec<Governs>,
-    shelf: Shelf,
-    troubles: Troubles,
+    snapshot_store: SimSnapshotStore,
+    faults: ActiveFaults,
 }
 
 impl SimDisk {
@@ -172,7 +172,7 @@ impl SimDisk {
     pub fn new(format: Format) -> Self {
         Self {
             format,
-            life: None,
+            incarnation: None,
             refused: None,
             promised: None,
             votes: BTreeMap::new(),
@@ -183,14 +183,14 @@ impl SimDisk {
             clock: LogClock::default(),
             peers: BTreeMap::new(),
             governs: Vec::new(),
-            shelf: Shelf::default(),
-            troubles: Troubles::default(),
+            snapshot_store: SimSnapshotStore::default(),
+            faults: ActiveFaults::default(),
         }
     }
 
     /// An injected failure, after which nothing is done any more.
     fn fail(&mut self, what: &str) -> StorageError {
-        self.troubles.poisoned = true;
+        self.faults.poisoned = true;
         let source = io::Error::other("injected input/output error");
         StorageError::Io { what: what.to_owned(), source }
     }
@@ -246,16 +246,16 @@ impl Storage for SimDisk {
         if let Some((by, remembered)) = self.refused {
             return Err(StorageError::Refused { by, remembered });
         }
-        let (start, life) = match self.life {
+        let (start, incarnation) = match self.incarnation {
             None => (Start::First, Incarnation::first(nonce)),
             Some(last) => (Start::Again, last.following(nonce)),
         };
-        self.life = Some(life);
+        self.incarnation = Some(incarnation);
         let above = self.committed.next();
         Ok(vec![Recovered {
             format: self.format.clone(),
             start,
-            incarnation: life,
+            incarnation,
             promised: self.promised,
             committed: self.committed,
             trimmed: self.trimmed,
@@ -271,18 +271,18 @@ impl Storage for SimDisk {
                 .collect(),
             lost: self.lost.iter().copied().collect(),
             clock: self.clock,
-            peers: self.peers.iter().map(|(id, life)| (*id, *life)).collect(),
+            peers: self.peers.iter().map(|(id, incarnation)| (*id, *incarnation)).collect(),
             governs: self.governs.clone(),
-            snapshot: self.shelf.newest(),
+            snapshot: self.snapshot_store.newest(),
         }])
     }
 
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
-        if self.troubles.poisoned {
+        if self.faults.poisoned {
             return Err(StorageError::Poisoned);
         }
-        self.troubles.hang = Duration::ZERO;
-        if let Some(kept) = self.troubles.writes_fail.take() {
+        self.faults.hang = Duration::ZERO;
+        if let Some(kept) = self.faults.writes_fail.take() {
             let writes = batches.iter().flat_map(WriteBatch::writes);
             for write in writes.take(kept as usize) {
                 self.write(write);
@@ -298,10 +298,10 @@ impl Storage for SimDisk {
     }
 
     fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
-        if self.troubles.poisoned {
+        if self.faults.poisoned {
             return Err(StorageError::Poisoned);
         }
-        if core::mem::take(&mut self.troubles.reads_fail) {
+        if core::mem::take(&mut self.faults.reads_fail) {
             return Err(self.fail("cannot read from the simulated disk"));
         }
         let mut values = Vec::new();
@@ -328,7 +328,7 @@ impl Storage for SimDisk {
     }
 
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
-        Some(Box::new(self.shelf.clone()))
+        Some(Box::new(self.snapshot_store.clone()))
     }
 
     fn blocking(&self) -> Blocking {
@@ -341,23 +341,23 @@ impl CrashStorage for SimDisk {
         let writes = unproved.iter().map(|batch| batch.writes().len()).sum::<usize>();
         let survivors = rng.between(0, writes as u64) as usize;
         // Nothing is written after a call that failed.
-        let survivors = if self.troubles.poisoned { 0 } else { survivors };
+        let survivors = if self.faults.poisoned { 0 } else { survivors };
         for write in unproved.iter().flat_map(WriteBatch::writes).take(survivors) {
             self.write(write);
         }
-        self.shelf.crash(rng);
-        let slow = self.troubles.slow;
-        self.troubles = Troubles { slow, ..Troubles::default() };
+        self.snapshot_store.crash(rng);
+        let slow = self.faults.slow;
+        self.faults = ActiveFaults { slow, ..ActiveFaults::default() };
     }
 
     fn inject(&mut self, fault: DiskFault, rng: &mut Rng) -> bool {
         match fault {
-            DiskFault::ReadError => self.troubles.reads_fail = true,
+            DiskFault::ReadError => self.faults.reads_fail = true,
             DiskFault::WriteError | DiskFault::SyncError => {
-                self.troubles.writes_fail = Some(rng.below(4));
+                self.faults.writes_fail = Some(rng.below(4));
             }
-            DiskFault::Slow(by) => self.troubles.slow = by,
-            DiskFault::Hang(by) => self.troubles.hang = by,
+            DiskFault::Slow(by) => self.faults.slow = by,
+            DiskFault::Hang(by) => self.faults.hang = by,
             DiskFault::LostValue => return self.lose_value(rng),
             DiskFault::StrayRead
             | DiskFault::Full
@@ -373,18 +373,18 @@ impl CrashStorage for SimDisk {
     }
 
     fn calm(&mut self) {
-        let poisoned = self.troubles.poisoned;
-        self.troubles = Troubles { poisoned, ..Troubles::default() };
+        let poisoned = self.faults.poisoned;
+        self.faults = ActiveFaults { poisoned, ..ActiveFaults::default() };
     }
 
     fn delay(&self) -> Duration {
-        self.troubles.slow + self.troubles.hang
+        self.faults.slow + self.faults.hang
     }
 
     fn audit(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
-        let troubles = core::mem::take(&mut self.troubles);
+        let faults = core::mem::take(&mut self.faults);
         let loaded = self.load(range);
-        self.troubles = troubles;
+        self.faults = faults;
         loaded
     }
 

@@ -13,8 +13,8 @@ use super::rng::Rng;
 use crate::ids::{ReplicaId, Time};
 
 /// How bad the network is between two ends that are not cut.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Weather {
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub struct LinkQuality {
     /// How many of a thousand messages are lost.
     pub loss: u32,
     /// How many of a thousand are delivered twice.
@@ -30,7 +30,7 @@ pub struct Weather {
     pub tail_max: Duration,
 }
 
-impl Weather {
+impl LinkQuality {
     /// Nothing is lost or repeated; each message takes 1 to 5 ms.
     pub const CALM: Self = Self {
         loss: 0,
@@ -133,21 +133,21 @@ impl Flap {
 
 /// The state of the way from one replica to another, beside lasting cuts.
 #[derive(Clone, Debug, Default)]
-struct Way {
+struct Link {
     /// Everything is lost until then.
     cut_until: Time,
     /// Everything waits until then.
     clogged_until: Time,
-    quirks: Option<Box<Quirks>>,
+    overrides: Option<Box<Overrides>>,
 }
 
 /// What few ways have.
 #[derive(Clone, Copy, Debug, Default)]
-struct Quirks {
-    weather: Option<Weather>,
+struct Overrides {
+    quality: Option<LinkQuality>,
     flap: Option<Flap>,
     /// How long each value takes, one after the other.
-    pace: Option<Duration>,
+    per_value: Option<Duration>,
     /// When the last of them has passed, in each lane.
     free_at: [Time; 2],
 }
@@ -171,8 +171,8 @@ pub struct Network {
     replicas: usize,
     /// A row of bits for each sender: whom it cannot reach.
     cuts: Vec<u32>,
-    weather: Weather,
-    ways: Vec<Way>,
+    quality: LinkQuality,
+    links: Vec<Link>,
     rules: Vec<Rule>,
     delays: Vec<(Rule, Duration)>,
     /// How many messages of a thousand arrive a second time, and within what time.
@@ -184,7 +184,7 @@ pub struct Network {
     rng: Rng,
 }
 
-const fn place(id: ReplicaId) -> usize {
+const fn index_of(id: ReplicaId) -> usize {
     id.number() as usize - 1
 }
 
@@ -194,8 +194,8 @@ impl Network {
         Self {
             replicas,
             cuts: vec![0; replicas],
-            weather: Weather::CALM,
-            ways: vec![Way::default(); replicas * replicas],
+            quality: LinkQuality::CALM,
+            links: vec![Link::default(); replicas * replicas],
             rules: Vec::new(),
             delays: Vec::new(),
             echo: None,
@@ -206,8 +206,8 @@ impl Network {
     }
 
     /// Changes the weather.
-    pub fn set_weather(&mut self, weather: Weather) {
-        self.weather = weather;
+    pub fn set_quality(&mut self, quality: LinkQuality) {
+        self.quality = quality;
     }
 
     /// Lets so many messages of a thousand arrive a second time, within this time.
@@ -237,67 +237,77 @@ impl Network {
         self.delays.clear();
     }
 
-    fn way(&mut self, from: ReplicaId, to: ReplicaId) -> &mut Way {
-        &mut self.ways[place(from) * self.replicas + place(to)]
+    fn link(&mut self, from: ReplicaId, to: ReplicaId) -> &mut Link {
+        &mut self.links[index_of(from) * self.replicas + index_of(to)]
     }
 
-    fn quirks(&mut self, from: ReplicaId, to: ReplicaId) -> &mut Quirks {
-        self.way(from, to).quirks.get_or_insert_default()
+    fn overrides(&mut self, from: ReplicaId, to: ReplicaId) -> &mut Overrides {
+        self.link(from, to).overrides.get_or_insert_default()
     }
 
     /// Cuts the way from one replica to another until then.
     pub fn cut_until(&mut self, from: ReplicaId, to: ReplicaId, until: Time) {
-        let way = self.way(from, to);
-        way.cut_until = way.cut_until.max(until);
+        let link = self.link(from, to);
+        link.cut_until = link.cut_until.max(until);
     }
 
     /// Lets messages from one replica to another wait until then.
     pub fn clog_until(&mut self, from: ReplicaId, to: ReplicaId, until: Time) {
-        let way = self.way(from, to);
-        way.clogged_until = way.clogged_until.max(until);
+        let link = self.link(from, to);
+        link.clogged_until = link.clogged_until.max(until);
     }
 
     /// Gives the way from one replica to another a weather of its own, or that of all others.
-    pub fn set_link_weather(&mut self, from: ReplicaId, to: ReplicaId, weather: Option<Weather>) {
-        self.quirks(from, to).weather = weather;
+    pub fn set_link_quality(
+        &mut self,
+        from: ReplicaId,
+        to: ReplicaId,
+        quality: Option<LinkQuality>,
+    ) {
+        self.overrides(from, to).quality = quality;
     }
 
     /// Cuts and joins the way from one replica to another again and again.
     pub fn flap(&mut self, from: ReplicaId, to: ReplicaId, flap: Flap) {
-        self.quirks(from, to).flap = Some(flap);
+        self.overrides(from, to).flap = Some(flap);
     }
 
     /// Lets each value take so long on the way from one replica to another, one after the other, or as
     /// long as all else takes. Proposals and what was fetched have a lane each, as in a transport;
     /// what carries no values passes beside them.
-    pub fn set_pace(&mut self, from: ReplicaId, to: ReplicaId, pace: Option<Duration>) {
-        let quirks = self.quirks(from, to);
-        (quirks.pace, quirks.free_at) = (pace, [Time::ZERO; 2]);
+    pub fn set_time_per_value(
+        &mut self,
+        from: ReplicaId,
+        to: ReplicaId,
+        per_value: Option<Duration>,
+    ) {
+        let overrides = self.overrides(from, to);
+        (overrides.per_value, overrides.free_at) = (per_value, [Time::ZERO; 2]);
     }
 
     /// How many values wait in the lane of proposals of a way that has a pace.
     pub fn backlog(&mut self, from: ReplicaId, to: ReplicaId, now: Time) -> u64 {
-        let Quirks { pace, free_at, .. } = *self.quirks(from, to);
-        pace.map_or(0, |pace| nanos(free_at[0].since(now)) / nanos(pace).max(1))
+        let Overrides { per_value, free_at, .. } = *self.overrides(from, to);
+        per_value.map_or(0, |per_value| nanos(free_at[0].since(now)) / nanos(per_value).max(1))
     }
 
     /// Cuts the way from one replica to another.
     pub fn cut(&mut self, from: ReplicaId, to: ReplicaId) {
-        self.cuts[place(from)] |= 1 << place(to);
+        self.cuts[index_of(from)] |= 1 << index_of(to);
     }
 
     /// Opens the way from one replica to another.
     pub fn join(&mut self, from: ReplicaId, to: ReplicaId) {
-        self.cuts[place(from)] &= !(1 << place(to));
+        self.cuts[index_of(from)] &= !(1 << index_of(to));
     }
 
     /// Opens every way: all cuts are gone, those for a while too.
     pub fn heal(&mut self) {
         self.cuts.fill(0);
-        for way in &mut self.ways {
-            way.cut_until = Time::ZERO;
-            if let Some(quirks) = &mut way.quirks {
-                quirks.flap = None;
+        for link in &mut self.links {
+            link.cut_until = Time::ZERO;
+            if let Some(overrides) = &mut link.overrides {
+                overrides.flap = None;
             }
         }
     }
@@ -306,8 +316,8 @@ impl Network {
     pub fn calm(&mut self) {
         self.heal();
         self.clear_rules();
-        self.ways.fill(Way::default());
-        self.weather = Weather::CALM;
+        self.links.fill(Link::default());
+        self.quality = LinkQuality::CALM;
         self.echo = None;
         self.lose_after = [None; Kind::ALL.len()];
         self.repeat_after = [None; Kind::ALL.len()];
@@ -337,29 +347,32 @@ impl Network {
                 .iter()
                 .any(|(arm, hand)| (a == *arm && b != *hand) || (b == *arm && a != *hand)),
             Shape::Directed(bits) => {
-                let bit = (place(a) * self.replicas + place(b)) % 64;
+                let bit = (index_of(a) * self.replicas + index_of(b)) % 64;
                 bits >> bit & 1 == 1
             }
         };
         let ids = || (1..=self.replicas as u16).map(ReplicaId::new);
         for (from, row) in ids().zip(&mut self.cuts) {
             for to in ids().filter(|to| *to != from && is_cut(from, *to)) {
-                *row |= 1 << place(to);
+                *row |= 1 << index_of(to);
             }
         }
     }
 
     /// Whether everything that leaves now on the way from one replica to another is lost.
     pub fn is_blocked(&self, from: ReplicaId, to: ReplicaId, now: Time) -> bool {
-        let way = &self.ways[place(from) * self.replicas + place(to)];
+        let link = &self.links[index_of(from) * self.replicas + index_of(to)];
         self.is_cut(from, to)
-            || way.cut_until > now
-            || way.quirks.as_ref().is_some_and(|of| of.flap.is_some_and(|flap| !flap.is_open(now)))
+            || link.cut_until > now
+            || link
+                .overrides
+                .as_ref()
+                .is_some_and(|of| of.flap.is_some_and(|flap| !flap.is_open(now)))
     }
 
     /// Whether the way from one to the other is cut until it is joined.
     pub fn is_cut(&self, from: ReplicaId, to: ReplicaId) -> bool {
-        self.cuts[place(from)] & 1 << place(to) != 0
+        self.cuts[index_of(from)] & 1 << index_of(to) != 0
     }
 
     /// What becomes of a message of this kind that leaves now and carries one value, if any.
@@ -382,7 +395,7 @@ impl Network {
             return Fate::Cut;
         }
         let lose = due(&mut self.lose_after[kind.index()]);
-        let mut held = self.pass_in_turn(from, to, kind, values, now);
+        let mut held = self.queueing_delay(from, to, kind, values, now);
         for (_, delay) in self.delays.iter().filter(|(rule, _)| rule.covers(from, to, kind)) {
             held += nanos(*delay);
         }
@@ -391,7 +404,7 @@ impl Network {
     }
 
     /// For how many nanoseconds a message waits for the pace of its way.
-    fn pass_in_turn(
+    fn queueing_delay(
         &mut self,
         from: ReplicaId,
         to: ReplicaId,
@@ -399,14 +412,16 @@ impl Network {
         values: impl FnOnce() -> usize,
         now: Time,
     ) -> u64 {
-        let quirks = self.way(from, to).quirks.as_deref_mut();
-        let (Some(Quirks { pace: Some(pace), free_at, .. }), Kind::Accept | Kind::Fetched) =
-            (quirks, kind)
+        let overrides = self.link(from, to).overrides.as_deref_mut();
+        let (
+            Some(Overrides { per_value: Some(per_value), free_at, .. }),
+            Kind::Accept | Kind::Fetched,
+        ) = (overrides, kind)
         else {
             return 0;
         };
         let free_at = &mut free_at[usize::from(kind == Kind::Fetched)];
-        *free_at = (*free_at).max(now).after(*pace * values() as u32);
+        *free_at = (*free_at).max(now).after(*per_value * values() as u32);
         free_at.nanos() - now.nanos()
     }
 
@@ -427,15 +442,16 @@ impl Network {
         lose: bool,
         repeat: impl FnOnce(&mut Self) -> bool,
     ) -> Fate {
-        let way = self.way(from, to);
-        let held = held + way.clogged_until.nanos().saturating_sub(now.nanos());
-        let weather = way.quirks.as_ref().and_then(|quirks| quirks.weather).unwrap_or(self.weather);
-        if lose || self.rng.chance(weather.loss) {
+        let link = self.link(from, to);
+        let held = held + link.clogged_until.nanos().saturating_sub(now.nanos());
+        let quality =
+            link.overrides.as_ref().and_then(|overrides| overrides.quality).unwrap_or(self.quality);
+        if lose || self.rng.chance(quality.loss) {
             return Fate::Lost;
         }
-        let first = Duration::from_nanos(held + weather.delay(&mut self.rng));
-        if repeat(self) || self.rng.chance(weather.duplication) {
-            return Fate::Twice(first, Duration::from_nanos(held + weather.delay(&mut self.rng)));
+        let first = Duration::from_nanos(held + quality.delay(&mut self.rng));
+        if repeat(self) || self.rng.chance(quality.duplication) {
+            return Fate::Twice(first, Duration::from_nanos(held + quality.delay(&mut self.rng)));
         }
         match self.echo {
             Some((share, within)) if self.rng.chance(share) => {
@@ -564,7 +580,7 @@ mod tests {
     fn values_on_a_way_with_a_pace_pass_one_after_the_other_and_the_rest_beside_them() {
         let mut network = Network::new(2, Rng::new(0));
         let ms = Duration::from_millis;
-        network.set_pace(id(1), id(2), Some(ms(100)));
+        network.set_time_per_value(id(1), id(2), Some(ms(100)));
         let mut took = |kind, values| match network.fate_of(id(1), id(2), kind, || values, at(0)) {
             Fate::Once(delay) => delay.as_millis() / 100,
             fate @ (Fate::Cut | Fate::Lost | Fate::Twice(..)) => {
@@ -575,7 +591,7 @@ mod tests {
         assert_eq!([took(Kind::Fetched, 2), took(Kind::Heartbeat, 1)], [2, 0]);
         assert_eq!(network.backlog(id(1), id(2), at(50)), 3);
         assert_eq!(network.backlog(id(2), id(1), at(50)), 0);
-        network.set_pace(id(1), id(2), None);
+        network.set_time_per_value(id(1), id(2), None);
         assert!(
             matches!(network.fate(id(1), id(2), Kind::Accept, at(0)), Fate::Once(d) if d < ms(9))
         );
@@ -593,11 +609,15 @@ mod tests {
         assert!(delay(network.fate(id(1), id(2), Kind::Accepted, at(0))) > ms(900));
         assert!(delay(network.fate(id(1), id(2), Kind::Accept, at(0))) < ms(900));
         network.clear_rules();
-        let storm = Weather { loss: 1000, ..Weather::CALM };
-        network.set_link_weather(id(1), id(3), Some(storm));
+        let storm = LinkQuality { loss: 1000, ..LinkQuality::CALM };
+        network.set_link_quality(id(1), id(3), Some(storm));
         assert_eq!(network.fate(id(1), id(3), Kind::Accept, at(0)), Fate::Lost);
         assert_ne!(network.fate(id(3), id(1), Kind::Accept, at(0)), Fate::Lost);
-        network.set_weather(Weather { stragglers: 1000, tail_max: ms(2000), ..Weather::CALM });
+        network.set_quality(LinkQuality {
+            stragglers: 1000,
+            tail_max: ms(2000),
+            ..LinkQuality::CALM
+        });
         let delays: Vec<_> =
             (0..2000).map(|_| delay(network.fate(id(1), id(2), Kind::Accept, at(0)))).collect();
         assert_eq!(delays.iter().max(), Some(&ms(2000)));

@@ -33,14 +33,14 @@ struct Images {
     received: Option<Received>,
     note: Option<Bytes>,
     /// Counts the power failures, so that a hand from before has no hold.
-    life: u64,
+    generation: u64,
 }
 
 /// The snapshots of one disk and one group.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shelf(Arc<Mutex<Images>>);
+pub(crate) struct SimSnapshotStore(Arc<Mutex<Images>>);
 
-impl Shelf {
+impl SimSnapshotStore {
     fn images(&self) -> MutexGuard<'_, Images> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -53,7 +53,7 @@ impl Shelf {
     /// The power fails.
     pub(crate) fn crash(&self, rng: &mut Rng) {
         let mut images = self.images();
-        images.life += 1;
+        images.generation += 1;
         if let Some(received) = &mut images.received {
             let (synced, len) = (received.synced as u64, received.bytes.len() as u64);
             received.bytes.truncate(rng.between(synced, len) as usize);
@@ -68,7 +68,7 @@ fn digest_of(image: &[u8]) -> ImageDigest {
     hasher.finish()
 }
 
-impl SnapshotStore for Shelf {
+impl SnapshotStore for SimSnapshotStore {
     fn save_note(&mut self, _group: GroupId, note: &[u8]) -> Result<(), StorageError> {
         self.images().note = Some(Bytes::copy_from_slice(note));
         Ok(())
@@ -83,8 +83,8 @@ impl SnapshotStore for Shelf {
     }
 
     fn create(&mut self, _group: GroupId) -> Result<Box<dyn SnapshotWriter>, StorageError> {
-        let life = self.images().life;
-        Ok(Box::new(Writer { shelf: self.clone(), life, own: Some(Vec::new()) }))
+        let generation = self.images().generation;
+        Ok(Box::new(Writer { snapshot_store: self.clone(), generation, own: Some(Vec::new()) }))
     }
 
     fn receive(&mut self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotWriter>, StorageError> {
@@ -93,8 +93,8 @@ impl SnapshotStore for Shelf {
             let meta = meta.clone();
             images.received = Some(Received { meta, bytes: Vec::new(), synced: 0 });
         }
-        let life = images.life;
-        Ok(Box::new(Writer { shelf: self.clone(), life, own: None }))
+        let generation = images.generation;
+        Ok(Box::new(Writer { snapshot_store: self.clone(), generation, own: None }))
     }
 
     fn unfinished(&mut self, _group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {
@@ -121,8 +121,8 @@ impl SnapshotStore for Shelf {
 /// An image that is being made here, or comes from a peer.
 #[derive(Debug)]
 struct Writer {
-    shelf: Shelf,
-    life: u64,
+    snapshot_store: SimSnapshotStore,
+    generation: u64,
     own: Option<Vec<u8>>,
 }
 
@@ -137,7 +137,7 @@ impl Writer {
             what: "cannot write to an image that is gone".to_owned(),
             source: io::ErrorKind::NotFound.into(),
         };
-        if images.life != self.life {
+        if images.generation != self.generation {
             return Err(gone());
         }
         images.received.as_mut().map(what).ok_or_else(gone)
@@ -154,7 +154,7 @@ impl SnapshotWriter for Writer {
             own.extend_from_slice(bytes);
             return Ok(());
         }
-        let mut images = self.shelf.images();
+        let mut images = self.snapshot_store.images();
         self.with(&mut images, |received| {
             received.bytes.extend_from_slice(bytes);
             if received.bytes.len() - received.synced >= SYNC_BYTES {
@@ -164,7 +164,7 @@ impl SnapshotWriter for Writer {
     }
 
     fn finish(self: Box<Self>, meta: &SnapshotMeta) -> Result<(), StorageError> {
-        let mut images = self.shelf.images();
+        let mut images = self.snapshot_store.images();
         let bytes = match &self.own {
             Some(own) => own.clone(),
             None => self.with(&mut images, |received| core::mem::take(&mut received.bytes))?,
@@ -183,7 +183,7 @@ impl SnapshotWriter for Writer {
     }
 
     fn image(&self) -> (u64, ImageDigest) {
-        let images = self.shelf.images();
+        let images = self.snapshot_store.images();
         let received = images.received.as_ref().map(|received| &received.bytes);
         let bytes = self.own.as_ref().or(received).map_or(&[][..], |bytes| bytes);
         (bytes.len() as u64, digest_of(bytes))
@@ -227,20 +227,20 @@ mod tests {
         let meta = meta(4, &image);
         let mut held = std::collections::BTreeSet::new();
         for seed in 0..200 {
-            let mut shelf = Shelf::default();
-            let mut writer = shelf.receive(&meta).unwrap();
+            let mut snapshot_store = SimSnapshotStore::default();
+            let mut writer = snapshot_store.receive(&meta).unwrap();
             writer.write(&image[..70]).unwrap();
             writer.write(&image[70..100]).unwrap();
-            shelf.crash(&mut Rng::new(seed));
+            snapshot_store.crash(&mut Rng::new(seed));
             assert!(writer.write(&image[100..]).is_err(), "a hand from before the crash");
-            assert_eq!(shelf.unfinished(GROUP).unwrap().as_ref(), Some(&meta));
-            let mut writer = shelf.receive(&meta).unwrap();
+            assert_eq!(snapshot_store.unfinished(GROUP).unwrap().as_ref(), Some(&meta));
+            let mut writer = snapshot_store.receive(&meta).unwrap();
             held.insert(writer.held());
             writer.write(&image[writer.held() as usize..]).unwrap();
             writer.finish(&meta).unwrap();
-            shelf.crash(&mut Rng::new(seed));
-            assert_eq!(shelf.newest().as_ref(), Some(&meta));
-            let mut reader = shelf.open(&meta).unwrap().unwrap();
+            snapshot_store.crash(&mut Rng::new(seed));
+            assert_eq!(snapshot_store.newest().as_ref(), Some(&meta));
+            let mut reader = snapshot_store.open(&meta).unwrap().unwrap();
             assert_eq!(reader.read_at(190, 20).unwrap().len(), 10);
         }
         assert_eq!((held.first(), held.last()), (Some(&70), Some(&100)));
@@ -248,27 +248,32 @@ mod tests {
 
     #[test]
     fn an_image_that_is_another_is_no_snapshot_and_the_newest_is_never_removed() {
-        let mut shelf = Shelf::default();
+        let mut snapshot_store = SimSnapshotStore::default();
         for slot in [3, 5] {
-            let mut writer = shelf.create(GROUP).unwrap();
+            let mut writer = snapshot_store.create(GROUP).unwrap();
             writer.write(b"image").unwrap();
             writer.finish(&meta(slot, b"image")).unwrap();
         }
-        let mut writer = shelf.create(GROUP).unwrap();
+        let mut writer = snapshot_store.create(GROUP).unwrap();
         writer.write(b"imago").unwrap();
         let finished = writer.finish(&meta(9, b"image"));
         assert!(matches!(finished, Err(StorageError::Corrupt { .. })));
-        let slots = |shelf: &mut Shelf| {
-            shelf.list(GROUP).unwrap().iter().map(|meta| meta.slot.number()).collect::<Vec<_>>()
+        let slots = |snapshot_store: &mut SimSnapshotStore| {
+            snapshot_store
+                .list(GROUP)
+                .unwrap()
+                .iter()
+                .map(|meta| meta.slot.number())
+                .collect::<Vec<_>>()
         };
-        assert_eq!(slots(&mut shelf), [3, 5]);
-        shelf.remove_below(GROUP, Slot::new(9)).unwrap();
-        assert_eq!(slots(&mut shelf), [5]);
+        assert_eq!(slots(&mut snapshot_store), [3, 5]);
+        snapshot_store.remove_below(GROUP, Slot::new(9)).unwrap();
+        assert_eq!(slots(&mut snapshot_store), [5]);
         // What was received of another image is gone.
-        shelf.receive(&meta(6, b"six")).unwrap().write(b"s").unwrap();
-        assert_eq!(shelf.receive(&meta(7, b"seven")).unwrap().held(), 0);
+        snapshot_store.receive(&meta(6, b"six")).unwrap().write(b"s").unwrap();
+        assert_eq!(snapshot_store.receive(&meta(7, b"seven")).unwrap().held(), 0);
         // What is made here and not finished is gone with its writer.
-        shelf.create(GROUP).unwrap().write(b"ima").unwrap();
-        assert_eq!(shelf.create(GROUP).unwrap().held(), 0);
+        snapshot_store.create(GROUP).unwrap().write(b"ima").unwrap();
+        assert_eq!(snapshot_store.create(GROUP).unwrap().held(), 0);
     }
 }

@@ -126,7 +126,7 @@ mod tests {
 
     use super::*;
     use crate::quorum::QuorumRule;
-    use crate::sim::Harm;
+    use crate::sim::FaultImpact;
 
     #[test]
     fn a_minority_is_spent_and_every_fault_occurs() {
@@ -158,9 +158,9 @@ mod tests {
             let mut lies = BTreeSet::new();
             for (at, id, fault) in &atlas.faults {
                 assert!(*at <= end && (1..=options.replicas).contains(&id.number()));
-                let costs = !matches!(fault.harm(), Harm::Passing | Harm::Loss);
+                let costs = !matches!(fault.harm(), FaultImpact::Passing | FaultImpact::Loss);
                 assert!(!costs || atlas.spent.contains(id), "seed {seed}: {fault:?}");
-                lies.extend(costs.then_some(fault.harm() == Harm::Amnesia));
+                lies.extend(costs.then_some(fault.harm() == FaultImpact::Amnesia));
                 let name = format!("{fault:?}");
                 seen.insert(name.split('(').next().map(str::to_owned));
             }

@@ -9,11 +9,11 @@
 
 use core::time::Duration;
 
-use super::inject::seat;
+use super::inject::index_of;
 use crate::ids::{GroupId, ReplicaId, Slot};
 use crate::port::{LoadRange, Recovered, StorageError};
 use crate::sim::check::Invariant;
-use crate::sim::cluster::host::Stimulus;
+use crate::sim::cluster::host::HostInput;
 use crate::sim::cluster::node::{Directory, Job};
 use crate::sim::cluster::{Cluster, Due};
 use crate::sim::env::disk::DiskFault;
@@ -23,7 +23,7 @@ use crate::sim::env::rng::Rng;
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 const AGAIN_MAX: Duration = Duration::from_millis(600);
 /// Who starts again as soon as a bit of its log rots.
-const HASTY: ReplicaId = ReplicaId::new(1);
+const RESTARTS_ON_ROT: ReplicaId = ReplicaId::new(1);
 
 /// Why the storage of a process stopped it.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -56,13 +56,13 @@ impl Cluster {
     }
 
     /// Whether a replica is gone for good: it halted, or its disk is damaged or forgot something.
-    pub fn is_spent(&self, id: ReplicaId) -> bool {
+    pub fn is_permanently_down(&self, id: ReplicaId) -> bool {
         let node = self.node(id);
         node.halted.is_some() || node.failed.as_ref().is_some_and(|failure| failure.is_final)
     }
 
     /// Lets a disk do something wrong, or be well again.
-    pub fn strike(&mut self, id: ReplicaId, fault: DiskFault) {
+    pub fn inject_disk_fault(&mut self, id: ReplicaId, fault: DiskFault) {
         if fault == DiskFault::RollBack {
             return self.roll_back(id);
         }
@@ -75,20 +75,20 @@ impl Cluster {
         if fault == DiskFault::Rot
             && let Some(slot) = self.node(id).storage.would_rot(rng.clone())
         {
-            if self.trouble.rotted.contains(&slot) {
+            if self.fault_state.rotted.contains(&slot) {
                 return;
             }
-            self.trouble.rotted.push(slot);
+            self.fault_state.rotted.push(slot);
         }
         if !self.node_mut(id).storage.inject(fault, &mut rng) {
             return;
         }
         self.totals.disk_faults += 1;
-        self.check.disk_struck(id, fault.harm());
+        self.check.disk_fault_injected(id, fault.harm());
         if fault == DiskFault::Space {
             self.look_for_space(id);
         }
-        if fault == DiskFault::Rot && id == HASTY && self.node(id).is_up() {
+        if fault == DiskFault::Rot && id == RESTARTS_ON_ROT && self.node(id).is_up() {
             // Votes that are not settled yet are lost where the next start comes soon. So it does at one replica
             // alone, as of each slot somebody has to keep a copy.
             self.crash(id);
@@ -120,9 +120,9 @@ impl Cluster {
             self.check.rolled_back(id);
             self.observe(|observer| observer.replaced(id));
             self.node_mut(id).directory = Directory::OldCopy;
-            if self.options.lives_apart && self.live_apart(id, &mut rng) >= voted {
+            if self.options.lives_apart && self.run_isolated_copy(id, &mut rng) >= voted {
                 // It would pass for the original, as it may, and no observer knows that.
-                self.trouble.down.insert(seat(id));
+                self.fault_state.down.insert(index_of(id));
             }
         }
         let down = self.rng.duration(AGAIN_MIN, AGAIN_MAX);
@@ -130,7 +130,7 @@ impl Cluster {
     }
 
     /// An old copy has a life of its own, in which nobody hears of it. Gives the highest slot that it knows of.
-    fn live_apart(&mut self, id: ReplicaId, rng: &mut Rng) -> Slot {
+    fn run_isolated_copy(&mut self, id: ReplicaId, rng: &mut Rng) -> Slot {
         let storage = &mut self.node_mut(id).storage;
         let apart = storage.recover(rng.bits() as u32);
         let apart = apart.expect("an old copy is a whole directory").remove(0);
@@ -144,8 +144,8 @@ impl Cluster {
         let node = self.node_mut(id);
         node.storage.calm();
         if node.busy > 0 {
-            let life = node.life;
-            self.queue(now, Due::Disk(id, life));
+            let generation = node.generation;
+            self.queue(now, Due::Disk(id, generation));
         }
         self.look_for_space(id);
     }
@@ -154,7 +154,7 @@ impl Cluster {
     pub(crate) fn storage_failed(&mut self, id: ReplicaId, error: StorageError) {
         self.note_failure(id, &error, false);
         if self.fleet.is_some() {
-            self.turn(id, Stimulus::Failed(error));
+            self.turn(id, HostInput::Failed(error));
             if self.node(id).is_up() {
                 let detail = || format!("{id} goes on after a failure of its storage");
                 self.check.fail(Invariant::DamageNamed, detail);
@@ -184,10 +184,10 @@ impl Cluster {
     }
 
     fn start_again(&mut self, id: ReplicaId) {
-        if !self.is_spent(id) {
-            let life = self.node(id).life;
+        if !self.is_permanently_down(id) {
+            let generation = self.node(id).generation;
             let down = self.rng.duration(AGAIN_MIN, AGAIN_MAX);
-            self.queue(self.now.after(down), Due::Restart(id, life));
+            self.queue(self.now.after(down), Due::Restart(id, generation));
         }
     }
 

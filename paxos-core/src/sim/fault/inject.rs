@@ -14,16 +14,18 @@ use crate::output::{Halt, Role};
 use crate::quorum::VoterSet;
 use crate::replica::Replica;
 use crate::sim::cluster::Cluster;
-use crate::sim::cluster::host::Stimulus;
+use crate::sim::cluster::host::HostInput;
 use crate::sim::cluster::node::Directory;
-use crate::sim::env::disk::{DiskFault, Harm};
-use crate::sim::fault::{Ambush, Blow, Cue, Fact, Fault, FaultKind, Side, Target};
+use crate::sim::env::disk::{DiskFault, FaultImpact};
+use crate::sim::fault::{
+    Fault, FaultAction, FaultKind, Side, Target, Trigger, TriggeredFault, WriteKind,
+};
 use crate::trace::Event;
 
 /// What waits to strike, and what cannot be made good any more.
 #[derive(Debug, Default)]
-pub(crate) struct Trouble {
-    ambushes: Vec<Ambush>,
+pub(crate) struct FaultState {
+    triggered: Vec<TriggeredFault>,
     /// Replicas that stay down.
     pub(crate) down: VoterSet,
     /// Replicas whose directory was taken away: they must stop.
@@ -41,19 +43,19 @@ pub(crate) struct Trouble {
 }
 
 /// The place of a replica: its number less one, as the voters are numbered from 1.
-pub(crate) const fn seat(id: ReplicaId) -> usize {
+pub(crate) const fn index_of(id: ReplicaId) -> usize {
     id.number() as usize - 1
 }
 
 /// Who has these seats.
-pub(crate) fn ids_of(seats: VoterSet) -> impl Iterator<Item = ReplicaId> {
-    seats.iter().map(|seat| ReplicaId::new(seat as u16 + 1))
+pub(crate) fn ids_of(indices: VoterSet) -> impl Iterator<Item = ReplicaId> {
+    indices.iter().map(|index| ReplicaId::new(index as u16 + 1))
 }
 
-impl Trouble {
+impl FaultState {
     /// Whether something waits for its moment.
-    pub(crate) fn is_lurking(&self) -> bool {
-        !self.ambushes.is_empty()
+    pub(crate) fn has_triggers(&self) -> bool {
+        !self.triggered.is_empty()
     }
 
     /// Whether some disk is lost, or is going to be.
@@ -63,25 +65,25 @@ impl Trouble {
 
     /// Forgets what waits for its moment.
     pub(crate) fn disarm(&mut self) {
-        self.ambushes.clear();
+        self.triggered.clear();
     }
 }
 
 impl Cluster {
     /// Lets a fault happen.
-    pub fn suffer(&mut self, fault: &Fault) {
+    pub fn inject(&mut self, fault: &Fault) {
         self.trace.push_with(self.now, None, || Event::Note { text: format!("{fault:?}") });
         self.totals.faults[FaultKind::of(fault).index()] += 1;
         match fault {
             Fault::Crash(whom, down) => {
                 if let Some(id) = self.find(*whom) {
-                    self.deal(id, Blow::Crash(*down));
+                    self.apply_action(id, FaultAction::Crash(*down));
                 }
             }
             Fault::CrashAll(within) => {
                 for id in self.ids() {
                     let down = self.rng.duration(Duration::ZERO, *within);
-                    self.deal(id, Blow::Crash(down));
+                    self.apply_action(id, FaultAction::Crash(down));
                 }
             }
             Fault::Pause(whom, pause) => {
@@ -91,10 +93,10 @@ impl Cluster {
             }
             Fault::Sever(whom, side, duration) => {
                 if let Some(id) = self.find(*whom) {
-                    self.deal(id, Blow::Cut(*side, *duration));
+                    self.apply_action(id, FaultAction::Cut(*side, *duration));
                 }
             }
-            Fault::Ambush(ambush) => self.lie_in_wait(*ambush),
+            Fault::Ambush(triggered) => self.arm_trigger(*triggered),
             Fault::ClockRate(id, rate) => self.set_clock_rate(*id, *rate),
             Fault::WallClock(id, millis) => self.node_mut(*id).clock.wall_offset = *millis,
             Fault::Wipe(whom, down) => {
@@ -106,8 +108,8 @@ impl Cluster {
                     self.restart_after(id, *down);
                 }
             }
-            Fault::Disk(id, fault) => self.suffer_disk(*id, *fault),
-            Fault::Transfer(to) => self.ask_to_make_way(*to),
+            Fault::Disk(id, fault) => self.inject_disk(*id, *fault),
+            Fault::Transfer(to) => self.request_transfer(*to),
             Fault::Change(bits) => self.ask_for_change(*bits),
             Fault::Campaign(whom) => self.force_campaign(*whom),
             Fault::LoseRecord(whom) => self.lose_record(*whom),
@@ -120,13 +122,13 @@ impl Cluster {
             | Fault::Drop(_)
             | Fault::Delay(..)
             | Fault::Echo(..)
-            | Fault::Pass => self.suffer_network(fault),
+            | Fault::Pass => self.inject_network(fault),
         }
     }
 
     fn force_campaign(&mut self, whom: Target) {
         match self.find(whom).filter(|id| self.node(*id).paused_until <= self.now) {
-            Some(id) if self.fleet.is_some() => self.turn(id, Stimulus::Campaign),
+            Some(id) if self.fleet.is_some() => self.turn(id, HostInput::Campaign),
             Some(id) => self.input(id, Replica::campaign_now),
             None => {}
         }
@@ -135,43 +137,43 @@ impl Cluster {
     /// One replica at a time lacks something, among members that stay and are both quorums without it.
     fn lose_record(&mut self, whom: Target) {
         let Some(id) = self.find(whom) else { return };
-        let are_others_whole = !self.trouble.is_any_lost() && !self.check.does_any_lack(id);
+        let are_others_whole = !self.fault_state.is_any_lost() && !self.check.does_any_lack(id);
         if self.options.newcomers > 0 || !are_others_whole || !self.may_damage(id) {
             return;
         }
         self.crash(id);
-        self.trouble.rotten = true;
-        self.strike(id, DiskFault::LostValue);
+        self.fault_state.rotten = true;
+        self.inject_disk_fault(id, DiskFault::LostValue);
         self.restart(id);
     }
 
-    fn suffer_disk(&mut self, id: ReplicaId, fault: DiskFault) {
+    fn inject_disk(&mut self, id: ReplicaId, fault: DiskFault) {
         // Where members come and go, who must stay whole is known only now.
         let harm = fault.harm();
-        let costs = harm != Harm::Passing;
+        let costs = harm != FaultImpact::Passing;
         let spared = costs && self.options.newcomers > 0 && !self.may_damage(id);
-        if spared || !self.placed.contains(seat(id)) {
+        if spared || !self.provisioned.contains(index_of(id)) {
             return;
         }
         // What a flipped bit took the others have to know: no disk is lost besides.
-        let is_any_lost = self.trouble.is_any_lost();
-        let is_loss = harm == Harm::Loss;
-        if is_loss && is_any_lost || costs && !is_loss && self.trouble.rotten {
+        let is_any_lost = self.fault_state.is_any_lost();
+        let is_loss = harm == FaultImpact::Loss;
+        if is_loss && is_any_lost || costs && !is_loss && self.fault_state.rotten {
             return;
         }
         // Nor is another copy, before what one replica knows to be lost is made good.
         if is_loss && self.check.does_any_lack(id) {
             return;
         }
-        self.trouble.rotten |= is_loss;
+        self.fault_state.rotten |= is_loss;
         let before = self.totals.disk_faults;
-        self.strike(id, fault);
+        self.inject_disk_fault(id, fault);
         if self.totals.disk_faults > before && costs && !is_loss {
-            self.trouble.damaged.insert(seat(id));
+            self.fault_state.damaged.insert(index_of(id));
         }
     }
 
-    fn suffer_network(&mut self, fault: &Fault) {
+    fn inject_network(&mut self, fault: &Fault) {
         let now = self.now;
         match fault {
             Fault::Cut(shape) => {
@@ -185,9 +187,9 @@ impl Cluster {
             Fault::Clog(from, to, duration) => {
                 self.network.clog_until(*from, *to, now.after(*duration));
             }
-            Fault::Weather(weather) => self.network.set_weather(*weather),
-            Fault::Link(from, to, weather) => {
-                self.network.set_link_weather(*from, *to, Some(*weather));
+            Fault::Weather(quality) => self.network.set_quality(*quality),
+            Fault::Link(from, to, quality) => {
+                self.network.set_link_quality(*from, *to, Some(*quality));
             }
             Fault::Drop(rule) => self.network.add_rule(*rule),
             Fault::Delay(rule, delay) => self.network.add_delay(*rule, *delay),
@@ -210,80 +212,85 @@ impl Cluster {
     }
 
     /// Lets something strike as soon as its moment has come.
-    pub(crate) fn lie_in_wait(&mut self, ambush: Ambush) {
-        self.trouble.ambushes.push(ambush);
+    pub(crate) fn arm_trigger(&mut self, triggered: TriggeredFault) {
+        self.fault_state.triggered.push(triggered);
     }
 
     /// A moment of a replica: whatever waits for it strikes.
-    pub(crate) fn cue(&mut self, id: ReplicaId, cue: Cue) {
-        if !self.trouble.ambushes.iter().any(|ambush| ambush.cue == cue) {
+    pub(crate) fn trigger(&mut self, id: ReplicaId, cue: Trigger) {
+        if !self.fault_state.triggered.iter().any(|triggered| triggered.cue == cue) {
             return;
         }
         let leads = self.is_leading(id);
-        let is_meant = |ambush: &&mut Ambush| {
-            let whom = match ambush.whom {
+        let is_meant = |triggered: &&mut TriggeredFault| {
+            let whom = match triggered.whom {
                 Target::One(one) => one == id,
                 Target::Leader => leads,
                 Target::Follower => !leads,
                 Target::Any => true,
             };
-            whom && ambush.cue == cue
+            whom && triggered.cue == cue
         };
-        let Some(ambush) = self.trouble.ambushes.iter_mut().find(is_meant) else {
+        let Some(triggered) = self.fault_state.triggered.iter_mut().find(is_meant) else {
             return;
         };
-        if ambush.after > 0 {
-            ambush.after -= 1;
+        if triggered.after > 0 {
+            triggered.after -= 1;
             return;
         }
-        let blow = ambush.blow;
-        ambush.times = ambush.times.saturating_sub(1);
-        self.trouble.ambushes.retain(|ambush| ambush.times > 0);
+        let blow = triggered.blow;
+        triggered.times = triggered.times.saturating_sub(1);
+        self.fault_state.triggered.retain(|triggered| triggered.times > 0);
         self.totals.ambushes_sprung += 1;
-        self.deal(id, blow);
+        self.apply_action(id, blow);
     }
 
     /// The moments of a replica that has just handed everything out.
-    pub(crate) fn cue_settled(&mut self, id: ReplicaId, leads: bool) {
+    pub(crate) fn trigger_settled(&mut self, id: ReplicaId, leads: bool) {
         let node = self.node_mut(id);
         if leads != node.led {
             node.led = leads;
             if leads {
-                self.cue(id, Cue::Leading);
+                self.trigger(id, Trigger::Leading);
             }
         }
-        if !self.trouble.ambushes.iter().any(|ambush| matches!(ambush.cue, Cue::Writing(_))) {
+        if !self
+            .fault_state
+            .triggered
+            .iter()
+            .any(|triggered| matches!(triggered.cue, Trigger::Writing(_)))
+        {
             return;
         }
-        for fact in Fact::ALL {
+        for fact in WriteKind::ALL {
             if self.node(id).is_writing(fact) {
-                self.cue(id, Cue::Writing(fact));
+                self.trigger(id, Trigger::Writing(fact));
             }
         }
     }
 
     /// The moments of a replica whose disk has just taken these facts.
-    pub(crate) fn cue_written(&mut self, id: ReplicaId, facts: &[Fact]) {
+    pub(crate) fn trigger_written(&mut self, id: ReplicaId, facts: &[WriteKind]) {
         for fact in facts {
-            self.cue(id, Cue::Written(*fact));
+            self.trigger(id, Trigger::Written(*fact));
         }
     }
 
     /// The moment of a replica whose storage has just been read back; whether it lost its power.
-    pub(crate) fn cue_recovering(&mut self, id: ReplicaId) -> bool {
-        let waits = |ambush: &Ambush| {
-            let whom = matches!(ambush.whom, Target::Any | Target::Follower)
-                || ambush.whom == Target::One(id);
-            whom && ambush.cue == Cue::Recovering
+    pub(crate) fn trigger_recovering(&mut self, id: ReplicaId) -> bool {
+        let waits = |triggered: &TriggeredFault| {
+            let whom = matches!(triggered.whom, Target::Any | Target::Follower)
+                || triggered.whom == Target::One(id);
+            whom && triggered.cue == Trigger::Recovering
         };
-        let Some(place) = self.trouble.ambushes.iter().position(waits) else {
+        let Some(index) = self.fault_state.triggered.iter().position(waits) else {
             return false;
         };
-        let ambush = &mut self.trouble.ambushes[place];
-        let blow = ambush.blow;
-        ambush.times = ambush.times.saturating_sub(1);
-        self.trouble.ambushes.retain(|ambush| ambush.times > 0);
-        let Blow::Crash(down) = blow else {
+        let triggered = &mut self.fault_state.triggered[index];
+        let blow = triggered.blow;
+        triggered.times = triggered.times.saturating_sub(1);
+        self.fault_state.triggered.retain(|triggered| triggered.times > 0);
+        let FaultAction::Crash(down) = blow else {
             return false;
         };
         self.totals.ambushes_sprung += 1;
@@ -295,17 +302,17 @@ impl Cluster {
         true
     }
 
-    fn deal(&mut self, id: ReplicaId, blow: Blow) {
+    fn apply_action(&mut self, id: ReplicaId, blow: FaultAction) {
         match blow {
-            Blow::Crash(down) => {
+            FaultAction::Crash(down) => {
                 if self.node(id).is_up() {
                     self.crash(id);
                     self.restart_after(id, down);
                 }
             }
-            Blow::Pause(pause) => self.pause(id, pause),
-            Blow::Cut(side, duration) => self.cut_off(id, side, None, duration),
-            Blow::CutAllButOne(duration) => {
+            FaultAction::Pause(pause) => self.pause(id, pause),
+            FaultAction::Cut(side, duration) => self.cut_off(id, side, None, duration),
+            FaultAction::CutAllButOne(duration) => {
                 let others: Vec<ReplicaId> = self.ids().filter(|other| *other != id).collect();
                 if !others.is_empty() {
                     let spared = *self.rng.pick(&others);
@@ -382,7 +389,7 @@ impl Cluster {
         let is_first = id.number() <= self.options.replicas;
         let is_member = is_first || self.check.newest().contains(id);
         is_member
-            && !self.trouble.rotten
+            && !self.fault_state.rotten
             && self.is_known(id)
             && self.asks_others(id)
             && self.may_damage(id)
@@ -399,15 +406,15 @@ impl Cluster {
     /// Whether enough disks are left without this one and those that are lost or going to be, for every
     /// membership that is needed.
     fn may_damage(&self, id: ReplicaId) -> bool {
-        self.check.needed().iter().all(|membership| self.bears(membership, Some(id)))
+        self.check.needed().iter().all(|membership| self.tolerates(membership, Some(id)))
     }
 
     /// Whether a membership can serve without the disks that are lost or going to be, and without this one.
-    pub(crate) fn bears(&self, membership: &Membership, without: Option<ReplicaId>) -> bool {
-        let Trouble { wiped, damaged, doomed, .. } = &self.trouble;
+    pub(crate) fn tolerates(&self, membership: &Membership, without: Option<ReplicaId>) -> bool {
+        let FaultState { wiped, damaged, doomed, .. } = &self.fault_state;
         let is_lost = |other: ReplicaId| {
             without == Some(other)
-                || [wiped, damaged, doomed].iter().any(|set| set.contains(seat(other)))
+                || [wiped, damaged, doomed].iter().any(|set| set.contains(index_of(other)))
         };
         let lost = membership.voters_where(is_lost);
         let left = membership.all_voters().without(lost);
@@ -430,24 +437,24 @@ impl Cluster {
 
     /// Whether somebody whose answers count somewhere runs, or will, from another directory than its own,
     /// and nobody has refused it yet.
-    pub(crate) fn is_anybody_replaced(&self) -> bool {
-        let Trouble { wiped, copies, down, .. } = &self.trouble;
+    pub(crate) fn is_any_directory_replaced(&self) -> bool {
+        let FaultState { wiped, copies, down, .. } = &self.fault_state;
         self.ids().any(|id| {
-            let replaced = wiped.contains(seat(id))
-                || copies.contains(seat(id))
+            let replaced = wiped.contains(index_of(id))
+                || copies.contains(index_of(id))
                 || self.node(id).directory == Directory::OldCopy;
             let is_asked = || self.check.needed().iter().any(|membership| membership.contains(id));
-            replaced && !self.has_stopped(id) && !down.contains(seat(id)) && is_asked()
+            replaced && !self.has_stopped(id) && !down.contains(index_of(id)) && is_asked()
         })
     }
 
     /// Whether the directory of a replica was taken away.
     pub fn is_wiped(&self, id: ReplicaId) -> bool {
-        self.trouble.wiped.contains(seat(id))
+        self.fault_state.wiped.contains(index_of(id))
     }
 
     /// Whether the disk of a replica was taken away, damaged, or lied.
     pub fn is_lost(&self, id: ReplicaId) -> bool {
-        self.is_wiped(id) || self.trouble.damaged.contains(seat(id))
+        self.is_wiped(id) || self.fault_state.damaged.contains(index_of(id))
     }
 }

@@ -17,7 +17,7 @@ use crate::durable::Write;
 use crate::ids::ReplicaId;
 use crate::sim::env::disk::DiskFault;
 use crate::sim::env::kind::Kind;
-use crate::sim::env::network::{Rule, Shape, Weather};
+use crate::sim::env::network::{LinkQuality, Rule, Shape};
 
 /// Whom a fault strikes, looked up when it happens.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -35,7 +35,7 @@ pub enum Target {
 /// What stands in a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[expect(missing_docs, reason = "each is the write of the same name")]
-pub enum Fact {
+pub enum WriteKind {
     Any,
     Promised,
     Accepted,
@@ -45,7 +45,7 @@ pub enum Fact {
     Peer,
 }
 
-impl Fact {
+impl WriteKind {
     /// Every kind of fact, and any.
     pub const ALL: [Self; 7] = [
         Self::Any,
@@ -74,11 +74,11 @@ impl Fact {
 
 /// A moment in the life of a replica at which something may be made to happen.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Cue {
+pub enum Trigger {
     /// Such a fact is on its way to the disk.
-    Writing(Fact),
+    Writing(WriteKind),
     /// Such a fact is on the disk, and the replica has not been told.
-    Written(Fact),
+    Written(WriteKind),
     /// Such a message has just left.
     Sending(Kind),
     /// Such a message is about to be heard.
@@ -102,7 +102,7 @@ pub enum Side {
 
 /// What strikes a replica at its [`Cue`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Blow {
+pub enum FaultAction {
     /// It loses its power, and has it back after this time.
     Crash(Duration),
     /// It stands still.
@@ -114,18 +114,18 @@ pub enum Blow {
 }
 
 /// A blow that waits for its moment.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Ambush {
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub struct TriggeredFault {
     /// Whose moment it is.
     pub whom: Target,
     /// Which moment.
-    pub cue: Cue,
+    pub cue: Trigger,
     /// How many such moments pass first.
     pub after: u32,
     /// How often it strikes.
     pub times: u32,
     /// What happens.
-    pub blow: Blow,
+    pub blow: FaultAction,
 }
 
 /// Something that goes wrong, or right again.
@@ -139,7 +139,7 @@ pub enum Fault {
     /// A process stands still.
     Pause(Target, Duration),
     /// Something strikes as soon as its moment has come.
-    Ambush(Ambush),
+    Ambush(TriggeredFault),
     /// The network is cut, on top of what is cut already.
     Cut(Shape),
     /// Messages from the first to the second are lost for a while.
@@ -151,9 +151,9 @@ pub enum Fault {
     /// Messages from the first to the second wait for the end of this time.
     Clog(ReplicaId, ReplicaId, Duration),
     /// The network gets better or worse.
-    Weather(Weather),
+    Weather(LinkQuality),
     /// The way from the first to the second gets a weather of its own.
-    Link(ReplicaId, ReplicaId, Weather),
+    Link(ReplicaId, ReplicaId, LinkQuality),
     /// What the rule names is lost.
     Drop(Rule),
     /// What the rule names takes so much longer.
@@ -288,8 +288,8 @@ mod tests {
 
     #[test]
     fn every_kind_has_its_own_place() {
-        for (place, kind) in FaultKind::ALL.into_iter().enumerate() {
-            assert_eq!(kind.index(), place);
+        for (index, kind) in FaultKind::ALL.into_iter().enumerate() {
+            assert_eq!(kind.index(), index);
         }
     }
 }

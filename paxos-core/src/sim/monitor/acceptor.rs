@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use super::event::{Acceptor, Ballot, Entry, Life, Recovered, Report, Value};
-use super::verdict::{Invariant, Judged, Rule, require};
+use super::event::{Acceptor, Ballot, Entry, Incarnation, Recovered, Report, Value};
+use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Disk, Memory, Monitor, Replica};
 
 impl Disk {
@@ -47,9 +47,9 @@ impl Monitor {
     pub(super) fn started(
         &mut self,
         at: Acceptor,
-        life: Life,
+        life: Incarnation,
         recovered: &Recovered<'_>,
-    ) -> Judged {
+    ) -> StepResult {
         let prefix = self.chosen_prefix();
         let replica = self.replica(at);
         require(replica.life.is_none(), Rule::Lives, Invariant::S19, || {
@@ -89,11 +89,11 @@ impl Monitor {
         // What a snapshot includes needs no votes.
         let settled = committed.max(recovered.snapshot);
         self.votes_survived(at, settled, entries)?;
-        self.take_over(at, recovered)
+        self.adopt_recovered(at, recovered)
     }
 
     /// Every vote above the recorded prefix is found again, or a higher one in its slot.
-    fn votes_survived(&mut self, at: Acceptor, committed: u64, entries: &[Entry]) -> Judged {
+    fn votes_survived(&mut self, at: Acceptor, committed: u64, entries: &[Entry]) -> StepResult {
         for &((slot, ballot), value) in
             self.replica(at).disk.votes.range((committed + 1, Ballot::MIN)..)
         {
@@ -114,7 +114,7 @@ impl Monitor {
     }
 
     /// What was read back is durable from here on: it survived, attested or not.
-    fn take_over(&mut self, at: Acceptor, recovered: &Recovered<'_>) -> Judged {
+    fn adopt_recovered(&mut self, at: Acceptor, recovered: &Recovered<'_>) -> StepResult {
         for entry in recovered.entries {
             match entry.report {
                 Report::Accepted { ballot, value } => {
@@ -153,20 +153,20 @@ impl Monitor {
         let whole = lost.first().map_or(whole, |first| first - 1);
         // What its own record calls committed is shown to be chosen.
         let known = (whole + 1..=committed).filter(|slot| !lost.contains(slot)).collect();
-        let doubts = recovered.entries.iter().filter(|entry| entry.slot > committed);
-        let doubts = doubts.filter_map(|entry| match entry.report {
+        let lost_votes = recovered.entries.iter().filter(|entry| entry.slot > committed);
+        let lost_votes = lost_votes.filter_map(|entry| match entry.report {
             Report::Unknown { up_to } => Some((entry.slot, up_to)),
             Report::Accepted { .. } | Report::Chosen(_) => None,
         });
-        let doubts = doubts.collect();
+        let lost_votes = lost_votes.collect();
         self.replica(at).memory = Memory {
             // What a state machine or a snapshot holds was committed, whether or not that was
             // recorded.
             committed: whole,
             known,
-            doubts,
+            lost_votes,
             applied,
-            jumped: if snapshot > committed { snapshot } else { 0 },
+            installed: if snapshot > committed { snapshot } else { 0 },
             lacks: lacks.then_some(if older { Rule::N8 } else { Rule::N3 }),
             ..Memory::default()
         };
@@ -175,7 +175,7 @@ impl Monitor {
         })
     }
 
-    pub(super) fn promise_durable(&mut self, at: Acceptor, ballot: Ballot) -> Judged {
+    pub(super) fn promise_durable(&mut self, at: Acceptor, ballot: Ballot) -> StepResult {
         let replica = self.replica(at);
         if !replica.is_voter() {
             return Ok(());
@@ -194,7 +194,7 @@ impl Monitor {
         slot: u64,
         ballot: Ballot,
         value: Value,
-    ) -> Judged {
+    ) -> StepResult {
         let window = self.window;
         let replica = self.replica(at);
         if !replica.is_voter() {
@@ -204,9 +204,9 @@ impl Monitor {
         require(promised <= Some(ballot), Rule::A2, Invariant::S6, || {
             format!("{at} promised {promised:?} and votes in slot {slot} at {ballot}")
         })?;
-        if replica.memory.doubts.get(&slot) == Some(&ballot) {
+        if replica.memory.lost_votes.get(&slot) == Some(&ballot) {
             // At one ballot it was the same value (A3).
-            replica.memory.doubts.remove(&slot);
+            replica.memory.lost_votes.remove(&slot);
         }
         if let Some(held) = replica.disk.votes.get((slot, ballot)) {
             return require(*held == value, Rule::A3, Invariant::S4, || {
@@ -235,7 +235,7 @@ impl Monitor {
     }
 
     /// Adds a durable vote, which may choose the value.
-    fn count_vote(&mut self, at: Acceptor, slot: u64, ballot: Ballot, value: Value) -> Judged {
+    fn count_vote(&mut self, at: Acceptor, slot: u64, ballot: Ballot, value: Value) -> StepResult {
         if ballot.leader == at {
             self.propose(ballot, slot, value)?;
         }
@@ -250,7 +250,7 @@ impl Monitor {
         let mut chosen = false;
         if let Some(proposal) = proposal {
             proposal.voters.insert(at);
-            chosen = self.roll.governing(slot).membership.quorums.is_accept(proposal.voters);
+            chosen = self.memberships.governing(slot).membership.quorums.is_accept(proposal.voters);
         }
         let disk = &mut self.replica(at).disk;
         disk.votes.insert((slot, ballot), value);
@@ -265,7 +265,12 @@ impl Monitor {
         Ok(())
     }
 
-    pub(super) fn life_durable(&mut self, at: Acceptor, peer: Acceptor, life: Life) -> Judged {
+    pub(super) fn incarnation_durable(
+        &mut self,
+        at: Acceptor,
+        peer: Acceptor,
+        life: Incarnation,
+    ) -> StepResult {
         let replica = self.replica(at);
         if !replica.is_voter() {
             return Ok(());
@@ -278,7 +283,7 @@ impl Monitor {
     }
 
     /// D5: an answer to the candidate or leader of `ballot` rests on its life being remembered.
-    fn remembers(&mut self, at: Acceptor, to: Option<Acceptor>, ballot: Ballot) -> Judged {
+    fn remembers(&mut self, at: Acceptor, to: Option<Acceptor>, ballot: Ballot) -> StepResult {
         let leader = ballot.leader;
         require(to == Some(leader), Rule::Messages, Invariant::S19, || {
             format!("{at} answers {to:?} for {ballot}")
@@ -300,7 +305,7 @@ impl Monitor {
         to: Option<Acceptor>,
         ballot: Ballot,
         committed: u64,
-    ) -> Judged {
+    ) -> StepResult {
         let replica = self.replica(from);
         let promised = replica.disk.promised;
         require(promised >= Some(ballot), Rule::D1, Invariant::S11, || {
@@ -311,9 +316,9 @@ impl Monitor {
         })?;
         self.remembers(from, to, ballot)?;
         let replica = self.replica(from);
-        let recorded = replica.has_recorded_jump();
-        let jumped = replica.memory.jumped;
-        require(recorded || committed < jumped, Rule::N4, Invariant::S17, || {
+        let recorded = replica.has_recorded_install();
+        let installed = replica.memory.installed;
+        require(recorded || committed < installed, Rule::N4, Invariant::S17, || {
             format!("{from} tells of prefix {committed}, a snapshot's, which is not on record")
         })?;
         self.claims_prefix(from, committed)
@@ -327,7 +332,7 @@ impl Monitor {
         after: u64,
         through: Option<u64>,
         entries: &[Entry],
-    ) -> Judged {
+    ) -> StepResult {
         let through = through.unwrap_or(u64::MAX);
         for entry in entries {
             if let Report::Chosen(value) = entry.report {
@@ -373,7 +378,7 @@ impl Monitor {
         ballot: Ballot,
         first: u64,
         last: u64,
-    ) -> Judged {
+    ) -> StepResult {
         let disk = &self.replica(from).disk;
         for slot in first..=last {
             require(disk.votes.contains((slot, ballot)), Rule::D2, Invariant::S11, || {

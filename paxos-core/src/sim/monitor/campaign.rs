@@ -7,21 +7,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replica;
-use super::event::{Acceptor, Ballot, Entry, Life, Report, Value};
+use super::event::{Acceptor, Ballot, Entry, Incarnation, Report, Value};
 use super::quorums::{Quorums, Set};
 use super::verdict::Rule;
-use crate::sim::check::sorted_map::Chronicle;
+use crate::sim::check::sorted_map::SortedMap;
 
 /// One attempt to lead.
 #[derive(Clone, Debug)]
 pub(super) struct Campaign {
     /// The life that uses the ballot.
-    pub(super) life: Life,
+    pub(super) life: Incarnation,
     /// The first slot that promises were asked for.
     pub(super) first: u64,
     pub(super) promisers: BTreeMap<Acceptor, Promiser>,
-    pub(super) reign: Option<Reign>,
-    pub(super) proposals: Chronicle<u64, Proposal>,
+    pub(super) leadership: Option<Leadership>,
+    pub(super) proposals: SortedMap<u64, Proposal>,
     /// Slots of which a promise that came in the reign told the chosen value.
     told: BTreeSet<u64>,
     /// The slot whose chosen value, learned from elsewhere, is not the one that was proposed, or may be
@@ -102,7 +102,7 @@ impl Promiser {
 
 /// The time from which a ballot's promises are fixed, but for those that new voters give.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reign {
+pub(super) struct Leadership {
     /// Whose promises counted when it began.
     pub(super) counted: Set,
     /// The highest committed prefix that was reported then.
@@ -132,7 +132,7 @@ pub struct Witness {
 
 /// Whether a promise is one that the leader heeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum PromiseStatus {
     /// It counted when the reign began.
     Counted,
     /// It is whole, and the leader may count it.
@@ -142,21 +142,21 @@ pub(super) enum Standing {
 }
 
 /// What one promise says of the whole log.
-pub(super) struct Told {
+pub(super) struct PromiseSummary {
     pub(super) committed: u64,
     pub(super) named: u64,
 }
 
 /// What decides over a slot: the chosen value, or the vote at the highest ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Bound {
+pub(super) struct Constraint {
     pub(super) by: Acceptor,
     /// `None` for a value that is chosen, which nothing outranks.
     pub(super) ballot: Option<Ballot>,
     pub(super) value: Value,
 }
 
-impl Bound {
+impl Constraint {
     /// The stronger of what was found and a further report.
     pub(super) fn max(found: Option<Self>, by: Acceptor, report: Option<Report>) -> Option<Self> {
         let next = match report {
@@ -178,13 +178,13 @@ impl Bound {
 }
 
 impl Campaign {
-    pub(super) fn new(life: Life, first: u64) -> Self {
+    pub(super) fn new(life: Incarnation, first: u64) -> Self {
         Self {
             life,
             first,
             promisers: BTreeMap::new(),
-            reign: None,
-            proposals: Chronicle::default(),
+            leadership: None,
+            proposals: SortedMap::default(),
             told: BTreeSet::new(),
             overruled: None,
         }
@@ -192,13 +192,13 @@ impl Campaign {
 
     /// Takes a page in that was delivered.
     pub(super) fn promised(&mut self, from: Acceptor, page: Page, entries: &[Entry]) {
-        let (first, reigns) = (self.first, self.reign.is_some());
+        let (first, leads) = (self.first, self.leadership.is_some());
         let promiser = self.promisers.entry(from).or_default();
-        if reigns {
+        if leads {
             let chosen = entries.iter().filter(|e| matches!(e.report, Report::Chosen(_)));
             self.told.extend(chosen.map(|entry| entry.slot));
         }
-        if promiser.is_complete(if reigns { page.first } else { first }) && promiser.is_heard() {
+        if promiser.is_complete(if leads { page.first } else { first }) && promiser.is_heard() {
             // It is whole: what is said again adds nothing (Q2), a longer prefix included.
             let committed = page.committed.min(promiser.committed());
             promiser.add(Page { committed, ..page });
@@ -225,14 +225,14 @@ impl Campaign {
     }
 
     fn counts(&self, acceptor: Acceptor) -> bool {
-        self.reign.is_some_and(|reign| reign.counted.contains(acceptor))
+        self.leadership.is_some_and(|leadership| leadership.counted.contains(acceptor))
     }
 
     /// Whether what a prepare quorum's promises say of the log from `slot` on is as wanted, the
     /// candidate's own included. Those that certainly counted must be.
     pub(super) fn whole(
         &self,
-        wanted: impl Fn(&Told) -> bool,
+        wanted: impl Fn(&PromiseSummary) -> bool,
         ballot: Ballot,
         slot: u64,
         own: &Replica,
@@ -241,7 +241,7 @@ impl Campaign {
         let mut set = Set::default();
         for (acceptor, promiser) in &self.promisers {
             let named = promiser.reports.keys().last().copied().unwrap_or(0);
-            let told = Told { committed: promiser.committed(), named };
+            let told = PromiseSummary { committed: promiser.committed(), named };
             let fits = wanted(&told);
             if promiser.is_complete(slot) && fits {
                 set.insert(*acceptor);
@@ -252,7 +252,7 @@ impl Campaign {
         if self.counts(ballot.leader) {
             let committed = own.memory.committed;
             let named = own.disk.last_slot_below(ballot).max(committed);
-            if !wanted(&Told { committed, named }) {
+            if !wanted(&PromiseSummary { committed, named }) {
                 return false;
             }
             set.insert(ballot.leader);
@@ -267,22 +267,22 @@ impl Campaign {
         slot: u64,
         own: &'a Replica,
         chosen: Option<Value>,
-    ) -> impl Iterator<Item = (Witness, Standing)> + 'a {
+    ) -> impl Iterator<Item = (Witness, PromiseStatus)> + 'a {
         let told = self.promisers.iter().filter_map(move |(acceptor, promiser)| {
             let page = promiser.pages.iter().find(|page| page.covers(slot))?;
             let report = promiser.reports.get(&slot).copied();
             let witness = Witness { acceptor: *acceptor, event: Some(page.event), report };
-            let standing = match promiser.is_complete(slot) {
-                _ if self.counts(*acceptor) => Standing::Counted,
-                true => Standing::Whole,
-                false => Standing::Partial,
+            let status = match promiser.is_complete(slot) {
+                _ if self.counts(*acceptor) => PromiseStatus::Counted,
+                true => PromiseStatus::Whole,
+                false => PromiseStatus::Partial,
             };
-            Some((witness, standing))
+            Some((witness, status))
         });
         let voted = || {
             let vote = own.disk.vote_below(slot, ballot);
             // Of what its disk lost it knows as little as the others.
-            match own.memory.doubts.get(&slot) {
+            match own.memory.lost_votes.get(&slot) {
                 Some(up_to) if vote.is_none_or(|(voted, _)| voted <= *up_to) => {
                     Some(Report::Unknown { up_to: *up_to })
                 }
@@ -292,6 +292,6 @@ impl Campaign {
         let learned = chosen.filter(|_| own.was_told(slot)).map(Report::Chosen);
         let report = learned.or_else(voted);
         let me = Witness { acceptor: ballot.leader, event: None, report };
-        told.chain(self.counts(ballot.leader).then_some((me, Standing::Counted)))
+        told.chain(self.counts(ballot.leader).then_some((me, PromiseStatus::Counted)))
     }
 }

@@ -14,7 +14,7 @@ pub struct Acceptor(pub u8);
 
 /// One life of a replica's directory (docs/protocol.md §11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Life {
+pub struct Incarnation {
     /// The half of the nonce that stays with the directory.
     pub directory: u64,
     /// The boot counter.
@@ -23,7 +23,7 @@ pub struct Life {
     pub start: u64,
 }
 
-impl Life {
+impl Incarnation {
     /// Whether this life is a later one of the same directory.
     pub fn succeeds(self, other: Self) -> bool {
         self.directory == other.directory && self.boot > other.boot
@@ -204,9 +204,9 @@ pub enum Message<'a> {
     /// The receiver's life is not one that the sender talks to.
     Refused {
         /// The life of the message that is refused.
-        refused: Life,
+        refused: Incarnation,
         /// The life that is remembered.
-        remembered: Life,
+        remembered: Incarnation,
     },
     /// The receiver is a member no longer.
     Removed {
@@ -228,7 +228,7 @@ pub struct Recovered<'a> {
     /// the slots up to it whose values are lost and not applied.
     pub entries: &'a [Entry],
     /// The newest life of each peer.
-    pub lives: &'a [(Acceptor, Life)],
+    pub lives: &'a [(Acceptor, Incarnation)],
     /// The slot that the state machine begins after.
     pub applied: u64,
     /// The slot of the newest snapshot that counts; 0 if there is none.
@@ -260,7 +260,7 @@ pub enum Event<'a> {
         /// The replica.
         at: Acceptor,
         /// Its life.
-        life: Life,
+        life: Incarnation,
         /// What it read back.
         recovered: Recovered<'a>,
     },
@@ -342,14 +342,14 @@ pub enum Event<'a> {
         /// The peer.
         peer: Acceptor,
         /// Its life.
-        life: Life,
+        life: Incarnation,
     },
     /// A message left its sender.
     Left {
         /// The sender.
         from: Acceptor,
         /// The sender's life, as the message says.
-        life: Life,
+        life: Incarnation,
         /// The receiver; `None` if it goes to every peer.
         to: Option<Acceptor>,
         /// What it says.
@@ -360,7 +360,7 @@ pub enum Event<'a> {
         /// The sender.
         from: Acceptor,
         /// The sender's life, as the message says.
-        life: Life,
+        life: Incarnation,
         /// The receiver.
         to: Acceptor,
         /// What it says.

@@ -5,7 +5,7 @@
 //! was shown to be by what this life was told or found on its disk.
 
 use super::event::{Acceptor, Ballot, Kind, Value};
-use super::verdict::{Invariant, Judged, Rule, require};
+use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Monitor, Replica};
 
 impl Replica {
@@ -46,14 +46,14 @@ impl Replica {
 
 impl Monitor {
     /// A value that is told, written or read back as chosen is so.
-    pub(super) fn is_chosen(&mut self, at: Acceptor, slot: u64, value: Value) -> Judged {
+    pub(super) fn is_chosen(&mut self, at: Acceptor, slot: u64, value: Value) -> StepResult {
         let chosen = self.chosen.get(slot).copied();
         require(chosen == Some(value), Rule::L4, Invariant::S1, || {
             format!("{at} holds {value:?} to be chosen in slot {slot}, which is {chosen:?}")
         })
     }
 
-    pub(super) fn chosen_durable(&mut self, at: Acceptor, slot: u64, value: Value) -> Judged {
+    pub(super) fn chosen_durable(&mut self, at: Acceptor, slot: u64, value: Value) -> StepResult {
         if !self.replica(at).is_voter() {
             return Ok(());
         }
@@ -62,13 +62,13 @@ impl Monitor {
         Ok(())
     }
 
-    pub(super) fn prefix_durable(&mut self, at: Acceptor, committed: u64) -> Judged {
+    pub(super) fn prefix_durable(&mut self, at: Acceptor, committed: u64) -> StepResult {
         if !self.replica(at).is_voter() {
             return Ok(());
         }
         self.claims_prefix(at, committed)?;
         let before = self.replica(at).disk.committed;
-        self.knows_governors(at, before, committed)?;
+        self.knows_memberships(at, before, committed)?;
         let disk = &mut self.replica(at).disk;
         require(committed >= disk.committed, Rule::L2, Invariant::S13, || {
             format!("{at} recorded prefix {} and records {committed}", disk.committed)
@@ -87,7 +87,7 @@ impl Monitor {
     }
 
     /// What a replica says or records of its own prefix is at most what it has committed.
-    pub(super) fn claims_prefix(&mut self, at: Acceptor, committed: u64) -> Judged {
+    pub(super) fn claims_prefix(&mut self, at: Acceptor, committed: u64) -> StepResult {
         let held = self.replica(at).memory.committed;
         require(committed <= held, Rule::L2, Invariant::S13, || {
             format!("{at} has committed {held} and says {committed}")
@@ -95,7 +95,12 @@ impl Monitor {
     }
 
     /// What the sender forgot of its votes must lie below what it names, or a read would miss it.
-    pub(super) fn left_surveyed(&mut self, from: Acceptor, committed: u64, highest: u64) -> Judged {
+    pub(super) fn left_surveyed(
+        &mut self,
+        from: Acceptor,
+        committed: u64,
+        highest: u64,
+    ) -> StepResult {
         self.claims_prefix(from, committed)?;
         let replica = self.replica(from);
         let voted = replica.disk.votes.last_key().map_or(0, |(slot, _)| slot);
@@ -111,11 +116,11 @@ impl Monitor {
         first: u64,
         values: &[Value],
         committed: u64,
-    ) -> Judged {
+    ) -> StepResult {
         self.claims_prefix(from, committed)?;
         let memory = &self.replica(from).memory;
-        let read = !values.is_empty() && first <= memory.jumped;
-        require(!read || memory.trimmed >= memory.jumped, Rule::N3, Invariant::S17, || {
+        let read = !values.is_empty() && first <= memory.installed;
+        require(!read || memory.trimmed >= memory.installed, Rule::N3, Invariant::S17, || {
             format!("{from} gives what its log holds in slot {first}, which a snapshot stands for")
         })?;
         for (slot, value) in (first..).zip(values) {
@@ -150,7 +155,7 @@ impl Monitor {
         }
     }
 
-    pub(super) fn committed(&mut self, at: Acceptor, through: u64) -> Judged {
+    pub(super) fn committed(&mut self, at: Acceptor, through: u64) -> StepResult {
         let before = self.replica(at).memory.committed;
         require(through >= before, Rule::L2, Invariant::S13, || {
             format!("{at} goes back from prefix {before} to {through}")
@@ -164,7 +169,7 @@ impl Monitor {
             {
                 self.learned(at, slot, value);
             }
-            let rule = if is_followed { self.why_not(at, slot) } else { None };
+            let rule = if is_followed { self.missing_evidence(at, slot) } else { None };
             let chosen = self.chosen.contains(slot);
             require(chosen && rule.is_none(), rule.unwrap_or(Rule::L1), Invariant::S13, || {
                 let is = if chosen { "was not shown to be chosen" } else { "is not chosen" };
@@ -180,24 +185,25 @@ impl Monitor {
     /// L1: what a replica saw chosen behind a gap in its last reign it still knows in the next.
     pub(super) fn recall_counted(&mut self, at: Acceptor) {
         let memory = &self.replicas.of(at).memory;
-        let Some(last) = memory.reigns.last().and_then(|ballot| self.campaigns.get(ballot)) else {
+        let Some(last) = memory.leaderships.last().and_then(|ballot| self.campaigns.get(ballot))
+        else {
             return;
         };
         let mut slots: Vec<u64> =
             last.proposals.range(memory.committed + 1..).map(|(slot, _)| *slot).collect();
-        slots.retain(|slot| self.why_not(at, *slot).is_none());
+        slots.retain(|slot| self.missing_evidence(at, *slot).is_none());
         self.replica(at).memory.known.extend(slots);
     }
 
     /// The rule by which `at` has no reason to believe that `slot` is chosen; `None` if it has one.
-    pub(super) fn why_not(&mut self, at: Acceptor, slot: u64) -> Option<Rule> {
+    pub(super) fn missing_evidence(&mut self, at: Acceptor, slot: u64) -> Option<Rule> {
         let replica = self.replicas.of(at);
         if replica.was_told(slot) {
             return None;
         }
-        let quorums = &self.roll.governing(slot).membership.quorums;
+        let quorums = &self.memberships.governing(slot).membership.quorums;
         let mut rule = Rule::L3;
-        for ballot in replica.memory.reigns.iter().rev() {
+        for ballot in replica.memory.leaderships.iter().rev() {
             let proposal = self.campaigns.get(ballot).and_then(|c| c.proposals.get(slot));
             let Some(proposal) = proposal else { continue };
             let durable = replica.disk.votes.contains((slot, *ballot));
@@ -223,7 +229,7 @@ impl Monitor {
         slot: u64,
         value: Value,
         state: Option<u128>,
-    ) -> Judged {
+    ) -> StepResult {
         let chosen = self.chosen.get(slot).copied();
         let replica = self.replicas.of(at);
         let (applied, committed) = (replica.memory.applied, replica.memory.committed);
@@ -240,7 +246,7 @@ impl Monitor {
                 format!("{at} applies slot {slot}, whose value its disk does not hold")
             })?;
             if value.kind == Kind::Membership {
-                self.knows_governors(at, slot - 1, slot)?;
+                self.knows_memberships(at, slot - 1, slot)?;
             }
         }
         self.replica(at).memory.applied = slot;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::event::{Acceptor, Ballot, Kind, Value};
 use super::quorums::{Quorums, Set};
-use super::verdict::{Invariant, Judged, Rule, require};
+use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Disk, Monitor};
 
 /// A membership, as a value in the log says it.
@@ -35,9 +35,9 @@ impl Membership {
 
 /// A membership, and the slots that it governs: from one on, until another one does.
 #[derive(Clone, Debug)]
-pub(super) struct Governor {
+pub(super) struct MembershipSpan {
     /// The slot that it stands in; 0 for the first one.
-    pub(super) stands: u64,
+    pub(super) chosen_in: u64,
     /// The first slot that it governs.
     pub(super) from: u64,
     pub(super) membership: Membership,
@@ -45,15 +45,15 @@ pub(super) struct Governor {
 
 /// Every membership that governs, in order.
 #[derive(Clone, Debug)]
-pub(super) struct Roll {
-    governors: Vec<Governor>,
+pub(super) struct MembershipHistory {
+    spans: Vec<MembershipSpan>,
     described: BTreeMap<u128, Membership>,
 }
 
-impl Roll {
+impl MembershipHistory {
     pub(super) fn new(first: Membership) -> Self {
-        let first = Governor { stands: 0, from: 1, membership: first };
-        Self { governors: vec![first], described: BTreeMap::new() }
+        let first = MembershipSpan { chosen_in: 0, from: 1, membership: first };
+        Self { spans: vec![first], described: BTreeMap::new() }
     }
 
     pub(super) fn describe(&mut self, membership: &Membership) {
@@ -61,33 +61,33 @@ impl Roll {
     }
 
     /// Who governs a slot that is at most a window above the chosen prefix.
-    pub(super) fn governing(&self, slot: u64) -> &Governor {
-        self.known_at(slot, |governor| governor.from)
+    pub(super) fn governing(&self, slot: u64) -> &MembershipSpan {
+        self.known_at(slot, |span| span.from)
     }
 
     /// The newest one that is known to whoever knows the log up to `prefix`.
-    fn newest(&self, prefix: u64) -> &Governor {
-        self.known_at(prefix, |governor| governor.stands)
+    fn newest(&self, prefix: u64) -> &MembershipSpan {
+        self.known_at(prefix, |span| span.chosen_in)
     }
 
-    fn known_at(&self, slot: u64, begins: impl Fn(&Governor) -> u64) -> &Governor {
-        let later = self.governors[1..].iter().rev().find(|governor| begins(governor) <= slot);
-        later.unwrap_or(&self.governors[0])
+    fn known_at(&self, slot: u64, begins: impl Fn(&MembershipSpan) -> u64) -> &MembershipSpan {
+        let later = self.spans[1..].iter().rev().find(|span| begins(span) <= slot);
+        later.unwrap_or(&self.spans[0])
     }
 
     /// Those that govern a slot within the window above `prefix`.
-    pub(super) fn open(&self, prefix: u64) -> impl Iterator<Item = &Governor> {
-        let window = self.governors[0].membership.window;
+    pub(super) fn open(&self, prefix: u64) -> impl Iterator<Item = &MembershipSpan> {
+        let window = self.spans[0].membership.window;
         let first = self.governing(prefix + 1).from;
         let last = prefix.saturating_add(window);
-        self.governors.iter().filter(move |governor| (first..=last).contains(&governor.from))
+        self.spans.iter().filter(move |span| (first..=last).contains(&span.from))
     }
 
     /// Who governs the slots after this one, as far as the log up to there says: from which slot on, and
     /// which membership.
     pub(super) fn known_after(&self, slot: u64) -> Vec<(u64, u128)> {
         let first = self.governing(slot + 1).from;
-        let known = self.governors.iter().filter(|of| of.from >= first && of.stands <= slot);
+        let known = self.spans.iter().filter(|of| of.from >= first && of.chosen_in <= slot);
         known.map(|of| (of.from, of.membership.digest)).collect()
     }
 
@@ -97,7 +97,7 @@ impl Roll {
         let Some(next) = self.described.get(&digest) else { return };
         if slot >= newest.from && next.follows(&newest.membership) {
             let (from, membership) = (slot + next.window, next.clone());
-            self.governors.push(Governor { stands: slot, from, membership });
+            self.spans.push(MembershipSpan { chosen_in: slot, from, membership });
         }
     }
 }
@@ -118,15 +118,15 @@ impl Disk {
 impl Monitor {
     /// M6: no slot that is governed by those before the membership of this place is to be decided, or
     /// to be found out, any more.
-    fn is_settled(&self, governor: &Governor) -> bool {
-        let before = governor.from - 1;
+    fn is_settled(&self, span: &MembershipSpan) -> bool {
+        let before = span.from - 1;
         let recorded = self.replicas.iter().filter(|(_, of)| of.disk.on_record() >= before);
         let recorded = recorded.fold(Set::default(), |set, (at, _)| set.with(at));
-        before <= self.chosen_prefix() && governor.membership.quorums.is_accept(recorded)
+        before <= self.chosen_prefix() && span.membership.quorums.is_accept(recorded)
     }
 
     /// M6 rests on this: what a heartbeat tells as held is on record.
-    pub(super) fn holds_prefix(&self, at: Acceptor, held: u64) -> Judged {
+    pub(super) fn holds_prefix(&self, at: Acceptor, held: u64) -> StepResult {
         let recorded = self.replicas.get(at).map_or(0, |own| own.disk.on_record());
         require(held <= recorded, Rule::M6, Invariant::S11, || {
             format!("{at} says that its disk knows {held}, which knows {recorded}")
@@ -134,28 +134,28 @@ impl Monitor {
     }
 
     /// M8: who campaigns votes in a slot that is open above its prefix, and knows who governs those.
-    pub(super) fn may_campaign(&self, at: Acceptor, ballot: Ballot, committed: u64) -> Judged {
+    pub(super) fn may_campaign(&self, at: Acceptor, ballot: Ballot, committed: u64) -> StepResult {
         let Some(own) = self.replicas.get(at) else { return Ok(()) };
-        let votes = self.roll.open(committed).any(|open| open.membership.quorums.votes(at));
+        let votes = self.memberships.open(committed).any(|open| open.membership.quorums.votes(at));
         require(votes, Rule::M8, Invariant::S18, || {
             format!("{at} campaigns with {ballot} and votes in no slot after {committed}")
         })?;
-        let knows = self.roll.newest(committed).membership.epoch >= own.disk.epoch;
+        let knows = self.memberships.newest(committed).membership.epoch >= own.disk.epoch;
         require(knows, Rule::M8, Invariant::S18, || {
             format!("{at} campaigns with {ballot}, and does not know who governs after {committed}")
         })
     }
 
     /// M4 and M9: when a leader may propose another membership of its own.
-    pub(super) fn may_change(&self, ballot: Ballot, slot: u64, value: Value) -> Judged {
+    pub(super) fn may_change(&self, ballot: Ballot, slot: u64, value: Value) -> StepResult {
         let Some((own, campaign)) =
             self.replicas.get(ballot.leader).zip(self.campaigns.get(&ballot))
         else {
             return Ok(());
         };
         let committed = own.memory.committed;
-        let newest = self.roll.newest(committed);
-        let Some(next) = self.roll.described.get(&value.digest) else {
+        let newest = self.memberships.newest(committed);
+        let Some(next) = self.memberships.described.get(&value.digest) else {
             return require(false, Rule::Validity, Invariant::S2, || {
                 format!("{ballot} proposes in slot {slot} a membership that nobody described")
             });
@@ -188,11 +188,11 @@ impl Monitor {
     }
 
     /// A record of who governs says what the log says.
-    pub(super) fn governs_durable(&mut self, at: Acceptor, from: u64, digest: u128) -> Judged {
+    pub(super) fn governs_durable(&mut self, at: Acceptor, from: u64, digest: u128) -> StepResult {
         if !self.replica(at).is_voter() {
             return Ok(());
         }
-        let mut all = self.roll.governors.iter();
+        let mut all = self.memberships.spans.iter();
         let holds = all.any(|of| of.from == from && of.membership.digest == digest);
         require(holds, Rule::M1, Invariant::S18, || {
             format!("{at} records that {digest:x} governs from slot {from} on")
@@ -202,12 +202,12 @@ impl Monitor {
     }
 
     /// M7: a disk that holds the prefix `through`, or has held `before`, knows who governs after it.
-    pub(super) fn knows_governors(&self, at: Acceptor, before: u64, through: u64) -> Judged {
+    pub(super) fn knows_memberships(&self, at: Acceptor, before: u64, through: u64) -> StepResult {
         let Some(own) = self.replicas.get(at) else { return Ok(()) };
-        let all = &self.roll.governors;
-        for (place, governor) in all.iter().enumerate().skip(1) {
-            let Governor { stands, from, membership } = governor;
-            let is_new = (before + 1..=through).contains(stands);
+        let all = &self.memberships.spans;
+        for (place, span) in all.iter().enumerate().skip(1) {
+            let MembershipSpan { chosen_in, from, membership } = span;
+            let is_new = (before + 1..=through).contains(chosen_in);
             // Those before the one that it was formatted with, or that a snapshot names, it need not know.
             let is_over = membership.epoch < own.disk.epoch
                 || all.get(place + 1).is_some_and(|next| next.from <= own.disk.snapshot + 1);
@@ -227,11 +227,11 @@ impl Monitor {
         to: Option<Acceptor>,
         epoch: u64,
         from: u64,
-    ) -> Judged {
+    ) -> StepResult {
         let committed = self.replicas.get(at).map_or(0, |own| own.memory.committed);
-        let all = &self.roll.governors;
+        let all = &self.memberships.spans;
         let named = all.iter().position(|of| of.membership.epoch == epoch && of.from == from);
-        let named = named.filter(|place| all[*place].stands <= committed);
+        let named = named.filter(|place| all[*place].chosen_in <= committed);
         require(named.is_some(), Rule::M1, Invariant::S18, || {
             format!("{at} says that epoch {epoch} governs from {from} on, and has {committed}")
         })?;

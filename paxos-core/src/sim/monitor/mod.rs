@@ -28,36 +28,38 @@ mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+#[allow(deprecated, reason = "the former name stays exported")]
+pub use super::deprecated::Life;
 pub use campaign::Witness;
 pub use event::{
-    Acceptor, Ballot, Entry, Event, Kind, Life, Message, Recovered, Report, Snapshot, Value,
+    Acceptor, Ballot, Entry, Event, Incarnation, Kind, Message, Recovered, Report, Snapshot, Value,
 };
 pub use members::Membership;
 pub use proposer::Justification;
 pub use quorums::Quorums;
 pub use verdict::{Invariant, Rule, Verdict};
 
-use crate::sim::check::sorted_map::Chronicle;
+use crate::sim::check::sorted_map::SortedMap;
 use campaign::{Campaign, Page};
-use members::Roll;
-use verdict::{Broken, Judged, require};
+use members::MembershipHistory;
+use verdict::{Breach, StepResult, require};
 
 /// The abstract state of a group of replicas, and the judge of its steps.
 #[derive(Clone, Debug)]
 pub struct Monitor {
     /// Who governs which slot.
-    roll: Roll,
+    memberships: MembershipHistory,
     /// The window α.
     window: u64,
     events: u64,
-    replicas: Places<Replica>,
+    replicas: AcceptorMap<Replica>,
     campaigns: BTreeMap<Ballot, Campaign>,
-    chosen: Chronicle<u64, Value>,
+    chosen: SortedMap<u64, Value>,
     /// For each slot of the chosen prefix, the highest clock up to it.
     clocks: Vec<u64>,
     batches: BTreeMap<u128, Batch>,
     /// The hash of the state after each slot.
-    states: Chronicle<u64, u128>,
+    states: SortedMap<u64, u128>,
     /// What tells the image of a slot apart.
     images: BTreeMap<u64, u128>,
 }
@@ -73,9 +75,9 @@ struct Batch {
 #[derive(Clone, Debug, Default)]
 struct Replica {
     /// The present life, if it runs.
-    life: Option<Life>,
+    life: Option<Incarnation>,
     /// The newest life of the directory that votes.
-    newest: Option<Life>,
+    newest: Option<Incarnation>,
     /// Another directory is in the place of the one that votes.
     replaced: bool,
     disk: Disk,
@@ -87,9 +89,9 @@ struct Replica {
 struct Disk {
     promised: Option<Ballot>,
     /// All votes ever, by slot and ballot: a message may name one that was replaced since.
-    votes: Chronicle<(u64, Ballot), Value>,
+    votes: SortedMap<(u64, Ballot), Value>,
     /// Values recorded as chosen.
-    chosen: Chronicle<u64, Value>,
+    chosen: SortedMap<u64, Value>,
     committed: u64,
     /// The slot of the newest snapshot.
     snapshot: u64,
@@ -99,7 +101,7 @@ struct Disk {
     governs: BTreeSet<u128>,
     /// The epoch of the membership that it was formatted with.
     epoch: u64,
-    lives: Places<Life>,
+    lives: AcceptorMap<Incarnation>,
 }
 
 /// What a life was told and did, which ends with it.
@@ -109,15 +111,15 @@ struct Memory {
     applied: u64,
     trimmed: u64,
     /// The last slot that it knows to be committed because of a snapshot alone.
-    jumped: u64,
+    installed: u64,
     /// The rule by which it should not have started.
     lacks: Option<Rule>,
     /// The most that the newest life of each peer said it has trimmed.
-    trims: BTreeMap<Acceptor, (Life, u64)>,
+    trims: BTreeMap<Acceptor, (Incarnation, u64)>,
     /// Prepares that were delivered.
     asked: BTreeSet<Ballot>,
     /// Proposals that were delivered, by slot and ballot.
-    heard: Chronicle<(u64, Ballot), ()>,
+    heard: SortedMap<(u64, Ballot), ()>,
     /// Ballots whose last proposal came before the life of its sender was on record: it waits, or was dropped (D5).
     waiting: BTreeSet<Ballot>,
     /// Watermarks that were delivered.
@@ -127,13 +129,13 @@ struct Memory {
     /// The same, in a message that it may have dropped.
     offered: BTreeSet<u64>,
     /// Slots above the prefix in which its disk lost votes, and up to which ballot (X2).
-    doubts: BTreeMap<u64, Ballot>,
-    reigns: Vec<Ballot>,
+    lost_votes: BTreeMap<u64, Ballot>,
+    leaderships: Vec<Ballot>,
 }
 
 impl Memory {
     /// What was said earlier may come later: in one life, or before the disk has the next.
-    fn told_trim(&mut self, peer: Acceptor, life: Life, trimmed: u64) {
+    fn told_trim(&mut self, peer: Acceptor, life: Incarnation, trimmed: u64) {
         let said = self.trims.entry(peer).or_insert((life, trimmed));
         if said.0 == life {
             said.1 = said.1.max(trimmed);
@@ -145,15 +147,15 @@ impl Memory {
 
 /// What is known of acceptors that were told of, each in the place of its number.
 #[derive(Clone, Debug)]
-struct Places<T>(Vec<Option<T>>);
+struct AcceptorMap<T>(Vec<Option<T>>);
 
-impl<T> Default for Places<T> {
+impl<T> Default for AcceptorMap<T> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<T> Places<T> {
+impl<T> AcceptorMap<T> {
     fn get(&self, at: Acceptor) -> Option<&T> {
         self.0.get(usize::from(at.0))?.as_ref()
     }
@@ -161,13 +163,13 @@ impl<T> Places<T> {
     fn place(&mut self, at: Acceptor) -> &mut Option<T> {
         let place = usize::from(at.0);
         if self.0.len() <= place {
-            self.make_room(place);
+            self.grow(place);
         }
         &mut self.0[place]
     }
 
     #[cold]
-    fn make_room(&mut self, place: usize) {
+    fn grow(&mut self, place: usize) {
         self.0.resize_with(place + 1, || None);
     }
 
@@ -179,7 +181,7 @@ impl<T> Places<T> {
     {
         match self.place(at) {
             Some(known) => known,
-            unknown @ None => first_word(unknown),
+            unknown @ None => insert_default(unknown),
         }
     }
 
@@ -191,7 +193,7 @@ impl<T> Places<T> {
 
 /// Apart, as it is long and seldom asked for.
 #[cold]
-fn first_word<T: Default>(unknown: &mut Option<T>) -> &mut T {
+fn insert_default<T: Default>(unknown: &mut Option<T>) -> &mut T {
     unknown.insert(T::default())
 }
 
@@ -208,7 +210,7 @@ impl Replica {
 
 impl Replica {
     /// Whether this is a life of the directory that votes, and not a later one of an old copy.
-    fn is_life_of_voter(&self, life: Life) -> bool {
+    fn is_voting_incarnation(&self, life: Incarnation) -> bool {
         self.newest.is_some_and(|n| n.directory == life.directory && n.boot >= life.boot)
     }
 }
@@ -218,14 +220,14 @@ impl Monitor {
     pub fn new(first: Membership) -> Self {
         Self {
             window: first.window,
-            roll: Roll::new(first),
+            memberships: MembershipHistory::new(first),
             events: 0,
-            replicas: Places::default(),
+            replicas: AcceptorMap::default(),
             campaigns: BTreeMap::new(),
-            chosen: Chronicle::default(),
+            chosen: SortedMap::default(),
             clocks: Vec::new(),
             batches: BTreeMap::new(),
-            states: Chronicle::default(),
+            states: SortedMap::default(),
             images: BTreeMap::new(),
         }
     }
@@ -249,7 +251,7 @@ impl Monitor {
     /// than all of it: the run is over.
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Verdict> {
         self.events += 1;
-        self.judge(event).map_err(|Broken { rule, invariant, story }| Verdict {
+        self.judge(event).map_err(|Breach { rule, invariant, story }| Verdict {
             event: self.events,
             rule,
             invariant,
@@ -257,7 +259,7 @@ impl Monitor {
         })
     }
 
-    fn judge(&mut self, event: &Event<'_>) -> Judged {
+    fn judge(&mut self, event: &Event<'_>) -> StepResult {
         match *event {
             Event::Started { at, life, recovered } => self.started(at, life, &recovered),
             Event::Stopped { at } => {
@@ -273,7 +275,7 @@ impl Monitor {
                 Ok(())
             }
             Event::Described { membership } => {
-                self.roll.describe(membership);
+                self.memberships.describe(membership);
                 Ok(())
             }
             Event::PromiseDurable { at, ballot } => self.promise_durable(at, ballot),
@@ -289,7 +291,7 @@ impl Monitor {
                 self.trim_durable(at, through);
                 Ok(())
             }
-            Event::LifeDurable { at, peer, life } => self.life_durable(at, peer, life),
+            Event::LifeDurable { at, peer, life } => self.incarnation_durable(at, peer, life),
             Event::Left { from, life, to, message } => self.left(from, life, to, &message),
             Event::Delivered { from, life, to, message } => {
                 self.delivered(from, life, to, &message);
@@ -307,7 +309,7 @@ impl Monitor {
     }
 
     /// Whether a sender is one whose messages are judged; it speaks as the life that it is, and lacks nothing.
-    fn speaks(&mut self, from: Acceptor, life: Life) -> Result<bool, Broken> {
+    fn check_sender(&mut self, from: Acceptor, life: Incarnation) -> Result<bool, Breach> {
         let sender = self.replica(from);
         let own = sender.life == Some(life);
         require(own, Rule::Lives, Invariant::S19, || format!("{from} speaks as {life:?}"))?;
@@ -324,11 +326,11 @@ impl Monitor {
     fn left(
         &mut self,
         from: Acceptor,
-        life: Life,
+        life: Incarnation,
         to: Option<Acceptor>,
         message: &Message<'_>,
-    ) -> Judged {
-        if !self.speaks(from, life)? {
+    ) -> StepResult {
+        if !self.check_sender(from, life)? {
             return Ok(());
         }
         match *message {
@@ -392,10 +394,16 @@ impl Monitor {
         }
     }
 
-    fn delivered(&mut self, from: Acceptor, life: Life, to: Acceptor, message: &Message<'_>) {
+    fn delivered(
+        &mut self,
+        from: Acceptor,
+        life: Incarnation,
+        to: Acceptor,
+        message: &Message<'_>,
+    ) {
         let event = self.events;
         let sender = self.replica(from);
-        let (votes, is_newest) = (sender.is_life_of_voter(life), sender.newest == Some(life));
+        let (votes, is_newest) = (sender.is_voting_incarnation(life), sender.newest == Some(life));
         let receiver = self.replica(to);
         let remembered = receiver.disk.lives.get(from).copied();
         let heard = remembered == Some(life);
@@ -475,7 +483,7 @@ impl Monitor {
                 Kind::Noop | Kind::Membership => before,
             });
             if value.kind == Kind::Membership {
-                self.roll.is_chosen(self.clocks.len() as u64, value.digest);
+                self.memberships.is_chosen(self.clocks.len() as u64, value.digest);
             }
         }
     }

@@ -3,11 +3,14 @@
 //! Owns the judgement of campaigns, reigns and proposals (D3, D4, P1–P8, Q1–Q3, V1, V2, M2). May not
 //! touch disks beyond reading them. Invariant: a proposal is recorded only after it was judged.
 
-use super::campaign::{Bound, Campaign, Page, Promiser, Proposal, Reign, Standing, Told, Witness};
-use super::event::{Acceptor, Ballot, Entry, Kind, Life, Report, Value};
+use super::campaign::{
+    Campaign, Constraint, Leadership, Page, PromiseStatus, PromiseSummary, Promiser, Proposal,
+    Witness,
+};
+use super::event::{Acceptor, Ballot, Entry, Incarnation, Kind, Report, Value};
 use super::members::Membership;
 use super::quorums::Set;
-use super::verdict::{Invariant, Judged, Rule, require};
+use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Monitor, Replica};
 
 /// Why a proposal is safe at its ballot: what a prepare quorum said of the slot.
@@ -21,7 +24,7 @@ pub struct Justification {
     pub decisive: Option<Acceptor>,
 }
 
-impl Reign {
+impl Leadership {
     /// Takes in what the leader has come to know of the slots after those that it knew, and `before` the one
     /// that it proposes in.
     fn learn(
@@ -49,19 +52,24 @@ impl Reign {
 }
 
 impl Monitor {
-    pub(super) fn left_prepare(&mut self, from: Acceptor, ballot: Ballot, first: u64) -> Judged {
+    pub(super) fn left_prepare(
+        &mut self,
+        from: Acceptor,
+        ballot: Ballot,
+        first: u64,
+    ) -> StepResult {
         require(ballot.leader == from, Rule::Messages, Invariant::S19, || {
             format!("{from} sends a Prepare of {ballot}")
         })?;
         let replica = self.replica(from);
         let (promised, committed) = (replica.disk.promised, replica.memory.committed);
-        let life = replica.life.unwrap_or(Life { directory: 0, boot: 0, start: 0 });
+        let life = replica.life.unwrap_or(Incarnation { directory: 0, boot: 0, start: 0 });
         require(promised >= Some(ballot), Rule::D3, Invariant::S11, || {
             format!("{from} sends a Prepare of {ballot}, its disk holds {promised:?}")
         })?;
         if let Some(campaign) = self.campaigns.get_mut(&ballot) {
             // Whoever leads asks new voters for the slots from theirs on.
-            if campaign.reign.is_none() {
+            if campaign.leadership.is_none() {
                 campaign.first = campaign.first.min(first);
             }
             return require(campaign.life == life, Rule::D3, Invariant::S3, || {
@@ -87,7 +95,8 @@ impl Monitor {
     ) {
         let (life, committed) = (self.replica(to).life, self.replica(to).memory.committed);
         // The promise of one that the candidate does not know as a voter yet may be dropped (M3).
-        let votes = self.roll.open(committed).any(|open| open.membership.quorums.votes(from));
+        let votes =
+            self.memberships.open(committed).any(|open| open.membership.quorums.votes(from));
         let page = Page { heard: page.heard && votes, ..page };
         let Some(campaign) = self.campaigns.get_mut(&ballot) else { return };
         if ballot.leader == to && Some(campaign.life) == life {
@@ -95,7 +104,7 @@ impl Monitor {
         }
     }
 
-    pub(super) fn became_leader(&mut self, at: Acceptor, ballot: Ballot) -> Judged {
+    pub(super) fn became_leader(&mut self, at: Acceptor, ballot: Ballot) -> StepResult {
         require(ballot.leader == at, Rule::Messages, Invariant::S19, || {
             format!("{at} leads {ballot}")
         })?;
@@ -105,7 +114,7 @@ impl Monitor {
         }
         self.recall_counted(at);
         let own = self.replicas.of(at);
-        let life = own.life.unwrap_or(Life { directory: 0, boot: 0, start: 0 });
+        let life = own.life.unwrap_or(Incarnation { directory: 0, boot: 0, start: 0 });
         let promised = own.disk.promised;
         require(promised <= Some(ballot), Rule::P7, Invariant::S6, || {
             format!("{at} leads {ballot} and promised {promised:?}")
@@ -116,7 +125,8 @@ impl Monitor {
         require(campaign.life == life, Rule::D3, Invariant::S3, || {
             format!("{at} leads {ballot} as {life:?}, {:?} campaigned", campaign.life)
         })?;
-        let Membership { epoch, quorums, .. } = &self.roll.governing(committed + 1).membership;
+        let Membership { epoch, quorums, .. } =
+            &self.memberships.governing(committed + 1).membership;
         let (mut counted, mut partial) = (Set::default(), Set::default());
         let mut base = committed;
         let learned = own.memory.known.last().copied().unwrap_or(0);
@@ -147,7 +157,7 @@ impl Monitor {
             format!("{at} leads {ballot} with the promises of {counted:?}, its own {promised:?}")
         })?;
         let clock = base.checked_sub(1).and_then(|i| self.clocks.get(i as usize)).copied();
-        campaign.reign = Some(Reign {
+        campaign.leadership = Some(Leadership {
             counted,
             base,
             named,
@@ -156,7 +166,7 @@ impl Monitor {
             clock: clock.unwrap_or(0),
             settled: 0,
         });
-        own.memory.reigns.push(ballot);
+        own.memory.leaderships.push(ballot);
         Ok(())
     }
 
@@ -168,15 +178,15 @@ impl Monitor {
         let told =
             campaign.witnesses(ballot, slot, own, self.chosen(slot)).map(|(witness, _)| witness);
         let witnesses: Vec<Witness> = told.collect();
-        let bound = witnesses.iter().fold(None, |b, w| Bound::max(b, w.acceptor, w.report));
+        let bound = witnesses.iter().fold(None, |b, w| Constraint::max(b, w.acceptor, w.report));
         let decisive = bound.filter(|bound| bound.value == value).map(|bound| bound.by);
         Some(Justification { value, witnesses, decisive })
     }
 
     /// Records a proposal; judged if it is new.
-    pub(super) fn propose(&mut self, ballot: Ballot, slot: u64, value: Value) -> Judged {
-        let reigns = self.campaigns.get(&ballot).and_then(|c| c.reign);
-        let Some((campaign, mut reign)) = self.campaigns.get_mut(&ballot).zip(reigns) else {
+    pub(super) fn propose(&mut self, ballot: Ballot, slot: u64, value: Value) -> StepResult {
+        let current = self.campaigns.get(&ballot).and_then(|c| c.leadership);
+        let Some((campaign, mut leadership)) = self.campaigns.get_mut(&ballot).zip(current) else {
             return require(false, Rule::P1, Invariant::S8, || {
                 format!("{ballot} proposes in slot {slot} and does not reign")
             });
@@ -188,15 +198,15 @@ impl Monitor {
             });
         }
         let own = self.replicas.of(ballot.leader);
-        let quorums = &self.roll.governing(slot).membership.quorums;
-        let leaves = slot > reign.base || {
+        let quorums = &self.memberships.governing(slot).membership.quorums;
+        let leaves = slot > leadership.base || {
             // Promises that wait for the life of their sender were delivered and did not count.
             campaign.whole(|of| of.committed < slot, ballot, slot, own, quorums)
         };
         require(leaves, Rule::P3, Invariant::S8, || {
-            format!("{ballot} proposes in slot {slot}, prefix {} was reported", reign.base)
+            format!("{ballot} proposes in slot {slot}, prefix {} was reported", leadership.base)
         })?;
-        reign.learn(slot, campaign, own, |slot| self.chosen.get(slot).copied());
+        leadership.learn(slot, campaign, own, |slot| self.chosen.get(slot).copied());
         // A page of a promise that is not complete does not count, but may be heeded.
         let adopted = || {
             let told = campaign.witnesses(ballot, slot, own, None);
@@ -205,7 +215,7 @@ impl Monitor {
                 Some(Report::Unknown { .. }) | None => false,
             })
         };
-        let new = slot > reign.named && !adopted();
+        let new = slot > leadership.named && !adopted();
         if own.memory.known.contains(&slot) {
             let chosen = self.chosen.get(slot);
             require(chosen == Some(&value), Rule::P8, Invariant::S1, || {
@@ -216,30 +226,30 @@ impl Monitor {
         self.is_safe(ballot, slot, value)?;
         self.is_valid(ballot, slot, value)?;
         if let (true, Kind::Batch { clock }) = (new, value.kind) {
-            require(reign.knows + 1 >= slot, Rule::V1, Invariant::S14, || {
-                format!("{ballot} stamps slot {slot} and knows values up to {}", reign.knows)
+            require(leadership.knows + 1 >= slot, Rule::V1, Invariant::S14, || {
+                format!("{ballot} stamps slot {slot} and knows values up to {}", leadership.knows)
             })?;
-            require(clock >= reign.clock, Rule::V1, Invariant::S14, || {
-                format!("{ballot} stamps slot {slot} with {clock} after {}", reign.clock)
+            require(clock >= leadership.clock, Rule::V1, Invariant::S14, || {
+                format!("{ballot} stamps slot {slot} with {clock} after {}", leadership.clock)
             })?;
         }
         if new && value.kind == Kind::Membership {
             self.may_change(ballot, slot, value)?;
         }
         if let Kind::Batch { clock } = value.kind {
-            reign.clock = reign.clock.max(clock);
+            leadership.clock = leadership.clock.max(clock);
         }
         if let Some(campaign) = self.campaigns.get_mut(&ballot) {
             let (voters, tally) = (Set::default(), Set::default());
             campaign.proposals.insert(slot, Proposal { value, voters, tally });
-            campaign.reign = Some(reign);
+            campaign.leadership = Some(leadership);
         }
         Ok(())
     }
 
     /// M2: whoever proposes in a slot knows every value up to a window before it, and so who governs
     /// it; and has proposed in no later one.
-    fn is_in_turn(&self, ballot: Ballot, slot: u64) -> Judged {
+    fn is_in_turn(&self, ballot: Ballot, slot: u64) -> StepResult {
         let committed = self.replicas.get(ballot.leader).map_or(0, |own| own.memory.committed);
         require(slot <= committed.saturating_add(self.window), Rule::M2, Invariant::S18, || {
             format!("{ballot} proposes in slot {slot} and has committed {committed}")
@@ -252,22 +262,22 @@ impl Monitor {
 
     /// P2, P4, P5 and M2: the value is the one that the promises of those who govern the slot dictate,
     /// or they leave it free.
-    fn is_safe(&self, ballot: Ballot, slot: u64, value: Value) -> Judged {
+    fn is_safe(&self, ballot: Ballot, slot: u64, value: Value) -> StepResult {
         let Some((campaign, own)) =
             self.campaigns.get(&ballot).zip(self.replicas.get(ballot.leader))
         else {
             return Ok(());
         };
-        let Membership { epoch, quorums, .. } = &self.roll.governing(slot).membership;
-        let named = campaign.reign.map_or(0, |reign| reign.named);
+        let Membership { epoch, quorums, .. } = &self.memberships.governing(slot).membership;
+        let named = campaign.leadership.map_or(0, |leadership| leadership.named);
         let (mut counted, mut covering) = (Set::default(), Set::default());
         let mut damaged = Set::default();
         let witnesses = || campaign.witnesses(ballot, slot, own, self.chosen(slot));
         let bound_of_all = witnesses()
-            .fold(None, |bound, (told, _)| Bound::max(bound, told.acceptor, told.report));
+            .fold(None, |bound, (told, _)| Constraint::max(bound, told.acceptor, told.report));
         let mut bound = None;
-        for (Witness { acceptor, report, .. }, standing) in witnesses() {
-            if standing == Standing::Partial {
+        for (Witness { acceptor, report, .. }, status) in witnesses() {
+            if status == PromiseStatus::Partial {
                 continue;
             }
             damaged.insert(acceptor);
@@ -275,15 +285,15 @@ impl Monitor {
                 || !matches!(report, Some(Report::Unknown { .. }))
             {
                 covering.insert(acceptor);
-                if standing == Standing::Counted {
+                if status == PromiseStatus::Counted {
                     counted.insert(acceptor);
-                    bound = Bound::max(bound, acceptor, report);
+                    bound = Constraint::max(bound, acceptor, report);
                 }
             }
         }
         let rule = if quorums.is_prepare(damaged) {
             Rule::P5
-        } else if campaign.reign.is_some_and(|reign| reign.epoch != *epoch) {
+        } else if campaign.leadership.is_some_and(|leadership| leadership.epoch != *epoch) {
             Rule::M2
         } else {
             Rule::P1
@@ -291,7 +301,7 @@ impl Monitor {
         require(quorums.is_prepare(covering), rule, Invariant::S8, || {
             format!("{ballot} proposes in slot {slot} of epoch {epoch}, only {covering:?} told")
         })?;
-        let dictated = |bound: Option<Bound>| bound.is_some_and(|bound| bound.value == value);
+        let dictated = |bound: Option<Constraint>| bound.is_some_and(|bound| bound.value == value);
         let fills = slot > named || value.kind == Kind::Noop;
         let free = bound.is_none() && fills;
         let enough = quorums.is_prepare(counted);
@@ -301,7 +311,7 @@ impl Monitor {
         if self.is_permitted(ballot, slot, value) {
             return Ok(());
         }
-        if let Some(Bound { by, ballot: highest, value: dictated }) = bound.or(bound_of_all) {
+        if let Some(Constraint { by, ballot: highest, value: dictated }) = bound.or(bound_of_all) {
             return require(false, Rule::P2, Invariant::S8, || {
                 format!(
                     "{ballot} proposes {value:?} in slot {slot}; {by} told {dictated:?}, {highest:?}"
@@ -327,10 +337,10 @@ impl Monitor {
             return true;
         }
         let chosen = chosen.filter(|_| own.must_know(slot));
-        let quorums = &self.roll.governing(slot).membership.quorums;
+        let quorums = &self.memberships.governing(slot).membership.quorums;
         let permits = |limit: Option<Ballot>| {
             let mut set = Set::default();
-            for (witness, standing) in campaign.witnesses(ballot, slot, own, chosen) {
+            for (witness, status) in campaign.witnesses(ballot, slot, own, chosen) {
                 let fits = match witness.report {
                     None => true,
                     Some(Report::Accepted { ballot, .. }) => Some(ballot) <= limit,
@@ -342,13 +352,13 @@ impl Monitor {
                     campaign.promisers.get(&witness.acceptor).is_none_or(Promiser::is_heard);
                 if fits {
                     set.insert(witness.acceptor);
-                } else if heard && standing == Standing::Counted {
+                } else if heard && status == PromiseStatus::Counted {
                     return false;
                 }
             }
             quorums.is_prepare(set)
         };
-        let named = |of: &Told| of.named < slot && of.committed < slot;
+        let named = |of: &PromiseSummary| of.named < slot && of.committed < slot;
         let fresh = || campaign.whole(named, ballot, slot, own, quorums);
         if permits(None) && (value.kind == Kind::Noop || fresh()) {
             return true;
@@ -362,7 +372,7 @@ impl Monitor {
     }
 
     /// A batch was submitted, and stands in no more slots than it was submitted for.
-    fn is_valid(&mut self, ballot: Ballot, slot: u64, value: Value) -> Judged {
+    fn is_valid(&mut self, ballot: Ballot, slot: u64, value: Value) -> StepResult {
         if !matches!(value.kind, Kind::Batch { .. }) {
             return Ok(());
         }
@@ -377,7 +387,7 @@ impl Monitor {
     }
 
     /// What a leader may send at all under `ballot`, at this moment.
-    fn may_lead(&mut self, from: Acceptor, ballot: Ballot) -> Judged {
+    fn may_lead(&mut self, from: Acceptor, ballot: Ballot) -> StepResult {
         require(ballot.leader == from, Rule::Messages, Invariant::S19, || {
             format!("{from} speaks for {ballot}")
         })?;
@@ -386,7 +396,7 @@ impl Monitor {
         require(promised <= Some(ballot), Rule::P7, Invariant::S6, || {
             format!("{from} speaks for {ballot} and promised {promised:?}")
         })?;
-        let Some(campaign) = self.campaigns.get(&ballot).filter(|c| c.reign.is_some()) else {
+        let Some(campaign) = self.campaigns.get(&ballot).filter(|c| c.leadership.is_some()) else {
             return require(false, Rule::P1, Invariant::S8, || {
                 format!("{from} speaks for {ballot} and does not reign")
             });
@@ -407,7 +417,7 @@ impl Monitor {
         committed: u64,
         first: u64,
         values: &[Value],
-    ) -> Judged {
+    ) -> StepResult {
         self.may_lead(from, ballot)?;
         let last = first.saturating_add(values.len() as u64).saturating_sub(1);
         let limit = self.replica(from).memory.committed.saturating_add(self.window);
@@ -420,7 +430,12 @@ impl Monitor {
         self.left_watermark(from, ballot, committed)
     }
 
-    pub(super) fn left_commit(&mut self, from: Acceptor, ballot: Ballot, committed: u64) -> Judged {
+    pub(super) fn left_commit(
+        &mut self,
+        from: Acceptor,
+        ballot: Ballot,
+        committed: u64,
+    ) -> StepResult {
         self.may_lead(from, ballot)?;
         self.left_watermark(from, ballot, committed)
     }
@@ -433,23 +448,24 @@ impl Monitor {
         to: Option<Acceptor>,
         ballot: Ballot,
         committed: u64,
-    ) -> Judged {
+    ) -> StepResult {
         let prefix = self.replica(from).memory.committed;
-        let next = &self.roll.governing(prefix + 1).membership.quorums;
-        let heir = to.is_some_and(|to| to != from && next.votes(to));
-        require(heir, Rule::E8, Invariant::S19, || format!("{from} makes way for {to:?}"))?;
+        let next = &self.memberships.governing(prefix + 1).membership.quorums;
+        let is_target = to.is_some_and(|to| to != from && next.votes(to));
+        require(is_target, Rule::E8, Invariant::S19, || format!("{from} makes way for {to:?}"))?;
         self.may_lead(from, ballot)?;
         self.left_watermark(from, ballot, committed)
     }
 
     /// L3 rests on this: what was proposed at the ballot, up to its watermark, is what is chosen.
-    fn left_watermark(&mut self, from: Acceptor, ballot: Ballot, committed: u64) -> Judged {
+    fn left_watermark(&mut self, from: Acceptor, ballot: Ballot, committed: u64) -> StepResult {
         self.claims_prefix(from, committed)?;
         let Some(campaign) = self.campaigns.get_mut(&ballot) else { return Ok(()) };
-        let Some(reign) = campaign.reign.as_mut().filter(|r| r.settled < committed) else {
+        let Some(leadership) = campaign.leadership.as_mut().filter(|r| r.settled < committed)
+        else {
             return Ok(());
         };
-        let after = std::mem::replace(&mut reign.settled, committed) + 1;
+        let after = std::mem::replace(&mut leadership.settled, committed) + 1;
         for (slot, proposal) in campaign.proposals.range(after..=committed) {
             let chosen = self.chosen.get(*slot);
             require(chosen == Some(&proposal.value), Rule::P8, Invariant::S13, || {
@@ -460,12 +476,12 @@ impl Monitor {
     }
 
     /// N5: a reign ends when a snapshot includes a slot that it proposed in and did not see decided.
-    pub(super) fn jump_over(&mut self, at: Acceptor, before: u64, through: u64) {
-        let Some(ballot) = self.replica(at).memory.reigns.last().copied() else { return };
+    pub(super) fn skip_proposals(&mut self, at: Acceptor, before: u64, through: u64) {
+        let Some(ballot) = self.replica(at).memory.leaderships.last().copied() else { return };
         let Some(campaign) = self.campaigns.get(&ballot) else { return };
         let slots = campaign.proposals.range(before + 1..=through).map(|(slot, _)| *slot);
         let slots: Vec<u64> = slots.collect();
-        let unseen = slots.into_iter().find(|slot| self.why_not(at, *slot).is_some());
+        let unseen = slots.into_iter().find(|slot| self.missing_evidence(at, *slot).is_some());
         if let Some((slot, campaign)) = unseen.zip(self.campaigns.get_mut(&ballot)) {
             campaign.overruled = Some((Rule::N5, slot));
         }
@@ -473,7 +489,7 @@ impl Monitor {
 
     /// P8: a reign ends when it learns that another value than its own was chosen.
     pub(super) fn overrule(&mut self, at: Acceptor, slot: u64, value: Value) {
-        let Some(ballot) = self.replica(at).memory.reigns.last().copied() else { return };
+        let Some(ballot) = self.replica(at).memory.leaderships.last().copied() else { return };
         if let Some(campaign) = self.campaigns.get_mut(&ballot) {
             let other = campaign.proposals.get(slot).is_some_and(|p| p.value != value);
             if other {

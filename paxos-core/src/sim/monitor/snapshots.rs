@@ -4,18 +4,18 @@
 //! machine makes of an image. Invariant: what is trimmed is in a snapshot of the same disk.
 
 use super::event::{Acceptor, Snapshot};
-use super::verdict::{Invariant, Judged, Rule, require};
+use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Monitor, Replica};
 
 impl Replica {
     /// N4: whoever tells of a prefix that a snapshot gave has on record that its slots are trimmed.
-    pub(super) fn has_recorded_jump(&self) -> bool {
-        self.memory.jumped <= self.disk.trimmed.max(self.disk.committed)
+    pub(super) fn has_recorded_install(&self) -> bool {
+        self.memory.installed <= self.disk.trimmed.max(self.disk.committed)
     }
 }
 
 impl Monitor {
-    pub(super) fn trimmed(&mut self, at: Acceptor, through: u64) -> Judged {
+    pub(super) fn trimmed(&mut self, at: Acceptor, through: u64) -> StepResult {
         let replica = self.replica(at);
         let (snapshot, voter) = (replica.disk.snapshot, replica.is_voter());
         let memory = &mut replica.memory;
@@ -36,7 +36,7 @@ impl Monitor {
         }
     }
 
-    pub(super) fn snapshot_durable(&mut self, at: Acceptor, snapshot: &Snapshot<'_>) -> Judged {
+    pub(super) fn snapshot_durable(&mut self, at: Acceptor, snapshot: &Snapshot<'_>) -> StepResult {
         let Snapshot { slot, image, clock, governs } = *snapshot;
         let prefix = self.chosen_prefix();
         require(slot <= prefix, Rule::N2, Invariant::S17, || {
@@ -50,7 +50,7 @@ impl Monitor {
         require(clock == highest, Rule::N7, Invariant::S14, || {
             format!("{at} keeps a snapshot of {slot} with clock {clock}, a batch had {highest}")
         })?;
-        let wanted = self.roll.known_after(slot);
+        let wanted = self.memberships.known_after(slot);
         require(governs == wanted, Rule::M1, Invariant::S18, || {
             format!("{at} says that {governs:x?} govern after {slot}, and {wanted:x?} do")
         })?;
@@ -61,7 +61,7 @@ impl Monitor {
         Ok(())
     }
 
-    pub(super) fn snapshot_wanted(&mut self, at: Acceptor, from: Acceptor) -> Judged {
+    pub(super) fn snapshot_wanted(&mut self, at: Acceptor, from: Acceptor) -> StepResult {
         let memory = &self.replica(at).memory;
         let (committed, begins) = (memory.committed, memory.trims.get(&from).map(|said| said.1));
         require(begins > Some(committed), Rule::N6, Invariant::S17, || {
@@ -69,7 +69,7 @@ impl Monitor {
         })
     }
 
-    pub(super) fn installed(&mut self, at: Acceptor, slot: u64) -> Judged {
+    pub(super) fn installed(&mut self, at: Acceptor, slot: u64) -> StepResult {
         let prefix = self.chosen_prefix();
         let replica = self.replica(at);
         let held = replica.disk.snapshot >= slot || !replica.is_voter();
@@ -77,9 +77,9 @@ impl Monitor {
         require(held && before < slot && slot <= prefix, Rule::N4, Invariant::S17, || {
             format!("{at} installs a snapshot of {slot} and has committed {before}")
         })?;
-        self.jump_over(at, before, slot);
+        self.skip_proposals(at, before, slot);
         let memory = &mut self.replica(at).memory;
-        (memory.committed, memory.applied, memory.jumped) = (slot, slot, slot);
+        (memory.committed, memory.applied, memory.installed) = (slot, slot, slot);
         memory.known = memory.known.split_off(&(slot + 1));
         Ok(())
     }

@@ -142,14 +142,14 @@ impl std::error::Error for Verdict {}
 
 /// A verdict that does not know the number of its event yet.
 #[derive(Debug)]
-pub(super) struct Broken {
+pub(super) struct Breach {
     pub(super) rule: Rule,
     pub(super) invariant: Invariant,
     pub(super) story: String,
 }
 
 /// Whether a step is allowed.
-pub(super) type Judged = Result<(), Broken>;
+pub(super) type StepResult = Result<(), Breach>;
 
 /// A step is allowed only if `holds`; else it breaks `rule`.
 pub(super) fn require(
@@ -157,6 +157,6 @@ pub(super) fn require(
     rule: Rule,
     invariant: Invariant,
     story: impl FnOnce() -> String,
-) -> Judged {
-    if holds { Ok(()) } else { Err(Broken { rule, invariant, story: story() }) }
+) -> StepResult {
+    if holds { Ok(()) } else { Err(Breach { rule, invariant, story: story() }) }
 }

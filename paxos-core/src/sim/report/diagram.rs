@@ -58,11 +58,11 @@ impl<'a> Diagram<'a> {
         canvas.heading(&self.title);
         canvas.lines();
         // Arrows lie under every mark and every word.
-        for place in 0..rows.events.len() {
-            canvas.ways(place);
+        for index in 0..rows.events.len() {
+            canvas.ways(index);
         }
-        for place in 0..rows.events.len() {
-            canvas.event(place);
+        for index in 0..rows.events.len() {
+            canvas.event(index);
         }
         canvas.finish()
     }

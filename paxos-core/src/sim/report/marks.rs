@@ -10,7 +10,7 @@ mod watch;
 
 use core::fmt;
 
-pub(crate) use watch::Watch;
+pub(crate) use watch::MarkDetector;
 
 macro_rules! marks {
     ($($(#[doc = $doc:literal])+ $name:ident => $words:literal),* $(,)?) => {
@@ -212,12 +212,12 @@ impl Default for Marks {
 
 impl Marks {
     /// Meets a mark.
-    pub(crate) fn meet(&mut self, mark: Mark) {
-        self.meet_often(mark, 1);
+    pub(crate) fn hit(&mut self, mark: Mark) {
+        self.hit_times(mark, 1);
     }
 
     /// Meets a mark so many times.
-    pub(crate) fn meet_often(&mut self, mark: Mark, times: u64) {
+    pub(crate) fn hit_times(&mut self, mark: Mark, times: u64) {
         self.0[mark as usize] += times;
     }
 

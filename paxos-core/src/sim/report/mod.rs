@@ -327,7 +327,7 @@ mod tests {
         assert!(totals.unmet().contains(&mark) && !totals.missing().contains(&mark));
         totals.seeds += 1;
         assert!(totals.missing().contains(&mark));
-        totals.marks.meet(Mark::PrefixRepaired);
+        totals.marks.hit(Mark::PrefixRepaired);
         assert!(!totals.missing().contains(&mark));
     }
 }

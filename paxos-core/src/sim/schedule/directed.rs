@@ -6,19 +6,19 @@
 
 use core::time::Duration;
 
-use super::portfolio::{any_order, draw_weather};
+use super::portfolio::{draw_link_quality, log_uniform};
 use crate::ids::{ReplicaId, Time};
 use crate::quorum::QuorumRule;
 use crate::sim::cluster::options::Options;
 use crate::sim::env::disk::DiskFault;
 use crate::sim::env::kind::Kind;
-use crate::sim::env::network::{Rule, Weather};
+use crate::sim::env::network::{LinkQuality, Rule};
 use crate::sim::env::rng::Rng;
-use crate::sim::fault::{Ambush, Blow, Cue, Fact, Fault, Side, Target};
+use crate::sim::fault::{Fault, FaultAction, Side, Target, Trigger, TriggeredFault, WriteKind};
 
 /// A place known to be hard.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum Spot {
+pub enum Scenario {
     /// A leader dies when its Accepts are on the wire and its own vote is not on its disk.
     LeaderDiesBeforeItsSync,
     /// A leader dies when its own vote is on its disk, or on those of a few.
@@ -68,7 +68,7 @@ pub enum Spot {
     OldCopyElects,
 }
 
-impl Spot {
+impl Scenario {
     /// Every spot.
     pub const ALL: [Self; 23] = [
         Self::LeaderDiesBeforeItsSync,
@@ -108,87 +108,95 @@ impl Spot {
     pub(crate) fn draw(self, options: &Options, rng: &mut Rng) -> (Vec<(Time, Fault)>, Time) {
         let timeout = options.election_timeout();
         let length = timeout * rng.between(8, 14) as u32;
-        let mut aim = Aim { options, rng, timeout, length, faults: Vec::new() };
-        aim.breeze();
-        self.write(&mut aim);
+        let mut plan = PlanBuilder { options, rng, timeout, length, faults: Vec::new() };
+        plan.background_loss();
+        self.write(&mut plan);
         let end = Time::ZERO.after(length);
-        let faults = aim.faults.into_iter().map(|(at, fault)| (at.min(end), fault));
+        let faults = plan.faults.into_iter().map(|(at, fault)| (at.min(end), fault));
         (faults.collect(), end)
     }
 
-    fn write(self, aim: &mut Aim<'_>) {
-        let few = aim.rng.between(1, 4) as u32;
-        let crash = aim.crash();
+    fn write(self, plan: &mut PlanBuilder<'_>) {
+        let few = plan.rng.between(1, 4) as u32;
+        let crash = plan.crash();
         match self {
             Self::LeaderDiesBeforeItsSync => {
-                aim.ambush(Target::Leader, Cue::Sending(Kind::Accept), few, crash);
+                plan.triggered(Target::Leader, Trigger::Sending(Kind::Accept), few, crash);
             }
             Self::LeaderDiesAfterItsSync => {
-                aim.ambush(Target::Leader, Cue::Written(Fact::Accepted), few, crash);
+                plan.triggered(Target::Leader, Trigger::Written(WriteKind::Accepted), few, crash);
             }
-            Self::ManyBallots => aim.many_ballots(few, crash),
+            Self::ManyBallots => plan.many_ballots(few, crash),
             Self::NothingIsChosen => {
-                aim.lose(Kind::Accepted, 20, 80);
-                let cut = aim.timeouts(10, 20);
-                let blow =
-                    if aim.rng.chance(500) { Blow::CutAllButOne(cut) } else { Blow::Pause(cut) };
-                aim.ambush(Target::Leader, Cue::Sending(Kind::Accept), 4, blow);
+                plan.lose(Kind::Accepted, 20, 80);
+                let cut = plan.timeouts(10, 20);
+                let blow = if plan.rng.chance(500) {
+                    FaultAction::CutAllButOne(cut)
+                } else {
+                    FaultAction::Pause(cut)
+                };
+                plan.triggered(Target::Leader, Trigger::Sending(Kind::Accept), 4, blow);
             }
             Self::PromisesLost => {
-                aim.lose(Kind::Promise, 5, 30);
-                aim.unseat(3);
+                plan.lose(Kind::Promise, 5, 30);
+                plan.unseat(3);
             }
             Self::LeaderPaused => {
-                let pause = aim.timeouts(11, 40);
-                aim.ambush(Target::Leader, Cue::Sending(Kind::Accept), few, Blow::Pause(pause));
+                let pause = plan.timeouts(11, 40);
+                plan.triggered(
+                    Target::Leader,
+                    Trigger::Sending(Kind::Accept),
+                    few,
+                    FaultAction::Pause(pause),
+                );
             }
-            Self::CampaignCut => aim.campaign_cut(),
+            Self::CampaignCut => plan.campaign_cut(),
             Self::PromiserDies => {
-                let cue = aim.at_write(Fact::Promised);
-                aim.ambush(Target::Any, cue, few, crash);
-                aim.unseat(3);
+                let cue = plan.at_write(WriteKind::Promised);
+                plan.triggered(Target::Any, cue, few, crash);
+                plan.unseat(3);
             }
             Self::AcceptorDies => {
-                let cue = aim.at_write(Fact::Accepted);
-                aim.ambush(Target::Follower, cue, 2 * few, crash);
-                aim.unseat(1);
+                let cue = plan.at_write(WriteKind::Accepted);
+                plan.triggered(Target::Follower, cue, 2 * few, crash);
+                plan.unseat(1);
             }
-            Self::OldAcks => aim.old_acks(),
+            Self::OldAcks => plan.old_acks(),
             Self::OldProposals => {
-                let kind = *aim.rng.pick(&[Kind::Accept, Kind::Prepare, Kind::Promise]);
-                let late = aim.timeouts(10, 30);
-                aim.hold_up(kind, late);
-                aim.unseat(3);
+                let kind = *plan.rng.pick(&[Kind::Accept, Kind::Prepare, Kind::Promise]);
+                let late = plan.timeouts(10, 30);
+                plan.hold_up(kind, late);
+                plan.unseat(3);
             }
-            Self::Wiped => aim.wiped(),
-            Self::WholeCluster => aim.whole_cluster(),
-            Self::DiesAtRecovery => aim.dies_at_recovery(),
-            Self::LaggardLeads => aim.laggard_leads(),
-            Self::Duel => aim.duel(),
-            Self::HalfDeafLeader => aim.half_deaf_leader(),
-            Self::Clocks => aim.clocks(),
+            Self::Wiped => plan.wiped(),
+            Self::WholeCluster => plan.whole_cluster(),
+            Self::DiesAtRecovery => plan.dies_at_recovery(),
+            Self::LaggardLeads => plan.laggard_leads(),
+            Self::Duel => plan.duel(),
+            Self::HalfDeafLeader => plan.half_deaf_leader(),
+            Self::Clocks => plan.clocks(),
             Self::WatermarksLost => {
-                aim.lose(Kind::Commit, 10, 80);
-                if aim.rng.chance(500) {
-                    aim.lose(Kind::Fetched, 10, 80);
+                plan.lose(Kind::Commit, 10, 80);
+                if plan.rng.chance(500) {
+                    plan.lose(Kind::Fetched, 10, 80);
                 }
-                aim.unseat(2);
+                plan.unseat(2);
             }
-            Self::FullDisks => aim.full_disks(),
-            Self::Transfer => aim.transfer(),
-            Self::OldCopyElects => aim.old_copy_elects(),
+            Self::FullDisks => plan.full_disks(),
+            Self::Transfer => plan.transfer(),
+            Self::OldCopyElects => plan.old_copy_elects(),
             Self::SplitAtElection => {
-                let cut = aim.timeouts(5, 30);
-                let side = aim.side();
-                aim.ambush(Target::Any, Cue::Leading, few, Blow::Cut(side, cut));
-                aim.unseat(2);
+                let cut = plan.timeouts(5, 30);
+                let side = plan.side();
+                plan.triggered(Target::Any, Trigger::Leading, few, FaultAction::Cut(side, cut));
+                plan.unseat(2);
             }
         }
     }
 }
 
 /// What a script is drawn with.
-struct Aim<'a> {
+struct PlanBuilder<'a> {
     options: &'a Options,
     rng: &'a mut Rng,
     timeout: Duration,
@@ -196,7 +204,7 @@ struct Aim<'a> {
     faults: Vec<(Time, Fault)>,
 }
 
-impl Aim<'_> {
+impl PlanBuilder<'_> {
     /// From `low` to `high` tenths of an election timeout.
     fn timeouts(&mut self, low: u32, high: u32) -> Duration {
         self.rng.duration(self.timeout * low / 10, self.timeout * high / 10)
@@ -215,42 +223,45 @@ impl Aim<'_> {
         *self.rng.pick(&[Side::Both, Side::In, Side::Out])
     }
 
-    fn crash(&mut self) -> Blow {
-        Blow::Crash(any_order(self.rng, Duration::from_millis(5), self.timeout * 3))
+    fn crash(&mut self) -> FaultAction {
+        FaultAction::Crash(log_uniform(self.rng, Duration::from_millis(5), self.timeout * 3))
     }
 
-    fn at_write(&mut self, fact: Fact) -> Cue {
-        if self.rng.chance(500) { Cue::Writing(fact) } else { Cue::Written(fact) }
+    fn at_write(&mut self, fact: WriteKind) -> Trigger {
+        if self.rng.chance(500) { Trigger::Writing(fact) } else { Trigger::Written(fact) }
     }
 
     fn push(&mut self, at: Time, fault: Fault) {
         self.faults.push((at, fault));
     }
 
-    fn many_ballots(&mut self, few: u32, crash: Blow) {
+    fn many_ballots(&mut self, few: u32, crash: FaultAction) {
         let cut = self.timeouts(10, 25);
-        let blow =
-            if self.rng.chance(700) { Blow::CutAllButOne(cut) } else { Blow::Cut(Side::Out, cut) };
-        self.ambush(Target::Leader, Cue::Leading, 5, blow);
+        let blow = if self.rng.chance(700) {
+            FaultAction::CutAllButOne(cut)
+        } else {
+            FaultAction::Cut(Side::Out, cut)
+        };
+        self.triggered(Target::Leader, Trigger::Leading, 5, blow);
         if self.rng.chance(300) {
-            self.ambush(Target::Leader, Cue::Sending(Kind::Accept), few, crash);
+            self.triggered(Target::Leader, Trigger::Sending(Kind::Accept), few, crash);
         }
     }
 
     /// A little loss, or none: what is aimed at should happen.
-    fn breeze(&mut self) {
-        let weather = match self.rng.below(4) {
-            0 => draw_weather(self.rng),
-            1 => Weather { loss: self.rng.below(100) as u32, ..Weather::CALM },
-            _ => Weather::CALM,
+    fn background_loss(&mut self) {
+        let quality = match self.rng.below(4) {
+            0 => draw_link_quality(self.rng),
+            1 => LinkQuality { loss: self.rng.below(100) as u32, ..LinkQuality::CALM },
+            _ => LinkQuality::CALM,
         };
-        self.push(Time::ZERO, Fault::Weather(weather));
+        self.push(Time::ZERO, Fault::Weather(quality));
     }
 
-    fn ambush(&mut self, whom: Target, cue: Cue, times: u32, blow: Blow) {
+    fn triggered(&mut self, whom: Target, cue: Trigger, times: u32, blow: FaultAction) {
         let at = self.when(5);
         let after = if self.rng.chance(500) { 0 } else { self.rng.below(8) as u32 };
-        self.push(at, Fault::Ambush(Ambush { whom, cue, after, times, blow }));
+        self.push(at, Fault::Ambush(TriggeredFault { whom, cue, after, times, blow }));
     }
 
     /// Loses a kind of message for `low` to `high` tenths of an election timeout.
@@ -289,22 +300,22 @@ impl Aim<'_> {
 
     fn campaign_cut(&mut self) {
         let phases = [
-            Cue::Writing(Fact::Promised),
-            Cue::Sending(Kind::Prepare),
-            Cue::Hearing(Kind::Promise),
-            Cue::Leading,
-            Cue::Sending(Kind::Accept),
-            Cue::Hearing(Kind::Accepted),
+            Trigger::Writing(WriteKind::Promised),
+            Trigger::Sending(Kind::Prepare),
+            Trigger::Hearing(Kind::Promise),
+            Trigger::Leading,
+            Trigger::Sending(Kind::Accept),
+            Trigger::Hearing(Kind::Accepted),
         ];
         for _ in 0..self.rng.between(1, 3) {
             let (phase, side) = (*self.rng.pick(&phases), self.side());
             let time = self.timeouts(5, 30);
             let blow = match self.rng.below(4) {
-                0 => Blow::CutAllButOne(time),
-                1 => Blow::Pause(time),
-                _ => Blow::Cut(side, time),
+                0 => FaultAction::CutAllButOne(time),
+                1 => FaultAction::Pause(time),
+                _ => FaultAction::Cut(side, time),
             };
-            self.ambush(Target::Any, phase, 2, blow);
+            self.triggered(Target::Any, phase, 2, blow);
         }
         self.unseat(3);
     }
@@ -331,7 +342,7 @@ impl Aim<'_> {
         for _ in 0..self.rng.between(1, 3) {
             let at = self.when(7);
             let whom = *self.rng.pick(&[Target::Leader, Target::Follower, Target::Any]);
-            let down = any_order(self.rng, Duration::from_millis(1), self.timeout);
+            let down = log_uniform(self.rng, Duration::from_millis(1), self.timeout);
             self.push(at, Fault::Wipe(whom, down));
         }
         self.unseat(3);
@@ -340,11 +351,12 @@ impl Aim<'_> {
     fn whole_cluster(&mut self) {
         for _ in 0..self.rng.between(1, 3) {
             let at = self.when(9);
-            let within = any_order(self.rng, Duration::from_millis(5), self.timeout);
-            let fact = *self.rng.pick(&[Fact::Promised, Fact::Accepted, Fact::Committed]);
+            let within = log_uniform(self.rng, Duration::from_millis(5), self.timeout);
+            let fact =
+                *self.rng.pick(&[WriteKind::Promised, WriteKind::Accepted, WriteKind::Committed]);
             let cue = self.at_write(fact);
             let crash = self.crash();
-            self.ambush(Target::Any, cue, 2, crash);
+            self.triggered(Target::Any, cue, 2, crash);
             self.push(at, Fault::CrashAll(within));
         }
     }
@@ -353,9 +365,13 @@ impl Aim<'_> {
         for _ in 0..self.rng.between(1, 3) {
             let (id, at) = (self.any(), self.when(7));
             let times = self.rng.between(1, 5) as u32;
-            let blow = Blow::Crash(any_order(self.rng, Duration::from_millis(5), self.timeout / 2));
-            let (whom, cue) = (Target::One(id), Cue::Recovering);
-            self.push(at, Fault::Ambush(Ambush { whom, cue, after: 0, times, blow }));
+            let blow = FaultAction::Crash(log_uniform(
+                self.rng,
+                Duration::from_millis(5),
+                self.timeout / 2,
+            ));
+            let (whom, cue) = (Target::One(id), Trigger::Recovering);
+            self.push(at, Fault::Ambush(TriggeredFault { whom, cue, after: 0, times, blow }));
             let down = self.timeouts(0, 5);
             self.push(at, Fault::Crash(whom, down));
         }
@@ -372,22 +388,22 @@ impl Aim<'_> {
         }
         let down = self.timeouts(5, 30);
         self.push(back, Fault::Crash(Target::Leader, down));
-        let fetching = Cue::Hearing(Kind::Fetched);
+        let fetching = Trigger::Hearing(Kind::Fetched);
         if self.rng.chance(500) {
             let crash = self.crash();
             let whom = Target::One(id);
             let after = self.rng.below(6) as u32;
-            let ambush = Ambush { whom, cue: fetching, after, times: 2, blow: crash };
-            self.push(back, Fault::Ambush(ambush));
+            let triggered = TriggeredFault { whom, cue: fetching, after, times: 2, blow: crash };
+            self.push(back, Fault::Ambush(triggered));
         }
     }
 
     fn duel(&mut self) {
         let delay_max = self.timeout / self.rng.between(3, 8) as u32;
         let (delay_min, tail_max) = (delay_max / 2, self.timeout * 2);
-        let weather =
-            Weather { delay_min, delay_max, stragglers: 50, tail_max, loss: 0, duplication: 0 };
-        self.push(Time::ZERO, Fault::Weather(weather));
+        let quality =
+            LinkQuality { delay_min, delay_max, stragglers: 50, tail_max, loss: 0, duplication: 0 };
+        self.push(Time::ZERO, Fault::Weather(quality));
         self.unseat(4);
     }
 
@@ -405,12 +421,12 @@ impl Aim<'_> {
 
     fn transfer(&mut self) {
         let phases = [
-            Cue::Sending(Kind::Transfer),
-            Cue::Hearing(Kind::Transfer),
-            Cue::Sending(Kind::Prepare),
-            Cue::Hearing(Kind::Prepare),
-            Cue::Writing(Fact::Promised),
-            Cue::Leading,
+            Trigger::Sending(Kind::Transfer),
+            Trigger::Hearing(Kind::Transfer),
+            Trigger::Sending(Kind::Prepare),
+            Trigger::Hearing(Kind::Prepare),
+            Trigger::Writing(WriteKind::Promised),
+            Trigger::Leading,
         ];
         for _ in 0..self.rng.between(0, 2) {
             let (phase, side) = (*self.rng.pick(&phases), self.side());
@@ -418,11 +434,11 @@ impl Aim<'_> {
             let crash = self.crash();
             let blow = match self.rng.below(4) {
                 0 => crash,
-                1 => Blow::Pause(time),
-                2 => Blow::CutAllButOne(time),
-                _ => Blow::Cut(side, time),
+                1 => FaultAction::Pause(time),
+                2 => FaultAction::CutAllButOne(time),
+                _ => FaultAction::Cut(side, time),
             };
-            self.ambush(Target::Any, phase, 2, blow);
+            self.triggered(Target::Any, phase, 2, blow);
         }
         match self.rng.below(4) {
             0 => self.lose(Kind::Transfer, 5, 40),
@@ -455,7 +471,7 @@ impl Aim<'_> {
         {
             return self.unseat(3);
         }
-        self.push(Time::ZERO, Fault::Weather(Weather::CALM));
+        self.push(Time::ZERO, Fault::Weather(LinkQuality::CALM));
         let old = self.any();
         let step = |by| ReplicaId::new((old.number() - 1 + by) % replicas + 1);
         let others: Vec<ReplicaId> = (1..replicas).map(step).collect();

@@ -135,7 +135,7 @@ fn course(cluster: &mut Cluster, case: Case) -> Option<Downtime> {
         fleet.reach(&everybody);
     }
     let leader = begin(cluster, &mut prober)?;
-    case.preset.strike(cluster, leader, |cluster, duration| {
+    case.preset.apply(cluster, leader, |cluster, duration| {
         prober.ask_for(cluster, duration);
     });
     let cut = cluster.now;

@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::portfolio::{any_order, draw_weather};
+use super::portfolio::{draw_link_quality, log_uniform};
 use crate::ballot::Ballot;
 use crate::ids::{ClientId, Priority, ReplicaId, RequestNumber, Slot, Time};
 use crate::message::Connectivity;
@@ -20,10 +20,10 @@ use crate::sim::check::Invariant;
 use crate::sim::cluster::Cluster;
 use crate::sim::cluster::host::Process;
 use crate::sim::env::kind::Kind;
-use crate::sim::env::network::{Flap, Weather};
+use crate::sim::env::network::{Flap, LinkQuality};
 use crate::sim::env::rng::Rng;
-use crate::sim::fault::inject::{ids_of, seat};
-use crate::sim::fault::{Ambush, Blow, Cue, Target};
+use crate::sim::fault::inject::{ids_of, index_of};
+use crate::sim::fault::{FaultAction, Target, Trigger, TriggeredFault};
 use crate::value::Command;
 
 /// The client that asks whether the cluster serves again.
@@ -38,15 +38,15 @@ pub(crate) const RESOLVE_WITHIN: u32 = 10;
 pub(crate) const CONVERGE_WITHIN: u32 = 40;
 /// So many are then watched in one run of twenty, in which nobody else may lead, and nothing may be left in
 /// flight. Invariant L3.
-const REST: u32 = 20;
+const IDLE: u32 = 20;
 /// The same in the other runs, at most: a quiet cluster teaches little, and would be half of their events.
-const SHORT_REST: u32 = 3;
+const SHORT_IDLE: u32 = 3;
 /// The slowest and the fastest clock of the core, in millionths of the true speed.
 const CLOCKS: (u64, u64) = (900_000, 1_100_000);
 
 /// What is wrong for good with a replica outside the core.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Plight {
+enum OutsiderFault {
     /// It is up, behind links that are cut, one-way, lossy or flapping.
     Remote,
     /// It is down.
@@ -59,15 +59,15 @@ enum Plight {
     Crashing,
 }
 
-const PLIGHTS: [Plight; 8] = [
-    Plight::Remote,
-    Plight::Remote,
-    Plight::Remote,
-    Plight::Remote,
-    Plight::Down,
-    Plight::Paused,
-    Plight::Frozen,
-    Plight::Crashing,
+const OUTSIDER_FAULTS: [OutsiderFault; 8] = [
+    OutsiderFault::Remote,
+    OutsiderFault::Remote,
+    OutsiderFault::Remote,
+    OutsiderFault::Remote,
+    OutsiderFault::Down,
+    OutsiderFault::Paused,
+    OutsiderFault::Frozen,
+    OutsiderFault::Crashing,
 ];
 
 /// A set of replicas that can serve without the others.
@@ -81,7 +81,7 @@ pub(crate) struct Core {
 
 impl Core {
     pub(crate) fn holds(&self, id: ReplicaId) -> bool {
-        self.members.contains(seat(id))
+        self.members.contains(index_of(id))
     }
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn demand_progress(cluster: &mut Cluster) {
         return cluster.remark("too many disks are lost".to_owned());
     }
     let since = cluster.now;
-    let steps = [serves_again, resolves, converges, outwaits_echoes, rests];
+    let steps = [serves_again, resolves, converges, outwaits_stale_connectivity, stays_idle];
     for step in steps {
         step(cluster, core, since);
         if cluster.violation().is_some() {
@@ -111,12 +111,12 @@ impl Cluster {
     pub(crate) fn settle_core(&mut self) -> Core {
         let members = self.draw_core();
         self.network.calm();
-        self.trouble.disarm();
+        self.fault_state.disarm();
         let quick = self.options.config.heartbeat_interval / 8;
         self.options.disk_delay_max = self.options.disk_delay_max.min(quick);
         self.options.apply_delay_max = self.options.apply_delay_max.min(quick);
         let mut timeout = Duration::ZERO;
-        for id in self.ids().filter(|id| members.contains(seat(*id))) {
+        for id in self.ids().filter(|id| members.contains(index_of(*id))) {
             let rate = self.node(id).clock.rate.clamp(CLOCKS.0, CLOCKS.1);
             let rate = self.options.clock_rate(rate);
             self.set_clock_rate(id, rate);
@@ -135,7 +135,7 @@ impl Cluster {
         }
         self.remark(format!("the core is {ids:?}"));
         for id in self.ids() {
-            if !members.contains(seat(id)) {
+            if !members.contains(index_of(id)) {
                 self.leave_outside(id, members);
             }
         }
@@ -149,22 +149,22 @@ impl Cluster {
             // Whoever has been removed for good is nobody's concern, and newcomers may be let in yet. One whose
             // storage gave up over a read that went astray is as good as the others: it is started again.
             left.retain(|id| self.node(*id).halted.is_none());
-            left.extend(ids_of(self.unplaced()));
+            left.extend(ids_of(self.unprovisioned()));
         }
         let mut core = VoterSet::EMPTY;
         // Whoever has caught up is made a voter at any moment, and is needed from then on.
         for membership in self.check.needed() {
             for joining in membership.joining().iter().filter(|of| !self.is_lost(of.id)) {
-                core.insert(seat(joining.id));
+                core.insert(index_of(joining.id));
             }
         }
-        left.retain(|id| !core.contains(seat(*id)));
+        left.retain(|id| !core.contains(index_of(*id)));
         let everybody = self.rng.chance(250);
         let spare = self.rng.below(3);
         let mut more = spare;
         let mut lacking = VoterSet::EMPTY;
         for id in self.ids().filter(|id| self.may_lack(*id)) {
-            lacking.insert(seat(id));
+            lacking.insert(index_of(id));
         }
         while !left.is_empty() {
             if self.may_serve(core.without(lacking)) && !everybody {
@@ -173,12 +173,12 @@ impl Cluster {
                 }
                 more -= 1;
             }
-            let place = self.rng.below(left.len() as u64) as usize;
-            core.insert(seat(left.swap_remove(place)));
+            let index = self.rng.below(left.len() as u64) as usize;
+            core.insert(index_of(left.swap_remove(index)));
         }
         let mut forgotten = VoterSet::EMPTY;
         for id in ids_of(core).filter(|id| self.is_forgotten(*id, core)) {
-            forgotten.insert(seat(id));
+            forgotten.insert(index_of(id));
         }
         core.without(forgotten)
     }
@@ -195,7 +195,7 @@ impl Cluster {
     /// Whether these places hold quorums of every membership that is needed.
     fn may_serve(&self, places: VoterSet) -> bool {
         self.check.needed().iter().all(|membership| {
-            let set = membership.voters_where(|id| places.contains(seat(id)));
+            let set = membership.voters_where(|id| places.contains(index_of(id)));
             let quorums = membership.quorums();
             quorums.is_prepare_quorum(set) && quorums.is_accept_quorum(set)
         })
@@ -205,7 +205,8 @@ impl Cluster {
     fn serving(&self, core: Core) -> impl Iterator<Item = ReplicaId> {
         let newest = self.check.newest();
         let serves = move |id: &ReplicaId| {
-            newest.contains(*id) || !self.is_spent(*id) && !self.is_forgotten(*id, core.members)
+            newest.contains(*id)
+                || !self.is_permanently_down(*id) && !self.is_forgotten(*id, core.members)
         };
         self.ids().filter(move |id| core.holds(*id)).filter(serves)
     }
@@ -216,7 +217,8 @@ impl Cluster {
         let newest = self.check.newest();
         match &self.node(id).process {
             Some(Process::Replica(replica)) => {
-                let tells = |peer: &ReplicaId| core.contains(seat(*peer)) && newest.contains(*peer);
+                let tells =
+                    |peer: &ReplicaId| core.contains(index_of(*peer)) && newest.contains(*peer);
                 let knows = replica.peers().iter().any(tells);
                 !newest.contains(id) && !knows
             }
@@ -249,42 +251,42 @@ impl Cluster {
             self.remark(format!("{id} lost its disk, and is heard"));
             return;
         }
-        let plight = if self.options.newcomers > 0 {
+        let fault = if self.options.newcomers > 0 {
             // One that is heard now and then may be let in as a voter, and needed from then on.
-            Plight::Down
+            OutsiderFault::Down
         } else {
-            *self.rng.pick(&PLIGHTS)
+            *self.rng.pick(&OUTSIDER_FAULTS)
         };
-        self.remark(format!("{id} stays outside: {plight:?}"));
-        match plight {
-            Plight::Remote => {
+        self.remark(format!("{id} stays outside: {fault:?}"));
+        match fault {
+            OutsiderFault::Remote => {
                 self.resume(id);
                 self.restart(id);
             }
-            Plight::Down => {
+            OutsiderFault::Down => {
                 self.crash(id);
-                self.trouble.down.insert(seat(id));
+                self.fault_state.down.insert(index_of(id));
             }
-            Plight::Paused => {
+            OutsiderFault::Paused => {
                 self.restart(id);
                 self.node_mut(id).paused_until = Time::from_nanos(u64::MAX);
             }
-            Plight::Frozen => {
+            OutsiderFault::Frozen => {
                 self.restart(id);
                 // It stands still, unless leases need a bound.
                 let still = self.options.clock_rate(0);
                 self.set_clock_rate(id, still);
             }
-            Plight::Crashing => {
+            OutsiderFault::Crashing => {
                 self.restart(id);
                 let down = self.options.config.heartbeat_interval;
-                let down = any_order(&mut self.rng, down, down * 8);
-                self.lie_in_wait(Ambush {
+                let down = log_uniform(&mut self.rng, down, down * 8);
+                self.arm_trigger(TriggeredFault {
                     whom: Target::One(id),
-                    cue: Cue::Sending(Kind::Heartbeat),
+                    cue: Trigger::Sending(Kind::Heartbeat),
                     after: 0,
                     times: u32::MAX,
-                    blow: Blow::Crash(down),
+                    blow: FaultAction::Crash(down),
                 });
             }
         }
@@ -303,11 +305,11 @@ impl Cluster {
             if left.is_empty() || !leads && self.rng.chance(500) {
                 break;
             }
-            let place = self.rng.below(left.len() as u64) as usize;
-            severed.insert(seat(left.swap_remove(place)));
+            let index = self.rng.below(left.len() as u64) as usize;
+            severed.insert(index_of(left.swap_remove(index)));
         }
         for other in self.ids().filter(|other| *other != id) {
-            let choice = self.rng.below(if severed.contains(seat(other)) { 3 } else { 7 });
+            let choice = self.rng.below(if severed.contains(index_of(other)) { 3 } else { 7 });
             match choice {
                 0 => self.network.cut(id, other),
                 1 => self.network.cut(other, id),
@@ -322,12 +324,12 @@ impl Cluster {
                     self.network.flap(other, id, flap);
                 }
                 4 => {
-                    let weather = draw_weather(&mut self.rng);
-                    self.network.set_link_weather(id, other, Some(weather));
+                    let quality = draw_link_quality(&mut self.rng);
+                    self.network.set_link_quality(id, other, Some(quality));
                 }
                 5 => {
-                    let weather = Weather { loss: 900, ..draw_weather(&mut self.rng) };
-                    self.network.set_link_weather(other, id, Some(weather));
+                    let quality = LinkQuality { loss: 900, ..draw_link_quality(&mut self.rng) };
+                    self.network.set_link_quality(other, id, Some(quality));
                 }
                 _ => {}
             }
@@ -336,7 +338,7 @@ impl Cluster {
 
     pub(crate) fn draw_flap(&mut self) -> Flap {
         let timeout = self.options.election_timeout();
-        let period = any_order(&mut self.rng, Duration::from_millis(10), timeout * 4);
+        let period = log_uniform(&mut self.rng, Duration::from_millis(10), timeout * 4);
         Flap { period, open: period * self.rng.between(1, 9) as u32 / 10 }
     }
 
@@ -391,7 +393,7 @@ impl Cluster {
         if status.messages_waiting > 0 {
             return Some("messages that wait for its disk");
         }
-        let is_reached = |peer| self.core.is_none_or(|core| core.contains(seat(peer)));
+        let is_reached = |peer| self.core.is_none_or(|core| core.contains(index_of(peer)));
         if status.flows.iter().any(|flow| flow.slots > 0 && is_reached(flow.peer)) {
             return Some("proposals that a peer has not answered");
         }
@@ -542,14 +544,14 @@ fn agreed_leader(cluster: &Cluster, core: Core) -> Option<Ballot> {
 }
 
 /// How many election timeouts a run rests at its end. Drawn apart, so that a seed means the same up to there.
-fn draw_rest(seed: u64) -> u32 {
+fn draw_idle(seed: u64) -> u32 {
     let mut rng = Rng::new(seed ^ 0x0000_4e57);
-    if rng.chance(50) { REST } else { rng.between(1, SHORT_REST.into()) as u32 }
+    if rng.chance(50) { IDLE } else { rng.between(1, SHORT_IDLE.into()) as u32 }
 }
 
 /// A replica that was cut off takes itself for connected for an election timeout, by its own timers and clock (E1),
 /// and may campaign meanwhile. Where there is such a one, the rest begins after that.
-fn outwaits_echoes(cluster: &mut Cluster, core: Core, since: Time) {
+fn outwaits_stale_connectivity(cluster: &mut Cluster, core: Core, since: Time) {
     let left = (cluster.options.election_timeout() * 2).saturating_sub(cluster.now.since(since));
     let may_campaign = |id| {
         let status = cluster.status(id).filter(|_| !core.holds(id));
@@ -566,11 +568,11 @@ fn outwaits_echoes(cluster: &mut Cluster, core: Core, since: Time) {
 ///
 /// A replica outside that promised a higher ballot before, and is heard at last, unseats the leader
 /// once: the leader could not go on without it if it were needed.
-fn rests(cluster: &mut Cluster, core: Core, since: Time) {
+fn stays_idle(cluster: &mut Cluster, core: Core, since: Time) {
     let ballot = agreed_leader(cluster, core);
     let outside = cluster.ids().filter(|id| !core.holds(*id));
     let mut excuses = outside.filter(|id| cluster.promised(*id) > ballot).count();
-    let rest = core.timeout * draw_rest(cluster.options.seed);
+    let rest = core.timeout * draw_idle(cluster.options.seed);
     let begin = cluster.now;
     loop {
         let before = agreed_leader(cluster, core);
@@ -599,7 +601,7 @@ fn rests(cluster: &mut Cluster, core: Core, since: Time) {
     }
     let mut busy: Vec<ReplicaId> = cluster.serving(core).collect();
     // A short rest gives nobody less time to finish.
-    let left = (core.timeout * REST).saturating_sub(cluster.now.since(begin)) + core.timeout;
+    let left = (core.timeout * IDLE).saturating_sub(cluster.now.since(begin)) + core.timeout;
     let idle = cluster.run_until_done(left, |cluster| {
         busy.retain(|id| cluster.leftover(*id).is_some());
         busy.is_empty()
@@ -617,12 +619,15 @@ mod tests {
 
     #[test]
     fn one_run_of_twenty_rests_long_and_none_is_without_rest() {
-        let mut rests = [0; REST as usize + 1];
+        let mut stays_idle = [0; IDLE as usize + 1];
         for seed in 0..8000 {
-            rests[draw_rest(seed) as usize] += 1;
+            stays_idle[draw_idle(seed) as usize] += 1;
         }
-        assert!((320..480).contains(&rests[REST as usize]), "{rests:?}");
-        assert!(rests[1..=SHORT_REST as usize].iter().all(|count| *count > 2000), "{rests:?}");
-        assert_eq!(rests.iter().filter(|count| **count > 0).count(), SHORT_REST as usize + 1);
+        assert!((320..480).contains(&stays_idle[IDLE as usize]), "{stays_idle:?}");
+        assert!(
+            stays_idle[1..=SHORT_IDLE as usize].iter().all(|count| *count > 2000),
+            "{stays_idle:?}"
+        );
+        assert_eq!(stays_idle.iter().filter(|count| **count > 0).count(), SHORT_IDLE as usize + 1);
     }
 }

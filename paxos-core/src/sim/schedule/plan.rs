@@ -10,7 +10,7 @@ use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
 
-use super::directed::Spot;
+use super::directed::Scenario;
 use super::portfolio;
 use super::run::Limits;
 use super::settings::draw_options;
@@ -122,7 +122,7 @@ impl Plan {
             return Self { options, faults, forced: Vec::new(), end, doomed: Vec::new(), profile };
         }
         if profile == Profile::Directed {
-            return Self::at_spot(seed, limits, Spot::of(seed, &mut rng));
+            return Self::for_scenario(seed, limits, Scenario::of(seed, &mut rng));
         }
         let options = draw_options(seed, limits, &mut rng);
         let options = with_newcomers(options, limits);
@@ -162,14 +162,14 @@ impl Plan {
     }
 
     /// The plan of a seed that aims at one spot.
-    pub fn at_spot(seed: u64, limits: &Limits, spot: Spot) -> Self {
+    pub fn for_scenario(seed: u64, limits: &Limits, scenario: Scenario) -> Self {
         let mut rng = Rng::new(seed ^ 0x0005_9075);
         let mut options = draw_options(seed, limits, &mut rng);
-        if spot == Spot::OldCopyElects {
+        if scenario == Scenario::OldCopyElects {
             // Who forgets what it heard cannot refuse: nobody dies over a snapshot.
             (options.lives_apart, options.trim) = (true, false);
         }
-        let (faults, end) = spot.draw(&options, &mut rng);
+        let (faults, end) = scenario.draw(&options, &mut rng);
         let (faults, forced) = (in_order(faults), Vec::new());
         Self { options, faults, forced, end, doomed: Vec::new(), profile: Profile::Directed }
     }

@@ -8,9 +8,9 @@ use core::time::Duration;
 
 use crate::ids::{ReplicaId, Time};
 use crate::sim::cluster::options::Options;
-use crate::sim::env::network::{Shape, Weather};
+use crate::sim::env::network::{LinkQuality, Shape};
 use crate::sim::env::rng::Rng;
-use crate::sim::fault::{Ambush, Blow, Cue, Fact, Fault, Side, Target};
+use crate::sim::fault::{Fault, FaultAction, Side, Target, Trigger, TriggeredFault, WriteKind};
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -104,7 +104,7 @@ struct Draw<'a> {
 /// Faults of every kind: at least one crash and one cut.
 pub(crate) fn draw_uniform(options: &Options, end: Time, rng: &mut Rng) -> Vec<(Time, Fault)> {
     let mut draw = Draw::new(options, end, rng);
-    draw.weather_at(Time::ZERO);
+    draw.quality_at(Time::ZERO);
     let crash = *draw.rng.pick(&[Feature::Crash, Feature::CrashAtWrite]);
     draw.add(crash);
     draw.add(Feature::Partition);
@@ -123,7 +123,7 @@ pub(crate) fn draw_swarm(options: &Options, end: Time, rng: &mut Rng) -> Vec<(Ti
         *weight = heavy(draw.rng);
     }
     if draw.rng.chance(500) {
-        draw.weather_at(Time::ZERO);
+        draw.quality_at(Time::ZERO);
     }
     let weights: [u64; Feature::ALL.len()] = swarm_weights(draw.rng);
     for _ in 0..draw.rng.between(2, 16) {
@@ -149,9 +149,9 @@ pub(crate) fn swarm_weights<const N: usize>(rng: &mut Rng) -> [u64; N] {
 /// The place of one of the weights, drawn by them.
 pub(crate) fn weighted(weights: &[u64], rng: &mut Rng) -> usize {
     let mut drawn = rng.below(weights.iter().sum());
-    for (place, weight) in weights.iter().enumerate() {
+    for (index, weight) in weights.iter().enumerate() {
         if drawn < *weight {
-            return place;
+            return index;
         }
         drawn -= weight;
     }
@@ -159,7 +159,7 @@ pub(crate) fn weighted(weights: &[u64], rng: &mut Rng) -> usize {
 }
 
 /// A duration whose order of magnitude is as likely as any other's in the range.
-pub(crate) fn any_order(rng: &mut Rng, low: Duration, high: Duration) -> Duration {
+pub(crate) fn log_uniform(rng: &mut Rng, low: Duration, high: Duration) -> Duration {
     let mut most = low;
     let mut orders = vec![low];
     while most < high {
@@ -207,9 +207,9 @@ impl<'a> Draw<'a> {
         (1..=self.options.replicas).map(ReplicaId::new)
     }
 
-    fn weather_at(&mut self, at: Time) {
-        let weather = draw_weather(self.rng);
-        self.push(at, Fault::Weather(weather));
+    fn quality_at(&mut self, at: Time) {
+        let quality = draw_link_quality(self.rng);
+        self.push(at, Fault::Weather(quality));
     }
 
     fn add(&mut self, feature: Feature) {
@@ -219,47 +219,47 @@ impl<'a> Draw<'a> {
         let at = self.when();
         match feature {
             Feature::Crash => {
-                let (whom, down) = (self.whom(), any_order(self.rng, ms(5), ms(900)));
+                let (whom, down) = (self.whom(), log_uniform(self.rng, ms(5), ms(900)));
                 self.push(at, Fault::Crash(whom, down));
             }
             Feature::CrashAtWrite => self.crash_at_write(at),
             Feature::CrashAtRecovery => self.crash_at_recovery(at),
             Feature::CrashAll => {
-                let within = any_order(self.rng, ms(5), ms(600));
+                let within = log_uniform(self.rng, ms(5), ms(600));
                 self.push(at, Fault::CrashAll(within));
             }
             Feature::Pause => {
-                let (whom, pause) = (self.whom(), any_order(self.rng, ms(20), ms(10_000)));
+                let (whom, pause) = (self.whom(), log_uniform(self.rng, ms(20), ms(10_000)));
                 self.push(at, Fault::Pause(whom, pause));
             }
             Feature::Partition => {
                 let shape = draw_shape(self.options.replicas, self.rng);
                 self.push(at, Fault::Cut(shape));
-                let heal = at.after(any_order(self.rng, ms(50), ms(2400)));
+                let heal = at.after(log_uniform(self.rng, ms(50), ms(2400)));
                 self.push(heal, Fault::Heal);
             }
             Feature::HalfDeaf => {
                 let side = *self.rng.pick(&[Side::In, Side::Out, Side::Both]);
-                let (whom, time) = (self.whom(), any_order(self.rng, ms(50), ms(3000)));
+                let (whom, time) = (self.whom(), log_uniform(self.rng, ms(50), ms(3000)));
                 self.push(at, Fault::Sever(whom, side, time));
             }
             Feature::Clog => {
-                let ((from, to), time) = (self.two(), any_order(self.rng, ms(50), ms(5000)));
+                let ((from, to), time) = (self.two(), log_uniform(self.rng, ms(50), ms(5000)));
                 self.push(at, Fault::Clog(from, to, time));
             }
             Feature::Swizzle => self.swizzle(at),
             Feature::Flap => self.flap(at),
-            Feature::Weather => self.weather_at(at),
+            Feature::Weather => self.quality_at(at),
             Feature::Link => {
-                let ((from, to), weather) = (self.two(), draw_weather(self.rng));
-                self.push(at, Fault::Link(from, to, weather));
+                let ((from, to), quality) = (self.two(), draw_link_quality(self.rng));
+                self.push(at, Fault::Link(from, to, quality));
             }
             Feature::ClockRate => {
                 let (id, rate) = (self.one(), self.rng.between(800_000, 1_250_000));
                 self.push(at, Fault::ClockRate(id, self.options.clock_rate(rate)));
             }
             Feature::Freeze => {
-                let (id, still) = (self.one(), any_order(self.rng, ms(50), ms(3000)));
+                let (id, still) = (self.one(), log_uniform(self.rng, ms(50), ms(3000)));
                 self.push(at, Fault::ClockRate(id, self.options.clock_rate(0)));
                 self.push(at.after(still), Fault::ClockRate(id, 1_000_000));
             }
@@ -269,7 +269,7 @@ impl<'a> Draw<'a> {
                 self.push(at, Fault::WallClock(id, millis));
             }
             Feature::Wipe => {
-                let (whom, down) = (self.whom(), any_order(self.rng, ms(5), ms(900)));
+                let (whom, down) = (self.whom(), log_uniform(self.rng, ms(5), ms(900)));
                 self.push(at, Fault::Wipe(whom, down));
             }
             Feature::Transfer => self.transfer(at),
@@ -279,7 +279,7 @@ impl<'a> Draw<'a> {
     /// The lead is asked for, once or again and again, for one replica or for any.
     fn transfer(&mut self, at: Time) {
         let (one, same) = (self.one(), self.rng.chance(300));
-        let step = any_order(self.rng, ms(5), ms(600));
+        let step = log_uniform(self.rng, ms(5), ms(600));
         let mut from = at;
         for _ in 0..self.rng.between(1, 6) {
             let to = if same { one } else { self.one() };
@@ -289,32 +289,34 @@ impl<'a> Draw<'a> {
     }
 
     fn crash_at_write(&mut self, at: Time) {
-        let fact = if self.rng.chance(500) { Fact::Any } else { *self.rng.pick(&Fact::ALL) };
-        let cue = if self.rng.chance(700) { Cue::Writing(fact) } else { Cue::Written(fact) };
-        let blow = Blow::Crash(any_order(self.rng, ms(5), ms(900)));
+        let fact =
+            if self.rng.chance(500) { WriteKind::Any } else { *self.rng.pick(&WriteKind::ALL) };
+        let cue =
+            if self.rng.chance(700) { Trigger::Writing(fact) } else { Trigger::Written(fact) };
+        let blow = FaultAction::Crash(log_uniform(self.rng, ms(5), ms(900)));
         let (after, times) = (self.rng.below(4) as u32, self.rng.between(1, 2) as u32);
         let whom = self.whom();
-        self.push(at, Fault::Ambush(Ambush { whom, cue, after, times, blow }));
+        self.push(at, Fault::Ambush(TriggeredFault { whom, cue, after, times, blow }));
     }
 
     fn crash_at_recovery(&mut self, at: Time) {
         let id = self.one();
-        let ambush = Ambush {
+        let triggered = TriggeredFault {
             whom: Target::One(id),
-            cue: Cue::Recovering,
+            cue: Trigger::Recovering,
             after: 0,
             times: self.rng.between(1, 4) as u32,
-            blow: Blow::Crash(any_order(self.rng, ms(5), ms(100))),
+            blow: FaultAction::Crash(log_uniform(self.rng, ms(5), ms(100))),
         };
-        self.push(at, Fault::Ambush(ambush));
-        let down = any_order(self.rng, ms(5), ms(100));
+        self.push(at, Fault::Ambush(triggered));
+        let down = log_uniform(self.rng, ms(5), ms(100));
         self.push(at, Fault::Crash(Target::One(id), down));
     }
 
     /// The links of a few replicas are clogged one after another, and freed in another order.
     fn swizzle(&mut self, at: Time) {
-        let step = any_order(self.rng, ms(5), ms(100));
-        let longest = any_order(self.rng, ms(50), ms(2000));
+        let step = log_uniform(self.rng, ms(5), ms(100));
+        let longest = log_uniform(self.rng, ms(50), ms(2000));
         let (mut from, share) = (at, self.rng.between(200, 800) as u32);
         let victims: Vec<_> = self.ids().filter(|_| self.rng.chance(share)).collect();
         for id in victims {
@@ -331,7 +333,7 @@ impl<'a> Draw<'a> {
     fn flap(&mut self, at: Time) {
         let (one, other) = self.two();
         let (cut, open) =
-            (any_order(self.rng, ms(10), ms(600)), any_order(self.rng, ms(10), ms(600)));
+            (log_uniform(self.rng, ms(10), ms(600)), log_uniform(self.rng, ms(10), ms(600)));
         let both = self.rng.chance(500);
         let mut from = at;
         for _ in 0..self.rng.between(2, 10) {
@@ -345,18 +347,18 @@ impl<'a> Draw<'a> {
 }
 
 /// Loss of up to 30 %, duplication of up to 50 %, delays with a tail of up to seconds.
-pub(crate) fn draw_weather(rng: &mut Rng) -> Weather {
+pub(crate) fn draw_link_quality(rng: &mut Rng) -> LinkQuality {
     let some = |rng: &mut Rng, most| {
         if rng.chance(500) { rng.below(most) as u32 } else { 0 }
     };
-    let delay_min = any_order(rng, Duration::ZERO + ms(1), ms(20));
-    Weather {
+    let delay_min = log_uniform(rng, Duration::ZERO + ms(1), ms(20));
+    LinkQuality {
         loss: some(rng, 300),
         duplication: some(rng, 500),
         delay_min,
-        delay_max: delay_min + any_order(rng, ms(1), ms(100)),
+        delay_max: delay_min + log_uniform(rng, ms(1), ms(100)),
         stragglers: some(rng, 100),
-        tail_max: any_order(rng, ms(100), ms(4000)),
+        tail_max: log_uniform(rng, ms(100), ms(4000)),
     }
 }
 
@@ -393,7 +395,10 @@ mod tests {
             let has = |wanted: fn(&Fault) -> bool| plan.faults.iter().any(|(_, f)| wanted(f));
             let crash = |fault: &Fault| {
                 matches!(fault, Fault::Crash(..))
-                    || matches!(fault, Fault::Ambush(Ambush { blow: Blow::Crash(_), .. }))
+                    || matches!(
+                        fault,
+                        Fault::Ambush(TriggeredFault { blow: FaultAction::Crash(_), .. })
+                    )
             };
             assert!(has(crash), "seed {seed}");
             let cut = has(|fault| matches!(fault, Fault::Cut(_)));
@@ -425,7 +430,7 @@ mod tests {
     #[test]
     fn orders_of_magnitude_are_equally_likely() {
         let mut rng = Rng::new(1);
-        let drawn: Vec<_> = (0..2000).map(|_| any_order(&mut rng, ms(1), ms(4096))).collect();
+        let drawn: Vec<_> = (0..2000).map(|_| log_uniform(&mut rng, ms(1), ms(4096))).collect();
         assert!(drawn.iter().all(|d| (ms(1)..=ms(4096)).contains(d)));
         assert!(drawn.iter().filter(|d| **d < ms(16)).count() > 500);
         assert!(drawn.iter().any(|d| *d > ms(2048)));

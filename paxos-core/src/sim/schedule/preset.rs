@@ -87,7 +87,7 @@ impl Preset {
     }
 
     /// Breaks the links of a cluster in which `leader` leads. `meanwhile` lets time pass.
-    pub(crate) fn strike(
+    pub(crate) fn apply(
         self,
         cluster: &mut Cluster,
         leader: ReplicaId,

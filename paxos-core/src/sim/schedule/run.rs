@@ -12,12 +12,12 @@ use crate::ids::Time;
 use crate::port::Format;
 use crate::sim::check::{Invariant, Violation};
 use crate::sim::cluster::client::Client;
-use crate::sim::cluster::drive::count_living;
+use crate::sim::cluster::drive::count_running;
 use crate::sim::cluster::host::Fleet;
 use crate::sim::cluster::options::Options;
 use crate::sim::cluster::{Cluster, Due};
 use crate::sim::env::disk::{CrashStorage, SimDisk};
-use crate::sim::fault::inject::seat;
+use crate::sim::fault::inject::index_of;
 use crate::sim::report::Totals;
 use crate::sim::report::trace::Trace;
 
@@ -131,7 +131,7 @@ pub(crate) fn run_course(mut cluster: Cluster, course: impl FnOnce(&mut Cluster)
         let detail = || text.unwrap_or_else(|| "a panic without words".to_owned());
         cluster.check.fail(Invariant::NoPanic, detail);
     } else {
-        count_living(&mut cluster);
+        count_running(&mut cluster);
         cluster.count_fleet();
     }
     cluster.totals.seeds = 1;
@@ -160,7 +160,7 @@ fn course(cluster: &mut Cluster, plan: &Plan, limits: &Limits) {
         cluster.network.force(*kind, *lose_after, *repeat_after);
     }
     for id in &plan.doomed {
-        cluster.trouble.doomed.insert(seat(*id));
+        cluster.fault_state.doomed.insert(index_of(*id));
     }
     cluster.under_faults = true;
     for (at, fault) in &plan.faults {
@@ -169,7 +169,7 @@ fn course(cluster: &mut Cluster, plan: &Plan, limits: &Limits) {
             // The trace ends with what broke it.
             break;
         }
-        cluster.suffer(fault);
+        cluster.inject(fault);
     }
     cluster.run_until(plan.end);
     cluster.under_faults = false;

@@ -9,14 +9,14 @@
 
 use core::time::Duration;
 
-use super::portfolio::{any_order, swarm_weights, weighted};
+use super::portfolio::{log_uniform, swarm_weights, weighted};
 use super::run::Limits;
 use super::settings::draw_options;
 use crate::ids::{ReplicaId, Time};
-use crate::sim::cluster::options::{Options, Temper};
+use crate::sim::cluster::options::{Options, Workload};
 use crate::sim::env::disk::DiskFault;
 use crate::sim::env::kind::Kind;
-use crate::sim::env::network::{Rule, Weather};
+use crate::sim::env::network::{LinkQuality, Rule};
 use crate::sim::env::rng::Rng;
 use crate::sim::fault::{Fault, Side, Target};
 
@@ -26,12 +26,12 @@ const fn ms(millis: u64) -> Duration {
 
 /// A family of short faults.
 #[derive(Clone, Copy, Debug)]
-enum Gust {
+enum Burst {
     Campaign,
     Restart,
     Sever,
     /// One kind of message is lost or late, on some ways.
-    Sieve,
+    Filter,
     Hang,
     Pause,
     Transfer,
@@ -44,23 +44,23 @@ enum Gust {
     WallClock,
 }
 
-const GUSTS: [Gust; 12] = [
-    Gust::Campaign,
-    Gust::Restart,
-    Gust::Sever,
-    Gust::Sieve,
-    Gust::Hang,
-    Gust::Pause,
-    Gust::Transfer,
-    Gust::Change,
-    Gust::LoseRecord,
-    Gust::Usurp,
-    Gust::Rivals,
-    Gust::WallClock,
+const BURSTS: [Burst; 12] = [
+    Burst::Campaign,
+    Burst::Restart,
+    Burst::Sever,
+    Burst::Filter,
+    Burst::Hang,
+    Burst::Pause,
+    Burst::Transfer,
+    Burst::Change,
+    Burst::LoseRecord,
+    Burst::Usurp,
+    Burst::Rivals,
+    Burst::WallClock,
 ];
 
 /// What would tell a leader that it was outbid.
-const TELLING: [Kind; 5] =
+const REVEALING: [Kind; 5] =
     [Kind::Prepare, Kind::Accept, Kind::Commit, Kind::Reject, Kind::Heartbeat];
 
 /// The cluster of a storm: few replicas and slots, so that what happens, happens to the same ones.
@@ -72,11 +72,11 @@ pub(crate) fn draw_cluster(seed: u64, limits: &Limits, rng: &mut Rng) -> Options
     Options {
         newcomers: if changes { rng.between(1, 4) as u16 } else { 0 },
         window: *rng.pick(&[1, 2, 3, 4, 8]),
-        disk_delay_max: any_order(rng, ms(1), ms(16)),
-        apply_delay_max: any_order(rng, ms(1), ms(128)),
+        disk_delay_max: log_uniform(rng, ms(1), ms(16)),
+        apply_delay_max: log_uniform(rng, ms(1), ms(128)),
         tail_max: 2,
         commands_max: 1,
-        temper: Temper::Hurried,
+        temper: Workload::Hurried,
         ..options
     }
 }
@@ -84,17 +84,17 @@ pub(crate) fn draw_cluster(seed: u64, limits: &Limits, rng: &mut Rng) -> Options
 /// The faults of a storm, and when it ends.
 pub(crate) fn draw_faults(options: &Options, rng: &mut Rng) -> (Vec<(Time, Fault)>, Time) {
     let end = Time::ZERO.after(rng.duration(ms(1200), ms(2400)));
-    let mut weights: [u64; GUSTS.len()] = swarm_weights(rng);
+    let mut weights: [u64; BURSTS.len()] = swarm_weights(rng);
     // Where members may change they do, whatever else this storm is made of.
-    weights[Gust::Change as usize] = u64::from(options.newcomers.min(1)) * 32;
-    weights[Gust::Campaign as usize] += 2;
-    let lull = any_order(rng, ms(20), ms(160));
+    weights[Burst::Change as usize] = u64::from(options.newcomers.min(1)) * 32;
+    weights[Burst::Campaign as usize] += 2;
+    let gap = log_uniform(rng, ms(20), ms(160));
     let mut storm = Storm { options, rng, at: Time::ZERO, faults: Vec::new() };
     storm.begin();
     while storm.at < end {
-        let gust = GUSTS[weighted(&weights, storm.rng)];
-        storm.blow(gust);
-        storm.wait(ms(1), lull);
+        let burst = BURSTS[weighted(&weights, storm.rng)];
+        storm.add_burst(burst);
+        storm.wait(ms(1), gap);
     }
     // What a gust began it ends, and members stay where the cluster is not made for changes.
     let faults = storm
@@ -127,37 +127,38 @@ impl Storm<'_> {
 
     fn begin(&mut self) {
         let loss = *self.rng.pick(&[0, 0, 100, 300]);
-        self.push(Fault::Weather(Weather { loss, ..Weather::CALM }));
+        self.push(Fault::Weather(LinkQuality { loss, ..LinkQuality::CALM }));
         if self.rng.chance(600) {
-            let (share, within) = (self.rng.between(50, 400), any_order(self.rng, ms(50), ms(800)));
+            let (share, within) =
+                (self.rng.between(50, 400), log_uniform(self.rng, ms(50), ms(800)));
             self.push(Fault::Echo(share as u32, within));
         }
         self.push(Fault::Campaign(Target::Any));
     }
 
-    fn blow(&mut self, gust: Gust) {
-        let time = any_order(self.rng, ms(5), self.options.config.election_timeout);
-        let fault = match gust {
-            Gust::Campaign => Fault::Campaign(Target::Any),
-            Gust::Restart => Fault::Crash(Target::Any, time),
-            Gust::Sever => {
+    fn add_burst(&mut self, burst: Burst) {
+        let time = log_uniform(self.rng, ms(5), self.options.config.election_timeout);
+        let fault = match burst {
+            Burst::Campaign => Fault::Campaign(Target::Any),
+            Burst::Restart => Fault::Crash(Target::Any, time),
+            Burst::Sever => {
                 let side = *self.rng.pick(&[Side::Both, Side::In, Side::Out]);
                 Fault::Sever(Target::Any, side, time * 2)
             }
-            Gust::Sieve => self.sieve(time),
-            Gust::Pause => Fault::Pause(Target::Leader, time * 3),
-            Gust::Hang => Fault::Disk(self.founder(), DiskFault::Hang(time)),
-            Gust::Transfer => Fault::Transfer(self.founder()),
-            Gust::Change => Fault::Change(self.rng.bits()),
-            Gust::LoseRecord => Fault::LoseRecord(Target::Any),
-            Gust::WallClock => Fault::WallClock(self.founder(), self.rng.below(400).cast_signed()),
-            Gust::Usurp => return self.usurp(),
-            Gust::Rivals => return self.rivals(),
+            Burst::Filter => self.filter(time),
+            Burst::Pause => Fault::Pause(Target::Leader, time * 3),
+            Burst::Hang => Fault::Disk(self.founder(), DiskFault::Hang(time)),
+            Burst::Transfer => Fault::Transfer(self.founder()),
+            Burst::Change => Fault::Change(self.rng.bits()),
+            Burst::LoseRecord => Fault::LoseRecord(Target::Any),
+            Burst::WallClock => Fault::WallClock(self.founder(), self.rng.below(400).cast_signed()),
+            Burst::Usurp => return self.usurp(),
+            Burst::Rivals => return self.rivals(),
         };
         self.push(fault);
     }
 
-    fn sieve(&mut self, late: Duration) -> Fault {
+    fn filter(&mut self, late: Duration) -> Fault {
         let of_votes = [Kind::Prepare, Kind::Promise, Kind::Accept, Kind::Accepted];
         let kinds: &[Kind] = if self.rng.chance(500) { &of_votes } else { &Kind::ALL };
         let kind = *self.rng.pick(kinds);
@@ -170,7 +171,7 @@ impl Storm<'_> {
     }
 
     /// Somebody is elected, and what it proposes from then on reaches nobody.
-    fn elect_unheard(&mut self) -> ReplicaId {
+    fn elect_and_mute(&mut self) -> ReplicaId {
         let leader = self.founder();
         self.push(Fault::Campaign(Target::One(leader)));
         self.wait(ms(15), ms(50));
@@ -178,20 +179,20 @@ impl Storm<'_> {
         leader
     }
 
-    fn keep_in_the_dark(&mut self, leader: ReplicaId) {
-        for kind in TELLING {
+    fn hide_higher_ballots(&mut self, leader: ReplicaId) {
+        for kind in REVEALING {
             self.push(Fault::Drop(Rule { to: Some(leader), ..Rule::all(kind) }));
         }
     }
 
     fn usurp(&mut self) {
-        let leader = self.elect_unheard();
-        self.keep_in_the_dark(leader);
+        let leader = self.elect_and_mute();
+        self.hide_higher_ballots(leader);
         // By a slow clock it misses its quorum late.
         self.push(Fault::ClockRate(leader, self.options.clock_rate(300_000)));
         self.wait(ms(1), ms(40));
         self.push(Fault::Campaign(Target::Follower));
-        let dark = any_order(self.rng, ms(50), ms(800));
+        let dark = log_uniform(self.rng, ms(50), ms(800));
         self.wait(dark, dark);
         self.push(Fault::ClockRate(leader, 1_000_000));
         self.push(Fault::Pass);
@@ -199,12 +200,12 @@ impl Storm<'_> {
     }
 
     fn rivals(&mut self) {
-        let first = self.elect_unheard();
-        self.keep_in_the_dark(first);
+        let first = self.elect_and_mute();
+        self.hide_higher_ballots(first);
         self.wait(ms(1), ms(60));
-        self.blow(Gust::Change);
-        self.elect_unheard();
-        self.blow(Gust::Change);
+        self.add_burst(Burst::Change);
+        self.elect_and_mute();
+        self.add_burst(Burst::Change);
         self.push(Fault::Pass);
         self.push(Fault::Campaign(Target::Leader));
     }

@@ -35,7 +35,7 @@ use crate::ids::ReplicaId;
 use crate::port::Format;
 use crate::sim::cluster::Cluster;
 use crate::sim::env::disk::{CrashStorage, SimDisk};
-use transcript::Teller;
+use transcript::Transcriber;
 
 /// Makes the storage of a replica.
 type Make<'a> = &'a mut dyn FnMut(Format) -> Box<dyn CrashStorage>;
@@ -64,13 +64,13 @@ pub fn play(script: &str) -> Result<String, PlayError> {
 
 /// Plays a script on storages that `make` formats.
 pub fn play_on(script: &str, make: Make<'_>) -> Result<String, PlayError> {
-    let mut player = Player { cluster: None, teller: Teller::default(), requests: 0 };
+    let mut player = Player { cluster: None, transcriber: Transcriber::default(), requests: 0 };
     let mut told = String::new();
     let mut transcript = String::new();
     let mut in_transcript = false;
     let mut in_commands = false;
     // One empty line more ends the last block.
-    for (place, line) in script.lines().chain([""]).enumerate() {
+    for (index, line) in script.lines().chain([""]).enumerate() {
         let line = line.trim_end();
         if line.is_empty() {
             if in_commands {
@@ -87,7 +87,7 @@ pub fn play_on(script: &str, make: Make<'_>) -> Result<String, PlayError> {
             told.push('\n');
             if !line.starts_with('#') {
                 in_commands = true;
-                let at = |why| PlayError { line: place + 1, why };
+                let at = |why| PlayError { line: index + 1, why };
                 player.act(line, make, &mut transcript).map_err(at)?;
             }
         }
@@ -103,7 +103,7 @@ pub fn play_on(script: &str, make: Make<'_>) -> Result<String, PlayError> {
 /// A script being played.
 struct Player {
     cluster: Option<Cluster>,
-    teller: Teller,
+    transcriber: Transcriber,
     requests: u64,
 }
 

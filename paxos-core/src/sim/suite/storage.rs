@@ -199,7 +199,7 @@ fn check<T: Testbed + 'static>(
 ) -> Result<(), Broken> {
     let mut testbeds = || Box::new(make()) as Box<dyn Testbed>;
     let checked = match rule {
-        Rule::Lives => cases::lives(&mut testbeds),
+        Rule::Lives => cases::incarnations(&mut testbeds),
         Rule::Proofs => cases::proofs(&mut testbeds),
         Rule::Memory => cases::memory(&mut testbeds),
         Rule::Loads => cases::loads(&mut testbeds),

@@ -4,7 +4,7 @@ use std::io;
 
 use super::*;
 use crate::port::StorageError;
-use crate::sim::env::disk::Harm;
+use crate::sim::env::disk::FaultImpact;
 
 fn io_error() -> StorageError {
     StorageError::Io { what: "cannot write".to_owned(), source: io::Error::other("injected") }
@@ -16,23 +16,23 @@ fn corrupt() -> StorageError {
 
 #[test]
 fn a_storage_that_fails_without_a_cause_or_by_the_wrong_name_is_seen() {
-    let failing = |harm: Option<Harm>, error: &StorageError| {
+    let failing = |harm: Option<FaultImpact>, error: &StorageError| {
         let mut world = World::new();
         if let Some(harm) = harm {
-            world.check.disk_struck(id(1), harm);
+            world.check.disk_fault_injected(id(1), harm);
         }
         world.check.storage_failed(id(1), error, true);
         world
     };
-    failing(Some(Harm::Passing), &io_error()).assert_whole();
-    failing(Some(Harm::Damage), &corrupt()).assert_whole();
+    failing(Some(FaultImpact::Passing), &io_error()).assert_no_violation();
+    failing(Some(FaultImpact::Damage), &corrupt()).assert_no_violation();
     for (harm, error) in [
         (None, io_error()),
         (None, corrupt()),
-        (Some(Harm::Loss), corrupt()),
-        (Some(Harm::Damage), io_error()),
-        (Some(Harm::Damage), StorageError::NotFormatted { path: "d".into() }),
-        (Some(Harm::Passing), StorageError::Poisoned),
+        (Some(FaultImpact::Loss), corrupt()),
+        (Some(FaultImpact::Damage), io_error()),
+        (Some(FaultImpact::Damage), StorageError::NotFormatted { path: "d".into() }),
+        (Some(FaultImpact::Passing), StorageError::Poisoned),
     ] {
         failing(harm, &error).assert_broken(Invariant::DamageNamed);
     }
@@ -44,7 +44,7 @@ fn a_log_that_gives_back_what_is_not_chosen_or_less_than_all_is_seen() {
     world.choose(1, slot(1));
     world.choose(2, slot(2));
     world.check.audited(id(1), slot(1), slot(2), &[value(1), value(2)]);
-    world.assert_whole();
+    world.assert_no_violation();
     world.check.audited(id(1), slot(1), slot(2), &[value(1)]);
     world.assert_broken(Invariant::ChosenStable);
     let mut world = World::new();
@@ -59,10 +59,10 @@ fn a_log_that_gives_back_what_is_not_chosen_or_less_than_all_is_seen() {
 fn a_chosen_value_that_is_on_no_disk_of_a_prepare_quorum_is_seen() {
     let mut world = World::new();
     world.choose(1, slot(1));
-    world.check.disk_struck(id(1), Harm::Damage);
+    world.check.disk_fault_injected(id(1), FaultImpact::Damage);
     world.check.storage_failed(id(1), &corrupt(), true);
-    world.assert_whole();
-    world.check.replica(id(2)).held = Held::default();
+    world.assert_no_violation();
+    world.check.replica(id(2)).held = DurableState::default();
     world.check.require_stable("a test");
     world.assert_broken(Invariant::ChosenStable);
 }
@@ -74,7 +74,7 @@ fn a_loss_without_a_cause_or_of_the_last_copy_is_seen() {
         let mut world = World::new();
         world.choose(1, slot(1));
         for replica in struck {
-            world.check.disk_struck(id(*replica), Harm::Loss);
+            world.check.disk_fault_injected(id(*replica), FaultImpact::Loss);
         }
         for loser in losers {
             let mut recovered = world.recovered(*loser, 2);
@@ -83,7 +83,7 @@ fn a_loss_without_a_cause_or_of_the_last_copy_is_seen() {
         }
         world
     };
-    lose(&[1], &[1]).assert_whole();
+    lose(&[1], &[1]).assert_no_violation();
     lose(&[], &[1]).assert_broken(Invariant::DamageNamed);
     lose(&[1, 2], &[1, 2]).assert_broken(Invariant::ChosenStable);
 }
@@ -103,7 +103,7 @@ fn every_fact_that_a_recovery_drops_is_seen() {
         world.check.replica(id(3)).snapshot = slot(1);
         world.write_durably(3, fact.clone());
         world.check.replica(id(3)).snapshot = Slot::ZERO;
-        world.assert_whole();
+        world.assert_no_violation();
         let recovered = world.recovered(3, 2);
         world.recover(3, &recovered);
         world.assert_broken(Invariant::RecoveryExact);
@@ -130,16 +130,16 @@ fn only_a_disk_that_lied_and_lost_something_is_forgetful() {
         ..empty.clone()
     };
     assert!(!world.check.forgets(id(1), &empty), "it never lied");
-    world.check.disk_struck(id(1), Harm::Amnesia);
+    world.check.disk_fault_injected(id(1), FaultImpact::Amnesia);
     assert!(world.check.forgets(id(1), &empty));
     assert!(!world.check.forgets(id(1), &whole));
     let older = Recovered { incarnation: Incarnation::new(1, 5), ..whole.clone() };
     assert!(world.check.forgets(id(1), &older), "its life is lost");
     world.recover(1, &whole);
     assert!(!world.check.forgets(id(1), &empty), "it did not lie since");
-    world.assert_whole();
+    world.assert_no_violation();
     world.check.left_off(id(1));
-    world.assert_whole();
+    world.assert_no_violation();
 }
 
 /// What an old copy says counts for nothing, and what its owner promised before stays promised.
@@ -161,11 +161,11 @@ fn a_copy_of_an_earlier_life_counts_for_nothing() {
     world.accept(b, slot(1), &value(1));
     world.vote(1, slot(1), b, &value(1));
     world.vote(2, slot(1), b, &value(1));
-    world.assert_whole();
+    world.assert_no_violation();
     assert_eq!(world.check.chosen(slot(1)), None, "one vote does not choose");
     world.vote(3, slot(1), b, &value(1));
     assert_eq!(world.check.chosen(slot(1)), Some(&value(1)));
-    world.assert_whole();
+    world.assert_no_violation();
 }
 
 /// A storm had a replica fetch what it had lost, and crash before that was on record as committed. The observer
@@ -174,14 +174,14 @@ fn a_copy_of_an_earlier_life_counts_for_nothing() {
 fn a_lost_vote_is_not_missed_once_the_chosen_value_is_back() {
     let mut world = World::new();
     world.choose(1, slot(1));
-    world.check.disk_struck(id(2), Harm::Loss);
+    world.check.disk_fault_injected(id(2), FaultImpact::Loss);
     let promised = world.check.durable_promised(id(2));
     let damaged = Recovered { promised, lost: vec![slot(1)], ..world.recovered(2, 2) };
     world.recover(2, &damaged);
     let repaired =
         Recovered { promised, chosen: vec![(slot(1), value(1))], ..world.recovered(2, 3) };
     world.recover(2, &repaired);
-    world.assert_whole();
+    world.assert_no_violation();
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn a_vote_against_a_value_on_record_as_chosen_is_seen() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.write_durably(3, Write::Chosen { slot: slot(1), value: value(1) });
-    world.assert_whole();
+    world.assert_no_violation();
     world.vote(3, slot(1), ballot(9, 1), &value(2));
     world.assert_broken(Invariant::ChosenStable);
 }

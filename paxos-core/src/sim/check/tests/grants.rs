@@ -28,7 +28,7 @@ fn granted() -> World {
     world.promise(&[1, 2], HELD);
     world.send(1, Prepare { ballot: HELD, from: slot(1) });
     world.say(2, Confirmed { ballot: HELD, round: 7 }, 1000);
-    world.assert_whole();
+    world.assert_no_violation();
     world
 }
 
@@ -69,7 +69,7 @@ fn a_grant_that_is_not_kept_is_seen() {
             let recovered = Recovered { promised: Some(HELD), ..world.recovered(2, 2) };
             world.recover(2, &recovered);
             world.say(2, Confirmed { ballot: RIVAL, round: 1 }, at);
-            world.assert_whole();
+            world.assert_no_violation();
             world.say(2, promise(ballot(3, 3)), at);
         },
     ];
@@ -80,13 +80,13 @@ fn a_grant_that_is_not_kept_is_seen() {
         // It lasts for its time.
         let mut world = granted();
         breach(&mut world, 1400);
-        world.assert_whole();
+        world.assert_no_violation();
         // Its holder may give it up; not by a word about earlier rounds.
         let mut world = granted();
         world.hear(2, 1, heartbeat(6));
         world.hear(2, 1, heartbeat(7));
         breach(&mut world, 1399);
-        world.assert_whole();
+        world.assert_no_violation();
         let mut world = granted();
         world.hear(2, 1, heartbeat(6));
         breach(&mut world, 1399);
@@ -96,7 +96,7 @@ fn a_grant_that_is_not_kept_is_seen() {
     world.say(2, Confirmed { ballot: HELD, round: 8 }, 1300);
     world.say(2, promise(ballot(3, 1)), 1301);
     world.say(2, promise(ballot(0, 3)), 1302);
-    world.assert_whole();
+    world.assert_no_violation();
     world.say(2, promise(RIVAL), 1600);
     world.assert_broken(Invariant::GrantsKept);
 }
@@ -105,7 +105,7 @@ fn a_grant_that_is_not_kept_is_seen() {
 fn a_start_under_the_same_membership_ends_no_grant() {
     let mut world = granted();
     // So early that only the grant is left to forbid anything.
-    world.check.sits_out(id(2), Time::ZERO);
+    world.check.start_lease_wait(id(2), Time::ZERO);
     world.say(2, promise(RIVAL), 1399);
     world.assert_broken(Invariant::GrantsKept);
 }
@@ -121,19 +121,23 @@ fn a_start_beyond_shorter_terms_ends_a_grant_that_was_renewed_by_them() {
         world.say(2, Confirmed { ballot: HELD, round: 8 }, 1100);
         if starts {
             world.check.replica(id(2)).began.0 = slot(256);
-            world.check.sits_out(id(2), Time::ZERO.after(Duration::from_millis(1150)));
+            world.check.start_lease_wait(id(2), Time::ZERO.after(Duration::from_millis(1150)));
         }
         world.say(2, promise(RIVAL), 1300);
-        if starts { world.assert_whole() } else { world.assert_broken(Invariant::GrantsKept) }
+        if starts {
+            world.assert_no_violation()
+        } else {
+            world.assert_broken(Invariant::GrantsKept)
+        }
     }
 }
 
 #[test]
 fn a_start_that_sits_nothing_out_is_seen() {
     let mut world = granted();
-    world.check.sits_out(id(3), Time::ZERO);
+    world.check.start_lease_wait(id(3), Time::ZERO);
     world.say(3, promise(HELD), 400);
-    world.assert_whole();
+    world.assert_no_violation();
     world.say(3, promise(HELD), 399);
     world.assert_broken(Invariant::GrantsKept);
 }

@@ -24,7 +24,7 @@ pub(super) fn changed(mut world: World, next: &Arc<Membership>) -> World {
         world.vote(1, at, b, &value);
         world.vote(2, at, b, &value);
     }
-    world.assert_whole();
+    world.assert_no_violation();
     assert_eq!(world.check.chosen_prefix(), slot(256));
     world
 }
@@ -44,7 +44,7 @@ fn votes_count_by_the_membership_of_their_slot() {
     assert_eq!(world.check.chosen(at), None, "replica 2 does not vote there");
     world.vote(3, at, b, &Value::Noop);
     assert_eq!(world.check.chosen(at), Some(&Value::Noop));
-    world.assert_whole();
+    world.assert_no_violation();
 }
 
 #[test]
@@ -65,7 +65,11 @@ fn a_record_of_who_governs_that_nothing_chosen_says_is_seen() {
     ] {
         let mut world = world(&next);
         world.write_durably(2, Write::Governs { from: slot(from), membership });
-        if holds { world.assert_whole() } else { world.assert_broken(Invariant::CommittedPrefix) }
+        if holds {
+            world.assert_no_violation()
+        } else {
+            world.assert_broken(Invariant::CommittedPrefix)
+        }
     }
 }
 
@@ -81,7 +85,7 @@ fn a_replica_that_stops_while_it_is_needed_is_seen() {
         member.write_durably(number, Write::Committed(slot(256)));
     }
     member.check.removed(id(2), Epoch::new(2));
-    member.assert_whole();
+    member.assert_no_violation();
     member.check.removed(id(3), Epoch::new(2));
     member.assert_broken(Invariant::NoHalt);
 }
@@ -96,7 +100,7 @@ fn what_a_wiped_disk_had_on_record_counts_for_removals() {
     world.check.wiped(id(3));
     world.write_durably(1, Write::Committed(slot(256)));
     world.check.removed(id(2), Epoch::new(2));
-    world.assert_whole();
+    world.assert_no_violation();
 }
 
 #[test]
@@ -111,7 +115,7 @@ fn what_governs_nothing_is_counted_and_changes_nothing() {
         world.vote(1, slot(number), b, &value);
         world.vote(2, slot(number), b, &value);
     }
-    world.assert_whole();
+    world.assert_no_violation();
     assert_eq!(world.check.memberships(), (1, 1));
     assert_eq!(world.check.newest(), &next);
 }

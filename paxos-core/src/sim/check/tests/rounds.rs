@@ -13,7 +13,7 @@ const OWN: Ballot = ballot(2, 1);
 impl World {
     fn assert_founded(&self, stands: bool) {
         if stands {
-            self.assert_whole();
+            self.assert_no_violation();
         } else {
             self.assert_broken(Invariant::ReadsFounded);
         }
@@ -70,10 +70,10 @@ fn a_lease_that_is_too_long_or_was_not_granted_is_seen() {
 
 #[test]
 fn a_life_that_asks_on_after_its_refusal_is_seen() {
-    let (mut world, life) = (World::new(), Incarnation::new(1, 0));
-    world.write_durably(1, Write::Peer { peer: id(2), incarnation: life });
-    world.hear(1, 2, Refused { refused: life, remembered: Incarnation::new(2, 0) });
-    world.assert_whole();
+    let (mut world, incarnation) = (World::new(), Incarnation::new(1, 0));
+    world.write_durably(1, Write::Peer { peer: id(2), incarnation });
+    world.hear(1, 2, Refused { refused: incarnation, remembered: Incarnation::new(2, 0) });
+    world.assert_no_violation();
     world.send(1, Survey { round: 1 });
     world.assert_broken(Invariant::RefusedStops);
 }

@@ -22,7 +22,7 @@ fn world() -> World {
     let mut world = World::new();
     (1..=3).for_each(|n| world.choose(n, slot(n)));
     (1..=2).for_each(|n| world.check.applied(id(1), slot(n), &value(n)));
-    world.assert_whole();
+    world.assert_no_violation();
     world
 }
 
@@ -32,7 +32,7 @@ fn a_trim_without_a_durable_snapshot_is_seen() {
     world.check.snapshot_made(id(1), &meta(1));
     world.check.snapshot_kept(id(1), &meta(1));
     world.write_durably(1, Write::Trimmed(slot(1)));
-    world.assert_whole();
+    world.assert_no_violation();
     world.write_durably(1, Write::Trimmed(slot(2)));
     world.assert_broken(Invariant::SnapshotFirst);
 }
@@ -44,7 +44,7 @@ fn a_snapshot_of_what_is_not_applied_or_not_chosen_is_seen() {
     early.assert_broken(Invariant::SnapshotFirst);
     let mut world = world();
     world.check.snapshot_kept(id(2), &meta(3));
-    world.assert_whole();
+    world.assert_no_violation();
     world.check.snapshot_kept(id(2), &meta(4));
     world.assert_broken(Invariant::CommittedPrefix);
 }
@@ -60,7 +60,7 @@ fn images_of_one_slot_that_differ_are_seen() {
         let mut world = world();
         world.check.snapshot_made(id(1), &meta(2));
         world.check.snapshot_kept(id(2), &meta(2));
-        world.assert_whole();
+        world.assert_no_violation();
         world.check.snapshot_kept(id(3), &other);
         world.assert_broken(Invariant::SnapshotFirst);
     }
@@ -77,7 +77,7 @@ fn an_install_that_is_not_durable_goes_back_or_brings_another_state_is_seen() {
     whole.check.snapshot_kept(id(2), &meta(2));
     whole.check.installed(id(2), slot(2), Some(state(&whole)));
     whole.check.applied(id(2), slot(3), &value(3));
-    whole.assert_whole();
+    whole.assert_no_violation();
     whole.check.installed(id(2), slot(2), Some(state(&whole)));
     whole.assert_broken(Invariant::AppliedInOrder);
 
@@ -106,7 +106,7 @@ fn a_start_without_the_snapshot_or_without_what_was_trimmed_is_seen() {
         world.recover(3, &recovered);
         world
     };
-    recover(Some(2), 2).assert_whole();
+    recover(Some(2), 2).assert_no_violation();
     recover(Some(1), 0).assert_broken(Invariant::RecoveryExact);
     recover(None, 0).assert_broken(Invariant::RecoveryExact);
     recover(Some(2), 3).assert_broken(Invariant::SnapshotFirst);
@@ -117,17 +117,17 @@ fn a_start_without_the_snapshot_or_without_what_was_trimmed_is_seen() {
 #[test]
 fn a_snapshot_stands_for_votes() {
     let mut world = world();
-    world.check.disk_struck(id(1), Harm::Damage);
+    world.check.disk_fault_injected(id(1), FaultImpact::Damage);
     world.check.snapshot_kept(id(3), &meta(3));
-    world.check.replica(id(2)).held = Held::default();
+    world.check.replica(id(2)).held = DurableState::default();
     world.check.require_stable("a test");
-    world.assert_whole();
+    world.assert_no_violation();
     let mut recovered = world.recovered(1, 2);
     recovered.promised = Some(ballot(1, 1));
     recovered.snapshot = Some(meta(3));
     recovered.trimmed = slot(3);
     world.recover(1, &recovered);
-    world.assert_whole();
+    world.assert_no_violation();
 }
 
 #[test]
@@ -136,13 +136,13 @@ fn only_a_write_that_is_gone_excuses_a_forgotten_trim() {
         let mut world = world();
         world.check.snapshot_kept(id(1), &meta(3));
         world.write_durably(1, Write::Trimmed(slot(2)));
-        world.check.disk_struck(id(1), harm);
+        world.check.disk_fault_injected(id(1), harm);
         let (promised, committed, snapshot) = (Some(ballot(1, 1)), slot(3), Some(meta(3)));
         world.recover(1, &Recovered { promised, committed, snapshot, ..world.recovered(1, 2) });
         world
     };
-    recover(Harm::Gap).assert_whole();
-    recover(Harm::Damage).assert_broken(Invariant::RecoveryExact);
+    recover(FaultImpact::Gap).assert_no_violation();
+    recover(FaultImpact::Damage).assert_broken(Invariant::RecoveryExact);
 }
 
 /// A disk that lied may have lost a snapshot.
@@ -150,7 +150,7 @@ fn only_a_write_that_is_gone_excuses_a_forgotten_trim() {
 fn a_snapshot_that_a_lie_took_is_missed() {
     let mut world = world();
     world.check.snapshot_kept(id(3), &meta(2));
-    world.check.disk_struck(id(3), Harm::Amnesia);
+    world.check.disk_fault_injected(id(3), FaultImpact::Amnesia);
     let mut recovered = world.recovered(3, 2);
     assert!(world.check.forgets(id(3), &recovered));
     recovered.snapshot = Some(meta(2));

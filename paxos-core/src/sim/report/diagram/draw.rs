@@ -221,8 +221,8 @@ impl<'a> Canvas<'a> {
     }
 
     /// One event: its mark, its label, and its title.
-    pub(super) fn event(&mut self, place: usize) {
-        let placed = &self.rows.events[place];
+    pub(super) fn event(&mut self, index: usize) {
+        let placed = &self.rows.events[index];
         let title = escape(&placed.record.to_string());
         let class = if placed.is_quiet { "quiet" } else { "event" };
         let number = placed.number;
@@ -328,8 +328,8 @@ impl<'a> Canvas<'a> {
     }
 
     /// The ways of a message that left, as far as they are known.
-    pub(super) fn ways(&mut self, place: usize) {
-        let placed = &self.rows.events[place];
+    pub(super) fn ways(&mut self, index: usize) {
+        let placed = &self.rows.events[index];
         let (Some(id), Event::Sent { to, delivery, .. }) =
             (placed.record.replica, &placed.record.event)
         else {

@@ -89,8 +89,8 @@ impl Lines {
             })
             .collect();
         let mut ballots = BTreeSet::new();
-        for (place, record) in trace.records().enumerate() {
-            let shown = place.checked_sub(rows.before).map(|place| rows.events[place].y);
+        for (index, record) in trace.records().enumerate() {
+            let shown = index.checked_sub(rows.before).map(|index| rows.events[index].y);
             let number = record.replica.map_or(0, ReplicaId::number);
             if let Some(course) = courses.get_mut(usize::from(number).wrapping_sub(1)) {
                 lines.follow(course, record, shown.unwrap_or(TOP), rows);
@@ -158,15 +158,15 @@ impl Lines {
 
     /// The colour of a ballot.
     pub(super) fn colour(&self, ballot: Option<Ballot>) -> String {
-        let place = ballot.and_then(|ballot| self.ballots.binary_search(&ballot).ok());
-        place.map_or_else(|| "#667085".to_owned(), |place| hue(place as u64))
+        let index = ballot.and_then(|ballot| self.ballots.binary_search(&ballot).ok());
+        index.map_or_else(|| "#667085".to_owned(), |index| hue(index as u64))
     }
 }
 
 /// Neighbours in rank are far apart in colour: each is a golden angle from the last. Yellows are
 /// darker than the rest, or they could not be read on white.
-fn hue(place: u64) -> String {
-    let hue = (212 + place * 138) % 360;
+fn hue(index: u64) -> String {
+    let hue = (212 + index * 138) % 360;
     let light = if (40..190).contains(&hue) { 34 } else { 46 };
     rgb(hue, 72, light)
 }
@@ -176,12 +176,12 @@ fn rgb(hue: u64, saturation: u64, light: u64) -> String {
     let (light, saturation) = (light as i64, saturation as i64);
     let chroma = (100 - (2 * light - 100).abs()) * saturation / 100;
     let part = |shift: u64| {
-        let place = ((hue + shift) % 360) as i64;
+        let index = ((hue + shift) % 360) as i64;
         // From 0 to 60 degrees it rises, up to 180 it stays, up to 240 it falls.
-        let share = match place {
-            0..60 => place * chroma / 60,
+        let share = match index {
+            0..60 => index * chroma / 60,
             60..180 => chroma,
-            180..240 => (240 - place) * chroma / 60,
+            180..240 => (240 - index) * chroma / 60,
             _ => 0,
         };
         (light - chroma / 2 + share).clamp(0, 100) * 255 / 100

@@ -78,8 +78,8 @@ impl<'a> Rows<'a> {
             bottom: TOP,
             total: trace.events(),
         };
-        for (place, record) in trace.records().skip(before).enumerate() {
-            rows.push(first + place as u64, record);
+        for (index, record) in trace.records().skip(before).enumerate() {
+            rows.push(first + index as u64, record);
         }
         rows.join();
         rows
@@ -112,11 +112,11 @@ impl<'a> Rows<'a> {
     /// earliest that has not arrived as often as it was to.
     fn join(&mut self) {
         let mut leaving: BTreeMap<(ReplicaId, ReplicaId), Vec<usize>> = BTreeMap::new();
-        for place in 0..self.events.len() {
-            let Placed { record, message, .. } = &self.events[place];
+        for index in 0..self.events.len() {
+            let Placed { record, message, .. } = &self.events[index];
             let Some(at) = record.replica else { continue };
             match &record.event {
-                Event::Sent { to, .. } => leaving.entry((at, *to)).or_default().push(place),
+                Event::Sent { to, .. } => leaving.entry((at, *to)).or_default().push(index),
                 Event::Received { from, .. } => {
                     let ways = leaving.get(&(*from, at)).map(Vec::as_slice).unwrap_or_default();
                     let same = |sent: &&usize| self.events[**sent].message == *message;
@@ -124,8 +124,8 @@ impl<'a> Rows<'a> {
                     let sent = ways.iter().filter(same).find(unmet);
                     let sent = sent.or_else(|| ways.iter().rfind(same)).copied();
                     if let Some(sent) = sent {
-                        self.events[sent].others.push(place);
-                        self.events[place].others.push(sent);
+                        self.events[sent].others.push(index);
+                        self.events[index].others.push(sent);
                     }
                 }
                 _ => {}

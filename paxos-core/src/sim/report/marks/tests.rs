@@ -6,8 +6,8 @@ use super::{Mark, Marks};
 fn a_mark_that_was_met_is_not_missing_and_counts_add_up() {
     let mut marks = Marks::default();
     assert_eq!(marks.missing().count(), Mark::ALL.len());
-    marks.meet(Mark::TwoLeaders);
-    marks.meet_often(Mark::StaleLife, 3);
+    marks.hit(Mark::TwoLeaders);
+    marks.hit_times(Mark::StaleLife, 3);
     let other = marks.clone();
     marks.add(&other);
     assert_eq!((marks.count(Mark::TwoLeaders), marks.count(Mark::StaleLife)), (2, 6));
@@ -20,5 +20,5 @@ fn a_mark_that_was_met_is_not_missing_and_counts_add_up() {
 fn every_mark_has_words_of_its_own_and_its_place() {
     let words: BTreeSet<&str> = Mark::ALL.iter().map(|mark| mark.words()).collect();
     assert_eq!(words.len(), Mark::ALL.len());
-    assert!(Mark::ALL.iter().enumerate().all(|(place, mark)| *mark as usize == place));
+    assert!(Mark::ALL.iter().enumerate().all(|(index, mark)| *mark as usize == index));
 }

@@ -34,7 +34,7 @@ struct Seen {
 
 /// Looks at a run from outside.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct MarkDetector {
     marks: Marks,
     /// By their numbers.
     replicas: Vec<Seen>,
@@ -48,28 +48,28 @@ pub(crate) struct Watch {
     chosen_prefix: Slot,
 }
 
-impl Watch {
+impl MarkDetector {
     /// What was met so far.
     pub(crate) fn marks(&self) -> &Marks {
         &self.marks
     }
 
     fn seen(&mut self, id: ReplicaId) -> &mut Seen {
-        let place = usize::from(id.number());
-        if self.replicas.len() <= place {
-            self.replicas.resize_with(place + 1, Seen::default);
+        let index = usize::from(id.number());
+        if self.replicas.len() <= index {
+            self.replicas.resize_with(index + 1, Seen::default);
         }
-        &mut self.replicas[place]
+        &mut self.replicas[index]
     }
 
     /// Something that the cluster itself sees.
-    pub(crate) fn meet(&mut self, mark: Mark) {
-        self.marks.meet(mark);
+    pub(crate) fn hit(&mut self, mark: Mark) {
+        self.marks.hit(mark);
     }
 
     /// Something that the cluster saw so many times.
-    pub(crate) fn meet_often(&mut self, mark: Mark, times: u64) {
-        self.marks.meet_often(mark, times);
+    pub(crate) fn hit_times(&mut self, mark: Mark, times: u64) {
+        self.marks.hit_times(mark, times);
     }
 
     /// A replica starts, whose state machine has applied so much.
@@ -84,14 +84,14 @@ impl Watch {
         match &message.body {
             Body::Accept(accept) => self.sent_accept(accept),
             Body::Promise(promise) => self.sent_promise(from, promise),
-            Body::Reject(_) => self.marks.meet(Mark::Rejected),
+            Body::Reject(_) => self.marks.hit(Mark::Rejected),
             Body::Fetched(fetched) if fetched.values.is_empty() => {
-                self.marks.meet(Mark::FetchedNothing);
+                self.marks.hit(Mark::FetchedNothing);
             }
             Body::Heartbeat(heartbeat) if heartbeat.released > 0 => {
-                self.marks.meet(Mark::LeaseReleased);
+                self.marks.hit(Mark::LeaseReleased);
             }
-            Body::Removed(_) => self.marks.meet(Mark::RemovedTold),
+            Body::Removed(_) => self.marks.hit(Mark::RemovedTold),
             Body::Heartbeat(_)
             | Body::Prepare(_)
             | Body::Accepted(_)
@@ -109,20 +109,20 @@ impl Watch {
 
     fn sent_promise(&mut self, from: ReplicaId, promise: &Promise) {
         if promise.through != Slot::MAX {
-            self.marks.meet(Mark::PromisePaged);
+            self.marks.hit(Mark::PromisePaged);
         }
         if promise.committed >= promise.from {
-            self.marks.meet(Mark::PromiseAhead);
+            self.marks.hit(Mark::PromiseAhead);
         }
         let mut entries = promise.entries.iter();
         if entries.any(|entry| matches!(entry.state, SlotState::Chosen(_))) {
-            self.marks.meet(Mark::PromiseChosen);
+            self.marks.hit(Mark::PromiseChosen);
         }
         if promise.entries.iter().any(|entry| matches!(entry.state, SlotState::Unknown(_))) {
-            self.marks.meet(Mark::DoubtTold);
+            self.marks.hit(Mark::DoubtTold);
         }
         if self.lost.remove(&(from, promise.ballot, promise.from)) {
-            self.marks.meet(Mark::PromiseRetried);
+            self.marks.hit(Mark::PromiseRetried);
         }
     }
 
@@ -135,7 +135,7 @@ impl Watch {
 
     fn sent_accept(&mut self, accept: &Accept) {
         if accept.values.len() > 1 {
-            self.marks.meet(Mark::AcceptOfSeveral);
+            self.marks.hit(Mark::AcceptOfSeveral);
         }
         let mut slot = accept.first;
         for value in &accept.values {
@@ -159,15 +159,15 @@ impl Watch {
         before.push((ballot, value.clone()));
         let ballots = before.len();
         if ballots >= 3 {
-            self.marks.meet(Mark::ThirdBallot);
+            self.marks.hit(Mark::ThirdBallot);
         }
         let Some(source) = source else { return };
         if rivals {
-            self.marks.meet(Mark::AdoptedAmongSeveral);
+            self.marks.hit(Mark::AdoptedAmongSeveral);
         }
         let sources = self.sources.entry(ballot).or_default();
         if sources.insert(source) && sources.len() == 2 {
-            self.marks.meet(Mark::AdoptedFromSeveral);
+            self.marks.hit(Mark::AdoptedFromSeveral);
         }
     }
 
@@ -181,19 +181,19 @@ impl Watch {
         seen.applied = glance.applied;
         match (before, role) {
             (Some(Role::Leader), Role::Follower | Role::Candidate) if flew > 0 => {
-                self.marks.meet(Mark::DeposedInFlight);
+                self.marks.hit(Mark::DeposedInFlight);
             }
-            (Some(Role::Candidate), Role::Follower) => self.marks.meet(Mark::CampaignLost),
+            (Some(Role::Candidate), Role::Follower) => self.marks.hit(Mark::CampaignLost),
             (Some(Role::Candidate) | None, Role::Leader) => {
                 let leaders = self.replicas.iter().filter(|s| s.role == Some(Role::Leader));
                 if leaders.count() > 1 {
-                    self.marks.meet(Mark::TwoLeaders);
+                    self.marks.hit(Mark::TwoLeaders);
                 }
             }
             _ => {}
         }
         if glance.slots_being_applied >= apply_max as usize {
-            self.marks.meet(Mark::ApplyFull);
+            self.marks.hit(Mark::ApplyFull);
         }
     }
 
@@ -204,14 +204,14 @@ impl Watch {
                 let seen = core::mem::take(self.seen(id));
                 match seen.role {
                     Some(Role::Leader) if seen.in_flight > 0 => {
-                        self.marks.meet(Mark::CrashedInFlight);
+                        self.marks.hit(Mark::CrashedInFlight);
                     }
-                    Some(Role::Candidate) => self.marks.meet(Mark::CandidateCrashed),
+                    Some(Role::Candidate) => self.marks.hit(Mark::CandidateCrashed),
                     _ => {}
                 }
             }
             Event::Paused { .. } if self.seen(id).role == Some(Role::Leader) => {
-                self.marks.meet(Mark::LeaderPaused);
+                self.marks.hit(Mark::LeaderPaused);
             }
             Event::Durable { through } => {
                 self.seen(id).unproved.retain(|(sequence, _)| sequence > through);
@@ -220,9 +220,9 @@ impl Watch {
             Event::NotProposed { reason } => self.refuse(id, *reason),
             Event::Load { from, .. } => {
                 let served = *from <= self.seen(id).applied;
-                self.marks.meet(if served { Mark::LogServed } else { Mark::LogReplayed });
+                self.marks.hit(if served { Mark::LogServed } else { Mark::LogReplayed });
             }
-            Event::Halted { reason: Halt::Refused { .. } } => self.marks.meet(Mark::LifeRefused),
+            Event::Halted { reason: Halt::Refused { .. } } => self.marks.hit(Mark::LifeRefused),
             _ => {}
         }
     }
@@ -235,9 +235,9 @@ impl Watch {
                     self.seen(id).unproved.push((batch.sequence(), *slot));
                 }
                 Write::Chosen { slot, .. } => {
-                    self.marks.meet(Mark::LearnedWithoutVote);
+                    self.marks.hit(Mark::LearnedWithoutVote);
                     if self.seen(id).lacks.remove(slot) {
-                        self.marks.meet(Mark::PrefixRepaired);
+                        self.marks.hit(Mark::PrefixRepaired);
                     }
                 }
                 _ => {}
@@ -248,14 +248,14 @@ impl Watch {
     fn choose(&mut self, slot: Slot, ballot: Ballot, value: &Value) {
         let leader = self.seen(ballot.leader());
         if leader.unproved.iter().any(|(_, unproved)| *unproved == slot) {
-            self.marks.meet(Mark::LeaderVotedLate);
+            self.marks.hit(Mark::LeaderVotedLate);
         }
         if *value == Value::Noop {
-            self.marks.meet(Mark::NoopChosen);
+            self.marks.hit(Mark::NoopChosen);
         }
         self.chosen.insert(slot);
         if slot > self.chosen_prefix.next() {
-            self.marks.meet(Mark::ChosenOutOfOrder);
+            self.marks.hit(Mark::ChosenOutOfOrder);
         }
         while self.chosen.remove(&self.chosen_prefix.next()) {
             self.chosen_prefix = self.chosen_prefix.next();
@@ -273,20 +273,20 @@ impl Watch {
             // Clients of random runs do not ask for these; unit tests do.
             NotProposed::TooLarge { .. } | NotProposed::Empty | NotProposed::Halted => return,
         };
-        self.marks.meet(mark);
+        self.marks.hit(mark);
     }
 
     /// What a life of a replica counted.
     pub(crate) fn counted(&mut self, counters: &Counters) {
-        self.marks.meet_often(Mark::StaleLife, counters.dropped_stale_life);
-        self.marks.meet_often(Mark::StaleBallot, counters.dropped_stale);
-        self.marks.meet_often(Mark::TransferDone, counters.transfers_done);
-        self.marks.meet_often(Mark::TransferGivenUp, counters.transfers_given_up);
-        self.marks.meet_often(Mark::TransferIgnored, counters.transfers_ignored);
-        self.marks.meet_often(Mark::BeyondWindow, counters.dropped_beyond_window);
-        self.marks.meet_often(Mark::LeaseRead, counters.lease_reads);
-        self.marks.meet_often(Mark::PrepareWithheld, counters.prepares_withheld);
-        self.marks.meet_often(Mark::Promoted, counters.promotions);
-        self.marks.meet_often(Mark::WindowFilled, counters.slots_filled);
+        self.marks.hit_times(Mark::StaleLife, counters.dropped_stale_life);
+        self.marks.hit_times(Mark::StaleBallot, counters.dropped_stale);
+        self.marks.hit_times(Mark::TransferDone, counters.transfers_done);
+        self.marks.hit_times(Mark::TransferGivenUp, counters.transfers_given_up);
+        self.marks.hit_times(Mark::TransferIgnored, counters.transfers_ignored);
+        self.marks.hit_times(Mark::BeyondWindow, counters.dropped_beyond_window);
+        self.marks.hit_times(Mark::LeaseRead, counters.lease_reads);
+        self.marks.hit_times(Mark::PrepareWithheld, counters.prepares_withheld);
+        self.marks.hit_times(Mark::Promoted, counters.promotions);
+        self.marks.hit_times(Mark::WindowFilled, counters.slots_filled);
     }
 }

@@ -73,7 +73,7 @@ impl Await {
             Self::Halted(ids) => ids.iter().all(|id| cluster.halted(*id).is_some()),
             Self::Down(ids) => ids.iter().all(|id| status(cluster, id).is_none()),
             Self::Kept(slot, ids) => ids.iter().all(|id| cluster.newest_snapshot(*id) >= *slot),
-            Self::Taking(ids) => ids.iter().all(|id| cluster.is_taking(*id)),
+            Self::Taking(ids) => ids.iter().all(|id| cluster.is_receiving(*id)),
             Self::Epoch(epoch, ids) => ids
                 .iter()
                 .all(|id| status(cluster, id).is_some_and(|status| status.epoch == *epoch)),

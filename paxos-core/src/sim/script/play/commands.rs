@@ -9,7 +9,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::awaits::Await;
-use super::transcript::Sort;
+use super::transcript::Category;
 use super::{Make, Player};
 use crate::config::Config;
 use crate::ids::{ClientId, Epoch, Priority, ReplicaId, RequestNumber, Slot};
@@ -20,7 +20,7 @@ use crate::sim::cluster::Cluster;
 use crate::sim::cluster::options::{Machine, Options};
 use crate::sim::env::disk::DiskFault;
 use crate::sim::env::kind::Kind;
-use crate::sim::env::network::{Rule, Shape, Weather};
+use crate::sim::env::network::{LinkQuality, Rule, Shape};
 use crate::sim::fault::hold::{Held, Survivors};
 use crate::sim::report::trace::Record;
 use crate::trace::{Event, Packet};
@@ -29,7 +29,7 @@ use crate::value::Command;
 /// The client of every scripted command.
 const CLIENT: ClientId = ClientId::new(7);
 /// Whatever is awaited comes within this time, or never.
-const PATIENCE: Duration = Duration::from_secs(30);
+const AWAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A script that fails shows so many of the last events.
 const EVENTS: usize = 40;
 /// By how much clocks may differ where there are leases.
@@ -41,14 +41,14 @@ const fn ms(millis: u64) -> Duration {
 
 /// Which messages a command is about.
 #[derive(Clone, Copy, Debug, Default)]
-struct Which {
+struct MessageFilter {
     kind: Option<Kind>,
     from: Option<ReplicaId>,
     to: Option<ReplicaId>,
     keep: bool,
 }
 
-impl Which {
+impl MessageFilter {
     fn is(&self, held: &Held) -> bool {
         self.kind.is_none_or(|kind| kind == held.kind)
             && self.from.is_none_or(|id| id == held.from)
@@ -85,11 +85,11 @@ fn slot(word: &str) -> Result<Slot, String> {
 
 /// The tunables of the replica with this place in the order of patience: whatever is drawn at
 /// random stays below what the next one waits at least.
-fn config(place: usize, base: &Config) -> Config {
-    let heartbeat = [20, 45, 100, 220, 480][place.min(4)];
+fn config(index: usize, base: &Config) -> Config {
+    let heartbeat = [20, 45, 100, 220, 480][index.min(4)];
     Config {
         heartbeat_interval: ms(heartbeat),
-        election_timeout: ms(1500 + 10 * place as u64),
+        election_timeout: ms(1500 + 10 * index as u64),
         election_jitter: ms(1),
         ..base.clone()
     }
@@ -146,10 +146,10 @@ fn options(words: &[&str]) -> Result<Options, String> {
         }
     }
     let mut priorities = priorities.into_iter();
-    let place = |id: u16| order.iter().position(|other| *other == id).unwrap_or_default();
+    let index = |id: u16| order.iter().position(|other| *other == id).unwrap_or_default();
     let own = |id| Config {
         priority: priorities.next().unwrap_or_default(),
-        ..config(place(id), &options.config)
+        ..config(index(id), &options.config)
     };
     options.configs = (1..=replicas + options.newcomers).map(own).collect();
     Ok(options)
@@ -168,9 +168,9 @@ impl Player {
         if *verb == "cluster" {
             let options = options(rest)?;
             let mut cluster = Cluster::with_storage(options, make);
-            let calm = Weather { delay_min: ms(1), delay_max: ms(1), ..Weather::CALM };
-            cluster.network().set_weather(calm);
-            self.teller.skip(&cluster);
+            let calm = LinkQuality { delay_min: ms(1), delay_max: ms(1), ..LinkQuality::CALM };
+            cluster.network().set_quality(calm);
+            self.transcriber.skip(&cluster);
             self.cluster = Some(cluster);
             return Ok(());
         }
@@ -201,7 +201,7 @@ impl Player {
             return Err(format!("{violation}\n{}", last(cluster)));
         }
         let mut happened = String::new();
-        self.teller.tell(cluster, &mut happened);
+        self.transcriber.tell(cluster, &mut happened);
         out.push_str(&happened);
         Ok(())
     }
@@ -287,7 +287,7 @@ impl Player {
             _ => return Err(format!("nobody can wait for {what}")),
         };
         let cluster = self.cluster()?;
-        if cluster.run_until_done(PATIENCE, |cluster| awaited.holds(cluster)) {
+        if cluster.run_until_done(AWAIT_TIMEOUT, |cluster| awaited.holds(cluster)) {
             return Ok(());
         }
         let violation = cluster.violation().map(ToString::to_string).unwrap_or_default();
@@ -303,13 +303,13 @@ impl Player {
         let up: Vec<ReplicaId> = cluster.ids().filter(|id| cluster.status(*id).is_some()).collect();
         let ids = core::iter::once(id).chain(up.into_iter().filter(|other| *other != id));
         let follow = Await::Follow(ids.collect());
-        if !cluster.run_until_done(PATIENCE, |cluster| follow.holds(cluster)) {
+        if !cluster.run_until_done(AWAIT_TIMEOUT, |cluster| follow.holds(cluster)) {
             return Err(format!("in vain: follow {word}\n{}", last(cluster)));
         }
         cluster.run_for(ms(5));
         let mut unseen = String::new();
         if let Some(cluster) = &self.cluster {
-            self.teller.tell(cluster, &mut unseen);
+            self.transcriber.tell(cluster, &mut unseen);
         }
         Ok(())
     }
@@ -348,19 +348,19 @@ impl Player {
         Ok(())
     }
 
-    fn which(&self, words: &[&str]) -> Result<Which, String> {
-        let mut which = Which::default();
+    fn filter(&self, words: &[&str]) -> Result<MessageFilter, String> {
+        let mut filter = MessageFilter::default();
         let mut words = words.iter();
         while let Some(word) = words.next() {
             let mut id = || self.id(words.next().copied().unwrap_or_default());
             match *word {
-                "from" => which.from = Some(id()?),
-                "to" => which.to = Some(id()?),
-                "keeping" => which.keep = true,
-                word => which.kind = Some(kind(word)?),
+                "from" => filter.from = Some(id()?),
+                "to" => filter.to = Some(id()?),
+                "keeping" => filter.keep = true,
+                word => filter.kind = Some(kind(word)?),
             }
         }
-        Ok(which)
+        Ok(filter)
     }
 
     fn messages(&mut self, verb: &str, words: &[&str], out: &mut String) -> Result<(), String> {
@@ -381,24 +381,24 @@ impl Player {
             }
             return Ok(());
         }
-        let which = self.which(words)?;
+        let filter = self.filter(words)?;
         let cluster = self.cluster()?;
         let count = match verb {
             "drop" => {
-                which.rules().into_iter().for_each(|rule| cluster.network().add_rule(rule));
+                filter.rules().into_iter().for_each(|rule| cluster.network().add_rule(rule));
                 return Ok(());
             }
             "hold" => {
-                which.rules().into_iter().for_each(|rule| cluster.hold(rule));
+                filter.rules().into_iter().for_each(|rule| cluster.hold(rule));
                 return Ok(());
             }
             "release" => {
-                let count = cluster.release(|held| which.is(held), which.keep);
+                let count = cluster.release(|held| filter.is(held), filter.keep);
                 // What was let go arrives, and no more.
                 cluster.run_for(Duration::from_micros(count as u64));
                 count
             }
-            _ => cluster.forget_held(|held| which.is(held)),
+            _ => cluster.forget_held(|held| filter.is(held)),
         };
         if count == 0 {
             return Err(format!("nothing such is held: {words:?}"));
@@ -452,18 +452,18 @@ impl Player {
         let id = self.id(word)?;
         let cluster = self.cluster()?;
         let before = cluster.totals.disk_faults;
-        cluster.strike(id, fault);
+        cluster.inject_disk_fault(id, fault);
         let struck = cluster.totals.disk_faults > before;
         struck.then_some(()).ok_or_else(|| format!("that cannot happen to the disk of {id}"))
     }
 
     fn show(&mut self, verb: &str, words: &[&str]) -> Result<(), String> {
         for word in words {
-            match (verb, Sort::named(word)) {
-                ("show", Some(sort)) => _ = self.teller.shown.insert(sort),
-                ("hide", Some(sort)) => _ = self.teller.shown.remove(&sort),
-                ("show", None) => _ = self.teller.hidden.remove(&kind(word)?),
-                _ => _ = self.teller.hidden.insert(kind(word)?),
+            match (verb, Category::named(word)) {
+                ("show", Some(category)) => _ = self.transcriber.shown.insert(category),
+                ("hide", Some(category)) => _ = self.transcriber.shown.remove(&category),
+                ("show", None) => _ = self.transcriber.hidden.remove(&kind(word)?),
+                _ => _ = self.transcriber.hidden.insert(kind(word)?),
             }
         }
         Ok(())
@@ -474,7 +474,7 @@ impl Player {
         let cluster = self.cluster()?;
         let ids = if ids.is_empty() { cluster.ids().collect() } else { ids };
         for id in ids {
-            let _ = writeln!(out, "r{}: {}", id.number(), account(cluster, id));
+            let _ = writeln!(out, "r{}: {}", id.number(), describe(cluster, id));
         }
         Ok(())
     }
@@ -521,7 +521,7 @@ fn last(cluster: &Cluster) -> String {
 }
 
 /// What a replica says of itself, shortly.
-fn account(cluster: &Cluster, id: ReplicaId) -> String {
+fn describe(cluster: &Cluster, id: ReplicaId) -> String {
     let Some(status) = cluster.status(id) else {
         return match cluster.halted(id) {
             Some(_) => "stopped for good".to_owned(),

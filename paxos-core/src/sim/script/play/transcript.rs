@@ -16,14 +16,14 @@ use crate::trace::{Delivery, Event};
 
 /// Sorts of events that are told only if the script asks for them.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Sort {
+pub(super) enum Category {
     Applies,
     Arrivals,
     Commits,
     Writes,
 }
 
-impl Sort {
+impl Category {
     pub(super) fn named(word: &str) -> Option<Self> {
         Some(match word {
             "applies" => Self::Applies,
@@ -46,14 +46,14 @@ struct Line {
 
 /// Tells what happened since it last did.
 #[derive(Debug)]
-pub(super) struct Teller {
+pub(super) struct Transcriber {
     told: u64,
-    pub(super) shown: BTreeSet<Sort>,
+    pub(super) shown: BTreeSet<Category>,
     pub(super) hidden: BTreeSet<Kind>,
     leaders: BTreeMap<ReplicaId, (Role, Option<Ballot>)>,
 }
 
-impl Default for Teller {
+impl Default for Transcriber {
     fn default() -> Self {
         Self {
             told: 0,
@@ -64,7 +64,7 @@ impl Default for Teller {
     }
 }
 
-impl Teller {
+impl Transcriber {
     /// Passes over what happened so far.
     pub(super) fn skip(&mut self, cluster: &Cluster) {
         self.told = cluster.trace().events();
@@ -129,21 +129,21 @@ impl Teller {
     /// An event in words; none if it is not told.
     fn words(&mut self, id: ReplicaId, record: &Record) -> Option<String> {
         let event = &record.event;
-        let if_shown = |sort| self.shown.contains(&sort).then(|| event.to_string());
+        let if_shown = |category| self.shown.contains(&category).then(|| event.to_string());
         match event {
             Event::Received { packet, .. } => {
                 let message = packet.message()?;
                 let hidden = self.hidden.contains(&Kind::of(&message.body));
-                if_shown(Sort::Arrivals).filter(|_| !hidden)
+                if_shown(Category::Arrivals).filter(|_| !hidden)
             }
             Event::Persist { .. } | Event::Durable { .. } | Event::Load { .. } => {
-                if_shown(Sort::Writes)
+                if_shown(Category::Writes)
             }
             Event::Apply { slot, value } => {
-                let shown = self.shown.contains(&Sort::Applies);
+                let shown = self.shown.contains(&Category::Applies);
                 shown.then(|| format!("applies {} = {value}", slot.number()))
             }
-            Event::Committed { .. } => if_shown(Sort::Commits),
+            Event::Committed { .. } => if_shown(Category::Commits),
             Event::Role { role, leader } => self.role(id, *role, *leader),
             Event::Chosen { slot, ballot, value } => {
                 Some(format!("makes {} = {value} chosen at {ballot}", slot.number()))

@@ -4,7 +4,8 @@
 
 use super::Checked;
 use super::harness::{
-    Life, Made, ballot, difference, expected, expected_load, history, range, value, vote,
+    MakeTestbed, OpenStorage, ballot, difference, expected, expected_load, history, range, value,
+    vote,
 };
 use crate::durable::Write;
 use crate::ids::{Incarnation, ReplicaId, Slot};
@@ -17,19 +18,19 @@ const VOTES_MAX: u64 = 20_000;
 
 type Outcome = Result<Checked, String>;
 
-fn compare(found: &Life, writes: &[Write], when: &str) -> Result<(), String> {
+fn compare(found: &OpenStorage, writes: &[Write], when: &str) -> Result<(), String> {
     match difference(&found.recovered, &expected(writes)) {
         None => Ok(()),
         Some(what) => Err(format!("{when}, {what}")),
     }
 }
 
-pub(super) fn lives(made: Made<'_>) -> Outcome {
-    let mut testbed = made();
+pub(super) fn incarnations(make_testbed: MakeTestbed<'_>) -> Outcome {
+    let mut testbed = make_testbed();
     let mut last: Option<Incarnation> = None;
     for start in 1..=5_u32 {
-        let life = Life::begin(&mut *testbed)?;
-        let (told, now) = (life.recovered.start, life.recovered.incarnation);
+        let opened = OpenStorage::begin(&mut *testbed)?;
+        let (told, now) = (opened.recovered.start, opened.recovered.incarnation);
         let due = if last.is_none() { Start::First } else { Start::Again };
         if told != due {
             return Err(format!("start {start} was called {told:?}, and is {due:?}"));
@@ -44,19 +45,19 @@ pub(super) fn lives(made: Made<'_>) -> Outcome {
         if start % 2 == 0 {
             testbed.crash(u64::from(start));
         }
-        compare(&life, &[], "in a place where nothing was written")?;
+        compare(&opened, &[], "in a place where nothing was written")?;
     }
     Ok(Checked::Yes)
 }
 
-pub(super) fn proofs(made: Made<'_>) -> Outcome {
-    let mut testbed = made();
-    let mut life = Life::begin(&mut *testbed)?;
+pub(super) fn proofs(make_testbed: MakeTestbed<'_>) -> Outcome {
+    let mut testbed = make_testbed();
+    let mut opened = OpenStorage::begin(&mut *testbed)?;
     for count in [0, 1, 2, 7] {
         let writes = |at| vec![vote(at + 1, 1, value(at, 5))];
-        let batches: Vec<_> = (0..count).map(|at| life.batches.batch(writes(at))).collect();
+        let batches: Vec<_> = (0..count).map(|at| opened.batches.batch(writes(at))).collect();
         let due: Vec<_> = batches.iter().map(|batch| batch.sequence().number()).collect();
-        let proofs = life.storage.persist(batches);
+        let proofs = opened.storage.persist(batches);
         let proofs = proofs.map_err(|error| format!("a write failed: {error}"))?;
         let got: Vec<_> = proofs.iter().map(|proof| proof.through().number()).collect();
         if got != due {
@@ -67,31 +68,31 @@ pub(super) fn proofs(made: Made<'_>) -> Outcome {
 }
 
 /// Everything that was proved, after each call, after an orderly end and after the loss of power.
-pub(super) fn memory(made: Made<'_>) -> Outcome {
+pub(super) fn memory(make_testbed: MakeTestbed<'_>) -> Outcome {
     let history = history();
     for (count, seed) in (1..=history.len()).flat_map(|count| (0..3).map(move |seed| (count, seed)))
     {
-        let mut testbed = made();
-        let mut life = Life::begin(&mut *testbed)?;
+        let mut testbed = make_testbed();
+        let mut opened = OpenStorage::begin(&mut *testbed)?;
         for writes in &history[..count] {
-            life.write(writes.clone())?;
+            opened.write(writes.clone())?;
         }
         let when = if seed == 0 {
-            drop(life);
+            drop(opened);
             "after an orderly end"
         } else {
             testbed.crash(seed);
-            drop(life);
+            drop(opened);
             "after the power was lost"
         };
         let written = history[..count].concat();
-        let life = Life::begin(&mut *testbed)?;
-        compare(&life, &written, &format!("{when} and call {count}"))?;
+        let opened = OpenStorage::begin(&mut *testbed)?;
+        compare(&opened, &written, &format!("{when} and call {count}"))?;
         // What a start returned must itself survive.
         testbed.crash(seed);
-        drop(life);
-        let life = Life::begin(&mut *testbed)?;
-        compare(&life, &written, "after the power was lost twice")?;
+        drop(opened);
+        let opened = OpenStorage::begin(&mut *testbed)?;
+        compare(&opened, &written, "after the power was lost twice")?;
     }
     Ok(Checked::Yes)
 }
@@ -104,12 +105,12 @@ fn slots_of(loaded: &Loaded, from: u64) -> String {
 }
 
 /// Compares loads of every range, with several bounds, with what memory gives.
-fn compare_loads(life: &mut Life, writes: &[Write], last: u64) -> Result<(), String> {
+fn compare_loads(opened: &mut OpenStorage, writes: &[Write], last: u64) -> Result<(), String> {
     for from in 1..=last + 2 {
         for through in from..=last + 2 {
             for bytes_max in [0, 100, 5000, usize::MAX] {
                 let range = range(from, through, bytes_max);
-                let (found, due) = (life.load(range)?, expected_load(writes, range));
+                let (found, due) = (opened.load(range)?, expected_load(writes, range));
                 let asked = format!("of slots {from} to {through}, at most {bytes_max} bytes");
                 if found.trimmed != due.trimmed {
                     let (found, due) = (found.trimmed, due.trimmed);
@@ -155,44 +156,44 @@ fn committed() -> Vec<Write> {
     writes
 }
 
-pub(super) fn loads(made: Made<'_>) -> Outcome {
-    let mut testbed = made();
-    let mut life = Life::begin(&mut *testbed)?;
+pub(super) fn loads(make_testbed: MakeTestbed<'_>) -> Outcome {
+    let mut testbed = make_testbed();
+    let mut opened = OpenStorage::begin(&mut *testbed)?;
     let writes = committed();
-    life.write(writes.clone())?;
-    compare_loads(&mut life, &writes, 10)?;
+    opened.write(writes.clone())?;
+    compare_loads(&mut opened, &writes, 10)?;
     testbed.crash(1);
-    drop(life);
-    compare_loads(&mut Life::begin(&mut *testbed)?, &writes, 10)?;
+    drop(opened);
+    compare_loads(&mut OpenStorage::begin(&mut *testbed)?, &writes, 10)?;
     Ok(Checked::Yes)
 }
 
-pub(super) fn trims(made: Made<'_>) -> Outcome {
+pub(super) fn trims(make_testbed: MakeTestbed<'_>) -> Outcome {
     let mut writes = committed();
     writes.push(Write::Promised(ballot(8)));
     writes.push(vote(12, 8, value(12, 12)));
     for (trim, seed) in [1, 5, 9, 10].into_iter().zip(0..) {
-        let mut testbed = made();
-        let mut life = Life::begin(&mut *testbed)?;
-        life.write(writes.clone())?;
+        let mut testbed = make_testbed();
+        let mut opened = OpenStorage::begin(&mut *testbed)?;
+        opened.write(writes.clone())?;
         let trimmed = Write::Trimmed(Slot::new(trim));
-        life.write(vec![trimmed.clone()])?;
+        opened.write(vec![trimmed.clone()])?;
         let all = [&writes[..], &[trimmed]].concat();
-        compare_loads(&mut life, &all, 10)?;
+        compare_loads(&mut opened, &all, 10)?;
         testbed.crash(seed);
-        drop(life);
-        let mut life = Life::begin(&mut *testbed)?;
-        compare(&life, &all, &format!("after slots up to {trim} were trimmed"))?;
-        compare_loads(&mut life, &all, 10)?;
+        drop(opened);
+        let mut opened = OpenStorage::begin(&mut *testbed)?;
+        compare(&opened, &all, &format!("after slots up to {trim} were trimmed"))?;
+        compare_loads(&mut opened, &all, 10)?;
     }
     Ok(Checked::Yes)
 }
 
 /// Which beginning of the writes a life was given, from `least` on.
-fn beginning(life: &Life, writes: &[Write], least: usize) -> Result<usize, String> {
-    let is = |count: &usize| difference(&life.recovered, &expected(&writes[..*count])).is_none();
+fn surviving_prefix(opened: &OpenStorage, writes: &[Write], least: usize) -> Result<usize, String> {
+    let is = |count: &usize| difference(&opened.recovered, &expected(&writes[..*count])).is_none();
     (least..=writes.len()).rev().find(is).ok_or_else(|| {
-        let what = difference(&life.recovered, &expected(&writes[..least]));
+        let what = difference(&opened.recovered, &expected(&writes[..least]));
         let what = what.unwrap_or_default();
         format!(
             "{what}; {least} facts were proved of {} that were given, and what is there is no beginning of them \
@@ -203,13 +204,13 @@ fn beginning(life: &Life, writes: &[Write], least: usize) -> Result<usize, Strin
 }
 
 /// The power goes at every change of the device: in each call, and again while the next life begins.
-pub(super) fn power(made: Made<'_>) -> Outcome {
+pub(super) fn power(make_testbed: MakeTestbed<'_>) -> Outcome {
     let history = history();
     for (call, cut) in (0..history.len()).flat_map(|call| (0..CUTS).map(move |cut| (call, cut))) {
-        let mut testbed = made();
-        let mut life = Life::begin(&mut *testbed)?;
+        let mut testbed = make_testbed();
+        let mut opened = OpenStorage::begin(&mut *testbed)?;
         for writes in &history[..call] {
-            life.write(writes.clone())?;
+            opened.write(writes.clone())?;
         }
         if !testbed.cut_power_after(cut) {
             return Ok(Checked::No);
@@ -218,68 +219,69 @@ pub(super) fn power(made: Made<'_>) -> Outcome {
         let mut given = proved;
         for writes in &history[call..] {
             given += writes.len();
-            if life.try_write(writes.clone()).is_err() {
+            if opened.try_write(writes.clone()).is_err() {
                 break;
             }
             proved = given;
         }
         let seed = cut * 31 + call as u64;
         testbed.crash(seed);
-        drop(life);
+        drop(opened);
         let all = history.concat();
         // A start that is cut short tells nothing and must lose nothing.
         testbed.cut_power_after(seed % CUTS);
-        let cut_short = Life::try_begin(&mut *testbed).ok();
+        let cut_short = OpenStorage::try_begin(&mut *testbed).ok();
         let when = format!("the power went {cut} changes after call {call}");
-        if let Some(life) = &cut_short {
+        if let Some(opened) = &cut_short {
             // What a life was told is durable.
-            proved =
-                beginning(life, &all[..given], proved).map_err(|what| format!("{when}: {what}"))?;
+            proved = surviving_prefix(opened, &all[..given], proved)
+                .map_err(|what| format!("{when}: {what}"))?;
         }
         testbed.crash(seed + 1);
         drop(cut_short);
-        let life = Life::begin(&mut *testbed).map_err(|what| format!("{when}: {what}"))?;
-        beginning(&life, &all[..given], proved).map_err(|what| format!("{when}: {what}"))?;
+        let opened = OpenStorage::begin(&mut *testbed).map_err(|what| format!("{when}: {what}"))?;
+        surviving_prefix(&opened, &all[..given], proved)
+            .map_err(|what| format!("{when}: {what}"))?;
     }
     Ok(Checked::Yes)
 }
 
 /// A sync that failed says nothing of what it was for, and one after it that succeeds proves nothing.
-pub(super) fn failure(made: Made<'_>) -> Outcome {
+pub(super) fn failure(make_testbed: MakeTestbed<'_>) -> Outcome {
     for seed in 0..8 {
-        let mut testbed = made();
-        let mut life = Life::begin(&mut *testbed)?;
+        let mut testbed = make_testbed();
+        let mut opened = OpenStorage::begin(&mut *testbed)?;
         let all: Vec<_> = (1..=4).map(|slot| vote(slot, slot, value(slot, 40))).collect();
-        life.write(vec![all[0].clone()])?;
+        opened.write(vec![all[0].clone()])?;
         if !testbed.fail_once() {
             return Ok(Checked::No);
         }
-        if life.try_write(vec![all[1].clone()]).is_ok() {
+        if opened.try_write(vec![all[1].clone()]).is_ok() {
             return Err("a write was proved though the device had failed".to_owned());
         }
         for write in &all[2..] {
-            if life.try_write(vec![write.clone()]).is_ok() {
+            if opened.try_write(vec![write.clone()]).is_ok() {
                 return Err("after a failed write a later one was proved: what failed may be lost"
                     .to_owned());
             }
         }
         testbed.crash(seed);
-        drop(life);
-        let life = Life::begin(&mut *testbed)?;
-        beginning(&life, &all, 1)?;
+        drop(opened);
+        let opened = OpenStorage::begin(&mut *testbed)?;
+        surviving_prefix(&opened, &all, 1)?;
     }
     Ok(Checked::Yes)
 }
 
-pub(super) fn refusal(made: Made<'_>) -> Outcome {
-    let mut testbed = made();
-    let mut life = Life::begin(&mut *testbed)?;
+pub(super) fn refusal(make_testbed: MakeTestbed<'_>) -> Outcome {
+    let mut testbed = make_testbed();
+    let mut opened = OpenStorage::begin(&mut *testbed)?;
     let (by, remembered) = (ReplicaId::new(3), Incarnation::new(8, 8));
-    life.write(vec![Write::Refused { by, remembered }])?;
+    opened.write(vec![Write::Refused { by, remembered }])?;
     testbed.crash(3);
-    drop(life);
+    drop(opened);
     for start in 1..=2 {
-        match Life::try_begin(&mut *testbed) {
+        match OpenStorage::try_begin(&mut *testbed) {
             Err(StorageError::Refused { by: who, remembered: what })
                 if (who, what) == (by, remembered) => {}
             Err(error) => return Err(format!("start {start} failed for another reason: {error}")),
@@ -293,32 +295,32 @@ pub(super) fn refusal(made: Made<'_>) -> Outcome {
     Ok(Checked::Yes)
 }
 
-pub(super) fn sizes(made: Made<'_>) -> Outcome {
-    let mut testbed = made();
-    let mut life = Life::begin(&mut *testbed)?;
+pub(super) fn sizes(make_testbed: MakeTestbed<'_>) -> Outcome {
+    let mut testbed = make_testbed();
+    let mut opened = OpenStorage::begin(&mut *testbed)?;
     let large = vec![vote(1, 1, value(1, 3 << 20)), vote(2, 1, value(2, 1 << 20))];
-    life.write(large.clone())?;
+    opened.write(large.clone())?;
     let many: Vec<_> = (3..700).map(|slot| vote(slot, 1, value(slot, 20))).collect();
-    let batches = many.iter().map(|write| life.batches.batch(vec![write.clone()])).collect();
-    let proofs = life.storage.persist(batches);
+    let batches = many.iter().map(|write| opened.batches.batch(vec![write.clone()])).collect();
+    let proofs = opened.storage.persist(batches);
     let proofs = proofs.map_err(|error| format!("a call of many batches failed: {error}"))?;
     if proofs.len() != many.len() {
         return Err(format!("{} batches were given, and {} were proved", many.len(), proofs.len()));
     }
     testbed.crash(5);
-    drop(life);
-    compare(&Life::begin(&mut *testbed)?, &[large, many].concat(), "after large calls")?;
+    drop(opened);
+    compare(&OpenStorage::begin(&mut *testbed)?, &[large, many].concat(), "after large calls")?;
     Ok(Checked::Yes)
 }
 
-pub(super) fn space(made: Made<'_>) -> Outcome {
-    let mut testbed = made();
-    let mut life = Life::begin(&mut *testbed)?;
+pub(super) fn space(make_testbed: MakeTestbed<'_>) -> Outcome {
+    let mut testbed = make_testbed();
+    let mut opened = OpenStorage::begin(&mut *testbed)?;
     if !testbed.fill() {
         return Ok(Checked::No);
     }
     let (mut writes, mut slot, large) = (Vec::new(), 0, value(1, 8192));
-    while life.storage.room() == Room::Ample {
+    while opened.storage.room() == Room::Ample {
         slot += 1;
         if slot > VOTES_MAX {
             return Err(
@@ -329,24 +331,24 @@ pub(super) fn space(made: Made<'_>) -> Outcome {
         let last = writes.last().cloned().into_iter().collect();
         let failed =
             |error| format!("a write failed before the storage said that it is full: {error}");
-        life.try_write(last).map_err(failed)?;
+        opened.try_write(last).map_err(failed)?;
     }
     for write in [Write::Promised(ballot(7)), vote(slot + 1, 7, value(1, 100))] {
         writes.push(write.clone());
         let failed =
             |error| format!("a full storage must take promises and votes in flight: {error}");
-        life.try_write(vec![write]).map_err(failed)?;
+        opened.try_write(vec![write]).map_err(failed)?;
     }
     testbed.make_space();
     let looked = (0..100).any(|_| {
-        let looked = life.storage.persist(Vec::new()).is_ok();
-        looked && life.storage.room() == Room::Ample
+        let looked = opened.storage.persist(Vec::new()).is_ok();
+        looked && opened.storage.room() == Room::Ample
     });
     if !looked {
         return Err("there is space again, and an empty call of persist does not notice".to_owned());
     }
     testbed.crash(1);
-    drop(life);
-    compare(&Life::begin(&mut *testbed)?, &writes, "after the device was full")?;
+    drop(opened);
+    compare(&OpenStorage::begin(&mut *testbed)?, &writes, "after the device was full")?;
     Ok(Checked::Yes)
 }

@@ -20,7 +20,7 @@ use crate::sim::{Batches, SimDisk};
 use crate::snapshot::Governs;
 use crate::value::{Batch, Command, Value};
 
-pub(super) type Made<'a> = &'a mut dyn FnMut() -> Box<dyn Testbed>;
+pub(super) type MakeTestbed<'a> = &'a mut dyn FnMut() -> Box<dyn Testbed>;
 
 pub(super) const GROUP: GroupId = GroupId::new(5);
 const NONCE: u32 = 0x5eed;
@@ -88,8 +88,8 @@ pub(super) fn expected(writes: &[Write]) -> Recovered {
 
 fn expected_disk(writes: &[Write]) -> (SimDisk, Recovered) {
     let mut disk = SimDisk::new(format());
-    let mut life = || disk.recover(NONCE).expect("memory recovers").remove(0);
-    let origin = origin(&life());
+    let mut recover = || disk.recover(NONCE).expect("memory recovers").remove(0);
+    let origin = origin(&recover());
     let batch = Batches::new(origin).batch(writes.to_vec());
     drop(disk.persist(vec![batch]).expect("memory takes everything"));
     let recovered = disk.recover(NONCE).expect("memory recovers").remove(0);
@@ -113,13 +113,13 @@ fn origin(recovered: &Recovered) -> Origin {
 }
 
 /// A storage that was recovered.
-pub(super) struct Life {
+pub(super) struct OpenStorage {
     pub(super) storage: Box<dyn Storage>,
     pub(super) recovered: Recovered,
     pub(super) batches: Batches,
 }
 
-impl Life {
+impl OpenStorage {
     pub(super) fn try_begin(testbed: &mut dyn Testbed) -> Result<Self, StorageError> {
         let mut storage = testbed.open(&format())?;
         let recovered = storage.recover(NONCE)?.remove(0);

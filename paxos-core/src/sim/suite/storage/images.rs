@@ -3,7 +3,7 @@
 //! Owns: [`snapshots`]. A storage that keeps none is not checked.
 
 use super::Checked;
-use super::harness::{GROUP, Life, Made, format};
+use super::harness::{GROUP, MakeTestbed, OpenStorage, format};
 use crate::ids::{LogClock, Slot};
 use crate::port::{SnapshotStore, StorageError};
 use crate::snapshot::{Governs, ImageHasher, SnapshotMeta};
@@ -76,11 +76,11 @@ fn listed(store: &mut Store, due: &[&SnapshotMeta], when: &str) -> Result<(), St
     Err(format!("{when}, the snapshots of slots [{found}] are listed, and there are [{due}]"))
 }
 
-pub(super) fn snapshots(made: Made<'_>) -> Result<Checked, String> {
+pub(super) fn snapshots(make_testbed: MakeTestbed<'_>) -> Result<Checked, String> {
     for seed in 0..8 {
-        let mut testbed = made();
-        let mut life = Life::begin(&mut *testbed)?;
-        let Some(mut store) = life.storage.snapshots() else { return Ok(Checked::No) };
+        let mut testbed = make_testbed();
+        let mut opened = OpenStorage::begin(&mut *testbed)?;
+        let Some(mut store) = opened.storage.snapshots() else { return Ok(Checked::No) };
         let (first, second) = (image(1, 10_000), image(2, 70_001));
         let older = make(&mut store, 10, &first)?;
         let newer = make(&mut store, 20, &second)?;
@@ -95,17 +95,17 @@ pub(super) fn snapshots(made: Made<'_>) -> Result<Checked, String> {
         let mut theirs = store.receive(&newest).map_err(failed("receiving an image"))?;
         theirs.write(&third[..200_000]).map_err(failed("writing an image"))?;
         testbed.crash(seed);
-        drop((own, theirs, store, life));
+        drop((own, theirs, store, opened));
 
-        let mut life = Life::begin(&mut *testbed)?;
-        if life.recovered.snapshot.as_ref() != Some(&newer) {
-            let told = life.recovered.snapshot.map(|meta| meta.slot);
+        let mut opened = OpenStorage::begin(&mut *testbed)?;
+        if opened.recovered.snapshot.as_ref() != Some(&newer) {
+            let told = opened.recovered.snapshot.map(|meta| meta.slot);
             return Err(format!(
                 "a start says that the newest snapshot is {told:?}, and it is of slot 20"
             ));
         }
         let mut store =
-            life.storage.snapshots().ok_or("the snapshots are gone with the first life")?;
+            opened.storage.snapshots().ok_or("the snapshots are gone with the first life")?;
         listed(&mut store, &[&older, &newer], "after the power was lost")?;
         for (meta, bytes) in [(&older, &first), (&newer, &second)] {
             if read(&mut store, meta)?.as_ref() != Some(bytes) {
@@ -124,10 +124,10 @@ pub(super) fn snapshots(made: Made<'_>) -> Result<Checked, String> {
         store.remove_below(GROUP, Slot::MAX).map_err(failed("removing images"))?;
         listed(&mut store, &[&newest], "after all but the newest were removed")?;
         testbed.crash(seed + 1);
-        drop((store, life));
-        let mut life = Life::begin(&mut *testbed)?;
+        drop((store, opened));
+        let mut opened = OpenStorage::begin(&mut *testbed)?;
         let mut store =
-            life.storage.snapshots().ok_or("the snapshots are gone with the second life")?;
+            opened.storage.snapshots().ok_or("the snapshots are gone with the second life")?;
         if read(&mut store, &newest)?.as_ref() != Some(&third) {
             return Err("an image that was received in two lives is gone, or is another".to_owned());
         }

@@ -22,7 +22,7 @@ pub struct MemoryTestbed {
 struct Shared {
     disk: Option<SimDisk>,
     /// Counts losses of power; the handles of earlier lives are dead.
-    life: u64,
+    generation: u64,
     /// How many more facts are written before the power goes.
     power: Option<u64>,
     is_full: bool,
@@ -40,12 +40,12 @@ impl Testbed for MemoryTestbed {
     fn open(&mut self, format: &Format) -> Result<Box<dyn Storage>, StorageError> {
         let mut shared = self.shared();
         shared.disk.get_or_insert_with(|| SimDisk::new(format.clone()));
-        Ok(Box::new(Handle { testbed: self.clone(), life: shared.life }))
+        Ok(Box::new(Handle { testbed: self.clone(), generation: shared.generation }))
     }
 
     fn crash(&mut self, seed: u64) {
         let mut shared = self.shared();
-        shared.life += 1;
+        shared.generation += 1;
         shared.power = None;
         if let Some(disk) = &mut shared.disk {
             disk.crash(Vec::new(), &mut Rng::new(seed));
@@ -76,7 +76,7 @@ impl Testbed for MemoryTestbed {
 #[derive(Debug)]
 struct Handle {
     testbed: MemoryTestbed,
-    life: u64,
+    generation: u64,
 }
 
 fn no_power() -> StorageError {
@@ -90,7 +90,8 @@ impl Handle {
         call: impl FnOnce(&mut SimDisk, &mut Option<u64>) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let shared = &mut *self.testbed.shared();
-        let Some(disk) = shared.disk.as_mut().filter(|_| self.life == shared.life) else {
+        let Some(disk) = shared.disk.as_mut().filter(|_| self.generation == shared.generation)
+        else {
             return Err(StorageError::Poisoned);
         };
         if shared.power == Some(0) {

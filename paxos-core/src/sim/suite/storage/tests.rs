@@ -23,7 +23,7 @@ fn memory_keeps_every_rule() {
 /// What an adapter does wrong.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Fault {
-    SameLife,
+    SameIncarnation,
     AlwaysFirst,
     ProofsReversed,
     SyncSkipped,
@@ -40,7 +40,7 @@ enum Fault {
     BatchesDropped,
     NeverFull,
     FullForEver,
-    SnapshotUntold,
+    SnapshotUnreported,
     DigestIgnored,
 }
 
@@ -117,13 +117,13 @@ impl Storage for FaultyStorage {
         let mut groups = self.inner.recover(nonce)?;
         let recovered = &mut groups[0];
         match self.fault {
-            Fault::SameLife => recovered.incarnation = Incarnation::first(nonce),
+            Fault::SameIncarnation => recovered.incarnation = Incarnation::first(nonce),
             Fault::AlwaysFirst => recovered.start = Start::First,
             Fault::PromiseLost => {
                 recovered.promised = recovered.votes.iter().map(|vote| vote.ballot).max();
             }
             Fault::PromiseTrimmed if recovered.trimmed > Slot::ZERO => recovered.promised = None,
-            Fault::SnapshotUntold => recovered.snapshot = None,
+            Fault::SnapshotUnreported => recovered.snapshot = None,
             _ => {}
         }
         Ok(groups)
@@ -193,20 +193,24 @@ impl Storage for FaultyStorage {
 
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
         let inner = self.inner.snapshots()?;
-        Some(if self.fault == Fault::DigestIgnored { Box::new(Credulous(inner)) } else { inner })
+        Some(if self.fault == Fault::DigestIgnored {
+            Box::new(IgnoresDigest(inner))
+        } else {
+            inner
+        })
     }
 }
 
 /// Calls every image finished.
-struct Credulous<T>(T);
+struct IgnoresDigest<T>(T);
 
-impl SnapshotStore for Credulous<Box<dyn SnapshotStore>> {
+impl SnapshotStore for IgnoresDigest<Box<dyn SnapshotStore>> {
     fn list(&mut self, group: GroupId) -> Result<Vec<SnapshotMeta>, StorageError> {
         self.0.list(group)
     }
 
     fn create(&mut self, group: GroupId) -> Result<Box<dyn SnapshotWriter>, StorageError> {
-        Ok(Box::new(Credulous(self.0.create(group)?)))
+        Ok(Box::new(IgnoresDigest(self.0.create(group)?)))
     }
 
     fn receive(&mut self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotWriter>, StorageError> {
@@ -225,7 +229,7 @@ impl SnapshotStore for Credulous<Box<dyn SnapshotStore>> {
     }
 }
 
-impl SnapshotWriter for Credulous<Box<dyn SnapshotWriter>> {
+impl SnapshotWriter for IgnoresDigest<Box<dyn SnapshotWriter>> {
     fn held(&self) -> u64 {
         self.0.held()
     }
@@ -248,7 +252,7 @@ impl SnapshotWriter for Credulous<Box<dyn SnapshotWriter>> {
 #[test]
 fn each_broken_storage_is_told_what_it_breaks() {
     for (fault, rule, words) in [
-        (Fault::SameLife, Rule::Lives, "start 2 is life 1."),
+        (Fault::SameIncarnation, Rule::Lives, "start 2 is life 1."),
         (Fault::AlwaysFirst, Rule::Lives, "start 2 was called First, and is Again"),
         (Fault::ProofsReversed, Rule::Proofs, "batches [2, 3] were given, and [3, 2] were proved"),
         (
@@ -285,7 +289,7 @@ fn each_broken_storage_is_told_what_it_breaks() {
         (Fault::BatchesDropped, Rule::Sizes, "697 batches were given, and 512 were proved"),
         (Fault::NeverFull, Rule::Space, "the storage never said so"),
         (Fault::FullForEver, Rule::Space, "does not notice"),
-        (Fault::SnapshotUntold, Rule::Snapshots, "the newest snapshot is None"),
+        (Fault::SnapshotUnreported, Rule::Snapshots, "the newest snapshot is None"),
         (Fault::DigestIgnored, Rule::Snapshots, "whose digest is another than was said"),
     ] {
         let make = || Faulty { testbed: MemoryTestbed::default(), fault };

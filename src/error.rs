@@ -554,7 +554,7 @@ impl fmt::Display for StopReason {
 }
 
 /// The words of a caught panic.
-pub(crate) fn panic_words(payload: &(dyn core::any::Any + Send)) -> String {
+pub(crate) fn panic_message(payload: &(dyn core::any::Any + Send)) -> String {
     if let Some(words) = payload.downcast_ref::<&str>() {
         (*words).to_owned()
     } else if let Some(words) = payload.downcast_ref::<String>() {
@@ -578,5 +578,87 @@ impl fmt::Display for Listed<'_> {
             id.fmt(f)?;
         }
         Ok(())
+    }
+}
+
+/// Why a stream of applied slots ends.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum StreamEnd {
+    /// The slot was trimmed from the log. What it did is in the state of this slot and later ones.
+    Trimmed {
+        /// The first slot that the log still has.
+        first: Slot,
+    },
+    /// A command in this slot does not decode.
+    Undecodable {
+        /// The slot.
+        slot: Slot,
+        /// The codec's words.
+        what: String,
+    },
+    /// The node has stopped.
+    Stopped,
+}
+
+impl fmt::Display for StreamEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Trimmed { first } => write!(f, "the log begins with {first}"),
+            Self::Undecodable { slot, what } => {
+                write!(f, "a command in {slot} does not decode: {what}")
+            }
+            Self::Stopped => f.write_str("the node is stopped"),
+        }
+    }
+}
+
+impl std::error::Error for StreamEnd {}
+
+/// Why the log was not raised by [`crate::Node::raise`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum RaiseError {
+    /// This node's own state machine does not know that level.
+    NotKnown {
+        /// The highest that it knows.
+        known: u32,
+    },
+    /// These members run a release that does not know it, with what they said that they know; or they were
+    /// not heard since this node started, and nobody knows what they run.
+    Members(Vec<(ReplicaId, Option<Level>)>),
+    /// The command that raises it was refused, or nobody knows what came of it: it may be raised all the same,
+    /// which [`crate::Client::level`] shows.
+    Client(ClientError),
+}
+
+impl fmt::Display for RaiseError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotKnown { known } => {
+                write!(f, "the state machine of this node knows levels up to {known}")
+            }
+            Self::Members(members) => {
+                f.write_str("not every member runs a release that knows it:")?;
+                for (place, (member, known)) in members.iter().enumerate() {
+                    f.write_str(if place == 0 { " " } else { "; " })?;
+                    match known {
+                        Some(known) => write!(f, "{member} knows level {known}")?,
+                        None => write!(f, "{member} has not said what it knows")?,
+                    }
+                }
+                f.write_str("; upgrade them first, or remove those that are gone for good")
+            }
+            Self::Client(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for RaiseError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Client(error) => Some(error),
+            Self::NotKnown { .. } | Self::Members(_) => None,
+        }
     }
 }

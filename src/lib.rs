@@ -134,51 +134,21 @@ pub mod metrics;
 #[cfg(feature = "sim")]
 pub mod sim;
 
-mod applied;
-mod apply;
-mod builder;
-mod change;
-mod client;
 mod clock;
-mod clock_watch;
-mod dispatch;
-mod divergence;
 mod driver;
-mod fair;
-mod forward;
-mod frame;
-mod group;
-mod handover;
-mod histogram;
 mod history;
-mod journal;
-mod lanes;
-mod leader_loss;
-mod lockout;
-mod log_time;
-mod machine_checks;
+mod mailbox;
 mod node;
-mod once;
 mod options;
-mod pace;
-mod pulse;
-mod quorum_reads;
-mod reading;
-mod reads;
-mod releases;
+mod pipeline;
 mod remote;
-mod replay;
 mod request;
-mod router;
-mod session;
 mod shared;
 mod snapshot;
-mod submit;
-mod succession;
-mod supervisor;
+mod status;
 mod trace;
-mod tunables;
-mod waiters;
+mod wire;
+mod worker;
 
 /// The guide's code is compiled and run with the documentation's.
 #[cfg(doctest)]
@@ -207,28 +177,28 @@ pub use paxos_core::quorum::QuorumRule;
 pub use paxos_core::snapshot::ImageDigest;
 pub use paxos_core::value::Level;
 
-pub use crate::applied::{AppliedSlot, AppliedStream, StreamEnd};
-pub use crate::builder::Builder;
-pub use crate::change::Changed;
-pub use crate::client::Client;
 pub use crate::codec::{CodecError, CommandCodec, Encoded, LimitedPostcard, Postcard};
-pub use crate::divergence::{ComparisonStatus, Difference};
 pub use crate::error::{
-    ClientError, MakeSnapshotError, ReconfigureError, Rejection, StartError, StopReason,
-    TransferError, TrimLogError, Uncertainty,
+    ClientError, MakeSnapshotError, RaiseError, ReconfigureError, Rejection, StartError,
+    StopReason, StreamEnd, TransferError, TrimLogError, Uncertainty,
 };
 pub use crate::history::HistoryConflict;
-pub use crate::log_time::ClockStatus;
 pub use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 pub use crate::memory::{MemoryFaults, MemoryNetwork, MemoryTransport};
 pub use crate::metrics::{Distribution, Metrics};
 pub use crate::node::Node;
+pub use crate::node::applied_stream::{AppliedSlot, AppliedStream};
+pub use crate::node::builder::Builder;
+pub use crate::node::client::Client;
 pub use crate::options::NodeOptions;
-pub use crate::releases::RaiseError;
-pub use crate::remote::client::{ConnectError, RemoteClient, RemoteOptions};
-pub use crate::remote::serve::{ServeOptions, Serving, ServingStatus};
+pub use crate::remote::client::RemoteClient;
+pub use crate::remote::client::options::{ConnectError, RemoteOptions};
+pub use crate::remote::server::options::ServeOptions;
+pub use crate::remote::server::{Serving, ServingStatus};
 pub use crate::request::{Applied, Consistency, Delivery, SessionRequest};
-pub use crate::shared::{Leadership, NodeEventState, NodeStatus};
-pub use crate::snapshot::{Receiving, Sending, SnapshotInfo, SnapshotStatus};
+pub use crate::snapshot::status::{Receiving, Sending, SnapshotInfo, SnapshotStatus};
+pub use crate::status::{
+    Changed, ClockStatus, ComparisonStatus, Difference, Leadership, Mismatch, NodeEventState,
+    NodeStatus,
+};
 pub use crate::trace::{TraceFile, TraceSink};
-pub use crate::tunables::Mismatch;

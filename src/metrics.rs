@@ -3,6 +3,8 @@
 //! Owns: [`Metrics`], a plain copy for whoever asks, and `Meters`, what it is a copy of.
 //! Invariant: counting costs relaxed atomic additions, per batch and not per command.
 
+mod histogram;
+
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -10,9 +12,9 @@ use core::time::Duration;
 use paxos_core::output::Counters;
 use paxos_core::port::TransportCounters;
 
-pub use crate::histogram::Distribution;
-use crate::histogram::Histogram;
+use crate::metrics::histogram::Histogram;
 
+pub use crate::metrics::histogram::Distribution;
 impl Histogram {
     pub(crate) fn record_duration(&self, duration: Duration) {
         self.record(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));

@@ -11,88 +11,23 @@ use futures::task::AtomicWaker;
 use paxos_core::ballot::Ballot;
 use paxos_core::codec::BATCH_HEADER_LEN;
 use paxos_core::config::Config;
-use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::membership::{Change, Membership};
-use paxos_core::output::{Counters, Status};
-use paxos_core::port::{Room, TransportCounters};
-use paxos_core::replica::Replica;
 use paxos_core::value::Level;
 use tokio::sync::{oneshot, watch};
 
-use crate::applied::PageOrder;
-use crate::change::{ChangeOrder, Changed};
 use crate::clock::Clock;
-use crate::divergence::ComparisonStatus;
 use crate::error::{ClientError, MakeSnapshotError, ReconfigureError, StopReason, TransferError};
-use crate::lanes::{Lane, Lanes};
-use crate::log_time::ClockStatus;
+use crate::mailbox::{
+    LogRequest, PageRequest, ReconfigureRequest, SnapshotRequest, TransferRequest,
+};
 use crate::metrics::{Meters, Metrics};
 use crate::options::NodeOptions;
-use crate::session::Numbering;
-use crate::snapshot::{LogOrder, Order as SnapshotOrder, SnapshotInfo, SnapshotStatus};
-use crate::tunables::Mismatch;
-use crate::waiters::{Waiter, Waiting};
-
-/// What can be seen of a node.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct NodeStatus {
-    /// What its replica says of itself. `applied` is what its state machine holds.
-    pub replica: Status,
-    /// Whether its storage takes new commands.
-    pub room: Room,
-    /// Its snapshots.
-    pub snapshots: SnapshotStatus,
-    /// Whether its state is that of the others.
-    pub comparison: ComparisonStatus,
-    /// Members whose tunables do not go together with this node's, and how.
-    pub mismatches: Vec<(ReplicaId, Mismatch)>,
-    /// How its wall clock relates to log time and to the other voters' clocks.
-    pub clock: ClockStatus,
-    /// What the log was raised to, as far as it is applied here: see [`crate::Node::raise`].
-    pub level: Level,
-    /// What this node's release knows.
-    pub known: Level,
-    /// Why it stopped, if it did.
-    pub stopped: Option<StopReason>,
-}
-
-/// What [`crate::Node::watch`] tells of.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct NodeEventState {
-    /// The ballot of the leader that this node is or follows.
-    pub leader: Option<Ballot>,
-    /// Whether that is this node.
-    pub is_leader: bool,
-    /// The last slot that this node's state machine holds.
-    pub applied: Slot,
-}
-
-/// Who leads, as far as a node knows: what [`crate::Node::leadership`] tells of.
-///
-/// A hint about the past, and no lock: by the time it is read another may lead, and two nodes may say
-/// at once that they lead. Whoever acts upon it outside the state machine takes the ballot along as a
-/// fencing token, and has it refused wherever a higher one was seen: ballots of later leaders are higher.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
-#[non_exhaustive]
-pub enum Leadership {
-    /// The node knows no leader, or has stopped.
-    #[default]
-    Unknown,
-    /// It leads, since it won this ballot.
-    Leads(Ballot),
-    /// It hears and follows the leader of this ballot: [`Ballot::leader`] names it.
-    Follows(Ballot),
-}
-
-/// Somebody asks this node to make way.
-#[derive(Debug)]
-pub(crate) struct Order {
-    /// For whom; `None` leaves that to the node.
-    pub(crate) to: Option<ReplicaId>,
-    pub(crate) answer: oneshot::Sender<Result<Ballot, TransferError>>,
-}
+use crate::pipeline::admission::{Admission, ClientBucket};
+use crate::pipeline::session::Numbering;
+use crate::pipeline::waiters::{Waiter, Waiting};
+use crate::snapshot::status::SnapshotInfo;
+use crate::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
 
 /// Whether the node goes on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -105,74 +40,17 @@ pub(crate) enum Closing {
     AtOnce,
 }
 
-/// What the node's task wrote down last.
-#[derive(Debug)]
-pub(crate) struct Published {
-    /// When.
-    pub(crate) at: Time,
-    pub(crate) status: Status,
-    pub(crate) room: Room,
-    pub(crate) snapshots: SnapshotStatus,
-    pub(crate) comparison: ComparisonStatus,
-    /// What each peer said that it knows.
-    pub(crate) levels: Vec<(ReplicaId, Option<Level>)>,
-    pub(crate) mismatches: Vec<(ReplicaId, Mismatch)>,
-    pub(crate) clock: ClockStatus,
-    pub(crate) membership: Membership,
-    /// With those that are still needed, oldest first.
-    pub(crate) memberships: Vec<(Option<Slot>, Arc<Membership>)>,
-    pub(crate) core: Counters,
-    pub(crate) transport: TransportCounters,
-}
-
-/// Says what a damaged disk lost, and that it is made good.
-pub(crate) fn tell_repair(
-    replica: ReplicaId,
-    before: Option<(Slot, Slot)>,
-    now: Option<(Slot, Slot)>,
-) {
-    match (before, now) {
-        (None, Some((first, last))) => {
-            tracing::warn!(%replica, "the log is damaged: repairing slots {first} to {last}");
-        }
-        (Some(_), None) => tracing::info!(%replica, "repaired: the log lacks nothing any more"),
-        (None, None) | (Some(_), Some(_)) => {}
-    }
-}
-
-impl Published {
-    /// Before anything happened.
-    pub(crate) fn first(replica: &Replica, transport: TransportCounters) -> Self {
-        let status = replica.status();
-        tell_repair(status.replica, None, status.repairing);
-        Self {
-            at: Time::ZERO,
-            status,
-            room: Room::Ample,
-            membership: replica.membership().clone(),
-            memberships: replica.memberships(),
-            snapshots: SnapshotStatus::default(),
-            comparison: ComparisonStatus::default(),
-            levels: replica.peers().iter().map(|peer| (*peer, None)).collect(),
-            mismatches: Vec::new(),
-            clock: ClockStatus::default(),
-            core: replica.counters(),
-            transport,
-        }
-    }
-}
-
 #[derive(Debug)]
 pub(crate) struct Shared {
     /// What each client has waiting.
-    pub(crate) lanes: Arc<Lanes>,
+    pub(crate) admission: Arc<Admission>,
     /// The largest command, its envelope included.
     pub(crate) command_bytes_max: usize,
     closing: AtomicU8,
     applied: AtomicU64,
     /// The log's level, packed.
     level: AtomicU64,
-    nudged: AtomicBool,
+    woken: AtomicBool,
     waker: AtomicWaker,
     /// What this node's release knows.
     pub(crate) known: Level,
@@ -187,11 +65,11 @@ pub(crate) struct Shared {
     /// How many clients were made.
     owners: AtomicU64,
     pub(crate) published: Mutex<Published>,
-    orders: Mutex<Vec<Order>>,
-    changes: Mutex<Vec<ChangeOrder>>,
-    pages: Mutex<Vec<PageOrder>>,
-    snapshot_orders: Mutex<Vec<SnapshotOrder>>,
-    log_orders: Mutex<Vec<LogOrder>>,
+    orders: Mutex<Vec<TransferRequest>>,
+    changes: Mutex<Vec<ReconfigureRequest>>,
+    pages: Mutex<Vec<PageRequest>>,
+    snapshot_orders: Mutex<Vec<SnapshotRequest>>,
+    log_orders: Mutex<Vec<LogRequest>>,
     pub(crate) events: watch::Sender<NodeEventState>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) stopped: watch::Sender<Option<StopReason>>,
@@ -214,14 +92,14 @@ impl Shared {
         let applied = published.status.applied;
         let events = NodeEventState { applied, ..NodeEventState::default() };
         Arc::new(Self {
-            lanes: Arc::new(Lanes::new(options.requests_max)),
+            admission: Arc::new(Admission::new(options.requests_max)),
             command_bytes_max: config.batch_bytes_max.saturating_sub(BATCH_HEADER_LEN),
             known,
             digest_slots: options.digest_slots,
             closing: AtomicU8::new(0),
             applied: AtomicU64::new(applied.number()),
             level: AtomicU64::new(0),
-            nudged: AtomicBool::new(false),
+            woken: AtomicBool::new(false),
             waker: AtomicWaker::new(),
             clock,
             meters,
@@ -242,14 +120,14 @@ impl Shared {
     }
 
     /// The lane of a client that is made.
-    pub(crate) fn next_lane(&self) -> Lane {
-        Lane::of(self.owners.fetch_add(1, Ordering::Relaxed))
+    pub(crate) fn next_bucket(&self) -> ClientBucket {
+        ClientBucket::of(self.owners.fetch_add(1, Ordering::Relaxed))
     }
 
     /// The log opened this session of this life. Wakes the node's task, where requests wait for it.
     pub(crate) fn session_opened(&self, number: u64) {
         self.opened.fetch_max(number, Ordering::AcqRel);
-        self.nudge();
+        self.wake();
     }
 
     /// The newest session of this life that the log opened since the last call.
@@ -262,19 +140,19 @@ impl Shared {
     }
 
     /// Frees the place of a request and answers it, which was not on its way into the log.
-    pub(crate) fn turn_down<W: Waiter>(&self, waiting: Waiting<W>, error: ClientError) {
-        self.lanes.release(waiting.load.lane, 1);
+    pub(crate) fn reject<W: Waiter>(&self, waiting: Waiting<W>, error: ClientError) {
+        self.admission.release(waiting.load.lane, 1);
         waiting.fail(error, &self.numbering);
     }
 
     /// The same for one that was on its way, and will not be answered from there.
-    pub(crate) fn turn_back<W: Waiter>(&self, waiting: Waiting<W>, error: ClientError) {
-        self.lanes.land(waiting.load.lane, u64::from(waiting.load.bytes));
-        self.turn_down(waiting, error);
+    pub(crate) fn reject_in_flight<W: Waiter>(&self, waiting: Waiting<W>, error: ClientError) {
+        self.admission.land(waiting.load.lane, u64::from(waiting.load.bytes));
+        self.reject(waiting, error);
     }
 
     pub(crate) fn waiting(&self) -> usize {
-        self.lanes.held()
+        self.admission.held()
     }
 
     pub(crate) fn applied(&self) -> Slot {
@@ -306,79 +184,79 @@ impl Shared {
 
     pub(crate) fn close(&self, closing: Closing) {
         self.closing.fetch_max(closing as u8, Ordering::AcqRel);
-        self.nudge();
+        self.wake();
     }
 
     /// Asks the node's task to make way for this replica, or for one that it chooses; the answer comes when it is known what came
     /// of it, or never if the task ends first.
-    pub(crate) fn hand_over(
+    pub(crate) fn request_transfer(
         &self,
         to: Option<ReplicaId>,
     ) -> oneshot::Receiver<Result<Ballot, TransferError>> {
-        let (answer, came_of_it) = oneshot::channel();
+        let (answer, outcome) = oneshot::channel();
         let orders = &mut *self.orders.lock().unwrap_or_else(PoisonError::into_inner);
-        orders.push(Order { to, answer });
-        self.nudge();
-        came_of_it
+        orders.push(TransferRequest { to, answer });
+        self.wake();
+        outcome
     }
 
     /// What was asked for and not taken yet.
-    pub(crate) fn take_orders(&self) -> Vec<Order> {
+    pub(crate) fn take_transfer_requests(&self) -> Vec<TransferRequest> {
         core::mem::take(&mut *self.orders.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Asks the node's task for a change of the membership; the answer comes when it is known what came
     /// of it, or never if the task ends first.
-    pub(crate) fn order_change(
+    pub(crate) fn request_reconfigure(
         &self,
         change: Change,
     ) -> oneshot::Receiver<Result<Changed, ReconfigureError>> {
-        let (answer, came_of_it) = oneshot::channel();
+        let (answer, outcome) = oneshot::channel();
         let orders = &mut *self.changes.lock().unwrap_or_else(PoisonError::into_inner);
-        orders.push(ChangeOrder { change, answer });
-        self.nudge();
-        came_of_it
+        orders.push(ReconfigureRequest { change, answer });
+        self.wake();
+        outcome
     }
 
     /// What was ordered and not taken yet.
-    pub(crate) fn take_changes(&self) -> Vec<ChangeOrder> {
+    pub(crate) fn take_changes(&self) -> Vec<ReconfigureRequest> {
         core::mem::take(&mut *self.changes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Asks the node's task for a page of the log.
-    pub(crate) fn order_page(&self, order: PageOrder) {
+    pub(crate) fn request_page(&self, order: PageRequest) {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner).push(order);
-        self.nudge();
+        self.wake();
     }
 
     /// What streams asked for and did not get yet.
-    pub(crate) fn take_pages(&self) -> Vec<PageOrder> {
+    pub(crate) fn take_pages(&self) -> Vec<PageRequest> {
         core::mem::take(&mut *self.pages.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Asks the node's task for a snapshot; the answer never comes if the task ends first.
-    pub(crate) fn order_snapshot(
+    pub(crate) fn request_snapshot(
         &self,
     ) -> oneshot::Receiver<Result<SnapshotInfo, MakeSnapshotError>> {
         let (order, made) = oneshot::channel();
         self.snapshot_orders.lock().unwrap_or_else(PoisonError::into_inner).push(order);
-        self.nudge();
+        self.wake();
         made
     }
 
     /// What was ordered and not taken yet.
-    pub(crate) fn take_snapshot_orders(&self) -> Vec<SnapshotOrder> {
+    pub(crate) fn take_snapshot_requests(&self) -> Vec<SnapshotRequest> {
         core::mem::take(&mut *self.snapshot_orders.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Asks the node's task for something of the log and its snapshots.
-    pub(crate) fn order_log(&self, order: LogOrder) {
+    pub(crate) fn request_log(&self, order: LogRequest) {
         self.log_orders.lock().unwrap_or_else(PoisonError::into_inner).push(order);
-        self.nudge();
+        self.wake();
     }
 
     /// What was ordered and not taken yet.
-    pub(crate) fn take_log_orders(&self) -> Vec<LogOrder> {
+    pub(crate) fn take_log_requests(&self) -> Vec<LogRequest> {
         core::mem::take(&mut *self.log_orders.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -403,15 +281,15 @@ impl Shared {
     }
 
     /// Wakes the node's task.
-    pub(crate) fn nudge(&self) {
-        self.nudged.store(true, Ordering::Release);
+    pub(crate) fn wake(&self) {
+        self.woken.store(true, Ordering::Release);
         self.waker.wake();
     }
 
     /// Whether the node's task was nudged; else it will be woken by the next nudge.
-    pub(crate) fn poll_nudged(&self, cx: &core::task::Context<'_>) -> bool {
+    pub(crate) fn poll_woken(&self, cx: &core::task::Context<'_>) -> bool {
         self.waker.register(cx.waker());
-        self.nudged.swap(false, Ordering::AcqRel)
+        self.woken.swap(false, Ordering::AcqRel)
     }
 
     /// What can be seen of the node.

@@ -12,7 +12,8 @@
 //! release to release.
 
 mod change;
-mod desk;
+mod connection;
+mod handler;
 mod options;
 mod plain;
 mod prometheus;
@@ -20,10 +21,10 @@ mod report;
 mod rule;
 mod serve;
 mod socket;
-mod talk;
 mod wire;
 
 pub use change::ChangeRequest;
+pub use connection::LINE_BYTES_MAX;
 pub use options::{AdminError, AdminOptions};
 pub use report::{
     ChangeReport, ClockReport, ConflictReport, DisagreementReport, ExportReport, FlowReport,
@@ -33,5 +34,4 @@ pub use report::{
 };
 pub use rule::{RuleRequest, RuleTextError, WeightRequest};
 pub use serve::AdminServing;
-pub use talk::LINE_BYTES_MAX;
 pub use wire::{Answer, AnswerError, Fault, FaultCode, Request, VERSION};

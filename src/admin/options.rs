@@ -7,8 +7,6 @@ use core::time::Duration;
 use std::io;
 use std::path::PathBuf;
 
-use crate::admin::socket::PATH_BYTES_MAX;
-
 /// Where the endpoint is, and its bounds. Start from [`AdminOptions::socket`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AdminOptions {
@@ -117,3 +115,6 @@ impl std::error::Error for AdminError {
         }
     }
 }
+
+/// The longest path of a socket, in bytes, that every Unix takes.
+pub(crate) const PATH_BYTES_MAX: usize = 103;

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use crate::admin::plain;
 use crate::backup::BackupInfo;
 use crate::node::Place;
-use crate::shared::{Leadership, NodeStatus};
-use crate::snapshot::SnapshotInfo;
+use crate::snapshot::status::SnapshotInfo;
+use crate::status::{Leadership, NodeStatus};
 
 /// What one node says of itself. Counters of slots and bytes are those of the last heartbeat; `applied` is
 /// that of the moment.

@@ -15,11 +15,11 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::admin::desk::Desk;
+use crate::admin::connection::{AdminConn, Heard, Page};
+use crate::admin::handler::Handler;
 use crate::admin::options::{AdminError, AdminOptions};
 use crate::admin::prometheus::CONTENT_TYPE;
 use crate::admin::socket::Socket;
-use crate::admin::talk::{Heard, Page, Talk};
 use crate::admin::wire::{Answer, Fault, FaultCode, Request};
 use crate::machine::StateMachine;
 use crate::node::Node;
@@ -78,14 +78,14 @@ impl<M: StateMachine> Node<M> {
             let client = client.clone();
             async move { client.raise(level).await }.boxed()
         };
-        let desk = Arc::new(Desk::new(self.place, self.shared(), Box::new(raise)));
+        let desk = Arc::new(Handler::new(self.place, self.shared(), Box::new(raise)));
         let task = tokio::spawn(take_connections(listener, desk, options)).abort_handle();
         Ok(AdminServing { task, socket })
     }
 }
 
 /// Takes connections for ever. They end with this task.
-async fn take_connections(listener: UnixListener, desk: Arc<Desk>, options: AdminOptions) {
+async fn take_connections(listener: UnixListener, desk: Arc<Handler>, options: AdminOptions) {
     let mut connections = JoinSet::new();
     let mut warned: Option<Instant> = None;
     loop {
@@ -126,7 +126,7 @@ fn refuse(stream: &UnixStream) {
 }
 
 /// One connection to its end. That its other end is gone is no news.
-async fn converse(mut connection: Connection, desk: Arc<Desk>, idle_timeout: Duration) {
+async fn converse(mut connection: Connection, desk: Arc<Handler>, idle_timeout: Duration) {
     let ended = connection.run(&desk, idle_timeout).await;
     if let Err(error) = ended {
         tracing::debug!(replica = %desk.replica(), %error, "an admin connection broke");
@@ -140,8 +140,8 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(&mut self, desk: &Desk, idle_timeout: Duration) -> io::Result<()> {
-        let mut talk = Talk::new();
+    async fn run(&mut self, desk: &Handler, idle_timeout: Duration) -> io::Result<()> {
+        let mut talk = AdminConn::new();
         loop {
             match self.hear(&mut talk, idle_timeout).await? {
                 None => return Ok(()),
@@ -163,7 +163,11 @@ impl Connection {
     }
 
     /// What comes next; `None` at the end. Whoever sends a line byte by byte has no more time for it.
-    async fn hear(&mut self, talk: &mut Talk, idle_timeout: Duration) -> io::Result<Option<Heard>> {
+    async fn hear(
+        &mut self,
+        talk: &mut AdminConn,
+        idle_timeout: Duration,
+    ) -> io::Result<Option<Heard>> {
         let limit = Instant::now() + idle_timeout;
         let mut buffer = [0; READ_BYTES];
         loop {
@@ -183,7 +187,7 @@ impl Connection {
     }
 
     /// Tells of each change until the other end closes, or the node stops.
-    async fn watch(&mut self, desk: &Desk) -> io::Result<()> {
+    async fn watch(&mut self, desk: &Handler) -> io::Result<()> {
         let mut leadership = desk.leadership();
         let mut scrap = [0; READ_BYTES];
         loop {
@@ -234,7 +238,7 @@ impl Connection {
 }
 
 /// The whole answer to a request of HTTP.
-fn http(page: Page, desk: &Desk) -> String {
+fn http(page: Page, desk: &Handler) -> String {
     let (status, kind, body) = match page {
         Page::Metrics => ("200 OK", CONTENT_TYPE, desk.metrics()),
         Page::None => {

@@ -7,21 +7,18 @@
 //! A socket is connected to with the right to write its file. Between `bind` and a change of its mode others
 //! might have it, so it is bound within a directory of mode 0700 and moved to its name when it is 0600.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{
     DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _,
 };
 use std::os::unix::net::UnixListener as Unmanaged;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fs, io};
 
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::admin::options::AdminError;
+use crate::admin::options::{AdminError, PATH_BYTES_MAX};
 
-/// The longest path of a socket, in bytes, that every Unix takes.
-pub(crate) const PATH_BYTES_MAX: usize = 103;
 /// The name of the socket inside its private directory.
 const TEMPORARY_NAME: &str = "s";
 

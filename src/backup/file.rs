@@ -17,8 +17,10 @@ use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::snapshot::{ImageHasher, SnapshotMeta};
 use paxos_core::value::Value;
 
-use super::{BackupError, BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES, Sink, failed};
-use crate::snapshot::SnapshotInfo;
+use crate::backup::{
+    BackupError, BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES, Sink, failed,
+};
+use crate::snapshot::status::SnapshotInfo;
 
 /// The version of the layout.
 pub(crate) const VERSION: u16 = 3;

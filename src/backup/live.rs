@@ -10,14 +10,13 @@ use paxos_core::port::{SnapshotReader, StorageError};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use super::file::Writer;
-use super::{BackupError, BackupInfo, BackupOrigin, BackupSource, failed, pour_image};
+use crate::backup::file::Writer;
+use crate::backup::{BackupError, BackupInfo, BackupOrigin, BackupSource, failed, pour_image};
+use crate::driver::END_TIMEOUT;
 use crate::error::{MakeSnapshotError, StopReason};
 use crate::machine::StateMachine;
-use crate::node::{Node, Place};
+use crate::node::{Node, Place, control};
 use crate::shared::Shared;
-use crate::snapshot;
-use crate::supervisor::END_TIMEOUT;
 
 impl<M: StateMachine> Node<M> {
     /// Makes a snapshot of a state that includes everything that this node knew to be committed, and writes it into a
@@ -55,8 +54,8 @@ pub(crate) async fn export(
     if exists.await? {
         return Err(BackupError::Exists { path: file });
     }
-    snapshot::make(shared).await.map_err(BackupError::Snapshot)?;
-    let mut lent = snapshot::lend(shared).await.map_err(BackupError::Snapshot)?;
+    control::make(shared).await.map_err(BackupError::Snapshot)?;
+    let mut lent = control::lend(shared).await.map_err(BackupError::Snapshot)?;
     let Place { cluster, group, replica } = place;
     let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica };
     let (path, mut stopped) = (file.clone(), shared.stopped.subscribe());

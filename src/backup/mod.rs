@@ -8,8 +8,8 @@
 //! id of its own, always; (3) nothing that exists is written over.
 //! Source: protocol.md §17; docs/format-backup.md.
 
+mod bootstrap;
 pub(crate) mod file;
-mod found;
 #[cfg(feature = "wal")]
 mod in_place;
 pub(crate) mod live;
@@ -32,9 +32,9 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 
 use crate::error::MakeSnapshotError;
-use crate::snapshot::SnapshotInfo;
+use crate::snapshot::status::SnapshotInfo;
 
-pub use found::Founded;
+pub use bootstrap::Founded;
 #[cfg(feature = "wal")]
 pub use recover::{Recovery, RecoveryError, Survey, SurveyFacts, survey};
 #[cfg(feature = "wal")]
@@ -284,7 +284,7 @@ impl Backup {
     /// an error the directory is to be thrown away, and so it is where the process ends before this
     /// returns: format it in a `storage::StagedDir` and commit that at the end, as `kv init` does.
     pub fn found(&self, storage: &mut impl Storage) -> Result<Founded, BackupError> {
-        found::found(storage, self.info.origin.cluster, |sink| {
+        bootstrap::found(storage, self.info.origin.cluster, |sink| {
             let info = Self::pour(&self.path, sink)?;
             if info == self.info {
                 return Ok(());

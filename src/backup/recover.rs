@@ -29,10 +29,10 @@ use paxos_storage::fs::{FileSystem as _, RealFs};
 use paxos_storage::inspect::Inspection;
 use paxos_storage::{Wal, WalOptions, private};
 
-use super::found::{Founded, found};
-use super::stopped::{Extent, pour};
-use super::{BackupError, failed, in_place};
-use crate::snapshot::SnapshotInfo;
+use crate::backup::bootstrap::{Founded, found};
+use crate::backup::stopped::{Extent, pour};
+use crate::backup::{BackupError, failed, in_place};
+use crate::snapshot::status::SnapshotInfo;
 
 /// Why nothing was recovered, or not to the end.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use core::task::{Context, Poll};
 use paxos_core::ids::Time;
 use tokio::time::Sleep;
 
-use super::{Alarm, SystemClock};
+use crate::clock::{Alarm, SystemClock};
 
 /// The best one that there is. It rings at once.
 pub(crate) fn of(clock: SystemClock) -> Box<dyn Alarm> {
@@ -64,7 +64,9 @@ mod precise {
     use tokio::io::Interest;
     use tokio::io::unix::AsyncFd;
 
-    use crate::clock::{Alarm, Clock, SystemClock};
+    use crate::clock::Alarm;
+    use crate::clock::Clock;
+    use crate::clock::SystemClock;
 
     /// The kernel's timer, as a file that is readable when it rang.
     #[derive(Debug)]

@@ -12,11 +12,11 @@ use paxos_core::fuzzing::{Input, Seeds};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, SessionTtl, Slot};
 
 use crate::error::{ClientError, Rejection, Uncertainty};
-use crate::group::Payload;
 use crate::remote::wire::{
     self, Answer, Assembler, Breach, Done, Frame, LENGTH_BYTES, Request, Wanted,
 };
 use crate::request::{Consistency, SessionRequest};
+use crate::wire::payload::Payload;
 
 type Bodies = (Vec<Bytes>, Option<Breach>);
 

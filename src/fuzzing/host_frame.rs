@@ -8,8 +8,8 @@ use paxos_core::fuzzing::Seeds;
 use paxos_core::ids::{ClientId, GroupId, Incarnation, LogClock, ReplicaId, RequestNumber, Slot};
 use paxos_core::value::{Batch, Command, Level};
 
-use crate::frame::{self, HostFrame, Refusal};
 use crate::machine::StateDigest;
+use crate::wire::frame::{self, HostFrame, Refusal};
 
 const GROUP: GroupId = GroupId::new(0);
 

@@ -17,9 +17,9 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 
-use super::chain::{Chain, HistoryDigest};
-use super::checkpoint::{Checkpoint, Checkpoints};
-use super::frame::HistoryFrame;
+use crate::history::chain::{Chain, HistoryDigest};
+use crate::history::checkpoint::{Checkpoint, Checkpoints};
+use crate::history::frame::HistoryFrame;
 
 /// A peer that committed different values than this node. See [`crate::ComparisonStatus::history`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -128,13 +128,13 @@ impl HistoryCheck {
     }
 
     /// Records the digest of a snapshot that this node is about to write.
-    pub(super) fn on_own_snapshot(&mut self, meta: &SnapshotMeta) {
+    pub(crate) fn on_own_snapshot(&mut self, meta: &SnapshotMeta) {
         let digest = self.chain.at(meta.slot);
         self.save(digest.map(|digest| Checkpoint { digest, clock: meta.clock }));
     }
 
     /// Records the digest that came with a snapshot that this node has received.
-    pub(super) fn on_received_snapshot(&mut self, meta: &SnapshotMeta) {
+    pub(crate) fn on_received_snapshot(&mut self, meta: &SnapshotMeta) {
         self.save(self.offered.of(meta));
     }
 
@@ -146,14 +146,14 @@ impl HistoryCheck {
     }
 
     /// The note for the snapshot store, if it has changed. `stored` lists the store's snapshots.
-    pub(super) fn take_note(&mut self, stored: &[SnapshotMeta]) -> Option<Bytes> {
+    pub(crate) fn take_note(&mut self, stored: &[SnapshotMeta]) -> Option<Bytes> {
         core::mem::take(&mut self.unsaved).then(|| {
             self.checkpoints.retain_for(stored);
             self.checkpoints.encode()
         })
     }
 
-    pub(super) fn offer(&mut self, to: ReplicaId, meta: &SnapshotMeta) {
+    pub(crate) fn offer(&mut self, to: ReplicaId, meta: &SnapshotMeta) {
         let frame = self.checkpoints.of(meta).map(HistoryFrame::Snapshot);
         self.outbox.extend(frame.map(|frame| (to, frame)));
     }
@@ -282,7 +282,7 @@ impl HistoryCheck {
     }
 
     /// Handles the deferred frames whose slot this node has reached.
-    pub(super) fn catch_up(&mut self) {
+    pub(crate) fn catch_up(&mut self) {
         let latest = self.chain.latest().slot;
         while let Some((from, (_, frame))) = self
             .peers
@@ -294,7 +294,7 @@ impl HistoryCheck {
     }
 
     /// Returns true at most once per `interval`.
-    pub(super) fn tick(&mut self, now: Time, interval: Duration) -> bool {
+    pub(crate) fn tick(&mut self, now: Time, interval: Duration) -> bool {
         let is_due = now.since(self.ticked) >= interval;
         if is_due {
             self.ticked = now;
@@ -303,13 +303,13 @@ impl HistoryCheck {
     }
 
     /// False while this node still replays what it had committed when the leader last changed.
-    pub(super) fn has_reached_target(&self) -> bool {
+    pub(crate) fn has_reached_target(&self) -> bool {
         self.chain.latest().slot >= self.target
     }
 
     /// Sends a report to `to` if one is due. `periodic` is set about once per heartbeat; it reports
     /// progress and retries lost frames.
-    pub(super) fn tend(&mut self, to: ReplicaId, periodic: bool) {
+    pub(crate) fn tend(&mut self, to: ReplicaId, periodic: bool) {
         if !self.has_reached_target() {
             return;
         }
@@ -331,7 +331,7 @@ impl HistoryCheck {
     ///
     /// A follower needs agreement on everything that it had committed. A leader's peers may lag,
     /// so for a leader a common prefix counts, unless it ends below a known conflict.
-    pub(super) fn is_supported_by(&self, peer: ReplicaId, is_leader: bool) -> bool {
+    pub(crate) fn is_supported_by(&self, peer: ReplicaId, is_leader: bool) -> bool {
         let disputed = self.peers.values().filter_map(|peer| Some(peer.conflict?.high)).min();
         let needed = if is_leader { Slot::ZERO } else { self.target };
         let needed = needed.max(disputed.unwrap_or_default());
@@ -341,23 +341,23 @@ impl HistoryCheck {
     }
 
     /// Whether values and snapshots from `peer` may extend this node's history. Rule H8.
-    pub(super) fn may_learn_from(&self, peer: ReplicaId) -> bool {
+    pub(crate) fn may_learn_from(&self, peer: ReplicaId) -> bool {
         self.peers.get(&peer).map_or(!self.verified, |peer| {
             peer.conflict.is_none() && (peer.is_safe_source || !self.verified)
         })
     }
 
     /// Whether `peer` says that it has verified its own history.
-    pub(super) fn has_verified(&self, peer: ReplicaId) -> bool {
+    pub(crate) fn has_verified(&self, peer: ReplicaId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.verified)
     }
 
-    pub(super) fn set_verified(&mut self) {
+    pub(crate) fn set_verified(&mut self) {
         self.verified = true;
     }
 
     /// The conflicts with `members`, each with whether the search for its first slot has ended.
-    pub(super) fn conflicts<'a>(
+    pub(crate) fn conflicts<'a>(
         &'a self,
         members: &'a [ReplicaId],
     ) -> impl Iterator<Item = (HistoryConflict, bool)> + 'a {
@@ -367,11 +367,11 @@ impl HistoryCheck {
         })
     }
 
-    pub(super) fn take_new_conflicts(&mut self) -> Vec<HistoryConflict> {
+    pub(crate) fn take_new_conflicts(&mut self) -> Vec<HistoryConflict> {
         core::mem::take(&mut self.new_conflicts)
     }
 
-    pub(super) fn take_frames(&mut self) -> Vec<(ReplicaId, HistoryFrame)> {
+    pub(crate) fn take_frames(&mut self) -> Vec<(ReplicaId, HistoryFrame)> {
         core::mem::take(&mut self.outbox)
     }
 }

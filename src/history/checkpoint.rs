@@ -8,7 +8,7 @@ use paxos_core::ids::{GroupId, LogClock, Slot};
 use paxos_core::port::SnapshotStore;
 use paxos_core::snapshot::SnapshotMeta;
 
-use super::chain::HistoryDigest;
+use crate::history::chain::HistoryDigest;
 
 const VERSION: u8 = 1;
 /// A store keeps two or three snapshots; the rest covers attempts that failed.

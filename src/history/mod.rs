@@ -7,7 +7,6 @@
 mod chain;
 mod check;
 mod checkpoint;
-mod driver;
 mod frame;
 
 pub(crate) use self::check::HistoryCheck;

@@ -6,15 +6,8 @@
 //! can ask for what a client in the node's process can ask for, and for nothing else.
 //! The rules, with ids, stand in docs/format-client.md.
 
-pub(crate) mod call;
-pub(crate) mod calls;
 pub(crate) mod client;
-pub(crate) mod desk;
-pub(crate) mod hall;
-pub(crate) mod keeper;
-pub(crate) mod seats;
-pub(crate) mod serve;
-pub(crate) mod session;
+pub(crate) mod server;
 pub(crate) mod wire;
 
 #[cfg(test)]

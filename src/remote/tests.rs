@@ -11,14 +11,14 @@ use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, S
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::{ClientError, Rejection, Uncertainty};
-use crate::group::Payload;
-use crate::remote::call::{Asked, Call, Phase, Progress};
-use crate::remote::calls::{Calls, Patience};
-use crate::remote::desk::{Bounds, Desk};
+use crate::remote::client::call::{Asked, Call, Phase, Progress};
+use crate::remote::client::calls::{Calls, Patience};
+use crate::remote::server::connection::{Bounds, ServerConn};
 use crate::remote::wire::{
     self, Answer, Assembler, Breach, Done, Frame, Hello, LENGTH_BYTES, Request, Wanted, Welcome,
 };
 use crate::request::{Consistency, SessionRequest};
+use crate::wire::payload::Payload;
 
 const CLUSTER: ClusterId = ClusterId::new(0xc1);
 const GROUP: GroupId = GroupId::new(3);
@@ -235,8 +235,8 @@ fn frames_come_out_of_a_stream_cut_anywhere_and_none_above_the_limit() {
 // ---------------------------------------------------------------------------------------------
 // The node's side
 
-fn desk(bounds: Bounds) -> Desk {
-    let mut desk = Desk::new(WELCOME, bounds);
+fn desk(bounds: Bounds) -> ServerConn {
+    let mut desk = ServerConn::new(WELCOME, bounds);
     desk.feed(&bytes_of(&Frame::Hello(HELLO)));
     assert_eq!(desk.next(), Ok(None));
     assert_eq!(desk.out().split(), bytes_of(&Frame::Welcome(WELCOME)));
@@ -276,7 +276,7 @@ fn a_desk_takes_requests_up_to_its_bounds_and_answers_each_once() {
 
 #[test]
 fn a_reply_beyond_what_the_client_takes_is_said_to_be_lost_and_not_rejected() {
-    let mut desk = Desk::new(WELCOME, AMPLE);
+    let mut desk = ServerConn::new(WELCOME, AMPLE);
     desk.feed(&bytes_of(&Frame::Hello(Hello { frame_max: 0, ..HELLO })));
     assert_eq!(desk.next(), Ok(None));
     desk.out().clear();

@@ -13,8 +13,8 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, SessionTtl, Slot};
 
 use crate::error::{ClientError, Rejection, Uncertainty};
-use crate::group::Payload;
 use crate::request::{Consistency, SessionRequest};
+use crate::wire::payload::Payload;
 
 /// The version of these frames: both sides say it before anything else.
 const VERSION: u16 = 3;

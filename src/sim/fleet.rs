@@ -21,21 +21,21 @@ use paxos_core::sim::linear::{History, OperationId, Outcome};
 use paxos_core::sim::{Act, Birth, Fleet, Host, Options, Rng, Tally, Temper};
 use paxos_core::value::Command;
 
-use super::host::{Common, SimHost};
-use super::ledger::Ledger;
-use super::raiser::Raiser;
-use super::roamer::{Held, Roamer, Verdict};
-use super::simulation::Setting;
-use super::turn::Flag;
-use super::watched::Watched;
-use super::{Answer, HistoryOf, Question};
-use crate::client::Client;
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::machine::StateMachine;
 use crate::metrics::{Cell, Meters};
+use crate::node::client::Client;
 use crate::options::NodeOptions;
 use crate::request::{Consistency, Delivery};
 use crate::shared::{Closing, Shared};
+use crate::sim::host::{Common, SimHost};
+use crate::sim::ledger::Ledger;
+use crate::sim::raiser::Raiser;
+use crate::sim::roamer::{Held, Roamer, Verdict};
+use crate::sim::simulation::Setting;
+use crate::sim::turn::Flag;
+use crate::sim::watched::Watched;
+use crate::sim::{Answer, HistoryOf, Question};
 
 /// A request whose answer matters to nobody is given up after so many election timeouts at most.
 const PATIENCE_MAX: u64 = 10;

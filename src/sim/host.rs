@@ -10,9 +10,8 @@ use core::future::Future;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::mpsc as std_mpsc;
+use std::sync::{Arc, mpsc as std_mpsc};
 
 use futures::StreamExt;
 use paxos_core::ids::{ReplicaId, Slot, Time};
@@ -24,25 +23,27 @@ use paxos_core::sim::{Birth, Effect, Ending, Host, Moment, Rng, Stimulus};
 use paxos_core::snapshot::SnapshotMeta;
 use tokio::sync::mpsc;
 
-use super::clock::SimClock;
-use super::ledger::{Ledger, Numbered};
-use super::turn::{Flag, poll_to_end};
-use super::watched::Watched;
-use super::wire::Wire;
-use crate::apply::{Item, ReplyTo};
-use crate::builder::{Ground, Parts, Revived, assemble, revive};
-use crate::client::Client;
 use crate::codec::CommandCodec;
 use crate::driver::Driver;
-use crate::error::{StopReason, panic_words};
-use crate::journal::{Done, Job, Journal};
+use crate::driver::SnapshotInit;
+use crate::error::{StopReason, panic_message};
 use crate::machine::StateMachine;
+use crate::mailbox::{ApplyMsg, SnapshotEvent, SnapshotJob, WorkerEvent};
 use crate::metrics::Meters;
 use crate::node::Node;
+use crate::node::builder::{Environment, Parts, Restored, assemble, revive};
+use crate::node::client::Client;
 use crate::options::NodeOptions;
 use crate::shared::Shared;
-use crate::snapshot::shelf::{Brought, Errand, Shelf};
-use crate::snapshot::{Start, image};
+use crate::sim::clock::SimClock;
+use crate::sim::ledger::{Ledger, Numbered};
+use crate::sim::turn::{Flag, poll_to_end};
+use crate::sim::watched::Watched;
+use crate::sim::wire::Wire;
+use crate::snapshot::image;
+use crate::worker::apply::ReplyTo;
+use crate::worker::journal::{Job, Journal};
+use crate::worker::snapshot::SnapshotWorker;
 
 /// The applier's name in [`Effect::Later`].
 const APPLIER: u32 = 1;
@@ -66,12 +67,12 @@ pub(super) struct SimHost<M: StateMachine> {
     applier_waits: bool,
     applier_ended: bool,
     /// What the driver tells the applier, on its way.
-    items: mpsc::UnboundedReceiver<Item<Request<M>>>,
-    to_applier: mpsc::UnboundedSender<Item<Request<M>>>,
+    items: mpsc::UnboundedReceiver<ApplyMsg<Request<M>>>,
+    to_applier: mpsc::UnboundedSender<ApplyMsg<Request<M>>>,
     jobs: std_mpsc::Receiver<Job>,
-    done: mpsc::UnboundedSender<Done>,
+    done: mpsc::UnboundedSender<WorkerEvent>,
     /// What the applier tells the driver, on its way.
-    told: mpsc::UnboundedReceiver<Done>,
+    told: mpsc::UnboundedReceiver<WorkerEvent>,
     /// The snapshot that the driver was told of last that the state machine jumped to.
     restored: Option<SnapshotMeta>,
     installed: u64,
@@ -92,10 +93,10 @@ impl<M: StateMachine> fmt::Debug for SimHost<M> {
 
 /// What the thread of the snapshots is in a real node.
 struct Aside {
-    shelf: Option<Shelf>,
-    errands: std_mpsc::Receiver<Errand>,
+    shelf: Option<SnapshotWorker>,
+    jobs_tx: std_mpsc::Receiver<SnapshotJob>,
     /// What it does in its next turn; none: it writes one more piece of an image.
-    errand: Option<Errand>,
+    job: Option<SnapshotJob>,
     /// Its turn was asked for.
     waits: bool,
 }
@@ -104,17 +105,17 @@ impl Aside {
     /// Whether it is to have a turn, and has not asked for one.
     fn wants_turn(&mut self) -> bool {
         let Some(place) = self.shelf.as_ref().filter(|_| !self.waits) else { return false };
-        self.errand = self.errands.try_recv().ok();
-        self.waits = self.errand.is_some() || place.is_making();
+        self.job = self.jobs_tx.try_recv().ok();
+        self.waits = self.job.is_some() || place.is_making();
         self.waits
     }
 
     /// Does one thing with the store.
-    fn turn(&mut self) -> Option<Brought> {
+    fn turn(&mut self) -> Option<SnapshotEvent> {
         self.waits = false;
         let place = self.shelf.as_mut()?;
-        match self.errand.take() {
-            Some(errand) => place.work(errand),
+        match self.job.take() {
+            Some(job) => place.work(job),
             None => place.step(|image| {
                 poll_to_end(image.next()).expect("an image waits for nothing outside")
             }),
@@ -152,18 +153,18 @@ impl<M: StateMachine> SimHost<M> {
         let codec: Arc<dyn CommandCodec<M::Command>> =
             Arc::new(Numbered { codec: Arc::clone(&common.codec), ledger: Arc::clone(&ledger) });
         let mut machine = Watched { id, machine, ledger: Arc::clone(&ledger) };
-        let Revived { kept, shelf, store } =
+        let Restored { kept, shelf, store } =
             Self::revive(snapshots, &mut recovered, &mut machine, common.sessions);
-        let (errands_sender, errands) = std_mpsc::channel();
+        let (jobs_tx_sender, jobs_tx) = std_mpsc::channel();
         let group = recovered.format.group;
-        let shelf_of = store.map(|store| Shelf::new(store, group, image::Place::Here));
-        let errands_sender = shelf_of.is_some().then_some(errands_sender);
+        let shelf_of = store.map(|store| SnapshotWorker::new(store, group, image::Place::Here));
+        let jobs_tx_sender = shelf_of.is_some().then_some(jobs_tx_sender);
         let (told_sender, told) = mpsc::unbounded_channel();
-        let ground = Ground {
+        let ground = Environment {
             clock: Arc::new(clock.clone()),
             transport: Box::new(transport),
             journal: Journal::queue(jobs_sender),
-            shelf: Start { errands: errands_sender, ..shelf },
+            shelf: SnapshotInit { jobs_tx: jobs_tx_sender, ..shelf },
             kept,
             meters: Arc::new(Meters::new()),
             done_sender: told_sender,
@@ -174,9 +175,9 @@ impl<M: StateMachine> SimHost<M> {
         let Parts { node, mut driver, mut applier, shared } =
             parts.expect("what storage gave back is what was written");
         let looks = Arc::clone(&ledger);
-        applier.onlooker = Some(Box::new(move |slot, table| looks.passed(id, slot, table)));
+        applier.observer = Some(Box::new(move |slot, table| looks.passed(id, slot, table)));
         let (tap, items) = mpsc::unbounded_channel();
-        let to_applier = core::mem::replace(&mut driver.apply, tap);
+        let to_applier = driver.tap_applier(tap);
         let client = node.client();
         let applied = shared.applied();
         let host = Self {
@@ -195,7 +196,7 @@ impl<M: StateMachine> SimHost<M> {
             told,
             restored: None,
             installed: 0,
-            snapshots: Aside { shelf: shelf_of, errands, errand: None, waits: false },
+            snapshots: Aside { shelf: shelf_of, jobs_tx, job: None, waits: false },
             clock,
             wire,
             ledger,
@@ -212,7 +213,7 @@ impl<M: StateMachine> SimHost<M> {
         recovered: &mut Recovered,
         machine: &mut Watched<M>,
         sessions: Bounds,
-    ) -> Revived {
+    ) -> Restored {
         let (id, ledger) = (machine.id, Arc::clone(&machine.ledger));
         ledger.begins(id);
         let revived = revive(snapshots, recovered, machine, sessions, image::Place::Here);
@@ -236,10 +237,10 @@ impl<M: StateMachine> SimHost<M> {
                 let reason = "the simulator's network".to_owned();
                 self.wire.arrive(TransportEvent::Down { peer, reason });
             }
-            Stimulus::Durable(proofs, room) => self.is_done(Done::Durable(proofs, room)),
-            Stimulus::Loaded(ticket, loaded) => self.is_done(Done::Loaded(ticket, loaded)),
+            Stimulus::Durable(proofs, room) => self.is_done(WorkerEvent::Durable(proofs, room)),
+            Stimulus::Loaded(ticket, loaded) => self.is_done(WorkerEvent::Loaded(ticket, loaded)),
             Stimulus::Failed(error) => {
-                self.is_done(Done::Failed(StopReason::Storage(Arc::new(error))));
+                self.is_done(WorkerEvent::Failed(StopReason::Storage(Arc::new(error))));
             }
             Stimulus::Timer => self.armed = None,
             Stimulus::Part(SHELF) => self.go_aside(effects),
@@ -249,12 +250,12 @@ impl<M: StateMachine> SimHost<M> {
                 self.poll_applier();
             }
             // Nobody waits for what comes of it.
-            Stimulus::Transfer(to) => drop(self.shared.hand_over(Some(to))),
+            Stimulus::Transfer(to) => drop(self.shared.request_transfer(Some(to))),
             Stimulus::Moved(member) => self.moves(member),
             Stimulus::Campaign => {
                 self.clock.show();
-                self.driver.replica.campaign_now(self.shared.clock.now());
-                self.shared.nudge();
+                self.driver.campaign_now();
+                self.shared.wake();
             }
             Stimulus::Start | Stimulus::Asked => {}
         }
@@ -272,11 +273,11 @@ impl<M: StateMachine> SimHost<M> {
         });
         if let Some(member) = moved {
             // Nobody waits for what comes of it.
-            drop(self.shared.order_change(Change::Addresses(member)));
+            drop(self.shared.request_reconfigure(Change::Addresses(member)));
         }
     }
 
-    fn is_done(&self, done: Done) {
+    fn is_done(&self, done: WorkerEvent) {
         // A driver that is gone has said why.
         let _ = self.done.send(done);
     }
@@ -293,18 +294,20 @@ impl<M: StateMachine> SimHost<M> {
     /// The thread of the snapshots has its turn.
     fn go_aside(&mut self, effects: &mut Vec<Effect>) {
         let brought = self.snapshots.turn();
-        if let Some(Brought::Made(Ok(meta)) | Brought::Finished(meta, Ok(()))) = &brought {
+        if let Some(SnapshotEvent::Made(Ok(meta)) | SnapshotEvent::Finished(meta, Ok(()))) =
+            &brought
+        {
             effects.push(Effect::SnapshotKept(meta.clone()));
         }
         if let Some(brought) = brought {
-            self.is_done(Done::Brought(brought));
+            self.is_done(WorkerEvent::Brought(brought));
         }
     }
 
     /// Passes on what the applier told the driver.
     fn relay(&mut self) {
         while let Ok(done) = self.told.try_recv() {
-            if let Done::Restored(meta) = &done {
+            if let WorkerEvent::Restored(meta) = &done {
                 self.restored = Some(meta.clone());
             }
             self.is_done(done);
@@ -314,8 +317,7 @@ impl<M: StateMachine> SimHost<M> {
     /// What was handed out, or is in a snapshot that was jumped to, is not on its way into the log any more:
     /// it must not count against whoever sent it.
     fn require_landed(&self) {
-        let (rounds, handed) = (&self.driver.rounds, self.driver.intake.handed);
-        let lowest = rounds.front().map(|round| round.slot);
+        let (lowest, handed) = (self.driver.oldest_in_flight(), self.driver.delivered());
         assert!(
             lowest.is_none_or(|slot| slot > handed),
             "what was proposed in {lowest:?} has landed, and {handed} was handed out"
@@ -337,7 +339,7 @@ impl<M: StateMachine> SimHost<M> {
             match polled {
                 Ok(Poll::Pending) => {}
                 Ok(Poll::Ready(reason)) => return Some(reason),
-                Err(panic) => return Some(StopReason::Panicked(panic_words(panic.as_ref()))),
+                Err(panic) => return Some(StopReason::Panicked(panic_message(panic.as_ref()))),
             }
         }
         Some(StopReason::Panicked("the node's task never rests".to_owned()))
@@ -346,7 +348,7 @@ impl<M: StateMachine> SimHost<M> {
     /// Takes what the driver did to where it can be seen.
     fn collect(&mut self, effects: &mut Vec<Effect>) {
         // The replica jumps before it does anything else in the same turn.
-        let installed = self.driver.replica.counters().snapshots_installed;
+        let installed = self.driver.replica().counters().snapshots_installed;
         if installed > self.installed
             && let Some(meta) = self.restored.take()
         {
@@ -364,7 +366,7 @@ impl<M: StateMachine> SimHost<M> {
             }
         }
         while let Ok(item) = self.items.try_recv() {
-            if let Item::Values { values, .. } = &item {
+            if let ApplyMsg::Values { values, .. } = &item {
                 for (slot, value) in values {
                     self.ledger.chosen(*slot, value);
                     effects.push(Effect::Apply(*slot, value.clone()));
@@ -410,7 +412,7 @@ impl<M: StateMachine> Host for SimHost<M> {
         if let Some(reason) = self.poll_driver(effects) {
             return self.stop(reason, effects);
         }
-        let applied = self.shared.applied().min(self.driver.intake.handed);
+        let applied = self.shared.applied().min(self.driver.delivered());
         if applied > self.applied {
             self.applied = applied;
             effects.push(Effect::Applied(applied));
@@ -431,30 +433,25 @@ impl<M: StateMachine> Host for SimHost<M> {
 
     fn status(&self) -> Status {
         let Glance { applied, slots_being_applied, .. } = self.glance();
-        let mut status = self.driver.replica.status();
+        let mut status = self.driver.replica().status();
         (status.applied, status.slots_being_applied) = (applied, slots_being_applied);
         status
     }
 
     fn glance(&self) -> Glance {
-        let handed = self.driver.intake.handed;
+        let handed = self.driver.delivered();
         // As the node's own status: its task hears of it when it wakes next.
         let applied = self.shared.applied().min(handed);
         let slots_being_applied = handed.distance_from(applied) as usize;
-        Glance { applied, slots_being_applied, ..self.driver.replica.glance() }
+        Glance { applied, slots_being_applied, ..self.driver.replica().glance() }
     }
 
     fn counters(&self) -> Counters {
-        self.driver.replica.counters()
+        self.driver.replica().counters()
     }
 
     fn is_idle(&self) -> bool {
-        self.shared.waiting() == 0
-            && self.driver.queue.is_empty()
-            && self.driver.reads.is_empty()
-            && self.driver.quorum_reads.is_empty()
-            && self.driver.queue.forwarded_bytes() == 0
-            && self.driver.forwarder.unanswered() == 0
+        self.shared.waiting() == 0 && self.driver.is_idle()
     }
 }
 

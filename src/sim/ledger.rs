@@ -17,12 +17,12 @@ use paxos_core::ids::{ReplicaId, SessionId, Slot};
 use paxos_core::session::SessionTable;
 use paxos_core::value::{Command, CommandKind, Level, Value};
 
-use super::referee::Referee;
-use super::turn::poll_to_end;
-use super::{Digest, digest_of};
 use crate::codec::{CodecError, CommandCodec, Encoded};
-use crate::group;
 use crate::machine::{Batch, StateMachine};
+use crate::sim::referee::Referee;
+use crate::sim::turn::poll_to_end;
+use crate::sim::{Digest, digest_of};
+use crate::wire::payload;
 
 /// The bytes of a command's number, before the command.
 const NUMBER_LEN: usize = 8;
@@ -143,7 +143,7 @@ impl<M: StateMachine> State<M> {
             if !self.referee.applies(command) {
                 continue;
             }
-            for part in group::parts(&command.payload, command.is_group) {
+            for part in payload::parts(&command.payload, command.is_group) {
                 match part
                     .map_err(|error| error.to_string())
                     .and_then(|part| self.take(slot, &part.share()))
@@ -257,7 +257,7 @@ impl<M: StateMachine> Ledger<M> {
         match command.kind {
             CommandKind::Apply | CommandKind::InSession { .. } => {
                 let mut state = self.state();
-                let mut parts = group::parts(&command.payload, command.is_group);
+                let mut parts = payload::parts(&command.payload, command.is_group);
                 parts.all(|part| part.is_ok_and(|part| state.find(&part.share()).is_some()))
             }
             CommandKind::OpenSession { .. }

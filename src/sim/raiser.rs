@@ -17,11 +17,11 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::sim::Rng;
 use paxos_core::value::{CommandKind, Level};
 
-use super::ledger::Ledger;
-use super::turn::Flag;
-use crate::client::Client;
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
+use crate::node::client::Client;
+use crate::sim::ledger::Ledger;
+use crate::sim::turn::Flag;
 
 type Request = (Pin<Box<dyn Future<Output = ()> + Send>>, Arc<Flag>);
 

@@ -8,9 +8,9 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use paxos_core::ids::{ReplicaId, Slot};
 
-use super::ledger::Ledger;
 use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
-use crate::machine_checks::implements_restore;
+use crate::node::machine_checks::implements_restore;
+use crate::sim::ledger::Ledger;
 
 /// A state machine of one life of one node.
 pub(super) struct Watched<M: StateMachine> {

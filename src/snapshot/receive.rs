@@ -7,17 +7,17 @@
 //! more than its rate; (3) bytes are written in order, each once, and none that was not asked for;
 //! (4) the state machine and the replica are told of a snapshot after it is durable as a whole.
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use core::time::Duration;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
-use super::Receiving;
-use super::frame::{Name, SnapshotFrame};
-use super::pace::Pace;
-use super::retry::Retry;
+use crate::snapshot::frame::{Name, SnapshotFrame};
+use crate::snapshot::rate_limit::RateLimiter;
+use crate::snapshot::retry::Retry;
+use crate::snapshot::status::Receiving;
 
 /// So many chunks are on their way: they keep a link busy while one is written.
 const CHUNKS_MAX: usize = 4;
@@ -97,7 +97,7 @@ pub(crate) struct Receiver {
     part: Option<Name>,
     chunk_bytes: usize,
     patience: Duration,
-    pace: Pace,
+    pace: RateLimiter,
     /// The state machine has slots to apply.
     is_applying: bool,
     /// The store failed: nothing is fetched before its time.
@@ -112,7 +112,7 @@ impl Receiver {
             part: None,
             chunk_bytes,
             patience,
-            pace: Pace::new(bytes_per_second),
+            pace: RateLimiter::new(bytes_per_second),
             is_applying: false,
             retry: Retry::new(patience),
             acts: Vec::new(),
@@ -436,8 +436,8 @@ impl Pulling {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-    use super::super::tests::meta;
     use super::*;
+    use crate::snapshot::tests::meta;
 
     const ONE: ReplicaId = ReplicaId::new(1);
     const TWO: ReplicaId = ReplicaId::new(2);

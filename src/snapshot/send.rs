@@ -7,16 +7,16 @@
 //! a finished snapshot are read, and at most a chunk at once; (4) a snapshot that a peer reads is kept
 //! until that peer has been silent for long: [`SILENCE_MIN`] at least.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use core::time::Duration;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
-use super::Sending;
-use super::frame::{Name, SnapshotFrame};
-use super::pace::Pace;
+use crate::snapshot::frame::{Name, SnapshotFrame};
+use crate::snapshot::rate_limit::RateLimiter;
+use crate::snapshot::status::Sending;
 
 /// A peer that asks for nothing for so long reads no more: it has all of it, or comes back later. Long
 /// enough for one that restarts.
@@ -55,7 +55,7 @@ pub(crate) struct Senders {
     sessions: BTreeMap<ReplicaId, Session>,
     sessions_max: usize,
     chunk_bytes: usize,
-    pace: Pace,
+    pace: RateLimiter,
     /// Who is silent for so long reads no more.
     silence: Duration,
     /// Who was served last, so that they take turns.
@@ -73,7 +73,7 @@ impl Senders {
             sessions: BTreeMap::new(),
             sessions_max,
             chunk_bytes,
-            pace: Pace::new(bytes_per_second),
+            pace: RateLimiter::new(bytes_per_second),
             silence: SILENCE_MIN.max(patience * SILENCES),
             last: ReplicaId::new(0),
         }
@@ -239,8 +239,8 @@ impl Senders {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-    use super::super::tests::meta;
     use super::*;
+    use crate::snapshot::tests::meta;
 
     fn at(millis: u64) -> Time {
         Time::from_nanos(millis * 1_000_000)

@@ -14,12 +14,12 @@ use paxos_core::ids::{Incarnation, LogClock};
 use paxos_core::port::{Room, Storage};
 use paxos_core::sim::{CrashStorage, SimDisk};
 
-use super::*;
 use crate::{
     Batch, ClusterId, Config, Consistency, Format, GroupId, Membership, Postcard, SnapshotError,
     SnapshotStream,
 };
 
+use super::*;
 /// Has snapshots but no state digest.
 #[derive(Default)]
 struct Sum(u64);
@@ -225,7 +225,7 @@ impl World {
 
     fn snapshot(&mut self, node: usize) {
         let shared = Arc::clone(&self.nodes[node].as_ref().unwrap().host.shared);
-        self.wait(node, crate::snapshot::make(&shared)).unwrap();
+        self.wait(node, crate::node::control::make(&shared)).unwrap();
     }
 }
 

@@ -1,0 +1,424 @@
+//! Where requests go: into the log here, or to the node that leads.
+//!
+//! Owns: the rules by which [`Driver`] moves a request from its queue to a proposal, to another
+//! node, or back to its client.
+//! Invariants: (1) a command is proposed once, or handed to one leader that may propose it once: it
+//! is tried again only after it certainly was not; (2) whoever waits stands in the waiting list
+//! before the command can be applied; (3) a peer's frame that passed the gate is either proposed
+//! or refused, once, and silence is all a second copy gets.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use paxos_core::ballot::Ballot;
+use paxos_core::codec::BATCH_HEADER_LEN;
+use paxos_core::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
+use paxos_core::output::NotProposed;
+use paxos_core::port::{Channel, Frame, Lane, Room, Sent};
+use paxos_core::trace::Event;
+use paxos_core::value::Batch;
+
+use crate::driver::{Driver, Round};
+use crate::error::{ClientError, Rejection, Uncertainty};
+use crate::mailbox::{ApplyMsg, SlotDigest};
+use crate::pipeline::queue::{Forwarded, PendingBatch};
+use crate::pipeline::reads::Asker;
+use crate::pipeline::waiters::{Numbers, Waiter};
+use crate::wire::frame::{self, HostFrame, Refusal};
+
+/// What was sent to a leader and may come back.
+#[derive(Debug)]
+pub(crate) struct ForwardedBatch {
+    batch: Batch,
+    numbers: Numbers,
+    deadline: Time,
+    attempts: u32,
+}
+
+impl<W: Waiter> Driver<W> {
+    /// Moves on everything that can be.
+    pub(super) fn dispatch(&mut self, now: Time) {
+        if self.leads {
+            self.propose_all(now);
+        }
+        if !self.leads {
+            self.refuse_forwarded(Refusal::NotLeader);
+            self.forward_all(now);
+        }
+    }
+
+    fn propose_all(&mut self, now: Time) {
+        if self.holds_commands() || !self.history.is_verified() {
+            return;
+        }
+        while let Some(mut proposal) = self.queue.next(now) {
+            if self.room == Room::Full {
+                self.refuse_forwards(&mut proposal, Refusal::StorageFull);
+                self.fail(proposal, Rejection::StorageFull);
+                continue;
+            }
+            let commands = core::mem::take(&mut proposal.commands);
+            let count = commands.len() as u64;
+            let stamp = self.stamp();
+            match self.replica.propose(commands, stamp.clock, now) {
+                Ok(proposed) => {
+                    self.stamped(stamp);
+                    let (slot, ballot) = (proposed.slot, proposed.ballot);
+                    self.trace(now, || Event::Proposed { slot, ballot });
+                    let meters = &self.shared.meters;
+                    meters.batches_proposed.add(1);
+                    meters.commands_proposed.add(count);
+                    meters.batch_commands.record(count);
+                    meters.batch_bytes.record(proposal.bytes as u64);
+                    self.rounds.push_back(Round::of(&proposal, slot, now));
+                    self.register(&mut proposal);
+                    self.tell_slot(proposal.numbers, proposed.slot, proposed.ballot);
+                    for forwarded in proposal.forwards {
+                        let taken = HostFrame::Taken {
+                            origin: forwarded.origin,
+                            sequence: forwarded.sequence,
+                            slot: proposed.slot,
+                            ballot: proposed.ballot,
+                        };
+                        self.reply(forwarded.from, &taken);
+                    }
+                }
+                Err(error) => {
+                    self.trace(now, || Event::NotProposed { reason: error.reason });
+                    proposal.commands = error.commands;
+                    if !self.on_not_proposed(proposal, error.reason) {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Whether the next parcel may be tried.
+    fn on_not_proposed(&mut self, mut proposal: PendingBatch<W>, reason: NotProposed) -> bool {
+        match reason {
+            NotProposed::TooLarge { bytes, bytes_max } => {
+                self.refuse_forwards(&mut proposal, Refusal::TooLarge);
+                self.fail(proposal, Rejection::TooLarge { bytes, bytes_max });
+                true
+            }
+            NotProposed::NotLeader { .. } => {
+                self.leads = false;
+                self.hold(proposal);
+                false
+            }
+            // Also what a newer core may add: it is not proposed, and is tried again later. A leader that
+            // makes way holds what it has until another leads, or until it leads on.
+            NotProposed::Transferring { .. }
+            | NotProposed::Busy
+            | NotProposed::Empty
+            | NotProposed::Halted
+            | _ => {
+                self.hold(proposal);
+                false
+            }
+        }
+    }
+
+    /// Keeps a numbered parcel for later.
+    fn hold(&mut self, mut proposal: PendingBatch<W>) {
+        self.register(&mut proposal);
+        self.queue.put_back(proposal);
+    }
+
+    fn register(&mut self, proposal: &mut PendingBatch<W>) {
+        if !proposal.waiting.is_empty() {
+            let waiting = core::mem::take(&mut proposal.waiting);
+            self.tell(ApplyMsg::Register(proposal.numbers.first, waiting));
+        }
+    }
+
+    fn tell_slot(&mut self, numbers: Numbers, slot: Slot, ballot: Ballot) {
+        if numbers.count > 0 {
+            self.tell(ApplyMsg::Given(numbers, Some(ballot)));
+            self.tell(ApplyMsg::Proposed(numbers, slot));
+        }
+    }
+
+    pub(super) fn tell(&mut self, item: ApplyMsg<W>) {
+        // The applier's end is reported through `done`.
+        let _ = self.apply.send(item);
+    }
+
+    /// Sends this node's own commands to the leader, if one is known and linked.
+    fn forward_all(&mut self, now: Time) {
+        let Some(ballot) = self.leader.filter(|_| self.history.is_verified()) else { return };
+        let Some(target) = self.incarnations.get(&ballot.leader()).copied() else {
+            return;
+        };
+        while self.forwarder.has_room(ballot) {
+            let bytes_max = self.command_bytes_max_of(ballot.leader());
+            let eighths = self.forwarder.eighths();
+            let Some(mut proposal) = self.queue.next_forward(eighths, bytes_max, now) else {
+                return;
+            };
+            self.register(&mut proposal);
+            let batch = Batch::new(LogClock::default(), core::mem::take(&mut proposal.commands));
+            match self.forward(ballot, target, &batch, &proposal) {
+                Sent::Queued => self.tell(ApplyMsg::Given(proposal.numbers, Some(ballot))),
+                Sent::TooLarge => {
+                    let bytes = batch.encoded_len();
+                    let bytes_max = self.shared.command_bytes_max;
+                    self.fail(proposal, Rejection::TooLarge { bytes, bytes_max });
+                }
+                Sent::Full | Sent::Down => {
+                    proposal.commands = batch.commands().to_vec();
+                    proposal.retry_at = now.after(self.backoff(proposal.attempts));
+                    self.queue.put_back(proposal);
+                    return;
+                }
+            }
+        }
+    }
+
+    /// How large a command may be that a leader takes from this node, as far as that has said.
+    fn command_bytes_max_of(&self, leader: ReplicaId) -> usize {
+        let theirs = self.peer_configs.batch_bytes_of(leader);
+        let theirs = theirs.map_or(usize::MAX, |bytes| bytes.saturating_sub(BATCH_HEADER_LEN));
+        theirs.min(self.shared.command_bytes_max)
+    }
+
+    fn forward(
+        &mut self,
+        ballot: Ballot,
+        target: Incarnation,
+        batch: &Batch,
+        proposal: &PendingBatch<W>,
+    ) -> Sent {
+        let sequence = self.forwarder.next_sequence();
+        let frame =
+            HostFrame::Forward { origin: self.life, target, sequence, batch: batch.clone() };
+        let sent = self.send_frame(ballot.leader(), Lane::Log, &frame);
+        if sent == Sent::Queued {
+            self.shared.meters.forwards_sent.add(1);
+            let carried = ForwardedBatch {
+                batch: batch.clone(),
+                numbers: proposal.numbers,
+                deadline: proposal.deadline,
+                attempts: proposal.attempts,
+            };
+            self.forwarder.sent(sequence, ballot, proposal.deadline, carried);
+        }
+        sent
+    }
+
+    pub(super) fn send_frame(&mut self, to: ReplicaId, lane: Lane, frame: &HostFrame) -> Sent {
+        let frame = Frame {
+            lane,
+            key: None,
+            channel: Channel::Host,
+            chunks: frame::encode(self.group, frame),
+        };
+        self.send_host(to, frame)
+    }
+
+    pub(super) fn reply(&mut self, to: ReplicaId, frame: &HostFrame) {
+        // If it does not get there, the sender waits until its clients' time is over.
+        let _ = self.send_frame(to, Lane::Control, frame);
+    }
+
+    pub(super) fn on_host_frame(&mut self, from: ReplicaId, bytes: Bytes, now: Time) {
+        match frame::decode(self.group, bytes) {
+            None => self.shared.meters.dropped_undecodable.add(1),
+            Some(HostFrame::Forward { origin, target, sequence, batch }) => {
+                let bytes = batch.encoded_len() - BATCH_HEADER_LEN;
+                let forwarded = Forwarded { from, origin, sequence, bytes };
+                self.on_forward(forwarded, target, batch, now);
+            }
+            Some(HostFrame::Taken { origin, sequence, slot, ballot }) => {
+                if origin == self.life
+                    && let Some(carried) = self.forwarder.answered(from, sequence)
+                {
+                    self.shared.meters.forwards_taken.add(1);
+                    self.tell_slot(carried.numbers, slot, ballot);
+                }
+            }
+            Some(HostFrame::Announce { origin, features, known, asks }) => {
+                self.on_announced(from, origin, (features, known), asks);
+            }
+            Some(HostFrame::Tunables { origin, tunables }) => {
+                self.on_peer_config(from, origin, &tunables);
+            }
+            Some(HostFrame::Mark { slot, digest, asks, .. }) => {
+                self.on_peer_digest(from, SlotDigest { slot, digest }, asks);
+            }
+            Some(HostFrame::History { origin, frame }) => {
+                if self.incarnations.get(&from) == Some(&origin) {
+                    self.history.on_frame(from, frame);
+                }
+            }
+            Some(HostFrame::Clock { origin, reading }) => self.on_reading(from, origin, reading),
+            Some(HostFrame::AskPoint { origin, sequence }) => {
+                self.on_ask_point(Asker { peer: from, origin, sequence }, now);
+            }
+            Some(HostFrame::Point { origin, sequence, slot }) => {
+                if origin == self.life {
+                    self.on_point(from, sequence, slot);
+                }
+            }
+            Some(HostFrame::NoPoint { origin, sequence }) => {
+                if origin == self.life {
+                    let retry_at = now.after(self.backoff(self.reads.refusals()));
+                    self.reads.refused(from, sequence, retry_at);
+                }
+            }
+            Some(HostFrame::Refused { origin, sequence, reason }) => {
+                if origin == self.life
+                    && let Some(carried) = self.forwarder.answered(from, sequence)
+                {
+                    self.shared.meters.forwards_refused.add(1);
+                    self.on_refused(from, &carried, reason, now);
+                }
+            }
+        }
+    }
+
+    fn on_forward(&mut self, forwarded: Forwarded, target: Incarnation, batch: Batch, now: Time) {
+        self.shared.meters.forwards_received.add(1);
+        let Forwarded { from, origin, sequence, .. } = forwarded;
+        let client = (self.client)(from, origin);
+        let honest = batch.commands().iter().all(|c| c.client == client);
+        if target != self.life || !honest || !self.gate.pass(from, origin, sequence) {
+            self.shared.meters.forwards_ignored.add(1);
+            return;
+        }
+        // The first is taken whatever its size, or one above the bound would be refused for ever.
+        let before = self.queue.forwarded_bytes();
+        let full = before > 0 && before + batch.encoded_len() > self.options.forwarded_bytes_max;
+        if !self.leads {
+            self.refuse_all(&[forwarded], Refusal::NotLeader);
+        } else if batch.encoded_len() > self.config.batch_bytes_max {
+            self.refuse_all(&[forwarded], Refusal::TooLarge);
+        } else if full {
+            self.refuse_all(&[forwarded], Refusal::Busy);
+        } else {
+            self.queue.push_forwarded(forwarded, batch, now);
+        }
+    }
+
+    /// The leader certainly did not propose it: it is tried again, unless that is in vain.
+    fn on_refused(&mut self, by: ReplicaId, carried: &ForwardedBatch, reason: Refusal, now: Time) {
+        let attempts = carried.attempts + 1;
+        let deadline = carried.deadline;
+        self.tell(ApplyMsg::Given(carried.numbers, None));
+        let mut proposal =
+            PendingBatch::returned(&carried.batch, carried.numbers, deadline, attempts);
+        match reason {
+            Refusal::NotLeader | Refusal::Busy => {
+                proposal.retry_at = now.after(self.backoff(attempts));
+                self.queue.put_back(proposal);
+            }
+            Refusal::TooLarge => {
+                let bytes = proposal.bytes;
+                let bytes_max = self.command_bytes_max_of(by);
+                self.fail(proposal, Rejection::TooLarge { bytes, bytes_max });
+            }
+            Refusal::StorageFull => self.fail(proposal, Rejection::StorageFull),
+        }
+    }
+
+    /// What went over the link may be proposed there. It is never sent again, so waiting on would be
+    /// waiting for luck.
+    pub(super) fn on_link_lost(&mut self, peer: ReplicaId) {
+        self.reads.give_up_on(|asked| asked == peer);
+        self.queue.open_again();
+        for carried in self.forwarder.on_down(peer) {
+            let lost = ClientError::Unknown(Uncertainty::LinkLost);
+            self.tell(ApplyMsg::Fail(carried.numbers, lost));
+        }
+    }
+
+    /// Refuses everything that peers forwarded and that is not proposed.
+    pub(super) fn refuse_forwarded(&mut self, reason: Refusal) {
+        let forwards = self.queue.drain_forwarded();
+        self.refuse_all(&forwards, reason);
+    }
+
+    /// Refuses what peers forwarded of a parcel.
+    fn refuse_forwards(&mut self, proposal: &mut PendingBatch<W>, reason: Refusal) {
+        let forwards = proposal.without_forwards();
+        for forwarded in &forwards {
+            self.queue.land(forwarded.from, forwarded.bytes);
+        }
+        self.refuse_all(&forwards, reason);
+    }
+
+    fn refuse_all(&mut self, forwards: &[Forwarded], reason: Refusal) {
+        for forwarded in forwards {
+            self.shared.meters.forwards_turned_away.add(1);
+            let refused = HostFrame::Refused {
+                origin: forwarded.origin,
+                sequence: forwarded.sequence,
+                reason,
+            };
+            self.reply(forwarded.from, &refused);
+        }
+    }
+
+    /// Tells the clients of a parcel that it certainly will not be applied.
+    fn fail(&mut self, proposal: PendingBatch<W>, reason: Rejection) {
+        if self.queue.is_opening(&proposal) {
+            return self.fail_opening(&reason);
+        }
+        let error = ClientError::Rejected(reason);
+        if proposal.waiting.is_empty() {
+            if proposal.numbers.count > 0 {
+                self.tell(ApplyMsg::Fail(proposal.numbers, error));
+            }
+            return;
+        }
+        for waiting in proposal.waiting {
+            self.shared.reject_in_flight(waiting, error.clone());
+        }
+    }
+
+    /// The session certainly is not opened by this parcel. Whoever waits for it waits for the next
+    /// one, unless that would meet the same.
+    fn fail_opening(&mut self, reason: &Rejection) {
+        self.queue.open_again();
+        if *reason != Rejection::StorageFull {
+            return;
+        }
+        for waiting in self.queue.drain_unopened() {
+            self.shared.reject(waiting, ClientError::Rejected(reason.clone()));
+        }
+    }
+
+    /// Answers those whom a leader may have proposed that has long been succeeded by another.
+    pub(super) fn depose(&mut self, now: Time) {
+        if let Some(ballot) = self.failover.take_due(now) {
+            self.forwarder.depose(ballot);
+            self.tell(ApplyMsg::Deposed(ballot));
+        }
+    }
+
+    /// Answers those whose time is over and whose command is certainly not proposed.
+    pub(super) fn expire(&mut self, now: Time) {
+        self.forwarder.expire(now);
+        let reason = if self.leader.is_some() { Rejection::Busy } else { Rejection::NoLeader };
+        let (late, parcels) = self.queue.expire(now);
+        for waiting in late {
+            self.shared.reject(waiting, ClientError::Rejected(reason.clone()));
+        }
+        for proposal in parcels {
+            self.fail(proposal, reason.clone());
+        }
+        self.expire_reads(now);
+    }
+
+    /// A wait that doubles with each attempt, drawn from its upper half so that nodes part ways.
+    pub(super) fn backoff(&mut self, attempts: u32) -> Duration {
+        let doubled = self.options.backoff_min * (1 << attempts.min(10));
+        let whole = doubled.min(self.options.backoff_max);
+        self.random ^= self.random << 13;
+        self.random ^= self.random >> 7;
+        self.random ^= self.random << 17;
+        let part = (self.random % 1024) as u32;
+        whole / 2 + whole / 2 * part / 1024
+    }
+}

@@ -1,0 +1,180 @@
+//! Polls the transport, the clients and the workers, and feeds the replica.
+
+use core::task::{Context, Poll};
+
+use paxos_core::ids::Time;
+use paxos_core::message::{Body, Message};
+use paxos_core::port::{Channel, Room, TransportEvent};
+use paxos_core::trace::Event;
+
+use crate::driver::{Driver, packet};
+use crate::error::StopReason;
+use crate::mailbox::WorkerEvent;
+use crate::pipeline::waiters::Waiter;
+
+impl<W: Waiter> Driver<W> {
+    /// Takes in everything that is ready.
+    pub(super) fn poll_intake(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let intake = &mut self.intake;
+        while intake.events.len() < EVENTS_MAX {
+            match self.transport.poll_event(cx) {
+                Poll::Ready(Some(event)) => intake.events.push(event),
+                Poll::Ready(None) => {
+                    self.stop = Some(StopReason::Transport);
+                    return Poll::Ready(());
+                }
+                Poll::Pending => break,
+            }
+        }
+        let mut ready = !intake.events.is_empty();
+        if !intake.requests_closed {
+            let requests = &mut intake.requests;
+            if let Poll::Ready(count) = self.requests.poll_recv_many(cx, requests, REQUESTS_MAX) {
+                intake.requests_closed = count == 0;
+                ready = true;
+            }
+        }
+        // The applier holds a sender as long as this task runs.
+        if let Poll::Ready(count) = self.done.poll_recv_many(cx, &mut intake.done, EVENTS_MAX)
+            && count > 0
+        {
+            ready = true;
+        }
+        ready |= self.shared.poll_woken(cx);
+        if self.timer.armed.is_some() && self.timer.alarm.poll_ring(cx).is_ready() {
+            self.timer.armed = None;
+            ready = true;
+        }
+        if ready { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    pub(super) fn on_events(&mut self, now: Time) {
+        let mut events = core::mem::take(&mut self.intake.events);
+        for event in events.drain(..) {
+            match event {
+                TransportEvent::Frame { from, channel, bytes } => match channel {
+                    Channel::Core => match paxos_core::codec::decode(&bytes) {
+                        // Values would take the room that promises and trims still need. For the
+                        // protocol the message is lost: others vote, and it is fetched later. Nor
+                        // is the lead of any use here.
+                        Ok(message) if self.room == Room::Full && needs_space(&message) => {
+                            self.shared.meters.dropped_no_room.add(1);
+                        }
+                        // The core fetches again, from another peer if there is one.
+                        Ok(Message { body: Body::Fetched(_), .. })
+                            if !self.may_learn_from(from) => {}
+                        Ok(message) => {
+                            self.record_heartbeat(from, &message, now);
+                            self.trace(now, || Event::Received { from, packet: packet(&message) });
+                            self.replica.handle_message(from, message, now);
+                        }
+                        Err(error) => {
+                            tracing::debug!(replica = %self.id, %from, %error, "dropped a frame");
+                            self.shared.meters.dropped_undecodable.add(1);
+                        }
+                    },
+                    Channel::Host => self.on_host_frame(from, bytes, now),
+                    Channel::Snapshot => self.on_snapshot_frame(from, bytes, now),
+                },
+                TransportEvent::Up { peer, incarnation } => {
+                    tracing::info!(replica = %self.id, %peer, life = %incarnation, "link up");
+                    self.heartbeats.forget(peer);
+                    if self.incarnations.insert(peer, incarnation) != Some(incarnation) {
+                        self.on_link_lost(peer);
+                        self.snapshots.on_down(peer);
+                        self.greet(peer, now);
+                    }
+                }
+                TransportEvent::Down { peer, reason } => {
+                    tracing::info!(replica = %self.id, %peer, reason, "link down");
+                    self.incarnations.remove(&peer);
+                    self.releases.on_down(peer);
+                    self.on_link_lost(peer);
+                    self.snapshots.on_down(peer);
+                }
+                TransportEvent::Refused { peer, reason } => {
+                    let peer = peer.map_or("unknown".to_owned(), |peer| peer.to_string());
+                    tracing::warn!(replica = %self.id, peer, reason, "link refused");
+                }
+                // The core retransmits by itself, and dispatch tries again with every step.
+                TransportEvent::Drained { .. } => {}
+            }
+        }
+        self.intake.events = events;
+    }
+
+    pub(super) fn on_done(&mut self, now: Time) {
+        let mut finished = core::mem::take(&mut self.intake.done);
+        for done in finished.drain(..) {
+            match done {
+                WorkerEvent::Durable(proofs, room) => {
+                    self.on_room(room);
+                    if let Some(waited) = self.disk.proved(proofs.len(), now) {
+                        tracing::info!(replica = %self.id, ?waited, "storage writes again");
+                    }
+                    for proof in proofs {
+                        let through = proof.through();
+                        self.trace(now, || Event::Durable { through });
+                        self.replica.handle_durable(proof, now);
+                    }
+                }
+                WorkerEvent::Loaded(ticket, loaded) => {
+                    self.trace(now, || Event::Loaded { values: loaded.values.len() });
+                    if let Some(loaded) = self.serve_loaded(ticket, loaded) {
+                        self.replica.handle_loaded(ticket, loaded, now);
+                    }
+                }
+                WorkerEvent::Given(given) => self.on_image(given, now),
+                WorkerEvent::Brought(brought) => self.on_snapshot_event(brought, now),
+                WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
+                WorkerEvent::Marked(mark) => self.on_own_digest(mark),
+                WorkerEvent::Failed(reason) => {
+                    self.stop = Some(reason);
+                    break;
+                }
+            }
+        }
+        finished.clear();
+        self.intake.done = finished;
+    }
+
+    pub(super) fn on_applied(&mut self, now: Time) {
+        let intake = &mut self.intake;
+        // A state machine that has jumped to a snapshot is ahead until the replica jumps too.
+        let applied = self.shared.applied().min(intake.handed);
+        if applied > intake.reported {
+            intake.reported = applied;
+            if applied == intake.handed {
+                intake.unreported_bytes = 0;
+            }
+            self.trace(now, || Event::Applied { through: applied });
+            self.replica.handle_applied(applied, now);
+        }
+    }
+
+    fn on_room(&mut self, room: Room) {
+        if room != core::mem::replace(&mut self.room, room) {
+            match room {
+                Room::Full => {
+                    tracing::warn!(replica = %self.id, "storage full: commands are refused");
+                }
+                Room::Ample => {
+                    tracing::info!(replica = %self.id, "storage has space again");
+                    self.note_space();
+                }
+            }
+            self.timer.published = None;
+        }
+    }
+}
+
+/// Whether a message makes its receiver write values, now or as the next leader.
+fn needs_space(message: &Message) -> bool {
+    matches!(message.body, Body::Accept(_) | Body::Fetched(_) | Body::Transfer(_))
+}
+
+/// How many events of the transport, and requests, are taken in before they are acted upon: bounds
+/// the time between two looks at the clock.
+const EVENTS_MAX: usize = 1024;
+
+const REQUESTS_MAX: usize = 16_384;

@@ -1,0 +1,41 @@
+//! Logs changes of leadership, and decides when having no leader deserves a warning.
+//!
+//! Every replica is briefly without a leader during a leadership transfer. The warning therefore
+//! comes at once only if the former leader is unreachable, and otherwise after an election
+//! timeout without a successor.
+
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::Time;
+
+use crate::driver::Driver;
+use crate::pipeline::waiters::Waiter;
+use crate::shared::Closing;
+
+impl<W: Waiter> Driver<W> {
+    /// Logs the new leader. Called while `self.leader` still is the former one.
+    pub(super) fn log_leader(&mut self, leader: Option<Ballot>, leads: bool, now: Time) {
+        let replica = self.id;
+        match leader {
+            Some(ballot) if leads => tracing::info!(%replica, %ballot, "leads"),
+            Some(ballot) => tracing::info!(%replica, leader = %ballot.leader(), %ballot, "follows"),
+            None => tracing::info!(%replica, "knows no leader"),
+        }
+        let former = self.leader.filter(|_| leader.is_none()).map(Ballot::leader);
+        self.timer.warn_leaderless = former.map(|former| {
+            let is_reachable =
+                former == replica || self.replica.status().connected_peers.contains(&former);
+            if is_reachable { now.after(self.config.election_timeout) } else { now }
+        });
+    }
+
+    /// Warns once if the leader is still missing. Needs no timer: heartbeats wake the driver.
+    pub(super) fn warn_if_leaderless(&mut self, now: Time) {
+        let is_due = self.timer.warn_leaderless.take_if(|at| *at <= now).is_some();
+        if is_due && self.shared.closing() == Closing::No {
+            tracing::warn!(
+                replica = %self.id,
+                "lost its leader: until a majority is up and connected nothing is served"
+            );
+        }
+    }
+}

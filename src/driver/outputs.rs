@@ -1,0 +1,190 @@
+//! Carries out the replica's outputs.
+
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::message::Message;
+use paxos_core::output::{Output, ReadTicket, Recipients, Role};
+use paxos_core::port::{Frame, Sent};
+use paxos_core::trace::{Delivery, Event};
+use paxos_core::value::Value;
+
+use crate::driver::{Driver, packet};
+use crate::error::StopReason;
+use crate::mailbox::ApplyMsg;
+use crate::pipeline::waiters::Waiter;
+use crate::wire::router;
+use crate::worker::journal::Job;
+
+impl<W: Waiter> Driver<W> {
+    /// Carries out the replica's outputs until there is none; whether something was committed or
+    /// the leadership changed.
+    pub(super) fn drain(&mut self, now: Time) -> bool {
+        let mut values = Vec::new();
+        while self.stop.is_none() {
+            match self.replica.poll_output() {
+                Output::Send { to, message } => self.send(to, &message, now),
+                Output::Persist(batch) => {
+                    self.trace(now, || Event::Persist {
+                        sequence: batch.sequence(),
+                        writes: batch.writes().to_vec(),
+                    });
+                    self.disk.asked(now);
+                    match self.intake.jobs.last_mut() {
+                        Some(Job::Persist(batches)) => batches.push(batch),
+                        _ => self.intake.jobs.push(Job::Persist(vec![batch])),
+                    }
+                }
+                Output::Load { ticket, range } => {
+                    self.shared.meters.loads.add(1);
+                    let (from, through) = (range.from, range.through);
+                    self.trace(now, || Event::Load { from, through });
+                    self.intake.jobs.push(Job::Load(ticket, range));
+                }
+                Output::Apply { slot, value } => {
+                    self.trace(now, || Event::Apply { slot, value: value.clone() });
+                    let bytes = value.encoded_len();
+                    self.intake.unreported_bytes += bytes;
+                    self.snapshots.handed_out(slot, bytes);
+                    self.history.on_committed(slot, &value);
+                    self.intake.handed = slot;
+                    values.push((slot, value));
+                }
+                Output::ReadsReady { through, point } => self.on_reads_ready(through, point, now),
+                Output::ReadsLost { through } => self.on_reads_lost(through, now),
+                Output::QuorumReadsReady { through, point } => {
+                    self.on_quorum_reads_ready(through, point, now);
+                }
+                Output::QuorumReadsLost { through, reason } => {
+                    self.on_quorum_reads_lost(through, reason, now);
+                }
+                Output::SnapshotWanted { from, above } => {
+                    self.trace(now, || Event::SnapshotWanted { from, above });
+                    self.on_snapshot_wanted(from, above, now);
+                }
+                Output::Halt(halt) => {
+                    self.trace(now, || Event::Halted { reason: halt.clone() });
+                    self.end_changes(&halt);
+                    self.stop = Some(StopReason::Halt(halt));
+                    // What the replica must remember of it was given before. Nobody waits for the
+                    // proof, but the end of the journal's thread is waited for.
+                    let intake = &mut self.intake;
+                    self.journal.submit(&mut intake.jobs, &mut intake.done);
+                }
+                Output::Idle { wake_at } => {
+                    self.timer.wake_at = wake_at;
+                    if self.intake.jobs.is_empty() {
+                        break;
+                    }
+                    let intake = &mut self.intake;
+                    self.journal.submit(&mut intake.jobs, &mut intake.done);
+                    if intake.done.is_empty() {
+                        break;
+                    }
+                    self.on_done(now);
+                }
+            }
+        }
+        // Whether or not the state machine keeps up.
+        let ended = self.end_rounds(self.replica.committed(), now);
+        let committed = self.deliver(values);
+        self.refresh(now) || committed || ended
+    }
+
+    fn send(&mut self, to: Recipients, message: &Message, now: Time) {
+        let frame = router::frame(message);
+        match to {
+            Recipients::One(peer) => {
+                let sent = self.transport.send(peer, frame);
+                self.count(sent);
+                self.trace_sent(peer, message, sent, now);
+            }
+            Recipients::AllPeers => {
+                for place in 0..self.replica.peers().len() {
+                    let peer = self.replica.peers()[place];
+                    let sent = self.transport.send(peer, frame.clone());
+                    self.count(sent);
+                    self.trace_sent(peer, message, sent, now);
+                }
+            }
+        }
+    }
+
+    fn trace_sent(&self, to: ReplicaId, message: &Message, sent: Sent, now: Time) {
+        let delivery = match sent {
+            Sent::Queued => Delivery::Sent,
+            Sent::Down => Delivery::Cut,
+            Sent::Full | Sent::TooLarge => Delivery::Full,
+        };
+        self.trace(now, || Event::Sent { to, delivery, packet: packet(message) });
+    }
+
+    pub(super) fn send_host(&mut self, to: ReplicaId, frame: Frame) -> Sent {
+        let sent = self.transport.send(to, frame);
+        self.count(sent);
+        sent
+    }
+
+    fn count(&self, sent: Sent) {
+        let meters = &self.shared.meters;
+        match sent {
+            Sent::Queued => {}
+            Sent::Full => meters.dropped_full.add(1),
+            Sent::Down => meters.dropped_down.add(1),
+            Sent::TooLarge => meters.dropped_too_large.add(1),
+        }
+    }
+
+    fn deliver(&mut self, values: Vec<(Slot, Value)>) -> bool {
+        let Some((last, _)) = values.last() else {
+            return false;
+        };
+        let last = *last;
+        let intake = &self.intake;
+        let slots = last.distance_from(self.shared.applied());
+        // The replica waits when this bound is reached, so it hears in good time.
+        let wake = slots * 4 >= u64::from(self.config.apply_slots_max)
+            || intake.unreported_bytes * 4 >= self.config.apply_bytes_max;
+        // The applier's end is reported through `done`.
+        let _ = self.apply.send(ApplyMsg::Values { values, wake });
+        true
+    }
+
+    /// What was proposed up to this slot has landed, if anything was. What stands above is still on its way.
+    pub(super) fn end_rounds(&mut self, last: Slot, now: Time) -> bool {
+        let before = self.rounds.len();
+        while self.rounds.front().is_some_and(|round| round.slot <= last) {
+            let Some(round) = self.rounds.pop_front() else { break };
+            self.shared.meters.round.record_duration(now.since(round.begin));
+            for (peer, bytes) in round.forwards {
+                self.queue.land(peer, bytes);
+            }
+        }
+        self.rounds.len() < before
+    }
+
+    /// Takes note of who leads; whether that changed.
+    fn refresh(&mut self, now: Time) -> bool {
+        let (leads, leader) = (self.replica.role() == Role::Leader, self.replica.leader());
+        if (leads, leader) == (self.leads, self.leader) {
+            return false;
+        }
+        self.log_leader(leader, leads, now);
+        self.reads.give_up_on(|asked| leader.map(Ballot::leader) != Some(asked));
+        if let Some(ballot) = leader {
+            self.failover.on_leader(ballot, now);
+            self.queue.hurry();
+        }
+        if !leads {
+            self.rounds.clear();
+            self.queue.forget_peers();
+            let askers = self.reads.lost(ReadTicket::MAX);
+            self.refuse_points(askers);
+        }
+        (self.leads, self.leader) = (leads, leader);
+        self.history.restart(self.replica.committed());
+        let role = self.replica.role();
+        self.trace(now, || Event::Role { role, leader });
+        self.timer.published = None;
+        true
+    }
+}

@@ -1,0 +1,175 @@
+//! Local tunables of members that do each other harm.
+//!
+//! Owns: what of them matters to other nodes, and how two of them hurt: [`Mismatch`]; [`PeerConfigs`], what
+//! peers said; the rules by which [`Driver`] tells and is told.
+//! Invariants: (1) nothing is done about it but to say it: safety rests on no tunable, and the member that
+//! is set otherwise may be right; (2) what a peer said counts for the life in which it said it.
+//! What must be equal is in the membership, and guarded by its digest (protocol.md, Q4).
+
+use std::collections::BTreeMap;
+
+use paxos_core::config::Config;
+use paxos_core::ids::{Incarnation, ReplicaId};
+use paxos_core::port::Lane;
+
+use crate::driver::Driver;
+use crate::driver::upgrade::PEER_CONFIG;
+use crate::options::NodeOptions;
+use crate::pipeline::waiters::Waiter;
+use crate::status::Mismatch;
+use crate::wire::frame::{HostFrame, PeerConfig};
+
+impl PeerConfig {
+    pub(super) fn of(config: &Config, options: &NodeOptions, frame_bytes: usize) -> Self {
+        Self {
+            heartbeat_interval: config.heartbeat_interval,
+            election_timeout: config.election_timeout,
+            frame_bytes: frame_bytes as u64,
+            message_bytes: config.message_bytes_max() as u64,
+            batch_bytes: config.batch_bytes_max as u64,
+            window_bytes: config.window_bytes_max as u64,
+            digest_slots: options.digest_slots,
+        }
+    }
+
+    /// What a node with these suffers from, or does to others, beside a peer with those.
+    fn mismatches(&self, peer: &Self) -> Vec<Mismatch> {
+        let (timeout, interval) = (self.election_timeout, peer.heartbeat_interval);
+        let above = |own: u64, theirs: u64| (own > theirs).then_some((own, theirs));
+        let found = [
+            (timeout < interval * 3).then_some(Mismatch::Elections { timeout, interval }),
+            above(self.message_bytes, peer.frame_bytes)
+                .map(|(sends, takes)| Mismatch::Frames { sends, takes }),
+            above(self.batch_bytes, peer.batch_bytes)
+                .map(|(sends, takes)| Mismatch::Batches { sends, takes }),
+            above(self.window_bytes, peer.window_bytes)
+                .map(|(sends, takes)| Mismatch::Window { sends, takes }),
+            (self.digest_slots != peer.digest_slots)
+                .then_some(Mismatch::Digests { own: self.digest_slots, peer: peer.digest_slots }),
+        ];
+        found.into_iter().flatten().collect()
+    }
+}
+
+/// What is known of the tunables of peers in their present lives.
+#[derive(Debug)]
+pub(crate) struct PeerConfigs {
+    pub(crate) own: PeerConfig,
+    found: BTreeMap<ReplicaId, Vec<Mismatch>>,
+}
+
+impl PeerConfigs {
+    pub(super) fn new(own: PeerConfig) -> Self {
+        Self { own, found: BTreeMap::new() }
+    }
+
+    /// Another life of this peer is linked: it may be set otherwise.
+    pub(super) fn begins(&mut self, peer: ReplicaId) {
+        self.found.remove(&peer);
+    }
+
+    /// A peer says how it is set. Returns what is new about that.
+    fn has_said(&mut self, peer: ReplicaId, said: &PeerConfig) -> Vec<Mismatch> {
+        let found = self.own.mismatches(said);
+        let before = self.found.insert(peer, found.clone()).unwrap_or_default();
+        found.into_iter().filter(|mismatch| !before.contains(mismatch)).collect()
+    }
+
+    /// The largest batch that a peer takes, in bytes, where that is less than this node's own bound.
+    pub(super) fn batch_bytes_of(&self, peer: ReplicaId) -> Option<usize> {
+        self.found.get(&peer)?.iter().find_map(|mismatch| match mismatch {
+            Mismatch::Batches { takes, .. } => Some(usize::try_from(*takes).unwrap_or(usize::MAX)),
+            Mismatch::Elections { .. }
+            | Mismatch::Frames { .. }
+            | Mismatch::Window { .. }
+            | Mismatch::Digests { .. } => None,
+        })
+    }
+
+    /// What does not go together with any of these peers.
+    pub(super) fn mismatches(&self, peers: &[ReplicaId]) -> Vec<(ReplicaId, Mismatch)> {
+        let known = self.found.iter().filter(|(peer, _)| peers.contains(peer));
+        known.flat_map(|(peer, found)| found.iter().map(|mismatch| (*peer, *mismatch))).collect()
+    }
+}
+
+impl<W: Waiter> Driver<W> {
+    /// Tells a peer that wants to know. What is lost is told again with its next life.
+    pub(super) fn send_config(&mut self, to: ReplicaId, features: u64) {
+        if features & PEER_CONFIG != 0 {
+            let frame = HostFrame::Tunables { origin: self.life, tunables: self.peer_configs.own };
+            let _ = self.send_frame(to, Lane::Control, &frame);
+        }
+    }
+
+    /// A peer says how it is set.
+    pub(super) fn on_peer_config(
+        &mut self,
+        from: ReplicaId,
+        origin: Incarnation,
+        said: &PeerConfig,
+    ) {
+        if self.incarnations.get(&from) != Some(&origin) {
+            return;
+        }
+        for mismatch in self.peer_configs.has_said(from, said) {
+            tracing::warn!(replica = %self.id, peer = %from, "{from} is set otherwise: {mismatch}");
+            self.timer.published = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use super::*;
+
+    const PEER: ReplicaId = ReplicaId::new(2);
+
+    fn of(config: &Config) -> PeerConfig {
+        PeerConfig::of(config, &NodeOptions::default(), 8 << 20)
+    }
+
+    #[test]
+    fn what_goes_together_is_not_named_and_what_does_not_is_named_where_it_hurts() {
+        let (near, far) = (of(&Config::default()), of(&Config::wan()));
+        assert_eq!(near.mismatches(&near), []);
+        assert_eq!(far.mismatches(&near), [], "it is patient with whoever is quick");
+        let (timeout, interval) = (Duration::from_millis(500), Duration::from_millis(500));
+        assert_eq!(near.mismatches(&far), [Mismatch::Elections { timeout, interval }]);
+        let third = PeerConfig { heartbeat_interval: timeout / 3, ..near };
+        assert_eq!(near.mismatches(&third), [], "three of them fit");
+
+        let small = PeerConfig { frame_bytes: 1 << 20, batch_bytes: 9, window_bytes: 8, ..near };
+        assert_eq!(small.mismatches(&near), []);
+        let found = near.mismatches(&small);
+        assert!(matches!(
+            found[..],
+            [
+                Mismatch::Frames { takes: 0x10_0000, .. },
+                Mismatch::Batches { takes: 9, .. },
+                Mismatch::Window { takes: 8, .. },
+            ]
+        ));
+        let never = PeerConfig { digest_slots: u64::MAX, ..near };
+        assert_eq!(never.mismatches(&near).len(), 1);
+        assert_eq!(near.mismatches(&never).len(), 1);
+    }
+
+    #[test]
+    fn what_a_peer_said_is_news_once_and_is_forgotten_with_its_life() {
+        let mut peer_configs = PeerConfigs::new(of(&Config::default()));
+        let far = of(&Config::wan());
+        assert_eq!(peer_configs.has_said(PEER, &far).len(), 1);
+        assert_eq!(peer_configs.has_said(PEER, &far), []);
+        assert_eq!(peer_configs.mismatches(&[PEER]).len(), 1);
+        assert_eq!(peer_configs.mismatches(&[]), [], "it is no member any more");
+        peer_configs.begins(PEER);
+        assert_eq!(peer_configs.mismatches(&[PEER]), []);
+        assert_eq!(peer_configs.has_said(PEER, &far).len(), 1);
+        assert_eq!(peer_configs.batch_bytes_of(PEER), None);
+        peer_configs.has_said(PEER, &PeerConfig { batch_bytes: 9, ..far });
+        assert_eq!(peer_configs.batch_bytes_of(PEER), Some(9));
+    }
+}

@@ -1,0 +1,63 @@
+//! Publishes the node's status and gauges.
+
+use paxos_core::ids::Time;
+
+use crate::driver::Driver;
+use crate::pipeline::waiters::Waiter;
+use crate::status::{Leadership, log_repair};
+
+impl<W: Waiter> Driver<W> {
+    /// Writes down what others may see: gauges each time, the rest with each heartbeat, for it
+    /// takes locks and copies.
+    pub(super) fn publish(&mut self, now: Time) {
+        let meters = &self.shared.meters;
+        meters.requests_waiting.set(self.shared.waiting());
+        meters.requests_pending.set(self.queue.pending());
+        meters.forwards_unanswered.set(self.forwarder.unanswered());
+        let slots = self.intake.handed.distance_from(self.shared.applied());
+        meters.apply_slots_waiting.set(slots as usize);
+        let interval = self.config.heartbeat_interval;
+        let fresh = self.timer.published.is_some_and(|at| now.since(at) < interval);
+        if fresh && self.stop.is_none() {
+            return;
+        }
+        self.timer.published = Some(now);
+        let (status, clock) = (self.replica.status(), self.check_clocks());
+        let (disagreeing, repairing) = (status.disagreeing.clone(), status.repairing);
+        let before = self.shared.published(|published| {
+            (published.at, published.room, published.clock) = (now, self.room, clock);
+            published.core = self.replica.counters();
+            published.transport = self.transport.counters();
+            published.snapshots = self.snapshots.status();
+            published.comparison = self.comparison.status(self.history_conflict());
+            published.levels = self.releases.levels(self.replica.peers());
+            published.mismatches = self.peer_configs.mismatches(self.replica.peers());
+            if published.membership != *self.replica.membership() {
+                published.membership.clone_from(self.replica.membership());
+            }
+            published.memberships = self.replica.memberships();
+            core::mem::replace(&mut published.status, status)
+        });
+        let replica = self.id;
+        log_repair(replica, before.repairing, repairing);
+        for (peer, what) in disagreeing {
+            if !before.disagreeing.contains(&(peer, what)) {
+                tracing::warn!(%replica, %peer, "{peer} {what} than this one, and is not heeded");
+            }
+        }
+        // After the status, so that whoever is told of a change finds it there.
+        self.shared.events.send_if_modified(|state| {
+            let modified = (state.leader, state.is_leader) != (self.leader, self.leads);
+            (state.leader, state.is_leader) = (self.leader, self.leads);
+            modified
+        });
+        let leadership = match self.leader {
+            Some(ballot) if self.leads => Leadership::Leads(ballot),
+            Some(ballot) => Leadership::Follows(ballot),
+            None => Leadership::Unknown,
+        };
+        self.shared
+            .leadership
+            .send_if_modified(|state| core::mem::replace(state, leadership) != leadership);
+    }
+}

@@ -1,0 +1,240 @@
+//! Changing the membership: because somebody asks, and what comes of it; and with whom there are links
+//! because of it.
+//!
+//! Owns: [`Changed`], [`Changes`], what is under way; the rules by which [`Driver`] asks its replica for a
+//! change and tells its transport of the members. Whether a change may be made, and when it governs, the
+//! replica says.
+//! Invariants: (1) whoever asked is answered, once, and "not made" is said only of a change that never will
+//! be; (2) the transport is told of everybody whom the replica has to do with, and of those who left what
+//! they are to be told.
+
+use std::collections::BTreeSet;
+
+use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
+use paxos_core::membership::{ChangeError, Member, Membership};
+use paxos_core::output::{Halt, ReconfigureError as Refused, Role};
+use paxos_core::port::{Format, Transport};
+use paxos_core::replica::Replica;
+
+use crate::driver::Driver;
+use crate::driver::lockout::{Reach, Verdict};
+use crate::error::ReconfigureError;
+use crate::mailbox::{ChangeReply, ReconfigureRequest};
+use crate::pipeline::waiters::Waiter;
+use crate::status::Changed;
+use crate::wire::router;
+
+/// How many election timeouts a change waits for room in the window, or for a link to come back.
+const BUSY_MAX: u32 = 4;
+
+/// A change that was proposed.
+#[derive(Debug)]
+struct Asked {
+    membership: Membership,
+    slot: Slot,
+    /// From where it governs, once it is known to be chosen.
+    from: Option<Slot>,
+    answer: ChangeReply,
+}
+
+/// What this node has to do about the membership.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// Orders that wait for room in the window or for a link, and until when.
+    busy: Vec<(ReconfigureRequest, Time)>,
+    asked: Vec<Asked>,
+    /// The oldest and the newest membership that the transport was told of.
+    told: Option<(Epoch, Epoch)>,
+    /// The membership as of which it was told who left.
+    farewell: Option<Epoch>,
+    /// Every id that this node has known as a member. [`Membership::former`] lists only the most
+    /// recently removed ones, and none without keys.
+    used_ids: BTreeSet<ReplicaId>,
+}
+
+impl Changes {
+    /// As a node starts: tells its transport of members that the log knows and the configuration does not. Where
+    /// both know the same membership, the configuration's addresses and keys stand: they may be newer.
+    pub(super) fn begin(replica: &Replica, format: &Format, transport: &mut dyn Transport) -> Self {
+        let (ends, configured) = (replica.epochs(), format.membership.epoch());
+        let used_ids = format.membership.members().map(|member| member.id).collect();
+        if ends == (configured, configured) {
+            return Self { told: Some(ends), used_ids, ..Self::default() };
+        }
+        transport.set_members(&replica.members());
+        Self { used_ids, ..Self::default() }
+    }
+}
+
+impl Changes {
+    /// When something is to be done though nothing happens.
+    pub(super) fn due(&self) -> Option<Time> {
+        self.busy.iter().map(|(_, until)| *until).min()
+    }
+}
+
+impl<W: Waiter> Driver<W> {
+    /// Asks for the changes that were ordered.
+    pub(super) fn begin_changes(&mut self, now: Time) {
+        let until = now.after(self.config.election_timeout * BUSY_MAX);
+        let new = self.shared.take_changes().into_iter().map(|order| (order, until));
+        let mut orders = core::mem::take(&mut self.changes.busy);
+        orders.extend(new);
+        for (order, until) in orders {
+            self.begin_change(order, until, now);
+        }
+    }
+
+    fn begin_change(&mut self, order: ReconfigureRequest, until: Time, now: Time) {
+        let ReconfigureRequest { change, answer } = order;
+        let newest = self.replica.membership();
+        let proposed = match newest.changed(change.clone()) {
+            Err(error) if self.leads => Err(Refused::Change(error)),
+            // The replica says who leads.
+            Err(_) => {
+                self.replica.reconfigure(change.clone(), now).map(|proposed| (proposed, None))
+            }
+            Ok(next) => {
+                match self.vet(&next, now < until) {
+                    Verdict::Propose => {}
+                    Verdict::Wait => {
+                        return self
+                            .changes
+                            .busy
+                            .push((ReconfigureRequest { change, answer }, until));
+                    }
+                    Verdict::Refuse(error) => return reply(answer, Err(error)),
+                }
+                let proposed = self.replica.reconfigure(change.clone(), now);
+                proposed.map(|proposed| (proposed, Some(next)))
+            }
+        };
+        match proposed {
+            Ok((proposed, Some(membership))) => {
+                let epoch = membership.epoch();
+                tracing::info!(replica = %self.id, %epoch, slot = %proposed.slot, "proposes a membership");
+                let slot = proposed.slot;
+                self.changes.asked.push(Asked { membership, slot, from: None, answer });
+            }
+            Ok((_, None)) => unreachable!("what gives no membership is not proposed"),
+            Err(Refused::Busy) if now < until => {
+                self.changes.busy.push((ReconfigureRequest { change, answer }, until));
+            }
+            Err(error) => reply(answer, Err(ReconfigureError::Refused(error))),
+        }
+    }
+
+    /// The leader's checks that need more than the replica knows: retired ids, links and keys.
+    fn vet(&self, next: &Membership, may_wait: bool) -> Verdict {
+        if self.replica.role() != Role::Leader {
+            // The replica refuses, and names the leader.
+            return Verdict::Propose;
+        }
+        let current = self.replica.membership();
+        let was_used = |id: &ReplicaId| {
+            self.changes.used_ids.contains(id) || current.former().iter().any(|left| left.id == *id)
+        };
+        let mut added = next.members().map(|member| member.id).filter(|id| !current.contains(*id));
+        if let Some(id) = added.find(was_used) {
+            let retired = Refused::Change(ChangeError::Retired(id));
+            return Verdict::Refuse(ReconfigureError::Refused(retired));
+        }
+        let mut members = self.replica.members();
+        let known = |member: &&Member| !members.contains(member);
+        let new: Vec<_> = next.members().filter(known).cloned().collect();
+        members.retain(|member| new.iter().all(|new| new.id != member.id));
+        members.extend(new);
+        if let Err(why) = self.transport.admits(&members) {
+            return Verdict::Refuse(ReconfigureError::Links(why));
+        }
+        let members: Vec<_> = next.members().cloned().collect();
+        let reach = Reach {
+            leader: self.id,
+            heard: self.replica.status().connected_peers,
+            linked: self.incarnations.keys().copied().collect(),
+            locked_out: self.transport.locked_out_by(&members),
+        };
+        reach.verdict(next, may_wait)
+    }
+
+    /// Sees that there are links to whoever is a member, and to nobody else; and that those who left are told
+    /// so, however long they were away.
+    pub(super) fn follow_members(&mut self) {
+        let ends = self.replica.epochs();
+        if self.changes.told != Some(ends) {
+            self.tell_transport(ends);
+        }
+        if self.changes.farewell != Some(ends.1)
+            && !self.replica.membership().former().is_empty()
+            && let Some((former, message)) = self.replica.farewell()
+        {
+            self.transport.set_former(former, &router::frame(&message));
+            self.changes.farewell = Some(ends.1);
+        }
+    }
+
+    /// Answers those whose change governs, or never will. After the status was written down, so that they
+    /// find it there.
+    pub(super) fn settle_changes(&mut self) {
+        if self.changes.asked.is_empty() {
+            return;
+        }
+        let ends = self.replica.epochs();
+        let memberships = self.replica.memberships();
+        let committed = self.replica.committed();
+        for mut asked in core::mem::take(&mut self.changes.asked) {
+            let wanted = asked.membership.epoch();
+            let found = memberships.iter().find(|(_, kept)| kept.epoch() == wanted);
+            if let Some((from, kept)) = found
+                && **kept == asked.membership
+            {
+                asked.from = asked.from.or(*from);
+            }
+            let changed = asked.from.map(|from| Changed { epoch: wanted, from });
+            match changed {
+                Some(changed) if ends.0 >= wanted && changed.from <= committed.next() => {
+                    reply(asked.answer, Ok(changed));
+                }
+                None if ends.1 > wanted && found.is_none() => {
+                    reply(asked.answer, Err(ReconfigureError::Unknown));
+                }
+                None if found.is_some() || committed >= asked.slot => {
+                    reply(asked.answer, Err(ReconfigureError::Superseded));
+                }
+                Some(_) | None => self.changes.asked.push(asked),
+            }
+        }
+    }
+
+    /// The node stops because its replica does. One that is removed knows that somebody else goes on.
+    pub(super) fn end_changes(&mut self, halt: &Halt) {
+        let Halt::Removed { epoch, .. } = halt else { return };
+        for asked in core::mem::take(&mut self.changes.asked) {
+            let wanted = asked.membership.epoch();
+            let answer = match asked.from {
+                Some(from) if wanted <= *epoch => Ok(Changed { epoch: wanted, from }),
+                Some(_) | None => Err(ReconfigureError::Unknown),
+            };
+            reply(asked.answer, answer);
+        }
+    }
+
+    fn tell_transport(&mut self, ends: (Epoch, Epoch)) {
+        let members = self.replica.members();
+        if self.changes.told.is_some() {
+            // Until its change is over, the membership before counts too.
+            let (id, in_force, epoch) = (self.id, ends.0, ends.1);
+            let members = members.len();
+            tracing::info!(replica = %id, %in_force, %epoch, members, "the members changed");
+        }
+        self.transport.set_members(&members);
+        self.changes.used_ids.extend(members.iter().map(|member| member.id));
+        self.changes.told = Some(ends);
+        self.timer.published = None;
+    }
+}
+
+fn reply(answer: ChangeReply, outcome: Result<Changed, ReconfigureError>) {
+    // Whoever asked may have stopped waiting.
+    let _ = answer.send(outcome);
+}

@@ -1,0 +1,487 @@
+//! Snapshots, the host's side (the book's Low-Water Mark): when one is made, who is sent one, what is
+//! received, and what the log may forget.
+//!
+//! Owns: [`Snapshots`], the parts of it that the node's task holds, and what may be seen of them. The
+//! modules beneath own one noun each; `duty` is how the node's task moves them.
+//! Invariants: (1) nothing is trimmed that no durable snapshot includes; (2) state machine and replica
+//! jump to a snapshot in the same order as to values: through the queue of the state machine's task;
+//! (3) the node's task never reads or writes an image; (4) older snapshots, and the log after them, stay
+//! until the state machine holds the state of a newer one.
+//! Source: protocol.md §14; Ongaro, "Consensus: Bridging Theory and Practice", §5.
+
+use core::time::Duration;
+use std::sync::mpsc as std_mpsc;
+
+use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::snapshot::SnapshotMeta;
+
+use crate::mailbox::{SnapshotJob, SnapshotRequest};
+use crate::options::NodeOptions;
+use crate::snapshot::frame::{CHUNK_HEAD_LEN, Name};
+use crate::snapshot::log_bytes::LogBytes;
+use crate::snapshot::receive::Receiver;
+use crate::snapshot::retry::Retry;
+use crate::snapshot::send::Senders;
+use crate::snapshot::status::{SnapshotInfo, SnapshotStatus};
+
+/// After an image could not be made, the next attempt that nobody asked for waits so long; twice as long
+/// after each further failure.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// However low a rate is, chunks are so small that this many pass in a patience: whoever only keeps to its
+/// rate is not taken for one that is silent, and nothing that is on its way is asked for again. Beside a state machine that
+/// has slots to apply a quarter of them do.
+const CHUNKS_PER_PATIENCE: u128 = 8;
+
+/// How far the making of one is.
+#[derive(Debug)]
+pub(super) struct Maker {
+    /// Whether one is under way, and since when.
+    pub(super) since: Option<Time>,
+    /// Who waits for it.
+    pub(super) orders: Vec<SnapshotRequest>,
+    /// Who waits for the one after it, as this one may not include what they have seen.
+    pub(super) next: Vec<SnapshotRequest>,
+    /// What was committed when the last of these asked: that one is made once it is applied.
+    pub(super) next_includes: Slot,
+    /// When the newest one was finished, or this node started.
+    pub(super) last_at: Time,
+    pub(super) retry: Retry,
+    pub(super) took: Duration,
+    pub(super) failed: Option<String>,
+}
+
+impl Maker {
+    fn new(now: Time) -> Self {
+        Self {
+            since: None,
+            orders: Vec::new(),
+            next: Vec::new(),
+            next_includes: Slot::ZERO,
+            last_at: now,
+            retry: Retry::new(RETRY_AFTER),
+            took: Duration::ZERO,
+            failed: None,
+        }
+    }
+}
+
+/// The bytes of a chunk at this rate, of which so many peers have a share.
+fn paced(chunk_bytes: usize, bytes_per_second: u64, shares: usize, patience: Duration) -> usize {
+    let in_patience =
+        u128::from(bytes_per_second).saturating_mul(patience.as_nanos()) / 1_000_000_000;
+    let share = in_patience / CHUNKS_PER_PATIENCE / shares.max(1) as u128;
+    usize::try_from(share).unwrap_or(usize::MAX).clamp(1, chunk_bytes)
+}
+
+/// What the node's task holds of snapshots.
+pub(super) struct Snapshots {
+    /// Where the store is; none if there is none, or the state machine makes no snapshots.
+    pub(super) jobs_tx: Option<std_mpsc::Sender<SnapshotJob>>,
+    /// Those that are finished, in rising order of slots.
+    pub(super) known: Vec<SnapshotMeta>,
+    /// Those that the state machine could not be restored from when this life began.
+    pub(super) unfit: Vec<Name>,
+    /// Those that could not be read since, and that the store still lists.
+    pub(super) damaged: Vec<Name>,
+    pub(super) maker: Maker,
+    pub(super) senders: Senders,
+    pub(super) receiver: Receiver,
+    pub(super) log: LogBytes,
+    pub(super) trimmed: Slot,
+    /// The last slot that the state machine has applied and the log lost.
+    pub(super) lacks: Slot,
+    /// What was applied when a snapshot of a peer began to come.
+    pub(super) held_back: Option<Slot>,
+    /// When it was last looked whether more can be trimmed or removed.
+    pub(super) looked_at: Time,
+}
+
+impl Snapshots {
+    pub(super) fn new(
+        start: SnapshotInit,
+        options: &NodeOptions,
+        patience: Duration,
+        now: Time,
+    ) -> Self {
+        let SnapshotInit { jobs_tx, known, unfit, unfinished, weights, trimmed, lacks, .. } = start;
+        let frame_bytes_max = start.frame_bytes_max;
+        let most = frame_bytes_max.saturating_sub(CHUNK_HEAD_LEN).max(1);
+        let chunk_bytes = options.snapshot_chunk_bytes.min(most);
+        let receive = options.snapshot_receive_bytes_per_second;
+        let mut receiver =
+            Receiver::new(paced(chunk_bytes, receive, 1, patience), receive, patience);
+        if let Some(unfinished) = &unfinished {
+            receiver.holds(unfinished);
+        }
+        let (send, peers) = (options.snapshot_send_bytes_per_second, options.snapshot_senders_max);
+        let senders =
+            Senders::new(peers, paced(chunk_bytes, send, peers, patience), send, patience);
+        Self {
+            jobs_tx,
+            known,
+            unfit,
+            damaged: Vec::new(),
+            maker: Maker::new(now),
+            senders,
+            receiver,
+            log: LogBytes::recalled(&weights),
+            trimmed,
+            lacks,
+            held_back: None,
+            looked_at: now,
+        }
+    }
+
+    /// The newest durable one.
+    pub(super) fn newest(&self) -> Option<&SnapshotMeta> {
+        self.known.last()
+    }
+
+    /// The newest one whose state the state machine has had: one that comes from a peer, and that it could
+    /// not be restored from, must not have taken the place of what it goes on from.
+    pub(super) fn newest_held(&self, applied: Slot) -> Option<Slot> {
+        self.known.iter().map(|meta| meta.slot).rfind(|slot| *slot <= applied)
+    }
+
+    /// Whether the state machine may be restored from this one, as far as anybody knows.
+    pub(super) fn is_fit(&self, meta: &SnapshotMeta) -> bool {
+        !self.unfit.contains(&Name::of(meta))
+    }
+
+    /// This is what the store keeps.
+    pub(super) fn relearn(&mut self, mut kept: Vec<SnapshotMeta>) {
+        self.damaged.retain(|name| kept.iter().any(|meta| Name::of(meta) == *name));
+        kept.retain(|meta| self.is_fit(meta) && !self.damaged.contains(&Name::of(meta)));
+        // One that was finished since is told by itself.
+        let newest = core::mem::replace(&mut self.known, kept).pop();
+        if let Some(meta) = newest {
+            self.learn(meta);
+        }
+    }
+
+    /// This one cannot be read: peers are not offered it again, and another is due soon.
+    pub(super) fn is_damaged(&mut self, meta: &SnapshotMeta, now: Time) {
+        self.known.retain(|known| known != meta);
+        self.damaged.push(Name::of(meta));
+        self.lacks = self.lacks.max(meta.slot);
+        self.maker.retry.failed(now);
+    }
+
+    /// This one is durable.
+    pub(super) fn learn(&mut self, meta: SnapshotMeta) {
+        let name = Name::of(&meta);
+        self.damaged.retain(|damaged| *damaged != name);
+        let place = self.known.partition_point(|known| known.slot < meta.slot);
+        match self.known.get_mut(place) {
+            // The store keeps the later one of a slot.
+            Some(known) if known.slot == meta.slot => *known = meta,
+            Some(_) | None => self.known.insert(place, meta),
+        }
+    }
+
+    /// The link to this peer fell, or is of another life of it.
+    pub(super) fn on_down(&mut self, peer: ReplicaId) {
+        self.senders.on_down(peer);
+        self.receiver.on_down(peer);
+    }
+
+    /// A value was handed out.
+    pub(super) fn handed_out(&mut self, slot: Slot, bytes: usize) {
+        self.log.add(slot, bytes);
+    }
+
+    /// Whether the policy wants one of the state after this slot. While a later one comes from a peer it
+    /// does not, for its own would be of no use then: unless the log of another gives what was missing after all, and
+    /// has grown by enough since. While a peer reads one, which is kept for it, more are made for the log's sake alone.
+    pub(super) fn is_due(&mut self, applied: Slot, options: &NodeOptions, now: Time) -> bool {
+        let newest = self.newest();
+        let slot = newest.map_or(Slot::ZERO, |meta| meta.slot);
+        // An image is written for at least as many bytes of log.
+        let bytes = options.snapshot_log_bytes.max(newest.map_or(0, |meta| meta.bytes));
+        if applied <= slot || !self.maker.retry.is_due(now) {
+            return false;
+        }
+        let gives = self.senders.lowest().is_some();
+        let has_grown_since = |log: &LogBytes, slot: Slot| {
+            let many = !gives && applied.distance_from(slot) >= options.snapshot_slots;
+            log.above(slot) >= bytes || many
+        };
+        if self.receiver.status().is_some() {
+            let since = *self.held_back.get_or_insert(applied);
+            return has_grown_since(&self.log, since);
+        }
+        self.held_back = None;
+        slot < self.lacks
+            || has_grown_since(&self.log, slot)
+            || options
+                .snapshot_interval
+                .is_some_and(|interval| !gives && now.since(self.maker.last_at) >= interval)
+    }
+
+    /// How far the log may be trimmed: a tail stays, and what a connected peer lacks, of which this is the
+    /// lowest; but of what a snapshot includes no more than the reserve, and nothing that none does. A peer that would be
+    /// sent another snapshot instead costs as much as that takes: or one that is long on its way would be followed by the
+    /// next, for ever.
+    pub(super) fn trimmable(
+        &self,
+        applied: Slot,
+        lacking: Option<Slot>,
+        options: &NodeOptions,
+    ) -> Slot {
+        let held = self.known.iter().rfind(|meta| meta.slot <= applied);
+        let Some(newest) = held else { return Slot::ZERO };
+        let reserve = options.trim_reserve_bytes;
+        let tail = Slot::new(applied.number().saturating_sub(options.trim_tail_slots));
+        let tail = tail.max(self.log.within(reserve));
+        let needed = |prefix: Slot| prefix.max(self.log.within(reserve.max(newest.bytes)));
+        lacking.map(needed).map_or(tail, |lacking| lacking.min(tail)).min(newest.slot)
+    }
+
+    /// The snapshots in the store, oldest first.
+    pub(super) fn known(&self) -> &[SnapshotMeta] {
+        &self.known
+    }
+
+    pub(super) fn status(&self) -> SnapshotStatus {
+        SnapshotStatus {
+            supported: self.jobs_tx.is_some(),
+            last: self.newest().map(SnapshotInfo::of),
+            last_duration: self.maker.took,
+            making: self.maker.since.is_some(),
+            failed: self.maker.failed.clone(),
+            sending: self.senders.status(),
+            receiving: self.receiver.status(),
+        }
+    }
+}
+
+/// What a life begins with.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotInit {
+    pub(crate) jobs_tx: Option<std_mpsc::Sender<SnapshotJob>>,
+    /// What the store keeps that the state machine can be restored from, in rising order of slots.
+    pub(crate) known: Vec<SnapshotMeta>,
+    /// What it keeps beside, and the state machine could not be restored from.
+    pub(crate) unfit: Vec<Name>,
+    pub(crate) unfinished: Option<SnapshotMeta>,
+    /// What the log holds of slots that will not be handed out again: slots, and its bytes up to them.
+    pub(crate) weights: Vec<(Slot, u64)>,
+    pub(crate) trimmed: Slot,
+    /// The last slot that the state machine has applied and the log lost.
+    pub(crate) lacks: Slot,
+    pub(crate) frame_bytes_max: usize,
+    pub(crate) checkpoints: crate::history::Checkpoints,
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+    use super::*;
+    use crate::snapshot::tests::meta;
+    use crate::snapshot::{frame, receive};
+
+    fn at(seconds: u64) -> Time {
+        Time::from_nanos(seconds * 1_000_000_000)
+    }
+
+    /// p24: what connected peers lack stays, up to a reserve, and so does a tail; nothing above the newest
+    /// snapshot is ever trimmed.
+    #[test]
+    fn p24_a_tail_and_what_peers_lack_stay_up_to_the_reserve() {
+        let options = NodeOptions {
+            trim_tail_slots: 10,
+            trim_reserve_bytes: 50 << 20,
+            ..NodeOptions::default()
+        };
+        let patience = Duration::from_secs(1);
+        let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
+        for slot in 1..=100 {
+            snapshots.handed_out(Slot::new(slot), 1 << 20);
+        }
+        let trimmable = |snapshots: &Snapshots, applied, lacking: Option<u64>| {
+            snapshots.trimmable(Slot::new(applied), lacking.map(Slot::new), &options).number()
+        };
+        assert_eq!(trimmable(&snapshots, 100, None), 0, "no snapshot includes it");
+        snapshots.learn(meta(95, 10));
+        assert_eq!(trimmable(&snapshots, 100, None), 90, "the tail stays");
+        assert_eq!(trimmable(&snapshots, 100, Some(70)), 70, "a peer lacks the rest");
+        assert_eq!(trimmable(&snapshots, 100, Some(20)), 50, "a peer lacks more than the reserve");
+        assert_eq!(trimmable(&snapshots, 60, None), 0, "that of 95 is not applied");
+        snapshots.learn(meta(30, 10));
+        assert_eq!(trimmable(&snapshots, 60, None), 30, "another one is");
+        assert_eq!(snapshots.newest().unwrap().slot, Slot::new(95));
+        snapshots.learn(meta(95, 20));
+        let of = |meta: &SnapshotMeta| (meta.slot.number(), meta.bytes);
+        let known: Vec<_> = snapshots.known.iter().map(of).collect();
+        assert_eq!(known, [(30, 10), (95, 20)], "another image took the place of one");
+        // While an image of 60 MiB goes to a peer, as much of the log is kept for it.
+        snapshots.learn(meta(95, 60 << 20));
+        assert_eq!(trimmable(&snapshots, 100, Some(20)), 40, "another image would cost more");
+        assert_eq!(trimmable(&snapshots, 100, Some(95)), 90, "nobody needs it");
+        let wide = NodeOptions { trim_tail_slots: 90, ..options.clone() };
+        let through = snapshots.trimmable(Slot::new(100), Some(Slot::new(95)), &wide);
+        assert_eq!(through, Slot::new(50), "the tail is within the reserve");
+        let mut early = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
+        early.learn(meta(30, 10));
+        assert_eq!(trimmable(&early, 100, None), 30, "none includes the rest");
+        let weights = (1..=30).map(|slot| (Slot::new(slot), slot << 21)).collect();
+        let mut again = Snapshots::new(
+            SnapshotInit { weights, ..SnapshotInit::default() },
+            &options,
+            patience,
+            at(0),
+        );
+        again.learn(meta(30, 10));
+        assert_eq!(trimmable(&again, 30, Some(2)), 5, "an earlier life left more than the reserve");
+    }
+
+    /// Images piled up on the disk while a slow peer read one, and a damaged one was offered again and again.
+    #[test]
+    fn while_one_is_read_few_are_made_and_a_damaged_one_is_made_anew() {
+        let options = NodeOptions { snapshot_slots: 10, ..NodeOptions::default() };
+        let patience = Duration::from_secs(1);
+        let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
+        snapshots.learn(meta(5, 100));
+        snapshots.handed_out(Slot::new(20), 1000);
+        let applied = Slot::new(20);
+        assert!(snapshots.is_due(applied, &options, at(1)));
+        let (peer, known) = (ReplicaId::new(2), snapshots.known.clone());
+        snapshots.senders.ask(peer, Slot::ZERO, None, &known, at(1));
+        assert!(!snapshots.is_due(applied, &options, at(1)), "the log is short");
+        snapshots.is_damaged(&known[0], at(1));
+        snapshots.relearn(known.clone());
+        assert_eq!(snapshots.newest(), None, "the store still lists it");
+        assert!(
+            !snapshots.is_due(applied, &options, at(1))
+                && snapshots.is_due(applied, &options, at(99))
+        );
+        snapshots.learn(meta(5, 100));
+        assert_eq!(snapshots.newest(), known.first(), "it was made anew");
+    }
+
+    /// A node that was configured to fetch slowly was given up by its sender, which removed the snapshot, and
+    /// began with the next one, for ever.
+    #[test]
+    fn whoever_keeps_to_a_low_rate_is_not_taken_for_silent() {
+        let patience = Duration::from_secs(1);
+        let chunk = 256 << 10;
+        assert_eq!(paced(chunk, 64 << 20, 2, patience), chunk);
+        assert_eq!(paced(chunk, u64::MAX, 1, Duration::MAX), chunk);
+        assert_eq!(paced(chunk, 1, 3, patience), 1);
+        let options = NodeOptions {
+            snapshot_receive_bytes_per_second: 8_000,
+            snapshot_send_bytes_per_second: 32_000,
+            ..NodeOptions::default()
+        };
+        let start = SnapshotInit { frame_bytes_max: 1 << 20, ..SnapshotInit::default() };
+        let mut slow = Snapshots::new(start, &options, patience, at(0));
+        let (one, known) = (ReplicaId::new(1), meta(9, 1 << 20));
+        slow.learn(known.clone());
+        slow.receiver.wanted(one, Slot::ZERO, at(0));
+        slow.receiver.offered(one, known.clone(), |_| true, at(0));
+        slow.receiver.began(Name::of(&known), 0, at(0));
+        let acts = slow.receiver.take_acts();
+        let name = Name::of(&known);
+        let asked = |act: &receive::Act| {
+            let receive::Act::Send(_, frame::SnapshotFrame::Read { len, .. }) = act else {
+                return None;
+            };
+            Some(*len)
+        };
+        assert_eq!(
+            acts.iter().filter_map(asked).collect::<Vec<_>>(),
+            [1_000],
+            "an eighth of a second"
+        );
+        slow.senders.read(one, name, (0, 1 << 20), &slow.known, at(0));
+        let read = slow.senders.next(at(0)).unwrap();
+        assert_eq!(read.len, 2_000, "an eighth of a second of half the rate");
+    }
+
+    /// It is durable, and the state machine may not be able to make anything of it: what is older stays.
+    #[test]
+    fn a_snapshot_that_is_not_restored_yet_takes_the_place_of_nothing() {
+        let options = NodeOptions { trim_tail_slots: 0, ..NodeOptions::default() };
+        let mut snapshots =
+            Snapshots::new(SnapshotInit::default(), &options, Duration::from_secs(1), at(0));
+        snapshots.learn(meta(30, 10));
+        snapshots.learn(meta(95, 10));
+        let trimmable = |snapshots: &Snapshots, applied| {
+            snapshots.trimmable(Slot::new(applied), None, &options).number()
+        };
+        assert_eq!(snapshots.newest_held(Slot::new(40)), Some(Slot::new(30)));
+        assert_eq!(trimmable(&snapshots, 40), 30);
+        assert_eq!(trimmable(&snapshots, 95), 95);
+    }
+
+    #[test]
+    fn what_the_state_machine_could_not_be_restored_from_stays_unknown() {
+        let unfit = vec![Name::of(&meta(50, 10))];
+        let start = SnapshotInit { unfit, known: vec![meta(30, 10)], ..SnapshotInit::default() };
+        let options = NodeOptions::default();
+        let mut snapshots = Snapshots::new(start, &options, Duration::from_secs(1), at(0));
+        assert!(!snapshots.is_fit(&meta(50, 10)) && snapshots.is_fit(&meta(51, 10)));
+        let slots = |snapshots: &Snapshots| {
+            snapshots.known.iter().map(|meta| meta.slot.number()).collect::<Vec<_>>()
+        };
+        snapshots.relearn(vec![meta(30, 10), meta(50, 10)]);
+        assert_eq!(slots(&snapshots), [30]);
+        snapshots.learn(meta(60, 10));
+        snapshots.relearn(vec![meta(50, 10)]);
+        assert_eq!(slots(&snapshots), [60], "what was finished since is known");
+    }
+
+    #[test]
+    fn one_is_due_by_bytes_by_slots_and_by_time_and_never_for_nothing() {
+        let never = NodeOptions {
+            snapshot_log_bytes: u64::MAX,
+            snapshot_slots: u64::MAX,
+            snapshot_interval: None,
+            ..NodeOptions::default()
+        };
+        let by_bytes = NodeOptions { snapshot_log_bytes: 1 << 20, ..never.clone() };
+        let by_slots = NodeOptions { snapshot_slots: 10, ..never.clone() };
+        let interval = Some(Duration::from_secs(60));
+        let by_time = NodeOptions { snapshot_interval: interval, ..never.clone() };
+        let mut snapshots =
+            Snapshots::new(SnapshotInit::default(), &never, Duration::from_secs(1), at(0));
+        let due = |snapshots: &mut Snapshots, applied, seconds| {
+            [&never, &by_bytes, &by_slots, &by_time]
+                .map(|options| snapshots.is_due(Slot::new(applied), options, at(seconds)))
+        };
+        assert_eq!(due(&mut snapshots, 0, 100), [false; 4], "there is nothing to write down");
+        assert_eq!(due(&mut snapshots, 9, 59), [false; 4]);
+        snapshots.handed_out(Slot::new(9), 1 << 20);
+        assert_eq!(due(&mut snapshots, 9, 59), [false, true, false, false]);
+        assert_eq!(due(&mut snapshots, 10, 60), [false, true, true, true]);
+        snapshots.learn(meta(9, 3 << 20));
+        snapshots.maker.last_at = at(60);
+        assert_eq!(due(&mut snapshots, 9, 300), [false; 4], "it is written down already");
+        snapshots.handed_out(Slot::new(10), 2 << 20);
+        assert_eq!(due(&mut snapshots, 10, 61), [false; 4], "the log took less than the image");
+        snapshots.handed_out(Slot::new(11), 1 << 20);
+        assert_eq!(due(&mut snapshots, 11, 61), [false, true, false, false]);
+        snapshots.lacks = Slot::new(9);
+        let by_bytes_alone = [false, true, false, false];
+        assert_eq!(
+            due(&mut snapshots, 11, 61),
+            by_bytes_alone,
+            "the newest one has what the log lost"
+        );
+        snapshots.lacks = Slot::new(10);
+        assert_eq!(due(&mut snapshots, 11, 61), [true; 4], "peers cannot have slot 10 otherwise");
+        snapshots.maker.retry.failed(at(52));
+        assert_eq!(due(&mut snapshots, 11, 61), [false; 4], "an attempt has just failed");
+        assert_eq!(due(&mut snapshots, 11, 300), [true; 4]);
+        let (peer, later) = (ReplicaId::new(2), meta(90, 10));
+        snapshots.receiver.wanted(peer, Slot::new(11), at(300));
+        assert_eq!(due(&mut snapshots, 11, 300), [true; 4], "nobody has one yet");
+        snapshots.receiver.offered(peer, later, |_| true, at(300));
+        assert_eq!(due(&mut snapshots, 11, 300), [false; 4], "a later one is on its way");
+        snapshots.handed_out(Slot::new(20), 4 << 20);
+        let by_bytes_alone = [false, true, false, false];
+        assert_eq!(due(&mut snapshots, 20, 300), by_bytes_alone, "a log gives what was missing");
+        assert_eq!(due(&mut snapshots, 21, 300), [false, true, true, false]);
+    }
+}

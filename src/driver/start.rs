@@ -1,0 +1,141 @@
+//! Builds a driver from a recovered replica.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use paxos_core::config::Config;
+use paxos_core::ids::{ClientId, Incarnation, ReplicaId, Slot, Time};
+use paxos_core::port::{Format, Room, Transport};
+use paxos_core::replica::Replica;
+use tokio::sync::mpsc;
+
+use crate::clock::Clock;
+use crate::driver::clock_watch::ClockWatch;
+use crate::driver::divergence::Comparison;
+use crate::driver::heartbeats::Heartbeats;
+use crate::driver::log_pages::Pages;
+use crate::driver::peer_config::PeerConfigs;
+use crate::driver::reconfigure::Changes;
+use crate::driver::snapshot_state::{SnapshotInit, Snapshots};
+use crate::driver::transfer::Transfers;
+use crate::driver::upgrade::Releases;
+use crate::driver::{Driver, Intake, Stage, Timer};
+use crate::history::HistoryCheck;
+use crate::mailbox::ApplyMsg;
+use crate::mailbox::WorkerEvent;
+use crate::options::NodeOptions;
+use crate::pipeline::failover::Failover;
+use crate::pipeline::forward::{Forwarder, ReplayWindow};
+use crate::pipeline::queue::Queue;
+use crate::pipeline::queue::Request;
+use crate::pipeline::quorum_reads::QuorumReads;
+use crate::pipeline::reads::Reads;
+use crate::pipeline::session::OwnSession;
+use crate::pipeline::waiters::Waiter;
+use crate::shared::Shared;
+use crate::wire::frame::PeerConfig;
+use crate::worker::journal::{Journal, WriteTracker};
+
+/// Everything that a driver takes ownership of.
+pub(crate) struct DriverParts<W> {
+    pub(crate) format: Format,
+    pub(crate) replica: Replica,
+    pub(crate) history: HistoryCheck,
+    /// The slot of the snapshot that the node restored, or zero.
+    pub(crate) reached: Slot,
+    pub(crate) config: Config,
+    pub(crate) options: NodeOptions,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) transport: Box<dyn Transport>,
+    pub(crate) journal: Journal,
+    pub(crate) snapshots: SnapshotInit,
+    pub(crate) requests: mpsc::UnboundedReceiver<Request<W>>,
+    pub(crate) done: mpsc::UnboundedReceiver<WorkerEvent>,
+    pub(crate) apply: mpsc::UnboundedSender<ApplyMsg<W>>,
+}
+
+impl<W: Waiter> Driver<W> {
+    /// Builds the driver and starts its transport.
+    pub(crate) fn new(parts: DriverParts<W>, now: Time) -> Self {
+        let DriverParts { format, replica, history, reached, config, options, clock, .. } = parts;
+        let DriverParts { shared, mut transport, journal, mut snapshots, .. } = parts;
+        let DriverParts { requests, done, apply, .. } = parts;
+        let (life, patience) = (replica.incarnation(), config.election_timeout);
+        let client = client_id(format.replica, life);
+        let session = OwnSession::new(client, options.session_ttl, patience, &shared.numbering);
+        Self {
+            id: format.replica,
+            group: format.group,
+            life,
+            client: client_id,
+            changes: open_links(&mut *transport, &replica, &format, &mut snapshots),
+            queue: Queue::new(
+                client,
+                config.batch_bytes_max,
+                session,
+                Arc::clone(&shared.admission),
+            ),
+            reads: Reads::new(patience),
+            quorum_reads: QuorumReads::new(),
+            forwarder: Forwarder::new(options.forwards_max),
+            failover: Failover::new(patience),
+            snapshots: Snapshots::new(snapshots, &options, patience, now),
+            peer_configs: PeerConfigs::new(PeerConfig::of(
+                &config,
+                &options,
+                transport.frame_bytes_max(),
+            )),
+            config,
+            options,
+            random: clock.seed() | 1, // Xorshift never leaves zero.
+            shared,
+            transport,
+            journal,
+            requests,
+            done,
+            apply,
+            gate: ReplayWindow::default(),
+            incarnations: BTreeMap::new(),
+            heartbeats: Heartbeats::default(),
+            leader: None,
+            leads: false,
+            transfers: Transfers::default(),
+            pages: Pages::default(),
+            comparison: Comparison::default(),
+            history,
+            releases: Releases::default(),
+            disk: WriteTracker::default(),
+            room: Room::Ample,
+            stop: None,
+            rounds: VecDeque::new(),
+            intake: Intake::new(reached),
+            timer: Timer::new(clock.alarm(), now),
+            stage: Stage::Act,
+            clock_watch: ClockWatch::new(&replica, now),
+            clock,
+            replica,
+        }
+    }
+}
+
+/// Lets the transport start, with links to whoever is a member, and tells the shelf how large its frames are.
+fn open_links(
+    transport: &mut dyn Transport,
+    replica: &Replica,
+    format: &Format,
+    shelf: &mut SnapshotInit,
+) -> Changes {
+    let changes = Changes::begin(replica, format, transport);
+    transport.start(replica.incarnation());
+    shelf.frame_bytes_max = transport.frame_bytes_max();
+    changes
+}
+
+/// Names one life of a node as a client: replica, nonce, which tells directories and their copies apart, and half of the
+/// boot counter.
+pub(crate) fn client_id(replica: ReplicaId, life: Incarnation) -> ClientId {
+    let replica = u64::from(replica.number()) << 48;
+    let nonce = u64::from(life.nonce()) << 16;
+    ClientId::new(replica | nonce | u64::from(life.boot() & 0xffff))
+}

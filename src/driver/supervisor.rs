@@ -1,0 +1,159 @@
+//! Runs a node's driver, tears the node down when it ends, and publishes the reason.
+//!
+//! # Invariants
+//!
+//! - A stop reason is published exactly once, even if the runtime drops the task.
+//! - A node stops claiming leadership as soon as its driver has ended.
+//! - Every wait is bounded: a stuck device or state machine cannot keep a program from ending.
+
+use core::future::poll_fn;
+use core::time::Duration;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use paxos_core::ids::ReplicaId;
+use paxos_core::message::Connectivity;
+use paxos_core::output::Role;
+use paxos_core::port::Released;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::driver::Driver;
+use crate::error::{StopReason, panic_message};
+use crate::pipeline::waiters::Waiter;
+use crate::shared::{Closing, Shared};
+use crate::status::Leadership;
+
+/// How long each part of a stopped node is waited for.
+pub(crate) const END_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a cancelled apply task gets to drop the state machine.
+const ABORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often threads are checked when no runtime is left to wait on.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The name of a thread, and a channel that resolves when it has ended.
+type Thread = (&'static str, oneshot::Receiver<()>);
+
+/// Publishes the end of a node when dropped.
+pub(crate) struct Supervisor {
+    replica: ReplicaId,
+    shared: Arc<Shared>,
+    threads: Vec<Thread>,
+    /// Set when the driver has ended.
+    reason: Option<StopReason>,
+}
+
+impl Supervisor {
+    pub(crate) fn new(replica: ReplicaId, shared: Arc<Shared>, threads: Vec<Thread>) -> Self {
+        Self { replica, shared, threads, reason: None }
+    }
+
+    /// Runs the driver to its end, then waits for the transport, the apply task and the threads.
+    pub(crate) async fn run<W: Waiter>(mut self, mut driver: Driver<W>, applier: JoinHandle<()>) {
+        let replica = self.replica;
+        // Dropping the driver closes its queues, which ends the other parts.
+        let driving = async move {
+            let reason = poll_fn(|cx| driver.poll_run(cx)).await;
+            let released = driver.transport.release();
+            drop(driver);
+            (reason, Some(released))
+        };
+        let (reason, released) = AssertUnwindSafe(driving)
+            .catch_unwind()
+            .await
+            .unwrap_or_else(|panic| (StopReason::Panicked(panic_message(panic.as_ref())), None));
+        if matches!(reason, StopReason::Shutdown) {
+            tracing::info!(%replica, %reason, "stops");
+        } else {
+            tracing::error!(%replica, %reason, "stops");
+        }
+        self.reason = Some(reason);
+        self.withdraw();
+        let threads = self.threads.iter_mut().map(|(thread, end)| async move {
+            if timeout(END_TIMEOUT, end).await.is_err() {
+                tracing::warn!(%replica, thread, "a thread is stuck in a call of the storage");
+            }
+        });
+        futures::join!(
+            end_transport(replica, released),
+            end_applier(replica, applier),
+            join_all(threads)
+        );
+        self.threads.clear();
+        tracing::info!(%replica, "stopped");
+    }
+
+    /// Refuses further requests, and reports that the node neither leads nor follows.
+    fn withdraw(&self) {
+        let shared = &self.shared;
+        shared.close(Closing::AtOnce);
+        shared.published(|published| {
+            let status = &mut published.status;
+            if status.role != Role::Observer {
+                status.role = Role::Follower;
+            }
+            (status.leader, status.lease_until, status.transferring) = (None, None, None);
+            status.connectivity = Connectivity::Partial;
+            status.connected_peers.clear();
+            status.flows.clear();
+        });
+        shared.leadership.send_replace(Leadership::Unknown);
+        shared.events.send_modify(|state| (state.leader, state.is_leader) = (None, false));
+    }
+
+    /// Makes [`crate::Node::stopped`] wait for the threads, which hold the directory's lock.
+    fn wait_without_runtime(&mut self) {
+        let (mut threads, guard) = (core::mem::take(&mut self.threads), self.shared.delay_end());
+        let wait = move || {
+            let begin = Instant::now();
+            while !threads.is_empty() && begin.elapsed() < END_TIMEOUT {
+                std::thread::sleep(POLL_INTERVAL);
+                threads.retain_mut(|(_, end)| end.try_recv() == Err(TryRecvError::Empty));
+            }
+            drop(guard);
+        };
+        // If no thread can be started, the others still end; they are just not waited for.
+        let _ = std::thread::Builder::new().name("paxos-stop".to_owned()).spawn(wait);
+    }
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        let reason = self.reason.take().unwrap_or_else(|| {
+            let was_dropped = self.shared.closing() == Closing::AtOnce;
+            self.withdraw();
+            if was_dropped {
+                return StopReason::Shutdown;
+            }
+            let reason = StopReason::RuntimeDropped;
+            tracing::warn!(replica = %self.replica, %reason, "stopped");
+            reason
+        });
+        if !self.threads.is_empty() {
+            self.wait_without_runtime();
+        }
+        self.shared.stopped.send_replace(Some(reason));
+    }
+}
+
+async fn end_transport(replica: ReplicaId, released: Option<Released>) {
+    if let Some(released) = released
+        && timeout(END_TIMEOUT, released).await.is_err()
+    {
+        tracing::warn!(%replica, "the transport has not released its sockets");
+    }
+}
+
+async fn end_applier(replica: ReplicaId, mut applier: JoinHandle<()>) {
+    if timeout(END_TIMEOUT, &mut applier).await.is_err() {
+        tracing::warn!(%replica, "the state machine's work was cut off");
+        applier.abort();
+        // The state machine may hold files and locks of its own.
+        let _ = timeout(ABORT_TIMEOUT, applier).await;
+    }
+}

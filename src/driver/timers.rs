@@ -1,0 +1,128 @@
+//! Periodic work, shutdown, and the next wake-up.
+
+use paxos_core::ids::Time;
+use paxos_core::port::Room;
+
+use crate::driver::Driver;
+use crate::error::{ClientError, Rejection, StopReason};
+use crate::mailbox::ApplyMsg;
+use crate::pipeline::waiters::Waiter;
+use crate::shared::Closing;
+use crate::worker::apply::SWEEP_INTERVAL;
+use crate::worker::journal::Job;
+
+impl<W: Waiter> Driver<W> {
+    /// Looks through the queues now and then: for what nobody waits for, for space on the disk, and
+    /// for the end.
+    pub(super) fn tend(&mut self, now: Time) {
+        match self.shared.closing() {
+            Closing::No => {}
+            Closing::Graceful => {
+                let close_by = now.after(self.options.shutdown_timeout);
+                let close_by = *self.timer.close_by.get_or_insert(close_by);
+                let idle = self.shared.waiting() == 0 && self.queue.is_empty();
+                let done = idle && !self.is_handoff_pending(now);
+                if (done && self.is_recorded(now)) || now >= close_by {
+                    self.stop.get_or_insert(StopReason::Shutdown);
+                }
+            }
+            Closing::AtOnce => {
+                self.stop.get_or_insert(StopReason::Shutdown);
+            }
+        }
+        self.depose(now);
+        self.warn_if_leaderless(now);
+        if now.since(self.timer.tended) < SWEEP_INTERVAL {
+            return;
+        }
+        self.timer.tended = now;
+        self.expire(now);
+        if let Some(waited) = self.disk.overdue(now, self.config.disk_stall) {
+            tracing::warn!(replica = %self.id, ?waited, "slow storage: a write has not returned");
+        }
+        if self.room == Room::Full && self.stop.is_none() {
+            // Room changes within a write alone, and nothing is written while nothing is taken.
+            let intake = &mut self.intake;
+            intake.jobs.push(Job::Persist(Vec::new()));
+            self.journal.submit(&mut intake.jobs, &mut intake.done);
+            self.on_done(now);
+        }
+    }
+
+    /// Whether the next life will find on record what is committed here by now, and need not ask others for
+    /// it. Asked when nothing else is to be done.
+    fn is_recorded(&mut self, now: Time) -> bool {
+        if self.timer.last_record.is_none() {
+            self.timer.last_record = Some(self.replica.record());
+            self.drain(now);
+        }
+        self.timer.last_record.is_some_and(|through| self.replica.held() >= through)
+    }
+
+    /// Sets the timer to the next moment at which something is due. One that rings early is
+    /// harmless, and setting it anew each time is not free.
+    pub(super) fn arm(&mut self, now: Time) {
+        let mut due = self.timer.wake_at;
+        let reads = !self.reads.is_empty() || !self.quorum_reads.is_empty();
+        let mut at_latest = |at: Time| due = Some(due.map_or(at, |due| due.min(at)));
+        let waits = !self.queue.is_empty() || self.forwarder.unanswered() > 0 || reads;
+        if waits || self.room == Room::Full {
+            at_latest(self.timer.tended.after(SWEEP_INTERVAL));
+        }
+        if let Some(at) = self.queue.retry_at()
+            && at > now
+        {
+            at_latest(at);
+        }
+        if let Some(at) = self.failover.due() {
+            at_latest(at);
+        }
+        if let Some(at) = self.reads.wake_at()
+            && at > now
+        {
+            at_latest(at);
+        }
+        if let Some(at) = self.transfers.due()
+            && at > now
+        {
+            at_latest(at);
+        }
+        if let Some(at) = self.changes.due() {
+            at_latest(at);
+        }
+        if let Some(at) = self.snapshots_wake_at(now) {
+            at_latest(at);
+        }
+        if let Some(at) = self.releases.wake_at() {
+            at_latest(at);
+        }
+        if self.timer.close_by.is_some() {
+            at_latest(now.after(self.closing_pace()));
+        }
+        let Some(due) = due else { return };
+        if self.timer.armed.is_none_or(|armed| due < armed) {
+            self.timer.alarm.set(due);
+            self.timer.armed = Some(due);
+        }
+    }
+
+    /// Answers everybody whom this task can answer.
+    pub(super) fn close(&mut self) {
+        self.refuse_forwarded(crate::wire::frame::Refusal::NotLeader);
+        self.requests.close();
+        while let Ok(request) = self.requests.try_recv() {
+            self.intake.requests.push(request);
+        }
+        let rejected = ClientError::Rejected(Rejection::Stopped);
+        let arrived = self.intake.requests.drain(..).map(|request| request.into_waiting().1);
+        let (readers, askers) = self.reads.drain();
+        let readers = readers.into_iter().chain(self.quorum_reads.drain());
+        let waiting: Vec<_> = arrived.chain(self.queue.drain_pending()).chain(readers).collect();
+        for waiting in waiting {
+            self.shared.reject(waiting, rejected.clone());
+        }
+        self.refuse_points(askers);
+        // The applier may have ended before.
+        let _ = self.apply.send(ApplyMsg::Stop);
+    }
+}

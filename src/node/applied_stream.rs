@@ -1,0 +1,148 @@
+//! What was applied, slot by slot, for whoever wants to follow the log (the book's Replicated Log, its
+//! readers' side).
+//!
+//! Owns: [`AppliedStream`], and [`Pages`], which streams wait for a page of the log. The log is the
+//! replica's and the storage's; nothing is kept for streams.
+//! Invariants: (1) a stream tells of every slot from its first on, in order, each once; (2) it tells of a
+//! slot after this node's state machine has applied it; (3) a stream holds one page at most, and waits
+//! for one at most.
+
+use core::fmt;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures::stream::{self, Stream};
+use paxos_core::ids::Slot;
+use paxos_core::value::{CommandKind, Value};
+use tokio::sync::{oneshot, watch};
+
+use crate::codec::CommandCodec;
+use crate::error::StreamEnd;
+use crate::machine::Batch;
+use crate::mailbox::{Page, PageRequest};
+use crate::shared::Shared;
+use crate::status::NodeEventState;
+use crate::wire::replay;
+
+/// What stands in one slot that was applied.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum AppliedSlot<C> {
+    /// Commands, as the log has them. Not all of them were applied: one that was sent again in a session may stand in
+    /// several slots, and one of a session that is not known, or has no room, in a slot without any effect. What came of
+    /// each is in the state alone.
+    Batch(Batch<C>),
+    /// Nothing that the state machine was told of.
+    Skipped(Slot),
+}
+
+impl<C> AppliedSlot<C> {
+    /// The slot.
+    pub const fn slot(&self) -> Slot {
+        match self {
+            Self::Batch(batch) => batch.slot,
+            Self::Skipped(slot) => *slot,
+        }
+    }
+}
+
+/// Every slot that a node applies, from one on, in order.
+///
+/// Slow readers hold nobody up and miss nothing, until what they have not read is trimmed.
+pub struct AppliedStream<C> {
+    shared: Arc<Shared>,
+    codec: Arc<dyn CommandCodec<C>>,
+    decode_command: replay::Decode<C>,
+    events: watch::Receiver<NodeEventState>,
+    next: Slot,
+    page: VecDeque<Value>,
+    ordered: Option<oneshot::Receiver<Page>>,
+}
+
+impl<C> fmt::Debug for AppliedStream<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AppliedStream").field("next", &self.next).finish_non_exhaustive()
+    }
+}
+
+impl<C: 'static> AppliedStream<C> {
+    pub(crate) fn new(shared: Arc<Shared>, codec: Arc<dyn CommandCodec<C>>, from: Slot) -> Self
+    where
+        C: Send,
+    {
+        let (events, next) = (shared.events.subscribe(), from.max(Slot::FIRST));
+        let decode_command = replay::decode;
+        Self { shared, codec, decode_command, events, next, page: VecDeque::new(), ordered: None }
+    }
+
+    /// The next slot, once this node has applied it.
+    ///
+    /// # Errors
+    ///
+    /// [`StreamEnd::Trimmed`] where the log no longer has it; then, and after any other error, nothing
+    /// follows.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: what was not returned is returned by the next call.
+    pub async fn next(&mut self) -> Result<AppliedSlot<C>, StreamEnd> {
+        while self.page.is_empty() {
+            self.turn_page().await?;
+        }
+        let value = self.page.pop_front().expect("the page is not empty");
+        let slot = self.next;
+        self.next = slot.next();
+        self.decode(slot, &value)
+    }
+
+    /// The same as a [`Stream`], which ends after the first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<AppliedSlot<C>, StreamEnd>> {
+        stream::unfold(Some(self), |state| async {
+            let mut this = state?;
+            let item = this.next().await;
+            let rest = item.is_ok().then_some(this);
+            Some((item, rest))
+        })
+    }
+
+    async fn turn_page(&mut self) -> Result<(), StreamEnd> {
+        if self.ordered.is_none() {
+            let (next, mut stopped) = (self.next, self.shared.stopped.subscribe());
+            tokio::select! {
+                biased;
+                _ = self.events.wait_for(|state| state.applied >= next) => {}
+                _ = stopped.wait_for(Option::is_some) => return Err(StreamEnd::Stopped),
+            }
+            let (answer, page) = oneshot::channel();
+            self.shared.request_page(PageRequest { from: next, answer });
+            self.ordered = Some(page);
+        }
+        let Some(page) = &mut self.ordered else { unreachable!("it was ordered") };
+        let mut stopped = self.shared.stopped.subscribe();
+        let page = tokio::select! {
+            biased;
+            page = page => page.unwrap_or(Err(StreamEnd::Stopped)),
+            _ = stopped.wait_for(Option::is_some) => Err(StreamEnd::Stopped),
+        };
+        self.ordered = None;
+        self.page = page?.into();
+        Ok(())
+    }
+
+    fn decode(&self, slot: Slot, value: &Value) -> Result<AppliedSlot<C>, StreamEnd> {
+        let Value::Batch(batch) = value else {
+            return Ok(AppliedSlot::Skipped(slot));
+        };
+        let told = |kind| matches!(kind, CommandKind::Apply | CommandKind::InSession { .. });
+        let applied = batch.commands().iter().filter(|command| told(command.kind));
+        let mut commands = Vec::new();
+        for command in applied {
+            (self.decode_command)(&*self.codec, command, &mut commands)
+                .map_err(|error| StreamEnd::Undecodable { slot, what: error.to_string() })?;
+        }
+        if commands.is_empty() {
+            return Ok(AppliedSlot::Skipped(slot));
+        }
+        Ok(AppliedSlot::Batch(Batch { slot, clock: batch.clock(), commands }))
+    }
+}

@@ -1,0 +1,67 @@
+//! Admin requests that a handle sends to the driver and awaits.
+
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::membership::Change;
+use tokio::sync::oneshot;
+
+use crate::error::{MakeSnapshotError, ReconfigureError, TransferError, TrimLogError};
+use crate::mailbox::{LogRequest, OpenSnapshot};
+use crate::shared::{Closing, Shared};
+use crate::snapshot::status::SnapshotInfo;
+use crate::status::Changed;
+
+/// Asks a node for a change, and waits for what comes of it.
+pub(crate) async fn reconfigure(
+    shared: &Shared,
+    change: Change,
+) -> Result<Changed, ReconfigureError> {
+    if shared.closing() != Closing::No {
+        return Err(ReconfigureError::Stopped);
+    }
+    let outcome = shared.request_reconfigure(change);
+    let mut stopped = shared.stopped.subscribe();
+    tokio::select! {
+        biased;
+        answer = outcome => answer.unwrap_or(Err(ReconfigureError::Stopped)),
+        _ = stopped.wait_for(Option::is_some) => Err(ReconfigureError::Stopped),
+    }
+}
+
+/// Asks a node to make way for this replica, or for one that it chooses, and waits for what comes of it.
+pub(crate) async fn transfer(
+    shared: &Shared,
+    to: Option<ReplicaId>,
+) -> Result<Ballot, TransferError> {
+    if shared.closing() != Closing::No {
+        return Err(TransferError::Stopped);
+    }
+    let outcome = shared.request_transfer(to);
+    let mut stopped = shared.stopped.subscribe();
+    tokio::select! {
+        biased;
+        answer = outcome => answer.unwrap_or(Err(TransferError::Stopped)),
+        _ = stopped.wait_for(Option::is_some) => Err(TransferError::Stopped),
+    }
+}
+
+/// Has a snapshot made by the node's task.
+pub(crate) async fn make(shared: &Shared) -> Result<SnapshotInfo, MakeSnapshotError> {
+    let made = shared.request_snapshot();
+    shared.unless_stopped(made).await.unwrap_or(Err(MakeSnapshotError::Stopped))
+}
+
+/// Has the log trimmed by the node's task.
+pub(crate) async fn trim(shared: &Shared, through: Option<Slot>) -> Result<Slot, TrimLogError> {
+    let (order, trimmed) = oneshot::channel();
+    shared.request_log(LogRequest::Trim(through, order));
+    shared.unless_stopped(trimmed).await.unwrap_or(Err(TrimLogError::Stopped))
+}
+
+/// The newest snapshot, to read.
+pub(crate) async fn lend(shared: &Shared) -> Result<OpenSnapshot, MakeSnapshotError> {
+    let (order, lent) = oneshot::channel();
+    shared.request_log(LogRequest::Lend(order));
+    let lent = shared.unless_stopped(lent).await.ok_or(MakeSnapshotError::Stopped)?;
+    lent.map_err(MakeSnapshotError::Failed)
+}

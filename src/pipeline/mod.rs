@@ -1,0 +1,12 @@
+//! Queues, limits and bookkeeping for client requests between admission and reply. Does no I/O.
+
+pub(crate) mod admission;
+pub(crate) mod failover;
+pub(crate) mod fair_queue;
+pub(crate) mod forward;
+pub(crate) mod queue;
+pub(crate) mod quorum_reads;
+pub(crate) mod reads;
+pub(crate) mod session;
+pub(crate) mod waiters;
+pub(crate) mod window;

@@ -1,0 +1,273 @@
+//! The place of snapshots: a thread of its own, beside the journal's.
+//!
+//! Owns: the [`SnapshotStore`], and what is being written, received and read of it. Knows no replica.
+//! Invariants: (1) the node's task never waits for it, and the log's writes never stand behind it;
+//! (2) while an image is made, piece by piece, everything else goes on between two pieces; (3) an error
+//! is final for the snapshot that it struck, and for nothing else; (4) an image of this node's own is
+//! written at a pace, which leaves the disk to the log.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::RecvTimeoutError;
+use std::sync::{Arc, mpsc as std_mpsc};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use paxos_core::ids::{GroupId, ReplicaId, Slot};
+use paxos_core::port::{SnapshotReader, SnapshotStore, SnapshotWriter, StorageError};
+use paxos_core::snapshot::SnapshotMeta;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::clock::Clock;
+use crate::error::{StartError, StopReason, panic_message};
+use crate::machine::SnapshotStream;
+use crate::mailbox::{Image, OpenSnapshot, SnapshotEvent, SnapshotJob, WorkerEvent};
+use crate::snapshot::frame::Name;
+use crate::snapshot::image::{self, Place};
+use crate::snapshot::rate_limit::RateLimiter;
+use crate::snapshot::send::Wanted;
+
+struct Making {
+    meta: SnapshotMeta,
+    writer: Box<dyn SnapshotWriter>,
+    image: SnapshotStream,
+}
+
+/// The store, and what is under way.
+pub(crate) struct SnapshotWorker {
+    store: Box<dyn SnapshotStore>,
+    group: GroupId,
+    place: Place,
+    making: Option<Making>,
+    receiving: Option<(Name, Box<dyn SnapshotWriter>)>,
+    readers: BTreeMap<ReplicaId, (Name, Box<dyn SnapshotReader>)>,
+}
+
+impl SnapshotWorker {
+    pub(crate) fn new(store: Box<dyn SnapshotStore>, group: GroupId, place: Place) -> Self {
+        let readers = BTreeMap::new();
+        Self { store, group, place, making: None, receiving: None, readers }
+    }
+
+    /// Does one thing.
+    pub(crate) fn work(&mut self, job: SnapshotJob) -> Option<SnapshotEvent> {
+        match job {
+            SnapshotJob::Make { meta, head, image } => match self.begin(meta, &head, image.0) {
+                Ok(making) => {
+                    self.making = Some(making);
+                    None
+                }
+                Err(error) => Some(SnapshotEvent::Made(Err(error.to_string()))),
+            },
+            SnapshotJob::Hold(meta) => {
+                let name = Name::of(&meta);
+                // The one before is let go of first: a store keeps one of them.
+                self.receiving = None;
+                Some(match self.store.receive(&meta) {
+                    Ok(writer) => {
+                        let held = writer.held();
+                        self.receiving = Some((name, writer));
+                        SnapshotEvent::Began(name, held)
+                    }
+                    Err(error) => SnapshotEvent::Failed(name, error),
+                })
+            }
+            SnapshotJob::Write(bytes) => {
+                // One that failed has been let go of, and what was on its way to it is of no use.
+                let (name, writer) = self.receiving.as_mut()?;
+                let name = *name;
+                Some(match write_by_steps(writer.as_mut(), &bytes) {
+                    Ok(()) => SnapshotEvent::Written(name, writer.held()),
+                    Err(error) => {
+                        self.receiving = None;
+                        SnapshotEvent::Failed(name, error)
+                    }
+                })
+            }
+            SnapshotJob::Finish(meta) => {
+                let (_, writer) = self.receiving.take()?;
+                let result = writer.finish(&meta);
+                Some(SnapshotEvent::Finished(meta, result))
+            }
+            SnapshotJob::LetGo => {
+                self.receiving = None;
+                None
+            }
+            SnapshotJob::Read(wanted) => {
+                let bytes = self.read(&wanted);
+                Some(SnapshotEvent::Read(wanted, bytes))
+            }
+            SnapshotJob::Open(meta) => {
+                let opened = self.store.open(&meta);
+                let opened = opened.map(|reader| {
+                    reader.map(|reader| Image(image::stream(reader, &meta, self.place)))
+                });
+                Some(SnapshotEvent::Opened(meta, opened))
+            }
+            SnapshotJob::Remove(below) => Some(SnapshotEvent::Removed(self.remove(below))),
+            SnapshotJob::Lend(meta, order) => {
+                // The caller may have given up.
+                let _ = order.send(self.lend(meta));
+                None
+            }
+            SnapshotJob::SaveNote(note) => {
+                if let Err(error) = self.store.save_note(self.group, &note) {
+                    tracing::warn!(%error, "cannot store the history digest of a snapshot");
+                }
+                None
+            }
+        }
+    }
+
+    fn lend(&mut self, meta: SnapshotMeta) -> Result<OpenSnapshot, String> {
+        match self.store.open(&meta) {
+            Ok(Some(reader)) => Ok(OpenSnapshot { meta, reader }),
+            Ok(None) => Err("it was removed meanwhile".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    fn begin(
+        &mut self,
+        meta: SnapshotMeta,
+        head: &[u8],
+        image: SnapshotStream,
+    ) -> Result<Making, StorageError> {
+        let mut writer = self.store.create(meta.group)?;
+        writer.write(head)?;
+        Ok(Making { meta, writer, image })
+    }
+
+    fn read(&mut self, wanted: &Wanted) -> Result<Option<Bytes>, StorageError> {
+        let name = Name::of(&wanted.meta);
+        let open = self.readers.get(&wanted.to).is_some_and(|(open, _)| *open == name);
+        if !open {
+            self.readers.remove(&wanted.to);
+            let Some(reader) = self.store.open(&wanted.meta)? else { return Ok(None) };
+            self.readers.insert(wanted.to, (name, reader));
+        }
+        let Some((_, reader)) = self.readers.get_mut(&wanted.to) else { return Ok(None) };
+        let bytes = reader.read_at(wanted.offset, wanted.len);
+        let end = wanted.offset + wanted.len as u64 >= wanted.meta.bytes;
+        if end || bytes.is_err() {
+            // What is open takes space on the disk even when it is removed.
+            self.readers.remove(&wanted.to);
+        }
+        bytes.map(Some)
+    }
+
+    fn remove(&mut self, below: Slot) -> Result<Vec<SnapshotMeta>, StorageError> {
+        self.store.remove_below(self.group, below)?;
+        self.readers.retain(|_, (name, _)| name.slot >= below);
+        self.store.list(self.group)
+    }
+
+    /// Whether an image is being made.
+    pub(crate) fn is_making(&self) -> bool {
+        self.making.is_some()
+    }
+
+    /// Writes one more piece of the image that is being made. `wait` is given the state machine's
+    /// stream, and brings its next piece.
+    pub(crate) fn step(
+        &mut self,
+        wait: impl FnOnce(&mut SnapshotStream) -> Option<std::io::Result<Bytes>>,
+    ) -> Option<SnapshotEvent> {
+        let making = self.making.as_mut()?;
+        let written = match wait(&mut making.image) {
+            Some(Ok(piece)) => making.writer.write(&piece).map_err(|error| error.to_string()),
+            Some(Err(error)) => Err(format!("the state machine's image: {error}")),
+            None => {
+                let Making { mut meta, writer, .. } = self.making.take()?;
+                (meta.bytes, meta.digest) = writer.image();
+                let made = writer.finish(&meta).map(|()| meta);
+                return Some(SnapshotEvent::Made(made.map_err(|error| error.to_string())));
+            }
+        };
+        let error = written.err()?;
+        // Dropped unfinished, it is no snapshot.
+        self.making = None;
+        Some(SnapshotEvent::Made(Err(error)))
+    }
+}
+
+/// After so many bytes whoever waits for this processor has a turn: heartbeats among others.
+const STEP_BYTES: usize = 32 << 10;
+
+fn write_by_steps(writer: &mut dyn SnapshotWriter, bytes: &[u8]) -> Result<(), StorageError> {
+    for step in bytes.chunks(STEP_BYTES) {
+        writer.write(step)?;
+        std::thread::yield_now();
+    }
+    Ok(())
+}
+
+/// The thread's queue, and what resolves when it has ended.
+pub(crate) type Started = (std_mpsc::Sender<SnapshotJob>, oneshot::Receiver<()>);
+
+/// Starts the thread. It ends when its queue closes.
+pub(crate) fn start(
+    store: Box<dyn SnapshotStore>,
+    group: GroupId,
+    pace: (RateLimiter, Arc<dyn Clock>),
+    done: mpsc::UnboundedSender<WorkerEvent>,
+) -> Result<Started, StartError> {
+    let (jobs_tx, queue) = std_mpsc::channel();
+    let (ended, end) = oneshot::channel();
+    // The state machine's stream may wait for the runtime.
+    let runtime = tokio::runtime::Handle::current();
+    let body = move || {
+        let shelf = SnapshotWorker::new(store, group, Place::Aside);
+        let served = catch_unwind(AssertUnwindSafe(|| serve(shelf, &queue, pace, &done, &runtime)));
+        if let Err(panic) = served {
+            let what = format!("the snapshots: {}", panic_message(panic.as_ref()));
+            // When the node's task is gone nobody minds.
+            let _ = done.send(WorkerEvent::Failed(StopReason::Panicked(what)));
+        }
+        // The receiver may be gone: nobody waits for the end.
+        let _ = ended.send(());
+    };
+    std::thread::Builder::new()
+        .name("paxos-snapshots".to_owned())
+        .spawn(body)
+        .map_err(StartError::Thread)?;
+    Ok((jobs_tx, end))
+}
+
+/// A stream that gives nothing for so long lets the errands of others pass.
+const STREAM_PATIENCE: Duration = Duration::from_millis(20);
+
+fn serve(
+    mut shelf: SnapshotWorker,
+    queue: &std_mpsc::Receiver<SnapshotJob>,
+    (mut pace, clock): (RateLimiter, Arc<dyn Clock>),
+    done: &mpsc::UnboundedSender<WorkerEvent>,
+    runtime: &tokio::runtime::Handle,
+) {
+    // When the node's task is gone nobody minds.
+    let tell = |brought: Option<SnapshotEvent>| {
+        if let Some(brought) = brought {
+            let _ = done.send(WorkerEvent::Brought(brought));
+        }
+    };
+    loop {
+        let job = if shelf.is_making() {
+            queue.recv_timeout(pace.free_at().since(clock.now()))
+        } else {
+            queue.recv().map_err(|std_mpsc::RecvError| RecvTimeoutError::Disconnected)
+        };
+        match job {
+            Ok(job) => tell(shelf.work(job)),
+            Err(RecvTimeoutError::Disconnected) => return,
+            Err(RecvTimeoutError::Timeout) => tell(shelf.step(|image| {
+                let next = async { tokio::time::timeout(STREAM_PATIENCE, image.next()).await };
+                let piece = runtime.block_on(next).unwrap_or_else(|_| Some(Ok(Bytes::new())));
+                if let Some(Ok(bytes)) = &piece {
+                    pace.pass(bytes.len(), clock.now());
+                }
+                piece
+            })),
+        }
+    }
+}

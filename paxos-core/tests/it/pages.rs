@@ -1,4 +1,5 @@
-//! How much goes into one message, and how much waits: a page is filled to the byte and no further.
+//! Limits on message size and on pending work. A page is filled up to its byte limit and no
+//! further.
 
 use paxos_core::codec::{PROMISE_ENTRY_LEN, VALUE_HEADER_LEN};
 use paxos_core::config::Config;
@@ -8,7 +9,7 @@ use paxos_core::output::{Recipients, Role};
 
 use crate::bed::{Bed, accept, accepted, ballot, blank, id, members, promise, slot, value};
 
-/// The bytes of a value that all tests here use.
+/// Returns the encoded length of the value that these tests use.
 fn len() -> usize {
     value("a").encoded_len()
 }
@@ -17,7 +18,7 @@ fn with_pages_of(page_bytes_max: usize) -> Bed {
     Bed::start(blank(1, &members(3, 8)), Config { page_bytes_max, ..Config::default() })
 }
 
-/// How many values the Accepts of the last while had, and whom they were for.
+/// Takes the Accepts sent since the last call, as (recipients, number of values).
 fn accepts(bed: &mut Bed) -> Vec<(Recipients, usize)> {
     let sent = bed.take_sent().into_iter();
     let sizes = sent.filter_map(|(to, body)| {
@@ -55,7 +56,7 @@ fn adopted_values_are_proposed_in_pages() {
     }
 }
 
-/// And those who are not heard are sent nothing again.
+/// Also checks that nothing is retransmitted to a silent voter.
 #[test]
 fn proposals_are_repeated_in_pages() {
     let two = 2 * (VALUE_HEADER_LEN + len());
@@ -83,7 +84,7 @@ fn proposals_are_repeated_in_pages() {
     }
 }
 
-/// A candidate asks again and again while a disk hangs: the answers that wait for that do not pile up.
+/// Replies to a retransmitted Prepare do not accumulate without limit while the disk hangs.
 #[test]
 fn answers_to_a_question_that_is_repeated_are_bounded() {
     let mut bed = Bed::new(1, 3);
@@ -98,7 +99,7 @@ fn answers_to_a_question_that_is_repeated_are_bounded() {
     assert_eq!(ask(100), waiting);
 }
 
-/// Nor do those to questions of ever higher ballots, nor the votes of one ballot after the other.
+/// The same limit applies to promises and votes for ever higher ballots.
 #[test]
 fn promises_and_votes_of_ever_higher_ballots_are_bounded_while_a_disk_hangs() {
     let mut bed = Bed::new(1, 3);
@@ -118,7 +119,7 @@ fn promises_and_votes_of_ever_higher_ballots_are_bounded_while_a_disk_hangs() {
     assert_eq!(bed.replica.status().promised, Some(ballot(5000, 3)), "the disk is back");
 }
 
-/// What a disk that falls behind has no room for is left out, and counted.
+/// Votes beyond the limit on pending writes are dropped and counted.
 #[test]
 fn votes_that_wait_for_the_disk_are_bounded() {
     let config = Config { window_bytes_max: len(), batch_bytes_max: 1, ..Config::default() };
@@ -131,7 +132,8 @@ fn votes_that_wait_for_the_disk_are_bounded() {
     assert_eq!((written, dropped), (2, 4), "the second goes beyond the bound");
 }
 
-/// The deadline of a campaign moves with each promise that is complete, as a slow disk gives one after the other.
+/// Each complete promise extends the campaign's deadline, because slow disks deliver them one at a
+/// time.
 #[test]
 fn a_campaign_lasts_as_long_as_promises_arrive() {
     let mut bed = Bed::new(1, 9);
@@ -149,7 +151,8 @@ fn a_campaign_lasts_as_long_as_promises_arrive() {
     assert_eq!(bed.role(), Role::Leader);
 }
 
-/// Nobody refuses a ballot that it has promised: it would end a campaign for nothing.
+/// No correct acceptor rejects the ballot that it promised, so such a Reject must not end the
+/// campaign.
 #[test]
 fn a_refusal_that_names_the_same_ballot_is_none() {
     let mut bed = Bed::new(1, 3);
@@ -158,13 +161,13 @@ fn a_refusal_that_names_the_same_ballot_is_none() {
     assert_eq!((bed.role(), bed.replica.counters().dropped_stale), (Role::Candidate, 1));
 }
 
-/// A peer that was held back and has caught up gets what is in flight: one message with all of it was longer than any
-/// transport takes.
+/// Regression: a probed peer that caught up was sent all in-flight values in one message, which
+/// exceeded every transport's size limit.
 #[test]
 fn what_follows_a_gap_is_sent_in_pages() {
     let mut bed = with_pages_of(2 * (VALUE_HEADER_LEN + len()));
     let own = bed.lead(&[2]);
-    // Voter 3 falls silent, and is held back.
+    // Voter 3 goes silent, so the leader stops sending it proposals.
     for _ in 0..12 {
         bed.pass(Config::default().heartbeat_interval);
         bed.hear(&[2], |_, _| {});
@@ -182,7 +185,8 @@ fn what_follows_a_gap_is_sent_in_pages() {
     assert_eq!(accepts(&mut bed), [(to, 2), (to, 2), (to, 1)]);
 }
 
-/// A replica whose disk is behind votes on at the ballot that it has promised: the window bounds that.
+/// A replica with a disk backlog still votes at the ballot it has promised, because the window
+/// limits those votes.
 #[test]
 fn a_ballot_that_is_promised_is_voted_at_though_much_waits_for_the_disk() {
     let mut bed = Bed::new(1, 3);
@@ -193,7 +197,7 @@ fn a_ballot_that_is_promised_is_voted_at_though_much_waits_for_the_disk() {
     assert_eq!(bed.replica.status().votes_held, 1);
 }
 
-/// Who is behind, and gets on by itself, asks for nothing; who does not, asks.
+/// A lagging replica fetches only once it stops making progress.
 #[test]
 fn what_is_on_its_way_is_not_asked_for() {
     let mut bed = Bed::new(1, 3);
@@ -207,7 +211,7 @@ fn what_is_on_its_way_is_not_asked_for() {
     assert!(bed.has_sent("Fetch"));
 }
 
-/// Nor is it when a peer says by the way how far it is.
+/// An unsolicited Fetched that reports a longer prefix does not trigger an immediate fetch.
 #[test]
 fn an_answer_that_nobody_asked_for_is_followed_by_no_question() {
     let mut bed = Bed::new(1, 3);
@@ -216,7 +220,8 @@ fn an_answer_that_nobody_asked_for_is_followed_by_no_question() {
     assert!(!bed.has_sent("Fetch"));
 }
 
-/// An answer without values ends nobody's patience, unless it says that the log is trimmed where it was asked for.
+/// An empty Fetched triggers an immediate retry only if it says that the requested slot was
+/// trimmed.
 #[test]
 fn a_trimmed_log_alone_makes_one_ask_another() {
     for (first, trimmed, again) in [(2, 0, false), (1, 1, false), (2, 2, true)] {

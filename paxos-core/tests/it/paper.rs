@@ -1,5 +1,7 @@
-//! The rules of docs/protocol.md, one by one: each test quotes its rule, word for word, and checks
-//! it on one replica. A last test compares the quotations with the document.
+//! The rules of docs/protocol.md, checked on a single replica.
+//!
+//! Each test quotes its rule verbatim. The workspace's `docs` tests compare the quotes with the
+//! document.
 
 use std::time::Duration;
 
@@ -59,7 +61,7 @@ fn v2_deposed_leader_never_moves_a_value() {
     bed.receive(id(2), Reject { refused: first, promised: ballot(9, 3) });
     assert_eq!(bed.role(), Role::Follower);
     bed.take_sent();
-    // It leads again, and slot 1 turns out to hold something else.
+    // The replica is re-elected, and slot 1 turns out to hold another value.
     let again = bed.campaign(&[2, 3]);
     bed.sync();
     let taken = vec![voted(1, 9, 3, "other")];
@@ -151,7 +153,7 @@ fn d2_accepted_waits_for_the_disk() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
     assert!(!bed.has_sent("Accepted"));
-    // A repetition asks for no new write, and must wait for the first one all the same.
+    // A retransmission needs no new write, but its reply must still wait for the first one.
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
     assert!(!bed.has_sent("Accepted"));
     bed.sync();
@@ -169,7 +171,7 @@ fn d3_prepare_waits_for_the_disk() {
     assert!(!bed.has_sent("Prepare"));
     bed.sync();
     assert!(bed.has_sent("Prepare"));
-    // After a crash it remembers, and campaigns with a higher ballot.
+    // After a restart, the replica campaigns with a higher ballot.
     let membership = members(3, 8);
     let mut again = Bed::start(remembered(1, &membership, &bed.disk), Config::default());
     assert!(again.campaign(&[2, 3]) > own);
@@ -254,7 +256,7 @@ fn d6_applied_after_durable() {
     assert!(bed.applied.is_empty(), "this replica's log does not");
     bed.sync();
     assert_eq!(bed.applied.len(), 1);
-    // So too for what was fetched.
+    // The same applies to fetched values.
     let values = vec![value("b")];
     bed.receive(id(2), Fetched { first: slot(2), values, committed: slot(2), trimmed: Slot::ZERO });
     assert_eq!((bed.committed(), bed.applied.len()), (slot(2), 1));
@@ -556,7 +558,7 @@ fn l3_watermark_counts_at_its_own_ballot() {
     assert_eq!(bed.committed(), slot(1));
     bed.sync();
     assert_eq!(bed.applied.iter().map(|(_, value)| text(value)).collect::<Vec<_>>(), ["new"]);
-    // Only the leader of a ballot speaks for it.
+    // Only a ballot's leader may send Commit for it.
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 0));
     bed.receive(id(3), Commit { ballot: ballot(1, 2), committed: slot(1) });
@@ -609,7 +611,7 @@ fn e1_connected_by_echo() {
         }
     });
     assert_eq!(bed.replica.status().connected_peers, [id(2)], "replica 3 does not hear this one");
-    // An echo of another life says nothing about this one.
+    // An echo addressed to another incarnation does not count.
     bed.hear(&[3], |_, heartbeat| {
         let echo = heartbeat.echoes[0];
         heartbeat.echoes = vec![Echo { incarnation: Incarnation::new(9, 9), ..echo }];

@@ -1,7 +1,8 @@
-//! Partial partitions: progress within four election timeouts wherever a replica sees a quorum.
+//! Partial partitions: the cluster makes progress within four election timeouts if some replica can
+//! reach a quorum.
 //!
-//! The first three are the topologies of the Omni-Paxos artifact (`client.rs`, 2023), in which
-//! published Multi-Paxos and Raft implementations deadlock or livelock.
+//! The first three tests use the topologies of the Omni-Paxos artifact (`client.rs`, 2023), in
+//! which published Multi-Paxos and Raft implementations deadlock or livelock.
 
 use core::time::Duration;
 
@@ -13,7 +14,8 @@ const fn id(number: u16) -> ReplicaId {
     ReplicaId::new(number)
 }
 
-/// One command after another is proposed to whoever leads until one is committed.
+/// Asserts that a leader matching `among` commits a command within `timeouts` election timeouts,
+/// and returns that leader.
 fn progress_within(script: &mut Script, timeouts: u32, among: impl Fn(u16) -> bool) -> u16 {
     let start = script.cluster().now();
     let leader = script.expect_leader_among(timeouts, among);
@@ -44,7 +46,7 @@ fn a_hub_whose_log_lags_wins_a_constrained_election() {
         let mut script = Script::new(5);
         script.elect(1);
         script.commit(1, b"before", 1);
-        // The hub misses what is chosen meanwhile, for less than it takes to lose faith.
+        // The hub misses some slots, but is not cut off long enough to start an election.
         script.cut(1, hub);
         for number in 0..5_u8 {
             script.commit(1, &[number], 1);

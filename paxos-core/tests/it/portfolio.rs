@@ -1,12 +1,12 @@
-//! The schedulers: every spot that a directed run aims at is hit, and what is aimed at happens.
+//! Checks that each directed simulation scenario actually produces the situation that it targets.
 
 use paxos_core::sim::{FaultKind, Kind, Limits, Plan, SimDisk, Spot, Totals, Trace, run_plan_on};
 use paxos_core::trace::{Delivery, Event};
 
-/// So many seeds together show what a spot is about.
+/// Number of seeds run per scenario.
 const SEEDS: u64 = 20;
 
-/// What the seeds of a spot saw, all together.
+/// Runs a scenario for all seeds and returns the combined totals and the traces.
 fn aim(spot: Spot) -> (Totals, Vec<Trace>) {
     let limits = Limits {
         replicas_min: 3,
@@ -26,7 +26,7 @@ fn aim(spot: Spot) -> (Totals, Vec<Trace>) {
     (totals, traces)
 }
 
-/// How many messages of a kind were lost at a cut or by a rule.
+/// Counts the messages of `kind` that a partition or a drop rule discarded.
 fn lost(traces: &[Trace], kind: Kind) -> usize {
     let records = traces.iter().flat_map(Trace::records);
     let is_lost = |event: &Event| {
@@ -56,7 +56,7 @@ fn spots_of_leaders_that_die_or_stand_still_are_hit() {
 
 #[test]
 fn a_leader_dies_between_its_accept_and_its_own_sync() {
-    // The Accepts left, and nothing came between them and the crash: no proof of the own vote.
+    // The crash must directly follow the Accepts, before the leader's own vote is durable.
     let (_, traces) = aim(Spot::LeaderDiesBeforeItsSync);
     let torn = traces.iter().filter(|trace| {
         let mut last_sent = None;
@@ -98,7 +98,7 @@ fn spots_of_acceptors_and_disks_are_hit() {
     let (totals, _) = aim(Spot::WholeCluster);
     assert!(faults(&totals, FaultKind::CrashAll) >= SEEDS, "{totals}");
     assert!(totals.crashes >= 3 * SEEDS, "{totals}");
-    // Whoever lost its directory was refused: a run does not end otherwise.
+    // Every wiped replica must be refused before a run can end.
     let (totals, _) = aim(Spot::Wiped);
     assert!(totals.wipes > 0 && totals.refusals >= totals.wipes, "{totals}");
 }

@@ -1,5 +1,5 @@
-//! Partial partitions by name: served again within four election timeouts, and then one leader for
-//! a hundred.
+//! Named partial partitions: service resumes within four election timeouts, and the leader then
+//! stays for a hundred.
 
 use paxos_core::sim::{
     Case, Limits, Measured, Preset, SERVE_WITHIN, STAY, SimDisk, UnknownPreset, run_preset_on,

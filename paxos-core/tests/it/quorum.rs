@@ -1,4 +1,4 @@
-//! Quorum arithmetic, exhaustively: every prepare quorum meets every accept quorum.
+//! Exhaustive tests of quorum arithmetic: every prepare quorum intersects every accept quorum.
 
 use paxos_core::quorum::{
     Phase, QUORUM_SETS_MAX, QuorumError, QuorumRule, QuorumSystem, Tolerance, VOTERS_MAX, VoterSet,
@@ -33,9 +33,10 @@ fn assert_all_pairs_intersect(system: &QuorumSystem) {
     }
 }
 
-/// n10: published teaching code found the committed index at `sorted[n / 2]`, which is a minority
-/// for every even n; and a value acknowledged by half of the voters was lost.
-/// Source: the replicated-log chapter's own formula, checked for n = 2, 4, 6, 8.
+/// n10: published teaching code takes `sorted[n / 2]` as the commit index. For even n only half of
+/// the voters hold that index, so an acknowledged value can be lost.
+///
+/// Source: the formula in the book's replicated-log chapter, checked for n = 2, 4, 6, 8.
 #[test]
 fn n10_half_of_an_even_cluster_is_no_quorum() {
     for voters in 1..=VOTERS_MAX {
@@ -57,7 +58,7 @@ fn majorities_intersect_for_one_to_nine_voters() {
     }
 }
 
-/// What the rule says of a set, read as plainly as its documentation.
+/// Reference implementation of the quorum rules, written directly from their documentation.
 fn suffices(voters: usize, rule: &QuorumRule, phase: Phase, set: u32) -> bool {
     let pick = |prepare: u64, accept: u64| if phase == Phase::Prepare { prepare } else { accept };
     let size = u64::from(set.count_ones());
@@ -83,9 +84,10 @@ fn bits(set: VoterSet) -> u32 {
     set.iter().map(|voter| 1 << voter).sum()
 }
 
-/// A rule that can be built keeps its word on every set: each prepare quorum meets each accept
-/// quorum, more voters never make less, and what it says to survive it survives, and no more. One
-/// that cannot be built was refused with a witness. Says whether it was built.
+/// Checks a rule against every voter set, and returns whether it was accepted.
+///
+/// For an accepted rule, prepare and accept quorums intersect, supersets of quorums are quorums,
+/// and the reported failure tolerance is exact. For a rejected rule, the error is a valid witness.
 fn judge(voters: usize, rule: &QuorumRule) -> bool {
     let all = (1_u32 << voters) - 1;
     let system = match QuorumSystem::new(voters, rule.clone()) {
@@ -122,7 +124,7 @@ fn judge(voters: usize, rule: &QuorumRule) -> bool {
     true
 }
 
-/// Whether what the refusal says is so.
+/// Returns whether `error` describes a real defect of the rule.
 fn is_witnessed(voters: usize, rule: &QuorumRule, error: QuorumError) -> bool {
     let all = (1_u32 << voters) - 1;
     let sets = |phase| match rule {
@@ -163,7 +165,7 @@ fn is_witnessed(voters: usize, rule: &QuorumRule, error: QuorumError) -> bool {
             let both = [Phase::Prepare, Phase::Accept];
             voter < voters && both.iter().all(|of| !sets(*of).iter().any(|s| s.contains(voter)))
         }
-        // No answer to a rule of a number of voters that there can be.
+        // These errors cannot occur for the rules that the tests generate.
         QuorumError::VoterCount(_) | QuorumError::WeightCount { .. } | QuorumError::Grid { .. } => {
             false
         }
@@ -185,7 +187,7 @@ fn counts_intersect_for_one_to_nine_voters_or_cannot_be_built() {
     }
 }
 
-/// Weights up to `most` in rising order: what another order would show is the same.
+/// Returns all non-decreasing lists of weights up to `most`. Other orders are equivalent.
 fn rising_weights(voters: usize, most: u16) -> Vec<Vec<u16>> {
     (0..voters).fold(vec![Vec::new()], |all, _| {
         let longer = |weights: Vec<u16>| {
@@ -196,8 +198,8 @@ fn rising_weights(voters: usize, most: u16) -> Vec<Vec<u16>> {
     })
 }
 
-/// Every threshold for every choice of small weights. Those that do not add up to more than all can
-/// be built only where no sum falls between.
+/// Tries every pair of thresholds for all small weights. Thresholds whose sum does not exceed the
+/// total weight are valid only if no subset's weight falls between them.
 #[test]
 fn weights_intersect_for_one_to_nine_voters_or_cannot_be_built() {
     let (mut built, mut refused, mut lucky) = (0, 0, 0);
@@ -220,8 +222,8 @@ fn weights_intersect_for_one_to_nine_voters_or_cannot_be_built() {
     assert!(built > 5000 && refused > 5000 && lucky > 100, "{built} {refused} {lucky}");
 }
 
-/// Every pair of families of sets of up to three voters, redundant ones included; of four, every
-/// pair of families of which no set contains another.
+/// Tries every pair of set families for up to three voters, including redundant ones. For four
+/// voters, it tries only families in which no set contains another.
 #[test]
 fn sets_intersect_for_one_to_four_voters_or_cannot_be_built() {
     let mut all_built = Vec::new();
@@ -247,13 +249,14 @@ fn sets_intersect_for_one_to_four_voters_or_cannot_be_built() {
         }
         all_built.push(built);
     }
-    // A single voter has one system. For two: {0,1} with {0,1}, with {0} or {1} or both of them, and
-    // the other way round.
+    // One voter has one system. Two voters have seven: {0,1} paired with {0,1}, {0}, {1} or both
+    // singletons, in either direction.
     assert_eq!(all_built[..2], [1, 7]);
     assert!(all_built[2] > 30 && all_built[3] > 1000, "{all_built:?}");
 }
 
-/// Families of five to seven voters: drawn ones, and what meets each set of a drawn one.
+/// Tries random families for five to seven voters, and the families of sets that intersect all
+/// their members.
 #[test]
 fn sets_intersect_for_five_to_seven_voters_or_cannot_be_built() {
     let mut rng = Rng::new(7);
@@ -290,8 +293,8 @@ fn sets_intersect_for_five_to_seven_voters_or_cannot_be_built() {
     assert!(built > 300 && refused > 300, "{built} {refused}");
 }
 
-/// A grid's quorums are its full rows and columns: a row with a hole is none, however many voters
-/// stand beside it.
+/// A grid's quorums are its full rows and columns. An incomplete row is no quorum, however many
+/// other voters are present.
 #[test]
 fn grids_need_a_full_row_and_a_full_column() {
     for rows in 1..=7_usize {
@@ -315,7 +318,7 @@ fn grids_need_a_full_row_and_a_full_column() {
         );
     }
     assert!(QuorumRule::grid(1, VOTERS_MAX).is_ok());
-    // Neither fewer nor more voters than places.
+    // The number of voters must equal the size of the grid.
     let grid = QuorumRule::grid(2, 3).unwrap();
     assert_eq!(
         QuorumSystem::new(5, grid.clone()),
@@ -346,7 +349,7 @@ fn explicit_sets_are_bounded() {
     assert!(QuorumSystem::new(10, rule).is_ok());
 }
 
-/// The order in which sets are written says nothing.
+/// The order of the sets does not matter.
 #[test]
 fn equal_systems_are_equal_values() {
     let sets = |order: [u32; 2]| QuorumRule::Sets {
@@ -367,12 +370,14 @@ fn equal_systems_are_equal_values() {
     );
 }
 
-/// The worst that two thresholds can ask: 31 heavy voters whose sums leave no room.
+/// Worst case for the threshold search: 31 heavy voters, with no subset weight between the
+/// thresholds.
 #[test]
 fn thresholds_that_miss_each_other_are_searched_within_bounds() {
     let weights = vec![2_000; VOTERS_MAX];
     let rule = |prepare, accept| QuorumRule::Weights { weights: weights.clone(), prepare, accept };
-    // 62,000 in all: sixteen voters are 32,000, fifteen are 30,000, and 31,000 lies between.
+    // The total is 62,000. Sixteen voters weigh 32,000 and fifteen 30,000, so no subset weighs
+    // 31,000.
     assert!(QuorumSystem::new(VOTERS_MAX, rule(31_000, 31_000)).is_ok());
     let Err(QuorumError::Apart { prepare, accept }) =
         QuorumSystem::new(VOTERS_MAX, rule(30_000, 31_000))
@@ -417,7 +422,7 @@ fn a_refusal_says_what_to_change() {
     assert_eq!(words(1, none), "no accept quorum is given: give at least one set of voters");
 }
 
-/// The rule that the first cell of a row names.
+/// Parses the rule in the first cell of a table row.
 fn named(rule: &str, voters: u16) -> QuorumRule {
     let (name, numbers) = rule.trim_end_matches(')').split_once('(').unwrap_or((rule, ""));
     let numbers: Vec<u16> = numbers.split(", ").filter_map(|number| number.parse().ok()).collect();
@@ -435,7 +440,7 @@ fn named(rule: &str, voters: u16) -> QuorumRule {
     }
 }
 
-/// What each rule loses, as the documentation of the module and docs/protocol.md say it.
+/// Checks the failure tolerance tables in the module documentation and in docs/protocol.md.
 #[test]
 fn the_tables_of_what_a_rule_survives_are_true() {
     for (document, least) in

@@ -1,4 +1,4 @@
-//! Quorum reads: rules R10 to R12 of docs/protocol.md §12, one by one, each quoted word for word.
+//! Quorum reads: rules R10 to R12 of docs/protocol.md §12.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use paxos_core::value::Value;
 
 use crate::bed::{Bed, ballot, blank, id, members, remembered, slot, value, voters_under};
 
-/// The rounds of Survey that left since the last look, and to whom.
+/// Takes the Survey messages sent since the last call, as (peer, round).
 fn rounds(bed: &mut Bed) -> Vec<(u16, u64)> {
     let sent = bed.take_sent().into_iter();
     sent.filter_map(|(to, body)| match (to, body) {
@@ -25,14 +25,14 @@ fn rounds(bed: &mut Bed) -> Vec<(u16, u64)> {
     .collect()
 }
 
-/// A read of a bed's own client.
+/// Starts a quorum read on the replica.
 fn read(bed: &mut Bed) -> ReadTicket {
     let ticket = bed.replica.read_quorum(bed.now).unwrap();
     bed.drain();
     ticket
 }
 
-/// An answer to this bed's present life.
+/// Returns a reply addressed to the replica's current incarnation.
 fn surveyed(bed: &Bed, round: u64, committed: u64, highest: u64) -> Surveyed {
     let asker = bed.replica.incarnation();
     Surveyed { asker, round, committed: slot(committed), highest: slot(highest) }
@@ -43,7 +43,7 @@ fn answer(bed: &mut Bed, from: u16, round: u64, committed: u64, highest: u64) {
     bed.receive(id(from), answer);
 }
 
-/// What this bed answers a Survey of replica 2.
+/// Sends a Survey from replica 2 and returns the committed prefix and highest slot in the reply.
 fn named(bed: &mut Bed) -> (Slot, Slot) {
     bed.take_sent();
     bed.receive(id(2), Survey { round: 5 });
@@ -65,7 +65,7 @@ fn accept(round: u64, committed: u64, first: u64, texts: &[&str]) -> Accept {
     Accept { ballot: ballot(round, 2), committed: slot(committed), first: slot(first), values }
 }
 
-/// The values of slots from the first on, from a replica that has them.
+/// Delivers `texts` from peer `from` as the chosen values of the first slots.
 fn catch_up(bed: &mut Bed, from: u16, texts: &[&str]) {
     let values = texts.iter().map(|text| value(text)).collect();
     let committed = slot(texts.len() as u64);
@@ -108,7 +108,7 @@ fn r10_the_point_is_the_highest_slot_that_a_prepare_quorum_names() {
     assert_eq!((counters.surveys, counters.quorum_reads_asked), (2, 3));
 }
 
-/// R10: a point is named where it is committed, and not before.
+/// R10: a read completes only once its read index is committed locally.
 #[test]
 fn r10_a_slot_that_is_not_settled_holds_its_reads_up() {
     let mut bed = Bed::new(1, 3);
@@ -128,8 +128,8 @@ fn r10_a_slot_that_is_not_settled_holds_its_reads_up() {
     assert_eq!(bed.replica.status().applied, slot(2));
 }
 
-/// R10: those that answer must meet every accept quorum: that is what a prepare quorum does,
-/// whatever the sizes.
+/// R10: the responders must intersect every accept quorum, which any prepare quorum does regardless
+/// of size.
 #[test]
 fn r10_a_round_stands_with_a_prepare_quorum_whatever_its_size() {
     for (prepare, accept) in [(2, 4), (4, 2)] {
@@ -142,7 +142,7 @@ fn r10_a_round_stands_with_a_prepare_quorum_whatever_its_size() {
         }
         assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
     }
-    // In a grid of two rows a row answers, and a column does not.
+    // In a grid of two rows, a row completes the read and a column does not.
     let membership = voters_under(6, QuorumRule::grid(2, 3).unwrap());
     let mut bed = Bed::start(blank(1, &membership), Config::default());
     let ticket = read(&mut bed);
@@ -170,12 +170,12 @@ fn r11_a_voter_names_the_highest_slot_that_it_knows_of() {
     assert_eq!(named(&mut bed), (slot(0), slot(3)));
     bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
     assert_eq!(named(&mut bed), (slot(3), slot(3)), "the votes are forgotten, and covered");
-    // A vote far ahead, of a reign whose Accepts before it were lost.
+    // A vote beyond a gap left by lost Accepts.
     bed.receive(id(2), accept(1, 3, 7, &["g"]));
     assert_eq!(named(&mut bed), (slot(3), slot(7)));
 }
 
-/// R11: after a restart too, where the committed prefix was recorded late or a value was recorded as
+/// R11 holds after a restart, even if the recorded committed prefix lags or a value was recorded as
 /// chosen without a vote.
 #[test]
 fn r11_what_was_named_is_named_after_a_restart() {
@@ -198,7 +198,7 @@ fn r11_what_was_named_is_named_after_a_restart() {
     assert_eq!(named(&mut bed), (slot(1), slot(5)));
 }
 
-/// R11: an observer has no vote that a quorum could rest on, and names nothing.
+/// R11: no quorum depends on an observer's vote, so an observer does not reply.
 #[test]
 fn r11_an_observer_asks_and_does_not_answer() {
     let mut bed = observer(4);
@@ -213,7 +213,7 @@ fn r11_an_observer_asks_and_does_not_answer() {
     assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
 }
 
-/// One of three voters and an observer, the fourth.
+/// Starts replica `own` in a membership of voters 1 to 3 and observer 4.
 fn observer(own: u16) -> Bed {
     let voters = (1..=3).map(|number| Member::new(id(number))).collect();
     let observers = vec![Member::new(id(4))];
@@ -241,7 +241,8 @@ fn r12_an_answer_to_an_earlier_life_counts_for_nothing() {
     assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
 }
 
-/// R12: nor does that of no voter; a voter that knows another membership answers by its own votes.
+/// R12: a non-voter's reply does not count. A voter's reply counts even if it knows another
+/// membership.
 #[test]
 fn r12_only_voters_answer() {
     let mut bed = observer(1);
@@ -260,7 +261,8 @@ fn r12_only_voters_answer() {
     assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
 }
 
-/// R12: a round that too few answer ends, and says so; the next has another number.
+/// R12: a round with too few replies times out and reports the loss. The next round has a new
+/// number.
 #[test]
 fn r12_a_replica_that_reaches_no_quorum_says_so_in_time() {
     let config = Config::default();
@@ -289,7 +291,8 @@ fn r12_a_replica_that_reaches_no_quorum_says_so_in_time() {
     assert_eq!((status.quorum_reads_waiting, bed.replica.counters().quorum_reads_lost), (0, 2));
 }
 
-/// R12: and so does a slot that nobody settles. A later round may find that it was forgotten.
+/// R12: reads also time out if their read index is never committed. A later round may return a
+/// lower index.
 #[test]
 fn r12_a_slot_that_nobody_settles_fails_its_reads_in_time() {
     let config = Config::default();
@@ -308,7 +311,8 @@ fn r12_a_slot_that_nobody_settles_fails_its_reads_in_time() {
     let unsettled = QuorumReadLoss::Unsettled { point: slot(4) };
     assert_eq!(bed.quorum_reads_lost, [(ticket, unsettled)]);
 
-    // The vote was not durable, and its voter lost power; another read is asked meanwhile.
+    // The vote was not durable and is lost in a power failure. A second read starts in the
+    // meantime.
     let mut bed = Bed::new(1, 3);
     read(&mut bed);
     answer(&mut bed, 2, 1, 0, 4);
@@ -319,8 +323,8 @@ fn r12_a_slot_that_nobody_settles_fails_its_reads_in_time() {
     assert_eq!(bed.quorum_reads_ready, [(second, slot(0))], "both have the lower point");
 }
 
-/// What an observer of the core may rely on: a halted replica takes no read, and a leader's reads and
-/// these do not mix.
+/// Leader reads and quorum reads have independent tickets. Also checks that a zero timeout is
+/// rejected and that a halted replica accepts no read.
 #[test]
 fn tickets_of_the_two_kinds_are_counted_apart() {
     let mut bed = Bed::new(1, 3);
@@ -345,7 +349,8 @@ fn tickets_of_the_two_kinds_are_counted_apart() {
     assert_eq!(bed.replica.read_quorum(bed.now), Err(ReadError::Halted));
 }
 
-/// Voters 1 to 3 make way for 2, 5 and 6, all at once, in slot 2; replicas 4 and 7 observe.
+/// Returns the memberships before and after a change from voters 1 to 3 to voters 2, 5 and 6, with
+/// observers 4 and 7.
 fn handover() -> (Membership, Membership) {
     let members =
         |ids: &[u16]| ids.iter().map(|number| Member::new(id(*number))).collect::<Vec<_>>();
@@ -358,14 +363,14 @@ fn handover() -> (Membership, Membership) {
     (first, second)
 }
 
-/// The log that the change stands in, up to the last slot that the first membership governs.
+/// Returns a log with that change in slot 2, up to the last slot of the first membership.
 fn log_of_handover(second: &Membership) -> Vec<Value> {
     let change = Value::Membership(Arc::new(second.clone()));
     [vec![value("a"), change], vec![Value::Noop; 7]].concat()
 }
 
-/// A replica that was formatted with the second membership would ask 2, 5 and 6, who may know nothing of
-/// slot 2 while 1 and 3 have told a client of a write in it.
+/// A joiner formatted with the second membership asks replicas 2, 5 and 6. They may not know of
+/// slot 2, although replicas 1 and 3 have already acknowledged a write there.
 #[test]
 fn r10_a_joiner_names_no_point_before_it_knows_who_governs() {
     let (_, second) = handover();
@@ -385,7 +390,7 @@ fn r10_a_joiner_names_no_point_before_it_knows_who_governs() {
         answer(&mut bed, voter, 1, 1, 1);
     }
     assert_eq!(bed.quorum_reads_ready, [], "1 and 3 may have chosen slot 2");
-    // Once it knows, it asks again.
+    // Once it knows the membership, it starts a new round.
     bed.receive(id(2), fetched(2, 9));
     bed.sync();
     assert_eq!(bed.committed(), slot(9));
@@ -396,8 +401,8 @@ fn r10_a_joiner_names_no_point_before_it_knows_who_governs() {
     assert_eq!(bed.quorum_reads_ready, [(ticket, slot(9))]);
 }
 
-/// It was formatted with a change that another one came before, in the same epoch: those whom it asked are not
-/// those who govern, and may know nothing of a write above slot 9.
+/// The joiner was formatted with a change that lost to another one of the same epoch. The replicas
+/// that it asked are not the current voters, and may not know of writes above slot 9.
 #[test]
 fn r10_a_joiner_asks_again_where_another_membership_came() {
     let (first, second) = handover();
@@ -423,8 +428,8 @@ fn r10_a_joiner_asks_again_where_another_membership_came() {
     assert_eq!(bed.quorum_reads_ready, [(ticket, slot(9))]);
 }
 
-/// Those who govern the slot after the asker's prefix may lag: they name slots that others governed. That
-/// they know of none above the prefix is what counts.
+/// The current voters may lag and report slots of an earlier membership. It is enough that they
+/// know of no slot above the reader's committed prefix.
 #[test]
 fn r10_those_who_lag_name_no_slot_below_the_askers_prefix() {
     let (first, second) = handover();
@@ -441,7 +446,7 @@ fn r10_those_who_lag_name_no_slot_below_the_askers_prefix() {
     assert_eq!(rounds(&mut bed), [], "nothing is left to ask");
 }
 
-/// Whoever has to be asked again, because others govern, is not given more time by that.
+/// Restarting a round for a new membership does not extend the read's deadline.
 #[test]
 fn r12_a_round_that_is_asked_again_keeps_its_time() {
     let (first, second) = handover();
@@ -461,7 +466,8 @@ fn r12_a_round_that_is_asked_again_keeps_its_time() {
     assert_eq!(bed.quorum_reads_lost, [(ticket, QuorumReadLoss::Unreached)]);
 }
 
-/// Who has answered is not asked again, and a change of the membership is no reason to ask anybody anew.
+/// Only voters that have not replied are asked again, and a membership change does not by itself
+/// restart the round.
 #[test]
 fn a_round_is_repeated_to_those_who_have_not_answered() {
     let mut bed = Bed::new(1, 5);

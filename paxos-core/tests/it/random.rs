@@ -1,4 +1,5 @@
-//! Random runs. `SEEDS` sets how many, `FIRST_SEED` where they begin.
+//! Random simulation runs, and seeds that once failed. `SEEDS` sets the number of runs and
+//! `FIRST_SEED` the first seed.
 
 use std::env;
 
@@ -29,7 +30,7 @@ fn no_seed_breaks_an_invariant_and_together_they_show_every_fault() {
     }
 }
 
-/// Fewer places and more changes than elsewhere: a seed in four has changes at all.
+/// Uses smaller clusters to get more membership changes. Only about one seed in four has any.
 #[test]
 fn r47_members_come_and_go_while_everything_else_goes_wrong() {
     let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", 200));
@@ -61,42 +62,44 @@ fn r47_members_come_and_go_while_everything_else_goes_wrong() {
     }
 }
 
-/// A replica had a snapshot whole and durable, and before it was installed another peer answered an earlier question: it had
-/// no such snapshot. The simulated keeper took that for the end of it, and wanted one that it never took again. Hosts
-/// never did so.
+/// A replica had received a complete, durable snapshot when another peer's late reply said that it
+/// had none. The simulated host then abandoned the install and never accepted that snapshot again.
+/// Real hosts were not affected.
 #[test]
 fn a_late_answer_takes_no_whole_snapshot_away() {
     let limits = Limits { leases: 1000, ..Limits::default() };
     assert_eq!(run_seed(20_068_780, &limits).violation, None);
 }
 
-/// A cluster was founded with a replica that was a prepare quorum by itself. It was a member no longer when its disk was taken
-/// away, began anew with the first members, and answered a quorum read out of nothing. No protocol prevents that
-/// (protocol.md §11): such a disk is not taken away any more.
+/// A replica was a prepare quorum by itself in the first membership. After its removal it was
+/// wiped, restarted with the first membership, and served a quorum read from an empty log. No
+/// protocol can prevent this (protocol.md §11), so the simulator must not wipe such a disk.
 #[test]
 fn whoever_was_a_quorum_alone_keeps_its_disk() {
     let limits = Limits { leases: 1000, ..Limits::default() };
     assert_eq!(run_seed(20_124_372, &limits).violation, None);
 }
 
-/// A voter missed the latest changes, and asked those whom it knew, who were down for good, for their logs, for ever
-/// (`regressions::members_of_a_later_membership_are_asked_before_those_who_are_silent`).
+/// A voter missed the latest membership changes and kept fetching from the members that it knew,
+/// all of which were permanently down. See
+/// `regressions::members_of_a_later_membership_are_asked_before_those_who_are_silent`.
 #[test]
 fn a_voter_that_missed_changes_comes_back_through_those_that_it_does_not_know() {
     let limits = Limits { leases: 1000, ..Limits::default() };
     assert_eq!(run_seed(20_144_480, &limits).violation, None);
 }
 
-/// A voter granted a lease, started again, and confirmed the next leader, whom others had elected. That is allowed:
-/// R9 only has it elect nobody. `Check` asked it to keep to a grant that it had forgotten.
+/// A voter granted a lease, restarted, and confirmed a new leader that the others had elected. R9
+/// allows this, because it only forbids taking part in the election. `Check` wrongly enforced the
+/// forgotten grant.
 #[test]
 fn a_voter_that_started_again_confirms_whom_others_elected() {
     let limits = Limits { profile: Profile::Directed, ..Limits::default() };
     assert_eq!(run_seed(8_119_532, &limits).violation, None);
 }
 
-/// A wiped replica was refused, and had not yet written that down when a snapshot for it was whole. The simulator took it
-/// for one that runs.
+/// A wiped replica was refused, but had not yet recorded the refusal when a snapshot transfer
+/// completed. The simulator treated it as still running.
 #[test]
 fn whoever_is_about_to_halt_installs_no_snapshot() {
     let limits = Limits { profile: Profile::Directed, ..Limits::default() };
@@ -132,16 +135,18 @@ fn a_trace_tells_what_happened_and_does_not_change_it() {
     assert_eq!(told.trace.to_string().lines().count(), 100);
 }
 
-/// A leader saw a slot chosen behind a gap, and was elected again by a voter that had lost its vote there. It knew the
-/// value, which settles the doubt (P5); the monitor had forgotten that it knew.
+/// A leader saw a slot chosen beyond a gap, and was re-elected by a voter that had lost its vote in
+/// that slot. Knowing the chosen value resolves the lost vote (P5), but the monitor had discarded
+/// that knowledge.
 #[test]
 fn what_an_earlier_reign_saw_chosen_settles_a_doubt() {
     let limits = Limits { profile: Profile::Storm, leases: 500, ..Limits::default() };
     assert_eq!(run_seed(1446, &limits).violation, None);
 }
 
-/// A leader that was outbid was sent the chosen value by a new life of a peer, whose heartbeats it had not heard, and
-/// dropped it (D7). The monitor took it for learned, and the leader for one that breaks P8, or V1.
+/// An outbid leader was sent the chosen value by a peer's new incarnation before any heartbeat from
+/// it, and dropped the message (D7). The monitor treated the value as learned and reported a P8 or
+/// V1 violation.
 #[test]
 fn a_value_that_was_dropped_deposes_nobody() {
     let limits = Limits { profile: Profile::Storm, leases: 500, ..Limits::default() };
@@ -150,69 +155,74 @@ fn a_value_that_was_dropped_deposes_nobody() {
     }
 }
 
-/// These seeds break nothing, as `simulate` runs them.
+/// Asserts that `seeds` pass with the default limits, which `simulate` also uses.
 fn assert_pass(seeds: &[u64]) {
     for seed in seeds {
         assert_eq!(run_seed(*seed, &Limits::default()).violation, None, "seed {seed}");
     }
 }
 
-/// A leader stood still while another had a slot chosen, and dropped the news with the life that had sent it (D5). It
-/// proposed in that slot, in vain. The monitor held its clock against what was chosen there; V1 is of the slots before.
+/// While a leader was paused, another leader got a slot chosen. The first leader dropped that
+/// message along with the incarnation that sent it (D5), and proposed in the slot. The monitor
+/// compared its batch clock with the value chosen there, although V1 covers only earlier slots.
 #[test]
 fn a_stamp_is_held_against_earlier_slots_alone() {
     assert_pass(&[95_653]);
 }
 
-/// An observer promised a candidate that never won and is gone. No leader makes way for an observer, and the observer
-/// followed nobody below its promise: it had no leader for as long as that one reigned.
+/// An observer promised a candidate that never won and then disappeared. Leaders do not step down
+/// for an observer's promise, and the observer followed no leader below it, so it stayed without a
+/// leader.
 #[test]
 fn an_observer_follows_a_leader_below_its_promise() {
     assert_pass(&[30_478_470, 30_760_997, 30_924_968]);
 }
 
-/// A voter lost a vote, cast it again at the same ballot (X2), and was elected. The monitor took the second vote for
-/// a repetition, and the slot for doubted still.
+/// A voter lost a vote, cast it again at the same ballot (X2), and was elected. The monitor treated
+/// the second vote as a duplicate and still considered the vote lost.
 #[test]
 fn a_vote_that_is_cast_again_ends_the_doubt() {
     assert_pass(&[30_202_650, 30_588_486]);
 }
 
-/// A candidate dropped the promise of a voter's old life, as it had heard of the new one. Its disk had not yet, so the
-/// monitor held it to that promise.
+/// A candidate dropped a promise from a voter's old incarnation because it had seen the new one.
+/// That incarnation was not yet on its disk, so the monitor expected it to use the promise.
 #[test]
 fn a_promise_of_an_old_life_may_be_dropped() {
     assert_pass(&[30_007_603, 30_132_050]);
 }
 
-/// A candidate had lost its own vote, and one other voter was a prepare quorum without it (P5). The monitor held it to a
-/// third promise, which still waited for its sender's life to be recorded.
+/// A candidate had lost its own vote, and one other voter formed a prepare quorum without it (P5).
+/// The monitor expected it to use a third promise, which was still waiting for its sender's
+/// incarnation to be recorded.
 #[test]
 fn a_doubt_forbids_nothing_where_the_others_are_a_quorum() {
     assert_pass(&[30_613_061]);
 }
 
-/// A candidate dropped the promise of a replica that it did not know as a voter yet. The monitor counted it.
+/// A candidate dropped a promise from a replica that it did not yet know as a voter, but the
+/// monitor counted it.
 #[test]
 fn a_promise_of_an_unknown_voter_may_be_dropped() {
     assert_pass(&[30_754_175]);
 }
 
-/// The simulator's host removed an image that it had received, having made a newer one, and then tried to install it.
+/// The simulated host deleted a received snapshot image after taking a newer snapshot, and then
+/// tried to install it.
 #[test]
 fn an_image_that_was_overtaken_is_not_installed() {
     assert_pass(&[30_585_156, 30_687_864, 30_762_483]);
 }
 
-/// The core was done within an election timeout of its healing. A replica outside took itself for connected still, and
-/// campaigned, as E3 allows.
+/// The healed part of the cluster finished within one election timeout. A replica outside it still
+/// considered itself connected and campaigned, as E3 allows.
 #[test]
 fn who_was_cut_off_a_moment_ago_may_campaign_once() {
     assert_pass(&[30_782_895]);
 }
 
-/// A leader woke from a pause and proposed, while all that its successor had said waited for that one's new life to be on
-/// record (D5). The monitor held it to what it had not looked at.
+/// A leader resumed from a pause and proposed, while its successor's messages were still waiting
+/// for that incarnation to be recorded (D5). The monitor treated those messages as processed.
 #[test]
 fn what_waits_for_a_life_to_be_on_record_binds_nobody() {
     assert_pass(&[40_021_074]);

@@ -1,4 +1,4 @@
-//! Reads: the rules of docs/protocol.md §12, one by one, each quoted word for word.
+//! Leader reads and leases: the rules of docs/protocol.md §12.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::bed::{
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
-/// The rounds of Confirm that left since the last look, and to whom.
+/// Takes the Confirm messages sent since the last call, as (recipients, round).
 fn rounds(bed: &mut Bed) -> Vec<(Recipients, u64)> {
     let sent = bed.take_sent().into_iter();
     sent.filter_map(|(to, body)| {
@@ -50,7 +50,7 @@ fn r1_no_read_point_before_the_past_is_known() {
     bed.receive(id(3), Confirmed { ballot: own, round: 1 });
     assert_eq!(bed.reads_ready.last().map(|(_, point)| *point), Some(slot(1)));
 
-    // A prefix that was reported, and is not here yet.
+    // A reported committed prefix that the leader has not fetched yet.
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2, 3]);
     bed.sync();
@@ -141,7 +141,7 @@ fn r4_the_point_is_what_is_committed_and_not_what_is_applied() {
     bed.sync();
     assert_eq!(bed.role(), Role::Leader);
     bed.propose("a");
-    // The machine is slow: it has the value and has not said that it applied it.
+    // The state machine is slow and has not yet reported the value as applied.
     let batch = loop {
         if let Some(batch) = bed.pending.pop() {
             break batch;
@@ -181,7 +181,7 @@ fn r5_a_reign_that_ends_loses_its_reads() {
     assert_eq!(bed.reads_ready, [(next, slot(0))]);
 }
 
-/// A round whose messages are lost is asked for again, of those that have not answered.
+/// Confirm is retransmitted to the voters that have not replied.
 #[test]
 fn a_round_without_a_quorum_is_asked_for_again() {
     let mut bed = Bed::new(1, 5);
@@ -196,8 +196,8 @@ fn a_round_without_a_quorum_is_asked_for_again() {
     assert_eq!(again, [3, 4, 5].map(|peer| (Recipients::One(id(peer)), 1)));
 }
 
-/// Those that confirm must meet every prepare quorum: that is what an accept quorum does, whatever
-/// the sizes.
+/// The confirming voters must intersect every prepare quorum, which any accept quorum does
+/// regardless of size.
 #[test]
 fn a_round_stands_with_an_accept_quorum_whatever_its_size() {
     for (prepare, accept) in [(2, 4), (4, 2)] {
@@ -220,7 +220,8 @@ fn a_round_stands_with_an_accept_quorum_whatever_its_size() {
     }
 }
 
-/// In a grid of two rows, a full row elects; a column chooses and confirms, and a row does neither.
+/// In a grid of two rows, a full row elects a leader. Choosing a value or confirming a read needs a
+/// column.
 #[test]
 fn a_grid_elects_by_a_row_and_chooses_and_confirms_by_a_column() {
     let membership = voters_under(6, QuorumRule::grid(2, 3).unwrap());
@@ -253,7 +254,7 @@ fn a_grid_elects_by_a_row_and_chooses_and_confirms_by_a_column() {
     assert_eq!(bed.reads_ready, [(ticket, slot(1))], "1 and 4 are a column");
 }
 
-/// An observer confirms nothing.
+/// An observer's confirmation does not count.
 #[test]
 fn only_voters_confirm() {
     let voters = (1..=3).map(|number| Member::new(id(number))).collect();
@@ -271,13 +272,13 @@ fn only_voters_confirm() {
     assert_eq!(bed.reads_ready, [(ticket, slot(0))]);
 }
 
-/// A bed whose membership has leases of 400 ms, by clocks that are off by a thousandth at most.
+/// Starts a replica with leases of 400 ms and a drift limit of 0.1%.
 fn leased(own: u16) -> Bed {
     let voters = (1..=3).map(|number| Member::new(id(number))).collect();
     let terms = LeaseTerms::new(LEASE, 1000).unwrap();
     let membership = Membership::majority(voters).unwrap().with_lease(terms);
     let mut bed = Bed::start(blank(own, &membership), Config::default());
-    // Whatever this replica granted before it started is over.
+    // Skip the startup wait for leases granted before a restart.
     bed.now = bed.now.after(LEASE);
     bed
 }
@@ -337,7 +338,8 @@ fn r6_a_grantor_promises_nobody_else() {
     assert_eq!(promised(&mut bed, 2, 3), None);
     assert_eq!(bed.take_sent(), [], "not even a Reject: it will ask again");
     assert_eq!(bed.replica.counters().prepares_withheld, 1);
-    // Rounds of others, and of a lower ballot that comes late, are not confirmed: they would be no grants.
+    // Rounds of other replicas, and late rounds of a lower ballot, are not confirmed because they
+    // could not be grants.
     for other in [ballot(0, 3), ballot(5, 3), ballot(0, 2)] {
         bed.receive(other.leader(), Confirm { ballot: other, round: 99 });
         assert_eq!(bed.take_sent(), [], "{other}");
@@ -349,7 +351,8 @@ fn r6_a_grantor_promises_nobody_else() {
     bed.now = granted_at.after(LEASE);
     assert_eq!(promised(&mut bed, 2, 3), Some(ballot(2, 3)));
 
-    // Who holds the lease may campaign again: it gave it up. When it leads, it is granted another.
+    // The lease holder may campaign again, which implies that it gave up the lease. Once elected,
+    // it gets a new one.
     let mut bed = leased(1);
     bed.receive(id(2), Confirm { ballot: ballot(1, 2), round: 7 });
     assert_eq!(promised(&mut bed, 3, 2), Some(ballot(3, 2)));
@@ -358,7 +361,8 @@ fn r6_a_grantor_promises_nobody_else() {
     assert!(bed.has_sent("Confirmed"));
 }
 
-/// A leader of earlier voters may be heard by those who granted a lease: they vote, and promise it nothing.
+/// A grantor may receive an Accept from a leader elected by earlier voters. It votes, but sends
+/// that leader no promise until the grant expires.
 #[test]
 fn r6_a_vote_for_another_is_no_promise_to_it() {
     let mut bed = leased(1);
@@ -392,7 +396,7 @@ fn r6_a_grantor_raises_no_ballot_of_its_own() {
             bed.hear(&[2, 3], |_, _| {});
         };
         while bed.replica.counters().campaigns == 0 {
-            // Replica 2 leads, and tells so by nothing but its rounds.
+            // Replica 2 leads, but sends only Confirm messages.
             if grants && bed.now < Time::ZERO.after(HEARTBEAT * 40) {
                 bed.receive(id(2), Confirm { ballot: ballot(1, 2), round: 7 });
             }
@@ -425,7 +429,7 @@ fn r8_a_lease_that_was_given_up_binds_nobody() {
 
     let promises = |released| {
         let mut bed = leased(1);
-        // Rounds may come out of their order.
+        // Rounds may arrive out of order.
         for round in [7, 5] {
             bed.receive(id(2), Confirm { ballot: ballot(1, 2), round });
         }
@@ -444,7 +448,7 @@ fn r8_a_lease_that_was_given_up_binds_nobody() {
 fn r9_a_replica_that_starts_sits_out_a_lease() {
     let membership = leased(1).replica.membership().clone();
     let prepare = Prepare { ballot: ballot(2, 3), from: slot(1) };
-    // Whether it promised that ballot, or an Accept raised its promise, it does not know any more.
+    // After a restart, the replica cannot tell whether a Prepare or an Accept raised its promise.
     for known in [vec![], vec![Write::Promised(prepare.ballot)]] {
         let mut bed = Bed::start(remembered(1, &membership, &known), Config::default());
         let started_at = bed.now;
@@ -462,7 +466,7 @@ fn r9_a_replica_that_starts_sits_out_a_lease() {
     bed.receive(id(2), Confirm { ballot: ballot(1, 2), round: 1 });
     bed.sync();
     assert!(bed.has_sent("Confirmed"));
-    // Not even a Prepare of whom it confirmed.
+    // It does not even answer a Prepare from the leader that it confirmed.
     bed.receive(id(2), Prepare { ballot: ballot(2, 2), from: slot(1) });
     bed.sync();
     assert!(!bed.has_sent("Promise"));
@@ -486,7 +490,8 @@ fn an_election_timeout_below_the_lease_is_refused() {
     assert_eq!(LeaseTerms::new(ms(1000), 600_000).unwrap().held(), ms(250));
 }
 
-/// The heir may lead before the last answer to a round comes: its grants have ended.
+/// The transfer target may be elected before the last confirmation arrives, so that round's grants
+/// have ended.
 #[test]
 fn r8_a_round_that_was_given_up_renews_no_lease() {
     let mut bed = leased(1);
@@ -515,12 +520,12 @@ fn r8_a_leader_that_hands_over_gives_its_lease_up_first() {
     assert!(sent.contains(&(Recipients::One(id(2)), transfer.into())), "{sent:?}");
     let told = |(_, body): &(_, Body)| matches!(body, Body::Heartbeat(beat) if beat.released == 1);
     assert!(sent.iter().any(told), "{sent:?}");
-    // A round would be granted another lease.
+    // A new round would obtain a new lease, so none is started.
     bed.replica.read(bed.now).unwrap();
     bed.pass(HEARTBEAT);
     assert_eq!(rounds(&mut bed), []);
 
-    // The heir is itself a grantor.
+    // The transfer target is itself a grantor.
     let mut heir = leased(2);
     heir.receive(id(1), Confirm { ballot: ballot(1, 1), round: 3 });
     let campaigns = |bed: &mut Bed, released| {

@@ -1,4 +1,4 @@
-//! What a replica makes of a state machine and a log that do not reach equally far.
+//! Recovery when the state machine and the log are at different slots.
 
 use paxos_core::config::Config;
 use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
@@ -18,8 +18,11 @@ fn recover(trimmed: u64, committed: u64, applied: u64) -> Result<Replica, Recove
     Replica::recover(Config::default(), recovered, slot(applied), 7, Time::ZERO)
 }
 
-/// p26: A state machine came back from a snapshot older than the beginning of the log, and the
-/// slots between were skipped silently (dragonboat 156 and 369).
+/// p26: dragonboat restored a state machine from a snapshot older than the start of the log, and
+/// silently skipped the slots in between.
+///
+/// - <https://github.com/lni/dragonboat/issues/156>
+/// - <https://github.com/lni/dragonboat/issues/369>
 #[test]
 fn p26_a_state_machine_below_the_trim_is_refused() {
     assert_eq!(
@@ -29,11 +32,13 @@ fn p26_a_state_machine_below_the_trim_is_refused() {
     assert!(recover(5, 9, 5).is_ok());
 }
 
-/// r38: After a crash the application had stored slot 100, the consensus log slot 90, and what lay
-/// between was applied again or lost (Commonware 3727).
+/// r38: after a crash the application is at slot 100 and the consensus log at slot 90, and the
+/// slots in between are applied twice or lost
+/// (<https://github.com/commonwarexyz/monorepo/issues/3727>).
 #[test]
 fn r38_a_state_machine_ahead_of_the_recorded_prefix_is_given_nothing_twice() {
-    // The log recorded slot 3 as committed, and holds 4 and 5; the machine has applied 4.
+    // The log records slot 3 as committed and holds slots 4 and 5. The state machine has applied
+    // slot 4.
     let mut replica = recover(0, 3, 4).unwrap();
     assert_eq!(replica.status().applied, slot(4));
     assert_eq!(replica.status().committed, slot(5));
@@ -57,7 +62,8 @@ fn r38_a_state_machine_ahead_of_the_recorded_prefix_is_given_nothing_twice() {
     assert_eq!(handed, [slot(5)]);
 }
 
-/// r43: Values that were decided and not yet applied were trimmed from the log (`OmniPaxos` 131).
+/// r43: `OmniPaxos` trimmed values that were chosen but not yet applied
+/// (<https://github.com/haraldng/omnipaxos/issues/131>).
 #[test]
 fn r43_what_is_not_applied_cannot_be_trimmed() {
     let mut replica = recover(0, 3, 4).unwrap();
@@ -69,7 +75,7 @@ fn r43_what_is_not_applied_cannot_be_trimmed() {
     assert_eq!(replica.status().trimmed, slot(4));
 }
 
-/// A directory that was formatted for a replica that its membership does not name.
+/// The directory was formatted for a replica that is not in its membership.
 #[test]
 fn a_replica_outside_its_own_membership_is_refused() {
     let recovered = blank(4, &members(3, 8));
@@ -77,8 +83,8 @@ fn a_replica_outside_its_own_membership_is_refused() {
     assert_eq!(refused.err(), Some(RecoverError::NotAMember(ReplicaId::new(4))));
 }
 
-/// A new node was formatted with a later membership that its program had put together: nobody ever heard it, and
-/// nobody said why.
+/// Regression: a new node was formatted with a later-epoch membership built from scratch instead of
+/// with `Membership::changed`. Its peers ignored it, and no error said why.
 #[test]
 fn a_later_membership_that_follows_no_other_is_refused() {
     let start = |membership: &Membership| {

@@ -1,5 +1,5 @@
-//! Mistakes that were made in this core, each with its story: found by reading or by a seed, then
-//! pinned here.
+//! Regression tests for bugs found in the core by review or simulation. Each comment describes the
+//! bug.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,9 +20,9 @@ use crate::bed::{
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
-/// A new leader adopted a slot whose value it already knew to be chosen. The prefix moved over the
-/// slot, its tally stayed open for the rest of the reign: bytes in flight leaked, and the slot was
-/// proposed again for ever. Seeds 724 and 1142 of the first simulator.
+/// A new leader adopted a slot that it already knew to be chosen. The committed prefix passed the
+/// slot but its vote tally stayed open, so in-flight bytes leaked and the slot was retransmitted
+/// forever.
 #[test]
 fn no_tally_stays_open_behind_the_prefix() {
     let mut bed = Bed::new(1, 3);
@@ -44,8 +44,8 @@ fn no_tally_stays_open_behind_the_prefix() {
     assert_eq!((status.slots_in_flight, status.bytes_in_flight), (0, 0));
 }
 
-/// A deposed leader fetched slots that it had never proposed in, still believed in its reign, and
-/// proposed its next batch in a committed slot: an assertion stopped it.
+/// A deposed leader fetched slots in which it had never proposed, remained leader, and hit an
+/// assertion by proposing in a committed slot.
 #[test]
 fn a_leader_that_was_overtaken_steps_down() {
     let mut bed = Bed::new(1, 3);
@@ -59,7 +59,7 @@ fn a_leader_that_was_overtaken_steps_down() {
     assert!(refused.is_err());
 }
 
-/// So did one that heard the watermark of a higher ballot.
+/// The same happened to a leader that received a Commit with a higher ballot.
 #[test]
 fn a_leader_that_hears_a_higher_watermark_steps_down() {
     let mut bed = Bed::new(1, 3);
@@ -69,8 +69,8 @@ fn a_leader_that_hears_a_higher_watermark_steps_down() {
     assert_eq!(bed.role(), Role::Follower);
 }
 
-/// The only replica that had committed a prefix reported it and died. The new leader proposed
-/// nothing there, fetched in vain, and led for ever without progress.
+/// The only replica that had committed a prefix reported it and crashed. The new leader could
+/// neither propose in those slots nor fetch them, and stayed leader without making progress.
 #[test]
 fn a_leader_that_cannot_fetch_what_was_reported_makes_way() {
     let mut bed = Bed::new(1, 3);
@@ -83,7 +83,7 @@ fn a_leader_that_cannot_fetch_what_was_reported_makes_way() {
         bed.hear(&[2], |_, _| {});
     }
     assert!(bed.replica.counters().step_downs > 0, "nobody serves slots 1 to 5");
-    // Other promises do without it.
+    // A new election succeeds without that replica's promise.
     let again = match bed.role() {
         Role::Candidate => bed.replica.status().promised.unwrap(),
         Role::Follower | Role::Leader | Role::Observer => bed.campaign(&[2]),
@@ -93,8 +93,8 @@ fn a_leader_that_cannot_fetch_what_was_reported_makes_way() {
     assert_eq!(bed.propose("a").slot, slot(1));
 }
 
-/// A leader assigned a new slot before it had the prefix that a promise reported, and stamped the
-/// batch with a clock below those in the prefix. Seeds 11, 822, 1051 and more.
+/// A leader assigned a new slot before fetching the prefix that a promise reported, and gave the
+/// batch a clock lower than those in the prefix.
 #[test]
 fn a_leader_waits_for_the_reported_prefix() {
     let mut bed = Bed::new(1, 3);
@@ -108,7 +108,7 @@ fn a_leader_waits_for_the_reported_prefix() {
     assert_eq!(bed.propose("then").slot, slot(3));
 }
 
-/// A wiped directory was refused until it had been started as often as the one before it.
+/// A wiped directory was refused only until its boot count reached that of the original.
 #[test]
 fn a_wiped_directory_is_refused_however_often_it_starts() {
     let mut bed = Bed::new(1, 3);
@@ -123,7 +123,7 @@ fn a_wiped_directory_is_refused_however_often_it_starts() {
         assert!(bed.has_sent("Refused"));
         bed.take_sent();
     }
-    // A later start of the same directory is listened to.
+    // A later start of the original directory is accepted.
     let mut origin = bed.origin_of(id(2));
     origin.incarnation = Incarnation::new(2, 0x0000_1234);
     let body = Prepare { ballot: ballot(5, 2), from: slot(1) }.into();
@@ -133,8 +133,8 @@ fn a_wiped_directory_is_refused_however_often_it_starts() {
     assert!(bed.has_sent("Promise"));
 }
 
-/// A candidate that heard a healthy leader kept its campaign, asked for promises again and again,
-/// and deposed the leader as soon as anybody heard it.
+/// A candidate kept sending Prepare after seeing a healthy leader, and deposed it as soon as one
+/// got through.
 #[test]
 fn a_candidate_that_hears_a_leader_gives_up() {
     let mut bed = Bed::new(1, 5);
@@ -150,8 +150,8 @@ fn a_candidate_that_hears_a_leader_gives_up() {
     assert!(!bed.has_sent("Prepare"));
 }
 
-/// Numbers near the end of their range made the next one overflow, and the replica panic; by a
-/// Prepare or an Accept even durably.
+/// Numbers near `u64::MAX` overflowed and made the replica panic. Those in a Prepare or Accept were
+/// persisted, so the panic survived a restart.
 #[test]
 fn absurd_numbers_raise_a_counter_and_nothing_else() {
     let end = Slot::new(u64::MAX);
@@ -194,13 +194,13 @@ fn absurd_numbers_raise_a_counter_and_nothing_else() {
     assert_eq!(bed.role(), Role::Leader);
 }
 
-/// A candidate whose disk hung campaigned all the same, again and again; its questions piled up
-/// behind the gate and all left at once when the disk came back.
+/// A candidate with a hung disk campaigned repeatedly. Its Prepares piled up behind the write
+/// barrier and were all sent when the disk recovered.
 #[test]
 fn a_replica_whose_disk_stalls_does_not_campaign() {
     let mut bed = Bed::new(1, 3);
     bed.campaign(&[2, 3]);
-    // Nothing is synced from here on.
+    // No write completes from here on.
     for _ in 0..100 {
         bed.pass(HEARTBEAT);
         bed.hear(&[2, 3], |_, _| {});
@@ -213,8 +213,8 @@ fn a_replica_whose_disk_stalls_does_not_campaign() {
     assert!(prepares.len() <= 1, "only the last question is of interest: {prepares:?}");
 }
 
-/// The record that makes a refused directory unusable was handed out together with the halt, and a
-/// host that stopped at the halt never wrote it.
+/// The record that marks a directory as refused was output together with the halt, so a host that
+/// stopped at the halt never wrote it.
 #[test]
 fn a_refusal_is_durable_before_the_halt_is_told() {
     let mut bed = Bed::new(1, 3);
@@ -226,8 +226,8 @@ fn a_refusal_is_durable_before_the_halt_is_told() {
     assert!(matches!(bed.halted, Some(Halt::Refused { .. })));
 }
 
-/// A replica whose disk was slower than the others' queued votes without a bound, as its committed
-/// prefix kept pace with the cluster.
+/// A replica with a slow disk queued votes without limit, because its committed prefix kept up with
+/// the cluster.
 #[test]
 fn a_slow_disk_does_not_make_memory_grow() {
     let config = Config { window_bytes_max: 1 << 20, ..Config::default() };
@@ -244,8 +244,8 @@ fn a_slow_disk_does_not_make_memory_grow() {
     assert_eq!(bed.committed(), slot(3));
 }
 
-/// One mark stood for everything that had left the tail: as long as the newest of it waited for the
-/// disk, nothing older could be read back and applied.
+/// A single marker tracked all values evicted from memory. While the newest of them waited for the
+/// disk, older ones could not be loaded and applied.
 #[test]
 fn what_left_the_tail_is_applied_as_soon_as_it_is_durable() {
     let config = Config { tail_bytes_max: 1, ..Config::default() };
@@ -261,8 +261,7 @@ fn what_left_the_tail_is_applied_as_soon_as_it_is_durable() {
     assert_eq!(ranges, [(slot(1), slot(1))]);
 }
 
-/// A promise of many pages took longer than an election timeout, so the campaign was given up, and
-/// so was every one after it.
+/// A promise with many pages took longer than an election timeout, so every campaign was abandoned.
 #[test]
 fn a_campaign_lasts_as_long_as_pages_arrive() {
     let mut bed = Bed::new(1, 3);
@@ -283,8 +282,9 @@ fn a_campaign_lasts_as_long_as_pages_arrive() {
     assert_eq!(bed.role(), Role::Leader);
 }
 
-/// Many windows of votes were written in one batch with the committed prefix at its end. A torn write
-/// left votes far above the recorded prefix, and an honest promise of them was taken for absurd.
+/// Several windows of votes were written in one batch, with the committed prefix at the end. A torn
+/// write left votes far above the recorded prefix, and a correct promise that reported them was
+/// dropped as invalid.
 #[test]
 fn no_vote_is_written_far_above_the_recorded_prefix() {
     let mut bed = Bed::new(1, 3);
@@ -310,10 +310,9 @@ fn no_vote_is_written_far_above_the_recorded_prefix() {
     }
 }
 
-/// A replica that lagged by many pages asked the first peer in turn for each of them, though another
-/// had given the one before. Where the way to the first was cut, each page cost a whole fetch
-/// timeout, and a new leader served nothing for seconds. Seeds 1018160, 1035993 and 1043341 at depth
-/// core, in which a healed core did not serve within four election timeouts.
+/// A lagging replica asked the first peer for every page, even if another peer had served the
+/// previous one. With the first peer unreachable, each page cost a fetch timeout, and a new leader
+/// was unavailable for seconds. Found by seeds 1018160, 1035993 and 1043341 at depth `core`.
 #[test]
 fn a_page_is_asked_of_whoever_gave_the_one_before() {
     let mut bed = Bed::new(1, 3);
@@ -342,10 +341,9 @@ fn a_page_is_asked_of_whoever_gave_the_one_before() {
     assert_eq!(asked(&mut bed), [of(2, 4)], "it answers no more");
 }
 
-/// A leader whose Accepts were lost for a while sent them again, one page to each voter with each
-/// retransmission, however fast those were answered: where many pages were in flight, a healed core
-/// needed seconds to get to what was new. Seed 10041727 at depth core, in which it did not serve
-/// within four election timeouts.
+/// After losing Accepts, a leader retransmitted only one page per voter per interval, however
+/// quickly the voter replied. With many pages in flight, recovery took seconds. Found by seed
+/// 10041727 at depth `core`.
 #[test]
 fn the_next_page_of_repetitions_follows_the_answer_to_the_one_before() {
     let membership = members(3, 8);
@@ -365,7 +363,7 @@ fn the_next_page_of_repetitions_follows_the_answer_to_the_one_before() {
         })
         .collect::<Vec<_>>()
     };
-    // They are in flight when an interval ends, and for the whole of the next.
+    // A value is retransmitted only after a full interval in flight, so wait for two.
     for _ in 0..2 {
         bed.hear(&[2, 3], |_, _| {});
         again(&mut bed);
@@ -381,10 +379,9 @@ fn the_next_page_of_repetitions_follows_the_answer_to_the_one_before() {
     assert_eq!(again(&mut bed), [(id(2), first.plus(2))]);
 }
 
-/// A replica outside a healed core, which spoke to the leader and could not hear it, came back with a
-/// promise above the leader's ballot, left over from a campaign that its disk had ended. The leader
-/// gave way to it, though its quorum did without that replica. Seed 10037810 at depth log, in which
-/// the leader of a healed core did not stay.
+/// A replica that could send to the leader but not receive from it came back with a higher promise,
+/// left over from an abandoned campaign. The leader stepped down although it had a quorum without
+/// that replica. Found by seed 10037810 at depth `log`.
 #[test]
 fn a_promise_of_a_voter_that_hears_nothing_unseats_nobody() {
     let mut bed = Bed::new(1, 3);
@@ -409,9 +406,8 @@ fn a_promise_of_a_voter_that_hears_nothing_unseats_nobody() {
     );
 }
 
-/// Messages of a replica that was gone for good came out of a clogged link seconds late, among them a
-/// Reject for the ballot of a leader that had long had its quorum without it; the leader gave way.
-/// Seed 20626326 at depth core, in which the leader of a healed core did not stay.
+/// A Reject from a permanently failed replica arrived seconds late. The leader stepped down
+/// although it had long had a quorum without that replica. Found by seed 20626326 at depth `core`.
 #[test]
 fn a_refusal_out_of_the_past_unseats_nobody() {
     let mut bed = Bed::new(1, 3);
@@ -428,9 +424,9 @@ fn a_refusal_out_of_the_past_unseats_nobody() {
     assert_eq!(bed.role(), Role::Follower);
 }
 
-/// A voter missed changes of the membership, and all whom it knew were down for good. It heard the members of
-/// the newest one, whose log was trimmed, and asked the dead for theirs, one after the other, for ever: the
-/// cluster needed it, and stood still. Seed 20144480 of runs with leases.
+/// A voter missed membership changes, and all the members that it knew were permanently down. It
+/// received heartbeats from the current members, whose logs were trimmed, but kept fetching from
+/// the dead ones. The cluster needed that voter and stalled. Found by seed 20144480 with leases.
 #[test]
 fn members_of_a_later_membership_are_asked_before_those_who_are_silent() {
     let mut bed = Bed::new(3, 3);
@@ -467,12 +463,12 @@ fn members_of_a_later_membership_are_asked_before_those_who_are_silent() {
     assert!(bed.wanted.contains(&(id(7), Slot::ZERO)) && bed.wanted.contains(&(id(8), Slot::ZERO)));
 }
 
-/// A leader made way for one that was preferred. A voter had promised to that one when it heard that the old
-/// leader leads no more, took this for nobody leading, and soon outbid the one that still waited for a slow disk.
-/// Seed 2205 of runs of which half have leases, in which the leader of a healed core did not stay.
+/// During a leadership transfer, a voter promised the target and then saw the old leader step down.
+/// It concluded that there was no leader, campaigned early, and outbid the target, which was
+/// waiting for a slow disk. Found by seed 2205 with leases in half of the runs.
 ///
-/// And where the request for the promise overtook the word that the old leader gives up its lease, so that
-/// the promise had to wait: seed 16198 of the same runs.
+/// In seed 16198, the Prepare arrived before the old leader's lease release, so the promise was
+/// withheld.
 #[test]
 fn whoever_was_asked_for_a_promise_does_not_hurry_when_the_leader_before_is_gone() {
     let members = members(3, 8);

@@ -1,7 +1,7 @@
-//! A replica that comes back after a very long time: nobody campaigns, and the ballot stays.
+//! A replica that rejoins after a long partition causes no election and no ballot change.
 //!
-//! `REJOIN_SEEDS` sets how many seeds, `REJOIN_AWAY` how long the replica is away, in virtual seconds;
-//! without it, 1,000 election timeouts.
+//! `REJOIN_SEEDS` sets the number of seeds. `REJOIN_AWAY` sets the length of the partition in
+//! virtual seconds (default: 1,000 election timeouts).
 
 use core::time::Duration;
 use std::env;
@@ -23,7 +23,7 @@ fn from_env(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text}")))
 }
 
-/// Three or five replicas with timers, clocks and disks of this seed.
+/// Returns options for three or five replicas, with random timers, window and clock skew.
 fn options(seed: u64, rng: &mut Rng) -> Options {
     let heartbeat = rng.duration(ms(30), ms(80));
     let election_timeout = heartbeat * rng.between(4, 6) as u32;
@@ -46,7 +46,7 @@ fn options(seed: u64, rng: &mut Rng) -> Options {
     }
 }
 
-/// Every replica's highest promise.
+/// Returns every replica's highest promise.
 fn promises(script: &mut Script) -> Vec<Option<paxos_core::ballot::Ballot>> {
     let cluster = script.cluster();
     cluster.ids().map(|id| cluster.status(id).unwrap().promised).collect()

@@ -1,4 +1,5 @@
-//! What a survivor has, in random runs: rule B6 against all that was ever chosen.
+//! Checks rule B6 in random runs: salvage from one surviving replica keeps every value chosen with
+//! its vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,15 +18,15 @@ use paxos_core::quorum::VoterSet;
 use paxos_core::sim::{CrashStorage, DiskFault, Harm, Limits, Rng, SimDisk, run_seed_on};
 use paxos_core::value::Value;
 
-/// What was ever durable, of all replicas, and what each has on its disk.
+/// All votes that were ever durable, and the current contents of each disk.
 #[derive(Debug, Default)]
 struct Ledger {
-    /// Who accepted what in a slot at a ballot, and was told that it is durable.
+    /// The value and the durable voters for each slot and ballot.
     votes: BTreeMap<(Slot, Ballot), (Value, VoterSet)>,
     disks: BTreeMap<ReplicaId, Recovered>,
-    /// Whose disks were wiped, set back or damaged: they may lack what they had (§11), and say so.
+    /// Replicas whose disks were wiped, rolled back or damaged, and so may have lost votes (§11).
     forgetful: BTreeSet<ReplicaId>,
-    /// How many slots above a survivor's prefix were looked at; how many of those were chosen.
+    /// Number of salvaged slots checked. `chosen` counts the chosen ones.
     looked_at: u64,
     chosen: u64,
 }
@@ -58,7 +59,8 @@ impl Ledger {
         disk.chosen.retain(|(slot, _)| *slot > committed);
     }
 
-    /// All others are lost: whatever was chosen with this one's vote, it gives back.
+    /// Treats `id` as the only survivor and checks that salvage keeps every value chosen with its
+    /// vote.
     fn survive(&mut self, id: ReplicaId) {
         let disk = &self.disks[&id];
         let membership: &Membership = &disk.format.membership;
@@ -88,7 +90,7 @@ impl Ledger {
     }
 }
 
-/// A simulated disk that is watched.
+/// A simulated disk that records its writes in the ledger.
 #[derive(Debug)]
 struct Watched {
     id: ReplicaId,
@@ -109,7 +111,7 @@ impl Watched {
 impl Storage for Watched {
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
         let recovered = self.disk.recover(nonce)?;
-        // Facts that were not proved may have survived.
+        // Writes without a durability proof may have survived the crash.
         if let [group] = recovered.as_slice() {
             self.ledger.lock().unwrap().disks.insert(self.id, group.clone());
         }
@@ -176,7 +178,7 @@ impl CrashStorage for Watched {
     }
 }
 
-/// Each crash of a replica is taken for a disaster in which it is the survivor.
+/// Each crash is treated as a disaster that only the crashed replica's disk survives.
 #[test]
 fn b6_what_was_chosen_with_the_vote_of_a_survivor_is_never_lost() {
     let (mut looked_at, mut chosen) = (0, 0);

@@ -39,7 +39,7 @@ fn rejects(bed: &Bed) -> Vec<Reject> {
     bed.sent_of(|body| if let Body::Reject(reject) = body { Some(*reject) } else { None })
 }
 
-/// A heartbeat from the leader of this ballot, which says that it leads.
+/// Delivers a heartbeat in which the ballot's leader reports that it leads.
 fn hear_leader(bed: &mut Bed, ballot: Ballot) {
     bed.hear(&[ballot.leader().number()], |_, heartbeat| {
         (heartbeat.leader, heartbeat.promised) = (Some(ballot), Some(ballot));
@@ -47,7 +47,7 @@ fn hear_leader(bed: &mut Bed, ballot: Ballot) {
     });
 }
 
-/// Replica 2 of 3, which leads at `LOW`.
+/// Starts replica 2 of 3 as leader at `LOW`.
 fn leader() -> Bed {
     let mut bed = Bed::new(2, 3);
     assert_eq!(bed.lead(&[1, 3]), LOW);
@@ -133,7 +133,7 @@ fn recovery_refuses_a_vote_for_a_higher_leader_than_the_promised_one() {
 
 // --- candidate
 
-/// The values that replica 1 of 5 proposes after these reports of slot 1 from two peers.
+/// Returns the values that replica 1 of 5 proposes after these reports of slot 1 from two peers.
 fn adopted(reports: [SlotState; 2]) -> Vec<String> {
     let recovered = remembered(1, &members(5, 8), &[Write::Promised(HIGH)]);
     let mut bed = Bed::start(recovered, Config::default());

@@ -1,4 +1,5 @@
-//! Messages and values to encode: fixed ones for the golden file, and strategies for any.
+//! Sample messages and values: fixed ones for the golden file, and proptest strategies for
+//! arbitrary ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +51,7 @@ fn lease() -> LeaseTerms {
     LeaseTerms::new(Duration::from_millis(400), 2000).expect("the terms are within their bounds")
 }
 
-/// One membership for each quorum rule, and one with leases.
+/// Returns a membership for each quorum rule and each optional part.
 pub(crate) fn memberships() -> Vec<(&'static str, Membership)> {
     let voters = || {
         vec![
@@ -97,7 +98,7 @@ pub(crate) fn memberships() -> Vec<(&'static str, Membership)> {
     ]
 }
 
-/// A batch with a command that says something, and one that is empty.
+/// Returns a batch with one ordinary command and one empty command.
 pub(crate) fn batch() -> Batch {
     let apply = Command::apply(
         ClientId::new(0x0102),
@@ -115,7 +116,7 @@ pub(crate) fn batch() -> Batch {
     Batch::new(LogClock::from_millis(1_700_000_000_123), vec![apply, other])
 }
 
-/// A batch with one command of each kind that has to do with sessions.
+/// Returns a batch with each kind of session command.
 pub(crate) fn session_batch() -> Batch {
     let session = SessionId::new(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
     let command = |kind, request, payload| Command {
@@ -139,7 +140,7 @@ pub(crate) fn session_batch() -> Batch {
     Batch::new(LogClock::from_millis(1_700_000_000_123), commands)
 }
 
-/// One command, which raises the log's level.
+/// Returns a batch with one command that raises the log's level.
 pub(crate) fn level_batch() -> Batch {
     let kind = CommandKind::Raise { level: Level { library: 0x0102, machine: 0x0304_0506 } };
     let raise =
@@ -147,7 +148,7 @@ pub(crate) fn level_batch() -> Batch {
     Batch::new(LogClock::from_millis(1_700_000_000_124), vec![raise])
 }
 
-/// A value of each kind, and a membership of each quorum rule.
+/// Returns a value of each kind, including every sample membership.
 pub(crate) fn values() -> Vec<(String, Value)> {
     let mut values = vec![
         ("noop".into(), Value::Noop),
@@ -161,7 +162,7 @@ pub(crate) fn values() -> Vec<(String, Value)> {
     values
 }
 
-/// A message of each kind; where a kind has parts that may be absent, one more without them.
+/// Returns a message of each kind, plus a variant without the optional parts where a kind has any.
 pub(crate) fn messages() -> Vec<(String, Message)> {
     let all_values: Vec<Value> = values().into_iter().map(|(_, value)| value).collect();
     let bodies: Vec<Body> = vec![
@@ -212,7 +213,7 @@ pub(crate) fn messages() -> Vec<(String, Message)> {
         .collect()
 }
 
-/// A promise with an entry of each state.
+/// Returns a promise with one entry in each state.
 fn promise() -> Promise {
     Promise {
         ballot: ballot(5, 2),
@@ -288,7 +289,7 @@ fn incarnations() -> impl Strategy<Value = Incarnation> {
 }
 
 fn commands() -> impl Strategy<Value = Command> {
-    // Payloads on both sides of the length above which they travel as chunks of their own.
+    // Payloads both below and above the size at which they are encoded as separate chunks.
     let payloads = prop_oneof![
         4 => vec(any::<u8>(), 0..40),
         1 => vec(any::<u8>(), 900..2500),

@@ -1,14 +1,14 @@
-//! The scripts of tests/scripts: scenarios as text, with the transcript of what happens.
+//! Runs the scenario scripts in tests/scripts and compares the output with their transcripts.
 //!
-//! `SCRIPTS=write cargo test -p paxos-core --test it scripts` writes the transcripts anew; read the
-//! difference before you commit it, as it is what the library does differently.
+//! `SCRIPTS=write cargo test -p paxos-core --test it scripts` regenerates the transcripts. Review
+//! the diff before committing it: it shows a change in the library's behaviour.
 
 use std::path::PathBuf;
 use std::{env, fs};
 
 use paxos_core::sim::play;
 
-/// Fewer than this are not the collection that docs/verification.md names.
+/// Minimum number of scripts, so that the test fails if the collection goes missing.
 const SCRIPTS_MIN: usize = 25;
 
 fn scripts() -> Vec<PathBuf> {
@@ -20,7 +20,7 @@ fn scripts() -> Vec<PathBuf> {
     scripts
 }
 
-/// The first line that differs, in both.
+/// Describes the first line that differs.
 fn difference(expected: &str, told: &str) -> String {
     let pairs = expected.lines().map(Some).chain([None]).zip(told.lines().map(Some).chain([None]));
     let first = pairs.enumerate().find(|(_, (one, other))| one != other);
@@ -57,7 +57,7 @@ fn every_script_says_what_happened_to_whom_and_where_that_is_told() {
         assert!(header.len() >= 2, "{name} has a header of two lines or more");
         let source = header.last().unwrap();
         assert!(source.starts_with("# Source: "), "{name}: {source}");
-        // The name begins with the ids of the stories, and each stands in the header.
+        // The file name starts with scenario ids, each of which must appear in the header.
         for id in name.split('_').take_while(|word| is_id(word)) {
             assert!(header.iter().any(|line| line.contains(id)), "{name}: {id} in its header");
         }

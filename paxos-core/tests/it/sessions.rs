@@ -1,5 +1,5 @@
-//! Sessions: the rules of docs/protocol.md §13 that bind replicas, one by one, each quoted word for
-//! word; the bytes of the table; and the table beside one that is as simple as can be.
+//! Sessions: the replica-side rules of docs/protocol.md §13, the session table's encoding, and a
+//! comparison with a simple reference model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ fn table(sessions: &[u64]) -> SessionTable {
     table
 }
 
-/// Asks with nothing acknowledged.
+/// Decides a request that acknowledges nothing.
 fn ask(table: &mut SessionTable, session: u64, request: u64) -> Verdict {
     table.decide(id(session), number(request), number(0))
 }
@@ -52,10 +52,11 @@ fn s1_a_request_is_applied_where_it_first_may_be() {
     for request in [0, 1, 2, 3, 4, 5, u64::MAX] {
         assert_eq!(ask(&mut table, 1, request), Verdict::Repeated, "{request}");
     }
-    // Opened once more it remembers what it did.
+    // Reopening a session keeps its record of applied requests.
     assert_eq!(table.open(id(1), TTL), None);
     assert_eq!(ask(&mut table, 1, 3), Verdict::Repeated);
-    // Room for four runs: what would make a fifth is refused, and applied once there is room.
+    // The limit is four runs. A request that would start a fifth is refused, and is applied once
+    // two runs merge.
     for request in [10, 20] {
         assert_eq!(ask(&mut table, 1, request), Verdict::Apply);
     }
@@ -86,7 +87,7 @@ fn s2_what_is_acknowledged_is_not_applied() {
     }
     assert_eq!(table.reply(id(1), number(6)), Some(&b"reply"[..]));
     assert_eq!(ask(&mut table, 1, 5), Verdict::Apply);
-    // What it acknowledges counts before it is decided itself, and never goes back.
+    // A request's acknowledgement takes effect before the request is decided, and never decreases.
     assert_eq!(table.decide(id(1), number(9), number(10)), Verdict::Stale);
     assert_eq!(table.decide(id(1), number(9), number(3)), Verdict::Stale);
     assert_eq!(table.decide(id(1), number(10), number(3)), Verdict::Apply);
@@ -121,7 +122,7 @@ fn s4_sessions_expire_by_the_clock_of_batches_and_give_way_by_their_last_use() {
     table.open(id(2), TTL);
     assert_eq!(table.begin(clock(1100)), 0, "not more than its time to live");
     assert_eq!(ask(&mut table, 1, 1), Verdict::Apply);
-    // An adopted batch may bring a clock that is lower than one before: that changes nothing.
+    // An adopted batch may have a lower clock than an earlier one, which has no effect.
     assert_eq!(table.begin(clock(500)), 0);
     assert_eq!(ask(&mut table, 1, 2), Verdict::Apply, "at 1,100 as well");
     assert_eq!(table.begin(clock(1101)), 1);
@@ -164,14 +165,14 @@ fn s5_replies_that_are_kept_decide_nothing() {
         let held = |request| keeps.reply(id(session), number(request)).map(<[u8]>::len);
         (0..6).map(held).collect::<Vec<_>>()
     };
-    // Two at most, and the lowest gives way.
+    // At most two replies are kept, and the lowest request number is evicted.
     assert_eq!(kept(1, 2, b"22"), [None, None, Some(2), None, None, None]);
     assert_eq!(kept(1, 1, b""), [None, Some(0), Some(2), None, None, None]);
     assert_eq!(kept(1, 3, b"333"), [None, None, Some(2), Some(3), None, None]);
-    // One that is larger than all of them may be is not kept, and drives nobody out.
+    // A reply larger than the session's whole budget is not kept and evicts nothing.
     assert_eq!(kept(1, 4, &[4; 200]), [None, None, Some(2), Some(3), None, None]);
     assert_eq!(kept(1, 5, &[5; 160]), [None, None, None, None, None, Some(160)]);
-    // All sessions share a bound: the replies of the least recently used session give way.
+    // The table-wide limit evicts the replies of the least recently used session.
     assert_eq!(kept(2, 1, &[1; 90]), [None, Some(90), None, None, None, None]);
     assert_eq!(keeps.reply(id(1), number(5)), None);
     assert_eq!(keeps.clone().without_replies(), none);
@@ -180,7 +181,7 @@ fn s5_replies_that_are_kept_decide_nothing() {
     for request in 1..6 {
         assert_eq!(ask(&mut keeps, 1, request), Verdict::Repeated, "{request}");
     }
-    // What is acknowledged, or of a session that is gone, is not kept.
+    // Replies to acknowledged requests or unknown sessions are not kept.
     assert_eq!(keeps.decide(id(1), number(9), number(8)), Verdict::Apply);
     keeps.keep(id(1), number(7), b"late");
     keeps.keep(id(3), number(1), b"late");
@@ -189,7 +190,7 @@ fn s5_replies_that_are_kept_decide_nothing() {
     assert_eq!(keeps.reply_bytes(), 0);
 }
 
-/// What a short reply costs.
+/// Bytes charged for a short reply.
 const REPLY: usize = 40;
 const TIGHT: Bounds = Bounds {
     sessions_max: 1,
@@ -199,7 +200,8 @@ const TIGHT: Bounds = Bounds {
     table_bytes_max: 3 * REPLY,
 };
 
-/// At all of its bounds, and at the last moment of its one session: 1100. It has applied 2, 3 and 6, out of order.
+/// Returns a table at all of its limits, at time 1100, just before its only session expires.
+/// Requests 2, 3 and 6 were applied out of order.
 fn brimming() -> SessionTable {
     let mut table = SessionTable::new(TIGHT);
     table.begin(clock(1000));
@@ -212,7 +214,7 @@ fn brimming() -> SessionTable {
     table
 }
 
-/// Or a cluster whose table is full would make snapshots that nobody can restore.
+/// Otherwise a cluster with a full table would take snapshots that cannot be restored.
 #[test]
 fn a_table_at_its_bounds_is_read_and_one_beyond_is_not() {
     let table = brimming();
@@ -306,7 +308,7 @@ fn a_table_survives_its_bytes_and_other_bytes_are_refused() {
     assert_eq!(SessionTable::decode(bytes.clone(), few), Err(TableError::Field("runs")));
     let few = Bounds { replies_max: 2, ..bounds() };
     assert_eq!(SessionTable::decode(bytes.clone(), few), Err(TableError::Field("replies")));
-    // No bit of it is without a meaning: what is read is written as it was.
+    // The encoding is canonical: any bit flip that still decodes must re-encode to the same bytes.
     for place in 0..bytes.len() * 8 {
         let mut other = bytes.to_vec();
         other[place / 8] ^= 1 << (place % 8);
@@ -316,7 +318,7 @@ fn a_table_survives_its_bytes_and_other_bytes_are_refused() {
     }
 }
 
-/// What the log says to the table.
+/// An operation that the log performs on the table.
 #[derive(Clone, Debug)]
 enum Said {
     Begin(u64),
@@ -339,7 +341,7 @@ fn said() -> impl Strategy<Value = Said> {
     ]
 }
 
-/// The rules, with nothing but sets.
+/// A reference model of the rules, using plain sets.
 #[derive(Default)]
 struct Plain {
     clock: u64,

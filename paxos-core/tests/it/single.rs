@@ -1,11 +1,10 @@
-//! Paxos for one value, and the register: by hand, and in every order of events that a small world
-//! has.
+//! Single-decree Paxos and the register: directed tests, an exhaustive search of a small model, and
+//! random runs.
 //!
-//! The world: three acceptors and two proposers, of which one may begin again. A message that was
-//! sent is never taken back, and may arrive at any time, any number of times or not at all. An
-//! acceptor crashes between any two messages: it is made anew from what its disk holds each time.
-//! A crash before its write is as if the message had not come, and one before its answer as if the
-//! answer were late.
+//! The model has three acceptors and two proposers, one of which may retry. A sent message may be
+//! delivered at any time, any number of times, or never. An acceptor is recovered from its disk
+//! before every message. A crash before its write is equivalent to a lost request, and a crash
+//! before its reply to a delayed reply.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Debug;
@@ -41,7 +40,7 @@ fn free<V>(ballot: Ballot) -> Promise<V> {
     Promise { ballot, accepted: None }
 }
 
-// --- one by one
+// --- directed tests
 
 #[test]
 fn an_acceptor_promises_and_accepts_by_the_rules_of_the_log() {
@@ -52,13 +51,13 @@ fn an_acceptor_promises_and_accepts_by_the_rules_of_the_log() {
     assert_eq!(write.state(), &Remembered { promised: Some(ballot(2, 1)), accepted: None });
     assert_eq!(written(write, gated), free(ballot(2, 1)));
 
-    // Below the promise, for either question (A1, A2).
+    // Both Prepare and Accept are rejected below the promise (A1, A2).
     let below = Reject { refused: ballot(1, 9), promised: ballot(2, 1) };
     assert!(matches!(acceptor.prepare(prepare(1, 9)), Answer::Refused(reject) if reject == below));
     let answer = acceptor.accept(accept(1, 9, "a"));
     assert!(matches!(answer, Answer::Refused(reject) if reject == below));
 
-    // An acceptance raises the promise (A2), and is named in the next one.
+    // A vote raises the promise (A2) and is reported in the next Promise.
     let Answer::Written(write, gated) = acceptor.accept(accept(3, 2, "b")) else { panic!() };
     let vote = Some((ballot(3, 2), "b"));
     assert_eq!(write.state(), &Remembered { promised: Some(ballot(3, 2)), accepted: vote });
@@ -66,14 +65,15 @@ fn an_acceptor_promises_and_accepts_by_the_rules_of_the_log() {
     let Answer::Written(write, gated) = acceptor.prepare(prepare(4, 1)) else { panic!() };
     assert_eq!(written(write, gated), Promise { ballot: ballot(4, 1), accepted: vote });
 
-    // The same again is answered again; another value at one ballot is not (A3).
+    // A duplicate Accept is answered again, but a different value at the same ballot is rejected
+    // (A3).
     let Answer::Written(..) = acceptor.accept(accept(4, 1, "c")) else { panic!() };
     let Answer::Written(..) = acceptor.accept(accept(4, 1, "c")) else { panic!() };
     let used = Reject { refused: ballot(4, 1), promised: ballot(4, 1) };
     let answer = acceptor.accept(accept(4, 1, "d"));
     assert!(matches!(answer, Answer::Refused(reject) if reject == used));
 
-    // What the disk kept is what there is after a crash.
+    // Recovery restores the state on disk.
     let kept = *acceptor.remembered();
     assert_eq!(kept.accepted, Some((ballot(4, 1), "c")));
     assert_eq!(Acceptor::recover(id(1), kept).remembered(), &kept);
@@ -102,7 +102,7 @@ fn a_gate_opens_by_a_proof_of_its_own_write_or_a_later_one() {
     assert_eq!(early.open(&proof).unwrap(), free(ballot(1, 1)), "the later write holds it too");
 }
 
-/// px-5, q2: answers count for the ballot that was asked, once for each voter, and for voters alone.
+/// px-5, q2: a reply counts only for the current ballot, only from a voter, and only once.
 #[test]
 fn a_proposer_counts_voters_once_and_for_its_ballot_alone() {
     let mut proposer = Proposer::new(id(1), three(), "own");
@@ -127,7 +127,7 @@ fn a_proposer_counts_voters_once_and_for_its_ballot_alone() {
     assert_eq!(proposer.on_accepted(id(3), Accepted { ballot: second }), None, "told once");
 }
 
-/// P2 for one value: the highest ballot's wins, whoever names it first, and whatever it lost to.
+/// P2 for a single value: the value with the highest ballot wins, in any arrival order.
 #[test]
 fn a_proposer_adopts_the_value_of_the_highest_ballot() {
     for order in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
@@ -196,9 +196,9 @@ fn c2_a_register_answers_when_its_own_ballot_is_chosen() {
     assert_eq!(register.on_accepted(id(3), Accepted { ballot: own }), Some(41));
 }
 
-// --- every order
+// --- exhaustive search
 
-/// What is on the wire, for ever.
+/// A sent message. It stays deliverable forever.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 enum Sent<V> {
     Prepare(Ballot),
@@ -207,7 +207,7 @@ enum Sent<V> {
     Accepted(u16, Ballot),
 }
 
-/// A proposer of either kind, so that one world serves both.
+/// Common interface of `Proposer` and `Register`, so that one model covers both.
 trait Proposes: Clone + Hash {
     type Value: Clone + Debug + Hash + Ord;
 
@@ -219,7 +219,7 @@ trait Proposes: Clone + Hash {
         promise: Promise<Self::Value>,
     ) -> Option<Accept<Self::Value>>;
     fn accepted(&mut self, from: ReplicaId, accepted: Accepted) -> Option<Self::Value>;
-    /// Panics if these cannot all have been chosen; in rising order of their ballots.
+    /// Panics if these values cannot all have been chosen. `chosen` is sorted by ballot.
     fn judge(chosen: &[(Ballot, Self::Value)]);
 }
 
@@ -294,7 +294,7 @@ impl Proposes for Register<Vec<Ballot>> {
 struct World<P: Proposes> {
     disks: [Remembered<P::Value>; 3],
     proposers: [P; 2],
-    /// How often each may still begin.
+    /// Remaining attempts of each proposer.
     attempts: [u8; 2],
     sent: BTreeSet<Sent<P::Value>>,
 }
@@ -306,7 +306,7 @@ impl<P: Proposes> World<P> {
         Self { disks, proposers: [P::make(1), P::make(2)], attempts, sent: BTreeSet::new() }
     }
 
-    /// Everything that can happen next.
+    /// Returns all successor states.
     fn next(&self) -> Vec<Self> {
         let mut worlds = Vec::new();
         for (at, left) in self.attempts.iter().enumerate() {
@@ -340,8 +340,8 @@ impl<P: Proposes> World<P> {
         self.proposers[usize::from(ballot.leader().number()) - 1].clone()
     }
 
-    /// Two promises arrive, this one first. What a proposer knows after one nobody can see, so this
-    /// is all that promises can do.
+    /// Delivers two promises, starting with `one`. A single promise has no visible effect, so pairs
+    /// cover every case.
     fn quorum(&self, one: &Sent<P::Value>, first: u16, ballot: Ballot) -> Vec<Self> {
         let after = |other: &Sent<P::Value>| {
             let mut proposer = self.proposer_of(ballot);
@@ -363,7 +363,8 @@ impl<P: Proposes> World<P> {
         others.filter_map(after).collect()
     }
 
-    /// Two acceptances arrive. A proposer then answers its client, and sends nothing.
+    /// Delivers two votes and checks the proposer's result. No message is sent, so there is no new
+    /// state.
     fn acknowledge(&self, first: u16, ballot: Ballot) {
         let others = self.sent.iter().filter_map(|sent| match sent {
             Sent::Accepted(other, at) if *other != first && *at == ballot => Some(*other),
@@ -400,7 +401,7 @@ impl<P: Proposes> World<P> {
         Some(world)
     }
 
-    /// What two of three acceptors ever accepted at one ballot, in rising order of ballots.
+    /// Returns the values that two of three acceptors accepted at one ballot, sorted by ballot.
     fn chosen(&self) -> Vec<(Ballot, P::Value)> {
         let votes = |ballot: Ballot| {
             let of = |sent: &&Sent<_>| matches!(sent, Sent::Accepted(_, at) if *at == ballot);
@@ -415,8 +416,8 @@ impl<P: Proposes> World<P> {
 }
 
 impl<P: Proposes> World<P> {
-    /// The same for worlds in which the acceptors have changed places: nothing that a proposer does
-    /// depends on who of three they are. What a proposer knows follows from what it sent.
+    /// Hashes the state up to a permutation of the acceptors, which proposers treat alike. A
+    /// proposer's state is omitted because it follows from the messages that it sent.
     fn fingerprint(&self) -> u64 {
         let hash = |part: &dyn Fn(&mut DefaultHasher)| {
             let mut hasher = DefaultHasher::new();
@@ -452,10 +453,10 @@ impl<P: Proposes> World<P> {
     }
 }
 
-/// What was chosen in one world, at which ballots.
+/// The ballots and values chosen in one state.
 type Chosen<V> = Vec<(Ballot, V)>;
 
-/// Visits every world there is. Returns how many, and all that was chosen in any of them.
+/// Visits every reachable state. Returns the number of states and the distinct outcomes.
 fn explore<P: Proposes>(attempts: [u8; 2]) -> (usize, BTreeSet<Chosen<P::Value>>) {
     let (mut seen, mut outcomes) = (BTreeSet::new(), BTreeSet::new());
     let mut waiting = vec![World::<P>::new(attempts)];
@@ -471,7 +472,7 @@ fn explore<P: Proposes>(attempts: [u8; 2]) -> (usize, BTreeSet<Chosen<P::Value>>
     (seen.len(), outcomes)
 }
 
-/// The number of worlds is pinned: one that changes says that more, or less, can happen.
+/// The state count is pinned: a change means that the set of possible behaviours changed.
 #[test]
 fn one_value_is_chosen_in_every_order_of_events() {
     let (worlds, outcomes) = explore::<Proposer<u16>>([1, 1]);
@@ -503,9 +504,9 @@ fn all_of_it_in_every_order_of_three_ballots() {
     assert_eq!((worlds, outcomes.len(), longest), (298_880, 14, Some(3)));
 }
 
-// --- at random
+// --- random runs
 
-/// An acceptor whose disk takes its time, and whose host tries every proof on every gate.
+/// An acceptor with a slow disk. Its host tries every durability proof on every waiting reply.
 struct Lagging {
     acceptor: Acceptor<u16>,
     disk: Remembered<u16>,
@@ -520,7 +521,7 @@ impl Lagging {
         Self { acceptor, disk, writes: VecDeque::new(), promises: Vec::new(), votes: Vec::new() }
     }
 
-    /// Ends the oldest write, and sends what that lets go.
+    /// Completes the oldest write and sends the replies that were waiting for it.
     fn sync(&mut self, number: u16, sent: &mut Vec<Sent<u16>>) {
         let Some(write) = self.writes.pop_front() else { return };
         self.disk = *write.state();
@@ -540,7 +541,8 @@ impl Lagging {
     }
 }
 
-/// What the proposers are told to be chosen in one run. Any message may come at any time.
+/// Runs one random schedule and returns the values that the proposers learn. Any message may arrive
+/// at any time.
 fn learned_at_random(rng: &mut Rng) -> Vec<u16> {
     let blank = Remembered { promised: None, accepted: None };
     let mut acceptors = [1, 2, 3].map(|number| Lagging::start(number, blank));
@@ -581,7 +583,8 @@ fn learned_at_random(rng: &mut Rng) -> Vec<u16> {
     learned
 }
 
-/// What the small world leaves out: many attempts, answers to those before, and crashes with several writes under way.
+/// Covers what the small model omits: many attempts, replies to earlier attempts, and crashes with
+/// several writes in flight.
 #[test]
 fn one_value_is_chosen_over_slow_disks_and_many_attempts() {
     let mut again = 0;

@@ -1,5 +1,4 @@
-//! Snapshots: the rules of docs/protocol.md §14, one by one, each quoted word for word, and the stories
-//! of others that they are for.
+//! Snapshots: the rules of docs/protocol.md §14, and the bugs in other systems that they prevent.
 
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ fn meta(at: u64) -> SnapshotMeta {
     snapshot(at, &members(3, 8))
 }
 
-/// One of three, with these in its first slots, committed and applied.
+/// Starts replica 1 of 3 with `texts` committed and applied in its first slots.
 fn holding(texts: &[&str]) -> Bed {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, texts, 0));
@@ -44,7 +43,7 @@ fn install(bed: &mut Bed, meta: &SnapshotMeta) -> Result<(), InstallError> {
     result
 }
 
-/// That its log is gone up to there.
+/// Returns a Fetched reply that says the peer's log is trimmed through `trimmed`.
 fn gone(first: u64, trimmed: u64, committed: u64) -> Fetched {
     let (first, trimmed) = (slot(first), slot(trimmed));
     Fetched { first, values: Vec::new(), committed: slot(committed), trimmed }
@@ -61,7 +60,7 @@ fn n1_p24_r43_nothing_is_trimmed_that_no_durable_snapshot_includes() {
     let none = TrimError { applied: slot(3), snapshot: Slot::ZERO };
     assert_eq!(bed.replica.trim(slot(1)), Err(none));
     bed.replica.handle_snapshot(&meta(2));
-    // One of another log, and an older one that is told late, permit nothing.
+    // Neither another group's snapshot nor a late report of an older one allows more trimming.
     bed.replica.handle_snapshot(&SnapshotMeta { group: GroupId::new(9), ..meta(3) });
     bed.replica.handle_snapshot(&meta(1));
     let newest = TrimError { applied: slot(3), snapshot: slot(2) };
@@ -110,7 +109,8 @@ fn n2_all_replicas_say_the_same_of_a_slot() {
 /// stored apart (`TiKV`, `raft-rs`).
 #[test]
 fn n3_r33_t22_a_snapshot_that_the_log_knows_nothing_of_is_where_a_replica_starts() {
-    // An old vote in slot 5, in which something else may have been chosen, and one above.
+    // A stale vote in slot 5, where another value may have been chosen, and a vote above the
+    // snapshot.
     let writes = [
         Write::Accepted { slot: slot(1), ballot: ballot(1, 2), value: value("a") },
         Write::Accepted { slot: slot(5), ballot: ballot(1, 2), value: value("lost") },
@@ -122,9 +122,10 @@ fn n3_r33_t22_a_snapshot_that_the_log_knows_nothing_of_is_where_a_replica_starts
     let mut bed = Bed::start(recovered, Config::default());
     let status = bed.replica.status();
     assert_eq!((status.committed, status.applied, status.trimmed), (slot(6), slot(6), slot(6)));
-    // What is gone is written before what is committed.
+    // The trim is written before the committed prefix.
     assert_eq!(bed.disk[..2], [Write::Trimmed(slot(6)), Write::Committed(slot(6))]);
-    // Nobody is served from what lies below, and the promise names the prefix and what is above.
+    // Slots in the snapshot are not served, and the promise reports the prefix and the votes above
+    // it.
     bed.receive(id(3), Fetch { from: slot(5), through: slot(6) });
     assert!(bed.loads.is_empty());
     let answer =
@@ -139,9 +140,10 @@ fn n3_r33_t22_a_snapshot_that_the_log_knows_nothing_of_is_where_a_replica_starts
     assert_eq!((page.committed, named), (slot(6), vec![slot(7)]));
 }
 
-/// p26: A state machine came back from a snapshot older than the beginning of the log, and the slots
-/// between were skipped silently (dragonboat 156 and 369). r33: The position of a snapshot and the
-/// log disagreed after a crash, and the replica ran on.
+/// p26: dragonboat restored a state machine from a snapshot older than the start of the log, and
+/// silently skipped the slots in between (<https://github.com/lni/dragonboat/issues/156>).
+///
+/// r33: the snapshot position and the log disagree after a crash, and the replica keeps running.
 #[test]
 fn n3_p26_r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
     let recover = |trimmed, snapshot: Option<u64>, applied| {
@@ -157,7 +159,7 @@ fn n3_p26_r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
     assert!(expected.to_string().contains("put the snapshot files of this directory back"));
     assert!(recover(5, None, 4).is_err());
     assert!(recover(5, Some(4), 5).is_ok(), "the state machine keeps its own state");
-    // A tail below the newest snapshot stays, where the log had recorded it.
+    // Slots below the newest snapshot are kept if the log recorded them as committed.
     let tail = recover(3, Some(5), 0).unwrap().status();
     assert_eq!((tail.trimmed, tail.applied, tail.committed), (slot(3), slot(5), slot(5)));
 }
@@ -196,7 +198,7 @@ fn n8_an_older_snapshot_serves_where_the_log_reaches_back_to_it() {
     assert_eq!(refused, Some(expected));
 }
 
-/// p17: A snapshot or a restart brought back an older membership (`NuRaft` 186, etcd).
+/// p17: in `NuRaft` and etcd, a snapshot or a restart brought back an older membership.
 #[test]
 fn p17_a_snapshot_that_names_other_voters_is_refused() {
     let mut recovered = blank(1, &members(3, 8));
@@ -239,7 +241,7 @@ fn n4_r34_a_snapshot_takes_the_place_of_what_is_missing_and_of_nothing_else() {
     assert_eq!(status.votes_held, 2);
     bed.sync();
     assert_eq!(bed.disk[written..], [Write::Trimmed(slot(5)), Write::Committed(slot(5))]);
-    // It votes on, and goes on after the snapshot.
+    // The votes above the snapshot are kept, and applying resumes after it.
     bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(7) });
     bed.sync();
     let texts: Vec<_> = bed.applied.iter().map(|(at, value)| (at.number(), text(value))).collect();
@@ -251,11 +253,11 @@ fn n4_r34_a_snapshot_takes_the_place_of_what_is_missing_and_of_nothing_else() {
     assert_eq!(bed.replica.counters().snapshots_installed, 1);
 }
 
-/// r35: The installation of a snapshot raced with applying, and an older value was applied over the
-/// newer state (openraft).
+/// r35: in openraft, a snapshot install raced with apply, and an older value was applied over the
+/// newer state (<https://github.com/databendlabs/openraft/commit/eed681d5>).
 #[test]
 fn n4_r35_what_was_on_its_way_to_the_state_machine_is_not_applied_after_the_install() {
-    // The values have left memory and are read back to be applied when the snapshot comes.
+    // The snapshot arrives while evicted values are being loaded for apply.
     let config = Config { tail_bytes_max: 1, ..Config::default() };
     let mut bed = Bed::start(blank(1, &members(3, 8)), config);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
@@ -263,13 +265,14 @@ fn n4_r35_what_was_on_its_way_to_the_state_machine_is_not_applied_after_the_inst
     bed.sync();
     let (ticket, _) = bed.loads.pop().expect("what left memory is read back to be applied");
     assert_eq!(install(&mut bed, &meta(5)), Ok(()));
-    // The log is trimmed when it is read: that is no loss, and what it gives is not applied.
+    // The load finds the log trimmed. This is not data loss, and any values that it returns are
+    // ignored.
     for values in [Vec::new(), vec![value("a"), value("b")]] {
         bed.replica.handle_loaded(ticket, Loaded { values, trimmed: slot(5) }, bed.now);
         bed.drain();
     }
     assert_eq!(bed.halted, None);
-    // What the state machine says late of slots that the snapshot includes is no news.
+    // A late applied report for a slot in the snapshot is ignored.
     bed.replica.handle_applied(slot(2), bed.now);
     bed.receive(id(2), accept(ballot(1, 2), 6, &["f"], 5));
     bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(6) });
@@ -277,7 +280,7 @@ fn n4_r35_what_was_on_its_way_to_the_state_machine_is_not_applied_after_the_inst
     assert_eq!(bed.applied, [(slot(6), value("f"))]);
 }
 
-/// Values that were handed out and not taken yet are dropped, too.
+/// Values queued for the state machine but not yet polled are dropped too.
 #[test]
 fn n4_r35_values_that_wait_to_be_taken_are_dropped_by_an_install() {
     let mut bed = Bed::new(1, 3);
@@ -306,7 +309,7 @@ fn n5_a_leader_does_not_vouch_for_what_a_snapshot_hides() {
     assert_eq!(install(&mut bed, &meta(1)), Ok(()));
     assert_eq!(bed.role(), Role::Follower);
     assert!(!bed.has_sent("Commit"));
-    // What it saw chosen it may vouch for; and above the snapshot it leads on.
+    // Seeing only some of its proposals in the snapshot chosen is not enough.
     let mut bed = Bed::new(1, 3);
     let own = bed.lead(&[2]);
     for text in ["a", "b", "c"] {
@@ -320,8 +323,8 @@ fn n5_a_leader_does_not_vouch_for_what_a_snapshot_hides() {
     assert_eq!(bed.role(), Role::Follower, "slot 1 was not seen chosen");
 }
 
-/// A leader that was told of a prefix which only a snapshot gives installs it and leads on: it has
-/// proposed nothing there.
+/// A leader that needs a snapshot to reach a reported prefix installs it and stays leader, because
+/// it proposed nothing in those slots.
 #[test]
 fn n5_a_leader_that_proposed_nothing_in_it_installs_a_snapshot_and_leads_on() {
     let mut bed = Bed::new(1, 3);
@@ -341,13 +344,14 @@ fn n5_a_leader_that_proposed_nothing_in_it_installs_a_snapshot_and_leads_on() {
     bed.sync();
     assert_eq!(bed.committed(), slot(6));
     assert_eq!(bed.applied, [(slot(6), value("f"))]);
-    // One whose end lies above everything that it proposed was overtaken.
+    // A snapshot beyond all its proposals shows that another leader has taken over.
     assert_eq!(install(&mut bed, &meta(9)), Ok(()));
     assert_eq!(bed.role(), Role::Follower);
 }
 
-/// A leader that heard no leader before, as after a restart of all, knew what stands above the snapshot
-/// to be chosen: it follows at once, or reads would wait for the next write.
+/// A leader that never followed another leader (as after a full cluster restart) already knows a
+/// chosen slot above the snapshot. It must commit that slot right after the install, or reads would
+/// wait for the next write.
 #[test]
 fn what_was_chosen_above_a_snapshot_follows_it_where_no_leader_was_heard() {
     let mut bed = Bed::new(1, 3);
@@ -378,7 +382,7 @@ fn n6_r36_a_replica_behind_every_log_asks_for_a_snapshot() {
     assert_eq!((fetches(&bed), bed.wanted.len()), (1, 0));
     bed.receive(id(2), gone(1, 20, 40));
     assert_eq!((fetches(&bed), bed.wanted.len()), (2, 0), "the other may reach back");
-    // An answer that comes twice asks nobody again.
+    // A duplicate reply triggers no further fetch.
     bed.receive(id(2), gone(1, 20, 40));
     assert_eq!(fetches(&bed), 2);
     bed.receive(id(3), gone(1, 30, 40));
@@ -392,10 +396,10 @@ fn n6_r36_a_replica_behind_every_log_asks_for_a_snapshot() {
     }
     assert_eq!(bed.wanted[1..], [(id(3), Slot::ZERO), (id(2), Slot::ZERO)]);
     assert_eq!(bed.replica.counters().snapshots_wanted, 3);
-    // It votes on meanwhile, where it may.
+    // The replica keeps voting within its window in the meantime.
     bed.receive(id(2), accept(ballot(1, 2), 3, &["c"], 0));
     assert_eq!(bed.replica.status().votes_held, 1);
-    // With the snapshot of slot 20 the rest comes from the log.
+    // After the snapshot of slot 20, the rest is fetched from the log.
     assert_eq!(install(&mut bed, &meta(20)), Ok(()));
     bed.sync();
     let asked = |(to, body): &(Recipients, Body)| {
@@ -406,8 +410,8 @@ fn n6_r36_a_replica_behind_every_log_asks_for_a_snapshot() {
     assert_eq!(last, Some((Recipients::One(id(2)), fetch)));
 }
 
-/// What a peer had trimmed and not made durable is in its log again when it comes back, and costs less
-/// than its snapshot.
+/// A trim that was not durable is undone by a restart, and fetching values is cheaper than a
+/// snapshot.
 #[test]
 fn n6_a_peer_that_starts_again_is_asked_for_values_again() {
     let mut bed = Bed::new(1, 2);
@@ -456,7 +460,7 @@ fn n7_new_batches_are_stamped_above_the_snapshot() {
     assert_eq!(stamped(&mut bed), clock);
 }
 
-/// Who would need what a host wants to trim: the connected, and how far they are.
+/// The host uses the committed prefixes of connected peers to decide how far to trim.
 #[test]
 fn a_host_sees_how_far_its_connected_peers_are() {
     let mut bed = Bed::new(1, 3);
@@ -467,7 +471,7 @@ fn a_host_sees_how_far_its_connected_peers_are() {
     assert_eq!(bed.replica.peer_prefixes().count(), 0);
 }
 
-/// A host that asks again and again would fill the log with what it says of it.
+/// Otherwise a host that repeats a trim request would fill the log with `Trimmed` records.
 #[test]
 fn a_trim_is_recorded_once() {
     let mut bed = holding(&["a", "b"]);
@@ -480,8 +484,8 @@ fn a_trim_is_recorded_once() {
     assert_eq!(bed.disk.iter().filter(|write| matches!(write, Write::Trimmed(_))).count(), 1);
 }
 
-/// What follows a snapshot is asked for at once, and the snapshot's slot is on record: the next start goes on from
-/// there, and members that leave count on it.
+/// After an install, the following slots are fetched immediately and the snapshot's slot is
+/// recorded. The next restart and departing members both rely on that record.
 #[test]
 fn a_replica_goes_on_from_a_snapshot_at_once() {
     let mut bed = Bed::new(1, 3);

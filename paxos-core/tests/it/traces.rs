@@ -1,4 +1,4 @@
-//! The trace: one seed, one hash, wherever it runs.
+//! Trace determinism: a seed gives the same hash in every process.
 
 #![expect(clippy::print_stdout, reason = "one process tells another its hashes")]
 
@@ -9,7 +9,7 @@ use std::process::Command;
 use paxos_core::sim::{Limits, run_seed};
 use paxos_core::trace::Event;
 
-/// Set in the process that this test starts, so that it tells its hashes and starts no other.
+/// Set in the child process, which prints its hashes instead of spawning another child.
 const CHILD: &str = "PAXOS_TRACE_CHILD";
 const SEEDS: u64 = 12;
 

@@ -1,4 +1,4 @@
-//! Handing over: the rules of docs/protocol.md §10 on it, one by one, each quoted word for word.
+//! Leadership transfer: the rules of docs/protocol.md §10.
 
 use std::time::Duration;
 
@@ -19,12 +19,12 @@ use crate::members::change;
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
-/// A heartbeat of somebody who could lead.
+/// Marks a heartbeat's sender as quorum-connected.
 fn well(_: u16, heartbeat: &mut Heartbeat) {
     heartbeat.connectivity = Connectivity::Quorum;
 }
 
-/// Replica 1, the leader of three, whose peers could lead too.
+/// Starts replica 1 as leader of three, with quorum-connected peers.
 fn leader() -> (Bed, Ballot) {
     let mut bed = Bed::new(1, 3);
     let own = bed.lead(&[2]);
@@ -34,7 +34,7 @@ fn leader() -> (Bed, Ballot) {
     (bed, own)
 }
 
-/// Replica 2 of three, which hears and follows replica 1 and is connected to all.
+/// Starts replica 2 of three, following replica 1 and connected to both peers.
 fn follower() -> (Bed, Ballot) {
     let mut bed = Bed::new(2, 3);
     let led = ballot(4, 1);
@@ -106,7 +106,7 @@ fn e7_no_slot_is_assigned_for_an_election_timeout() {
     assert_eq!(transfers(&mut bed), []);
 }
 
-/// Nor does it fill the slots before a membership that is chosen meanwhile.
+/// A transferring leader also does not fill the window after a newly chosen membership.
 #[test]
 fn e7_a_window_is_filled_by_the_heir() {
     for makes_way in [false, true] {
@@ -123,7 +123,7 @@ fn e7_a_window_is_filled_by_the_heir() {
     }
 }
 
-/// What nobody accepts does not hold a transfer up for ever: half of the time is for waiting.
+/// In-flight slots delay the Transfer message by at most half of the transfer's time limit.
 #[test]
 fn what_is_in_flight_is_waited_for_half_of_the_time() {
     let (mut bed, own) = leader();
@@ -187,7 +187,7 @@ fn e8_who_may_take_over() {
     assert_eq!(bed.replica.heirs(), []);
 }
 
-/// The best is named first: who is preferred, and of equals the one that has committed most.
+/// Candidates are ordered by priority, then by committed prefix.
 #[test]
 fn heirs_are_named_in_order() {
     let tell = |two: (u8, u64), three: (u8, u64)| {
@@ -205,7 +205,7 @@ fn heirs_are_named_in_order() {
     assert_eq!(bed.replica.heirs(), [id(2), id(3)]);
 }
 
-/// An observer is connected, and votes on nothing.
+/// An observer is connected but does not vote.
 #[test]
 fn an_observer_is_no_heir() {
     let voters = (1..=3).map(|number| Member::new(id(number))).collect();
@@ -239,7 +239,7 @@ fn e9_who_hears_a_transfer_campaigns() {
     assert!(own > ballot(5, 1), "above every ballot that was heard of");
     bed.receive(id(1), asked(led));
     assert_eq!(bed.replica.counters().campaigns, 1, "a second copy begins nothing");
-    // The leader has not heard of it yet, and says that it is well.
+    // The old leader has not seen the campaign yet and still reports itself as healthy.
     bed.hear(&[1], |peer, heartbeat| {
         well(peer, heartbeat);
         heartbeat.leader = Some(led);
@@ -252,8 +252,8 @@ fn e9_who_hears_a_transfer_campaigns() {
     assert_eq!((bed.role(), bed.replica.counters().campaigns), (Role::Leader, 1));
 }
 
-/// A Transfer came out of a clogged link two seconds late, when the leader had long given the handover up and
-/// led on. Seed 102024 at depth core, in which the leader of a healed core did not stay.
+/// Regression: a Transfer arrived two seconds late, after the leader had abandoned the transfer and
+/// continued. Found by seed 102024 at depth `core`.
 #[test]
 fn e9_a_transfer_out_of_the_past_is_no_reason() {
     let (mut bed, led) = follower();
@@ -272,7 +272,7 @@ fn e9_a_transfer_out_of_the_past_is_no_reason() {
     assert_eq!(bed.role(), Role::Candidate);
 }
 
-/// E2, E4 and E5 hold for whoever is asked to take over.
+/// Rules E2, E4 and E5 also apply to a transfer target.
 #[test]
 fn e9_who_could_not_lead_does_not_campaign() {
     // Not connected to a quorum.
@@ -306,7 +306,7 @@ fn e9_who_could_not_lead_does_not_campaign() {
     bed.receive(id(1), asked);
     assert_eq!(bed.role(), Role::Follower, "its own promise would not become durable");
 
-    // It stood still, and hears what was said meanwhile.
+    // The replica was paused and then receives the queued messages.
     let (mut bed, led) = follower();
     bed.now = bed.now.after(Duration::from_secs(5));
     bed.hear(&[1, 3], |peer, heartbeat| {
@@ -317,8 +317,8 @@ fn e9_who_could_not_lead_does_not_campaign() {
     assert_eq!((bed.role(), bed.replica.counters().campaigns), (Role::Follower, 0));
 }
 
-/// The one that took over tells of its promise by a heartbeat before its Prepare is durable: the
-/// leader that made way gives it the time to win, and does not outbid it.
+/// The target's heartbeat reports its new promise before its Prepare can be sent. The old leader
+/// steps down and gives it time to win instead of outbidding it.
 #[test]
 fn a_leader_that_made_way_does_not_outbid_its_heir() {
     for by_reject in [false, true] {
@@ -342,7 +342,7 @@ fn a_leader_that_made_way_does_not_outbid_its_heir() {
     }
 }
 
-/// Reads that wait are lost with the reign, as with any other that ends, and are served until then.
+/// Reads are served during a transfer. Pending reads fail when leadership ends, as usual.
 #[test]
 fn reads_are_served_until_the_reign_ends() {
     let (mut bed, own) = leader();
@@ -357,7 +357,7 @@ fn reads_are_served_until_the_reign_ends() {
     assert_eq!(bed.reads_lost, [late]);
 }
 
-/// Its old leader leads no more, and says so: that is no reason to begin anew.
+/// The target does not restart its campaign when the old leader reports that it stepped down.
 #[test]
 fn an_heir_that_campaigns_is_not_hurried() {
     let (mut bed, led) = follower();
@@ -401,8 +401,9 @@ fn e10_who_is_preferred_campaigns_first() {
     assert_eq!(campaigns_after(0, 1, Connectivity::Partial), usual, "who cannot lead is no reason");
 }
 
-/// Seed 42,012,128 at depth node: two replicas that waited for snapshots won three elections in a row, beside three that
-/// had everything, and each served nobody for an election timeout.
+/// Regression: two replicas that were waiting for snapshots won three elections in a row over three
+/// up-to-date ones, and each stalled the cluster for an election timeout. Found by seed 42012128 at
+/// depth `node`.
 #[test]
 fn e10_who_needs_a_snapshot_campaigns_last() {
     let campaigns_after = |trimmed: u64, connectivity: Connectivity| {
@@ -423,7 +424,8 @@ fn e10_who_needs_a_snapshot_campaigns_last() {
     assert_eq!(campaigns_after(1, Connectivity::Partial), usual, "who cannot lead is no reason");
 }
 
-/// How long, in heartbeats, until the leader makes way, and for whom; `tell` says what peers tell.
+/// Runs until the leader starts a transfer, and returns the number of heartbeats and the target.
+/// `tell` edits the peers' heartbeats.
 fn makes_way(bed: &mut Bed, tell: impl Fn(u16, &mut Heartbeat)) -> Option<(u32, ReplicaId)> {
     for step in 1..=400 {
         bed.pass(HEARTBEAT);
@@ -453,7 +455,7 @@ fn e11_the_preferred_voter_leads_and_cannot_flap() {
     assert_eq!(makes_way(&mut bed, priorities(5, 7)), Some((four, id(3))), "the most preferred");
     let said = (Recipients::One(id(3)), Transfer { ballot: own, committed: slot(0), released: 0 });
     assert!(transfers(&mut bed).contains(&said));
-    // It does not take over; the next attempt is twice as far away, and so is each after it.
+    // The target does not take over, and the delay doubles with each attempt.
     let mut last = 0;
     for doubled in [2, 4, 8] {
         let (step, heir) = makes_way_again(&mut bed, priorities(5, 7)).unwrap();
@@ -478,7 +480,7 @@ fn e11_the_preferred_voter_leads_and_cannot_flap() {
     );
 }
 
-/// The same after the one under way was given up.
+/// Like `makes_way`, but first waits for the current transfer to be abandoned.
 fn makes_way_again(bed: &mut Bed, tell: impl Fn(u16, &mut Heartbeat)) -> Option<(u32, ReplicaId)> {
     let mut waited = 0;
     while bed.replica.transferring().is_some() {
@@ -489,8 +491,8 @@ fn makes_way_again(bed: &mut Bed, tell: impl Fn(u16, &mut Heartbeat)) -> Option<
     makes_way(bed, tell).map(|(step, heir)| (waited + step, heir))
 }
 
-/// A replica that gets the lead back soon keeps it longer than the last time; after a long time it has
-/// forgotten.
+/// A replica that regains leadership quickly waits longer before the next transfer. The backoff
+/// resets after a long time.
 #[test]
 fn e11_who_gets_the_lead_back_soon_keeps_it_longer() {
     let mut bed = with_priority(1, 1);
@@ -518,8 +520,8 @@ fn e11_who_gets_the_lead_back_soon_keeps_it_longer() {
     assert_eq!(makes_way(&mut bed, priorities(5, 0)), Some((four, id(2))), "that is long ago");
 }
 
-/// A Transfer is a watermark under the rule of Commit, and no more than that, for those who are not
-/// asked to lead by the one whom they follow.
+/// A Transfer with a ballot that the replica does not follow starts no campaign, but acts as a
+/// Commit.
 #[test]
 fn a_transfer_that_is_ignored_is_still_a_watermark() {
     let (mut bed, led) = follower();

@@ -1,4 +1,4 @@
-//! Ids, ballots, batches and tunables.
+//! Ids, ballots, batches and settings.
 
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ fn default_and_wan_configs_are_within_their_bounds() {
     assert_eq!(Config::wan().check(), Ok(()));
 }
 
-/// Puts one tunable out of its bounds.
+/// Sets one field to an out-of-range value.
 type Break = fn(&mut Config);
 
 const OUT_OF_BOUNDS: [(&str, Break); 13] = [

@@ -1,4 +1,4 @@
-//! Broken traces: values and quorums, what is durable, and the acceptor.
+//! Invalid traces: values, quorums, durability and the acceptor.
 
 use super::*;
 
@@ -53,13 +53,13 @@ fn v2_a_value_stays_in_its_slot() {
     let run = second_reign();
     let legal = left(R2, R1, accept(B2, 4, 5, &[B]));
     accepts(&run);
-    // B stood in slot 2 at ballot 1, and lost.
+    // B was proposed in slot 2 at ballot 1 and was not chosen.
     let mut broken = run;
     broken.push(legal);
     rejects(&broken, Rule::V2, Invariant::S14);
     let at = position(&broken, &legal);
     broken.insert(at, submitted(B));
-    // Submitted again, it is another command.
+    // Once submitted again, it is a new command.
     broken[at + 1] = Event::Left {
         from: R2,
         life: life(R2, 1),
@@ -82,7 +82,7 @@ fn q1_quorums_that_need_not_intersect_cannot_be_built() {
     assert!(Quorums::weighted(vec![u64::MAX, 1], 1, 1).is_none());
 }
 
-/// Five replicas; r0 has the promises of r1 and r3.
+/// Returns a run of five replicas in which r0 has promises from r1 and r3.
 fn five() -> Run {
     let mut run = start(&[R0, R1, R2, R3, R4]);
     run.push(promised(R0, B1));
@@ -136,7 +136,7 @@ fn d1_a_promise_leaves_when_it_is_durable() {
 
 #[test]
 fn d1_a_promise_names_durable_votes() {
-    // r1 tells its vote in slot 3 to r2, and the write of that vote was skipped.
+    // r1 reports its vote in slot 3 to r2 without having written it.
     let mut run = gap();
     run.remove(position(&run, &left(R1, R0, accepted(B1, 3))));
     run.remove(position(&run, &delivered(R1, R0, accepted(B1, 3))));

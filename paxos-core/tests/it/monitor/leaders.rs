@@ -1,4 +1,4 @@
-//! Broken traces: the proposer, the learner, lives, and who sends what.
+//! Invalid traces: the proposer, the learner, incarnations and message senders.
 
 use super::*;
 
@@ -46,7 +46,7 @@ fn p2_the_value_that_was_voted_for_is_adopted() {
 
 #[test]
 fn p2_the_highest_ballot_wins() {
-    // r0 got its own vote for A in slot 1; r2 got its own for B; r1 hears both, and voted for neither.
+    // r0 voted for A in slot 1 and r2 for B. r1 voted for neither and receives both promises.
     let mut run = start(&[R0, R1, R2]);
     run.extend(elected(B1, R1, 0, &[]));
     run.push(vote(R0, 1, B1, A));
@@ -66,7 +66,7 @@ fn p2_the_highest_ballot_wins() {
 
 #[test]
 fn p2_the_own_vote_counts_too() {
-    // r0 voted for A in slot 1 before it lost its reign; it leads again with r2, which knows nothing.
+    // r0 voted for A in slot 1 and lost leadership. It is elected again by r2, which has no votes.
     let mut run = start(&[R0, R1, R2]);
     run.extend(elected(B1, R1, 0, &[]));
     run.push(vote(R0, 1, B1, A));
@@ -79,7 +79,7 @@ fn p2_the_own_vote_counts_too() {
 
 #[test]
 fn p2_a_page_of_an_incomplete_promise_may_be_heeded() {
-    // r2 voted in slots 1 and 2 at ballot 1; its second page is late, r0 alone completes the quorum.
+    // r2 voted in slots 1 and 2 at ballot 1. Its second page is late, and r0 completes the quorum.
     let mut run = start(&[R0, R1, R2]);
     run.extend(elected(B1, R1, 0, &[]));
     for slot in [1, 2] {
@@ -127,8 +127,9 @@ fn p5_an_unknown_slot_is_not_covered() {
     rejects(&broken, Rule::P5, Invariant::S8);
 }
 
-/// A leader voted alone for its first value, lost that vote, and leads again with the promises of the others. It
-/// was held to what its disk had forgotten (seed 701958 at depth log).
+/// A leader is the only voter for its first value, loses that vote to disk damage, and is
+/// re-elected by the others. The monitor must not require it to adopt the lost vote (seed 701958 at
+/// depth `log`).
 #[test]
 fn p5_a_candidate_knows_nothing_of_a_vote_that_its_own_disk_lost() {
     const AGAIN: Ballot = Ballot { round: 4, leader: R0 };
@@ -215,7 +216,8 @@ fn l2_a_prefix_has_no_gap() {
 
 #[test]
 fn l3_a_watermark_settles_votes_of_its_ballot_alone() {
-    // r1 voted for C in slot 3 at ballot 1; ballot 2 marks 4, and its Accept for slot 3 was lost.
+    // r1 voted for C in slot 3 at ballot 1. Ballot 2 commits through slot 4, but its Accept for
+    // slot 3 is lost.
     let run = second_reign();
     accepts(&run);
     let mut broken = run;
@@ -223,7 +225,7 @@ fn l3_a_watermark_settles_votes_of_its_ballot_alone() {
         let at = position(&broken, &step);
         broken.remove(at);
     }
-    // r0 gives the missing vote, so that the slot is chosen all the same.
+    // r0 supplies the missing vote, so the slot is still chosen.
     let asked = position(&broken, &left(R2, R1, accept(B2, 0, 3, &[C]))) + 1;
     broken.insert(asked, delivered(R2, R0, accept(B2, 0, 3, &[C])));
     for old in [left(R1, R2, accepted(B2, 3)), delivered(R1, R2, accepted(B2, 3))] {
@@ -239,7 +241,7 @@ fn l3_a_watermark_settles_votes_of_its_ballot_alone() {
         }
     }
     rejects(&broken, Rule::L3, Invariant::S13);
-    // Where it fetches the value instead, all is well.
+    // The run is valid if r1 fetches the value instead.
     let end = broken.pop().expect("r1 commits last");
     broken.extend(passed(R2, R1, fetched(3, &[C], 4)));
     broken.push(end);
@@ -294,13 +296,13 @@ fn a_vote_survives_a_restart() {
     let whole: &[Entry] = const { &[voted(1, B1, A), voted(3, B1, C)] };
     let part: &[Entry] = const { &[voted(1, B1, A)] };
     not_then(&run, &[started(whole)], &[started(part)], Rule::D2, Invariant::S7);
-    // What is damaged may be admitted, but not understated.
+    // A damaged vote may be reported as unknown, but not with a lower ballot.
     let lost: &[Entry] =
         const { &[voted(1, B1, A), Entry { slot: 3, report: Report::Unknown { up_to: B1 } }] };
     let less: &[Entry] =
         const { &[voted(1, B1, A), Entry { slot: 3, report: Report::Unknown { up_to: LOW } }] };
     not_then(&run, &[started(lost)], &[started(less)], Rule::D2, Invariant::S7);
-    // A vote that nobody was asked for is not a vote that survived.
+    // Recovery must not produce a vote that no Accept asked for.
     let forged: &[Entry] = const { &[voted(1, B1, A), voted(2, B1, B), voted(3, B1, C)] };
     not_then(&run, &[started(whole)], &[started(forged)], Rule::A2, Invariant::S8);
 }

@@ -1,16 +1,17 @@
-//! Broken traces: who governs which slot, and when that may change.
+//! Invalid traces: which membership is in effect for each slot, and when it may change.
 //!
-//! Of five replicas r0, r1 and r2 vote at first, and the window is four slots. The next membership,
-//! [`NEXT`], stands in slot 2 and governs from slot 6 on: r0, r3 and r4 vote, r1 observes.
+//! There are five replicas and a window of four slots. Initially r0, r1 and r2 vote. The next
+//! membership, [`NEXT`], is chosen in slot 2 and takes effect at slot 6: r0, r3 and r4 vote, and r1
+//! observes.
 
 use std::sync::LazyLock;
 
 use super::*;
 
 static NEXT: LazyLock<Membership> = LazyLock::new(|| membership(2, 2, 0b11001, 0b00010, 4));
-/// Another one of the same epoch.
+/// A competing membership with the same epoch as [`NEXT`].
 static RIVAL: LazyLock<Membership> = LazyLock::new(|| membership(3, 2, 0b01110, 0, 4));
-/// What may follow [`NEXT`]: r1 votes again.
+/// A valid successor of [`NEXT`], in which r1 votes again.
 static THIRD: LazyLock<Membership> = LazyLock::new(|| membership(4, 3, 0b01011, 0, 4));
 
 const fn change(digest: u128) -> Value {
@@ -33,14 +34,14 @@ const fn recorded(at: Acceptor, committed: u64) -> Step {
     Event::PrefixDurable { at, committed }
 }
 
-/// r0 leads and gets a value chosen by itself and another one.
+/// Leader r0 gets a value chosen with its own vote and that of `other`.
 fn chosen_with(other: Acceptor, slot: u64, values: &'static [Value; 1]) -> Vec<Step> {
     let mut run = voted_for(B1, other, slot - 1, slot, values);
     run.extend([vote(R0, slot, B1, values[0]), committed(R0, slot)]);
     run
 }
 
-/// Everybody starts, and r0 leads.
+/// All replicas start, r0 is elected, and A is chosen in slot 1.
 fn begin() -> Run {
     let mut run = start(&[R0, R1, R2, R3, R4]);
     for membership in [&NEXT, &RIVAL, &THIRD] {
@@ -51,7 +52,7 @@ fn begin() -> Run {
     run
 }
 
-/// r0 gets [`NEXT`] chosen, and fills the slots before those that it governs.
+/// r0 gets [`NEXT`] chosen and fills the slots before it takes effect.
 fn to_boundary() -> Run {
     let mut run = begin();
     run.extend(chosen_with(R1, 2, &[TO_NEXT]));
@@ -61,7 +62,7 @@ fn to_boundary() -> Run {
     run
 }
 
-/// After [`to_boundary`], a new voter promises the ballot that r0 leads.
+/// After [`to_boundary`], a new voter promises r0's ballot.
 fn over_boundary() -> Run {
     let mut run = to_boundary();
     run.extend(passed(R0, R3, Message::Prepare { ballot: B1, from: 6 }));
@@ -70,7 +71,7 @@ fn over_boundary() -> Run {
     run
 }
 
-/// After [`over_boundary`], the old membership is needed no more.
+/// After [`over_boundary`], the old membership is no longer needed.
 fn settled() -> Run {
     let mut run = over_boundary();
     run.extend(chosen_with(R3, 6, &[B]));
@@ -94,8 +95,8 @@ fn accepts_a_change_of_the_membership() {
     assert_eq!([2, 6].map(|slot| monitor.chosen(slot)), [TO_NEXT, B].map(Some));
 }
 
-/// The story of protocol.md §4: two leaders propose a change without knowing of each other's, and a
-/// third finds both and must propose both. The second changes nothing.
+/// The scenario of protocol.md §4: two leaders each propose a change without knowing of the
+/// other's, and a third leader must propose both. The second change has no effect.
 #[test]
 fn m1_a_change_whose_epoch_does_not_follow_governs_nothing() {
     let mut run = begin();
@@ -111,7 +112,7 @@ fn m1_a_change_whose_epoch_does_not_follow_governs_nothing() {
     run.extend([vote(R1, 2, B3, TO_NEXT), vote(R1, 3, B3, TO_RIVAL), committed(R1, 3)]);
     let (legal, illegal) = (governs(R1, 6, 2), governs(R1, 7, 3));
     not_then(&run, &[legal], &[illegal], Rule::M1, Invariant::S18);
-    // Nor does what it says begin at once.
+    // The first change does not take effect immediately either.
     not_then(&run, &[legal], &[governs(R1, 3, 2)], Rule::M1, Invariant::S18);
 }
 
@@ -121,13 +122,13 @@ fn m2_the_new_voters_promise_before_anything_is_proposed_in_their_slots() {
     run.push(proposed(B1, 6, B));
     let told = delivered(R3, R0, promise(B1, 0, 6, None, &[]));
     needs(&run, &told, Rule::M2, Invariant::S8);
-    // What the old ones promise is worth nothing there.
+    // Promises from the old voters do not count in those slots.
     let old = delivered(R2, R0, promise(B1, 0, 6, None, &[]));
     not_instead(&run, &told, old, Rule::M2, Invariant::S8);
 }
 
-/// r0 got B accepted in slot 6 by a new voter. The next leader is elected by old voters, who know
-/// nothing of that slot, and hears of it from the new ones.
+/// A new voter accepted B in slot 6 from r0. The next leader is elected by the old voters, which
+/// know nothing of that slot, and learns of B from the new voters.
 #[test]
 fn m2_what_new_voters_accepted_is_adopted() {
     let mut run = over_boundary();
@@ -191,7 +192,7 @@ fn m4_one_change_at_a_time() {
     let next = proposed(B1, 2, TO_NEXT);
     let both = [next, proposed(B1, 3, TO_RIVAL)];
     not_then(&run, &[next, proposed(B1, 3, NOOP)], &both, Rule::M4, Invariant::S18);
-    // Not before the last one governs either.
+    // The next change must also wait until the previous one is in effect.
     let run = over_boundary();
     let early = position(&run, &left(R0, R1, accept(B1, 3, 4, &[NOOP])));
     rejects(&[&run[..early], &[proposed(B1, 4, TO_THIRD)]].concat(), Rule::M4, Invariant::S18);
@@ -246,7 +247,7 @@ fn m8_who_does_not_vote_does_not_campaign() {
     };
     let run = begin();
     not_then(&run, &campaign(R2), &campaign(R3), Rule::M8, Invariant::S18);
-    // A new voter does as soon as it knows that it is one.
+    // A new voter may campaign as soon as it knows that it is a voter.
     let run = settled();
     let ballot = Ballot { round: 7, leader: R3 };
     let asks = left(R3, R0, Message::Prepare { ballot, from: 6 });

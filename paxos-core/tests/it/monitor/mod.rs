@@ -1,7 +1,7 @@
-//! The refinement monitor against traces that were broken by hand.
+//! Tests the refinement monitor with deliberately broken traces.
 //!
-//! Each test is a pair: a short run that the protocol allows, which the monitor accepts, and the same
-//! run with one step dropped, changed or added, which it rejects by the rule that was broken.
+//! Each test has a short valid run, which the monitor must accept, and the same run with one step
+//! dropped, changed or added, which it must reject with the violated rule.
 
 mod disks;
 mod leaders;
@@ -64,7 +64,7 @@ fn delivered(from: Acceptor, to: Acceptor, message: Message<'static>) -> Step {
     Event::Delivered { from, life: life(from, 1), to, message }
 }
 
-/// A message that left and arrived.
+/// Returns the steps of a message being sent and delivered.
 fn passed(from: Acceptor, to: Acceptor, message: Message<'static>) -> [Step; 2] {
     [left(from, to, message), delivered(from, to, message)]
 }
@@ -104,7 +104,7 @@ const fn fetched(first: u64, values: &'static [Value], committed: u64) -> Messag
     Message::Fetched { first, values, committed, trimmed: 0 }
 }
 
-/// A snapshot of the first slots, governed by the first membership.
+/// Returns the step in which a snapshot under the first membership becomes durable.
 const fn kept(at: Acceptor, slot: u64, clock: u64) -> Step {
     let governs = const { &[(1, FIRST)] };
     Event::SnapshotDurable { at, snapshot: Snapshot { slot, image: slot as u128, clock, governs } }
@@ -130,7 +130,7 @@ fn submitted(value: Value) -> Step {
     Event::Submitted { batch: value.digest }
 }
 
-/// Replicas start, and remember each other's life.
+/// The replicas start and record each other's incarnations.
 fn start(replicas: &[Acceptor]) -> Run {
     let mut run = Vec::new();
     for &at in replicas {
@@ -145,7 +145,8 @@ fn start(replicas: &[Acceptor]) -> Run {
     run
 }
 
-/// `leader` takes `ballot` with the promise of `other`, which says `committed` and `entries`.
+/// The ballot's leader is elected with a promise from `other` that reports `committed` and
+/// `entries`.
 fn elected(
     ballot: Ballot,
     other: Acceptor,
@@ -161,7 +162,7 @@ fn elected(
     run
 }
 
-/// `other` votes for what its leader proposes in one slot.
+/// `other` votes for the leader's proposal in one slot.
 fn voted_for(
     ballot: Ballot,
     other: Acceptor,
@@ -176,7 +177,7 @@ fn voted_for(
     run
 }
 
-/// r0 leads ballot 1 and gets A chosen in slot 1 by r1 and itself; both apply it.
+/// r0 leads ballot 1, and A is chosen in slot 1 by r0 and r1. Both apply it.
 fn first_slot() -> Run {
     let mut run = start(&[R0, R1, R2]);
     run.extend(elected(B1, R1, 0, &[]));
@@ -187,7 +188,7 @@ fn first_slot() -> Run {
     run
 }
 
-/// After [`first_slot`], r0 proposes B and C; r1 hears of C alone and votes for it.
+/// After [`first_slot`], r0 proposes B and C. r1 receives only C and votes for it.
 fn gap() -> Run {
     let mut run = first_slot();
     run.extend([left(R0, R2, accept(B1, 1, 2, &[B])), vote(R0, 2, B1, B)]);
@@ -195,7 +196,7 @@ fn gap() -> Run {
     run
 }
 
-/// After [`gap`], r2 takes ballot 2 with the promise of r1, fetches slot 1, and proposes again.
+/// After [`gap`], r2 is elected at ballot 2 with r1's promise, fetches slot 1, and proposes again.
 fn second_reign() -> Run {
     let mut run = gap();
     run.extend(elected(B2, R1, 1, const { &[voted(3, B1, C)] }));
@@ -215,7 +216,7 @@ fn second_reign() -> Run {
     run
 }
 
-/// Who votes and who observes are bits.
+/// Builds a membership. `voters` and `observers` are bit sets.
 fn membership(digest: u128, epoch: u64, voters: u64, observers: u64, window: u64) -> Membership {
     let quorums = Quorums::majority(voters).expect("majorities intersect");
     Membership { digest, epoch, quorums, observers, window }
@@ -223,7 +224,7 @@ fn membership(digest: u128, epoch: u64, voters: u64, observers: u64, window: u64
 
 fn observe(run: &Run, voters: u8, window: u64) -> Result<Monitor, (usize, Verdict)> {
     let voters = (1 << voters) - 1;
-    // Of five replicas those that do not vote observe.
+    // There are five replicas, and the non-voters observe.
     let mut monitor = Monitor::new(membership(FIRST, 1, voters, 0b11111 & !voters, window));
     for (index, step) in run.iter().enumerate() {
         if let Err(verdict) = monitor.observe(step) {
@@ -251,7 +252,7 @@ fn position(run: &Run, step: &Step) -> usize {
     run.iter().position(|s| s == step).expect("the step is part of the run")
 }
 
-/// The run is accepted; without `step` it is not.
+/// Asserts that the run is valid, and invalid without `step`.
 fn needs(run: &Run, step: &Step, rule: Rule, invariant: Invariant) {
     accepts(run);
     let mut broken = run.clone();
@@ -259,7 +260,7 @@ fn needs(run: &Run, step: &Step, rule: Rule, invariant: Invariant) {
     rejects(&broken, rule, invariant);
 }
 
-/// The run is accepted; with `new` in the place of `old` it is not.
+/// Asserts that the run is valid, and invalid with `old` replaced by `new`.
 fn not_instead(run: &Run, old: &Step, new: Step, rule: Rule, invariant: Invariant) {
     accepts(run);
     let mut broken = run.clone();
@@ -267,7 +268,7 @@ fn not_instead(run: &Run, old: &Step, new: Step, rule: Rule, invariant: Invarian
     rejects(&broken, rule, invariant);
 }
 
-/// The run is accepted, with `legal` at its end too; with `illegal` it is not.
+/// Asserts that the run is valid with `legal` appended, and invalid with `illegal` appended.
 fn not_then(run: &Run, legal: &[Step], illegal: &[Step], rule: Rule, invariant: Invariant) {
     accepts(&[run.as_slice(), legal].concat());
     rejects(&[run.as_slice(), illegal].concat(), rule, invariant);

@@ -1,4 +1,4 @@
-//! Broken traces: snapshots, trims, and what may be forgotten.
+//! Invalid traces: snapshots and log trimming.
 
 use super::*;
 
@@ -6,7 +6,7 @@ const fn trimmed(at: Acceptor, through: u64) -> Step {
     Event::Trimmed { at, through }
 }
 
-/// After [`first_slot`], r2 installs a snapshot of slot 1 and records that.
+/// After [`first_slot`], r2 installs a snapshot of slot 1 and records the install.
 fn jump() -> Run {
     let mut run = first_slot();
     run.extend([kept(R2, 1, 1), Event::Installed { at: R2, slot: 1 }, trimmed(R2, 1)]);
@@ -56,14 +56,14 @@ fn n3_a_start_is_after_the_newest_snapshot_and_trims_first() {
         message: fetched(1, values, 1),
     };
     not_then(&run, &[trimmed(R1, 1), gives(&[A])], &[gives(&[A])], Rule::N3, Invariant::S17);
-    // What was trimmed is in a state, or in a snapshot, or nobody runs.
+    // A replica may run only if its state machine or a snapshot covers every trimmed slot.
     let says = gives(&[]);
     run.pop();
     not_then(&run, &[started(1, 1), says], &[started(1, 2), says], Rule::N3, Invariant::S17);
 }
 
-/// Who installs a snapshot has committed, applied and recorded its slots without a vote or a value of
-/// its own; it must be durable, and include something new.
+/// Installing a snapshot commits, applies and records its slots without any local vote or value.
+/// The snapshot must be durable and include an uncommitted slot.
 #[test]
 fn n4_a_snapshot_is_installed_once_it_is_durable_and_only_forward() {
     let run = jump();
@@ -71,7 +71,7 @@ fn n4_a_snapshot_is_installed_once_it_is_durable_and_only_forward() {
     needs(&run, &kept(R2, 1, 1), Rule::N4, Invariant::S17);
     needs(&run, &installed, Rule::L5, Invariant::S17);
     not_then(&run, &[], &[installed], Rule::N4, Invariant::S17);
-    // That the log holds nothing of those slots is recorded before that they are committed.
+    // The trim must be recorded before the committed prefix.
     needs(&run, &Event::TrimDurable { at: R2, through: 1 }, Rule::L4, Invariant::S10);
 }
 
@@ -83,8 +83,8 @@ fn n4_a_promise_tells_of_a_snapshot_that_is_on_record() {
     needs(&run, &Event::TrimDurable { at: R2, through: 1 }, Rule::N4, Invariant::S17);
 }
 
-/// r0 proposed B in slot 2 and lost its reign; another leader got a no-op chosen there, which r0 has
-/// from a snapshot.
+/// r0 proposed B in slot 2 and lost leadership. Another leader got a no-op chosen there, which r0
+/// receives in a snapshot.
 #[test]
 fn n5_a_leader_that_jumps_over_its_own_proposals_leads_no_more() {
     let run = second_reign();
@@ -103,7 +103,7 @@ fn n6_who_has_the_values_is_not_asked_for_a_snapshot() {
     let wanted = Event::SnapshotWanted { at: R2, from: R1 };
     let run = first_slot();
     not_then(&run, &[answer(1), wanted], &[answer(0), wanted], Rule::N6, Invariant::S17);
-    // Seed 3090: an answer overtook an earlier one.
+    // Seed 3090: two replies arrive out of order.
     not_then(&run, &[answer(1), answer(0), wanted], &[wanted], Rule::N6, Invariant::S17);
 }
 

@@ -212,7 +212,7 @@ fn a_machine_that_waits_for_something_outside_is_caught() {
 #[test]
 fn a_machine_that_answers_queries_from_an_old_state_is_caught() {
     let failure = failure(Fault::Remembers).to_string();
-    assert!(failure.contains("what clients were told is true of one history"), "{failure}");
+    assert!(failure.contains("client replies are consistent with one history"), "{failure}");
 }
 
 /// The last events of a failed seed come with it, and the seed shows them again.

@@ -1,7 +1,15 @@
-//! The deterministic simulator: real replicas, and everything else in one thread from one seed.
+//! A deterministic simulator that runs real replicas in one thread, driven by one seed.
 //!
-//! Owns: nothing; each module beneath owns one noun. Uses only public items of this crate, except
-//! [`Batches`], so that users can import it for tests of their own.
+//! The network, disks, clocks and clients are simulated. Two independent checkers, [`Check`] and
+//! [`monitor`], verify every event. The simulator is public so that users can run it in their own
+//! tests.
+//!
+//! - [`run_seed`] runs a random cluster under a random [`Plan`] of faults.
+//! - [`Cluster`], [`Script`] and [`play`] run hand-written scenarios.
+//! - [`linear`] checks client histories for linearizability.
+//! - [`suite`] has conformance tests for storage adapters.
+//!
+//! # Examples
 //!
 //! ```
 //! # use paxos_core::sim::{Limits, run_seed};

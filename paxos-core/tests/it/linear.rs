@@ -412,7 +412,7 @@ fn a_spent_budget_is_a_failure() {
 }
 
 #[test]
-#[should_panic(expected = "an operation ends once")]
+#[should_panic(expected = "the operation has already ended")]
 fn an_operation_ends_once() {
     let mut history = History::new();
     let id = history.invoke(1, CounterCall::Read, 0);
@@ -421,7 +421,7 @@ fn an_operation_ends_once() {
 }
 
 #[test]
-#[should_panic(expected = "an operation ends after it began")]
+#[should_panic(expected = "an operation cannot end before its invocation")]
 fn an_operation_ends_after_it_began() {
     let mut history = History::new();
     let id = history.invoke(1, CounterCall::Read, 5);

@@ -81,13 +81,13 @@ fn a_script_that_lies_or_waits_in_vain_is_found_out() {
     assert_eq!(play(&lie).unwrap(), told);
     assert!(difference(&lie, &told).contains('B'), "{}", difference(&lie, &told));
     for (script, why) in [
-        ("propose 1 A\n", "begins with `cluster`"),
+        ("propose 1 A\n", "must begin with `cluster`"),
         ("cluster 3\npropose 4 A\n", "no replica 4"),
-        ("cluster 3\nisolate 1\nrun until leader 1\n", "in vain"),
-        ("cluster 3\nfly 1\n", "what is fly?"),
-        ("cluster 3\ndisk 1 is full\n", "cannot happen to the disk"),
-        ("cluster 3\nrelease Accept\n", "nothing such is held"),
-        ("cluster 3\nhold Accpt\n", "no message is a Accpt"),
+        ("cluster 3\nisolate 1\nrun until leader 1\n", "timed out waiting for: leader 1"),
+        ("cluster 3\nfly 1\n", "unknown command `fly`"),
+        ("cluster 3\ndisk 1 is full\n", "does not support this fault"),
+        ("cluster 3\nrelease Accept\n", "no held message matches"),
+        ("cluster 3\nhold Accpt\n", "unknown message kind `Accpt`"),
     ] {
         let error = play(script).unwrap_err();
         assert!(error.why.contains(why), "{script}: {error}");

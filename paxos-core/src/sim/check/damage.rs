@@ -1,7 +1,7 @@
-//! What the observer makes of disks that fail, rot, lie and forget.
+//! Checks for disks that fail, get corrupted or lose acknowledged writes.
 //!
-//! Chosen values must survive it all: a value is stable in a slot while no prepare quorum of voters
-//! that may still answer could be gathered of which none holds it.
+//! Chosen values must survive all of these. A value is stable in its slot as long as every prepare
+//! quorum of the voters that can still answer includes one that holds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::sim::check::sorted_map::SortedMap;
 use crate::sim::env::disk::FaultImpact;
 use crate::value::Value;
 
-/// What a disk proved, beside the promise and the committed prefix, and has to give back.
+/// Durable state that a recovery must return, besides the promise and the committed prefix.
 #[derive(Debug, Default)]
 pub(super) struct DurableState {
     /// The last vote in each slot.
@@ -26,9 +26,9 @@ pub(super) struct DurableState {
     clock: LogClock,
     trimmed: Slot,
     refused: bool,
-    /// What it said to be lost, and was not recorded since.
+    /// Slots that the disk reported as lost and that have not been rewritten since.
     pub(super) lost: BTreeSet<Slot>,
-    /// A bit rotted since its start.
+    /// Whether a bit was flipped since the last recovery.
     has_rotted: bool,
 }
 
@@ -65,8 +65,8 @@ impl DurableState {
         self.chosen.get(slot)
     }
 
-    /// Whether a start may call a slot lost without a new cause: it was so before; or it is empty, and may have stood in a
-    /// hole that is not mended yet.
+    /// Returns whether a recovery may report `slot` as lost without a new fault: it was lost
+    /// already, or it is empty and may lie in a hole that is not repaired yet.
     pub(super) fn may_call_lost(&self, slot: Slot) -> bool {
         let is_empty = !self.votes.contains(slot) && !self.chosen.contains(slot);
         self.lost.contains(&slot) || is_empty && self.lost.last().is_some_and(|last| *last < slot)
@@ -78,8 +78,8 @@ impl DurableState {
         }
     }
 
-    /// What a recovery gave back is what the disk holds from here on. Below the committed prefix
-    /// nobody asks for votes.
+    /// Resets the state to what a recovery returned. Votes within the committed prefix are no
+    /// longer needed.
     pub(super) fn begin(&mut self, recovered: &Recovered) {
         let votes = recovered.votes.iter();
         let votes = votes.map(|vote| (vote.slot, (vote.ballot, vote.value.clone())));
@@ -94,7 +94,8 @@ impl DurableState {
         };
     }
 
-    /// What a recovery does not give back, and does not call lost.
+    /// Describes durable state that a recovery neither returned nor reported as lost, if there is
+    /// any.
     pub(super) fn forgotten(
         &self,
         recovered: &Recovered,
@@ -119,28 +120,29 @@ impl DurableState {
             !chosen.any(|(at, found)| at == slot && found == value)
         });
         if let Some((slot, _)) = chosen {
-            return Some(format!("that {slot} is chosen"));
+            return Some(format!("the chosen value of {slot}"));
         }
         let peer = self.peers.iter().find(|(peer, incarnation)| {
             let mut peers = recovered.peers.iter();
             !peers.any(|(id, found)| id == *peer && found.boot() >= incarnation.boot())
         });
         if let Some((peer, incarnation)) = peer {
-            return Some(format!("life {incarnation} of {peer}"));
+            return Some(format!("incarnation {incarnation} of {peer}"));
         }
         if self.refused {
-            return Some("that a peer refused it".to_owned());
+            return Some("its refusal by a peer".to_owned());
         }
         if recovered.clock < self.clock {
             return Some(format!("the clock {:?}", self.clock));
         }
-        // Where a whole write is gone, more of the log may come back than was asked for: X1 holds of all of it then.
+        // If a whole write is missing, the trim may be missing too. Rule X1 then applies to the
+        // whole recovered log.
         let is_owed = !harms.contains(&FaultImpact::Gap);
         (is_owed && recovered.trimmed < self.trimmed)
             .then(|| format!("its trim to {}", self.trimmed))
     }
 
-    /// Whether this disk tells what was chosen in a slot at that ballot.
+    /// Returns whether this disk would reveal the value that was chosen in `slot` at `chosen_at`.
     fn reveals(&self, slot: Slot, value: &Value, chosen_at: Ballot) -> bool {
         let vote = self.votes.get(slot);
         self.chosen.contains(slot)
@@ -148,15 +150,15 @@ impl DurableState {
     }
 }
 
-/// Whether a recovery needs no vote to tell of a slot: it calls it lost, or says what is chosen there, having
-/// lost the vote beside it.
+/// Returns whether a recovery may omit its vote in `slot`: it reports the slot as lost, or it lost
+/// the vote but still has the chosen value.
 pub(super) fn needs_no_vote(recovered: &Recovered, slot: Slot) -> bool {
     recovered.lost.binary_search(&slot).is_ok()
         || !recovered.lost.is_empty() && recovered.chosen.iter().any(|(at, _)| *at == slot)
 }
 
 impl Check {
-    /// Whether a disk that was told to lie gives back less than what it proved.
+    /// Returns whether a disk that was made to fake fsync recovered less than it had acknowledged.
     pub fn forgets(&self, by: ReplicaId, recovered: &Recovered) -> bool {
         let replica = &self.replicas[usize::from(by.number()) - 1];
         let older = replica
@@ -170,49 +172,50 @@ impl Check {
                 || replica.held.forgotten(recovered, &replica.harms).is_some())
     }
 
-    /// A fault was ordered for a replica's disk.
+    /// Records that a fault was injected into a replica's disk.
     pub fn disk_fault_injected(&mut self, id: ReplicaId, harm: FaultImpact) {
         let replica = self.replica(id);
         replica.harms.insert(harm);
         replica.held.has_rotted |= harm == FaultImpact::Loss;
     }
 
-    /// Whether a fault was ordered for a replica's disk.
+    /// Returns whether a fault was injected into a replica's disk.
     pub fn has_disk_fault(&self, id: ReplicaId) -> bool {
         !self.replicas[usize::from(id.number()) - 1].harms.is_empty()
     }
 
-    /// Whether another replica than this one said that it lost something, and has not recorded it since.
+    /// Returns whether a replica other than `but` has reported a lost slot and not repaired it yet.
     pub fn does_any_lack(&self, but: ReplicaId) -> bool {
         let own = index_of(but);
         let mut replicas = self.replicas.iter().enumerate();
         replicas.any(|(index, replica)| index != own && !replica.held.lost.is_empty())
     }
 
-    /// Whether a bit of a replica's log ever rotted.
+    /// Returns whether a bit of a replica's log was ever flipped.
     pub fn has_rotted(&self, id: ReplicaId) -> bool {
         self.replicas[usize::from(id.number()) - 1].harms.contains(&FaultImpact::Loss)
     }
 
-    /// Whether one did since the replica last read all of it.
+    /// Returns whether a bit of a replica's log was flipped since its last recovery.
     pub fn has_rotted_unseen(&self, id: ReplicaId) -> bool {
         self.replicas[index_of(id)].held.has_rotted
     }
 
-    /// Whether a replica lost its memory in a way that its peers notice.
+    /// Returns whether a replica lost its state in a way that its peers can detect.
     pub(super) fn is_wiped(&self, id: ReplicaId) -> bool {
         self.replicas[usize::from(id.number()) - 1].wiped
     }
 
-    /// Whether a replica remembers another's last life durably, and so refuses an older one.
+    /// Returns whether `by` has durably recorded the latest incarnation of `id`, and so refuses
+    /// older ones.
     pub fn remembers(&self, by: ReplicaId, id: ReplicaId) -> bool {
         let of = |id: ReplicaId| &self.replicas[usize::from(id.number()) - 1];
         let incarnation = of(id).incarnation;
         incarnation.is_some() && of(by).held.peers.get(&id).copied() == incarnation
     }
 
-    /// An old copy was put in the place of a replica's directory: what came after it cannot be
-    /// expected back, and its peers are expected to refuse it.
+    /// Records that a replica's directory was replaced by an old copy. Later writes are no longer
+    /// expected at recovery, and its peers should refuse it.
     pub fn rolled_back(&mut self, id: ReplicaId) {
         let replica = self.replica(id);
         replica.pending.clear();
@@ -226,16 +229,17 @@ impl Check {
         replica.wiped = true;
     }
 
-    /// A storage failed, at a start or later: there is a cause, and the error names it.
+    /// Checks that an injected fault explains a storage error. `starts` is true if the error
+    /// occurred during recovery.
     pub fn storage_failed(&mut self, id: ReplicaId, error: &StorageError, starts: bool) {
         let replica = self.replica(id);
         let explained = match error {
             StorageError::Io { .. } => replica.harms.contains(&FaultImpact::Passing),
-            // A flipped bit stops no replica for good.
+            // A flipped bit must not prevent recovery.
             StorageError::Corrupt { .. } if starts => {
                 replica.harms.iter().any(|harm| *harm != FaultImpact::Loss)
             }
-            // What goes astray on its way to the reader looks like damage.
+            // A misdirected read looks like corruption.
             StorageError::Corrupt { .. } | StorageError::Mismatch { .. } => {
                 !replica.harms.is_empty()
             }
@@ -247,7 +251,7 @@ impl Check {
         };
         replica.gone |= match error {
             StorageError::Io { .. } | StorageError::Poisoned => false,
-            // The next start finds out what is lost.
+            // The next recovery determines what is lost.
             StorageError::Corrupt { .. } => starts,
             StorageError::NotFormatted { .. }
             | StorageError::AlreadyFormatted { .. }
@@ -256,30 +260,32 @@ impl Check {
             | StorageError::Refused { .. } => true,
         };
         self.require(explained, Invariant::DamageNamed, || {
-            format!("the storage of {id} fails without a cause, or with the wrong name: {error}")
+            format!(
+                "the storage of {id} fails with an error that no injected fault explains: {error}"
+            )
         });
         self.require_stable("a disk failed");
     }
 
-    /// A replica whose disk lied is left off by whoever runs it.
+    /// Records that the operator keeps a replica down because its disk faked an fsync.
     pub fn left_off(&mut self, id: ReplicaId) {
         self.replica(id).gone = true;
-        self.require_stable("a disk lied");
+        self.require_stable("a disk faked an fsync");
     }
 
-    /// Committed values were read from a log.
+    /// Checks that values read from a log are the chosen ones.
     pub fn loaded(&mut self, by: ReplicaId, from: Slot, values: &[Value]) {
         let mut slot = from;
         for value in values {
             let chosen = self.chosen(slot) == Some(value);
             self.require(chosen, Invariant::DamageNamed, || {
-                format!("the log of {by} gives a value in {slot} that is not chosen there")
+                format!("the log of {by} returns a value in {slot} that is not chosen there")
             });
             slot = slot.next();
         }
     }
 
-    /// All of the committed prefix that is not trimmed was read from a log that was just recovered.
+    /// Checks that a freshly recovered log returned every committed value from `from` to `through`.
     pub fn audited(&mut self, by: ReplicaId, from: Slot, through: Slot, values: &[Value]) {
         let expected = through.number() - from.number() + 1;
         let found = values.len() as u64;
@@ -289,24 +295,25 @@ impl Check {
         self.loaded(by, from, values);
     }
 
-    /// Whoever may still answer a Prepare tells of every chosen value.
+    /// Checks that every prepare quorum that can still answer would reveal every chosen value.
     pub(super) fn require_stable(&mut self, when: &str) {
         let lost = self.slots.iter().find_map(|(slot, history)| {
             let others = self.voters_without(*slot, history)?;
             self.governing(*slot).quorums().is_prepare_quorum(others).then_some(*slot)
         });
         self.require(lost.is_none(), Invariant::ChosenStable, || {
-            format!("{when}: a prepare quorum can be had that tells nothing of {lost:?}")
+            format!("{when}: a prepare quorum could miss the value chosen in {lost:?}")
         });
     }
 
-    /// The voters that may answer and do not hold what is chosen in a slot, if anything is.
+    /// Returns the voters that can still answer and lack the value chosen in `slot`, or `None` if
+    /// no value is chosen.
     fn voters_without(&self, slot: Slot, history: &SlotHistory) -> Option<VoterSet> {
         let (chosen, chosen_at) = (history.chosen.as_ref()?, history.chosen_at?);
         let (mut others, mut copies, mut losses) = (VoterSet::EMPTY, 0, 0);
         for (voter, member) in self.governing(slot).voters().iter().enumerate() {
             let replica = &self.replicas[usize::from(member.id.number()) - 1];
-            // Who lost it says so, or says nothing; it is no copy.
+            // A voter that lost the slot reports the loss or stays silent, and holds no copy.
             if replica.held.lost.contains(&slot) && replica.snapshot < slot {
                 losses += 1;
                 continue;
@@ -314,12 +321,13 @@ impl Check {
             let holds = replica.durable_committed.max(replica.snapshot) >= slot
                 || replica.held.reveals(slot, chosen, chosen_at);
             copies += usize::from(holds);
-            // Who was wiped or rolled back is refused by those who know; who is gone stays so.
+            // Peers refuse a wiped or rolled-back replica, and a permanently failed one never
+            // answers.
             if !holds && !replica.gone && !replica.wiped {
                 others.insert(voter);
             }
         }
-        // Those who came later hold it as chosen, or behind a snapshot.
+        // Replicas that joined later hold the value as chosen, or in a snapshot.
         let is_learned = || {
             let mut left = self.replicas.iter().filter(|r| !r.gone && !r.held.lost.contains(&slot));
             left.any(|replica| replica.durable_committed.max(replica.snapshot) >= slot)

@@ -1,4 +1,4 @@
-//! What the observer makes of writes, proofs, crashes and recoveries.
+//! Checks for writes, durability proofs, crashes and recoveries.
 
 use super::damage::DurableState;
 use super::round::Rounds;
@@ -11,7 +11,7 @@ use crate::port::Recovered;
 use crate::sim::env::disk::FaultImpact;
 use crate::value::Value;
 
-/// The promise that a write makes or implies.
+/// Returns the ballot that a write promises, explicitly or by voting.
 fn promise_of(write: &Write) -> Option<Ballot> {
     match write {
         Write::Promised(ballot) | Write::Accepted { ballot, .. } => Some(*ballot),
@@ -25,7 +25,7 @@ fn promise_of(write: &Write) -> Option<Ballot> {
 }
 
 impl Check {
-    /// A replica handed out a batch of writes.
+    /// Checks a write batch that a replica passes to its storage.
     pub fn handed_out(&mut self, by: ReplicaId, batch: &WriteBatch) {
         for write in batch.writes() {
             self.check_write(by, write);
@@ -53,7 +53,7 @@ impl Check {
                 let agrees =
                     self.replica(by).held.chosen(*slot).is_none_or(|chosen| chosen == value);
                 self.require(agrees, Invariant::ChosenStable, || {
-                    format!("{by} votes in {slot} against what its log holds as chosen")
+                    format!("{by} votes in {slot} against the chosen value in its log")
                 });
                 if ballot.leader() == by {
                     self.use_ballot(*ballot, by);
@@ -61,7 +61,7 @@ impl Check {
                 if self.note_proposal(*slot, *ballot, value) {
                     let own = ballot.leader() == by;
                     self.require(own, Invariant::Validity, || {
-                        format!("{by} votes in {slot} for what {ballot} never proposed")
+                        format!("{by} votes in {slot} for a value that {ballot} never proposed")
                     });
                     self.check_safe(*slot, *ballot, value);
                 }
@@ -75,7 +75,7 @@ impl Check {
                     format!("{by} trims {slot} but applied {applied}")
                 });
                 self.require(*slot <= snapshot, Invariant::SnapshotFirst, || {
-                    format!("{by} trims {slot}, its newest snapshot is of {snapshot}")
+                    format!("{by} trims {slot} but its newest snapshot is of {snapshot}")
                 });
             }
             Write::Governs { from, membership } => self.check_governs(by, *from, membership),
@@ -86,18 +86,18 @@ impl Check {
     pub(super) fn require_chosen(&mut self, by: ReplicaId, slot: Slot, value: &Value) {
         let holds = self.chosen(slot) == Some(value);
         self.require(holds, Invariant::CommittedPrefix, || {
-            format!("{by} takes a value for chosen in {slot} that is not")
+            format!("{by} treats a value as chosen in {slot} that is not")
         });
     }
 
     pub(super) fn require_prefix(&mut self, by: ReplicaId, slot: Slot, verb: &str) {
         let prefix = self.chosen_prefix;
         self.require(slot <= prefix, Invariant::CommittedPrefix, || {
-            format!("{by} {verb} {slot} as committed, chosen is only the prefix to {prefix}")
+            format!("{by} {verb} {slot} as committed, but the chosen prefix ends at {prefix}")
         });
     }
 
-    /// A replica's disk proved every batch up to this one.
+    /// Records that a replica's batches up to `through` are durable.
     pub fn attested(&mut self, by: ReplicaId, through: WriteSequence) {
         while self.replica(by).pending.front().is_some_and(|(sequence, _)| *sequence <= through)
             && let Some((_, write)) = self.replica(by).pending.pop_front()
@@ -124,7 +124,7 @@ impl Check {
         }
     }
 
-    /// An operator took a replica's directory away: nothing of it can be expected back.
+    /// Records that a replica's directory was wiped, so no earlier write is expected at recovery.
     pub fn wiped(&mut self, id: ReplicaId) {
         let replica = self.replica(id);
         replica.pending.clear();
@@ -139,7 +139,8 @@ impl Check {
         replica.wiped = true;
     }
 
-    /// A replica starts, from what its storage gave back, with the state after slot `applied`.
+    /// Checks the state that a replica recovered. Its state machine includes every slot up to
+    /// `applied`.
     pub fn recovered(
         &mut self,
         by: ReplicaId,
@@ -150,7 +151,7 @@ impl Check {
         self.check_recovered(by, recovered);
         self.check_snapshot(by, recovered, applied);
         for vote in &recovered.votes {
-            // What was written and not proved may have survived, and counts from here on.
+            // An unacknowledged vote may have survived the crash. It counts from now on.
             self.note_vote(by, vote.slot, vote.ballot, &vote.value);
         }
         let state = self.state_at(applied);
@@ -192,7 +193,7 @@ impl Check {
         let is_known = |slot: &Slot| replica.held.may_call_lost(*slot);
         let explained = !replica.harms.is_empty() || recovered.lost.iter().all(is_known);
         self.require(explained, Invariant::DamageNamed, || {
-            format!("{by} calls slots lost without a cause: {:?}", recovered.lost)
+            format!("{by} reports lost slots without a fault: {:?}", recovered.lost)
         });
         self.require(missing.is_none(), Invariant::RecoveryExact, || {
             format!("{by} does not recover {}", missing.unwrap_or_default())
@@ -200,12 +201,12 @@ impl Check {
         let holds = recovered.promised >= promised && recovered.promised <= written;
         self.require(holds, Invariant::PromiseMonotonic, || {
             let found = recovered.promised;
-            format!("{by} recovers promise {found:?}, proved {promised:?}, written {written:?}")
+            format!("{by} recovers promise {found:?}, durable {promised:?}, written {written:?}")
         });
         let newer =
             incarnation.is_none_or(|incarnation| incarnation.boot() < recovered.incarnation.boot());
         self.require(newer && recovered.committed >= committed, Invariant::RecoveryExact, || {
-            format!("{by} recovers an older life or committed prefix")
+            format!("{by} recovers an older incarnation or committed prefix")
         });
         let index = index_of(by);
         let mut lost = None;
@@ -222,7 +223,7 @@ impl Check {
             }
         }
         self.require(lost.is_none(), Invariant::RecoveryExact, || {
-            format!("{by} lost a proved vote in {lost:?}")
+            format!("{by} lost a durable vote in {lost:?}")
         });
         for vote in &recovered.votes {
             let history = self.slots.get(vote.slot);

@@ -1,8 +1,8 @@
-//! What the observer makes of leases granted: does whoever confirmed a round keep to it?
+//! Checks that a replica honours the leases it grants.
 //!
-//! A lease is worth what its grantors hold back. Whether an overlap ever shows in what is chosen, or in what is read,
-//! depends on who is asked for what in time; so each message is judged by what its sender granted before: whom it elects
-//! in whichever life, whose rounds it confirms in this one (protocol.md R6, R8 and R9).
+//! Overlapping leases rarely show up as a wrong read or a wrong chosen value, so each message is
+//! checked directly against its sender's earlier grants. A grant restricts the sender's promises
+//! across restarts, and its confirmations within one incarnation (protocol.md R6, R8 and R9).
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -13,34 +13,34 @@ use crate::ids::{Epoch, Incarnation, ReplicaId, Slot, Time};
 use crate::membership::{LeaseTerms, Membership};
 use crate::message::{Body, Confirmed, Message, Origin};
 
-/// What a replica granted last in one life.
+/// The latest grant of one incarnation.
 #[derive(Clone, Copy, Debug)]
 struct Grant {
-    /// The life of the grantor.
+    /// The grantor's incarnation.
     by: Option<Incarnation>,
     ballot: Ballot,
     round: u64,
     /// The boot counter of the leader that used the ballot.
     boot: u32,
-    /// Who governed the slot after the grantor's prefix, when its end was set.
+    /// Epoch in effect for the slot after the grantor's prefix when `until` was set.
     epoch: Epoch,
-    /// By the grantor's own clock, which goes on while it is down.
+    /// Expiry time by the grantor's clock, which keeps running while the grantor is down.
     until: Time,
 }
 
-/// What binds a replica.
+/// The lease obligations of one replica.
 #[derive(Debug, Default)]
 pub(super) struct Grants {
-    /// Of this life, and of those before it.
+    /// Grants of this and earlier incarnations.
     given: Vec<Grant>,
-    /// The highest round that it was told is given up, by leader and boot counter.
+    /// The highest released round that this replica has heard of, by leader and boot counter.
     released: BTreeMap<(ReplicaId, u32), u64>,
-    /// Until when this life elects nobody.
+    /// Time until which this incarnation may neither promise nor campaign.
     lease_wait_until: Time,
 }
 
 impl Grants {
-    /// The replica is told that a peer relies on no round of its own up to this one.
+    /// Records that a peer no longer relies on its rounds up to `through`.
     pub(super) fn release(&mut self, by: Origin, through: u64) {
         if through > 0 {
             let released = self.released.entry((by.replica, by.incarnation.boot())).or_default();
@@ -48,7 +48,8 @@ impl Grants {
         }
     }
 
-    /// Forgets those whose time is over, and those that the holder, or a later life of it, has given up.
+    /// Drops grants that have expired or that the holder, or a later incarnation of it, has
+    /// released.
     fn expire(&mut self, at: Time) {
         self.given.retain(|grant| {
             let holder = grant.ballot.leader();
@@ -59,23 +60,24 @@ impl Grants {
 }
 
 impl Check {
-    /// A replica that was just recovered starts when its clock shows this. Rule R9.
+    /// Starts the lease wait of a freshly recovered replica at local time `at` (rule R9).
     pub fn start_lease_wait(&mut self, by: ReplicaId, at: Time) {
         let (recorded, applied) = self.replica(by).began;
         let prefix = recorded.max(applied);
         let (lasts, epoch) = (self.grant_lasts(by, prefix), self.governing(prefix.next()).epoch());
         let grants = &mut self.replica(by).grants;
         grants.lease_wait_until = at.after(lasts);
-        // The terms of a membership whose slots it has all committed bind it no more, as no lease of theirs lasts (R13).
+        // Grants of an epoch whose slots are all committed no longer apply, because that epoch's
+        // leases have ended (R13).
         grants.given.retain(|grant| grant.epoch >= epoch);
     }
 
-    /// A message left a replica when its clock showed this.
+    /// Checks a message sent at local time `at` against its sender's lease grants.
     pub fn keeps_grant(&mut self, by: ReplicaId, message: &Message, at: Time) {
         if let Body::Promise(promise) = &message.body {
             self.require_free(by, promise.ballot, at, "promises");
         } else if let Body::Prepare(prepare) = &message.body {
-            self.require_free(by, prepare.ballot, at, "raises");
+            self.require_free(by, prepare.ballot, at, "campaigns with");
         } else if let Body::Confirmed(confirmed) = &message.body {
             self.grants(by, confirmed, at);
         }
@@ -90,12 +92,12 @@ impl Check {
         let replica = self.replica(by);
         let (own, grants) = (replica.incarnation, &mut replica.grants);
         grants.expire(at);
-        // What it granted before it started it does not know. R9 has it elect nobody meanwhile, and whoever was
-        // elected without it may be confirmed.
+        // A replica forgets its grants on restart. R9 keeps it from electing a leader for a while,
+        // but it may confirm one that the others elected.
         let before = grants.given.pop_if(|grant| grant.by == own);
         let mut grant = Grant { by: own, ballot, round, boot, epoch, until };
         if let Some(before) = before.filter(|before| before.ballot == ballot) {
-            // A round that comes late takes nothing back.
+            // A late round never shortens a grant.
             grant.round = round.max(before.round);
             if before.until > until {
                 (grant.epoch, grant.until) = (before.epoch, before.until);
@@ -110,21 +112,25 @@ impl Check {
         }
     }
 
-    /// A ballot above that of a lease is nobody else's business while it lasts.
+    /// Checks that `ballot` does not outbid an active grant to another leader, and that the lease
+    /// wait after a restart is over.
     fn require_free(&mut self, by: ReplicaId, ballot: Ballot, at: Time, what: &str) {
         let grants = &mut self.replica(by).grants;
         grants.expire(at);
         let forbids = |held: &Ballot| *held < ballot && held.leader() != ballot.leader();
         let why = match grants.given.iter().map(|grant| grant.ballot).find(forbids) {
             Some(held) => format!("while it grants {held} a lease"),
-            None if at < grants.lease_wait_until => "within a lease of its start".to_owned(),
+            None if at < grants.lease_wait_until => {
+                "during the lease wait after its start".to_owned()
+            }
             None => return,
         };
         self.fail(Invariant::GrantsKept, || format!("{by} {what} {ballot} {why}"));
     }
 
-    /// For how long a replica with this prefix grants at least: by the longest terms of the open slots (R13). One
-    /// that joins may know none of these, and goes by some membership of the cluster.
+    /// Returns the minimum duration of a grant by a replica with this prefix: the longest lease
+    /// among the open slots (R13). A joining replica may know none of those memberships, so the
+    /// shortest lease of any membership applies to it.
     fn grant_lasts(&self, by: ReplicaId, committed: Slot) -> Duration {
         let lasts = |of: &Membership| of.lease().map_or(Duration::ZERO, LeaseTerms::duration);
         let open =

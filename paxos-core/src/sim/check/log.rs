@@ -1,4 +1,4 @@
-//! What the observer makes of commands, applied values and a replica's own account of itself.
+//! Checks for commands, applied values and the status that a replica reports.
 
 use core::hash::{Hash, Hasher};
 
@@ -8,11 +8,11 @@ use crate::output::{Glance, Proposed, Status};
 use crate::sim::env::rng::mix;
 use crate::value::{Command, Value};
 
-/// Twice as many messages as a replica lets wait for its disk before it leaves repetitions
-/// unanswered: what is not a repetition comes on top.
+/// Twice the number of messages that a replica queues behind its disk before it ignores
+/// retransmissions. The margin is for messages that are not retransmissions.
 const MESSAGES_WAITING_MAX: usize = 2048;
 
-/// A hash of values that is the same on every platform and in every release.
+/// A hasher whose output is the same on every platform and in every release.
 struct StateHasher(u64);
 
 impl Hasher for StateHasher {
@@ -32,7 +32,7 @@ impl Hasher for StateHasher {
     }
 }
 
-/// The state after one more value.
+/// Returns the state hash after applying `value`.
 fn next_state(state: u64, slot: Slot, value: &Value) -> u64 {
     let mut hasher = StateHasher(mix(state ^ slot.number()));
     if let Value::Batch(batch) = value {
@@ -48,12 +48,13 @@ fn next_state(state: u64, slot: Slot, value: &Value) -> u64 {
 }
 
 impl Check {
-    /// A client made a command; it may be proposed.
+    /// Records that a client submitted a command, which may now be proposed.
     pub fn submitted(&mut self, command: &Command) {
         self.commands.of(command.client, command.request).payload = command.payload.clone();
     }
 
-    /// A host proposed a command in a slot: one that a client asked for, and in this slot alone.
+    /// Checks that a command proposed by a host was submitted by a client and is proposed in no
+    /// other slot.
     pub fn witnessed(
         &mut self,
         slot: Slot,
@@ -73,11 +74,11 @@ impl Check {
         }
         known.payload = command.payload.clone();
         self.require(is_submitted(), Invariant::Validity, || {
-            format!("{slot} holds a command that no client asked for: {command:?}")
+            format!("{slot} holds a command that no client submitted: {command:?}")
         });
     }
 
-    /// A replica took commands for a slot.
+    /// Records that a replica assigned commands to a slot.
     pub fn proposed(&mut self, by: ReplicaId, commands: &[Command], proposed: Proposed) {
         self.use_ballot(proposed.ballot, by);
         for command in commands {
@@ -86,24 +87,24 @@ impl Check {
         }
     }
 
-    /// What a replica has in flight after it took new commands. Only these are bounded in bytes: a
-    /// new leader proposes all it adopted, whatever its size.
+    /// Checks the in-flight limits after a replica accepted new commands. The byte limit applies to
+    /// new commands only, because a new leader proposes all adopted values whatever their size.
     pub fn admitted(&mut self, by: ReplicaId, status: &Status) {
         let (bytes, bytes_max) = (status.bytes_in_flight, self.replica(by).window_bytes_max);
         self.require(bytes <= bytes_max, Invariant::WindowBound, || {
-            format!("{by} takes commands and has {bytes} bytes in flight")
+            format!("{by} accepts commands with {bytes} bytes in flight")
         });
         let slots_max = 2 * self.window() as usize;
         for flow in &status.flows {
-            // A single message goes whatever its size: a page of what was adopted.
+            // A single message, such as a page of adopted values, may exceed the limit.
             let fits = flow.slots <= slots_max && (flow.bytes <= bytes_max || flow.probed);
             self.require(fits, Invariant::WindowBound, || {
-                format!("{by} sent more than {bytes_max} bytes that are not answered: {flow:?}")
+                format!("{by} sent more than {bytes_max} unacknowledged bytes: {flow:?}")
             });
         }
     }
 
-    /// A client was told for certain that its command is not in the log.
+    /// Records that a client was told its command is definitely not in the log.
     pub fn rejected(&mut self, client: ClientId, request: RequestNumber) {
         let known = self.commands.of(client, request);
         known.rejected = true;
@@ -113,17 +114,17 @@ impl Check {
         });
     }
 
-    /// The slot that holds a command.
+    /// Returns the slot in which a command was chosen.
     pub fn slot_of(&self, client: ClientId, request: RequestNumber) -> Option<Slot> {
         self.commands.get(client, request)?.chosen
     }
 
-    /// The state after this slot; every replica that was there had this one.
+    /// Returns the state hash that all replicas had after `slot`.
     pub fn state_at(&self, slot: Slot) -> u64 {
         self.slots.get(slot).and_then(|history| history.state).unwrap_or_default()
     }
 
-    /// A replica handed a value to its state machine.
+    /// Checks a value that a replica delivers to its state machine.
     pub fn applied(&mut self, by: ReplicaId, slot: Slot, value: &Value) {
         let last = self.replica(by).applied;
         self.require(slot == last.next(), Invariant::AppliedInOrder, || {
@@ -131,10 +132,10 @@ impl Check {
         });
         let chosen = self.chosen(slot) == Some(value);
         self.require(chosen, Invariant::AppliedInOrder, || {
-            format!("{by} applies in {slot} what is not chosen there")
+            format!("{by} applies a value in {slot} that is not chosen there")
         });
         let before = self.replica(by).state;
-        // The same value after the same state is not worked out again.
+        // Reuse the hash if both the previous state and the value match.
         let known = self.slots.get(slot).and_then(|history| history.state);
         let known = known.filter(|_| chosen && before == self.state_at(last));
         let state = known.unwrap_or_else(|| next_state(before, slot, value));
@@ -143,11 +144,11 @@ impl Check {
         replica.state = state;
         let common = *(self.slots.entry(slot, Default::default).state).get_or_insert(state);
         self.require(common == state, Invariant::EqualState, || {
-            format!("{by} has another state than others after {slot}")
+            format!("the state of {by} diverges after {slot}")
         });
     }
 
-    /// What a replica says of itself after an event.
+    /// Checks the status that a replica reports after an event.
     pub fn observed(&mut self, by: ReplicaId, glance: &Glance) {
         let window = self.window() as usize;
         let replica = self.replica(by);
@@ -156,14 +157,14 @@ impl Check {
         replica.committed = glance.committed;
         self.known = self.known.max(glance.committed);
         self.require(glance.committed >= before, Invariant::CommittedPrefix, || {
-            format!("{by} goes from {before} back to {}", glance.committed)
+            format!("the committed prefix of {by} shrinks from {before} to {}", glance.committed)
         });
-        self.require_prefix(by, glance.committed, "takes");
+        self.require_prefix(by, glance.committed, "reports");
         self.require(glance.applied <= applied, Invariant::AppliedInOrder, || {
-            format!("{by} says it applied {}, handed out is {applied}", glance.applied)
+            format!("{by} reports {} as applied, but delivered only {applied}", glance.applied)
         });
         self.require(glance.promised >= durable, Invariant::PromiseMonotonic, || {
-            format!("{by} holds {:?}, its disk {durable:?}", glance.promised)
+            format!("{by} reports promise {:?}, below the durable {durable:?}", glance.promised)
         });
         let slots = glance.slots_in_flight;
         self.require(slots <= window, Invariant::WindowBound, || {

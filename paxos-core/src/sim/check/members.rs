@@ -1,6 +1,7 @@
-//! What the observer makes of memberships: who governs which slot, by what is chosen.
+//! Tracks which membership is in effect for each slot.
 //!
-//! Source: protocol.md §4 (M1, M6, M7), reckoned anew from the chosen values alone.
+//! This is an independent implementation of protocol.md §4 (M1, M6, M7) that uses only the chosen
+//! values.
 
 use std::sync::Arc;
 
@@ -12,27 +13,27 @@ use crate::snapshot::Governs;
 use crate::value::Value;
 
 impl Check {
-    /// The window α, which never changes.
+    /// Returns the window α, which never changes.
     pub fn window(&self) -> u64 {
         self.window
     }
 
-    /// Who governs a slot, if nothing is chosen that says otherwise later.
+    /// Returns the membership in effect for `slot`, given the values chosen so far.
     pub fn governing(&self, slot: Slot) -> &Arc<Membership> {
         &self.span_of(slot).1
     }
 
-    /// The same, with the first slot that it governs.
+    /// Returns the membership in effect for `slot`, with the first slot it applies to.
     pub(super) fn span_of(&self, slot: Slot) -> &(Slot, Arc<Membership>) {
         self.governs.iter().rev().find(|(from, _)| *from <= slot).unwrap_or(&self.governs[0])
     }
 
-    /// The newest membership that governs from some slot on.
+    /// Returns the newest membership that takes effect at some slot.
     pub fn newest(&self) -> &Arc<Membership> {
         &self.governs[self.governs.len() - 1].1
     }
 
-    /// Who governs the slots above this one, as far as the slots up to it tell.
+    /// Returns the memberships in effect above `slot`, as determined by the log up to `slot`.
     pub(super) fn governs_above(&self, slot: Slot) -> Vec<Governs> {
         let here = self.governs.iter().rposition(|(from, _)| *from <= slot.next());
         let end = slot.plus(self.window());
@@ -45,19 +46,20 @@ impl Check {
         above.map(says).collect()
     }
 
-    /// How many memberships were chosen after the first, and how many that govern nothing.
+    /// Returns the number of chosen membership changes that take effect, and the number that are
+    /// void.
     pub fn memberships(&self) -> (u64, u64) {
         (self.governs.len() as u64 - 1, self.voids)
     }
 
-    /// Whether these replicas, by their places, are an accept quorum for a slot.
+    /// Returns whether the replicas with these indices form an accept quorum for `slot`.
     pub(super) fn is_accept_quorum(&self, slot: Slot, places: VoterSet) -> bool {
         let membership = self.governing(slot);
         let voters = membership.voters_where(|id| places.contains(index_of(id)));
         membership.quorums().is_accept_quorum(voters)
     }
 
-    /// The chosen prefix has just grown by one slot. Rule M1.
+    /// Applies rule M1 to the slot that just joined the chosen prefix.
     pub(super) fn extend_governs(&mut self) {
         let slot = self.chosen_prefix;
         let Some(Value::Membership(next)) = self.chosen(slot) else {
@@ -73,40 +75,40 @@ impl Check {
         let from = slot.plus(self.window());
         let early = self.slots.range(from..).next().map(|(slot, _)| *slot);
         self.require(early.is_none(), Invariant::WindowBound, || {
-            format!("{early:?} is used before it is known who governs it")
+            format!("{early:?} is used before its membership is known")
         });
         self.governs.push((from, next));
     }
 
-    /// A replica writes who governs.
+    /// Checks a replica's record of the slot at which a membership takes effect.
     pub(super) fn check_governs(&mut self, by: ReplicaId, from: Slot, membership: &Membership) {
         let known = self.governs.iter().any(|(at, known)| *at == from && **known == *membership);
         self.require(known, Invariant::CommittedPrefix, || {
-            format!("{by} records that {} governs from {from}", membership.epoch())
+            format!("{by} records that {} takes effect at {from}", membership.epoch())
         });
     }
 
-    /// Whether an accept quorum of the membership at this place of the list has had every slot before
-    /// it on record. Of those whose disks were taken away since, no prepare quorum can be had that
-    /// leaves out all the others.
+    /// Returns whether an accept quorum of the membership at `index` has ever durably recorded all
+    /// earlier slots. Disks wiped since then still count, because every prepare quorum includes one
+    /// of the others.
     fn is_held(&self, index: usize) -> bool {
         let (from, membership) = &self.governs[index];
         let had = |id| self.replicas[index_of(id)].told() >= from.previous();
         membership.quorums().is_accept_quorum(membership.voters_where(had))
     }
 
-    /// A replica stops because the membership of this epoch goes on without it. Rule M6.
+    /// Checks that a replica may stop because the membership of `epoch` removed it (rule M6).
     pub fn removed(&mut self, id: ReplicaId, epoch: Epoch) {
         let index = self.governs.iter().position(|(_, membership)| membership.epoch() == epoch);
         let fits =
             index.is_some_and(|index| !self.governs[index].1.contains(id) && self.is_held(index));
         self.require(fits, Invariant::NoHalt, || {
-            format!("{id} stops, as {epoch} needs it no more, which is not so")
+            format!("{id} stops as removed by {epoch}, but is still needed")
         });
     }
 
-    /// The memberships without whose quorums the cluster may stand still: that of each slot that the
-    /// next one's voters do not hold yet, and every one that is proposed and may yet be chosen.
+    /// Returns the memberships whose quorums are needed for progress: each one whose slots the next
+    /// membership's voters do not hold yet, and each proposed one that may still be chosen.
     pub fn needed(&self) -> Vec<Arc<Membership>> {
         let last = self.governs.len() - 1;
         let held = (0..=last).rev().find(|index| self.is_held(*index));

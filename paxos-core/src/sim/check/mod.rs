@@ -1,9 +1,9 @@
-//! The observer: holds the one true history and is told of every event.
+//! The invariant checker, which sees every event and keeps the true history of a run.
 //!
-//! Owns: [`Check`]: which votes are durable where, and so what is chosen; who used which ballot;
-//! what clients asked for. Believes nothing that a replica says about itself: chosen means that an
-//! accept quorum durably voted for one value at one ballot. The first broken invariant is kept.
-//! Source: the state checker of `TigerBeetle`'s simulator; the invariants of protocol.md.
+//! [`Check`] tracks which votes are durable on which disk, which ballots were used and what clients
+//! submitted. It does not trust a replica's own status: a value is chosen only when an accept
+//! quorum has durably voted for it at one ballot. The invariants are those of protocol.md, and the
+//! design follows the state checker of `TigerBeetle`'s simulator.
 
 mod damage;
 mod disk;
@@ -39,92 +39,92 @@ use crate::sim::env::disk::FaultImpact;
 use crate::snapshot::SnapshotMeta;
 use crate::value::Value;
 
-/// Everybody who durably voted in a slot at one ballot, and for what.
+/// The durable votes in one slot at one ballot.
 #[derive(Debug)]
 struct Vote {
     ballot: Ballot,
     value: Value,
-    /// By their places: the number of a replica less one.
+    /// Replica indices, see [`index_of`].
     voters: VoterSet,
 }
 
-/// All that ever happened in a slot.
+/// The complete history of a slot.
 #[derive(Debug, Default)]
 struct SlotHistory {
-    /// What each ballot proposed, sent or voted for.
+    /// The value that each ballot proposed, as seen in an Accept or a vote.
     proposed: Vec<(Ballot, Value)>,
     votes: Vec<Vote>,
     chosen: Option<Value>,
-    /// The ballot at which it was chosen first.
+    /// The ballot at which the value was first chosen.
     chosen_at: Option<Ballot>,
-    /// The highest clock up to here, once all of that is chosen.
+    /// The highest log clock up to this slot. Set once the slot is in the chosen prefix.
     clock: LogClock,
-    /// The state after this slot, once a replica reached it.
+    /// The state hash after this slot, once a replica has applied it.
     state: Option<u64>,
 }
 
-/// What is known of a replica's disk and life.
+/// The history of a replica's disk and incarnations.
 #[derive(Debug, Default)]
-#[allow(
-    clippy::struct_excessive_bools,
-    reason = "what happened to a disk comes in any combination"
-)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct ReplicaHistory {
     incarnation: Option<Incarnation>,
-    /// The highest ballot in writes handed out, in this life or before.
+    /// The highest ballot in any write issued so far, durable or not.
     promised: Option<Ballot>,
     durable_promised: Option<Ballot>,
     durable_committed: Slot,
-    /// The longest prefix that earlier lives told of. A disk that lied or was taken away has less.
+    /// The longest prefix that earlier incarnations may have announced. A wiped disk, or one that
+    /// faked fsync, may hold less.
     told_once: Slot,
     /// The highest slot with a durable vote.
     durable_vote: Slot,
-    /// Handed out and not attested.
+    /// Writes that were issued and are not durable yet.
     pending: VecDeque<(WriteSequence, Write)>,
     committed: Slot,
     applied: Slot,
     state: u64,
     /// The slot of its newest durable snapshot.
     snapshot: Slot,
-    /// The reads that wait in this life.
+    /// Pending leader reads of this incarnation.
     reads: VecDeque<read::Read>,
-    /// The same of quorum reads.
+    /// Pending quorum reads of this incarnation.
     quorum_reads: VecDeque<read::Read>,
     rounds: round::Rounds,
     grants: Grants,
     /// The epoch that its directory was formatted with.
     formatted: Option<Epoch>,
-    /// The prefix that was on record when this life began, and what its state machine included then.
+    /// The durable committed prefix and the applied slot at the start of this incarnation.
     began: (Slot, Slot),
-    /// A peer has told this life that it forgot something.
+    /// Whether a peer has refused this incarnation for having lost state.
     is_refused: bool,
     window_bytes_max: usize,
-    /// Its directory was taken away, and with it votes that it made.
+    /// Whether its directory, with its votes, was wiped or rolled back.
     wiped: bool,
-    /// The promise that went with it.
+    /// The highest promise that was lost that way.
     promised_once: Option<Ballot>,
     held: DurableState,
-    /// The slots that it ever called lost: their votes stay lost when the chosen values are back.
+    /// Every slot it ever reported as lost. The votes stay lost even after the chosen values are
+    /// repaired.
     lost_once: BTreeSet<Slot>,
-    /// What the faults ordered for its disk may do. A lie counts until the next start.
+    /// Possible impacts of the faults injected into its disk. A faked fsync counts until the next
+    /// start.
     harms: BTreeSet<FaultImpact>,
-    /// It said that it is damaged, or was left off, and never answers again.
+    /// Whether it failed permanently or is kept down, and so never answers again.
     gone: bool,
 }
 
 impl ReplicaHistory {
-    /// The longest committed prefix that it ever had on record, and so may have told its peers.
+    /// Returns the longest committed prefix it ever held durably, and so may have announced.
     fn told(&self) -> Slot {
         self.told_once.max(self.durable_committed).max(self.snapshot)
     }
 }
 
-/// The place of a replica in sets of voters.
+/// Returns a replica's index in voter sets: its number minus one.
 fn index_of(id: ReplicaId) -> usize {
     usize::from(id.number()) - 1
 }
 
-/// What became of a command so far.
+/// The history of one command.
 #[derive(Debug, Default)]
 struct CommandHistory {
     payload: Bytes,
@@ -133,7 +133,7 @@ struct CommandHistory {
     rejected: bool,
 }
 
-/// The same of every request of every client.
+/// Command histories by client and request number.
 #[derive(Debug, Default)]
 struct Commands(SortedMap<ClientId, SortedMap<RequestNumber, CommandHistory>>);
 
@@ -142,41 +142,40 @@ impl Commands {
         self.0.get(client)?.get(request)
     }
 
-    /// A request that is not known yet is from here on.
+    /// Returns the history of a request, creating it if necessary.
     fn of(&mut self, client: ClientId, request: RequestNumber) -> &mut CommandHistory {
         self.0.entry(client, SortedMap::default).entry(request, CommandHistory::default)
     }
 }
 
-/// The observer of one cluster.
+/// The invariant checker of one cluster. It keeps the first violation.
 #[derive(Debug)]
 pub struct Check {
-    /// Memberships with the first slots that they govern, as what is chosen says.
+    /// Each membership with the slot at which it takes effect, derived from the chosen values.
     governs: Vec<(Slot, Arc<Membership>)>,
     /// The window α, which never changes.
     window: u64,
-    /// Memberships that were chosen and govern nothing.
+    /// Number of chosen memberships that never take effect.
     voids: u64,
     slots: SortedMap<Slot, SlotHistory>,
     /// Every slot up to this one is chosen.
     chosen_prefix: Slot,
-    /// The highest ballot at which anything in it was chosen first, and its highest clock.
+    /// The highest first-chosen ballot and the highest log clock within the chosen prefix.
     chosen_at: (Option<Ballot>, LogClock),
-    /// The longest prefix that any replica ever said is committed.
+    /// The longest committed prefix that any replica has reported.
     known: Slot,
     replicas: Vec<ReplicaHistory>,
     ballots: BTreeMap<Ballot, Incarnation>,
-    /// What was said of the first image of each slot.
+    /// Metadata of the first snapshot seen for each slot.
     images: BTreeMap<Slot, SnapshotMeta>,
     commands: Commands,
-    /// What was chosen since somebody asked, and at which ballot.
+    /// Slots chosen since the last [`Check::take_chosen`], with their ballots.
     fresh: Vec<(Slot, Ballot)>,
     violation: Option<Violation>,
 }
 
 impl Check {
-    /// Nothing has happened yet. So many replicas, numbered from 1, are members or may become
-    /// members.
+    /// Creates a checker for `replicas` current or future members, numbered from 1.
     pub fn new(first: Membership, replicas: usize) -> Self {
         Self {
             window: u64::from(first.window()),
@@ -195,12 +194,12 @@ impl Check {
         }
     }
 
-    /// The first invariant that was broken.
+    /// Returns the first violation.
     pub fn violation(&self) -> Option<&Violation> {
         self.violation.as_ref()
     }
 
-    /// Reports a broken invariant, unless an earlier one was.
+    /// Records a violation, unless one is recorded already.
     pub fn fail(&mut self, invariant: Invariant, detail: impl FnOnce() -> String) {
         if self.violation.is_none() {
             self.violation = Some(Violation { invariant, detail: detail() });
@@ -213,43 +212,43 @@ impl Check {
         }
     }
 
-    /// The last slot in which anything was ever proposed or voted for.
+    /// Returns the highest slot with a proposal or a vote.
     pub fn last_slot(&self) -> Slot {
         self.slots.last_key().unwrap_or(Slot::ZERO)
     }
 
-    /// Every slot up to this one is chosen.
+    /// Returns the slot up to which every slot is chosen.
     pub fn chosen_prefix(&self) -> Slot {
         self.chosen_prefix
     }
 
-    /// What is chosen in a slot.
+    /// Returns the value chosen in `slot`.
     pub fn chosen(&self, slot: Slot) -> Option<&Value> {
         self.slots.get(slot)?.chosen.as_ref()
     }
 
-    /// The highest slot in which a value is chosen.
+    /// Returns the highest slot with a chosen value.
     pub fn chosen_last(&self) -> Slot {
         let mut slots = self.slots.iter().rev();
         slots.find(|(_, history)| history.chosen.is_some()).map_or(Slot::ZERO, |(slot, _)| *slot)
     }
 
-    /// What was chosen since this was last asked, and at which ballot first.
+    /// Returns the slots chosen since the last call, each with the ballot that first chose it.
     pub fn take_chosen(&mut self) -> Vec<(Slot, Ballot)> {
         core::mem::take(&mut self.fresh)
     }
 
-    /// The highest ballot that a replica's disk holds a promise of.
+    /// Returns a replica's highest durable promise.
     pub fn durable_promised(&self, id: ReplicaId) -> Option<Ballot> {
         self.replicas[usize::from(id.number()) - 1].durable_promised
     }
 
-    /// The highest slot with a vote on a replica's disk.
+    /// Returns the highest slot in which a replica has a durable vote.
     pub(crate) fn durable_vote(&self, id: ReplicaId) -> Slot {
         self.replicas[usize::from(id.number()) - 1].durable_vote
     }
 
-    /// How many distinct ballots were used.
+    /// Returns the number of distinct ballots used.
     pub fn ballots_used(&self) -> usize {
         self.ballots.len()
     }
@@ -258,7 +257,7 @@ impl Check {
         &mut self.replicas[usize::from(id.number()) - 1]
     }
 
-    /// A ballot stands in a Prepare, an Accept or a leader's own vote.
+    /// Checks a ballot used in a Prepare, an Accept or a leader's own vote.
     fn use_ballot(&mut self, ballot: Ballot, by: ReplicaId) {
         let incarnation = self.replica(by).incarnation;
         let Some(incarnation) = incarnation else { return };
@@ -267,11 +266,11 @@ impl Check {
         });
         let owner = *self.ballots.entry(ballot).or_insert(incarnation);
         self.require(owner == incarnation, Invariant::BallotUnique, || {
-            format!("{by} used ballot {ballot} in life {incarnation} and in life {owner}")
+            format!("{by} used ballot {ballot} in incarnations {incarnation} and {owner}")
         });
     }
 
-    /// A ballot proposed a value: in an Accept, or in a vote.
+    /// Records a proposal seen in an Accept or a vote. Returns whether it is new.
     fn note_proposal(&mut self, slot: Slot, ballot: Ballot, value: &Value) -> bool {
         let history = self.slots.entry(slot, SlotHistory::default);
         let known = history.proposed.iter().find(|(b, _)| *b == ballot);
@@ -291,13 +290,13 @@ impl Check {
         true
     }
 
-    /// A new batch is stamped no earlier than what was chosen before it in the log at its ballot or
-    /// below. What a later ballot adopts keeps its old clock, so the log's clock at a slot is the
-    /// highest of all batches up to it.
+    /// Checks that a new batch's clock is not below that of any earlier slot chosen at this ballot
+    /// or a lower one. Adopted batches keep their old clock, so the log clock at a slot is the
+    /// maximum over all batches up to it.
     fn check_clock(&mut self, slot: Slot, ballot: Ballot, value: &Value) {
         let Value::Batch(batch) = value else { return };
         let (mut first, mut latest) = (Slot::ZERO, LogClock::default());
-        // Nearly always, and then all of the prefix counts.
+        // Fast path: the whole chosen prefix counts.
         if self.chosen_prefix < slot && self.chosen_at.0 <= Some(ballot) {
             (first, latest) = (self.chosen_prefix.next(), self.chosen_at.1);
         }
@@ -310,7 +309,7 @@ impl Check {
         });
         let (clock, latest) = (batch.clock(), latest.max(before.max().unwrap_or_default()));
         self.require(clock >= latest, Invariant::ClockMonotonic, || {
-            format!("{ballot} stamps {slot} with {clock:?}, chosen before it is {latest:?}")
+            format!("{ballot} stamps {slot} with {clock:?}, below the earlier chosen {latest:?}")
         });
     }
 
@@ -327,7 +326,7 @@ impl Check {
         }
     }
 
-    /// A replica's vote is on its disk.
+    /// Records a durable vote.
     fn note_vote(&mut self, by: ReplicaId, slot: Slot, ballot: Ballot, value: &Value) {
         let replica = self.replica(by);
         replica.durable_vote = replica.durable_vote.max(slot);

@@ -1,9 +1,12 @@
-//! Tells the refinement monitor what happens in a cluster, in the monitor's words.
+//! Translates cluster events into events of the refinement monitor.
 //!
-//! Owns: [`Observer`]: the translation, and the writes of each replica that its disk has not
-//! attested yet. It is told the same events as [`crate::sim::Check`], by the same hooks, and shares
-//! nothing else with it, so that each of the two can be wrong alone.
-//! Invariant: what a replica became (leader, further committed) is told before what it did next.
+//! The same hooks feed [`Observer`] and [`crate::sim::Check`], but the two share no state, so a bug
+//! in one does not hide a violation from the other.
+//!
+//! # Invariants
+//!
+//! - A state change (becoming leader, committing) is reported before the actions that follow from
+//!   it.
 
 use core::hash::Hash;
 use std::collections::{BTreeSet, VecDeque};
@@ -23,26 +26,26 @@ use crate::snapshot::{Governs, SnapshotMeta};
 use crate::trace::Digest;
 use crate::value::{Command, Value as CoreValue};
 
-/// The monitor, and what is needed to speak to it.
+/// The monitor and the state needed to translate events for it.
 #[derive(Debug)]
 pub(crate) struct Observer {
     monitor: Monitor,
     verdict: Option<Verdict>,
     places: Vec<ReplicaView>,
     saw_replacement: bool,
-    /// Whose disks ever called a slot lost.
+    /// Replicas that ever reported a lost slot.
     damaged: BTreeSet<ReplicaId>,
-    /// Batches of hosts.
+    /// Digests of the batches that hosts proposed.
     witnessed: BTreeSet<u128>,
-    /// Memberships that were described.
+    /// Digests of the memberships already described to the monitor.
     described: BTreeSet<u128>,
     values: Vec<Value>,
     entries: Vec<Entry>,
 }
 
-/// The rule in the monitor's words.
+/// Converts a membership's quorum rule to the monitor's type.
 fn quorums_of(membership: &Membership) -> Option<Quorums> {
-    // Places are in rising order of ids.
+    // Voters are indexed in ascending order of id.
     let voters: Vec<u8> = membership.voters().iter().map(|voter| acceptor(voter.id).0).collect();
     let bits = |places: &VoterSet| places.iter().map(|place| 1 << voters[place]).sum();
     let all = bits(&membership.all_voters());
@@ -68,7 +71,7 @@ fn quorums_of(membership: &Membership) -> Option<Quorums> {
     }
 }
 
-/// A membership in the monitor's words.
+/// Converts a membership to the monitor's type.
 fn membership_of(membership: &Membership) -> monitor::Membership {
     let observers = membership.observers().iter().map(|member| 1 << acceptor(member.id).0).sum();
     monitor::Membership {
@@ -80,24 +83,24 @@ fn membership_of(membership: &Membership) -> monitor::Membership {
     }
 }
 
-/// Tells two memberships apart.
+/// Returns a digest that identifies a membership.
 fn fingerprint(membership: &Membership) -> u128 {
     let mut digest = Digest::new();
     membership.hash(&mut digest);
     digest.value()
 }
 
-/// What was told of one replica.
+/// The state of one replica as reported to the monitor so far.
 #[derive(Debug, Default)]
 struct ReplicaView {
-    /// Facts that are on the way to the disk.
+    /// Events to report once their write batch is durable.
     pending: VecDeque<(WriteSequence, Event<'static>)>,
     committed: u64,
     reign: Option<CoreBallot>,
 }
 
 impl Observer {
-    /// Replicas are numbered from 1, and the first membership is this one.
+    /// Creates an observer for replicas numbered from 1, with this initial membership.
     pub(crate) fn new(membership: &Membership, places: usize) -> Self {
         Self {
             monitor: Monitor::new(membership_of(membership)),
@@ -112,17 +115,17 @@ impl Observer {
         }
     }
 
-    /// The first step that the protocol does not allow.
+    /// Returns the first step that the protocol does not allow.
     pub(crate) fn verdict(&self) -> Option<&Verdict> {
         self.verdict.as_ref()
     }
 
-    /// Every slot up to this one is chosen, as the monitor sees it.
+    /// Returns the chosen prefix according to the monitor.
     pub(crate) fn chosen_prefix(&self) -> Slot {
         Slot::new(self.monitor.chosen_prefix())
     }
 
-    /// Whether a directory was ever put in the place of another.
+    /// Returns whether any directory was wiped or rolled back.
     pub(crate) fn saw_replacement(&self) -> bool {
         self.saw_replacement
     }
@@ -135,20 +138,20 @@ impl Observer {
         tell(&mut self.monitor, &mut self.verdict, event);
     }
 
-    /// A batch of these commands may be proposed.
+    /// Reports a batch of commands that may be proposed.
     pub(crate) fn submitted(&mut self, commands: &[Command]) {
         self.tell(&Event::Submitted { batch: digest_of(commands) });
     }
 
-    /// A host proposes a batch of commands that clients asked for. As a host makes its batches
-    /// itself, one that is seen first is taken to have been submitted once.
+    /// Reports a batch that a host proposes. Hosts build their own batches, so each distinct batch
+    /// counts as submitted once.
     pub(crate) fn witnessed(&mut self, commands: &[Command]) {
         if self.witnessed.insert(digest_of(commands)) {
             self.submitted(commands);
         }
     }
 
-    /// Says what a value means that is seen for the first time.
+    /// Describes a membership value the first time it is seen.
     fn describe(&mut self, value: &CoreValue) {
         if let CoreValue::Membership(membership) = value
             && self.described.insert(fingerprint(membership))
@@ -157,13 +160,14 @@ impl Observer {
         }
     }
 
-    /// Another directory was put in the place of a replica's.
+    /// Reports that a replica's directory was wiped or rolled back.
     pub(crate) fn replaced(&mut self, id: ReplicaId) {
         self.saw_replacement = true;
         self.tell(&Event::Replaced { at: acceptor(id) });
     }
 
-    /// What a replica is, before anybody sees what it did because of that.
+    /// Reports a replica's leadership and committed prefix. Call it before reporting the resulting
+    /// outputs.
     pub(crate) fn became(&mut self, id: ReplicaId, reign: Option<CoreBallot>, committed: Slot) {
         if let Some(ballot) = reign {
             self.note_leader(id, ballot);
@@ -180,7 +184,7 @@ impl Observer {
         }
     }
 
-    /// What a leader votes for is what it proposes.
+    /// Reports a leader's own votes as its proposals.
     pub(crate) fn proposes(&mut self, id: ReplicaId, batch: &WriteBatch) {
         for write in batch.writes() {
             if let Write::Accepted { slot, ballot: voted, value: what } = write
@@ -194,7 +198,7 @@ impl Observer {
         }
     }
 
-    /// A replica handed out a batch of writes.
+    /// Records a write batch that a replica passes to its storage.
     pub(crate) fn handed_out(&mut self, id: ReplicaId, batch: &WriteBatch) {
         let at = acceptor(id);
         self.proposes(id, batch);
@@ -229,7 +233,7 @@ impl Observer {
         }
     }
 
-    /// A replica's disk attested every batch up to this one.
+    /// Reports that a replica's batches up to `through` are durable.
     pub(crate) fn attested(&mut self, id: ReplicaId, through: WriteSequence) {
         let pending = &mut self.places[usize::from(id.number()) - 1].pending;
         while let Some((sequence, fact)) = pending.front()
@@ -240,16 +244,16 @@ impl Observer {
         }
     }
 
-    /// A replica's process ended.
+    /// Reports that a replica's process ended.
     pub(crate) fn stopped(&mut self, id: ReplicaId) {
         let place = self.place(id);
-        // A proof that came with others may be told after the power failed.
+        // Keep pending writes: a proof from the same storage call may be reported after the crash.
         *place =
             ReplicaView { pending: core::mem::take(&mut place.pending), ..ReplicaView::default() };
         self.tell(&Event::Stopped { at: acceptor(id) });
     }
 
-    /// A replica starts, from what its storage gave back.
+    /// Reports that a replica starts from recovered state.
     pub(crate) fn started(&mut self, id: ReplicaId, recovered: &port::Recovered, applied: Slot) {
         let at = acceptor(id);
         let entry = |vote: &port::RecoveredVote| {
@@ -259,7 +263,7 @@ impl Observer {
         let mut entries: Vec<Entry> = recovered.votes.iter().map(entry).collect();
         let snapshot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
         let held = applied.max(snapshot);
-        // What is applied needs no vote, and yet a log tells of each one above its recorded prefix.
+        // Applied slots need no vote, but the log reports every slot above its recorded prefix.
         let told = held.min(recovered.committed);
         let needed = recovered.lost.iter().filter(|slot| **slot > told);
         let missing = needed.clone().next().filter(|slot| **slot <= recovered.committed);
@@ -272,7 +276,7 @@ impl Observer {
             self.damaged.insert(id);
         }
         if self.damaged.contains(&id) {
-            // The vote beside a chosen value may be lost alone.
+            // A vote may be lost while the chosen value of its slot survives.
             let voted = |at: Slot| recovered.votes.iter().any(|vote| vote.slot == at);
             let alone = recovered.chosen.iter().filter(|(slot, _)| !voted(*slot));
             entries.extend(alone.map(|(slot, chosen)| Entry {
@@ -285,7 +289,7 @@ impl Observer {
         let lives: Vec<(Acceptor, Incarnation)> = lives.collect();
         let committed = recovered.committed.number();
         if let Some(meta) = &recovered.snapshot {
-            // One may have survived whose end was never told.
+            // A snapshot may have become durable just before the crash, without being reported.
             self.kept(id, meta);
         }
         self.tell(&Event::Started {
@@ -314,7 +318,7 @@ impl Observer {
         place.pending.clear();
     }
 
-    /// A snapshot is durable.
+    /// Reports a durable snapshot.
     pub(crate) fn kept(&mut self, id: ReplicaId, meta: &SnapshotMeta) {
         let governs = meta.governs.iter().map(|of| (of.from.number(), fingerprint(&of.membership)));
         let governs: Vec<(u64, u128)> = governs.collect();
@@ -327,24 +331,24 @@ impl Observer {
         self.tell(&Event::SnapshotDurable { at: acceptor(id), snapshot });
     }
 
-    /// A replica lacks what peers have trimmed, and asks one of them for a snapshot.
+    /// Reports that a replica asks a peer for a snapshot because the slots it needs are trimmed.
     pub(crate) fn wants(&mut self, id: ReplicaId, from: ReplicaId) {
         self.tell(&Event::SnapshotWanted { at: acceptor(id), from: acceptor(from) });
     }
 
-    /// A replica and its state machine jumped to a snapshot.
+    /// Reports that a replica installed a snapshot.
     pub(crate) fn installed(&mut self, id: ReplicaId, slot: Slot) {
         self.place(id).committed = slot.number();
         self.tell(&Event::Installed { at: acceptor(id), slot: slot.number() });
     }
 
-    /// A value was handed to a state machine.
+    /// Reports a value delivered to a state machine.
     pub(crate) fn applied(&mut self, id: ReplicaId, slot: Slot, what: &CoreValue) {
         let (slot, value) = (slot.number(), value(what));
         self.tell(&Event::Applied { at: acceptor(id), slot, value, state: None });
     }
 
-    /// A message left; to every peer if `to` is `None`.
+    /// Reports a sent message. `to` is `None` for a broadcast.
     pub(crate) fn left(
         &mut self,
         from: ReplicaId,
@@ -381,7 +385,7 @@ impl Observer {
         });
     }
 
-    /// A message is handed to its receiver.
+    /// Reports a message delivered to its receiver.
     pub(crate) fn delivered(&mut self, from: ReplicaId, to: ReplicaId, message: &message::Message) {
         self.with_message(message, |message, life| Event::Delivered {
             from: acceptor(from),
@@ -428,7 +432,7 @@ impl Observer {
     }
 }
 
-/// The first verdict is kept.
+/// Passes an event to the monitor, keeping only the first verdict.
 fn tell(monitor: &mut Monitor, verdict: &mut Option<Verdict>, event: &Event<'_>) {
     if verdict.is_none()
         && let Err(first) = monitor.observe(event)
@@ -537,7 +541,7 @@ fn value(value: &CoreValue) -> Value {
     }
 }
 
-/// Tells the commands of two batches apart.
+/// Returns a digest that identifies the commands of a batch.
 fn digest_of(commands: &[Command]) -> u128 {
     let mut digest = Digest::new();
     commands.hash(&mut digest);
@@ -577,7 +581,8 @@ mod tests {
         message::Message { origin: origin(replica), body: body.into() }
     }
 
-    /// What a replica finds in a directory that was just formatted, but for its peers' lives.
+    /// Returns the state of a freshly formatted directory that already knows its peers'
+    /// incarnations.
     fn formatted(id: ReplicaId, life: CoreIncarnation) -> port::Recovered {
         let ids = [1, 2, 3].map(ReplicaId::new);
         let format = Format {
@@ -591,7 +596,7 @@ mod tests {
         recovered
     }
 
-    /// Three replicas run, and remember each other.
+    /// Starts three replicas that know each other's incarnations.
     fn started() -> Observer {
         let ids = [1, 2, 3].map(ReplicaId::new);
         let mut observer = Observer::new(&Membership::voters_only(ids).unwrap(), 3);
@@ -601,7 +606,7 @@ mod tests {
         observer
     }
 
-    /// A replica writes its promise; the proof comes later or never.
+    /// Issues a promise write without making it durable.
     fn writes_promise(observer: &mut Observer, id: ReplicaId) -> WriteSequence {
         let sequence = WriteSequence::default().next();
         let batch = WriteBatch::new(origin(id), sequence, vec![Write::Promised(BALLOT)]);
@@ -653,7 +658,7 @@ mod tests {
         };
         recovered(&mut observer, None);
         assert_eq!(observer.verdict(), None);
-        // What was attested must come back, even if the proof was the last thing that happened.
+        // A durable write must be recovered even if its proof was reported after the crash.
         let mut observer = started();
         let sequence = writes_promise(&mut observer, LEADER);
         observer.stopped(LEADER);
@@ -662,9 +667,8 @@ mod tests {
         assert_eq!(observer.verdict().map(|verdict| verdict.rule), Some(Rule::A1));
     }
 
-    /// Where the state machine is durable, a slot may be applied before it is on record as committed. A replica
-    /// that lost its vote in such a slot called it lost, and the observer kept that from the monitor, which then
-    /// missed the vote (seed 701097 at depth log).
+    /// A durable state machine may apply a slot before it is recorded as committed. If the vote in
+    /// such a slot is lost, the monitor must hear of the loss, or it reports a missing vote.
     #[test]
     fn x1_a_vote_that_is_lost_in_an_applied_slot_is_told_as_lost() {
         let recovers = |lost: &[Slot]| {
@@ -695,7 +699,7 @@ mod tests {
             observer.started(OTHER, &recovered, Slot::FIRST);
             observer.verdict().map(|verdict| verdict.rule)
         };
-        assert_eq!(recovers(&[]), Some(Rule::D2), "a vote that is not called lost is missed");
+        assert_eq!(recovers(&[]), Some(Rule::D2), "an unreported loss is a missing vote");
         assert_eq!(recovers(&[Slot::FIRST]), None);
     }
 

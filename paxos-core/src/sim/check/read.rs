@@ -1,7 +1,7 @@
-//! What the observer makes of reads: is a read point above all that anybody knew?
+//! Checks that a read index covers every slot known to be committed when the read began.
 //!
-//! Whoever knows a slot to be committed may have told a client of it. So a read that is asked then
-//! must not be answered from a state without that slot, whoever answers it (protocol.md §12).
+//! A replica that knows a slot is committed may have told a client, so no replica may answer a
+//! later read from a state without that slot (protocol.md §12).
 
 use std::collections::VecDeque;
 
@@ -10,22 +10,22 @@ use crate::ballot::Ballot;
 use crate::ids::{ReplicaId, Slot};
 use crate::output::ReadTicket;
 
-/// Which of a replica's two kinds of reads: each counts its own tickets.
+/// The two kinds of read. Each numbers its tickets separately.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ReadKind {
-    /// Those of a leader.
+    /// A read through the leader.
     Led,
-    /// Those of a prepare quorum.
+    /// A read through a prepare quorum.
     Quorum,
 }
 
-/// A read that waits.
+/// A pending read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Read {
     ticket: ReadTicket,
-    /// What anybody knew to be committed when it was asked.
+    /// The longest prefix that any replica knew to be committed when the read began.
     known: Slot,
-    /// The first round that began after that.
+    /// The first round started after the read began.
     round: u64,
 }
 
@@ -48,13 +48,13 @@ impl ReadKind {
 }
 
 impl Check {
-    /// A replica takes a read.
+    /// Records that a replica accepted a read.
     pub fn read_asked(&mut self, by: ReplicaId, kind: ReadKind, ticket: ReadTicket) {
         let (known, round) = (self.known, self.replica(by).rounds.next(kind));
         kind.of(self.replica(by)).push_back(Read { ticket, known, round });
     }
 
-    /// The first round that may serve all reads up to this one.
+    /// Returns the first round that may serve all reads up to `through`.
     pub(super) fn first_round_for(
         &mut self,
         by: ReplicaId,
@@ -65,33 +65,37 @@ impl Check {
         reads.iter().rfind(|read| read.ticket <= through).map(|read| read.round)
     }
 
-    /// How many reads up to this one wait.
+    /// Returns the number of pending reads up to `through`.
     pub fn reads_waiting(&mut self, by: ReplicaId, kind: ReadKind, through: ReadTicket) -> usize {
         let reads = kind.of(self.replica(by));
         reads.iter().take_while(|read| read.ticket <= through).count()
     }
 
-    /// A replica names the read point of every read up to this one.
+    /// Checks `point` as the read index of all pending reads up to `through`.
     pub fn reads_ready(&mut self, by: ReplicaId, kind: ReadKind, through: ReadTicket, point: Slot) {
         self.require_prefix(by, point, "reads at");
         let waiting = self.settle_reads(by, kind, through);
         self.require(!waiting.is_empty(), Invariant::ReadsFresh, || {
-            format!("{by} answers a {} that nobody asked, {}", kind.words(), through.number())
+            format!(
+                "{by} answers a {} that was never requested: {}",
+                kind.words(),
+                through.number()
+            )
         });
         for Read { ticket, known, .. } in waiting {
             self.require(point >= known, Invariant::ReadsFresh, || {
                 let (kind, number) = (kind.words(), ticket.number());
-                format!("{kind} {number} of {by} at {point}; {known} was known when it was asked")
+                format!("{kind} {number} of {by} at {point}; {known} was committed before it began")
             });
         }
     }
 
-    /// A replica gives up every read up to this one.
+    /// Records that a replica abandoned all reads up to `through`.
     pub fn reads_lost(&mut self, by: ReplicaId, kind: ReadKind, through: ReadTicket) {
         self.settle_reads(by, kind, through);
     }
 
-    /// Something was chosen at a ballot while a replica, leading at another, held a lease.
+    /// Checks that no value was chosen above ballot `at` while its leader held a lease.
     pub fn lease_held(&mut self, by: ReplicaId, at: Ballot, slot: Slot, chosen: Ballot) {
         self.require(at >= chosen, Invariant::LeasesDisjoint, || {
             format!("{by} holds the lease of {at} while {slot} is chosen at {chosen}")

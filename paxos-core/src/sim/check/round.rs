@@ -1,7 +1,8 @@
-//! What the observer makes of rounds: does a read point, or a lease, rest on the answers that it needs?
+//! Checks that read indexes and leases are backed by replies from a quorum.
 //!
-//! A point that too few have confirmed is nearly always right, as nobody else was elected meanwhile. So it is held
-//! against what its replica was sent, and not only against what was chosen (protocol.md R1, R2, R7, R10, R12, R13).
+//! An under-confirmed read index is nearly always correct, because another leader is rarely elected
+//! in between. It is therefore checked against the replies that the replica received, as well as
+//! against the chosen values (protocol.md R1, R2, R7, R10, R12, R13).
 
 use super::{Check, Invariant, ReadKind, index_of};
 use crate::ballot::Ballot;
@@ -10,12 +11,12 @@ use crate::message::{Body, Message};
 use crate::output::ReadTicket;
 use crate::quorum::VoterSet;
 
-/// The rounds of one kind that a life has begun.
+/// The rounds of one kind that an incarnation has started.
 #[derive(Debug, Default)]
 struct Series {
-    /// The last one that left it.
+    /// The last round sent.
     asked: u64,
-    /// The last one to which it was given an answer, by the places of those who answered.
+    /// The last round that each replica answered, by replica index.
     answered: Vec<u64>,
 }
 
@@ -26,34 +27,35 @@ impl Series {
         self.answered[index] = self.answered[index].max(round);
     }
 
-    /// Whether a replica answered this round or a later one.
+    /// Returns whether a replica answered `round` or a later one.
     fn has_answered(&self, id: ReplicaId, round: u64) -> bool {
         self.answered.get(index_of(id)).is_some_and(|answered| *answered >= round)
     }
 }
 
-/// A round of Confirm, as it first left.
+/// A Confirm round at the time it was first sent.
 #[derive(Clone, Copy, Debug)]
 struct Renewal {
     round: u64,
-    /// By the leader's clock.
+    /// Send time by the leader's clock.
     at: Time,
     epoch: Epoch,
-    /// The places of those whose disks knew that epoch.
+    /// Indices of the replicas whose disks knew `epoch`.
     informed: VoterSet,
 }
 
-/// What a life has asked, and what it was answered.
+/// The rounds that an incarnation started and the replies it received.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
-    /// The highest ballot of its own that was promised or confirmed, and the places of those who promised it.
+    /// Its highest own ballot that a peer promised or confirmed. `promised` holds the indices of
+    /// the promisers.
     ballot: Option<Ballot>,
     promised: VoterSet,
     confirms: Series,
     surveys: Series,
-    /// The last two: the next round may leave in the step in which one stands.
+    /// The last two rounds, because one step can complete a round and send the next.
     renewals: [Option<Renewal>; 2],
-    /// The lease that was last found to be granted.
+    /// The lease that was verified last.
     lease: Option<(Epoch, Time)>,
 }
 
@@ -65,12 +67,13 @@ impl Rounds {
         }
     }
 
-    /// The first round that may serve a read which is asked now.
+    /// Returns the first round that may serve a read starting now.
     pub(super) fn next(&self, kind: ReadKind) -> u64 {
         self.series(kind).asked + 1
     }
 
-    /// Whether this is the newest ballot; what was said to earlier ones is forgotten.
+    /// Returns whether `ballot` is the newest one. A newer ballot discards the replies to earlier
+    /// ones.
     fn turn_to(&mut self, ballot: Ballot) -> bool {
         if self.ballot < Some(ballot) {
             (self.ballot, self.promised) = (Some(ballot), VoterSet::EMPTY);
@@ -81,12 +84,12 @@ impl Rounds {
 }
 
 impl Check {
-    /// A Survey left a replica.
+    /// Records a sent Survey.
     pub(super) fn sent_survey(&mut self, by: ReplicaId, round: u64) {
         self.replica(by).rounds.surveys.asked = round;
     }
 
-    /// A Confirm left a leader with this prefix, when its clock showed this.
+    /// Records a Confirm that a leader with prefix `committed` sent at local time `at`.
     pub fn sent_confirm(&mut self, by: ReplicaId, round: u64, committed: Slot, at: Time) {
         if round <= self.replica(by).rounds.confirms.asked {
             return;
@@ -100,7 +103,7 @@ impl Check {
         rounds.renewals = [Some(renewal), rounds.renewals[0]];
     }
 
-    /// Takes note of a message if it answers a round, or a campaign.
+    /// Records a message if it replies to a round or a campaign.
     pub(super) fn heard_answer(&mut self, by: ReplicaId, message: &Message) {
         let (replica, from) = (self.replica(by), message.origin.replica);
         let rounds = &mut replica.rounds;
@@ -119,7 +122,7 @@ impl Check {
         }
     }
 
-    /// A leader gives a read point, by a round or by its lease. Rule R1.
+    /// Checks that a prepare quorum for the slot after read index `point` has promised (rule R1).
     pub fn point_is_promised(&mut self, by: ReplicaId, point: Slot) {
         let promised = self.replica(by).rounds.promised;
         let membership = self.governing(point.next());
@@ -127,11 +130,12 @@ impl Check {
         self.require(
             membership.quorums().is_prepare_quorum(voters),
             Invariant::ReadsFounded,
-            || format!("{by} reads at {point} before those who govern the next slot have promised"),
+            || format!("{by} reads at {point} before the next slot's voters have promised"),
         );
     }
 
-    /// A replica gives the reads up to this one a point, and has no lease for it. Rules R2, R10 and R12.
+    /// Checks that a quorum answered a recent enough round for the reads up to `through`, which are
+    /// served without a lease (rules R2, R10 and R12).
     pub fn point_is_answered(
         &mut self,
         by: ReplicaId,
@@ -152,7 +156,8 @@ impl Check {
         });
     }
 
-    /// A leader with this prefix relies on a lease until its clock shows this. Rules R7 and R13.
+    /// Checks that a quorum granted the lease that a leader relies on until local time `until`
+    /// (rules R7 and R13).
     pub fn lease_is_granted(&mut self, by: ReplicaId, committed: Slot, until: Time) {
         let membership = self.governing(committed.next());
         let (rounds, epoch) = (&self.replicas[index_of(by)].rounds, membership.epoch());
@@ -175,7 +180,9 @@ impl Check {
         let stands = is_quorum(&|_| false) || rounds.renewals.iter().flatten().any(grants);
         self.replica(by).rounds.lease = Some((epoch, until));
         self.require(stands, Invariant::ReadsFounded, || {
-            format!("{by} relies on a lease that no quorum of {epoch} has granted for so long")
+            format!(
+                "{by} relies on a lease that no quorum of {epoch} has granted for that duration"
+            )
         });
     }
 }

@@ -1,4 +1,4 @@
-//! What the observer makes of messages that leave, and arrive.
+//! Checks for sent and delivered messages.
 
 use super::{Check, Invariant, index_of};
 use crate::ballot::Ballot;
@@ -10,7 +10,7 @@ use crate::quorum::VoterSet;
 use crate::value::Value;
 
 impl Check {
-    /// A message is handed to a replica.
+    /// Records a message delivered to a replica.
     pub fn heard(&mut self, by: ReplicaId, message: &Message) {
         if let Body::Heartbeat(Heartbeat { released, .. })
         | Body::Transfer(Transfer { released, .. }) = message.body
@@ -23,7 +23,7 @@ impl Check {
         }
     }
 
-    /// A message left a replica whose committed prefix is `committed`.
+    /// Checks a message sent by a replica whose committed prefix is `committed`.
     pub fn sent(&mut self, by: ReplicaId, message: &Message, committed: Slot) {
         self.check_not_refused(by);
         match &message.body {
@@ -38,15 +38,16 @@ impl Check {
                 let replica = self.replica(by);
                 let durable = replica.durable_vote.max(replica.committed);
                 self.require(heartbeat.durable <= durable, Invariant::DurableBeforeSent, || {
-                    format!("{by} says its disk holds votes up to {}", heartbeat.durable)
+                    format!("{by} wrongly reports durable votes up to {}", heartbeat.durable)
                 });
                 let replica = self.replica(by);
-                // What is lost and not applied is not held, whatever is on record (M6).
+                // A lost slot that is not applied does not count as held, whatever the recorded
+                // prefix (M6).
                 let lacks = replica.held.lost.iter().find(|slot| **slot > replica.began.1);
                 let held =
                     lacks.map_or(Slot::MAX, |slot| slot.previous()).min(replica.durable_committed);
                 self.require(heartbeat.held <= held, Invariant::DurableBeforeSent, || {
-                    format!("{by} says its disk knows the prefix to {}", heartbeat.held)
+                    format!("{by} wrongly reports a durable prefix of {}", heartbeat.held)
                 });
             }
             Body::Fetched(fetched) => self.sent_fetched(by, fetched),
@@ -55,7 +56,7 @@ impl Check {
                 self.require_prefix(by, surveyed.committed, "announces");
                 let (voted, highest) = (self.replica(by).durable_vote, surveyed.highest);
                 self.require(highest >= voted, Invariant::ReadsFresh, || {
-                    format!("{by} names {highest} as its highest slot, and voted in {voted}")
+                    format!("{by} reports {highest} as its highest slot, but voted in {voted}")
                 });
             }
             Body::Reject(_)
@@ -85,9 +86,9 @@ impl Check {
         self.require_prefix(by, promise.committed, "promises");
         let recorded = self.replica(by).began.0;
         self.require(promise.committed >= recorded, Invariant::PromiseComplete, || {
-            format!("{by} promises {ballot} before it has its recorded prefix to {recorded} again")
+            format!("{by} promises {ballot} before restoring its recorded prefix to {recorded}")
         });
-        // What a replica says that lost its memory is refused by all, and counted by nobody here.
+        // All peers refuse a wiped replica, so its promises do not count.
         if self.is_wiped(by) {
             return;
         }
@@ -115,12 +116,12 @@ impl Check {
         }
         if let Some(slot) = self.unreported_vote(index, promise) {
             self.fail(Invariant::PromiseComplete, || {
-                format!("{by} promises {ballot} and keeps its vote in {slot} to itself")
+                format!("{by} promises {ballot} but omits its vote in {slot}")
             });
         }
     }
 
-    /// A slot in which the promiser voted below the ballot and of which the page says less.
+    /// Returns a slot in which the promise omits the sender's highest vote below the ballot.
     fn unreported_vote(&self, index: usize, promise: &Promise) -> Option<Slot> {
         let from = promise.from.max(promise.committed.next());
         if from > promise.through {
@@ -162,8 +163,8 @@ impl Check {
         }
     }
 
-    /// P2c, by what is on the disks: some prepare quorum will accept nothing below `ballot` any
-    /// more, and among its votes below `ballot` the highest is for this value, or there is none.
+    /// Checks P2c against the disks: some prepare quorum has promised `ballot` or higher, and its
+    /// highest vote below `ballot`, if there is one, is for `value`.
     pub(super) fn check_safe(&mut self, slot: Slot, ballot: Ballot, value: &Value) {
         let membership = self.governing(slot).clone();
         let quorums = membership.quorums();
@@ -172,9 +173,9 @@ impl Check {
             .map(|member| {
                 let index = index_of(member.id);
                 let replica = &self.replicas[usize::from(member.id.number()) - 1];
-                // Nothing below a promise that is on disk is voted for again.
+                // A replica never votes below a durable promise.
                 let promised = if replica.wiped {
-                    // It never votes again under that name.
+                    // A wiped replica never votes again under this id.
                     replica.promised_once
                 } else {
                     replica.durable_promised
@@ -203,7 +204,7 @@ impl Check {
             || permitted(None)
             || votes.any(|v| v.ballot < ballot && v.value == *value && permitted(Some(v.ballot)));
         self.require(safe, Invariant::SafeAt, || {
-            format!("{ballot} proposes in {slot} what no prepare quorum permits")
+            format!("{ballot} proposes a value in {slot} that no prepare quorum permits")
         });
     }
 
@@ -221,7 +222,7 @@ impl Check {
                 votes.any(|vote| vote.ballot == ballot && vote.voters.contains(index))
             });
             self.require(durable, Invariant::DurableBeforeSent, || {
-                format!("{by} says it accepted {slot} at {ballot}; its disk does not hold that")
+                format!("{by} acknowledges {slot} at {ballot} before the vote is durable")
             });
             slot = slot.next();
         }

@@ -1,4 +1,4 @@
-//! What the observer makes of snapshots: made, kept, restored and installed.
+//! Checks for creating, persisting, restoring and installing snapshots.
 
 use super::{Check, Invariant};
 use crate::ids::{LogClock, ReplicaId, Slot};
@@ -6,32 +6,35 @@ use crate::port::Recovered;
 use crate::sim::env::disk::FaultImpact;
 use crate::snapshot::SnapshotMeta;
 
-/// The slot of the newest snapshot that was given back.
+/// Returns the slot of the newest recovered snapshot.
 pub(super) fn newest_of(recovered: &Recovered) -> Slot {
     recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot)
 }
 
 impl Check {
-    /// The state of a replica's machine, after the last slot that it was handed.
+    /// Returns the hash of a replica's state machine after its last applied slot.
     pub fn state_of(&self, id: ReplicaId) -> u64 {
         self.replicas[usize::from(id.number()) - 1].state
     }
 
-    /// The highest clock of a batch up to this slot, of the prefix that is chosen.
+    /// Returns the highest batch clock up to `slot` within the chosen prefix.
     pub fn clock_through(&self, slot: Slot) -> LogClock {
         let history = self.slots.get(slot.min(self.chosen_prefix));
         history.map(|history| history.clock).unwrap_or_default()
     }
 
-    /// A replica's host makes a snapshot of what was applied.
+    /// Checks a snapshot that a replica starts to create from its applied state.
     pub fn snapshot_made(&mut self, by: ReplicaId, meta: &SnapshotMeta) {
         let applied = self.replica(by).applied;
         self.require(meta.slot <= applied, Invariant::SnapshotFirst, || {
-            format!("{by} makes a snapshot of {}, applied is {applied}", meta.slot)
+            format!("{by} creates a snapshot of {} but applied only {applied}", meta.slot)
         });
         let governs = self.governs_above(meta.slot);
         self.require(meta.governs == governs, Invariant::SnapshotFirst, || {
-            format!("{by} says of {} that {:?} govern, not {governs:?}", meta.slot, meta.governs)
+            format!(
+                "{by} snapshots {} with memberships {:?}, not {governs:?}",
+                meta.slot, meta.governs
+            )
         });
         self.require_same_image(by, meta);
     }
@@ -40,32 +43,33 @@ impl Check {
         let known = self.images.entry(meta.slot).or_insert_with(|| meta.clone());
         let same = *known == *meta;
         self.require(same, Invariant::SnapshotFirst, || {
-            format!("{by} has another image of {} than others", meta.slot)
+            format!("the snapshot by {by} of {} differs from its peers'", meta.slot)
         });
     }
 
-    /// A snapshot is durable.
+    /// Checks a snapshot that became durable.
     pub fn snapshot_kept(&mut self, by: ReplicaId, meta: &SnapshotMeta) {
         self.require_prefix(by, meta.slot, "keeps a snapshot of");
         self.require_same_image(by, meta);
         let clock = self.clock_through(meta.slot);
         self.require(meta.clock == clock, Invariant::ClockMonotonic, || {
-            format!("{by} keeps a snapshot of {} with another clock than {clock:?}", meta.slot)
+            format!("{by} keeps a snapshot of {} whose clock is not {clock:?}", meta.slot)
         });
         let replica = self.replica(by);
         replica.snapshot = replica.snapshot.max(meta.slot);
     }
 
-    /// Whether a replica that starts goes on from an older snapshot than the newest that it had.
+    /// Returns whether a replica recovered an older snapshot than its newest durable one.
     pub fn lacks_a_snapshot(&self, id: ReplicaId, recovered: &Recovered) -> bool {
         let found = newest_of(recovered);
         Slot::ZERO < found && found < self.replicas[usize::from(id.number()) - 1].snapshot
     }
 
-    /// A replica that starts has the snapshots that it had, and all that it trimmed.
+    /// Checks that a recovered replica has its newest snapshot and a state that covers its trimmed
+    /// slots.
     pub(super) fn check_snapshot(&mut self, by: ReplicaId, recovered: &Recovered, applied: Slot) {
         let (found, kept) = (newest_of(recovered), self.replica(by).snapshot);
-        // One that is damaged may give way to the one before it, where the log reaches back to that.
+        // A damaged snapshot may fall back to the previous one if the log reaches back that far.
         let harms = &self.replica(by).harms;
         let may_differ = harms.contains(&FaultImpact::Damage) || harms.contains(&FaultImpact::Gap);
         self.require(found >= kept || may_differ, Invariant::RecoveryExact, || {
@@ -81,16 +85,15 @@ impl Check {
         });
     }
 
-    /// A state machine that starts was restored from a snapshot.
+    /// Checks the state that a starting replica restored from a snapshot.
     pub fn restored(&mut self, by: ReplicaId, slot: Slot, state: u64) {
         let common = self.state_at(slot);
         self.require(state == common, Invariant::EqualState, || {
-            format!("{by} restores another state of {slot} than others had")
+            format!("{by} restores a state of {slot} that differs from its peers'")
         });
     }
 
-    /// A replica and its state machine jumped to a snapshot; `state` is what is in it, where that can
-    /// be seen.
+    /// Checks an installed snapshot. `state` is its state hash, if the simulator can see it.
     pub fn installed(&mut self, by: ReplicaId, slot: Slot, state: Option<u64>) {
         self.require_prefix(by, slot, "installs a snapshot of");
         let common = self.state_at(slot);
@@ -98,10 +101,10 @@ impl Check {
         let (applied, kept) = (replica.applied, replica.snapshot);
         (replica.applied, replica.state) = (slot, state.unwrap_or(common));
         self.require(slot > applied, Invariant::AppliedInOrder, || {
-            format!("{by} goes from {applied} to a snapshot of {slot}")
+            format!("{by} installs a snapshot of {slot} after applying {applied}")
         });
         self.require(slot <= kept, Invariant::SnapshotFirst, || {
-            format!("{by} installs a snapshot of {slot}, durable is {kept}")
+            format!("{by} installs a snapshot of {slot}, but its newest durable one is of {kept}")
         });
         self.restored(by, slot, state.unwrap_or(common));
     }

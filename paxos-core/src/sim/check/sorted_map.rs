@@ -1,11 +1,11 @@
-//! A map for what observers remember of slots.
+//! A sorted vector that behaves like a `BTreeMap` and is fast for dense keys.
 //!
-//! Owns: [`Chronicle`]. It answers as a `BTreeMap` does, which a test holds it to. An observer forgets no slot,
-//! and has one entry for nearly each: where a key is can be counted from the last, and a tree would be walked.
+//! The checkers keep an entry for nearly every slot, so a key's position can usually be computed
+//! from its distance to the last key, without a tree walk.
 
 use core::ops::{Bound, RangeBounds};
 
-/// What has a number that does not fall as it rises.
+/// A key with a number that never decreases as the key increases.
 pub(crate) trait Key: Copy + Ord {
     fn number(self) -> u64;
 }
@@ -34,7 +34,7 @@ macro_rules! keys {
 
 keys!(Slot, ClientId, RequestNumber);
 
-/// Entries in the order of their keys.
+/// A map stored as a vector in key order.
 #[derive(Clone, Debug)]
 pub(crate) struct SortedMap<K, V>(Vec<(K, V)>);
 
@@ -55,11 +55,11 @@ impl<K: Key, V> FromIterator<(K, V)> for SortedMap<K, V> {
 }
 
 impl<K: Key, V> SortedMap<K, V> {
-    /// Where a key is, or else where it belongs.
+    /// Returns the position of `key`, or the position at which to insert it.
     fn find(&self, key: K) -> Result<usize, usize> {
         let len = self.0.len();
         let Some(last) = self.last_key().filter(|last| *last >= key) else { return Err(len) };
-        // Where it is if every number since has one entry.
+        // The position if every number from `key` on has exactly one entry.
         let guess = (len - 1).wrapping_sub((last.number() - key.number()) as usize);
         match self.0.get(guess) {
             Some((found, _)) if *found == key => Ok(guess),
@@ -105,7 +105,7 @@ impl<K: Key, V> SortedMap<K, V> {
         self.find(key).is_ok()
     }
 
-    /// The value of a key, which is made if there is none.
+    /// Returns the value of `key`, inserting `make()` if there is none.
     pub(crate) fn entry(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         let index = self.find(key).unwrap_or_else(|index| {
             self.0.insert(index, (key, make()));
@@ -147,7 +147,7 @@ mod tests {
     use crate::sim::Rng;
 
     #[test]
-    fn it_answers_as_a_tree_does() {
+    fn sorted_map_behaves_like_btree_map() {
         compare(|rng| rng.below(30));
         compare(|rng| if rng.chance(500) { rng.below(9) } else { u64::MAX - rng.below(9) });
         compare(|rng| (rng.below(12), rng.below(3)));

@@ -1,4 +1,4 @@
-//! The observer has teeth: each invariant is seen broken by a history made for it.
+//! Tests that the checker detects a hand-built violation of each invariant.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -48,7 +48,7 @@ fn value(request: u64) -> Value {
     value_at(request, 0)
 }
 
-/// Three replicas in their first life.
+/// Three replicas in their first incarnation.
 struct World {
     check: Check,
     batches: Vec<Batches>,
@@ -96,7 +96,7 @@ impl World {
         (self.check).recovered(id(replica), recovered, Slot::ZERO, bytes_max);
     }
 
-    /// Hands a batch out, without a proof.
+    /// Issues a write batch without making it durable.
     fn write(&mut self, replica: u16, writes: Vec<Write>) -> WriteBatch {
         let batch = self.batches[usize::from(replica) - 1].batch(writes);
         self.check.handed_out(id(replica), &batch);
@@ -143,7 +143,7 @@ impl World {
         self.send(ballot.leader().number(), accept);
     }
 
-    /// The same, while its sender's committed prefix is this.
+    /// Sends an Accept from a leader whose committed prefix is `committed`.
     fn accept_at(&mut self, ballot: Ballot, first: Slot, value: &Value, committed: Slot) {
         let accept = Accept { ballot, committed, first, values: vec![value.clone()] };
         let origin = Self::origin(ballot.leader().number());
@@ -151,7 +151,7 @@ impl World {
         self.check.sent(ballot.leader(), &message, committed);
     }
 
-    /// Replica 1 leads, and this command is chosen in this slot by 1 and 2.
+    /// Has replicas 1 and 2 choose a command in slot `at`, with replica 1 as leader.
     fn choose(&mut self, request: u64, at: Slot) {
         self.choose_value(request, at, &value(request));
     }
@@ -258,7 +258,7 @@ fn two_values_chosen_in_one_slot_break_agreement() {
     let mut world = World::new();
     world.choose(1, slot(1));
     let b = ballot(2, 3);
-    // As if replica 2 had forgotten its vote: the rule that forbids the Accept is switched off.
+    // Simulate replica 2 forgetting its vote by bypassing the check that forbids the proposal.
     world.check.slots.get_mut(slot(1)).unwrap().proposed.push((b, Value::Noop));
     world.vote(3, slot(1), b, &Value::Noop);
     world.assert_no_violation();
@@ -505,7 +505,7 @@ fn states_that_differ_at_one_slot_are_seen() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.check.applied(id(1), slot(1), &value(1));
-    // A state machine that is not a function of its values.
+    // Simulate a non-deterministic state machine.
     world.check.replica(id(2)).state = 7;
     world.check.applied(id(2), slot(1), &value(1));
     world.assert_broken(Invariant::EqualState);

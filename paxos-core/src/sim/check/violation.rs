@@ -1,127 +1,128 @@
-//! The names of what must always hold, and the report that one did not.
-//!
-//! Owns: [`Invariant`] and [`Violation`].
+//! The invariants of a simulation, and the report of a violation.
 
 use core::fmt;
 
-/// What must hold after every event of every simulation.
+/// A property that must hold after every event of every simulation.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Invariant {
-    /// One value is chosen per slot, for ever.
+    /// At most one value is ever chosen per slot.
     Agreement,
-    /// Only what a client asked for, a no-op or a membership stands in the log, and only where it
-    /// was proposed.
+    /// The log holds only client commands, no-ops and memberships, each in a slot where it was
+    /// proposed.
     Validity,
     /// All Accepts of one ballot for one slot carry the same value.
     OneValuePerBallot,
-    /// A ballot belongs to one life of the replica that it names.
+    /// A ballot is used by only one incarnation of the replica that it names.
     BallotUnique,
-    /// An acceptor's promise never goes back, on disk either.
+    /// An acceptor's promise never decreases, in memory or on disk.
     PromiseMonotonic,
-    /// No vote below the promise.
+    /// An acceptor never votes below its promise.
     VoteAtPromise,
-    /// What a message says of the sender's disk is on it.
+    /// State that a message reports as durable is on the sender's disk.
     DurableBeforeSent,
-    /// A promise tells every vote below its ballot in the slots that it covers.
+    /// A promise reports every vote below its ballot in the slots that it covers.
     PromiseComplete,
-    /// An Accept carries what some prepare quorum permits.
+    /// An Accept carries a value that some prepare quorum permits.
     SafeAt,
-    /// A committed prefix holds chosen slots only and never shrinks within a life.
+    /// A committed prefix contains only chosen slots and never shrinks within an incarnation.
     CommittedPrefix,
-    /// Slots are applied in order, each once in a life, and only chosen values.
+    /// Only chosen values are applied, in slot order and once per incarnation.
     AppliedInOrder,
     /// Replicas that have applied the same slots have the same state.
     EqualState,
-    /// At most the window's slots and bytes are in flight.
+    /// In-flight slots and bytes stay within the window.
     WindowBound,
-    /// What was certainly rejected never appears in the log.
+    /// A command that was definitely rejected never appears in the log.
     RejectedStaysOut,
     /// A command is in at most one slot.
     AppliedOnce,
-    /// A new batch is stamped no earlier than what was chosen before it.
+    /// A new batch's clock is not below that of any value chosen before it.
     ClockMonotonic,
-    /// Storage gives back what it proved, and nothing that was never written.
+    /// Recovery returns every durable write, and nothing that was never written.
     RecoveryExact,
-    /// What was chosen can be learned from any prepare quorum of those that may still answer, from
-    /// what is on their disks (S10).
+    /// Every chosen value can be learned from the disks of any prepare quorum that can still answer
+    /// (S10).
     ChosenStable,
-    /// What is damaged on a disk is neither used nor dropped: the storage fails and says so, and
-    /// fails for no other reason than a fault (S20).
+    /// Storage reports corruption instead of using or dropping the data, and fails only after an
+    /// injected fault (S20).
     DamageNamed,
-    /// What is trimmed is in a durable snapshot of the same replica, images of one slot are equal, and
-    /// nobody starts without what it trimmed.
+    /// A replica trims only slots covered by its own durable snapshot and never starts without
+    /// them. All snapshots of one slot are identical.
     SnapshotFirst,
-    /// A replica halts only on evidence that the simulation made.
+    /// A replica halts only for a cause that the simulation introduced.
     NoHalt,
-    /// No assertion of the code fails.
+    /// The code does not panic.
     NoPanic,
-    /// Every step is one of the abstract protocol, as the refinement monitor knows it.
+    /// The refinement monitor accepts every step.
     Refinement,
-    /// A read point is at or above all that anybody knew to be committed when the read was asked.
+    /// A read index covers every slot that any replica knew to be committed when the read began.
     ReadsFresh,
-    /// A read point, and a lease, rest on answers of the quorums that govern the next slot.
+    /// Read indexes and leases are backed by replies from a quorum for the next slot.
     ReadsFounded,
-    /// A life that was told that it forgot something says nothing more.
+    /// An incarnation that was refused for having lost state sends nothing more.
     RefusedStops,
-    /// While a leader holds a lease by its clock, nothing is chosen above its ballot.
+    /// While a leader's lease is valid by its clock, nothing is chosen at a higher ballot.
     LeasesDisjoint,
-    /// Whoever confirmed a round promises nobody else, and raises no ballot, until its grant ends.
+    /// A replica that confirmed a round neither promises another candidate nor campaigns until its
+    /// grant ends.
     GrantsKept,
-    /// What clients were told is true of one history.
+    /// The replies that clients received are consistent with a single history.
     Answers,
-    /// After the faults the cluster makes progress in time.
+    /// The cluster makes progress in time once the faults end.
     Progress,
-    /// An idle cluster holds nothing in flight.
+    /// An idle cluster has nothing in flight.
     EmptyWhenIdle,
 }
 
 impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Agreement => "agreement: one value is chosen per slot, for ever",
-            Self::Validity => "validity: only proposed values stand in the log",
+            Self::Agreement => "agreement: at most one value is chosen per slot",
+            Self::Validity => "validity: the log holds only proposed values",
             Self::OneValuePerBallot => "one value per ballot and slot",
             Self::BallotUnique => "no ballot is used twice",
-            Self::PromiseMonotonic => "promises never go back",
+            Self::PromiseMonotonic => "promises never decrease",
             Self::VoteAtPromise => "no vote below the promise",
-            Self::DurableBeforeSent => "nothing is sent that is not durable",
-            Self::PromiseComplete => "a promise tells every vote",
-            Self::SafeAt => "an Accept carries what a prepare quorum permits",
+            Self::DurableBeforeSent => "state is durable before it is sent",
+            Self::PromiseComplete => "a promise reports every vote",
+            Self::SafeAt => "an Accept carries a value that a prepare quorum permits",
             Self::CommittedPrefix => "the committed prefix is chosen and never shrinks",
-            Self::AppliedInOrder => "chosen values are applied in order, each once in a life",
+            Self::AppliedInOrder => "chosen values are applied in order, once per incarnation",
             Self::EqualState => "equal state at equal applied slots",
             Self::WindowBound => "the window in flight is bounded",
             Self::RejectedStaysOut => "a definite rejection never appears in the log",
             Self::AppliedOnce => "a command is in at most one slot",
             Self::ClockMonotonic => {
-                "a new batch is stamped no earlier than what was chosen before it"
+                "a new batch's clock is not below that of earlier chosen values"
             }
-            Self::RecoveryExact => "recovery gives back what was proved",
-            Self::ChosenStable => "what is chosen stays on enough disks",
-            Self::DamageNamed => "damage is named, and never used or dropped",
-            Self::SnapshotFirst => "a durable snapshot before a trim, and one image for a slot",
-            Self::ReadsFounded => "read points and leases rest on quorums",
-            Self::RefusedStops => "a life that is refused stops",
+            Self::RecoveryExact => "recovery returns exactly the durable state",
+            Self::ChosenStable => "chosen values stay on enough disks",
+            Self::DamageNamed => "corruption is reported, and never used or dropped",
+            Self::SnapshotFirst => {
+                "a durable snapshot precedes each trim, and snapshots of a slot are identical"
+            }
+            Self::ReadsFounded => "read indexes and leases are backed by quorums",
+            Self::RefusedStops => "a refused incarnation stops",
             Self::ReadsFresh => "reads are fresh",
             Self::LeasesDisjoint => "leases never overlap",
-            Self::GrantsKept => "whoever grants a lease keeps to it",
+            Self::GrantsKept => "lease grants are honoured",
             Self::NoHalt => "no replica halts without a cause",
             Self::NoPanic => "no assertion fails",
             Self::Refinement => "every step is one that the protocol allows",
-            Self::Answers => "what clients were told is true of one history",
+            Self::Answers => "client replies are consistent with one history",
             Self::Progress => "progress after the faults",
             Self::EmptyWhenIdle => "nothing in flight when idle",
         })
     }
 }
 
-/// An invariant that did not hold.
+/// A violated invariant.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Violation {
-    /// Which.
+    /// The invariant that did not hold.
     pub invariant: Invariant,
-    /// What was seen.
+    /// A description of the offending event.
     pub detail: String,
 }
 

@@ -1,7 +1,7 @@
-//! Clients of a simulated cluster, and what each of their commands came to.
+//! Simulated clients of bare replicas.
 //!
-//! Owns: [`Client`]. Every command is unique and, once it may have been proposed, never sent again:
-//! it ends as committed, rejected (certainly not in the log, for ever) or unknown.
+//! Every command is unique and is never resent once it may have been proposed. It ends as
+//! committed, rejected (definitely never in the log) or unknown.
 
 use core::time::Duration;
 
@@ -16,15 +16,15 @@ use crate::sim::env::rng::Rng;
 use crate::sim::fault::inject::{ids_of, index_of};
 use crate::value::{Command, Value};
 
-/// How often a client that acts reads too, of a thousand times.
+/// Per-mille chance that a client's turn includes leader reads.
 const READS: u32 = 400;
-/// The same of quorum reads.
+/// Per-mille chance that a client's turn includes quorum reads.
 const QUORUM_READS: u32 = 250;
-/// How many commands a client asks for at once, at least, when the faults have ended: a calm cluster teaches
-/// little, and would be half of a run's events.
+/// Minimum batch size once the faults have ended. Fault-free operation finds few bugs and would
+/// otherwise take half of a run's events.
 const LATE_COMMANDS: u64 = 16;
 
-/// Commands on their way through one life of one replica.
+/// Commands in flight at one incarnation of one replica.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) commands: Vec<Command>,
@@ -34,25 +34,24 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// Whether this value, found in the slot, is the one that was proposed.
+    /// Returns whether `value` is the batch that was proposed.
     pub(crate) fn is_in(&self, value: &Value) -> bool {
         matches!(value, Value::Batch(batch) if batch.commands() == self.commands)
     }
 }
 
-/// One client.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) id: ClientId,
-    /// How many commands it has still to make.
+    /// Number of commands still to create.
     pub(crate) left: u64,
     pub(crate) last: u64,
     pub(crate) hint: Option<ReplicaId>,
-    /// Certainly not proposed so far.
+    /// Commands that have definitely not been proposed yet.
     pub(crate) waiting: Vec<Command>,
-    /// Since when one or another of them has.
+    /// Time since which `waiting` has had commands.
     waiting_since: Time,
-    /// How many of those fit one batch.
+    /// Maximum number of waiting commands to send in one batch.
     together: usize,
     pub(crate) attempts: Vec<Attempt>,
 }
@@ -71,7 +70,7 @@ impl Client {
         }
     }
 
-    /// What to send next: what was refused, or new commands.
+    /// Returns the refused commands to retry, or else new ones, and whether they are new.
     fn next(&mut self, options: &Options, rng: &mut Rng, is_late: bool) -> (Vec<Command>, bool) {
         if !self.waiting.is_empty() {
             let count = self.together.min(self.waiting.len());
@@ -90,15 +89,15 @@ impl Client {
         ((0..count).map(command).collect(), true)
     }
 
-    /// Whom to ask: mostly who is believed to lead, of those that are reached.
+    /// Picks a reachable replica, preferring the presumed leader.
     pub(crate) fn target(&self, reached: VoterSet, rng: &mut Rng) -> ReplicaId {
         let any = any_of(reached, rng);
         let hint = self.hint.filter(|hint| reached.contains(index_of(*hint)));
         if rng.chance(800) { hint.unwrap_or(any) } else { any }
     }
 
-    /// Whether something that was asked at `since` or before has come to nothing yet: it waits to
-    /// be taken by anybody, or was taken by one of these.
+    /// Returns whether a command from `since` or earlier is still unproposed, or is in flight at a
+    /// replica that `by` selects.
     pub(crate) fn waits_since(&self, since: Time, by: impl Fn(ReplicaId) -> bool) -> bool {
         let refused = !self.waiting.is_empty() && self.waiting_since <= since;
         refused || self.attempts.iter().any(|attempt| attempt.since <= since && by(attempt.at))
@@ -111,24 +110,26 @@ impl Client {
         self.waiting.splice(..0, commands);
     }
 
-    /// Nothing more to send, nothing unresolved.
+    /// Returns whether all commands are sent and resolved.
     pub(crate) fn is_done(&self) -> bool {
         self.left == 0 && self.waiting.is_empty() && self.attempts.is_empty()
     }
 }
 
-/// Who has one of these seats.
+/// Picks a random replica from `indices`.
 fn any_of(indices: VoterSet, rng: &mut Rng) -> ReplicaId {
-    ids_of(indices).nth(rng.below(indices.len() as u64) as usize).expect("somebody is reached")
+    ids_of(indices)
+        .nth(rng.below(indices.len() as u64) as usize)
+        .expect("at least one replica is reachable")
 }
 
 impl Cluster {
-    /// The seats of those whom clients reach.
+    /// Returns the indices of the replicas that clients can reach.
     fn reached(&self) -> VoterSet {
         self.core.map_or(self.provisioned, |core| core.without(self.unprovisioned()))
     }
 
-    /// A replica applied a slot: whoever proposed there through it knows what became of it.
+    /// Resolves the commands that `id` proposed in `slot`, which it has just applied.
     pub(crate) fn resolve_attempts(&mut self, id: ReplicaId, slot: Slot, value: &Value) {
         for client in &mut self.clients {
             let here = |attempt: &mut Attempt| attempt.at == id && attempt.proposed.slot == slot;
@@ -146,7 +147,8 @@ impl Cluster {
         }
     }
 
-    /// A replica jumped over slots: what became of what was proposed there, it cannot tell.
+    /// Marks the commands that `id` proposed up to `through` as unknown, after it installed a
+    /// snapshot.
     pub(crate) fn give_up_attempts(&mut self, id: ReplicaId, through: Slot) {
         for client in &mut self.clients {
             let here = |attempt: &mut Attempt| attempt.at == id && attempt.proposed.slot <= through;
@@ -156,7 +158,7 @@ impl Cluster {
         }
     }
 
-    /// The client of a process that is gone never hears what became of its commands.
+    /// Marks the commands in flight at a crashed replica as unknown.
     pub(crate) fn forget_attempts(&mut self, id: ReplicaId) {
         for client in &mut self.clients {
             let here = |attempt: &mut Attempt| attempt.at == id;
@@ -166,7 +168,7 @@ impl Cluster {
         }
     }
 
-    /// How many clients have commands to make, or wait for an answer.
+    /// Returns the number of clients that have unsent or unresolved commands.
     pub(crate) fn open_clients(&self) -> usize {
         match &self.fleet {
             Some(fleet) => fleet.open(),
@@ -174,7 +176,7 @@ impl Cluster {
         }
     }
 
-    /// How many commands the busiest client has still to make.
+    /// Returns the number of commands that the busiest client has yet to create.
     pub(crate) fn commands_left(&self) -> u64 {
         let left = self.clients.iter().map(|client| client.left).max().unwrap_or_default();
         self.fleet.as_ref().map_or(left, |fleet| fleet.left())
@@ -188,7 +190,8 @@ impl Cluster {
         let config = &self.options.config;
         let patience = (config.election_timeout + config.election_jitter) * 8;
         let (core, chosen) = (self.core, self.check.chosen_prefix());
-        // What the core has decided its members must tell; what nobody decides stays unknown.
+        // Core members must report the outcome of a chosen slot. Other commands time out as
+        // unknown.
         let late = |attempt: &mut Attempt| {
             let owed = core.is_some_and(|core| core.contains(index_of(attempt.at)))
                 && attempt.proposed.slot <= chosen;
@@ -213,7 +216,7 @@ impl Cluster {
             }
         }
         if self.rng.chance(QUORUM_READS) {
-            // Of anybody: that is what they are for.
+            // Any replica can serve a quorum read.
             let at = any_of(self.reached(), &mut self.rng);
             for _ in 0..self.rng.between(1, 3) {
                 self.read_quorum(at);

@@ -1,4 +1,4 @@
-//! How what is due happens, and how outputs are executed.
+//! Dispatches due events and executes the outputs of replicas.
 
 use super::host::{HostInput, Process};
 use super::node::{Job, Node};
@@ -21,7 +21,7 @@ use bytes::Bytes;
 use core::time::Duration;
 use std::sync::Arc;
 
-/// More outputs than this for one input mean that they never end.
+/// Number of outputs for one input beyond which the replica is assumed to be looping.
 const OUTPUTS_MAX: usize = 100_000;
 
 impl Cluster {
@@ -84,7 +84,7 @@ impl Cluster {
         }
     }
 
-    /// A packet reaches a process that runs, unless an ambush waited for it.
+    /// Delivers a packet to a running process, unless a triggered fault crashes it first.
     fn arrives(&mut self, id: ReplicaId, from: ReplicaId, packet: Packet) {
         if self.fault_state.has_triggers()
             && let Some(message) = packet.message()
@@ -104,7 +104,7 @@ impl Cluster {
         }
     }
 
-    /// Calls a replica that is up, and executes what comes of it.
+    /// Calls a running bare replica and executes its outputs.
     pub(crate) fn input(&mut self, id: ReplicaId, call: impl FnOnce(&mut Replica, Time)) {
         let now = self.now;
         let node = self.node_mut(id);
@@ -151,7 +151,7 @@ impl Cluster {
         self.check.fail(Invariant::Progress, || format!("the outputs of {id} never end"));
     }
 
-    /// What a replica writes goes to its disk.
+    /// Checks a write batch and queues it for the disk.
     pub(crate) fn persists(&mut self, id: ReplicaId, batch: WriteBatch) {
         self.check.handed_out(id, &batch);
         self.observe(|observer| observer.handed_out(id, &batch));
@@ -163,7 +163,8 @@ impl Cluster {
         self.node_mut(id).jobs.push_back(Job::Persist(batch));
     }
 
-    /// Tells the monitor what a bare replica became, before anything that it did because of that.
+    /// Reports a bare replica's leadership and prefix to the monitor, ahead of the resulting
+    /// outputs.
     fn notice_leadership(&mut self, id: ReplicaId) {
         let process = self.node_mut(id).process.as_mut();
         if let Some(replica) = process.and_then(Process::replica) {
@@ -172,7 +173,7 @@ impl Cluster {
         }
     }
 
-    /// Tells the marks and the trace what changed about a replica.
+    /// Reports a replica's status change to the coverage marks and the trace.
     fn notice(&mut self, id: ReplicaId, glance: &Glance) {
         let node = self.node_mut(id);
         let (before, apply_max) = (node.seen.replace(*glance), node.config.apply_slots_max);
@@ -186,7 +187,7 @@ impl Cluster {
         }
     }
 
-    /// After a replica's outputs: looks at it, and lets it go on.
+    /// Checks a replica's status after its outputs were executed, and schedules its pending work.
     pub(crate) fn settle(&mut self, id: ReplicaId) {
         let Node { process: Some(process), seen, .. } = self.node(id) else {
             return;
@@ -205,7 +206,8 @@ impl Cluster {
         self.go_on(id);
     }
 
-    /// Gives the disk and the state machine of a replica what waits for them, unless an ambush comes first.
+    /// Schedules a replica's pending disk and state machine work, unless a triggered fault crashes
+    /// it first.
     fn go_on(&mut self, id: ReplicaId) {
         if self.fault_state.has_triggers()
             && let Some(process) = &self.node(id).process
@@ -226,7 +228,7 @@ impl Cluster {
             self.queue(self.now.after(delay), Due::Disk(id, generation));
         }
         let node = self.node(id);
-        // A host's state machine works in a part of the host.
+        // A host runs its own state machine.
         let is_bare = matches!(node.process, Some(Process::Replica(_)));
         if is_bare && !node.applying && node.applied > node.applied_said {
             let delay_max = self.options.apply_delay_max;
@@ -282,7 +284,7 @@ impl Cluster {
         let packet = self.pack(message);
         match to {
             Recipients::One(peer) => self.post(from, peer, kind, packet),
-            // Whoever votes may change, and with them the peers.
+            // The peers change with the membership, so look them up each time.
             Recipients::AllPeers => {
                 for index in 0.. {
                     let Some(peer) = self.node(from).peer(index) else { break };
@@ -295,18 +297,19 @@ impl Cluster {
         }
     }
 
-    /// A message whose bytes are seen to say the same travels as it is: then all replicas share one copy of a value,
-    /// and the observers compare addresses.
+    /// Wraps a message for the network, checking its encoding if the options ask for it. The
+    /// original travels instead of the decoded copy, so replicas share each value and the checkers
+    /// can compare addresses.
     fn pack(&mut self, message: Message) -> Packet {
         if self.options.codec {
             let decoded = codec::round_trip(&message, &mut self.buffer);
-            let decoded = decoded.as_ref().expect("what is encoded is decoded");
-            assert_eq!(*decoded, message, "a message is what its bytes say");
-            // A batch keeps the bytes that it was decoded from, and equality does not look at them.
+            let decoded = decoded.as_ref().expect("an encoded message must decode");
+            assert_eq!(*decoded, message, "a message must survive the round trip");
+            // A batch keeps the bytes it was decoded from, and equality ignores them.
             debug_assert_eq!(
                 codec::encode(decoded).concat(),
                 self.buffer,
-                "it is passed on as it came"
+                "re-encoding must give the same bytes"
             );
             if self.trace.is_kept() {
                 return Packet::saying(Bytes::copy_from_slice(&self.buffer), message);
@@ -315,7 +318,7 @@ impl Cluster {
         let Some(mut envelope) = self.envelopes.pop() else {
             return Packet::Shared(Arc::new(message));
         };
-        *Arc::get_mut(&mut envelope).expect("nobody else holds it") = message;
+        *Arc::get_mut(&mut envelope).expect("a recycled envelope is not shared") = message;
         Packet::Shared(envelope)
     }
 
@@ -357,7 +360,7 @@ impl Cluster {
         self.transmit(from, to, packet, fate);
     }
 
-    /// Lets a packet have its fate.
+    /// Queues zero, one or two deliveries of a packet, as `fate` dictates.
     pub(crate) fn transmit(&mut self, from: ReplicaId, to: ReplicaId, packet: Packet, fate: Fate) {
         let (delivery, delay, again) = match fate {
             Fate::Cut => (Delivery::Cut, None, None),
@@ -386,12 +389,12 @@ impl Cluster {
     }
 
     fn disk_is_done(&mut self, id: ReplicaId) {
-        // The queue keeps what is not done yet, so that a crash in between finds it there.
+        // Unfinished jobs stay in the queue so that a crash in between finds them.
         let mut left = self.node(id).busy;
         while left > 0 && self.node(id).is_up() {
             let node = self.node_mut(id);
             let mut batches = Vec::with_capacity(left);
-            // As the host does: all writes up to the next read in one call.
+            // Like the host, persist all writes up to the next read in one call.
             while left > 0 {
                 match node.jobs.pop_front() {
                     Some(Job::Persist(batch)) => batches.push(batch),
@@ -445,7 +448,7 @@ impl Cluster {
         }
     }
 
-    /// A disk proved what was written to it, which may make values chosen.
+    /// Records that writes became durable, which may make values chosen.
     fn proved(&mut self, id: ReplicaId, through: WriteSequence) {
         self.check.attested(id, through);
         self.observe(|observer| observer.attested(id, through));
@@ -479,7 +482,7 @@ impl Cluster {
     }
 }
 
-/// The kinds of facts in these batches.
+/// Returns the kinds of write in these batches.
 fn facts_of(batches: &[WriteBatch]) -> Vec<WriteKind> {
     let states = |fact: &WriteKind| {
         let mut writes = batches.iter().flat_map(WriteBatch::writes);
@@ -488,7 +491,7 @@ fn facts_of(batches: &[WriteBatch]) -> Vec<WriteKind> {
     WriteKind::ALL.into_iter().filter(states).collect()
 }
 
-/// Every count of the lives that go on.
+/// Adds the counters of the running processes, the marks and the event count to the totals.
 pub(crate) fn count_running(cluster: &mut Cluster) {
     let living = cluster.nodes.iter().filter_map(|node: &Node| node.process.as_ref());
     for process in living {

@@ -1,30 +1,32 @@
-//! What is due, in the order in which it happens.
+//! The queue of scheduled events.
 //!
-//! Owns: [`Agenda`].
-//! Invariant: the earliest comes first, and of equal times what was put in first.
+//! # Invariants
+//!
+//! - Events leave in time order, and in insertion order at equal times.
 
 use crate::ids::Time;
 
-/// Things with the times at which they are due. They stay where they are put: only their turns are sorted.
+/// A priority queue of timed events. Only the tickets are sorted; the events never move.
 #[derive(Debug)]
 pub(crate) struct EventQueue<T> {
-    /// The next one last. In the standard seeds what is put in passes ten others on average; a heap makes them 2 % slower.
+    /// Sorted with the next event last. With the standard seeds an insertion passes ten tickets on
+    /// average, and a heap is 2% slower.
     tickets: Vec<Ticket>,
     events: Vec<Option<T>>,
     free: Vec<u32>,
     count: u64,
 }
 
-/// A time, a count of what was put in before, and a place, as one number: it is compared without a branch.
+/// Time, insertion count and storage index, packed into one number for branch-free comparison.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Ticket(u128);
 
 impl Ticket {
-    /// Sixteen million things may be due at a time, and a million million in a run.
+    /// Allows 2^24 pending events and 2^40 events per run.
     const INDEX_BITS: u32 = 24;
 
     fn new(at: Time, count: u64, index: u32) -> Self {
-        assert!(index >> Self::INDEX_BITS == 0, "what is due at a time is bounded");
+        assert!(index >> Self::INDEX_BITS == 0, "too many pending events");
         Self(u128::from(count << Self::INDEX_BITS | u64::from(index))).moved_to(at)
     }
 
@@ -51,7 +53,8 @@ impl<T> EventQueue<T> {
         self.events[index] = Some(due);
     }
 
-    /// Gives a free place its turn. Kept as one copy, as it is called from everywhere.
+    /// Queues a ticket for a free storage index and returns the index. Not inlined because it has
+    /// many callers.
     #[inline(never)]
     fn reserve(&mut self, at: Time) -> usize {
         let index = self.free.pop().unwrap_or_else(|| {
@@ -70,14 +73,14 @@ impl<T> EventQueue<T> {
         index as usize
     }
 
-    /// The next one, unless it is due after `limit`.
+    /// Removes the next event, unless it is due after `limit`.
     pub(crate) fn take(&mut self, limit: Time) -> Option<(Time, T)> {
         let ticket = self.tickets.pop_if(|next| next.at() <= limit)?;
         self.free.push(ticket.index());
         Some((ticket.at(), self.events[ticket.index() as usize].take()?))
     }
 
-    /// Those of one time that are `chosen` are due at another, and keep their order.
+    /// Moves the events due at `from` that `chosen` selects to `to`, keeping their order.
     pub(crate) fn shift(&mut self, from: Time, to: Time, chosen: impl Fn(&T) -> bool) {
         for ticket in self.tickets.iter_mut().filter(|ticket| ticket.at() == from) {
             if self.events[ticket.index() as usize].as_ref().is_some_and(&chosen) {
@@ -103,7 +106,7 @@ mod tests {
             [event_queue.take(at(2)), event_queue.take(at(2))],
             [Some((at(1), 'a')), Some((at(2), 'b'))]
         );
-        // Into the places that were left, the higher one first.
+        // These reuse the freed indices, the higher one first.
         event_queue.put(at(7), 'e');
         event_queue.put(at(7), 'f');
         event_queue.put(at(7), 'g');

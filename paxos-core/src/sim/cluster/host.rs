@@ -1,10 +1,12 @@
-//! What may run at a place of a cluster instead of a bare replica: a whole node, and its clients.
+//! The interface for simulating whole nodes and their clients instead of bare replicas.
 //!
-//! Owns: the traits [`Host`] and [`Fleet`], and what passes between them and the cluster. The
-//! cluster gives a host its messages, proofs and time, and shows everything that the host does to
-//! the same observers as for a bare replica.
-//! Invariants: a host does nothing but within a turn; it sees no other clock, disk or network than
-//! the turn's.
+//! The cluster feeds a [`Host`] its messages, durability proofs and time, and passes its effects
+//! through the same checkers as those of a bare replica.
+//!
+//! # Invariants
+//!
+//! - A host acts only within a turn.
+//! - A host uses no clock, disk or network other than the simulated ones.
 
 use core::fmt::{self, Debug};
 use core::time::Duration;
@@ -26,10 +28,11 @@ use crate::sim::env::rng::Rng;
 use crate::snapshot::SnapshotMeta;
 use crate::value::{Command, Value};
 
-/// The time of a turn, as the host's clocks show it.
+/// The clocks at the time of a turn.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ClockReadings {
-    /// The true time, which no host can see. For what clients are told and when.
+    /// True simulation time. It is for timestamping client replies; the node itself must not use
+    /// it.
     pub now: Time,
     /// The host's monotonic clock.
     pub local: Time,
@@ -37,123 +40,122 @@ pub struct ClockReadings {
     pub wall: LogClock,
 }
 
-/// What a host wakes up for.
+/// The input that starts a host's turn.
 #[derive(Debug)]
 pub enum HostInput {
-    /// It has just started.
+    /// The host has just started.
     Start,
     /// A frame arrived.
     Frame {
-        /// Who sent it.
+        /// The sender.
         from: ReplicaId,
-        /// Which part of the host it is for.
+        /// The channel it arrived on.
         channel: Channel,
-        /// Its bytes.
+        /// The encoded frame.
         bytes: Bytes,
     },
-    /// The link to a peer in this life is up.
+    /// The link to this incarnation of a peer is up.
     Up(ReplicaId, Incarnation),
-    /// The link to a peer fell.
+    /// The link to a peer is down.
     Down(ReplicaId),
-    /// Writes are on the disk.
+    /// Writes are durable. Also carries the state of the disk space.
     Durable(Vec<Durable>, Room),
-    /// The log was read.
+    /// A log read completed.
     Loaded(LoadTicket, Loaded),
-    /// The storage failed, for good.
+    /// The storage failed and cannot be used any more.
     Failed(StorageError),
-    /// The time of [`Effect::WakeAt`] has come.
+    /// The time requested with [`Effect::WakeAt`] has come.
     Timer,
-    /// The part of the host that asked for it by [`Effect::Later`] gets its turn.
+    /// The component scheduled with [`Effect::Later`] may run.
     Part(u32),
-    /// A client of this host asked for something.
+    /// A client submitted a request to this host.
     Asked,
-    /// An operator asks it to make way for this replica, if it leads.
+    /// An operator requests a leadership transfer to this replica.
     Transfer(ReplicaId),
-    /// An operator says that this member has another address.
+    /// An operator reports a new address for this member.
     Moved(ReplicaId),
-    /// Its replica is to campaign at once: [`Replica::campaign_now`].
+    /// The replica must campaign immediately, see [`Replica::campaign_now`].
     Campaign,
 }
 
-/// What a host did in its turn.
+/// An action that a host took during its turn.
 #[derive(Debug)]
 pub enum Effect {
-    /// A frame left.
+    /// Sends a frame.
     Send {
-        /// To whom.
+        /// The receiver.
         to: ReplicaId,
-        /// What.
+        /// The frame to send.
         frame: Frame,
     },
-    /// The storage is to write this.
+    /// Asks the storage to persist a batch.
     Persist(WriteBatch),
-    /// The storage is to look whether it has room again.
+    /// Asks the storage to check whether it has disk space again.
     Look,
-    /// The storage is to read this.
+    /// Asks the storage to read a range of the log.
     Load(LoadTicket, LoadRange),
-    /// A chosen value was handed to the state machine.
+    /// A chosen value was delivered to the state machine.
     Apply(Slot, Value),
-    /// The state machine holds everything up to this slot.
+    /// The state machine has applied every slot up to this one.
     Applied(Slot),
-    /// It begins to write this image of its own state, which includes what it has applied.
+    /// The host started writing a snapshot of its applied state.
     SnapshotMade(SnapshotMeta),
-    /// An image is finished, of its own making or a peer's: it survives the loss of power.
+    /// A local or received snapshot is complete and durable.
     SnapshotKept(SnapshotMeta),
-    /// State machine and replica jumped to a snapshot. Told before anything that came of it.
+    /// The host installed a snapshot. Must precede any effect that results from it.
     Installed(SnapshotMeta),
-    /// Nothing is due before this local time, which replaces the one said before.
+    /// Sets the local time of the next timer, replacing the previous one.
     WakeAt(Option<Time>),
-    /// A part of the host has work, and is to have its turn as soon as a thread is free for it.
+    /// Schedules a turn for a component that has work, as if a thread became free for it.
     Later(u32),
-    /// The host ended by itself; it has no more turns.
+    /// The host stopped itself and gets no more turns.
     Stopped(StopReason),
 }
 
-/// Why a host ended by itself.
+/// The reason why a host stopped itself.
 #[derive(Clone, Debug)]
 pub enum StopReason {
-    /// It was asked to, and had finished what it could.
+    /// It completed a requested shutdown.
     Shutdown,
     /// Its replica halted.
     Halt(Halt),
     /// Its storage failed.
     Storage,
-    /// It could not read a snapshot back, or its machine took none; in words.
+    /// It could not read a snapshot, or its state machine rejected one.
     Restore(String),
-    /// It should not have; in words.
+    /// It failed unexpectedly.
     Failure(String),
 }
 
-/// A whole node at a place of a cluster. Dropping it is a crash.
+/// A whole simulated node. Dropping it is a crash.
 pub trait Host: Debug {
-    /// Takes in what happened, does everything that can be done at once, and pushes what it did to
-    /// `effects`, in order.
+    /// Handles `input`, does all work that is ready and appends the resulting effects in order.
     fn turn(&mut self, input: HostInput, moment: ClockReadings, effects: &mut Vec<Effect>);
 
-    /// What its replica says of itself.
+    /// Returns its replica's status.
     fn status(&self) -> Status;
 
-    /// The part of that which any turn may change.
+    /// Returns the part of the status that any turn may change.
     fn glance(&self) -> Glance;
 
-    /// What its replica counted.
+    /// Returns its replica's counters.
     fn counters(&self) -> Counters;
 
-    /// Whether nobody waits for anything here: all queues of clients' requests are empty.
+    /// Returns whether all client request queues are empty.
     fn is_idle(&self) -> bool;
 }
 
-/// What a host starts from.
+/// The inputs for starting a host.
 pub struct HostInit {
-    /// What the storage gave back.
+    /// The state recovered from storage.
     pub recovered: Recovered,
-    /// The tunables of its replica.
+    /// The settings of its replica.
     pub config: Config,
-    /// Feeds every random choice of the host.
+    /// The seed for all of the host's random choices.
     pub seed: u64,
-    /// When.
+    /// The start time.
     pub moment: ClockReadings,
-    /// Where its snapshots are kept, if its storage keeps any.
+    /// The snapshot store, if the storage has one.
     pub snapshots: Option<Box<dyn SnapshotStore>>,
 }
 
@@ -169,82 +171,83 @@ impl Debug for HostInit {
     }
 }
 
-/// What a client did.
+/// The result of a client's turn.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct ClientAction {
-    /// Where it asked for something, so that this host gets a turn.
+    /// The host that received a request, and so needs a turn.
     pub asked: Option<ReplicaId>,
-    /// When it wants to act again; `None` when it never does.
+    /// The delay until the client's next turn, or `None` if it is done.
     pub again: Option<Duration>,
 }
 
-/// What became of clients' requests so far.
+/// Counts of client requests by outcome.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct RequestCounts {
-    /// Asked for.
+    /// Requests submitted.
     pub asked: u64,
-    /// Asked for before the faults ended.
+    /// Requests submitted before the faults ended.
     pub asked_under_faults: u64,
-    /// Answered with a reply.
+    /// Requests that got a reply.
     pub answered: u64,
-    /// Certainly not carried out.
+    /// Requests that were definitely not executed.
     pub rejected: u64,
-    /// Nobody can say.
+    /// Requests with an unknown outcome.
     pub unknown: u64,
-    /// Each way in which a request can end, by name, and how many ended so: zero too.
+    /// Requests by the name of their outcome, including zero counts.
     pub endings: BTreeMap<&'static str, u64>,
-    /// What else a long run must have met in its hosts, by name, and how often: zero too.
+    /// Host-specific coverage marks that a long run must hit, by name, including zero counts.
     pub met: BTreeMap<&'static str, u64>,
 }
 
-/// Makes the hosts of a cluster, and acts for their clients.
+/// A factory for a cluster's hosts that also drives their clients.
 pub trait Fleet: Debug {
-    /// Starts a host. The one before it at this place is gone.
+    /// Starts a host. Any previous host with the same id has stopped.
     fn start(&mut self, init: HostInit) -> Box<dyn Host>;
 
-    /// The process at this place is gone.
+    /// Records that the process of `id` ended.
     fn stopped(&mut self, id: ReplicaId, now: Time);
 
-    /// How many clients there are.
+    /// Returns the number of clients.
     fn clients(&self) -> usize;
 
-    /// Lets a client do what it wants. `is_up` says which processes run.
+    /// Runs one turn of a client.
     fn act(&mut self, client: usize, now: Time, under_faults: bool, rng: &mut Rng) -> ClientAction;
 
-    /// Clients reach only these from here on; what was asked of others they give up, and nobody can
-    /// say what comes of it.
+    /// Restricts clients to these hosts. Requests pending at other hosts end with an unknown
+    /// outcome.
     fn reach(&mut self, ids: &[ReplicaId]);
 
-    /// Hands out the answers that hosts have given meanwhile.
+    /// Delivers the replies that hosts have produced since the last call.
     fn settle(&mut self, now: Time);
 
-    /// Asks this host for a command of which [`Fleet::newest_served`] is to be told. False if the host is not
-    /// there.
+    /// Submits a probe command for [`Fleet::newest_served`] to a host. Returns false if the host is
+    /// down.
     fn probe(&mut self, at: ReplicaId, now: Time) -> bool;
 
-    /// When the newest command was asked for, as a probe, that was answered with a reply.
+    /// Returns the submission time of the newest probe that got a reply.
     fn newest_served(&self) -> Option<Time>;
 
-    /// How many requests the busiest client has still to make.
+    /// Returns the number of requests that the busiest client has yet to submit.
     fn left(&self) -> u64;
 
-    /// How many clients have requests to make, or wait for an answer.
+    /// Returns the number of clients that have unsent or unanswered requests.
     fn open(&self) -> usize;
 
-    /// Whether a client asked for exactly this command.
+    /// Returns whether a client submitted exactly this command.
     fn is_submitted(&self, command: &Command) -> bool;
 
-    /// What became of the requests.
+    /// Returns the request counts so far.
     fn tally(&self) -> RequestCounts;
 
-    /// What is wrong with the answers given so far; `at_end` when nothing more will be asked.
+    /// Checks the replies so far and describes any inconsistency. `at_end` is true once no more
+    /// requests will follow.
     fn verdict(&mut self, at_end: bool) -> Result<(), String>;
 }
 
-/// What runs at a place.
+/// A running simulated process.
 #[derive(Debug)]
 pub(crate) enum Process {
-    /// The protocol alone.
+    /// A bare replica: only the protocol.
     Replica(Box<Replica>),
     /// A whole node.
     Host(Box<dyn Host>),
@@ -266,7 +269,7 @@ impl Process {
         }
     }
 
-    /// The lease that it holds: the ballot that it leads at, and before when it may rely on that.
+    /// Returns the ballot and expiry time of its lease.
     pub(crate) fn lease(&self) -> Option<(Ballot, Time)> {
         match self {
             Self::Replica(replica) => replica.reign().zip(replica.lease_until()),
@@ -277,7 +280,7 @@ impl Process {
         }
     }
 
-    /// The ballot of the leader that it is, or follows.
+    /// Returns the ballot of the current leader, which may be this process.
     pub(crate) fn leader(&self) -> Option<Ballot> {
         match self {
             Self::Replica(replica) => replica.leader(),
@@ -285,7 +288,7 @@ impl Process {
         }
     }
 
-    /// The ballot at which it leads, if it does.
+    /// Returns its ballot if it is the leader.
     pub(crate) fn reign(&self) -> Option<Ballot> {
         match self {
             Self::Replica(replica) => replica.reign(),
@@ -314,7 +317,7 @@ impl Process {
         }
     }
 
-    /// The bare replica, where it is one.
+    /// Returns the bare replica, or `None` for a host.
     pub(crate) fn replica(&mut self) -> Option<&mut Replica> {
         match self {
             Self::Replica(replica) => Some(replica),

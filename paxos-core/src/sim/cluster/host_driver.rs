@@ -1,8 +1,11 @@
-//! How hosts get their turns, and how what they do is carried out and shown to the observer.
+//! Runs the turns of hosts and executes their effects.
 //!
-//! Owns: nothing; a part of the cluster. Everything of a host passes through here once: frames are
-//! decoded and judged as they leave, writes as they are handed out, values as they are applied.
-//! Invariant: what a host does is judged and carried out in the order in which it did it.
+//! Each effect passes through here once. Frames are decoded and checked when sent, writes when
+//! issued, and values when applied.
+//!
+//! # Invariants
+//!
+//! - Effects are checked and executed in the order in which the host produced them.
 
 use super::host::{
     ClientAction, ClockReadings, Effect, HostInput, Process, RequestCounts, StopReason,
@@ -20,7 +23,7 @@ use crate::trace::{Event, Packet, Sealed};
 use crate::value::Value;
 use core::time::Duration;
 
-/// A frame that left, to be recognised when it leaves for another peer too.
+/// The last frame sent, cached so that a broadcast is decoded and checked only once.
 #[derive(Debug)]
 struct Leaving {
     frame: Frame,
@@ -29,7 +32,8 @@ struct Leaving {
 }
 
 impl Leaving {
-    /// Whether this is the same frame: bytes that are kept here cannot be others at the same place.
+    /// Returns whether `frame` is the cached one. Comparing addresses is enough because the cache
+    /// keeps the bytes alive.
     fn is(&self, frame: &Frame) -> bool {
         let place = |chunk: &bytes::Bytes| (chunk.as_ptr(), chunk.len());
         self.frame.channel == frame.channel
@@ -38,7 +42,7 @@ impl Leaving {
 }
 
 impl Cluster {
-    /// A packet arrives.
+    /// Delivers a packet to a bare replica or a host.
     pub(crate) fn deliver(&mut self, id: ReplicaId, from: ReplicaId, packet: &Packet) {
         if let Some(message) = packet.message() {
             self.check.heard(id, message);
@@ -56,7 +60,7 @@ impl Cluster {
         self.turn(id, HostInput::Frame { from, channel, bytes: sealed.bytes().clone() });
     }
 
-    /// Gives a host its turn, and carries out what it did.
+    /// Runs one turn of a host and executes its effects.
     pub(crate) fn turn(&mut self, id: ReplicaId, input: HostInput) {
         let now = self.now;
         let node = self.node_mut(id);
@@ -68,7 +72,7 @@ impl Cluster {
         host.turn(input, ClockReadings { now, local, wall }, &mut effects);
         let glance = host.glance();
         let mut leaving = None;
-        // What it says of itself after a jump is to be seen after the jump.
+        // The status already reflects an installed snapshot, so report the install first.
         let is_jump =
             |effect: &Effect| matches!(effect, Effect::SnapshotKept(_) | Effect::Installed(_));
         let jumps = effects.iter().take_while(|effect| is_jump(effect)).count();
@@ -76,8 +80,8 @@ impl Cluster {
             self.carry(id, effect, &mut leaving);
         }
         self.observe(|observer| observer.became(id, glance.reign(), glance.committed));
-        // A leader's Accept may find no room in the transport. What it proposed is then to be seen
-        // from its own votes alone, which are handed out after the Accepts of later slots.
+        // A full transport may drop an Accept. The proposal then shows only in the leader's own
+        // vote, which comes after the Accepts of later slots, so report votes first.
         for effect in &effects {
             if let Effect::Persist(batch) = effect {
                 self.witness_votes(id, batch);
@@ -85,7 +89,7 @@ impl Cluster {
             }
         }
         for effect in effects {
-            // A host that stopped by itself is gone, and with it what it did last.
+            // Discard the remaining effects of a host that has stopped.
             if !self.node(id).is_up() {
                 break;
             }
@@ -146,15 +150,16 @@ impl Cluster {
     fn host_ends(&mut self, id: ReplicaId, ending: StopReason) {
         match ending {
             StopReason::Halt(halt) => self.halt(id, halt),
-            // What was written last was waited for or not: a crash here is the harder case.
+            // Treat a shutdown as a crash: losing the last writes is the harder case.
             StopReason::Shutdown => self.crash_and_come_back(id),
-            // Who failed the storage decides when the process starts again.
+            // The code that failed the storage schedules the restart.
             StopReason::Storage if self.node(id).failed.is_some() => self.crash(id),
             StopReason::Storage => {
-                let detail = || format!("{id} stops for its storage, which did not fail");
+                let detail =
+                    || format!("{id} stops with a storage error, but its storage did not fail");
                 self.check.fail(Invariant::NoHalt, detail);
             }
-            // What a disk gives back wrong once, its next life reads whole.
+            // A bad read is transient, so the next incarnation can read the snapshot.
             StopReason::Restore(_) if self.check.has_disk_fault(id) => self.crash_and_come_back(id),
             StopReason::Restore(what) | StopReason::Failure(what) => {
                 self.check.fail(Invariant::NoHalt, || format!("{id} stops: {what}"));
@@ -183,7 +188,7 @@ impl Cluster {
         }
     }
 
-    /// Judges a frame as it leaves.
+    /// Decodes and checks an outgoing frame.
     fn look_at(&mut self, from: ReplicaId, to: ReplicaId, frame: Frame) -> Leaving {
         let bytes = match &frame.chunks[..] {
             [whole] => whole.clone(),
@@ -211,7 +216,8 @@ impl Cluster {
         Leaving { frame, packet, kind }
     }
 
-    /// A leader proposes a value: its commands are those that clients asked for, each in one slot.
+    /// Checks that each command in a proposed value was submitted by a client and is in only one
+    /// slot.
     fn witness(&mut self, slot: Slot, value: &Value) {
         let (Value::Batch(batch), Some(fleet)) = (value, &self.fleet) else {
             return;
@@ -226,7 +232,7 @@ impl Cluster {
         }
     }
 
-    /// Clients hear what hosts answered, and what they heard is judged.
+    /// Delivers pending replies to the clients and checks them.
     pub(crate) fn settle_clients(&mut self) {
         let Some(fleet) = &mut self.fleet else { return };
         fleet.settle(self.now);
@@ -235,7 +241,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a client of hosts act.
+    /// Runs one turn of a fleet client.
     pub(crate) fn fleet_acts(&mut self, client: usize) {
         let (now, under_faults) = (self.now, self.under_faults);
         let Some(fleet) = &mut self.fleet else { return };
@@ -249,7 +255,7 @@ impl Cluster {
         self.settle_clients();
     }
 
-    /// Asks a host for a command, which shows whether it serves.
+    /// Submits a probe command to find out whether a host is serving.
     pub(crate) fn fleet_probes(&mut self, id: ReplicaId) {
         let now = self.now;
         if self.fleet.as_mut().is_some_and(|fleet| fleet.probe(id, now)) {
@@ -257,7 +263,7 @@ impl Cluster {
         }
     }
 
-    /// Takes over what the fleet counted.
+    /// Adds the fleet's request counts to the totals.
     pub(crate) fn count_fleet(&mut self) {
         let Some(fleet) = &self.fleet else { return };
         let RequestCounts { asked, asked_under_faults, answered, rejected, unknown, endings, met } =
@@ -276,7 +282,7 @@ impl Cluster {
         self.queue(self.now, Due::Asked(id, generation));
     }
 
-    /// A process ended: its links, and its clients' hopes, end with it.
+    /// Drops the links and pending client requests of a process that ended.
     pub(crate) fn host_stopped(&mut self, id: ReplicaId) {
         self.links.forget(id);
         if let Some(fleet) = &mut self.fleet {

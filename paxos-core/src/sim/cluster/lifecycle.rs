@@ -1,4 +1,4 @@
-//! How processes end and begin again.
+//! Crashing, pausing and restarting processes.
 
 use core::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::sim::fault::inject::index_of;
 use crate::sim::report::marks::Mark;
 use crate::trace::Event;
 
-/// Of a thousand chances to make a snapshot, so many are taken.
+/// Per-mille chance that a replica creates a snapshot at each opportunity.
 const SNAPSHOTS: u32 = 150;
 
 impl Cluster {
-    /// Takes a replica's power away.
+    /// Crashes a replica by cutting its power.
     pub fn crash(&mut self, id: ReplicaId) {
         let node = self.node_mut(id);
         let Some(process) = node.process.take() else {
@@ -43,32 +43,32 @@ impl Cluster {
             Survivors::Drawn => node.storage.crash(unproved, &mut rng),
             Survivors::Nothing => node.storage.crash(Vec::new(), &mut rng),
             Survivors::Everything => {
-                // They are written, and the proof goes with the process.
+                // The writes reach the disk, but their proofs are lost with the process.
                 let proofs = node.storage.persist(unproved);
                 let _unseen = proofs.expect("simulated storage writes");
                 node.storage.crash(Vec::new(), &mut rng);
             }
         }
         self.forget_attempts(id);
-        // What the process held in memory goes before anybody hears of it.
+        // Drop the process before notifying its clients.
         drop(process);
         self.host_stopped(id);
     }
 
-    /// Starts a replica that is down; nothing if it is not, or stays down.
+    /// Starts a replica, unless it is running or must stay down.
     pub fn restart(&mut self, id: ReplicaId) {
         if !self.node(id).is_up() && !self.fault_state.down.contains(index_of(id)) {
             self.start(id);
         }
     }
 
-    /// Starts a replica that is down after some time.
+    /// Schedules a restart of a stopped replica after `down`.
     pub fn restart_after(&mut self, id: ReplicaId, down: Duration) {
         let generation = self.node(id).generation;
         self.queue(self.now.after(down), Due::Restart(id, generation));
     }
 
-    /// Stops a replica's process for some time: what comes meanwhile is seen late, all at once.
+    /// Pauses a replica's process. Its events are delivered together when the pause ends.
     pub fn pause(&mut self, id: ReplicaId, duration: Duration) {
         let before = self.node(id).paused_until;
         let until = self.now.after(duration).max(before);
@@ -80,9 +80,9 @@ impl Cluster {
         self.log(id, &Event::Paused { until });
     }
 
-    /// Gives a replica that is down a newly formatted directory, as no operator should.
+    /// Gives a stopped replica a freshly formatted directory, simulating an operator error.
     pub fn wipe(&mut self, id: ReplicaId) {
-        assert!(!self.node(id).is_up(), "only what is down is wiped");
+        assert!(!self.node(id).is_up(), "cannot wipe a running replica: crash it first");
         let mut format = self.format.clone();
         format.replica = id;
         if id.number() > self.options.replicas {
@@ -99,14 +99,14 @@ impl Cluster {
         self.totals.wipes += 1;
     }
 
-    /// A durable state machine makes what it holds durable.
+    /// Makes a durable state machine persist its current state.
     pub fn save(&mut self, id: ReplicaId) {
         let node = self.node_mut(id);
         node.applied_durable = node.applied_said;
     }
 
-    /// Where the options say so: each state machine that is up makes durable what it holds, and
-    /// sometimes makes a snapshot, behind which its log is trimmed.
+    /// If trimming is enabled, has each running state machine persist its state and occasionally
+    /// create a snapshot, after which the log is trimmed.
     pub(crate) fn trim(&mut self) {
         if !self.options.trim || self.fleet.is_some() {
             return;
@@ -124,8 +124,8 @@ impl Cluster {
         }
     }
 
-    /// The state machine of a process that starts begins with what is durable of itself, or with the
-    /// newest snapshot, whichever includes more. Hosts restore theirs themselves.
+    /// Restores a starting state machine from its own durable state or the newest snapshot,
+    /// whichever is newer, and returns its applied slot. Hosts read the snapshot themselves.
     fn restore(
         &mut self,
         id: ReplicaId,
@@ -148,8 +148,9 @@ impl Cluster {
         Ok(applied.max(newest))
     }
 
-    /// Started again before anybody refused it, an old copy may pass for the life that follows the
-    /// original's: what that rests on is said in protocol.md §11. So it is started once.
+    /// Returns whether a replica must stay down because it already ran from an old copy. If the
+    /// copy restarted before being refused, it could pass for the original's next incarnation
+    /// (protocol.md §11).
     fn stays_down(&mut self, id: ReplicaId) -> bool {
         let (is_copy, is_halted) = {
             let node = self.node(id);
@@ -221,7 +222,7 @@ impl Cluster {
             Process::Host(fleet.start(HostInit { recovered, config, seed, moment, snapshots }))
         } else {
             let replica = Replica::recover(config, recovered, applied, seed, local);
-            let replica = replica.expect("what storage gave back is what was written");
+            let replica = replica.expect("recovered state is valid");
             Process::Replica(Box::new(replica))
         });
         node.begin(applied, now);
@@ -240,9 +241,8 @@ mod tests {
     use super::*;
     use crate::sim::script::Script;
 
-    /// Seeds at depth node (10009542 was the first) paused a process, then
-    /// again for longer, and let it go on: what had come in between waited for the end of the first
-    /// pause, and the healed node did not serve in time.
+    /// A process is paused, paused again for longer, and then resumed. Events queued during the
+    /// first pause must run on resume, not at the end of that pause.
     #[test]
     fn what_waited_out_several_pauses_happens_when_the_process_goes_on() {
         let mut script = Script::new(1);
@@ -255,7 +255,7 @@ mod tests {
         cluster.run_for(timeout / 2);
         cluster.pause(id, timeout * 20);
         cluster.run_for(timeout / 4);
-        assert_eq!(cluster.status(id).unwrap().committed, committed, "it stands still");
+        assert_eq!(cluster.status(id).unwrap().committed, committed, "it is paused");
         cluster.resume(id);
         let now = cluster.now();
         cluster.run_until(now);

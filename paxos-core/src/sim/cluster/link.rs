@@ -1,8 +1,12 @@
-//! The links between hosts: who believes itself linked with which life of whom.
+//! Connection state between hosts: which peer incarnation each end believes it is connected to.
 //!
-//! Owns: [`Links`], and when links come up and fall. Carries nothing.
-//! Invariants: a link comes up at both ends at once, when both processes run and neither way is cut;
-//! it falls at each end by itself, some time after it broke; a process that starts has no link.
+//! Links carry no messages. They only produce up and down notifications.
+//!
+//! # Invariants
+//!
+//! - A link comes up at both ends at once, when both processes run and neither direction is cut.
+//! - Each end notices a broken link independently, after a delay.
+//! - A process starts without links.
 
 use core::time::Duration;
 
@@ -10,17 +14,17 @@ use super::host::HostInput;
 use crate::ids::{Incarnation, ReplicaId};
 use crate::sim::cluster::{Cluster, Due};
 
-/// How often a link that is possible is not made yet, of a thousand looks.
+/// Per-mille chance per poll that a possible link stays down during the fault phase.
 const NOT_YET: u32 = 500;
-/// How often an end notices that its link is broken, of a thousand looks.
+/// Per-mille chance per poll that an end notices a broken link.
 const NOTICED: u32 = 300;
-/// How often a link falls for no reason while there are faults, of a thousand looks.
+/// Per-mille chance per poll that a healthy link resets during the fault phase.
 const RESET: u32 = 4;
 
-/// What each end believes.
+/// Each end's view of its links.
 #[derive(Debug)]
 pub(crate) struct Links {
-    /// A row for each end: the life of each peer that it is linked with.
+    /// For each replica, the incarnation of each peer it is connected to.
     ends: Vec<Vec<Option<Incarnation>>>,
 }
 
@@ -33,7 +37,7 @@ impl Links {
         Self { ends: vec![vec![None; replicas]; replicas] }
     }
 
-    /// A process ended, and its links with it; the peers do not know yet.
+    /// Drops the links of a process that ended. Its peers have not noticed yet.
     pub(crate) fn forget(&mut self, id: ReplicaId) {
         self.ends[index_of(id)].fill(None);
     }
@@ -44,7 +48,7 @@ impl Links {
 }
 
 impl Cluster {
-    /// Looks at every pair, and again after a while.
+    /// Polls the link of every pair and schedules the next poll.
     pub(crate) fn tend_links(&mut self) {
         let ids: Vec<_> = self.ids().collect();
         for one in &ids {
@@ -96,8 +100,8 @@ impl Cluster {
         self.queue(self.now, Due::Link(at, process, peer));
     }
 
-    /// Tells a host of its link. One that stood still meanwhile is told how it is, not how it was:
-    /// what was put off may come out of order.
+    /// Notifies a host of a link's current state, not the state when the event was queued, because
+    /// a pause may reorder events.
     pub(crate) fn tell_link(&mut self, at: ReplicaId, peer: ReplicaId) {
         let input = match *self.links.end(at, peer) {
             Some(incarnation) => HostInput::Up(peer, incarnation),

@@ -1,9 +1,11 @@
-//! A cluster of real replicas in one thread and under one clock.
+//! A cluster of real replicas that runs in one thread on simulated time.
 //!
-//! Owns: [`Cluster`]: the queue of what is due, in an order that depends on the seed alone. Every
-//! output of a replica is executed as the host would, only later, and is shown to the observer
-//! before anybody else sees it.
-//! Invariant: events of equal time happen in the order in which they were queued.
+//! [`Cluster`] executes each replica output as a host would, but with a simulated delay, and passes
+//! it to the checkers first. The order of events depends only on the seed.
+//!
+//! # Invariants
+//!
+//! - Events due at the same time run in the order in which they were queued.
 
 pub(super) mod client;
 pub(super) mod drive;
@@ -50,7 +52,7 @@ use crate::sim::report::trace::Trace;
 use crate::trace::{Event, Packet};
 use crate::value::Command;
 
-/// What is due at some time.
+/// A scheduled event. The `u32` after a replica id is the process generation it is meant for.
 #[derive(Debug)]
 pub(crate) enum Due {
     Deliver {
@@ -60,18 +62,18 @@ pub(crate) enum Due {
     },
     Disk(ReplicaId, u32),
     Timer(ReplicaId, u32),
-    /// A client asked this host for something.
+    /// A client submitted a request to this host.
     Asked(ReplicaId, u32),
-    /// A part of a host has work.
+    /// A component of a host has work.
     Part(ReplicaId, u32, u32),
-    /// A host's link to a peer came up, or fell: its end knows.
+    /// A host noticed that its link to a peer went up or down.
     Link(ReplicaId, u32, ReplicaId),
-    /// Links are looked at.
+    /// Time to poll all links.
     Links,
     Applied(ReplicaId, u32),
-    /// The next step of an image that a place makes or takes.
+    /// The next step of creating or receiving a snapshot.
     Snapshot(ReplicaId, u32, Task),
-    /// Something about images is on its way.
+    /// A snapshot transfer message arrives.
     SnapshotMessage {
         from: ReplicaId,
         to: ReplicaId,
@@ -82,7 +84,7 @@ pub(crate) enum Due {
 }
 
 impl Due {
-    /// Whose process has to run for it.
+    /// Returns the replica whose process must be running for this event.
     const fn whose(&self) -> Option<ReplicaId> {
         match self {
             Self::Deliver { to: id, .. }
@@ -107,15 +109,15 @@ pub struct Cluster {
     event_queue: EventQueue<Due>,
     pub(crate) rng: Rng,
     pub(crate) network: Network,
-    /// In which one message after the other is encoded.
+    /// Reusable buffer for encoding messages.
     pub(crate) buffer: Vec<u8>,
-    /// Where messages were that have arrived: the next ones take these places, which are still in the cache.
+    /// Allocations of delivered messages, reused while they are still in the CPU cache.
     pub(crate) envelopes: Vec<Arc<Message>>,
     pub(crate) holds: Holds,
     pub(crate) nodes: Vec<Node>,
-    /// Those that a chosen membership has named, and whose directories an operator has formatted.
+    /// Replicas that a chosen membership has named and whose directories are formatted.
     pub(crate) provisioned: VoterSet,
-    /// Where the places hold whole nodes: their maker, and their clients.
+    /// The host factory and its clients, if the cluster runs whole nodes.
     pub(crate) fleet: Option<Box<dyn Fleet>>,
     pub(crate) links: Links,
     pub(crate) clients: Vec<Client>,
@@ -124,21 +126,21 @@ pub struct Cluster {
     pub(crate) trace: Trace,
     pub(crate) coverage: MarkDetector,
     pub(crate) totals: Totals,
-    /// Faults are going on: counts go to the totals of that phase.
+    /// Whether the run is in its fault phase.
     pub(crate) under_faults: bool,
     pub(crate) fault_state: FaultState,
-    /// The replicas that clients reach and that must serve, once the faults have ended.
+    /// The replicas that clients can reach and that must serve once the faults have ended.
     pub(crate) core: Option<VoterSet>,
     pub(crate) format: Format,
 }
 
 impl Cluster {
-    /// A cluster on simulated disks, all replicas started.
+    /// Creates a cluster on simulated disks and starts all replicas.
     pub fn new(options: Options) -> Self {
         Self::with_storage(options, |format| Box::new(SimDisk::new(format)))
     }
 
-    /// A cluster on storages that `make` formats, one for each replica.
+    /// Creates a cluster with one storage per replica, formatted by `make`.
     pub fn with_storage(
         options: Options,
         make: impl FnMut(Format) -> Box<dyn CrashStorage>,
@@ -148,9 +150,11 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster of whole nodes that `fleet` makes, on storages that `make` formats. Their state
-    /// machines start anew with each life, from their newest snapshot, the hosts decide what is
-    /// trimmed, messages travel as bytes, and no old copy lives apart, whatever the options say.
+    /// Creates a cluster of whole nodes built by `fleet`, on storages formatted by `make`.
+    ///
+    /// Some options are overridden: state machines are volatile and restart from their newest
+    /// snapshot, the hosts decide what to trim, messages are always encoded, and old copies never
+    /// run in isolation.
     pub fn with_fleet(
         options: Options,
         make: impl FnMut(Format) -> Box<dyn CrashStorage>,
@@ -229,47 +233,47 @@ impl Cluster {
         }
     }
 
-    /// The true time.
+    /// Returns the true simulation time.
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// How the cluster was built.
+    /// Returns the options that the cluster was built with.
     pub fn options(&self) -> &Options {
         &self.options
     }
 
-    /// The ids of all replicas that are or were members.
+    /// Returns the ids of all current and former members.
     pub fn ids(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         ids_of(self.provisioned)
     }
 
-    /// The seats that wait for newcomers.
+    /// Returns the indices reserved for replicas that have not joined yet.
     pub(crate) fn unprovisioned(&self) -> VoterSet {
         VoterSet::first(self.nodes.len()).without(self.provisioned)
     }
 
-    /// The network, to change.
+    /// Returns the network, for injecting faults.
     pub fn network(&mut self) -> &mut Network {
         &mut self.network
     }
 
-    /// The observer.
+    /// Returns the invariant checker.
     pub fn check(&mut self) -> &mut Check {
         &mut self.check
     }
 
-    /// The first broken invariant.
+    /// Returns the first invariant violation.
     pub fn violation(&self) -> Option<&Violation> {
         self.check.violation()
     }
 
-    /// The first step that the refinement monitor rejected.
+    /// Returns the first step that the refinement monitor rejected.
     pub fn verdict(&self) -> Option<&Verdict> {
         self.observer.verdict()
     }
 
-    /// Tells the refinement monitor something.
+    /// Reports an event to the refinement monitor and records any verdict as a violation.
     pub(crate) fn observe(&mut self, tell: impl FnOnce(&mut Observer)) {
         tell(&mut self.observer);
         if let Some(verdict) = self.observer.verdict() {
@@ -277,51 +281,53 @@ impl Cluster {
         }
     }
 
-    /// Two observers that know nothing of each other find the same slots to be chosen. The check
-    /// counts what a directory votes that was put in the place of another, the monitor does not.
+    /// Checks that the checker and the monitor agree on the chosen prefix. The checker may be ahead
+    /// after a directory was replaced, because the monitor ignores that directory's votes.
     pub(crate) fn compare_observers(&mut self) {
         let (one, other) = (self.check.chosen_prefix(), self.observer.chosen_prefix());
         let agree = one == other || one > other && self.observer.saw_replacement();
         if !agree && self.check.violation().is_none() {
-            let detail =
-                || format!("chosen is the prefix to {one}, and to {other} for the monitor");
+            let detail = || {
+                format!("the chosen prefix is {one} for the checker but {other} for the monitor")
+            };
             self.check.fail(Invariant::Refinement, detail);
         }
     }
 
-    /// What happened.
+    /// Returns the event trace.
     pub fn trace(&self) -> &Trace {
         &self.trace
     }
 
-    /// What a replica says of itself; none while it is down.
+    /// Returns a replica's status, or `None` while it is down.
     pub fn status(&self, id: ReplicaId) -> Option<Status> {
         self.process(id).map(Process::status)
     }
 
-    /// The part of that which any step may change.
+    /// Returns the part of the status that any step may change.
     #[inline]
     pub(crate) fn glance(&self, id: ReplicaId) -> Option<Glance> {
         self.process(id).map(Process::glance)
     }
 
-    /// What runs at a place; none while it is down.
+    /// Returns a replica's process, or `None` while it is down.
     pub(crate) fn process(&self, id: ReplicaId) -> Option<&Process> {
         self.node(id).process.as_ref()
     }
 
-    /// Why a replica stopped for good.
+    /// Returns the reason why a replica halted.
     pub fn halted(&self, id: ReplicaId) -> Option<&Halt> {
         self.node(id).halted.as_ref()
     }
 
-    /// Whether a replica stopped for good: it halted, or its storage gives nothing back.
+    /// Returns whether a replica is permanently down because it halted or cannot recover its
+    /// storage.
     pub fn has_stopped(&self, id: ReplicaId) -> bool {
         let node = self.node(id);
         !node.is_up() && self.is_permanently_down(id)
     }
 
-    /// Whether nothing waits for a replica's disk or state machine.
+    /// Returns whether a replica has no pending disk or state machine work.
     pub fn is_quiet(&self, id: ReplicaId) -> bool {
         let node = self.node(id);
         let is_idle = |process: &Process| match process {
@@ -331,7 +337,7 @@ impl Cluster {
         node.jobs.is_empty() && !node.applying && node.process.as_ref().is_none_or(is_idle)
     }
 
-    /// The highest ballot that a replica has promised, as its disk holds it at least.
+    /// Returns a replica's highest promise, in memory or on disk.
     pub(crate) fn promised(&self, id: ReplicaId) -> Option<Ballot> {
         let up = self.glance(id).and_then(|glance| glance.promised);
         up.max(self.check.durable_promised(id))
@@ -350,12 +356,12 @@ impl Cluster {
         self.trace.push(self.now, Some(id), event);
     }
 
-    /// The same of what happens most, which the marks are told of otherwise, if at all.
+    /// Traces a frequent event, building it only if needed. Bypasses the coverage marks.
     pub(crate) fn log_with(&mut self, id: ReplicaId, event: impl FnOnce() -> Event) {
         self.trace.push_with(self.now, Some(id), event);
     }
 
-    /// Writes a line into the trace.
+    /// Adds a note to the trace.
     pub fn remark(&mut self, text: String) {
         self.trace.push(self.now, None, &Event::Note { text });
     }
@@ -364,7 +370,7 @@ impl Cluster {
         self.event_queue.put(at, due);
     }
 
-    /// Lets a replica's process go on at once: what waited for it happens now, in its order.
+    /// Resumes a paused process. Its delayed events run now, in order.
     pub(crate) fn resume(&mut self, id: ReplicaId) {
         let now = self.now;
         let until = core::mem::replace(&mut self.node_mut(id).paused_until, now);
@@ -373,13 +379,13 @@ impl Cluster {
         }
     }
 
-    /// What waits for a replica's process up to one time waits up to another.
+    /// Reschedules a replica's events from `before` to `after`.
     pub(crate) fn wait_until(&mut self, id: ReplicaId, before: Time, after: Time) {
         self.event_queue.shift(before, after, |due| due.whose() == Some(id));
     }
 
-    /// Lets the next event happen; false if nothing is due up to `limit`, which is the time then,
-    /// or if an invariant is broken.
+    /// Runs the next event. Returns false if an invariant is violated, or if nothing is due by
+    /// `limit`, in which case time advances to `limit`.
     pub fn step(&mut self, limit: Time) -> bool {
         if self.check.violation().is_some() {
             return false;
@@ -393,17 +399,18 @@ impl Cluster {
         true
     }
 
-    /// Lets everything happen that is due up to this time.
+    /// Runs all events due by `time`.
     pub fn run_until(&mut self, time: Time) {
         while self.step(time) {}
     }
 
-    /// Lets everything happen that is due within this time.
+    /// Runs all events due within `duration`.
     pub fn run_for(&mut self, duration: Duration) {
         self.run_until(self.now.after(duration));
     }
 
-    /// Runs until `done` holds; false if it does not within this time.
+    /// Runs until `done` returns true. Returns false if that does not happen `within` the given
+    /// time.
     pub fn run_until_done(
         &mut self,
         within: Duration,
@@ -420,7 +427,7 @@ impl Cluster {
         }
     }
 
-    /// Asks a bare replica to propose; none while it is down or stands still.
+    /// Asks a bare replica to propose commands. Returns `None` while it is down or paused.
     pub fn propose(
         &mut self,
         id: ReplicaId,
@@ -437,7 +444,7 @@ impl Cluster {
         let clock = node.clock;
         let room = node.storage.room();
         let replica = node.process.as_mut()?.replica()?;
-        // As the host does: a disk without space takes no new commands.
+        // Like the host, refuse new commands while the disk is full.
         if room == Room::Full {
             let (commands, reason) = (commands.to_vec(), NotProposed::Busy);
             self.log(id, &Event::NotProposed { reason });

@@ -1,8 +1,9 @@
-//! One place of a cluster: a process, its disk, its clock and its state machine.
+//! The state of one simulated machine: its process, disk, clock and state machine.
 //!
-//! Owns: [`Node`], plain state. The cluster drives it.
-//! Invariant: the disk's jobs are done in the order in which the replica handed them out, and a
-//! proof is given to the life that asked for it or to none.
+//! # Invariants
+//!
+//! - Disk jobs run in the order in which the replica issued them.
+//! - A durability proof goes only to the incarnation that issued the write.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -19,25 +20,25 @@ use crate::sim::fault::WriteKind;
 use crate::sim::fault::disk_failure::Failure;
 use crate::sim::fault::hold::Survivors;
 
-/// Work for a disk.
+/// A queued disk operation.
 #[derive(Debug)]
 pub(crate) enum Job {
     Persist(WriteBatch),
     Load(LoadTicket, LoadRange),
-    /// Whether there is room again.
+    /// Checks whether there is disk space again.
     Look,
 }
 
-/// How a node's clock relates to the true time.
+/// A node's clock, as a function of true time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    /// What it showed at `since`, in nanoseconds.
+    /// The reading at `since`, in nanoseconds.
     pub(crate) origin: u64,
-    /// The true time from which on it runs at this rate.
+    /// The true time at which the rate was last set.
     pub(crate) since: Time,
-    /// How fast it runs, in millionths of the true speed; at 0 it stands still.
+    /// Speed in millionths of the true speed. Zero freezes the clock.
     pub(crate) rate: u64,
-    /// How far the wall clock is off, in milliseconds.
+    /// Offset of the wall clock in milliseconds.
     pub(crate) wall_offset: i64,
 }
 
@@ -48,7 +49,7 @@ impl Clock {
 
     pub(crate) fn local(self, now: Time) -> Time {
         let passed = now.nanos().saturating_sub(self.since.nanos());
-        // In 64 bits while they last: hours of simulated time.
+        // 64-bit arithmetic suffices for hours of simulated time.
         let passed = match passed.checked_mul(self.rate) {
             Some(scaled) => scaled / 1_000_000,
             None => (u128::from(passed) * u128::from(self.rate) / 1_000_000) as u64,
@@ -56,8 +57,8 @@ impl Clock {
         Time::from_nanos(self.origin + passed)
     }
 
-    /// The first true time at which the clock shows `local` or more; the end of time if it stands
-    /// still before that.
+    /// Returns the first true time at which the clock reads at least `local`, or the maximum time
+    /// if it is frozen before that.
     pub(crate) fn global(self, local: Time) -> Time {
         let passed = local.nanos().saturating_sub(self.origin);
         if passed == 0 {
@@ -78,60 +79,60 @@ impl Clock {
         LogClock::from_millis(shown.saturating_add_signed(self.wall_offset))
     }
 
-    /// Runs at another rate from now on, and shows what it showed.
+    /// Changes the rate without changing the current reading.
     pub(crate) fn set_rate(&mut self, now: Time, rate: u64) {
         *self = Self { origin: self.local(now).nanos(), since: now, rate, ..*self };
     }
 }
 
-/// What a process finds at its start.
+/// The directory that a process will find when it starts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Directory {
-    /// What its last life left.
+    /// The one its last incarnation left.
     Its,
-    /// A copy of an earlier life, with a state machine as old.
+    /// A copy from an earlier incarnation, with an equally old state machine.
     OldCopy,
 }
 
-/// One place.
+/// One simulated machine.
 #[derive(Debug)]
-#[allow(clippy::struct_excessive_bools, reason = "what befalls a place comes in any combination")]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Node {
-    /// None while it is down.
+    /// `None` while the replica is down.
     pub(crate) process: Option<Process>,
     pub(crate) halted: Option<Halt>,
-    /// Why its storage stopped it.
+    /// The storage failure that stopped it.
     pub(crate) failed: Option<Failure>,
     pub(crate) storage: Box<dyn CrashStorage>,
     pub(crate) config: Config,
     pub(crate) clock: Clock,
-    /// Counts the starts, so that events of an earlier life find nobody.
+    /// Number of starts, used to discard events meant for an earlier incarnation.
     pub(crate) generation: u32,
     pub(crate) jobs: VecDeque<Job>,
-    /// How many of the jobs the disk is doing.
+    /// Number of jobs that the disk is working on.
     pub(crate) busy: usize,
     /// The true time for which the next timer event is queued.
     pub(crate) armed: Option<Time>,
-    /// What the process asked for: the local time at which it wants to wake up.
+    /// The local time at which the process asked to be woken.
     pub(crate) wake_at: Option<Time>,
     pub(crate) paused_until: Time,
-    /// It led when it was last looked at.
+    /// Whether it was the leader when last checked.
     pub(crate) led: bool,
-    /// Handed to the state machine.
+    /// The last slot delivered to the state machine.
     pub(crate) applied: Slot,
-    /// What the state machine said it holds.
+    /// The last slot that the state machine acknowledged.
     pub(crate) applied_said: Slot,
     pub(crate) applying: bool,
-    /// What a durable state machine gives back after a crash at least.
+    /// The lowest applied slot that a durable state machine can have after a crash.
     pub(crate) applied_durable: Slot,
     pub(crate) trimmed: Slot,
     pub(crate) snapshot_state: SnapshotState,
     pub(crate) directory: Directory,
-    /// What was last seen of it in this life, to tell when it changes.
+    /// The last status seen in this incarnation, for detecting changes.
     pub(crate) seen: Option<Glance>,
-    /// A script keeps the disk from doing anything.
+    /// Whether a script has stalled the disk.
     pub(crate) disk_held: bool,
-    /// What the next crash leaves of the facts that are being written.
+    /// The pending writes that will survive the next crash.
     pub(crate) survivors: Survivors,
 }
 
@@ -164,7 +165,7 @@ impl Node {
         }
     }
 
-    /// A process has just started, with a state machine that holds so much.
+    /// Resets the state for a new process whose state machine has applied up to `applied`.
     pub(crate) fn begin(&mut self, applied: Slot, now: Time) {
         self.halted = None;
         self.failed = None;
@@ -179,7 +180,7 @@ impl Node {
         self.applied_durable = applied;
     }
 
-    /// Takes the writes that were not proved out of the queue; reads are forgotten.
+    /// Empties the job queue and returns the writes that were not durable yet.
     pub(crate) fn unproved(&mut self) -> Vec<WriteBatch> {
         self.busy = 0;
         let batch = |job| match job {
@@ -193,13 +194,13 @@ impl Node {
         self.process.is_some()
     }
 
-    /// The peer of a bare replica that is at this place among its peers.
+    /// Returns the peer at `index` in a bare replica's peer list.
     pub(crate) fn peer(&self, index: usize) -> Option<ReplicaId> {
         let Some(Process::Replica(replica)) = &self.process else { return None };
         replica.peers().get(index).copied()
     }
 
-    /// Whether a write that states such a fact is on its way to the disk.
+    /// Returns whether a write of this kind is queued for the disk.
     pub(crate) fn is_writing(&self, fact: WriteKind) -> bool {
         self.jobs.iter().any(|job| match job {
             Job::Persist(batch) => batch.writes().iter().any(|write| fact.is_in(write)),

@@ -1,6 +1,4 @@
-//! What a simulated cluster is made of.
-//!
-//! Owns: [`Options`], set by hand in scripts and drawn from the seed in random runs.
+//! Options of a simulated cluster. Scripts set them by hand; random runs draw them from the seed.
 
 use core::time::Duration;
 
@@ -8,75 +6,77 @@ use crate::config::Config;
 use crate::membership::LeaseTerms;
 use crate::quorum::QuorumRule;
 
-/// What becomes of a state machine when its process crashes.
+/// The durability of the simulated state machine.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Machine {
-    /// It starts again before the first slot.
+    /// It loses its state in a crash.
     Volatile,
-    /// It gives back a state that it had before, of a slot that the seed draws.
+    /// It recovers an earlier state, at a slot drawn from the seed.
     Durable,
 }
 
-/// How clients and the operator ask while there are faults.
+/// The load that clients and the operator generate during the fault phase.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Workload {
-    /// A few times a second.
+    /// A few requests per second.
     Leisurely,
-    /// Several times as often, at whole nodes in sessions that soon expire, and for changes of much at once.
+    /// Several times as many requests, short-lived sessions on whole nodes, and large membership
+    /// changes.
     Hurried,
 }
 
-/// How a cluster is built. Start from [`Options::new`].
+/// The configuration of a cluster. Start from [`Options::new`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Feeds every random choice.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// How many voters there are at first: 1 to 9.
+    /// Initial number of voters: 1 to 9.
     pub replicas: u16,
-    /// How many more replicas may become members, numbered after the first ones. Where there are any,
-    /// an operator changes the membership now and then.
+    /// Number of further replicas that may join, numbered after the initial ones. If it is not
+    /// zero, an operator occasionally changes the membership.
     pub newcomers: u16,
-    /// Whether an old copy of a directory has a life apart from the others before they hear of it: then it can pass for
-    /// what follows the original.
+    /// Whether an old copy of a directory runs once in isolation before contacting its peers, so
+    /// that it can pass for the original's successor.
     pub lives_apart: bool,
-    /// Which sets of voters are quorums.
+    /// The quorum rule.
     pub quorums: QuorumRule,
-    /// How many slots may be in flight.
+    /// Maximum number of slots in flight.
     pub window: u32,
-    /// The terms of leases, if there are any. What is drawn keeps clocks within them.
+    /// The lease terms, if leases are enabled. Random runs keep clock drift within them.
     pub lease: Option<LeaseTerms>,
-    /// The tunables of every replica.
+    /// The default settings of each replica.
     pub config: Config,
-    /// The tunables of single replicas, the first for replica 1; the others have `config`.
+    /// Per-replica settings, starting with replica 1. Replicas beyond the list use `config`.
     pub configs: Vec<Config>,
-    /// The longest time that a write or read takes.
+    /// Maximum duration of a disk write or read.
     pub disk_delay_max: Duration,
-    /// The longest time that the state machine takes.
+    /// Maximum delay of the state machine.
     pub apply_delay_max: Duration,
-    /// How far clocks run off, in millionths; below one million.
+    /// Maximum clock drift in parts per million. Must be below one million.
     pub clock_skew: u32,
-    /// What a crash leaves of the state machine.
+    /// The durability of the state machine.
     pub machine: Machine,
-    /// Whether bare replicas make snapshots now and then, and trim their logs behind them.
+    /// Whether bare replicas occasionally create snapshots and trim their logs.
     pub trim: bool,
-    /// How many slots of a snapshot they keep in their logs at most.
+    /// Maximum number of slots covered by a snapshot that a bare replica keeps in its log.
     pub tail_max: u64,
-    /// Their images have up to so many times 300 bytes, and travel in chunks of a third of that: at least 1.
+    /// Size factor for their snapshots, at least 1. An image has up to about 300 bytes times this,
+    /// and travels in chunks of up to a third of that.
     pub image_scale: u64,
-    /// Whether each message is encoded, decoded and compared with itself as it leaves.
+    /// Whether each sent message is encoded, decoded and compared with the original.
     pub codec: bool,
-    /// The most commands that a client sends at once: at least 1.
+    /// Maximum number of commands that a client sends at once: at least 1.
     pub commands_max: u64,
-    /// The most bytes of a command's payload: at least 8.
+    /// Maximum payload size of a command in bytes: at least 8.
     pub payload_max: u64,
-    /// How clients and the operator ask while there are faults.
+    /// The load during the fault phase.
     pub temper: Workload,
-    /// How many events the trace remembers, beside a hash of all; none if it needs neither.
+    /// Number of events that the trace keeps, besides a hash of all events. `None` disables both.
     pub trace_capacity: Option<usize>,
 }
 
 impl Options {
-    /// Three to nine replicas with default tunables, on calm disks.
+    /// Returns options for `replicas` voters with default settings and fast disks.
     pub fn new(seed: u64, replicas: u16) -> Self {
         Self {
             seed,
@@ -103,7 +103,8 @@ impl Options {
         }
     }
 
-    /// The rate nearest to this one, in millionths of true time, that the terms of leases allow.
+    /// Clamps a clock rate, in millionths of the true speed, to the drift that the lease terms
+    /// allow.
     pub(crate) fn clock_rate(&self, rate: u64) -> u32 {
         let (low, high) = self.lease.map_or((0, u64::MAX), |lease| {
             let drift = u64::from(lease.drift_ppm());
@@ -112,8 +113,8 @@ impl Options {
         u32::try_from(rate.clamp(low, high)).unwrap_or(u32::MAX)
     }
 
-    /// The longest time from the loss of a leader to the start of a campaign, by a true clock, at
-    /// the replica that takes longest.
+    /// Returns the longest time that any replica waits between losing its leader and campaigning,
+    /// assuming accurate clocks.
     pub fn election_timeout(&self) -> Duration {
         let longest = |config: &Config| config.election_timeout + config.election_jitter;
         let configs = self.configs.iter().take(usize::from(self.replicas));

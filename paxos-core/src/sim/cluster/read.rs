@@ -1,6 +1,4 @@
-//! Reads of bare replicas: asked by clients, and judged when their point is named.
-//!
-//! Owns: nothing; a part of the cluster. A read has no answer here: what is judged is its point.
+//! Reads at bare replicas. They return no data; only the read index is checked.
 
 use super::host::Process;
 use crate::ballot::Ballot;
@@ -12,7 +10,7 @@ use crate::sim::report::marks::Mark;
 use crate::trace::Event;
 
 impl Cluster {
-    /// Asks a bare replica for a read point; none while it is down or stands still.
+    /// Asks a bare replica for a read index. Returns `None` while it is down or paused.
     pub fn read(&mut self, id: ReplicaId) -> Option<Result<ReadTicket, ReadError>> {
         let now = self.now;
         let node = self.node_mut(id);
@@ -32,7 +30,7 @@ impl Cluster {
         self.drain(id);
         if let Some(Process::Replica(replica)) = &self.node(id).process {
             let counters = replica.counters();
-            // Alone, and no round began: it does not wait for another round to end.
+            // The only pending read started no round, so it is not just waiting for another round.
             let waits = counters.read_rounds == before.read_rounds && replica.reads_waiting() == 1;
             let here = self.check.governing(replica.committed().next()).epoch();
             let moved = counters.lease_reads > before.lease_reads && here > Epoch::FIRST;
@@ -64,7 +62,7 @@ impl Cluster {
         self.log(id, &Event::ReadsReady { through: through.number(), point });
     }
 
-    /// Asks a bare replica for what a prepare quorum knows; none while it is down or stands still.
+    /// Asks a bare replica for a quorum read. Returns `None` while it is down or paused.
     pub fn read_quorum(&mut self, id: ReplicaId) -> Option<Result<ReadTicket, ReadError>> {
         let now = self.now;
         let node = self.node_mut(id);
@@ -89,7 +87,7 @@ impl Cluster {
             if glance.leader.is_none() {
                 self.coverage.hit(Mark::LeaderlessRead);
             }
-            // What was committed by then was told before: the point made the read wait.
+            // The read index is above the previously seen prefix, so the read had to wait.
             if self.node(id).seen.map_or(Slot::ZERO, |seen| seen.committed) < point {
                 self.coverage.hit(Mark::QuorumReadWaited);
             }
@@ -115,14 +113,15 @@ impl Cluster {
         self.log(id, &Event::QuorumReadsLost { through: through.number(), reason });
     }
 
-    /// Until when a bare replica relies on a lease, if it does now.
+    /// Returns the expiry time of a bare replica's lease, if it is still valid.
     pub(crate) fn lease_of(&self, id: ReplicaId) -> Option<Time> {
         let node = self.node(id);
         let Some(Process::Replica(replica)) = &node.process else { return None };
         replica.lease_until().filter(|until| node.clock.local(self.now) < *until)
     }
 
-    /// A value was chosen: whoever holds a lease by its own clock leads at that ballot or a higher one.
+    /// Checks that no replica holds a valid lease for a ballot below the one that just chose a
+    /// value.
     pub(crate) fn compare_leases(&mut self, slot: Slot, chosen: Ballot) {
         if self.options.lease.is_none() {
             return;

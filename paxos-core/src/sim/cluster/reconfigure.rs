@@ -1,8 +1,11 @@
-//! Changes of the membership: an operator who asks for them, and who becomes a member.
+//! A simulated operator that requests membership changes and provisions new members.
 //!
-//! Owns: nothing; a part of the cluster. Whether a leader proposes a change, and when it is chosen, is
-//! for it and its peers; what governs then is [`crate::sim::Check`]'s account.
-//! Invariant: an id is given to one replica, and never again once it was removed.
+//! The replicas decide whether a change is proposed and chosen. [`crate::sim::Check`] tracks when
+//! it takes effect.
+//!
+//! # Invariants
+//!
+//! - A replica id is never reused, even after its removal.
 
 use super::host::{HostInput, Process};
 use super::options::Workload;
@@ -16,11 +19,11 @@ use crate::sim::env::rng::Rng;
 use crate::sim::fault::inject::{ids_of, index_of};
 use crate::sim::report::marks::Mark;
 
-/// More voters than this are not asked for.
+/// Maximum number of voters that the operator asks for.
 const VOTERS_WANTED: usize = 7;
 
 impl Cluster {
-    /// Asks a bare replica to change the membership; none while it is down or stands still.
+    /// Asks a bare replica to change the membership. Returns `None` while it is down or paused.
     pub fn change(
         &mut self,
         id: ReplicaId,
@@ -38,8 +41,8 @@ impl Cluster {
         answer
     }
 
-    /// An operator asks whoever leads for a change that these bits draw from what the leader says the
-    /// membership is. Of a host, that one of its members has moved.
+    /// Asks the leader for a change derived from `bits` and its current membership. For hosts, the
+    /// change is a new address for one member.
     pub(crate) fn ask_for_change(&mut self, bits: u64) {
         let Some(leader) = self.leader() else { return };
         if self.fleet.is_some() {
@@ -63,18 +66,18 @@ impl Cluster {
             Some(_) | None => draw_change(&membership, fresh, bits),
         };
         let Some(change) = change else { return };
-        // An operator takes nobody out whom the others cannot do without, as far as that is known by now.
+        // The operator never removes a replica that is known to be needed.
         let next = membership.changed(change.clone());
         if next.is_ok_and(|next| self.tolerates(&next, None)) {
-            // A refusal changes nothing.
+            // The leader may refuse.
             let _ = self.change(leader, change);
         }
     }
 
-    /// Whoever is a member of a membership that is known to be chosen gets a directory, formatted with
-    /// it, and is started.
+    /// Formats a directory for each new member of the newest chosen membership, and schedules its
+    /// start.
     pub(crate) fn provision_newcomers(&mut self) {
-        // A newcomer remembers nobody, and would believe a directory that forgot what it promised.
+        // A newcomer knows no incarnations, so it would trust a directory that lost its promises.
         if self.is_any_directory_replaced() {
             return;
         }
@@ -98,7 +101,8 @@ impl Cluster {
         }
     }
 
-    /// Whom a bare replica would have its transport send away must be needed no more. Rule M11.
+    /// Checks that a replica to which `id` would send a removal notice is no longer needed (rule
+    /// M11).
     pub(crate) fn check_removal_notice(&mut self, id: ReplicaId) {
         let Some(Process::Replica(replica)) = &self.nodes[index_of(id)].process else { return };
         if let Some(([.., last], message)) = replica.farewell() {
@@ -106,7 +110,7 @@ impl Cluster {
         }
     }
 
-    /// A replica has stopped, as a later membership goes on without it. It stays down.
+    /// Records that a replica halted because it was removed. It stays down.
     pub(crate) fn is_removed(&mut self, id: ReplicaId) {
         self.totals.removals += 1;
         self.fault_state.down.insert(index_of(id));
@@ -116,13 +120,13 @@ impl Cluster {
     }
 }
 
-/// No leases any more, those of the beginning, or shorter ones; by clocks that are as good as before.
+/// Draws new lease terms: none, the initial ones, or half as long. The drift limit stays the same.
 fn draw_lease(terms: LeaseTerms, bits: u64) -> Change {
     let shorter = LeaseTerms::new(terms.duration() / 2, terms.drift_ppm()).ok();
     Change::Leases([None, Some(terms), shorter][(bits % 3) as usize])
 }
 
-/// A change that makes sense to whoever leads, or nearly.
+/// Draws a change that is usually valid for `membership`.
 fn draw_change(membership: &Membership, fresh: Option<Member>, bits: u64) -> Option<Change> {
     let mut rng = Rng::new(bits);
     let voters = membership.voters().to_vec();
@@ -143,8 +147,9 @@ fn draw_change(membership: &Membership, fresh: Option<Member>, bits: u64) -> Opt
     })
 }
 
-/// Any of the members vote. Who joins in the same step knows other voters than those of the slots before; it has a
-/// key, as a membership remembers none without of those who leave.
+/// Draws a change that makes a random subset of the members the voters. A member added in the same
+/// step does not know the earlier voters. It gets a key because a membership remembers only
+/// departed members that have one.
 fn draw_upheaval(membership: &Membership, fresh: Option<Member>, rng: &mut Rng) -> Change {
     let voters =
         membership.members().filter(|_| rng.chance(600)).take(VOTERS_WANTED).cloned().collect();

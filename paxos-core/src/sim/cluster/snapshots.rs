@@ -1,11 +1,12 @@
-//! Snapshots of bare replicas: how they are made, kept, sent and installed in a cluster.
+//! Creates, transfers and installs the snapshots of bare replicas (protocol.md §14).
 //!
-//! Owns: [`Keeper`], what one place has in hand; [`Parcel`], what places say to each other about images;
-//! [`Image`], the bytes of a state. Does what a host does, in steps between each of which anything may
-//! happen: a chunk is written or sent, an image is finished, its replica is told.
-//! Invariants: a replica is told of a snapshot, and of an install, only after the image is finished; one
-//! image is made and one received at a time.
-//! Source: protocol.md §14.
+//! This does a host's work in small steps (write or send a chunk, finish the image, notify the
+//! replica), and a fault may occur between any two.
+//!
+//! # Invariants
+//!
+//! - A replica is notified of a snapshot or an install only after the image is finished.
+//! - A replica creates at most one image and receives at most one at a time.
 
 use core::fmt;
 use core::time::Duration;
@@ -26,16 +27,16 @@ use crate::trace::Event;
 
 /// The group of every simulated cluster.
 const GROUP: GroupId = GroupId::new(1);
-/// The most bytes of a chunk, where images are not scaled.
+/// Maximum chunk size in bytes, before scaling.
 const CHUNK: u64 = 96;
-/// Of a thousand steps under faults, so many end with a loss of power.
+/// Per-mille chance that a snapshot step crashes the replica during the fault phase.
 const CRASHES: u32 = 15;
 
-/// The bytes of a state: its hash, its slot, and as much more as the hash says.
+/// The snapshot format: the state hash, the slot, and filler whose length depends on the hash.
 pub(crate) struct Image;
 
 impl Image {
-    /// The same for equal states of one slot.
+    /// Encodes a state. Equal states at one slot give equal images.
     pub(crate) fn of(slot: Slot, state: u64, scale: u64) -> Bytes {
         let words = state % 40 * scale;
         let mut image = Vec::with_capacity(8 * (2 + words as usize));
@@ -49,29 +50,29 @@ impl Image {
         Bytes::from(image)
     }
 
-    /// The state in an image of this slot, if it is one.
+    /// Decodes the state from an image, or returns `None` if it is not a valid image of `slot`.
     fn state(slot: Slot, image: &[u8], scale: u64) -> Option<u64> {
         let state = u64::from_le_bytes(*image.first_chunk()?);
         (Self::of(slot, state, scale) == image).then_some(state)
     }
 }
 
-/// What is said about images.
+/// A message of the snapshot transfer protocol.
 #[derive(Clone, Debug)]
 pub(crate) enum SnapshotMessage {
-    /// Whoever has a snapshot of a slot above this one is to say so.
+    /// Asks for a snapshot above this slot.
     Ask(Slot),
-    /// This is the newest.
+    /// Offers the sender's newest snapshot.
     Offer(SnapshotMeta),
-    /// A part of this image is wanted, from this offset on.
+    /// Requests the chunk of an image at this offset.
     Read(Slot, ImageDigest, u64),
-    /// Here it is.
+    /// Carries the requested chunk.
     Chunk(Slot, ImageDigest, u64, Bytes),
-    /// There is no such image any more.
+    /// Reports that the image was removed.
     Gone(Slot, ImageDigest),
 }
 
-/// What is to be done next.
+/// The snapshot operation to advance.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Task {
     Create,
@@ -82,24 +83,24 @@ struct Creating {
     meta: SnapshotMeta,
     image: Bytes,
     at: usize,
-    /// None once it is finished.
+    /// `None` once the image is finished.
     writer: Option<Box<dyn SnapshotWriter>>,
 }
 
 struct Receiving {
     meta: SnapshotMeta,
     from: ReplicaId,
-    /// How much it held when progress was last looked for.
+    /// Bytes received at the last progress check.
     seen: u64,
-    /// None once it is finished.
+    /// `None` once the image is finished.
     writer: Option<Box<dyn SnapshotWriter>>,
 }
 
-/// What a place does about snapshots in one life.
+/// The snapshot work of one incarnation.
 #[derive(Default)]
 pub(crate) struct SnapshotState {
     store: Option<Box<dyn SnapshotStore>>,
-    /// The newest that is durable.
+    /// The slot of the newest durable snapshot.
     newest: Slot,
     creating: Option<Creating>,
     receiving: Option<Receiving>,
@@ -121,18 +122,17 @@ impl fmt::Debug for SnapshotState {
 }
 
 impl SnapshotState {
-    /// Of a life that begins with this newest snapshot.
     pub(crate) fn new(store: Option<Box<dyn SnapshotStore>>, newest: Slot) -> Self {
         Self { store, newest, creating: None, receiving: None }
     }
 
-    /// For a host, which does all this by itself.
+    /// Takes the store for a host, which manages its own snapshots.
     pub(crate) fn take_store(&mut self) -> Option<Box<dyn SnapshotStore>> {
         self.store.take()
     }
 }
 
-/// The state in the image of a snapshot.
+/// Reads a snapshot and returns its state hash.
 pub(crate) fn read_state(
     store: &mut dyn SnapshotStore,
     meta: &SnapshotMeta,
@@ -156,12 +156,12 @@ impl Cluster {
         &mut self.node_mut(id).snapshot_state
     }
 
-    /// The slot of a replica's newest durable snapshot, as far as its present life knows.
+    /// Returns the slot of the newest durable snapshot that the current incarnation knows of.
     pub(crate) fn newest_snapshot(&self, id: ReplicaId) -> Slot {
         self.node(id).snapshot_state.newest
     }
 
-    /// Whether a replica has received a part of an image, and not all of it.
+    /// Returns whether a replica has received part of an image, but not all of it.
     pub(crate) fn is_receiving(&self, id: ReplicaId) -> bool {
         let receiving = self.node(id).snapshot_state.receiving.as_ref();
         let held =
@@ -176,7 +176,7 @@ impl Cluster {
         self.queue(self.now.after(delay), Due::Snapshot(id, generation, task));
     }
 
-    /// Whether the power fails at this step.
+    /// Randomly crashes the replica at this step, and returns whether it did.
     fn fails_now(&mut self, id: ReplicaId) -> bool {
         let fails = self.under_faults && self.rng.chance(CRASHES);
         if fails {
@@ -188,7 +188,7 @@ impl Cluster {
         fails
     }
 
-    /// An error is final for the image that it struck, and damage for the process.
+    /// Abandons the images in progress after an I/O error. Any other error stops the process.
     fn image_failed(&mut self, id: ReplicaId, error: StorageError) {
         if !matches!(error, StorageError::Io { .. }) {
             return self.storage_failed(id, error);
@@ -199,8 +199,8 @@ impl Cluster {
         (snapshot_state.creating, snapshot_state.receiving) = (None, None);
     }
 
-    /// What is received is of no use once a snapshot of that slot, or a later one, was made here. One that was
-    /// received and could not be read again is received anew.
+    /// Abandons an incoming image once a committed snapshot of that slot or a later one exists
+    /// locally. A snapshot that was received but turned out unreadable is received again.
     fn drop_stale_receive(&mut self, id: ReplicaId) {
         let committed = self.glance(id).map_or(Slot::ZERO, |glance| glance.committed);
         let SnapshotState { newest, receiving, .. } = &mut self.node_mut(id).snapshot_state;
@@ -212,10 +212,10 @@ impl Cluster {
         }
     }
 
-    // --- making
+    // Creating snapshots.
 
-    /// A bare replica that is up begins to make a snapshot of what it has applied, unless it makes one
-    /// or has it.
+    /// Has a running bare replica start a snapshot of its applied state, unless one is in progress
+    /// or up to date.
     pub fn snapshot(&mut self, id: ReplicaId) {
         let slot = self.node(id).applied;
         let state = self.check.state_of(id);
@@ -247,7 +247,7 @@ impl Cluster {
         self.do_soon(id, Task::Create);
     }
 
-    /// The next step of what this place makes or takes.
+    /// Runs the next step of creating or receiving a snapshot.
     pub(crate) fn snapshot_step(&mut self, id: ReplicaId, task: Task) {
         if self.fails_now(id) {
             return;
@@ -283,7 +283,8 @@ impl Cluster {
             None => {
                 self.input(id, |replica, _| replica.handle_snapshot(&creating.meta));
                 if self.options.trim {
-                    // Not behind a newer one that was received meanwhile, and is not installed yet.
+                    // Use this snapshot's slot: a newer one may have been received but not
+                    // installed yet.
                     self.trim_behind(id, creating.meta.slot);
                 }
                 return;
@@ -298,7 +299,7 @@ impl Cluster {
         }
     }
 
-    /// A snapshot is durable.
+    /// Records a durable snapshot.
     pub(crate) fn kept(&mut self, id: ReplicaId, meta: &SnapshotMeta) {
         let newest = &mut self.snapshot_state(id).newest;
         *newest = meta.slot.max(*newest);
@@ -308,8 +309,8 @@ impl Cluster {
         self.log(id, &Event::SnapshotKept { slot: meta.slot });
     }
 
-    /// Trims a log behind a snapshot of which the replica was told: a tail stays, and sometimes what
-    /// connected peers lack. Older snapshots go, sometimes.
+    /// Trims the log behind a snapshot that the replica knows of. Keeps a random tail, sometimes
+    /// keeps the slots that connected peers lack, and sometimes removes older snapshots.
     fn trim_behind(&mut self, id: ReplicaId, made: Slot) {
         let (tail, holds) = (self.rng.below(self.options.tail_max + 1), self.rng.chance(500));
         let removes = self.rng.chance(500);
@@ -323,7 +324,7 @@ impl Cluster {
         if held_back {
             through = lowest.unwrap_or(through);
         }
-        // What was received and is not installed yet goes with the other older ones.
+        // An older snapshot that was received but not installed is removed too.
         node.snapshot_state.receiving.take_if(|receiving| {
             removes && receiving.writer.is_none() && receiving.meta.slot < made
         });
@@ -337,7 +338,8 @@ impl Cluster {
         self.trim_through(id, through);
     }
 
-    /// Trims the log of a bare replica behind its newest snapshot, as far as that is applied.
+    /// Trims a bare replica's log up to its newest snapshot or its applied slot, whichever is
+    /// lower.
     pub(crate) fn trim_all(&mut self, id: ReplicaId) {
         if let Some(glance) = self.glance(id) {
             let through = self.snapshot_state(id).newest.min(glance.applied);
@@ -362,9 +364,10 @@ impl Cluster {
         self.drain(id);
     }
 
-    // --- taking
+    // Receiving snapshots.
 
-    /// A replica lacks what its peers have trimmed.
+    /// Starts or continues a snapshot transfer for a replica whose peers have trimmed the slots it
+    /// needs.
     pub(crate) fn snapshot_wanted(&mut self, id: ReplicaId, from: ReplicaId, above: Slot) {
         self.log(id, &Event::SnapshotWanted { from, above });
         self.observe(|observer| observer.wants(id, from));
@@ -381,7 +384,7 @@ impl Cluster {
             if held > before {
                 return;
             }
-            // Another one may have the same image, and goes on where this one stopped.
+            // Another peer may have the same image and can resume the transfer.
             let changed = core::mem::replace(&mut under_way.from, from) != from;
             if changed && held > 0 {
                 self.coverage.hit(Mark::SnapshotOfTwo);
@@ -411,7 +414,7 @@ impl Cluster {
         self.read_on(id);
     }
 
-    /// Asks for the next part, or finishes what is whole.
+    /// Requests the next chunk, or schedules finishing the image if it is complete.
     fn read_on(&mut self, id: ReplicaId) {
         let Some(Receiving { meta, from, writer: Some(writer), .. }) =
             &self.snapshot_state(id).receiving
@@ -441,7 +444,7 @@ impl Cluster {
         self.queue(self.now.after(first), Due::SnapshotMessage { from, to, message });
     }
 
-    /// Something about images arrives.
+    /// Handles a snapshot transfer message.
     pub(crate) fn snapshot_message(
         &mut self,
         id: ReplicaId,
@@ -454,7 +457,8 @@ impl Cluster {
                     if let Some(newest) = known.pop().filter(|meta| meta.slot > above) {
                         self.send_snapshot_message(id, from, SnapshotMessage::Offer(newest));
                     } else if self.check.has_rotted(id) {
-                        // Its log lost a slot that its state machine has: a node makes one then (protocol.md §19).
+                        // A node whose log lost an applied slot creates a snapshot on request
+                        // (protocol.md §19).
                         self.snapshot(id);
                     }
                 }
@@ -477,7 +481,7 @@ impl Cluster {
             }
             SnapshotMessage::Gone(slot, digest) => {
                 let receiving = &mut self.snapshot_state(id).receiving;
-                // One that is whole needs nobody any more, though an answer to an earlier question comes late.
+                // Ignore a late reply if the image is already finished.
                 let is_it = |receiving: &mut Receiving| {
                     receiving.writer.is_some()
                         && receiving.from == from
@@ -532,7 +536,7 @@ impl Cluster {
         else {
             return;
         };
-        // What comes again, or is of another image, is no news.
+        // Ignore duplicates and chunks of other images.
         if (meta.slot, meta.digest, writer.held()) != (slot, digest, offset) || bytes.is_empty() {
             return;
         }
@@ -544,13 +548,13 @@ impl Cluster {
         }
     }
 
-    /// Finishes what was received, and after that lets it take the place of the log.
+    /// Finishes the received image, or installs it if it is finished already.
     fn take(&mut self, id: ReplicaId) {
         self.drop_stale_receive(id);
         let Some(mut receiving) = self.snapshot_state(id).receiving.take() else { return };
         if let Some(writer) = receiving.writer.take() {
             if writer.held() < receiving.meta.bytes {
-                // It was asked to finish twice, and began anew in between.
+                // Finishing was scheduled twice, and a new transfer started in between.
                 receiving.writer = Some(writer);
                 self.snapshot_state(id).receiving = Some(receiving);
                 return;
@@ -579,7 +583,8 @@ impl Cluster {
         let led = replica.role();
         let joined = replica.governs_above(replica.committed()).is_none();
         if node.applying && replica.accepts_snapshot(meta).is_ok() {
-            // A host takes in all that is ready before it drains: values that this makes room for wait in the outbox.
+            // A host handles all ready inputs before draining outputs, so values that this unblocks
+            // wait in the outbox.
             replica.handle_applied(node.applied, local);
         }
         match replica.install(meta, local) {
@@ -588,7 +593,7 @@ impl Cluster {
                 let knows = replica.governs_above(slot).is_some();
                 node.applied = slot;
                 node.applied_said = slot;
-                // The image is durable, and the machine with it.
+                // The image is durable, so the state machine is too.
                 node.applied_durable = slot;
                 node.trimmed = slot;
                 self.installed(id, meta, Some(state));
@@ -600,7 +605,7 @@ impl Cluster {
                 }
             }
             Err(InstallError::Old { .. }) => self.coverage.hit(Mark::InstallOvertaken),
-            // It was refused, and writes that down before its process ends.
+            // The replica was refused and is persisting that before it stops.
             Err(InstallError::Halted) => {}
             Err(error) => {
                 let detail = || format!("{id} refuses the snapshot of {}: {error}", meta.slot);
@@ -610,7 +615,7 @@ impl Cluster {
         self.drain(id);
     }
 
-    /// A replica, and its state machine, jumped to a snapshot. A bare one shows its state.
+    /// Records an installed snapshot. `state` is known only for bare replicas.
     pub(crate) fn installed(&mut self, id: ReplicaId, meta: &SnapshotMeta, state: Option<u64>) {
         let slot = meta.slot;
         self.totals.installs += 1;

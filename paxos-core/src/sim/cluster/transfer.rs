@@ -1,6 +1,4 @@
-//! Leaders that are asked to make way.
-//!
-//! Owns: nothing; a part of the cluster. Whether a leader does, and for whom, is for it to decide.
+//! Leadership transfer requests. The leader decides whether to act on them.
 
 use super::host::HostInput;
 use crate::ids::ReplicaId;
@@ -8,7 +6,8 @@ use crate::output::TransferError;
 use crate::sim::cluster::Cluster;
 
 impl Cluster {
-    /// Asks a bare replica to make way for another; none while it is down or stands still.
+    /// Asks a bare replica to transfer leadership to `to`. Returns `None` while it is down or
+    /// paused.
     pub fn transfer(&mut self, id: ReplicaId, to: ReplicaId) -> Option<Result<(), TransferError>> {
         let node = self.node(id);
         if !node.is_up() || node.paused_until > self.now || self.fleet.is_some() {
@@ -19,11 +18,11 @@ impl Cluster {
         answer
     }
 
-    /// An operator asks whoever leads to make way.
+    /// Asks the current leader to transfer leadership to `to`.
     pub(crate) fn request_transfer(&mut self, to: ReplicaId) {
         let Some(leader) = self.leader() else { return };
         if self.fleet.is_none() {
-            // A refusal changes nothing.
+            // The leader may refuse.
             let _ = self.transfer(leader, to);
         } else if self.node(leader).paused_until <= self.now {
             self.turn(leader, HostInput::Transfer(to));

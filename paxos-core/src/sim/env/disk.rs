@@ -1,10 +1,13 @@
-//! Simulated stable storage: what was proved survives a crash, what was not may be torn.
+//! Simulated stable storage, in which durable writes survive a crash and pending writes may not.
 //!
-//! Owns: [`DiskFault`]; [`CrashStorage`], what the cluster needs of a storage beyond the port; and
-//! [`SimDisk`], the storage in memory that most simulations use. Knows no time: the cluster decides
-//! when `persist` is called and when its proof is delivered.
-//! Invariant: after a crash the disk holds every write that was proved, and of the unproved ones a
-//! prefix, in order; unless a fault was ordered that takes them away.
+//! [`CrashStorage`] extends the storage port with crashes and fault injection, and [`SimDisk`]
+//! implements it in memory. The disk has no clock: the cluster decides when to call `persist` and
+//! when to deliver the durability proof.
+//!
+//! # Invariants
+//!
+//! - After a crash the disk holds every durable write and a prefix of the pending ones, unless an
+//!   injected fault destroyed them.
 
 use core::fmt::Debug;
 use core::time::Duration;
@@ -23,62 +26,61 @@ use crate::port::{
 use crate::snapshot::Governs;
 use crate::value::Value;
 
-/// What a disk does wrong, or right again.
+/// A disk fault to inject, or the end of one.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum DiskFault {
     /// One of the next reads fails.
     ReadError,
     /// One of the next writes fails.
     WriteError,
-    /// One of the next syncs fails, with an arbitrary part of what it was for on the device.
+    /// One of the next fsyncs fails, leaving an arbitrary part of its data on the device.
     SyncError,
-    /// One of the next reads returns what stands elsewhere.
+    /// One of the next reads returns data from the wrong location.
     StrayRead,
-    /// There is no space for more files.
+    /// The disk has no space for new files.
     Full,
-    /// There is space again.
+    /// The disk has space again.
     Space,
-    /// From here on each sync takes so much longer.
+    /// Every later fsync takes this much longer.
     Slow(Duration),
-    /// The next sync takes so much longer.
+    /// The next fsync takes this much longer.
     Hang(Duration),
-    /// A bit of the log, or of what names it, is another.
+    /// A bit flips in the log or its metadata.
     Rot,
-    /// One of the newest values is unreadable, and the next start says which. Only while the process is down.
+    /// One of the newest values becomes unreadable, and the next recovery reports which. Inject it
+    /// only while the process is down.
     LostValue,
-    /// A bit of a snapshot, or of what names it, is another; of the log where there is none.
+    /// A bit flips in a snapshot or its metadata, or in the log if there is no snapshot.
     RotSnapshot,
-    /// A write of some time ago never reached the device: what stood there before is there again.
+    /// An earlier write never reached the device, so the old contents reappear.
     LostWrite,
-    /// A write of some time ago went elsewhere: it is missing where it belongs, and what it came to
-    /// lie over is gone.
+    /// An earlier write went to the wrong location: it is missing, and it overwrote other data.
     StrayWrite,
-    /// From here to the next crash, nothing that is synced becomes durable.
+    /// Until the next crash, fsync reports success without making anything durable.
     Lie,
-    /// An operator puts a copy of an earlier life in the place of the directory. Only while the
-    /// process is down.
+    /// An operator replaces the directory with a copy from an earlier incarnation. Inject it only
+    /// while the process is down.
     RollBack,
 }
 
-/// What a [`DiskFault`] may do to a replica.
+/// The worst effect that a [`DiskFault`] may have on a replica.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum FaultImpact {
-    /// The process may have to stop. Nothing proved is lost, and a later start succeeds.
+    /// The process may have to stop, but nothing durable is lost and a later start succeeds.
     Passing,
-    /// One record that was proved may be unreadable. A start finds out, and the replica gets what it lost
-    /// from its peers.
+    /// One durable record may be unreadable. Recovery detects it, and the replica repairs it from
+    /// its peers.
     Loss,
-    /// Something proved may be unreadable that nobody can bring back. Then the replica says so, and stays
-    /// down.
+    /// Durable data may be unreadable beyond repair. The replica then reports it and stays down.
     Damage,
-    /// Damage by which a whole write is gone.
+    /// Like `Damage`, with a whole write missing.
     Gap,
-    /// Something proved may be gone, and nothing on the disk tells.
+    /// Durable data may be lost without any trace on the disk.
     Amnesia,
 }
 
 impl DiskFault {
-    /// What it may do.
+    /// Returns the worst effect of this fault.
     pub const fn harm(self) -> FaultImpact {
         match self {
             Self::ReadError
@@ -97,61 +99,62 @@ impl DiskFault {
     }
 }
 
-/// A storage whose power can fail. Implement it to run an adapter, on a simulated file system, in
-/// a [`crate::sim::Cluster`].
+/// A storage whose power can fail. Implement it over a simulated file system to run a storage
+/// adapter in a [`crate::sim::Cluster`].
 pub trait CrashStorage: Storage + Debug {
-    /// The power fails while `unproved` are being written, in this order. Any prefix of their
-    /// writes may survive, and any beginning of an image that was not synced. Afterwards [`Storage::recover`] is called again, for the next life.
+    /// Cuts the power while the `unproved` batches are being written in order.
+    ///
+    /// Any prefix of their writes may survive, as may any prefix of a snapshot image that was not
+    /// fsynced. The next incarnation then calls [`Storage::recover`].
     fn crash(&mut self, unproved: Vec<WriteBatch>, rng: &mut Rng);
 
-    /// A storage of the same kind, as it is after [`Format`] was written to an empty one.
+    /// Returns a new, empty storage of the same kind, formatted with `format`.
     fn blank(&self, format: Format) -> Box<dyn CrashStorage>;
 
-    /// Orders a fault; false if this storage does not know it, or nothing is there that it could
-    /// strike. May be called while the process is down.
+    /// Injects a fault, possibly while the process is down. Returns false if this storage does not
+    /// support it or has nothing for it to affect.
     fn inject(&mut self, fault: DiskFault, rng: &mut Rng) -> bool {
         let _ = (fault, rng);
         false
     }
 
-    /// The slot whose value [`DiskFault::Rot`] would take with these draws, if any: the simulator lets no slot rot twice.
+    /// Returns the slot whose value [`DiskFault::Rot`] would corrupt with this generator, if any.
+    /// The simulator uses it to corrupt at most one copy of each slot.
     fn would_rot(&self, rng: Rng) -> Option<Slot> {
         let _ = rng;
         None
     }
 
-    /// Ends what can end: there is space, every call is quick and succeeds, nobody lies. Damage
-    /// stays.
+    /// Ends all transient faults: a full disk, delays, errors and faked fsyncs. Corruption remains.
     fn calm(&mut self) {}
 
-    /// How much longer than usual the next write takes.
+    /// Returns the extra time that the next write takes.
     fn delay(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// As [`Storage::load`], for the observer: no fault that was ordered for a call of the replica
-    /// strikes this one.
+    /// Reads like [`Storage::load`] on behalf of the checker, without consuming any injected fault.
     fn audit(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
         self.load(range)
     }
 }
 
-/// The faults that [`SimDisk`] knows.
+/// The faults currently injected into a [`SimDisk`].
 #[derive(Debug, Default)]
 struct ActiveFaults {
     reads_fail: bool,
-    /// The next write fails, after so many of its facts.
+    /// If set, the next `persist` fails after this many writes.
     writes_fail: Option<u64>,
     poisoned: bool,
     slow: Duration,
     hang: Duration,
 }
 
-/// One group of one replica, in memory.
+/// In-memory storage for one group of one replica.
 #[derive(Debug)]
 pub struct SimDisk {
     format: Format,
-    /// The last life, and who refused it.
+    /// The last incarnation started.
     incarnation: Option<Incarnation>,
     refused: Option<(ReplicaId, Incarnation)>,
     promised: Option<Ballot>,
@@ -168,7 +171,7 @@ pub struct SimDisk {
 }
 
 impl SimDisk {
-    /// A disk that was just formatted.
+    /// Creates a freshly formatted disk.
     pub fn new(format: Format) -> Self {
         Self {
             format,
@@ -188,7 +191,7 @@ impl SimDisk {
         }
     }
 
-    /// An injected failure, after which nothing is done any more.
+    /// Poisons the disk and returns an injected I/O error.
     fn fail(&mut self, what: &str) -> StorageError {
         self.faults.poisoned = true;
         let source = io::Error::other("injected input/output error");
@@ -226,7 +229,7 @@ impl SimDisk {
         }
     }
 
-    /// Loses what stands in one of the last few slots, if anything does.
+    /// Loses the contents of one of the last four slots. Returns false if that slot was empty.
     fn lose_value(&mut self, rng: &mut Rng) -> bool {
         let last = self.votes.keys().next_back().max(self.chosen.keys().next_back());
         let slot = Slot::new(last.map_or(0, |last| last.number()).saturating_sub(rng.below(4)));
@@ -340,7 +343,7 @@ impl CrashStorage for SimDisk {
     fn crash(&mut self, unproved: Vec<WriteBatch>, rng: &mut Rng) {
         let writes = unproved.iter().map(|batch| batch.writes().len()).sum::<usize>();
         let survivors = rng.between(0, writes as u64) as usize;
-        // Nothing is written after a call that failed.
+        // Nothing is written after a failed call.
         let survivors = if self.faults.poisoned { 0 } else { survivors };
         for write in unproved.iter().flat_map(WriteBatch::writes).take(survivors) {
             self.write(write);
@@ -467,7 +470,7 @@ mod tests {
         assert_eq!((count(1, 4), count(2, 2), count(3, 4), count(4, 9)), (2, 1, 0, 1));
     }
 
-    /// Of the call that failed any prefix may be there, of the calls after it nothing.
+    /// Any prefix of the failed call may survive, and nothing of later calls.
     #[test]
     fn a_write_that_fails_poisons_until_the_next_start() {
         let mut kept = [false; 4];

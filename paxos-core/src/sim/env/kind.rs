@@ -1,12 +1,10 @@
-//! The kinds of messages, to count and to aim at.
-//!
-//! Owns: [`Kind`], the name of a message without its contents.
+//! Message kinds, for counting messages and targeting faults at them.
 
 use core::fmt;
 
 use crate::message::Body;
 
-/// What a message is, without its contents.
+/// The kind of a message, without its contents.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[expect(missing_docs, reason = "each is the message of the same name")]
 pub enum Kind {
@@ -49,7 +47,7 @@ impl Kind {
         Self::Removed,
     ];
 
-    /// The kind of this message.
+    /// Returns the kind of a message.
     pub const fn of(body: &Body) -> Self {
         match body {
             Body::Prepare(_) => Self::Prepare,
@@ -71,7 +69,7 @@ impl Kind {
         }
     }
 
-    /// Its place in [`Kind::ALL`].
+    /// Returns the position in [`Kind::ALL`].
     pub const fn index(self) -> usize {
         self as usize
     }

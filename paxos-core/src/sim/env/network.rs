@@ -1,10 +1,13 @@
-//! The network between simulated replicas: what is lost, repeated, late and cut.
+//! The simulated network, which loses, duplicates, delays and partitions messages.
 //!
-//! Owns: [`Network`], which decides the fate of each message. Holds no message and knows no
-//! protocol; the cluster delivers what it lets through.
-//! Invariant: a message is never forged or altered; the fate depends on the seed, the ends and the
-//! kind, and on nothing else.
-//! Source: the partition shapes of the Omni-Paxos paper (quorum loss, constrained, chained).
+//! [`Network`] only decides the fate of each message. The cluster holds and delivers the messages.
+//! The quorum-loss, constrained and chained partitions come from the Omni-Paxos paper.
+//!
+//! # Invariants
+//!
+//! - Messages are never forged or altered.
+//! - The fate of a message never depends on its protocol meaning, beyond its kind and number of
+//!   values.
 
 use core::time::Duration;
 
@@ -12,26 +15,26 @@ use super::kind::Kind;
 use super::rng::Rng;
 use crate::ids::{ReplicaId, Time};
 
-/// How bad the network is between two ends that are not cut.
+/// Loss, duplication and delay on a link that is not cut.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub struct LinkQuality {
-    /// How many of a thousand messages are lost.
+    /// Messages lost, per thousand.
     pub loss: u32,
-    /// How many of a thousand are delivered twice.
+    /// Messages delivered twice, per thousand.
     pub duplication: u32,
-    /// The shortest way.
+    /// Minimum delay.
     pub delay_min: Duration,
-    /// The longest way of most messages.
+    /// Maximum delay of messages other than stragglers.
     pub delay_max: Duration,
-    /// How many of a thousand take longer: two times with probability 1/2, four times with 1/4,
-    /// and so on.
+    /// Messages with a longer delay, per thousand. The delay is doubled with probability 1/2,
+    /// quadrupled with probability 1/4, and so on.
     pub stragglers: u32,
-    /// The longest that any of them takes.
+    /// Maximum delay of a straggler.
     pub tail_max: Duration,
 }
 
 impl LinkQuality {
-    /// Nothing is lost or repeated; each message takes 1 to 5 ms.
+    /// No loss or duplication, and a delay of 1 to 5 ms.
     pub const CALM: Self = Self {
         loss: 0,
         duplication: 0,
@@ -41,7 +44,7 @@ impl LinkQuality {
         tail_max: Duration::ZERO,
     };
 
-    /// How many nanoseconds a message takes.
+    /// Draws a delay in nanoseconds.
     fn delay(&self, rng: &mut Rng) -> u64 {
         let delay = rng.between(nanos(self.delay_min), nanos(self.delay_max));
         if rng.chance(self.stragglers) {
@@ -53,61 +56,61 @@ impl LinkQuality {
     }
 }
 
-/// A named way to cut a cluster. Replicas are numbered from 1.
+/// A partition topology. Replicas are numbered from 1.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Shape {
-    /// This replica hears nobody and is heard by nobody.
+    /// This replica can neither send nor receive.
     Isolate(ReplicaId),
-    /// These on one side, the others on the other.
+    /// These replicas are cut off from the rest.
     Split(Vec<ReplicaId>),
-    /// Messages from the first to the second are lost; the way back is open.
+    /// Messages from the first replica to the second are lost. The reverse direction works.
     OneWay(ReplicaId, ReplicaId),
-    /// The hub keeps all its links; every link between two others is cut.
+    /// The hub keeps all its links, and every other link is cut.
     QuorumLoss {
-        /// Who still reaches everybody.
+        /// The replica that still reaches all others.
         hub: ReplicaId,
     },
-    /// As quorum loss, and the leader is cut from everybody.
+    /// Like `QuorumLoss`, and the leader is isolated.
     Constrained {
-        /// Who led.
+        /// The isolated leader.
         leader: ReplicaId,
-        /// The only one that reaches a quorum.
+        /// The only replica that reaches a quorum.
         hub: ReplicaId,
     },
-    /// The link between these two is cut; the others see both.
+    /// The link between these two is cut. The others reach both.
     Chained(ReplicaId, ReplicaId),
-    /// Two halves that only this replica sees both of.
+    /// The cluster is split into odd and even ids, and only this replica reaches both halves.
     Bridge(ReplicaId),
-    /// Nobody hears this replica; it hears everybody.
+    /// This replica can receive but not send.
     Mute(ReplicaId),
-    /// This replica hears nobody; everybody hears it.
+    /// This replica can send but not receive.
     Deaf(ReplicaId),
-    /// Each reaches its neighbours in this row and nobody else.
+    /// Each replica reaches only its neighbours in this list.
     Row(Vec<ReplicaId>),
-    /// The first of each pair reaches the second and nobody else; all others reach each other.
+    /// The first replica of each pair reaches only the second. All others reach each other.
     Arms([(ReplicaId, ReplicaId); 2]),
-    /// Each pair of directions is cut one way, at random by these bits.
+    /// Each direction of each link is cut if its bit in this mask is set.
     Directed(u64),
 }
 
-/// Which messages a script singles out, to lose or delay them.
+/// A filter that selects messages to drop, delay or hold.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Rule {
-    /// The kind.
+    /// The message kind.
     pub kind: Kind,
-    /// From this replica only.
+    /// The sender, or `None` for any.
     pub from: Option<ReplicaId>,
-    /// To this replica only.
+    /// The receiver, or `None` for any.
     pub to: Option<ReplicaId>,
 }
 
 impl Rule {
-    /// All messages of a kind.
+    /// Matches all messages of a kind.
     pub const fn all(kind: Kind) -> Self {
         Self { kind, from: None, to: None }
     }
 
-    /// Whether it is about such a message.
+    /// Returns whether the rule matches a message.
     pub fn covers(&self, from: ReplicaId, to: ReplicaId, kind: Kind) -> bool {
         self.kind == kind
             && self.from.is_none_or(|id| id == from)
@@ -115,12 +118,12 @@ impl Rule {
     }
 }
 
-/// A link that is cut and joined again and again.
+/// The timing of a link that goes up and down periodically.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Flap {
-    /// The time of one cut and one joint.
+    /// The length of one up-and-down cycle.
     pub period: Duration,
-    /// Of which it is open so long.
+    /// The part of each cycle during which the link is up.
     pub open: Duration,
 }
 
@@ -131,55 +134,55 @@ impl Flap {
     }
 }
 
-/// The state of the way from one replica to another, beside lasting cuts.
+/// The state of one direction of a link, apart from permanent cuts.
 #[derive(Clone, Debug, Default)]
 struct Link {
-    /// Everything is lost until then.
+    /// Messages are lost until this time.
     cut_until: Time,
-    /// Everything waits until then.
+    /// Messages are delayed until this time.
     clogged_until: Time,
     overrides: Option<Box<Overrides>>,
 }
 
-/// What few ways have.
+/// Settings that only a few links have.
 #[derive(Clone, Copy, Debug, Default)]
 struct Overrides {
     quality: Option<LinkQuality>,
     flap: Option<Flap>,
-    /// How long each value takes, one after the other.
+    /// Transmission time per value, which limits the bandwidth.
     per_value: Option<Duration>,
-    /// When the last of them has passed, in each lane.
+    /// The time at which each lane has transmitted its backlog.
     free_at: [Time; 2],
 }
 
-/// What becomes of a message.
+/// The network's decision about one message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Fate {
-    /// It never arrives, as the ends are cut.
+    /// It is dropped by a partition or a rule.
     Cut,
-    /// It never arrives.
+    /// It is lost.
     Lost,
-    /// It arrives after this time.
+    /// It arrives after this delay.
     Once(Duration),
-    /// It arrives twice.
+    /// It arrives twice, after these delays.
     Twice(Duration, Duration),
 }
 
-/// Decides the fate of messages.
+/// The simulated network, which decides the [`Fate`] of each message.
 #[derive(Debug)]
 pub struct Network {
     replicas: usize,
-    /// A row of bits for each sender: whom it cannot reach.
+    /// For each sender, a bit mask of the replicas that it cannot reach.
     cuts: Vec<u32>,
     quality: LinkQuality,
     links: Vec<Link>,
     rules: Vec<Rule>,
     delays: Vec<(Rule, Duration)>,
-    /// How many messages of a thousand arrive a second time, and within what time.
+    /// Per-mille chance of a late duplicate, and its maximum extra delay.
     echo: Option<(u32, Duration)>,
-    /// For each kind, how many pass before one is lost for certain.
+    /// For each kind, the number of messages before a forced loss.
     lose_after: [Option<u32>; Kind::ALL.len()],
-    /// For each kind, how many pass before one is repeated for certain.
+    /// For each kind, the number of messages before a forced duplicate.
     repeat_after: [Option<u32>; Kind::ALL.len()],
     rng: Rng,
 }
@@ -189,7 +192,7 @@ const fn index_of(id: ReplicaId) -> usize {
 }
 
 impl Network {
-    /// A calm network of replicas 1 to `replicas`.
+    /// Creates a fault-free network for replicas 1 to `replicas`.
     pub fn new(replicas: usize, rng: Rng) -> Self {
         Self {
             replicas,
@@ -205,33 +208,34 @@ impl Network {
         }
     }
 
-    /// Changes the weather.
+    /// Sets the default quality of all links.
     pub fn set_quality(&mut self, quality: LinkQuality) {
         self.quality = quality;
     }
 
-    /// Lets so many messages of a thousand arrive a second time, within this time.
+    /// Duplicates `share` messages per thousand, with the copy arriving up to `within` later.
     pub fn set_echo(&mut self, share: u32, within: Duration) {
         self.echo = Some((share, within));
     }
 
-    /// Loses one message of this kind, and repeats one, after a few of them.
+    /// Forces one loss after `lose_after` messages of this kind, and one duplicate after
+    /// `repeat_after`.
     pub fn force(&mut self, kind: Kind, lose_after: u32, repeat_after: u32) {
         self.lose_after[kind.index()] = Some(lose_after);
         self.repeat_after[kind.index()] = Some(repeat_after);
     }
 
-    /// Drops what the rule says until [`Network::clear_rules`].
+    /// Drops matching messages until [`Network::clear_rules`].
     pub fn add_rule(&mut self, rule: Rule) {
         self.rules.push(rule);
     }
 
-    /// Lets what the rule says take so much longer until [`Network::clear_rules`].
+    /// Adds `delay` to matching messages until [`Network::clear_rules`].
     pub fn add_delay(&mut self, rule: Rule, delay: Duration) {
         self.delays.push((rule, delay));
     }
 
-    /// Forgets all rules.
+    /// Removes all drop and delay rules.
     pub fn clear_rules(&mut self) {
         self.rules.clear();
         self.delays.clear();
@@ -245,19 +249,19 @@ impl Network {
         self.link(from, to).overrides.get_or_insert_default()
     }
 
-    /// Cuts the way from one replica to another until then.
+    /// Cuts one direction of a link until the given time.
     pub fn cut_until(&mut self, from: ReplicaId, to: ReplicaId, until: Time) {
         let link = self.link(from, to);
         link.cut_until = link.cut_until.max(until);
     }
 
-    /// Lets messages from one replica to another wait until then.
+    /// Delays messages in one direction of a link until the given time.
     pub fn clog_until(&mut self, from: ReplicaId, to: ReplicaId, until: Time) {
         let link = self.link(from, to);
         link.clogged_until = link.clogged_until.max(until);
     }
 
-    /// Gives the way from one replica to another a weather of its own, or that of all others.
+    /// Overrides the quality of one direction of a link. `None` restores the default.
     pub fn set_link_quality(
         &mut self,
         from: ReplicaId,
@@ -267,14 +271,16 @@ impl Network {
         self.overrides(from, to).quality = quality;
     }
 
-    /// Cuts and joins the way from one replica to another again and again.
+    /// Makes one direction of a link go up and down periodically.
     pub fn flap(&mut self, from: ReplicaId, to: ReplicaId, flap: Flap) {
         self.overrides(from, to).flap = Some(flap);
     }
 
-    /// Lets each value take so long on the way from one replica to another, one after the other, or as
-    /// long as all else takes. Proposals and what was fetched have a lane each, as in a transport;
-    /// what carries no values passes beside them.
+    /// Limits the bandwidth of one direction of a link to one value per `per_value`. `None` removes
+    /// the limit.
+    ///
+    /// As in a transport, proposals and fetched values use separate lanes, and messages without
+    /// values bypass both.
     pub fn set_time_per_value(
         &mut self,
         from: ReplicaId,
@@ -285,23 +291,23 @@ impl Network {
         (overrides.per_value, overrides.free_at) = (per_value, [Time::ZERO; 2]);
     }
 
-    /// How many values wait in the lane of proposals of a way that has a pace.
+    /// Returns the number of values queued in the proposal lane of a bandwidth-limited link.
     pub fn backlog(&mut self, from: ReplicaId, to: ReplicaId, now: Time) -> u64 {
         let Overrides { per_value, free_at, .. } = *self.overrides(from, to);
         per_value.map_or(0, |per_value| nanos(free_at[0].since(now)) / nanos(per_value).max(1))
     }
 
-    /// Cuts the way from one replica to another.
+    /// Cuts one direction of a link.
     pub fn cut(&mut self, from: ReplicaId, to: ReplicaId) {
         self.cuts[index_of(from)] |= 1 << index_of(to);
     }
 
-    /// Opens the way from one replica to another.
+    /// Restores one direction of a link.
     pub fn join(&mut self, from: ReplicaId, to: ReplicaId) {
         self.cuts[index_of(from)] &= !(1 << index_of(to));
     }
 
-    /// Opens every way: all cuts are gone, those for a while too.
+    /// Removes all cuts, including timed and flapping ones.
     pub fn heal(&mut self) {
         self.cuts.fill(0);
         for link in &mut self.links {
@@ -312,7 +318,8 @@ impl Network {
         }
     }
 
-    /// Takes the weather, the cuts, the rules and all that was to be forced away.
+    /// Removes all faults: cuts, rules, link overrides, bad quality, and forced losses and
+    /// duplicates.
     pub fn calm(&mut self) {
         self.heal();
         self.clear_rules();
@@ -323,7 +330,7 @@ impl Network {
         self.repeat_after = [None; Kind::ALL.len()];
     }
 
-    /// Cuts the cluster into this shape, on top of what is cut already.
+    /// Partitions the cluster, in addition to any existing cuts.
     pub fn shape(&mut self, shape: &Shape) {
         let is_cut = |a: ReplicaId, b: ReplicaId| match shape {
             Shape::Isolate(alone) => a == *alone || b == *alone,
@@ -359,7 +366,7 @@ impl Network {
         }
     }
 
-    /// Whether everything that leaves now on the way from one replica to another is lost.
+    /// Returns whether one direction of a link is cut at `now`, for any reason.
     pub fn is_blocked(&self, from: ReplicaId, to: ReplicaId, now: Time) -> bool {
         let link = &self.links[index_of(from) * self.replicas + index_of(to)];
         self.is_cut(from, to)
@@ -370,17 +377,17 @@ impl Network {
                 .is_some_and(|of| of.flap.is_some_and(|flap| !flap.is_open(now)))
     }
 
-    /// Whether the way from one to the other is cut until it is joined.
+    /// Returns whether one direction of a link is cut until it is explicitly restored.
     pub fn is_cut(&self, from: ReplicaId, to: ReplicaId) -> bool {
         self.cuts[index_of(from)] & 1 << index_of(to) != 0
     }
 
-    /// What becomes of a message of this kind that leaves now and carries one value, if any.
+    /// Decides the fate of a message sent at `now` that carries at most one value.
     pub fn fate(&mut self, from: ReplicaId, to: ReplicaId, kind: Kind, now: Time) -> Fate {
         self.fate_of(from, to, kind, || 1, now)
     }
 
-    /// What becomes of a message of this kind with so many values.
+    /// Decides the fate of a message that carries `values()` values.
     pub(crate) fn fate_of(
         &mut self,
         from: ReplicaId,
@@ -403,7 +410,7 @@ impl Network {
         self.passing((from, to), held, now, lose, repeat)
     }
 
-    /// For how many nanoseconds a message waits for the pace of its way.
+    /// Returns the delay in nanoseconds that the link's bandwidth limit adds.
     fn queueing_delay(
         &mut self,
         from: ReplicaId,
@@ -425,7 +432,7 @@ impl Network {
         free_at.nanos() - now.nanos()
     }
 
-    /// What becomes of a frame between hosts that is no message of the protocol.
+    /// Decides the fate of a frame between hosts that is not a protocol message.
     pub fn host_fate(&mut self, from: ReplicaId, to: ReplicaId, now: Time) -> Fate {
         if self.is_blocked(from, to, now) {
             return Fate::Cut;
@@ -433,7 +440,8 @@ impl Network {
         self.passing((from, to), 0, now, false, |_| false)
     }
 
-    /// The fate of what is held for so many nanoseconds, and then meets clogs and the weather.
+    /// Applies clogging and link quality to a message that is already delayed by `held`
+    /// nanoseconds.
     fn passing(
         &mut self,
         (from, to): (ReplicaId, ReplicaId),
@@ -466,7 +474,7 @@ const fn nanos(duration: Duration) -> u64 {
     duration.as_nanos() as u64
 }
 
-/// Counts down; true once, when the count has run out.
+/// Counts down, and returns true once, when the count has run out.
 fn due(count: &mut Option<u32>) -> bool {
     match count {
         Some(0) => {

@@ -1,12 +1,12 @@
-//! Where every random choice of a simulation comes from.
+//! The random number generator behind every choice in a simulation.
 //!
-//! Owns: [`Rng`], a small generator that gives the same numbers for the same seed on every
-//! platform and in every release. Not for secrets.
-//! Source: Steele, Lea, Flood, "Fast Splittable Pseudorandom Number Generators" (`SplitMix64`).
+//! A seed gives the same numbers on every platform and in every release. The generator is not
+//! cryptographically secure. It is `SplitMix64`, from Steele, Lea and Flood, "Fast Splittable
+//! Pseudorandom Number Generators".
 
 use core::time::Duration;
 
-/// A seeded generator: one addition and one mixing function a number.
+/// A seeded `SplitMix64` generator.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Rng(u64);
 
@@ -18,47 +18,47 @@ pub(crate) const fn mix(word: u64) -> u64 {
 }
 
 impl Rng {
-    /// The generator of this seed.
+    /// Creates a generator from a seed.
     pub const fn new(seed: u64) -> Self {
         Self(mix(seed ^ 0x5eed))
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub const fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.0)
     }
 
-    /// A generator of its own, so that draws on one side do not shift those on the other.
+    /// Returns an independent generator, so that draws from one do not shift those from the other.
     #[must_use]
     pub const fn fork(&mut self) -> Self {
         Self::new(self.bits())
     }
 
-    /// A number from 0 to `bound` − 1; 0 if `bound` is 0.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub const fn below(&mut self, bound: u64) -> u64 {
         ((self.bits() as u128 * bound as u128) >> 64) as u64
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "a range has its low end first");
+        assert!(low <= high, "`low` must not exceed `high`");
         low + self.below(high - low + 1)
     }
 
-    /// A duration from `low` to `high`.
+    /// Returns a duration in `low..=high`.
     pub fn duration(&mut self, low: Duration, high: Duration) -> Duration {
         Duration::from_nanos(self.between(low.as_nanos() as u64, high.as_nanos() as u64))
     }
 
-    /// True `per_mille` times in a thousand.
+    /// Returns true with a probability of `per_mille` / 1000.
     pub const fn chance(&mut self, per_mille: u32) -> bool {
         self.below(1000) < per_mille as u64
     }
 
-    /// One of `choices`, which is not empty.
+    /// Returns a random element of `choices`, which must not be empty.
     pub const fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
-        assert!(!choices.is_empty(), "there is something to pick from");
+        assert!(!choices.is_empty(), "cannot pick from an empty slice");
         &choices[self.below(choices.len() as u64) as usize]
     }
 }

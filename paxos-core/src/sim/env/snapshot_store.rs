@@ -1,9 +1,10 @@
-//! Snapshots on a simulated disk: what is finished survives a crash, what is not may be torn.
+//! The in-memory snapshot store of a [`crate::sim::SimDisk`].
 //!
-//! Owns: [`Shelf`], what a [`crate::sim::SimDisk`] keeps beside its log. Clones share it, as the log and
-//! the snapshots of a directory share a disk.
-//! Invariants: a finished image is whole and never changes; of what is received and not synced a
-//! crash leaves any beginning; of what a replica makes itself it leaves nothing.
+//! # Invariants
+//!
+//! - A finished image is complete, never changes and survives a crash.
+//! - A crash keeps the fsynced part of an incoming image and any prefix of the rest.
+//! - A crash discards an unfinished local image.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,10 +16,10 @@ use crate::ids::{GroupId, Slot};
 use crate::port::{SnapshotReader, SnapshotStore, SnapshotWriter, StorageError};
 use crate::snapshot::{ImageDigest, ImageHasher, SnapshotMeta};
 
-/// A receiver syncs whenever so many bytes came in.
+/// Number of received bytes after which an incoming image is fsynced.
 const SYNC_BYTES: usize = 64;
 
-/// An image on its way from a peer.
+/// An image being received from a peer.
 #[derive(Debug)]
 struct Received {
     meta: SnapshotMeta,
@@ -28,15 +29,15 @@ struct Received {
 
 #[derive(Debug, Default)]
 struct Images {
-    /// By rising slots.
+    /// In ascending slot order.
     finished: Vec<(SnapshotMeta, Bytes)>,
     received: Option<Received>,
     note: Option<Bytes>,
-    /// Counts the power failures, so that a hand from before has no hold.
+    /// Number of crashes, used to invalidate writers from before the last one.
     generation: u64,
 }
 
-/// The snapshots of one disk and one group.
+/// The snapshots of one group on one disk. Clones share the same store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SimSnapshotStore(Arc<Mutex<Images>>);
 
@@ -45,12 +46,12 @@ impl SimSnapshotStore {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is known of the newest one.
+    /// Returns the metadata of the newest snapshot.
     pub(crate) fn newest(&self) -> Option<SnapshotMeta> {
         self.images().finished.last().map(|(meta, _)| meta.clone())
     }
 
-    /// The power fails.
+    /// Simulates a power failure.
     pub(crate) fn crash(&self, rng: &mut Rng) {
         let mut images = self.images();
         images.generation += 1;
@@ -118,7 +119,7 @@ impl SnapshotStore for SimSnapshotStore {
     }
 }
 
-/// An image that is being made here, or comes from a peer.
+/// A writer for a local or an incoming image.
 #[derive(Debug)]
 struct Writer {
     snapshot_store: SimSnapshotStore,
@@ -127,7 +128,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Lets a hand of this life look at what is there.
+    /// Runs `what` on the incoming image. Fails if the image is gone or the disk has crashed since.
     fn with<T>(
         &self,
         images: &mut Images,
@@ -232,7 +233,7 @@ mod tests {
             writer.write(&image[..70]).unwrap();
             writer.write(&image[70..100]).unwrap();
             snapshot_store.crash(&mut Rng::new(seed));
-            assert!(writer.write(&image[100..]).is_err(), "a hand from before the crash");
+            assert!(writer.write(&image[100..]).is_err(), "the writer predates the crash");
             assert_eq!(snapshot_store.unfinished(GROUP).unwrap().as_ref(), Some(&meta));
             let mut writer = snapshot_store.receive(&meta).unwrap();
             held.insert(writer.held());
@@ -269,10 +270,10 @@ mod tests {
         assert_eq!(slots(&mut snapshot_store), [3, 5]);
         snapshot_store.remove_below(GROUP, Slot::new(9)).unwrap();
         assert_eq!(slots(&mut snapshot_store), [5]);
-        // What was received of another image is gone.
+        // Receiving another image discards the partial one.
         snapshot_store.receive(&meta(6, b"six")).unwrap().write(b"s").unwrap();
         assert_eq!(snapshot_store.receive(&meta(7, b"seven")).unwrap().held(), 0);
-        // What is made here and not finished is gone with its writer.
+        // An unfinished local image is dropped with its writer.
         snapshot_store.create(GROUP).unwrap().write(b"ima").unwrap();
         assert_eq!(snapshot_store.create(GROUP).unwrap().held(), 0);
     }

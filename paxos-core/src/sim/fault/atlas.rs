@@ -1,12 +1,15 @@
-//! Which disks fail in a random run, and how: the fault atlas.
+//! The fault atlas, which decides from the seed which disks fail in a random run and how.
 //!
-//! Owns: [`Atlas`]. Draws from the seed alone.
-//! Invariants: what may cost a replica its disk (damage, a lie, an old copy) strikes only so many
-//! replicas that the others contain a prepare and an accept quorum, so that every chosen value has
-//! a good copy and the cluster can go on; faults that pass may strike all of them, and so may one flipped
-//! bit in each log, never in two copies of one slot; a run has damage or lies, never both,
-//! because a lie may hide damage.
-//! Source: the fault atlas of `TigerBeetle`'s simulated storage.
+//! The idea comes from `TigerBeetle`'s simulated storage.
+//!
+//! # Invariants
+//!
+//! - Faults that can destroy a disk (corruption, faked fsync, rollback) spare both a prepare and an
+//!   accept quorum, so every chosen value keeps a good copy and the cluster can make progress.
+//! - Transient faults may hit every replica. So may one flipped bit per log, but never in two
+//!   copies of one slot.
+//! - A run has corruption or faked fsyncs but never both, because a faked fsync can hide
+//!   corruption.
 
 use core::time::Duration;
 
@@ -20,18 +23,20 @@ const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// The disks' part of a plan.
+/// The disk faults of a plan.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Atlas {
-    /// What strikes whom and when, in order.
+    /// The faults with their times and targets, in time order.
     pub faults: Vec<(Time, ReplicaId, DiskFault)>,
-    /// Who may be lost by it.
+    /// The replicas whose disks these faults may destroy.
     pub spent: Vec<ReplicaId>,
 }
 
 impl Atlas {
-    /// Draws what disks do before `end`. What else may cost a replica comes after this: it has to
-    /// leave both quorums among those that are not spent here ([`crate::sim::Cluster::may_lose`]).
+    /// Draws the disk faults that occur before `end`.
+    ///
+    /// Any other destructive fault must leave both quorums among the replicas that are not in
+    /// `spent`, see [`crate::sim::Cluster::may_lose`].
     pub fn draw(rng: &mut Rng, options: &Options, end: Time) -> Self {
         let mut atlas = Self::default();
         let mut ids: Vec<_> = (1..=options.replicas).map(ReplicaId::new).collect();
@@ -39,7 +44,7 @@ impl Atlas {
             let id = *rng.pick(&ids);
             atlas.passing(rng, id, end);
         }
-        // Everything that costs a replica is rare enough that most runs keep all of them.
+        // Destructive faults are rare enough that most runs keep all replicas.
         if rng.chance(350) {
             let forgetful = rng.chance(400);
             while !ids.is_empty() {
@@ -54,7 +59,7 @@ impl Atlas {
                 }
             }
         }
-        // What one lost the others have to know without it, so none of them is lost besides.
+        // Peers must be able to repair a flipped bit, so flip bits only if no disk is destroyed.
         if atlas.spent.is_empty() && rng.chance(300) {
             for id in (1..=options.replicas).map(ReplicaId::new) {
                 if atlas.can_lose(options, id) {
@@ -66,7 +71,7 @@ impl Atlas {
         atlas
     }
 
-    /// Whether the others still contain both quorums with this one lost too.
+    /// Returns whether the remaining replicas contain both quorums if `id` is lost too.
     fn can_lose(&self, options: &Options, id: ReplicaId) -> bool {
         let replicas = usize::from(options.replicas);
         let Ok(quorums) = QuorumSystem::new(replicas, options.quorums.clone()) else {

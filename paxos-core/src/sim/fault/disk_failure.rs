@@ -1,11 +1,13 @@
-//! What becomes of a process whose disk fails, and how the simulation orders such failures.
+//! Injects disk faults and handles the resulting storage errors.
 //!
-//! Owns: [`Failure`]. A process whose storage returned an error stops, as a host does; it is started
-//! again after a while where the error may pass, or a start may make good what is damaged, and stays down
-//! where a start says that it cannot.
-//! Invariants: a storage fails only after a fault that was ordered for it, and with an error that
-//! such a fault explains; a process never goes on after a failure of its storage.
-//! Source: `port::StorageError`; "Redundancy Does Not Imply Fault Tolerance" (FAST 2017).
+//! A process stops on a storage error, as a host does. It restarts after a delay if the error may
+//! be transient or repairable, and stays down if recovery reports that it is not. See
+//! `port::StorageError` and "Redundancy Does Not Imply Fault Tolerance" (FAST 2017).
+//!
+//! # Invariants
+//!
+//! - A storage fails only after an injected fault, and with an error that the fault explains.
+//! - A process never continues after its storage failed.
 
 use core::time::Duration;
 
@@ -19,16 +21,16 @@ use crate::sim::cluster::{Cluster, Due};
 use crate::sim::env::disk::DiskFault;
 use crate::sim::env::rng::Rng;
 
-/// After a failure that may pass, the process is started again within these times.
+/// Range of the restart delay after a failure that may be transient.
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 const AGAIN_MAX: Duration = Duration::from_millis(600);
-/// Who starts again as soon as a bit of its log rots.
+/// The replica that restarts as soon as a bit of its log flips.
 const RESTARTS_ON_ROT: ReplicaId = ReplicaId::new(1);
 
-/// Why the storage of a process stopped it.
+/// The storage failure that stopped a process.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Failure {
-    /// What an operator reads.
+    /// The error message.
     pub what: String,
     /// Whether the replica must stay down.
     pub is_final: bool,
@@ -50,24 +52,26 @@ impl Failure {
 }
 
 impl Cluster {
-    /// Why a replica's storage stopped it, while it is down.
+    /// Returns the storage failure that stopped a replica, while it is down.
     pub fn failure(&self, id: ReplicaId) -> Option<&Failure> {
         self.node(id).failed.as_ref()
     }
 
-    /// Whether a replica is gone for good: it halted, or its disk is damaged or forgot something.
+    /// Returns whether a replica can never run again, because it halted or its disk is corrupt or
+    /// lost data.
     pub fn is_permanently_down(&self, id: ReplicaId) -> bool {
         let node = self.node(id);
         node.halted.is_some() || node.failed.as_ref().is_some_and(|failure| failure.is_final)
     }
 
-    /// Lets a disk do something wrong, or be well again.
+    /// Injects a fault into a replica's disk, or ends one.
     pub fn inject_disk_fault(&mut self, id: ReplicaId, fault: DiskFault) {
         if fault == DiskFault::RollBack {
             return self.roll_back(id);
         }
         let mut rng = if fault == DiskFault::Rot {
-            // Drawn apart: disks in memory do not rot, and their seeds mean what they meant.
+            // Use a separate generator. In-memory disks ignore this fault, so it must not shift
+            // their runs' random numbers.
             Rng::new(self.now.nanos() ^ u64::from(id.number()))
         } else {
             self.rng.fork()
@@ -89,15 +93,15 @@ impl Cluster {
             self.look_for_space(id);
         }
         if fault == DiskFault::Rot && id == RESTARTS_ON_ROT && self.node(id).is_up() {
-            // Votes that are not settled yet are lost where the next start comes soon. So it does at one replica
-            // alone, as of each slot somebody has to keep a copy.
+            // Only a prompt restart loses votes that are still undecided. Just one replica does
+            // this, so that each slot keeps a copy.
             self.crash(id);
             let down = rng.duration(AGAIN_MIN, AGAIN_MAX);
             self.restart_after(id, down);
         }
     }
 
-    /// A bare replica has no host that asks for space again and again.
+    /// Checks for disk space on behalf of a bare replica, which has no host to poll for it.
     fn look_for_space(&mut self, id: ReplicaId) {
         if self.node(id).is_up() && self.fleet.is_none() {
             self.node_mut(id).jobs.push_back(Job::Look);
@@ -105,9 +109,11 @@ impl Cluster {
         }
     }
 
-    /// An operator stops the process, puts an old copy in the place of its directory, and starts it
-    /// again. Only where every peer remembers the life that is taken away: one that never heard of
-    /// it cannot refuse the copy. One that is down may have begun lives that nobody heard of.
+    /// Stops a replica, replaces its directory with an old copy and restarts it.
+    ///
+    /// Does nothing unless every peer has recorded the current incarnation, because other peers
+    /// could not refuse the copy. A stopped replica is skipped, as it may have had incarnations
+    /// that no peer saw.
     fn roll_back(&mut self, id: ReplicaId) {
         if !self.node(id).is_up() || !self.is_known(id) || !self.asks_others(id) {
             return;
@@ -121,7 +127,8 @@ impl Cluster {
             self.observe(|observer| observer.replaced(id));
             self.node_mut(id).directory = Directory::OldCopy;
             if self.options.lives_apart && self.run_isolated_copy(id, &mut rng) >= voted {
-                // It would pass for the original, as it may, and no observer knows that.
+                // The copy could legitimately pass for the original, which the checkers cannot
+                // model.
                 self.fault_state.down.insert(index_of(id));
             }
         }
@@ -129,16 +136,17 @@ impl Cluster {
         self.restart_after(id, down);
     }
 
-    /// An old copy has a life of its own, in which nobody hears of it. Gives the highest slot that it knows of.
+    /// Runs an old copy for one incarnation without contacting any peer, and returns its highest
+    /// slot.
     fn run_isolated_copy(&mut self, id: ReplicaId, rng: &mut Rng) -> Slot {
         let storage = &mut self.node_mut(id).storage;
         let apart = storage.recover(rng.bits() as u32);
-        let apart = apart.expect("an old copy is a whole directory").remove(0);
+        let apart = apart.expect("an old copy is a valid directory").remove(0);
         storage.crash(Vec::new(), rng);
         apart.votes.iter().map(|vote| vote.slot).fold(apart.committed, Slot::max)
     }
 
-    /// Everything that can end at a disk has ended, and what hung is done.
+    /// Ends a disk's transient faults and completes any hanging operation.
     pub(crate) fn calm_disk(&mut self, id: ReplicaId) {
         let now = self.now;
         let node = self.node_mut(id);
@@ -150,13 +158,13 @@ impl Cluster {
         self.look_for_space(id);
     }
 
-    /// A call of the storage of a running process failed.
+    /// Handles a storage error in a running process.
     pub(crate) fn storage_failed(&mut self, id: ReplicaId, error: StorageError) {
         self.note_failure(id, &error, false);
         if self.fleet.is_some() {
             self.turn(id, HostInput::Failed(error));
             if self.node(id).is_up() {
-                let detail = || format!("{id} goes on after a failure of its storage");
+                let detail = || format!("{id} keeps running after its storage failed");
                 self.check.fail(Invariant::DamageNamed, detail);
             }
         } else {
@@ -165,10 +173,10 @@ impl Cluster {
         self.start_again(id);
     }
 
-    /// The storage of a process that starts failed.
+    /// Handles a storage error during recovery.
     pub(crate) fn start_failed(&mut self, id: ReplicaId, error: &StorageError) {
         self.note_failure(id, error, true);
-        // Nothing of this start goes on.
+        // Discard the state of the failed start.
         let mut rng = self.rng.fork();
         self.node_mut(id).storage.crash(Vec::new(), &mut rng);
         self.start_again(id);
@@ -191,7 +199,7 @@ impl Cluster {
         }
     }
 
-    /// The observer reads what a log that was just recovered holds of the committed prefix.
+    /// Reads the committed prefix of a freshly recovered log and passes it to the checker.
     pub(crate) fn audit(&mut self, id: ReplicaId, recovered: &Recovered) {
         let (mut from, committed) = (recovered.trimmed.next(), recovered.committed);
         let lost = recovered.lost.iter().copied().take_while(|slot| *slot <= committed);
@@ -201,7 +209,7 @@ impl Cluster {
         }
     }
 
-    /// Between slots that are called lost nothing is missing.
+    /// Audits a range between lost slots, which must be complete.
     fn audit_run(&mut self, id: ReplicaId, group: GroupId, from: Slot, through: Slot) {
         if through < from {
             return;
@@ -210,13 +218,13 @@ impl Cluster {
         match self.node_mut(id).storage.audit(range) {
             Ok(loaded) => self.check.audited(id, from, through, &loaded.values),
             Err(error) => {
-                let detail = || format!("{id} recovered over damage: {error}");
+                let detail = || format!("{id} recovered without reporting corruption: {error}");
                 self.check.fail(Invariant::DamageNamed, detail);
             }
         }
     }
 
-    /// A disk lied, and it shows: whoever runs this replica leaves it off.
+    /// Keeps a replica down after a faked fsync lost data, as its operator would.
     pub(crate) fn leave_off(&mut self, id: ReplicaId) {
         let what = "its disk lied about a sync, and something acknowledged is gone".to_owned();
         self.remark(format!("{id} is left off: {what}"));

@@ -1,8 +1,12 @@
-//! What a script keeps back: messages on their way, disks, and the end of a write.
+//! Lets scripts hold back messages, stall disks and choose the writes that survive a crash.
 //!
-//! Owns: [`Held`], and how it is let go. Random runs keep nothing back.
-//! Invariants: a held message is neither lost nor altered; it is delivered when it is let go, at
-//! once, unless it is dropped; a held disk proves and reads nothing.
+//! Random runs do not use any of this.
+//!
+//! # Invariants
+//!
+//! - A held message is unchanged, and is delivered immediately on release unless the script drops
+//!   it.
+//! - A held disk completes no writes or reads.
 
 use core::time::Duration;
 
@@ -12,54 +16,54 @@ use crate::sim::env::kind::Kind;
 use crate::sim::env::network::Rule;
 use crate::trace::{Delivery, Event, Packet};
 
-/// A message that is kept back.
+/// A message that is held back.
 #[derive(Clone, Debug)]
 pub struct Held {
-    /// Who sent it.
+    /// The sender.
     pub from: ReplicaId,
-    /// To whom.
+    /// The receiver.
     pub to: ReplicaId,
-    /// What it is.
+    /// The message kind.
     pub kind: Kind,
     pub(crate) packet: Packet,
 }
 
-/// What is kept back, and by which rules.
+/// The held messages and the rules that select them.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     rules: Vec<Rule>,
     messages: Vec<Held>,
 }
 
-/// What a crash leaves of the facts that were being written.
+/// The pending writes that survive a crash.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Survivors {
-    /// As many, in order, as the seed draws.
+    /// A prefix whose length is drawn from the seed.
     Drawn,
     /// None of them.
     Nothing,
-    /// All of them, though nobody was told.
+    /// All of them, although none was acknowledged.
     Everything,
 }
 
 impl Cluster {
-    /// Keeps back every message that the rule covers from this moment on.
+    /// Holds back every later message that matches `rule`.
     pub fn hold(&mut self, rule: Rule) {
         self.holds.rules.push(rule);
     }
 
-    /// Keeps no further message back; those that are stay so.
+    /// Stops holding back new messages. Those already held stay held.
     pub fn hold_no_more(&mut self) {
         self.holds.rules.clear();
     }
 
-    /// The messages that are kept back, in the order in which they left.
+    /// Returns the held messages in the order in which they were sent.
     pub fn held(&self) -> &[Held] {
         &self.holds.messages
     }
 
-    /// Delivers those kept back that are `wanted`, in order, and forgets them unless `keep` says to
-    /// deliver copies. How many they were.
+    /// Delivers the held messages that are `wanted`, in order, and returns their number. With
+    /// `keep`, it delivers copies and the originals stay held.
     pub fn release(&mut self, mut wanted: impl FnMut(&Held) -> bool, keep: bool) -> usize {
         let due: Vec<Held> =
             self.holds.messages.iter().filter(|held| wanted(held)).cloned().collect();
@@ -73,14 +77,14 @@ impl Cluster {
         due.len()
     }
 
-    /// Loses those kept back that are `wanted`. How many they were.
+    /// Drops the held messages that are `wanted` and returns their number.
     pub fn forget_held(&mut self, mut wanted: impl FnMut(&Held) -> bool) -> usize {
         let before = self.holds.messages.len();
         self.holds.messages.retain(|held| !wanted(held));
         before - self.holds.messages.len()
     }
 
-    /// Whether the message is to be kept back; then it is.
+    /// Holds back a message if a rule matches it, and returns whether it did.
     pub(crate) fn keeps(
         &mut self,
         from: ReplicaId,
@@ -97,18 +101,18 @@ impl Cluster {
         holds
     }
 
-    /// Lets a replica's disk do nothing until [`Cluster::release_disk`].
+    /// Stalls a replica's disk until [`Cluster::release_disk`].
     pub fn hold_disk(&mut self, id: ReplicaId) {
         self.node_mut(id).disk_held = true;
     }
 
-    /// Lets a replica's disk work again.
+    /// Resumes a stalled disk.
     pub fn release_disk(&mut self, id: ReplicaId) {
         self.node_mut(id).disk_held = false;
         self.settle(id);
     }
 
-    /// Takes a replica's power away, and says what becomes of the facts that were being written.
+    /// Crashes a replica and chooses which of its pending writes survive.
     pub fn crash_leaving(&mut self, id: ReplicaId, survivors: Survivors) {
         self.node_mut(id).survivors = survivors;
         self.crash(id);

@@ -1,10 +1,11 @@
-//! How faults happen to a cluster.
+//! Applies faults to a cluster.
 //!
-//! Owns: [`Trouble`], what waits to strike and what is lost for good; how each [`Fault`] is done.
-//! Draws only whom a fault strikes where it names a role.
-//! Invariant: never more disks are lost than leaves both quorums among those that are not, and only
-//! those whose owner's life all others durably remember: beyond that nothing is promised
-//! (protocol.md §11).
+//! # Invariants
+//!
+//! - The intact disks always contain both a prepare and an accept quorum.
+//! - A disk is wiped only if all peers have durably recorded its replica's incarnation.
+//!
+//! The protocol guarantees nothing beyond these limits (protocol.md §11).
 
 use core::time::Duration;
 
@@ -22,55 +23,56 @@ use crate::sim::fault::{
 };
 use crate::trace::Event;
 
-/// What waits to strike, and what cannot be made good any more.
+/// Pending triggered faults and permanent damage.
 #[derive(Debug, Default)]
 pub(crate) struct FaultState {
     triggered: Vec<TriggeredFault>,
     /// Replicas that stay down.
     pub(crate) down: VoterSet,
-    /// Replicas whose directory was taken away: they must stop.
+    /// Replicas whose directory was wiped. They must halt.
     pub(crate) wiped: VoterSet,
     /// Replicas that were started from an old copy of their directory.
     pub(crate) copies: VoterSet,
-    /// Replicas whose disk was damaged, lied, or is an old copy: they may stop at any time.
+    /// Replicas whose disk is corrupt, faked an fsync or was rolled back. They may stop at any
+    /// time.
     damaged: VoterSet,
-    /// Replicas whose disk the plan is going to damage.
+    /// Replicas whose disk the plan will damage later.
     pub(crate) doomed: VoterSet,
-    /// A bit of some log was flipped: what is lost by that the others have to know.
+    /// Whether any log has lost a record that its peers must be able to repair.
     rotten: bool,
-    /// The slots of which that took a copy.
+    /// Slots that lost a copy to a flipped bit.
     pub(crate) rotted: Vec<Slot>,
 }
 
-/// The place of a replica: its number less one, as the voters are numbered from 1.
+/// Returns a replica's zero-based index.
 pub(crate) const fn index_of(id: ReplicaId) -> usize {
     id.number() as usize - 1
 }
 
-/// Who has these seats.
+/// Returns the ids of the replicas with these indices.
 pub(crate) fn ids_of(indices: VoterSet) -> impl Iterator<Item = ReplicaId> {
     indices.iter().map(|index| ReplicaId::new(index as u16 + 1))
 }
 
 impl FaultState {
-    /// Whether something waits for its moment.
+    /// Returns whether any triggered fault is pending.
     pub(crate) fn has_triggers(&self) -> bool {
         !self.triggered.is_empty()
     }
 
-    /// Whether some disk is lost, or is going to be.
+    /// Returns whether any disk is lost or will be.
     fn is_any_lost(&self) -> bool {
         [self.wiped, self.damaged, self.copies, self.doomed].iter().any(|lost| !lost.is_empty())
     }
 
-    /// Forgets what waits for its moment.
+    /// Discards all pending triggered faults.
     pub(crate) fn disarm(&mut self) {
         self.triggered.clear();
     }
 }
 
 impl Cluster {
-    /// Lets a fault happen.
+    /// Injects a fault now.
     pub fn inject(&mut self, fault: &Fault) {
         self.trace.push_with(self.now, None, || Event::Note { text: format!("{fault:?}") });
         self.totals.faults[FaultKind::of(fault).index()] += 1;
@@ -134,7 +136,8 @@ impl Cluster {
         }
     }
 
-    /// One replica at a time lacks something, among members that stay and are both quorums without it.
+    /// Makes a replica lose one record. Does nothing unless the membership is fixed and the other
+    /// replicas are intact and contain both quorums.
     fn lose_record(&mut self, whom: Target) {
         let Some(id) = self.find(whom) else { return };
         let are_others_whole = !self.fault_state.is_any_lost() && !self.check.does_any_lack(id);
@@ -148,20 +151,20 @@ impl Cluster {
     }
 
     fn inject_disk(&mut self, id: ReplicaId, fault: DiskFault) {
-        // Where members come and go, who must stay whole is known only now.
+        // With membership changes, the plan cannot know in advance which disks must stay intact.
         let harm = fault.harm();
         let costs = harm != FaultImpact::Passing;
         let spared = costs && self.options.newcomers > 0 && !self.may_damage(id);
         if spared || !self.provisioned.contains(index_of(id)) {
             return;
         }
-        // What a flipped bit took the others have to know: no disk is lost besides.
+        // Peers must be able to repair a flipped bit, so never combine one with a lost disk.
         let is_any_lost = self.fault_state.is_any_lost();
         let is_loss = harm == FaultImpact::Loss;
         if is_loss && is_any_lost || costs && !is_loss && self.fault_state.rotten {
             return;
         }
-        // Nor is another copy, before what one replica knows to be lost is made good.
+        // Corrupt no further copy until known losses are repaired.
         if is_loss && self.check.does_any_lack(id) {
             return;
         }
@@ -211,12 +214,12 @@ impl Cluster {
         }
     }
 
-    /// Lets something strike as soon as its moment has come.
+    /// Registers a fault that fires at its trigger.
     pub(crate) fn arm_trigger(&mut self, triggered: TriggeredFault) {
         self.fault_state.triggered.push(triggered);
     }
 
-    /// A moment of a replica: whatever waits for it strikes.
+    /// Signals a trigger at a replica and fires the first fault that waits for it.
     pub(crate) fn trigger(&mut self, id: ReplicaId, cue: Trigger) {
         if !self.fault_state.triggered.iter().any(|triggered| triggered.cue == cue) {
             return;
@@ -245,7 +248,7 @@ impl Cluster {
         self.apply_action(id, blow);
     }
 
-    /// The moments of a replica that has just handed everything out.
+    /// Signals the triggers that apply after a replica's outputs were executed.
     pub(crate) fn trigger_settled(&mut self, id: ReplicaId, leads: bool) {
         let node = self.node_mut(id);
         if leads != node.led {
@@ -269,14 +272,14 @@ impl Cluster {
         }
     }
 
-    /// The moments of a replica whose disk has just taken these facts.
+    /// Signals that a replica's disk has just persisted these kinds of write.
     pub(crate) fn trigger_written(&mut self, id: ReplicaId, facts: &[WriteKind]) {
         for fact in facts {
             self.trigger(id, Trigger::Written(*fact));
         }
     }
 
-    /// The moment of a replica whose storage has just been read back; whether it lost its power.
+    /// Signals that a replica has just recovered its storage. Returns whether that crashed it.
     pub(crate) fn trigger_recovering(&mut self, id: ReplicaId) -> bool {
         let waits = |triggered: &TriggeredFault| {
             let whom = matches!(triggered.whom, Target::Any | Target::Follower)
@@ -341,7 +344,7 @@ impl Cluster {
         }
     }
 
-    /// Who is meant; nobody if nobody up fits.
+    /// Resolves a target to a running replica, if one matches.
     fn find(&mut self, whom: Target) -> Option<ReplicaId> {
         if let Target::One(id) = whom {
             return self.node(id).is_up().then_some(id);
@@ -357,7 +360,7 @@ impl Cluster {
         (!found.is_empty()).then(|| *self.rng.pick(&found))
     }
 
-    /// Who leads, as it says itself: of several the one with the highest ballot.
+    /// Returns the replica that claims leadership with the highest ballot.
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
         let leads = |id: &ReplicaId| {
             let glance = self.glance(*id)?;
@@ -370,12 +373,12 @@ impl Cluster {
         self.glance(id).is_some_and(|glance| glance.role == Role::Leader)
     }
 
-    /// Lets a replica's clock run at so many millionths of the true speed; at 0 it stands still.
+    /// Sets a replica's clock speed in millionths of the true speed. Zero freezes the clock.
     pub fn set_clock_rate(&mut self, id: ReplicaId, rate: u32) {
         let now = self.now;
         let node = self.node_mut(id);
         node.clock.set_rate(now, u64::from(rate));
-        // Its alarm rings at another true time.
+        // Its timer now fires at a different true time.
         node.armed = None;
         let wake_at = node.wake_at;
         if node.is_up() {
@@ -383,9 +386,10 @@ impl Cluster {
         }
     }
 
-    /// Whether a replica's disk may be taken away: all others remember it, and enough disks are left.
+    /// Returns whether a replica's disk may be wiped: all peers have recorded its incarnation, and
+    /// enough disks remain.
     pub fn may_lose(&self, id: ReplicaId) -> bool {
-        // A directory is formatted anew by somebody who finds it among the members.
+        // An operator reformats only the directory of a member.
         let is_first = id.number() <= self.options.replicas;
         let is_member = is_first || self.check.newest().contains(id);
         is_member
@@ -395,7 +399,8 @@ impl Cluster {
             && self.may_damage(id)
     }
 
-    /// Whether a replica that begins anew, with the first members, would have to ask one that forgot nothing.
+    /// Returns whether every quorum of the initial membership includes a replica other than `id`
+    /// that was not wiped.
     pub(crate) fn asks_others(&self, id: ReplicaId) -> bool {
         let founders = &self.format.membership;
         let forgets = |other| other == id || self.is_wiped(other);
@@ -403,13 +408,13 @@ impl Cluster {
         !quorums.is_prepare_quorum(alone) && !quorums.is_accept_quorum(alone)
     }
 
-    /// Whether enough disks are left without this one and those that are lost or going to be, for every
-    /// membership that is needed.
+    /// Returns whether every needed membership tolerates losing this disk too.
     fn may_damage(&self, id: ReplicaId) -> bool {
         self.check.needed().iter().all(|membership| self.tolerates(membership, Some(id)))
     }
 
-    /// Whether a membership can serve without the disks that are lost or going to be, and without this one.
+    /// Returns whether a membership can serve without the disks that are or will be lost, and
+    /// without the replica `without`.
     pub(crate) fn tolerates(&self, membership: &Membership, without: Option<ReplicaId>) -> bool {
         let FaultState { wiped, damaged, doomed, .. } = &self.fault_state;
         let is_lost = |other: ReplicaId| {
@@ -423,20 +428,20 @@ impl Cluster {
             && quorums.is_accept_quorum(left)
             && !quorums.is_prepare_quorum(lost)
             && !quorums.is_accept_quorum(lost)
-            // Whoever has caught up is made a voter at any moment, and is needed from then on.
+            // A joining member may be promoted at any moment, and is needed from then on.
             && membership.joining().iter().all(|joining| !is_lost(joining.id))
     }
 
-    /// Whether all others remember a replica's life, and so refuse an older one: where somebody does not,
-    /// nothing protects from an old copy. Those who are removed are heard by nobody.
+    /// Returns whether all peers have recorded a replica's incarnation. A peer that has not cannot
+    /// refuse an old copy. Removed replicas do not count, because members ignore them.
     pub(crate) fn is_known(&self, id: ReplicaId) -> bool {
         let is_gone = |other| matches!(self.node(other).halted, Some(Halt::Removed { .. }));
         let mut others = self.ids().filter(|other| *other != id && !is_gone(*other));
         others.all(|other| self.check.remembers(other, id))
     }
 
-    /// Whether somebody whose answers count somewhere runs, or will, from another directory than its own,
-    /// and nobody has refused it yet.
+    /// Returns whether a needed replica runs, or will run, from a wiped or rolled-back directory
+    /// and has not been refused yet.
     pub(crate) fn is_any_directory_replaced(&self) -> bool {
         let FaultState { wiped, copies, down, .. } = &self.fault_state;
         self.ids().any(|id| {
@@ -448,12 +453,12 @@ impl Cluster {
         })
     }
 
-    /// Whether the directory of a replica was taken away.
+    /// Returns whether a replica's directory was wiped.
     pub fn is_wiped(&self, id: ReplicaId) -> bool {
         self.fault_state.wiped.contains(index_of(id))
     }
 
-    /// Whether the disk of a replica was taken away, damaged, or lied.
+    /// Returns whether a replica's disk was wiped, was corrupted or faked an fsync.
     pub fn is_lost(&self, id: ReplicaId) -> bool {
         self.is_wiped(id) || self.fault_state.damaged.contains(index_of(id))
     }

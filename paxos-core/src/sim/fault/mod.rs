@@ -1,9 +1,11 @@
-//! What can go wrong in a simulation, as data: the vocabulary of every plan and script.
+//! Faults as plain data, shared by plans and scripts.
 //!
-//! Owns: [`Fault`] and its parts. Draws nothing and does nothing: [`crate::sim::Plan`] draws faults, and
-//! [`crate::sim::Cluster::suffer`] lets them happen.
-//! Invariant: a fault names whom it strikes by id or by role, never by anything that only one
-//! version of the protocol has, so that a plan means the same for every version.
+//! [`crate::sim::Plan`] draws faults and [`crate::sim::Cluster::inject`] applies them.
+//!
+//! # Invariants
+//!
+//! - A fault names its target by id or role, never by a protocol detail, so a plan means the same
+//!   for every version of the protocol.
 
 pub(super) mod atlas;
 pub(super) mod disk_failure;
@@ -19,20 +21,20 @@ use crate::sim::env::disk::DiskFault;
 use crate::sim::env::kind::Kind;
 use crate::sim::env::network::{LinkQuality, Rule, Shape};
 
-/// Whom a fault strikes, looked up when it happens.
+/// The replica that a fault hits, resolved when the fault occurs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Target {
     /// This replica.
     One(ReplicaId),
-    /// Whoever believes that it leads; of several the one with the highest ballot.
+    /// The replica that claims leadership with the highest ballot.
     Leader,
-    /// Somebody who does not lead.
+    /// A random replica other than the leader.
     Follower,
-    /// Anybody.
+    /// Any replica.
     Any,
 }
 
-/// What stands in a write.
+/// The kind of a [`Write`], or `Any` to match all.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[expect(missing_docs, reason = "each is the write of the same name")]
 pub enum WriteKind {
@@ -46,7 +48,7 @@ pub enum WriteKind {
 }
 
 impl WriteKind {
-    /// Every kind of fact, and any.
+    /// Every kind, including `Any`.
     pub const ALL: [Self; 7] = [
         Self::Any,
         Self::Promised,
@@ -57,7 +59,7 @@ impl WriteKind {
         Self::Peer,
     ];
 
-    /// Whether this write states such a fact.
+    /// Returns whether `write` is of this kind.
     pub const fn is_in(self, write: &Write) -> bool {
         matches!(
             (self, write),
@@ -72,119 +74,118 @@ impl WriteKind {
     }
 }
 
-/// A moment in the life of a replica at which something may be made to happen.
+/// An event at a replica that can fire a [`TriggeredFault`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Trigger {
-    /// Such a fact is on its way to the disk.
+    /// A write of this kind is queued for the disk.
     Writing(WriteKind),
-    /// Such a fact is on the disk, and the replica has not been told.
+    /// A write of this kind is durable, and the replica has not been told yet.
     Written(WriteKind),
-    /// Such a message has just left.
+    /// A message of this kind was just sent.
     Sending(Kind),
-    /// Such a message is about to be heard.
+    /// A message of this kind is about to be delivered.
     Hearing(Kind),
-    /// The replica has begun to lead.
+    /// The replica just became the leader.
     Leading,
-    /// Its storage has been read back, and nothing else has been done yet.
+    /// The replica just recovered its storage and has done nothing else.
     Recovering,
 }
 
-/// Which ways of a replica are cut.
+/// The directions in which a replica's links are cut.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Side {
-    /// It hears nobody and is heard by nobody.
+    /// It can neither send nor receive.
     Both,
-    /// It hears nobody.
+    /// It cannot receive.
     In,
-    /// Nobody hears it.
+    /// It cannot send.
     Out,
 }
 
-/// What strikes a replica at its [`Cue`].
+/// The action taken against a replica when a [`Trigger`] fires.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum FaultAction {
-    /// It loses its power, and has it back after this time.
+    /// Crashes it and restarts it after this time.
     Crash(Duration),
-    /// It stands still.
+    /// Pauses it for this time.
     Pause(Duration),
-    /// It is cut from all others.
+    /// Cuts it off from all others for this time.
     Cut(Side, Duration),
-    /// Its ways to and from all but one other, drawn anew, are cut.
+    /// Cuts it off from all but one random peer for this time.
     CutAllButOne(Duration),
 }
 
-/// A blow that waits for its moment.
+/// A fault that waits for a [`Trigger`].
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub struct TriggeredFault {
-    /// Whose moment it is.
+    /// The replica to watch.
     pub whom: Target,
-    /// Which moment.
+    /// The event to wait for.
     pub cue: Trigger,
-    /// How many such moments pass first.
+    /// Number of matching events to skip first.
     pub after: u32,
-    /// How often it strikes.
+    /// Number of times the fault fires.
     pub times: u32,
-    /// What happens.
+    /// The action to take.
     pub blow: FaultAction,
 }
 
-/// Something that goes wrong, or right again.
+/// A fault to inject, or the end of one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Fault {
-    /// A process loses its power, and has it back after this time.
+    /// Crashes a process and restarts it after this time.
     Crash(Target, Duration),
-    /// Every process loses its power, and has it back within this time.
+    /// Crashes all processes and restarts each within this time.
     CrashAll(Duration),
-    /// A process stands still.
+    /// Pauses a process for this time.
     Pause(Target, Duration),
-    /// Something strikes as soon as its moment has come.
+    /// Registers a fault that fires at its trigger.
     Ambush(TriggeredFault),
-    /// The network is cut, on top of what is cut already.
+    /// Partitions the network, in addition to any existing cuts.
     Cut(Shape),
-    /// Messages from the first to the second are lost for a while.
+    /// Drops messages from the first replica to the second for this time.
     CutFor(ReplicaId, ReplicaId, Duration),
-    /// All ways of a replica, or half of them, are cut for a while.
+    /// Cuts a replica's links in one or both directions for this time.
     Sever(Target, Side, Duration),
-    /// All cuts are gone.
+    /// Removes all cuts.
     Heal,
-    /// Messages from the first to the second wait for the end of this time.
+    /// Delays messages from the first replica to the second until this time has passed.
     Clog(ReplicaId, ReplicaId, Duration),
-    /// The network gets better or worse.
+    /// Sets the default quality of all links.
     Weather(LinkQuality),
-    /// The way from the first to the second gets a weather of its own.
+    /// Sets the quality of the link from the first replica to the second.
     Link(ReplicaId, ReplicaId, LinkQuality),
-    /// What the rule names is lost.
+    /// Drops matching messages.
     Drop(Rule),
-    /// What the rule names takes so much longer.
+    /// Adds this delay to matching messages.
     Delay(Rule, Duration),
-    /// Rules of loss and delay are gone.
+    /// Removes all drop and delay rules.
     Pass,
-    /// A clock runs at so many millionths of the true speed from here on; at 0 it stands still.
+    /// Sets a clock's speed in millionths of the true speed. Zero freezes the clock.
     ClockRate(ReplicaId, u32),
-    /// A wall clock is set, by so many milliseconds, forward or back.
+    /// Sets a wall clock's offset in milliseconds.
     WallClock(ReplicaId, i64),
-    /// A process loses its power and its directory, and starts with an empty one. Where that would
-    /// take more than a minority of the disks, or one whose life not everybody remembers, it loses
-    /// its power only.
+    /// Crashes a process and restarts it with an empty directory after this time. The directory is
+    /// kept if [`crate::sim::Cluster::may_lose`] forbids wiping it.
     Wipe(Target, Duration),
-    /// A disk does something wrong, or is well again.
+    /// Injects a disk fault, or ends one.
     Disk(ReplicaId, DiskFault),
-    /// Whoever leads is asked to make way for this replica.
+    /// Asks the leader to transfer leadership to this replica.
     Transfer(ReplicaId),
-    /// Whoever leads is asked to change the membership, in a way that these bits draw from what it is.
+    /// Asks the leader for a membership change derived from these random bits.
     Change(u64),
-    /// A replica gives up what it leads or follows, and campaigns at once, as if its timers were wrong. Only what
-    /// safety rests on holds it back.
+    /// Makes a replica abandon its role and campaign immediately, as if its timers were wrong. Only
+    /// the safety rules can hold it back.
     Campaign(Target),
-    /// So many messages of a thousand arrive a second time, within this time.
+    /// Duplicates this many messages per thousand, with the copy arriving up to this much later.
     Echo(u32, Duration),
-    /// A process loses its power and one of the newest values on its disk, and starts again at once. Nothing happens
-    /// where the others might not make up for it.
+    /// Crashes a process, drops one of the newest values from its disk and restarts it immediately.
+    /// Does nothing if its peers might be unable to repair the loss.
     LoseRecord(Target),
 }
 
-/// What a fault is, without its parts: to count.
+/// The kind of a [`Fault`], for counting.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[expect(missing_docs, reason = "each is the fault of the same name")]
 pub enum FaultKind {
@@ -241,7 +242,7 @@ impl FaultKind {
         Self::LoseRecord,
     ];
 
-    /// The kind of this fault.
+    /// Returns the kind of a fault.
     pub const fn of(fault: &Fault) -> Self {
         match fault {
             Fault::Crash(..) => Self::Crash,
@@ -270,7 +271,7 @@ impl FaultKind {
         }
     }
 
-    /// Its place in [`FaultKind::ALL`].
+    /// Returns the position in [`FaultKind::ALL`].
     pub const fn index(self) -> usize {
         self as usize
     }

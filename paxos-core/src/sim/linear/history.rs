@@ -1,14 +1,15 @@
-//! Histories: what clients called, what they were answered, and when.
+//! Histories of client operations: calls, replies and their timestamps.
 //!
-//! Owns the record of operations. It judges nothing. Invariant: an operation ends at most once, and
-//! not before it began.
+//! # Invariants
+//!
+//! - An operation ends at most once, and not before its invocation.
 
-/// Names an operation of one [`History`], in the order of invocation.
+/// Identifies an operation within one [`History`]. Ids follow the order of invocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(usize);
 
 impl OperationId {
-    /// The position of the operation in [`History::operations`].
+    /// Returns the position of the operation in [`History::operations`].
     pub fn index(self) -> usize {
         self.0
     }
@@ -18,90 +19,91 @@ impl OperationId {
     }
 }
 
-/// How an operation ended, as far as its caller knows.
+/// The outcome of an operation, as far as its caller knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<R> {
-    /// Nothing is known: it may have taken effect at any moment after its invocation, may still do
-    /// so, or never.
+    /// Unknown: the operation may take effect at any time after its invocation, or never.
     Pending,
-    /// It was answered.
+    /// The operation got a reply.
     Returned {
-        /// The answer.
+        /// The reply.
         reply: R,
-        /// The stamp of the answer, at or after that of the invocation.
+        /// The timestamp of the reply, not before the invocation.
         at: u64,
     },
-    /// It has certainly not taken effect and never will.
+    /// The operation definitely did not take effect and never will.
     Rejected,
 }
 
 /// One operation of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation<C, R> {
-    /// Who called. It matters to the reader of a witness alone: real time is the only order.
+    /// The caller. Used only in failure reports, because real time is the only ordering constraint.
     pub client: u64,
-    /// What was called.
+    /// The call.
     pub call: C,
-    /// The stamp of the invocation.
+    /// The timestamp of the invocation.
     pub invoked: u64,
-    /// How it ended.
+    /// The outcome.
     pub outcome: Outcome<R>,
 }
 
 /// The operations of any number of clients on any number of objects.
 ///
-/// Stamps are in a unit of the caller's choice and come from one clock. An operation comes before
-/// another only if it was answered at a *lower* stamp than that of the other's invocation: equal
-/// stamps are concurrent, which never turns a linearizable history into a failure.
+/// Timestamps come from one clock, in any unit. An operation precedes another only if its reply has
+/// a *lower* timestamp than the other's invocation. Equal timestamps count as concurrent, which
+/// never makes a linearizable history fail.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History<C, R> {
     operations: Vec<Operation<C, R>>,
 }
 
 impl<C, R> History<C, R> {
-    /// A history without operations.
+    /// Creates an empty history.
     pub fn new() -> Self {
         Self { operations: Vec::new() }
     }
 
-    /// Records that `client` called at stamp `at`. Until it is told otherwise, the outcome is
-    /// [`Outcome::Pending`].
+    /// Records a call by `client` at time `at`. Its outcome starts as [`Outcome::Pending`].
     pub fn invoke(&mut self, client: u64, call: C, at: u64) -> OperationId {
         self.operations.push(Operation { client, call, invoked: at, outcome: Outcome::Pending });
         OperationId(self.operations.len() - 1)
     }
 
-    /// Records the answer to `id` at stamp `at`.
+    /// Records the reply to `id` at time `at`.
     ///
-    /// An operation that was already answered or rejected, and an answer from before the
-    /// invocation, are mistakes of the recorder, and panic.
+    /// # Panics
+    ///
+    /// If the operation has already ended, or `at` is before its invocation.
     pub fn complete(&mut self, id: OperationId, reply: R, at: u64) {
         let operation = self.open(id);
-        assert!(at >= operation.invoked, "an operation ends after it began");
+        assert!(at >= operation.invoked, "an operation cannot end before its invocation");
         operation.outcome = Outcome::Returned { reply, at };
     }
 
-    /// Records that `id` has certainly not taken effect and never will.
+    /// Records that `id` definitely did not take effect and never will.
     ///
-    /// An operation that was already answered or rejected is a mistake of the recorder, and panics.
+    /// # Panics
+    ///
+    /// If the operation has already ended.
     pub fn reject(&mut self, id: OperationId) {
         self.open(id).outcome = Outcome::Rejected;
     }
 
-    /// All operations, in the order in which [`History::invoke`] was called.
+    /// Returns all operations in the order of the calls to [`History::invoke`].
     pub fn operations(&self) -> &[Operation<C, R>] {
         &self.operations
     }
 
-    /// The number of operations that were answered.
+    /// Returns the number of operations that got a reply.
     pub fn returned(&self) -> usize {
         let answered = |o: &&Operation<C, R>| matches!(o.outcome, Outcome::Returned { .. });
         self.operations.iter().filter(answered).count()
     }
 
     fn open(&mut self, id: OperationId) -> &mut Operation<C, R> {
-        let operation = self.operations.get_mut(id.0).expect("the id is of this history");
-        assert!(matches!(operation.outcome, Outcome::Pending), "an operation ends once");
+        let operation = self.operations.get_mut(id.0).expect("the id belongs to this history");
+        assert!(matches!(operation.outcome, Outcome::Pending), "the operation has already ended");
         operation
     }
 }

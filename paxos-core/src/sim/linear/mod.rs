@@ -1,18 +1,21 @@
-//! A linearizability checker for the histories that clients saw.
+//! A linearizability checker for client histories.
 //!
-//! Owns: histories of operations, sequential specifications, and the search for an order that
-//! explains a history. Knows nothing of the protocol, of the simulator, or of where stamps come
-//! from: they are numbers that never go back, nanoseconds of a clock or ticks of a simulation.
+//! It searches for an order of the operations that a sequential [`Specification`] accepts. It is
+//! deterministic and independent of the protocol and the simulator. Timestamps can be any monotonic
+//! numbers, such as nanoseconds or simulation ticks.
 //!
-//! May not touch: replicas, clocks, randomness. The same history gives the same verdict.
+//! The definition is from Herlihy and Wing, "Linearizability: a correctness condition for
+//! concurrent objects" (TOPLAS 1990). The search is that of Wing and Gong (JPDC 1993), with the
+//! linked list and the cache of visited configurations from Lowe, "Testing for linearizability"
+//! (CPE 2017). It runs per key, because a history is linearizable exactly if each object's history
+//! is.
 //!
-//! Invariants: a verdict of [`Verdict::Linearizable`] carries an order that was replayed through the
-//! specification; a search that ran out of its [`Budget`] never passes for success.
+//! # Invariants
 //!
-//! Source: the definition is Herlihy and Wing, "Linearizability: a correctness condition for
-//! concurrent objects" (TOPLAS 1990). The search is that of Wing and Gong (JPDC 1993) with the list
-//! and the memory of visited configurations from Lowe, "Testing for linearizability" (CPE 2017).
-//! Locality (a history is linearizable exactly if it is so for each object) lets it run per key.
+//! - [`Verdict::Linearizable`] carries an order that was replayed through the specification.
+//! - A search that exhausts its [`Budget`] never counts as a success.
+//!
+//! # Examples
 //!
 //! ```
 //! use paxos_core::sim::linear::{Budget, History, Register, RegisterCall, RegisterReply, check};

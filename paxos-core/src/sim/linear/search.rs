@@ -1,38 +1,39 @@
-//! The search for an order that explains a history.
+//! The backtracking search for a linearization (Wing and Gong 1993; Lowe 2017 §2).
 //!
-//! Owns the search of one object and the budget over all of them. May not touch the stamps beyond
-//! comparing them. Invariants: the set of linearized operations and the state determine all that
-//! follows, so a configuration is explored once; the list of entries is as it was whenever an
-//! operation is taken back.
+//! # Invariants
 //!
-//! Source: Wing and Gong 1993; Lowe 2017 §2.
+//! - Timestamps are only compared, never used in arithmetic.
+//! - A configuration (the set of linearized operations and the state) determines all that follows,
+//!   so each is explored once.
+//! - Backtracking over an operation restores the entry list exactly.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::{Blocked, History, Operation, OperationId, Outcome, Specification, Verdict, Witness};
 
-/// How far a search may go before it gives up.
+/// Limits on the work of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// The most calls of [`Specification::step`] over all objects.
+    /// Maximum number of calls to [`Specification::step`], over all objects.
     pub steps: u64,
-    /// The most configurations remembered at a time, which bounds memory: each is a bit per
-    /// operation of the object and a state.
+    /// Maximum number of cached configurations, which limits memory. Each takes one state plus one
+    /// bit per operation on the object.
     pub configurations: usize,
 }
 
 impl Default for Budget {
-    /// Ten million steps and a million configurations: seconds, and some hundred megabytes at most.
+    /// Ten million steps and a million configurations: seconds of work and at most a few hundred
+    /// megabytes.
     fn default() -> Self {
         Self { steps: 10_000_000, configurations: 1_000_000 }
     }
 }
 
-/// Whether some order of the operations, in which each takes effect between its invocation and its
-/// answer, explains every answer.
+/// Searches for an order in which each operation takes effect between its invocation and its reply,
+/// and which explains every reply.
 ///
-/// A rejected operation must not have taken effect; one that is pending may have, or not.
+/// A rejected operation must not take effect. A pending one may or may not.
 pub fn check<S: Specification>(
     specification: &S,
     history: &History<S::Call, S::Reply>,
@@ -64,11 +65,11 @@ enum End {
     Exhausted,
 }
 
-/// An invocation or an answer, in the list that is ordered by time.
+/// An invocation or a reply in the time-ordered linked list.
 struct Entry {
     /// The position of the operation among those of this object.
     member: usize,
-    /// The entry of the answer, for an invocation that was answered.
+    /// The entry of the reply, if this is an invocation that got one.
     answer: Option<usize>,
     invocation: bool,
     previous: usize,
@@ -89,14 +90,14 @@ impl Bits {
     }
 }
 
-/// The configurations that were explored, found by their hash.
+/// The explored configurations, indexed by hash.
 struct Visited<T> {
     buckets: BTreeMap<u64, Vec<(Bits, T)>>,
     len: usize,
 }
 
 impl<T: Clone + Eq + Hash> Visited<T> {
-    /// Adds a configuration; false if it was there.
+    /// Adds a configuration. Returns false if it was already present.
     fn insert(&mut self, bits: &Bits, state: &T) -> bool {
         let mut hasher = DefaultHasher::new();
         bits.hash(&mut hasher);
@@ -111,9 +112,9 @@ impl<T: Clone + Eq + Hash> Visited<T> {
     }
 }
 
-/// The longest explanation so far.
+/// The longest linearizable prefix found so far.
 struct Longest<T> {
-    /// Operations that were answered and are not in it.
+    /// Number of completed operations that are not in it.
     open: usize,
     prefix: Vec<usize>,
     state: T,
@@ -123,15 +124,15 @@ struct Longest<T> {
 struct Search<'a, S: Specification> {
     specification: &'a S,
     history: &'a History<S::Call, S::Reply>,
-    /// The indices in the history of this object's operations, by invocation.
+    /// History indices of this object's operations, in invocation order.
     members: Vec<usize>,
-    /// The entries, after a sentinel at 0, which is its own neighbour at both ends.
+    /// A circular list with a sentinel at index 0.
     entries: Vec<Entry>,
-    /// Operations that were answered and are not linearized.
+    /// Number of completed operations that are not linearized yet.
     open: usize,
     linearized: Bits,
     state: S::State,
-    /// The entries taken, each with the state before it.
+    /// The linearized entries, each with the state before it.
     taken: Vec<(usize, S::State)>,
     visited: Visited<S::State>,
     longest: Option<Longest<S::State>>,
@@ -152,7 +153,7 @@ impl<'a, S: Specification> Search<'a, S> {
                 moments.push((at, true, member));
             }
         }
-        // At one stamp invocations come first, so that operations that touch are concurrent.
+        // At equal timestamps invocations sort first, which makes those operations concurrent.
         moments.sort_unstable();
         let last = moments.len();
         let mut entries =
@@ -189,7 +190,7 @@ impl<'a, S: Specification> Search<'a, S> {
         &self.history.operations()[self.members[member]]
     }
 
-    /// The state after `member`, if its answer is possible in `state`.
+    /// Returns the state after `member`, if its reply is possible in `state`.
     fn step(&self, state: &S::State, member: usize) -> Option<S::State> {
         let operation = self.operation(member);
         let reply = match &operation.outcome {
@@ -210,7 +211,7 @@ impl<'a, S: Specification> Search<'a, S> {
                 at = if self.try_take(at) { self.entries[0].next } else { self.entries[at].next };
                 continue;
             }
-            // The answer of an operation that nothing before it let us take: a dead end.
+            // A reply whose operation could not be linearized is a dead end.
             self.note_longest(at);
             let Some((entry, state)) = self.taken.pop() else { return End::Failed };
             self.put_back(entry, state);
@@ -219,7 +220,7 @@ impl<'a, S: Specification> Search<'a, S> {
         End::Found
     }
 
-    /// Takes the operation at `at` next, if that is possible and leads to a new configuration.
+    /// Linearizes the operation at `at`, if that is possible and leads to a new configuration.
     fn try_take(&mut self, at: usize) -> bool {
         let member = self.entries[at].member;
         let Some(next) = self.step(&self.state, member) else { return false };
@@ -281,7 +282,7 @@ impl<'a, S: Specification> Search<'a, S> {
     fn witness(&self, key: &S::Key) -> Witness {
         let longest = self.longest.as_ref().expect("a search fails at a dead end");
         let Outcome::Returned { at: deadline, .. } = self.operation(longest.stuck).outcome else {
-            unreachable!("a dead end is an answer")
+            unreachable!("a dead end is a reply")
         };
         let mut blocked = Vec::new();
         for member in 0..self.members.len() {
@@ -302,7 +303,7 @@ impl<'a, S: Specification> Search<'a, S> {
     }
 
     fn lines(&self, longest: &Longest<S::State>, blocked: &[Blocked]) -> Vec<String> {
-        /// The operations of the prefix that are worth showing.
+        /// Number of trailing prefix operations to show.
         const SHOWN: usize = 12;
         let skipped = longest.prefix.len().saturating_sub(SHOWN);
         let mut lines = Vec::new();

@@ -1,31 +1,30 @@
-//! Sequential specifications: what an object does when its callers come one at a time.
-//!
-//! Owns the trait and the specifications at hand: a register, a register with compare-and-swap, a
-//! key-value store and a counter. Invariant: a specification is a pure function of its arguments.
+//! Sequential specifications of a register, a compare-and-swap register, a key-value store and a
+//! counter.
 
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// An object, described by what a single caller at a time would see.
+/// The behaviour of an object whose calls run one at a time. All methods must be pure functions.
 pub trait Specification {
     /// The state of one object.
     type State: Clone + Eq + Hash + Debug;
-    /// What can be called.
+    /// A call to an object.
     type Call: Debug;
-    /// What can be answered.
+    /// A reply from an object.
     type Reply: Debug;
-    /// Names an object; `()` if there is one. Objects with different keys are independent.
+    /// Identifies an object, or `()` if there is only one. Objects with different keys are
+    /// independent.
     type Key: Ord + Clone + Debug;
 
-    /// The object that `call` is about.
+    /// Returns the key of the object that `call` addresses.
     fn key(&self, call: &Self::Call) -> Self::Key;
 
-    /// The state of an object that nobody has called.
+    /// Returns the initial state of an object.
     fn initial(&self, key: &Self::Key) -> Self::State;
 
-    /// The state after `call`, or `None` if the object cannot answer it with `reply` in `state`.
+    /// Returns the state after `call`, or `None` if the object cannot give `reply` in `state`.
     ///
-    /// A `reply` of `None` stands for an operation whose answer nobody saw: any will do.
+    /// A `reply` of `None` means that the reply was never observed, so any is acceptable.
     fn step(
         &self,
         state: &Self::State,
@@ -34,39 +33,39 @@ pub trait Specification {
     ) -> Option<Self::State>;
 }
 
-/// Whether an answer that was seen, if one was, is the one that the object gives.
+/// Returns whether the observed reply, if there is one, equals the expected one.
 fn answers<R: PartialEq>(seen: Option<&R>, given: &R) -> bool {
     seen.is_none_or(|seen| seen == given)
 }
 
-/// One register that is read and written.
+/// A read-write register.
 #[derive(Clone, Debug)]
 pub struct Register<V> {
     initial: V,
 }
 
 impl<V> Register<V> {
-    /// A register that holds `initial`.
+    /// Creates a register that holds `initial`.
     pub fn new(initial: V) -> Self {
         Self { initial }
     }
 }
 
-/// A call of a [`Register`].
+/// A call to a [`Register`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterCall<V> {
-    /// What does it hold?
+    /// Reads the value.
     Read,
-    /// Let it hold this.
+    /// Writes a value.
     Write(V),
 }
 
-/// An answer of a [`Register`].
+/// A reply from a [`Register`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterReply<V> {
-    /// What it held when it was read.
+    /// The value that was read.
     Value(V),
-    /// It was written.
+    /// The write succeeded.
     Written,
 }
 
@@ -91,43 +90,43 @@ impl<V: Clone + Eq + Hash + Debug> Specification for Register<V> {
     }
 }
 
-/// One register that is read, written, and swapped if it holds what was expected.
+/// A read-write register with compare-and-swap.
 #[derive(Clone, Debug)]
 pub struct CasRegister<V> {
     initial: V,
 }
 
 impl<V> CasRegister<V> {
-    /// A register that holds `initial`.
+    /// Creates a register that holds `initial`.
     pub fn new(initial: V) -> Self {
         Self { initial }
     }
 }
 
-/// A call of a [`CasRegister`].
+/// A call to a [`CasRegister`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CasCall<V> {
-    /// What does it hold?
+    /// Reads the value.
     Read,
-    /// Let it hold this.
+    /// Writes a value.
     Write(V),
-    /// Let it hold `to` if it holds `from`.
+    /// Writes `to` if the current value is `from`.
     CompareAndSwap {
-        /// What it must hold.
+        /// The expected value.
         from: V,
-        /// What it holds then.
+        /// The new value.
         to: V,
     },
 }
 
-/// An answer of a [`CasRegister`].
+/// A reply from a [`CasRegister`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CasReply<V> {
-    /// What it held when it was read.
+    /// The value that was read.
     Value(V),
-    /// It was written.
+    /// The write succeeded.
     Written,
-    /// Whether it held what was expected, and was therefore swapped.
+    /// Whether the comparison matched and the value was swapped.
     Swapped(bool),
 }
 
@@ -154,14 +153,14 @@ impl<V: Clone + Eq + Hash + Debug> Specification for CasRegister<V> {
     }
 }
 
-/// A store of values by key. Each key is an object of its own.
+/// A key-value store in which each key is an independent object.
 #[derive(Clone, Debug)]
 pub struct KeyValue<K, V> {
     types: std::marker::PhantomData<fn() -> (K, V)>,
 }
 
 impl<K, V> KeyValue<K, V> {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new() -> Self {
         Self { types: std::marker::PhantomData }
     }
@@ -173,34 +172,34 @@ impl<K, V> Default for KeyValue<K, V> {
     }
 }
 
-/// A call of a [`KeyValue`] store. A value of `None` stands for a key that is absent.
+/// A call to a [`KeyValue`] store. A value of `None` means that the key is absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyValueCall<K, V> {
-    /// What does the key hold?
+    /// Reads a key.
     Get(K),
-    /// Let the key hold this.
+    /// Writes a key.
     Put(K, V),
-    /// Let the key be absent.
+    /// Deletes a key.
     Delete(K),
-    /// Let the key hold `to` if it holds `from`.
+    /// Sets the key to `to` if its current value is `from`.
     CompareAndSwap {
         /// The key.
         key: K,
-        /// What it must hold.
+        /// The expected value.
         from: Option<V>,
-        /// What it holds then.
+        /// The new value.
         to: Option<V>,
     },
 }
 
-/// An answer of a [`KeyValue`] store.
+/// A reply from a [`KeyValue`] store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyValueReply<V> {
-    /// What the key held when it was read.
+    /// The value that was read.
     Value(Option<V>),
-    /// The key was put or deleted.
+    /// The put or delete succeeded.
     Done,
-    /// Whether the key held what was expected, and was therefore swapped.
+    /// Whether the comparison matched and the value was swapped.
     Swapped(bool),
 }
 
@@ -242,27 +241,27 @@ impl<K: Ord + Clone + Debug, V: Clone + Eq + Hash + Debug> Specification for Key
     }
 }
 
-/// One counter that starts at zero and wraps.
+/// A counter that starts at zero and wraps on overflow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counter;
 
-/// A call of a [`Counter`].
+/// A call to a [`Counter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CounterCall {
-    /// What is the total?
+    /// Reads the total.
     Read,
-    /// Add this to the total. The answer does not tell the total.
+    /// Adds to the total without returning it.
     Add(i64),
-    /// Add this to the total, and tell the new one.
+    /// Adds to the total and returns the new total.
     AddAndRead(i64),
 }
 
-/// An answer of a [`Counter`].
+/// A reply from a [`Counter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CounterReply {
     /// The total.
     Total(i64),
-    /// It was added.
+    /// The addition succeeded.
     Added,
 }
 

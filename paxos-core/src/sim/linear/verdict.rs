@@ -1,6 +1,4 @@
-//! What the checker says, in words that lead to the mistake.
-//!
-//! Owns the verdict and its text. Invariant: what is not [`Verdict::Linearizable`] is a failure.
+//! Results of a linearizability check. Anything but [`Verdict::Linearizable`] is a failure.
 
 use std::fmt;
 
@@ -9,25 +7,25 @@ use super::OperationId;
 /// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// An order explains the history.
+    /// The history is linearizable.
     Linearizable {
-        /// The operations in that order, object by object. Those whose outcome is pending and that
-        /// are left out need not have taken effect.
+        /// A valid order of the operations, object by object. Pending operations that need not have
+        /// taken effect may be omitted.
         order: Vec<OperationId>,
     },
-    /// No order explains the history of one object.
+    /// The history of one object is not linearizable.
     Violation(Box<Witness>),
-    /// The budget ran out first: nothing was shown.
+    /// The budget ran out before the search finished.
     Undecided {
-        /// The object at which it ran out.
+        /// The object being checked when it ran out.
         key: String,
-        /// The steps that were taken, over all objects.
+        /// Number of steps taken, over all objects.
         steps: u64,
     },
 }
 
 impl Verdict {
-    /// The order that explains the history; what was not decided is a failure too.
+    /// Returns the linearization order. An undecided search counts as a failure.
     pub fn into_result(self) -> Result<Vec<OperationId>, Failure> {
         match self {
             Self::Linearizable { order } => Ok(order),
@@ -36,52 +34,52 @@ impl Verdict {
         }
     }
 
-    /// True if an order was found.
+    /// Returns whether a valid order was found.
     pub fn is_linearizable(&self) -> bool {
         matches!(self, Self::Linearizable { .. })
     }
 }
 
-/// Why a history does not count as linearizable.
+/// The reason why a history was not shown to be linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// No order explains it.
+    /// No valid order exists.
     Violation(Box<Witness>),
     /// The budget ran out.
     Undecided {
-        /// The object at which it ran out.
+        /// The object being checked when it ran out.
         key: String,
-        /// The steps that were taken, over all objects.
+        /// Number of steps taken, over all objects.
         steps: u64,
     },
 }
 
-/// The longest prefix that an order explains, and what cannot follow it.
+/// A counterexample: the longest linearizable prefix and the operations that cannot extend it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Witness {
-    /// The object.
+    /// The key of the object.
     pub key: String,
-    /// The operations of the longest explanation that was found, in its order.
+    /// The longest linearizable prefix found, in order.
     pub prefix: Vec<OperationId>,
     /// The state of the object after that prefix.
     pub state: String,
-    /// The operation that has to come next, because every other one that could was called after its
-    /// answer, and cannot.
+    /// The operation that cannot be linearized. All candidates other than those in `blocked` were
+    /// invoked after its reply.
     pub stuck: OperationId,
-    /// Every operation that could come next in real time, and why it does not.
+    /// Every operation that real time allows next, with the reason why it fails.
     pub blocked: Vec<Blocked>,
-    /// The lines of the last operations of the prefix, of those that could follow, and of what they
-    /// answered; [`fmt::Display`] prints them.
+    /// The report that [`fmt::Display`] prints: the end of the prefix and the blocked operations,
+    /// with their replies.
     pub lines: Vec<String>,
 }
 
-/// An operation that could come next in real time.
+/// An operation that real time allows next but that leads to no valid order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Blocked {
     /// The operation.
     pub operation: OperationId,
-    /// True if the specification refuses its answer in this state. Else it is allowed here, and
-    /// every continuation fails later, with a prefix that is no longer.
+    /// True if the specification rejects its reply in this state. Otherwise it is allowed here, but
+    /// every continuation fails without reaching a longer prefix.
     pub refused: bool,
 }
 

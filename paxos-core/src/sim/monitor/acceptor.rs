@@ -1,8 +1,9 @@
-//! The acceptor's part: what is on its disk, and what it may say because of that.
+//! Checks acceptor steps: starts, durable writes and the messages that depend on them (D1, D2, D5,
+//! A1–A6, §11).
 //!
-//! Owns the judgement of starts, of durable facts and of the messages that rest on them (D1, D2, D5,
-//! A1–A6, §11). May not touch what a candidate makes of a promise. Invariant: a fact is added only
-//! after it was judged.
+//! # Invariants
+//!
+//! - A write is added to the disk's state only after it was checked.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Disk, Memory, Monitor, Replica};
 
 impl Disk {
-    /// The last vote in `slot` below `ballot`.
+    /// Returns the highest vote in `slot` below `ballot`.
     pub(super) fn vote_below(&self, slot: u64, ballot: Ballot) -> Option<(Ballot, Value)> {
         self.votes
             .range((slot, Ballot::MIN)..(slot, ballot))
@@ -19,20 +20,21 @@ impl Disk {
             .map(|&((_, ballot), value)| (ballot, value))
     }
 
-    /// Whether the value of `slot` can be read back: an earlier vote is replaced by a later one.
+    /// Returns whether `value` can be read back from `slot`. A later vote overwrites an earlier
+    /// one.
     pub(super) fn holds(&self, slot: u64, value: Value) -> bool {
         let last = self.vote_below(slot, Ballot::MAX);
         self.chosen.contains(slot) || last.is_some_and(|(_, voted)| voted == value)
     }
 
-    /// The highest slot with a vote below `ballot`.
+    /// Returns the highest slot with a vote below `ballot`.
     pub(super) fn last_slot_below(&self, ballot: Ballot) -> u64 {
         self.votes.iter().rfind(|((_, b), _)| *b < ballot).map_or(0, |((slot, _), _)| *slot)
     }
 }
 
 impl Replica {
-    /// Takes in that values for `count` slots from `first` on were proposed to it.
+    /// Records the delivery of proposals for `count` slots starting at `first`.
     pub(super) fn heard(&mut self, ballot: Ballot, first: u64, count: u64) {
         if self.disk.promised > Some(ballot) {
             return;
@@ -62,7 +64,8 @@ impl Monitor {
         })?;
         if let Some(newest) = replica.newest {
             if replica.replaced || newest.directory != life.directory {
-                // An older copy, or another directory: what it says of the past is true or nothing.
+                // An old copy or another directory: its state is accurate but incomplete, so skip
+                // the recovery checks.
                 let committed = committed.max(applied);
                 replica.memory = Memory { committed, applied, ..Memory::default() };
                 return Ok(());
@@ -83,16 +86,17 @@ impl Monitor {
             let found = lives.iter().find(|(p, _)| *p == peer).map(|(_, life)| *life);
             let held = found.is_some_and(|l| l == *remembered || l.succeeds(*remembered));
             require(held, Rule::D5, Invariant::S19, || {
-                format!("{at} remembered {remembered:?} of {peer} and recovers {found:?}")
+                format!("{at} recorded {remembered:?} of {peer} but recovers {found:?}")
             })?;
         }
-        // What a snapshot includes needs no votes.
+        // Slots in a snapshot need no votes.
         let settled = committed.max(recovered.snapshot);
         self.votes_survived(at, settled, entries)?;
         self.adopt_recovered(at, recovered)
     }
 
-    /// Every vote above the recorded prefix is found again, or a higher one in its slot.
+    /// Checks that every vote above the recorded prefix was recovered or superseded by a higher
+    /// one.
     fn votes_survived(&mut self, at: Acceptor, committed: u64, entries: &[Entry]) -> StepResult {
         for &((slot, ballot), value) in
             self.replica(at).disk.votes.range((committed + 1, Ballot::MIN)..)
@@ -113,7 +117,7 @@ impl Monitor {
         Ok(())
     }
 
-    /// What was read back is durable from here on: it survived, attested or not.
+    /// Treats everything recovered as durable, whether or not it was acknowledged before the crash.
     fn adopt_recovered(&mut self, at: Acceptor, recovered: &Recovered<'_>) -> StepResult {
         for entry in recovered.entries {
             match entry.report {
@@ -151,7 +155,7 @@ impl Monitor {
         let lost: BTreeSet<u64> = lost.map(|entry| entry.slot).collect();
         let whole = committed.max(applied).max(snapshot);
         let whole = lost.first().map_or(whole, |first| first - 1);
-        // What its own record calls committed is shown to be chosen.
+        // The recorded prefix is evidence that these slots are chosen.
         let known = (whole + 1..=committed).filter(|slot| !lost.contains(slot)).collect();
         let lost_votes = recovered.entries.iter().filter(|entry| entry.slot > committed);
         let lost_votes = lost_votes.filter_map(|entry| match entry.report {
@@ -160,8 +164,8 @@ impl Monitor {
         });
         let lost_votes = lost_votes.collect();
         self.replica(at).memory = Memory {
-            // What a state machine or a snapshot holds was committed, whether or not that was
-            // recorded.
+            // Slots in the state machine or a snapshot are committed, even if the log does not
+            // record that.
             committed: whole,
             known,
             lost_votes,
@@ -205,7 +209,7 @@ impl Monitor {
             format!("{at} promised {promised:?} and votes in slot {slot} at {ballot}")
         })?;
         if replica.memory.lost_votes.get(&slot) == Some(&ballot) {
-            // At one ballot it was the same value (A3).
+            // The lost vote had the same ballot and therefore the same value (A3).
             replica.memory.lost_votes.remove(&slot);
         }
         if let Some(held) = replica.disk.votes.get((slot, ballot)) {
@@ -220,7 +224,7 @@ impl Monitor {
                 format!("{at} has committed {committed} and votes in slot {slot} at {ballot}")
             })?;
             require(asked, Rule::A2, Invariant::S8, || {
-                format!("{at} votes in slot {slot} at {ballot} unasked")
+                format!("{at} votes in slot {slot} at {ballot} without an Accept")
             })?;
         }
         for (name, prefix) in
@@ -234,7 +238,7 @@ impl Monitor {
         self.count_vote(at, slot, ballot, value)
     }
 
-    /// Adds a durable vote, which may choose the value.
+    /// Adds a durable vote, which may make the value chosen.
     fn count_vote(&mut self, at: Acceptor, slot: u64, ballot: Ballot, value: Value) -> StepResult {
         if ballot.leader == at {
             self.propose(ballot, slot, value)?;
@@ -278,11 +282,12 @@ impl Monitor {
         let before = replica.disk.lives.place(peer).replace(life);
         let newer = before.is_none_or(|before| life == before || life.succeeds(before));
         require(newer, Rule::Lives, Invariant::S19, || {
-            format!("{at} remembered {before:?} of {peer} and takes {life:?}")
+            format!("{at} replaces incarnation {before:?} of {peer} with {life:?}")
         })
     }
 
-    /// D5: an answer to the candidate or leader of `ballot` rests on its life being remembered.
+    /// Checks that the incarnation of `ballot`'s leader is durably recorded before it is answered
+    /// (D5).
     fn remembers(&mut self, at: Acceptor, to: Option<Acceptor>, ballot: Ballot) -> StepResult {
         let leader = ballot.leader;
         require(to == Some(leader), Rule::Messages, Invariant::S19, || {
@@ -295,7 +300,7 @@ impl Monitor {
             (None, _) | (_, None) => false,
         };
         require(held, Rule::D5, Invariant::S11, || {
-            format!("{at} answers {asker:?} of {leader}, its disk remembers {remembered:?}")
+            format!("{at} answers {asker:?} of {leader}, but its disk has {remembered:?}")
         })
     }
 
@@ -309,22 +314,22 @@ impl Monitor {
         let replica = self.replica(from);
         let promised = replica.disk.promised;
         require(promised >= Some(ballot), Rule::D1, Invariant::S11, || {
-            format!("{from} tells a promise of {ballot}, its disk holds {promised:?}")
+            format!("{from} sends a promise of {ballot}, but its disk holds {promised:?}")
         })?;
         require(replica.memory.asked.contains(&ballot), Rule::A1, Invariant::S3, || {
-            format!("{from} promises {ballot}, which nobody asked of it")
+            format!("{from} promises {ballot} without a Prepare")
         })?;
         self.remembers(from, to, ballot)?;
         let replica = self.replica(from);
         let recorded = replica.has_recorded_install();
         let installed = replica.memory.installed;
         require(recorded || committed < installed, Rule::N4, Invariant::S17, || {
-            format!("{from} tells of prefix {committed}, a snapshot's, which is not on record")
+            format!("{from} announces prefix {committed} from a snapshot before recording it")
         })?;
         self.claims_prefix(from, committed)
     }
 
-    /// A page says all about its slots, and nothing that is not durable.
+    /// Checks that a promise page reports every vote in its range, and only durable ones.
     pub(super) fn page_is_complete(
         &mut self,
         from: Acceptor,
@@ -344,7 +349,7 @@ impl Monitor {
             if let Report::Accepted { ballot: b, value } = entry.report {
                 let held = disk.votes.get((entry.slot, b));
                 require(held == Some(&value), Rule::D1, Invariant::S11, || {
-                    format!("{from} names a vote in slot {} at {b}, not durable", entry.slot)
+                    format!("{from} reports a non-durable vote in slot {} at {b}", entry.slot)
                 })?;
             }
         }
@@ -365,7 +370,7 @@ impl Monitor {
                 None => false,
             };
             require(told, Rule::A4, Invariant::S8, || {
-                format!("{from} voted in slot {slot} at {b} and tells {named:?} to {ballot}")
+                format!("{from} voted in slot {slot} at {b} but reports {named:?} to {ballot}")
             })?;
         }
         Ok(())
@@ -382,7 +387,7 @@ impl Monitor {
         let disk = &self.replica(from).disk;
         for slot in first..=last {
             require(disk.votes.contains((slot, ballot)), Rule::D2, Invariant::S11, || {
-                format!("{from} tells a vote in slot {slot} at {ballot}, not durable")
+                format!("{from} acknowledges a non-durable vote in slot {slot} at {ballot}")
             })?;
         }
         self.remembers(from, to, ballot)

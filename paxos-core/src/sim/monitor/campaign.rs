@@ -1,8 +1,11 @@
-//! What a ballot rests on: the promises that its candidate was given, before and while it leads.
+//! Records the promises that a ballot received, before and after its candidate became the leader.
 //!
-//! Owns [`Campaign`], [`Promiser`], [`Reign`] and what they say of one slot. Judges nothing. Invariant:
-//! whose promises count from the beginning is fixed when the reign begins; promises that come later
-//! may be counted by the leader, or not.
+//! This module only answers queries; the checks are in `proposer`.
+//!
+//! # Invariants
+//!
+//! - The set of promises that certainly count is fixed when leadership begins. The leader may count
+//!   or ignore later ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,20 +15,20 @@ use super::quorums::{Quorums, Set};
 use super::verdict::Rule;
 use crate::sim::check::sorted_map::SortedMap;
 
-/// One attempt to lead.
+/// One attempt to become the leader.
 #[derive(Clone, Debug)]
 pub(super) struct Campaign {
-    /// The life that uses the ballot.
+    /// The incarnation that uses the ballot.
     pub(super) life: Incarnation,
-    /// The first slot that promises were asked for.
+    /// The first slot for which promises were requested.
     pub(super) first: u64,
     pub(super) promisers: BTreeMap<Acceptor, Promiser>,
     pub(super) leadership: Option<Leadership>,
     pub(super) proposals: SortedMap<u64, Proposal>,
-    /// Slots of which a promise that came in the reign told the chosen value.
+    /// Slots whose chosen value was reported by a promise that arrived during leadership.
     told: BTreeSet<u64>,
-    /// The slot whose chosen value, learned from elsewhere, is not the one that was proposed, or may be
-    /// another; and the rule that ends the reign then.
+    /// The rule that ends this leadership, and the slot whose chosen value differs or may differ
+    /// from the proposal.
     pub(super) overruled: Option<(Rule, u64)>,
 }
 
@@ -33,42 +36,42 @@ pub(super) struct Campaign {
 #[derive(Clone, Debug)]
 pub(super) struct Proposal {
     pub(super) value: Value,
-    /// Whose disk holds the vote.
+    /// Acceptors whose vote is durable.
     pub(super) voters: Set,
-    /// Whose Accepted reached the leader.
+    /// Acceptors whose Accepted reached the leader.
     pub(super) tally: Set,
 }
 
-/// A page that was delivered.
+/// A delivered page of a promise.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Page {
     pub(super) event: u64,
     pub(super) committed: u64,
     pub(super) first: u64,
     pub(super) through: Option<u64>,
-    /// Whether its sender's life was remembered, so that it counted at once.
+    /// Whether the sender's incarnation was already recorded, so that the page counted immediately.
     pub(super) heard: bool,
 }
 
 impl Page {
-    /// The slots that the page speaks of, which end with its `through`, and begin above the
-    /// promiser's prefix: below, its votes are not told.
+    /// Returns whether the page covers `slot`. A page reports no votes within the promiser's
+    /// committed prefix.
     fn covers(&self, slot: u64) -> bool {
         slot >= self.first.max(self.committed + 1) && self.through.is_none_or(|t| slot <= t)
     }
 }
 
-/// All that one acceptor has promised to a candidate.
+/// All promise pages that one acceptor sent to a candidate.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Promiser {
     pub(super) pages: Vec<Page>,
-    /// The first slot from which on the pages cover every one.
+    /// The lowest slot from which the pages cover the rest of the log without a gap.
     whole_from: Option<u64>,
     pub(super) reports: BTreeMap<u64, Report>,
 }
 
 impl Promiser {
-    /// Whether the pages cover every slot from `first` on (P1).
+    /// Returns whether the pages cover every slot from `first` on (P1).
     pub(super) fn is_complete(&self, first: u64) -> bool {
         self.whole_from.is_some_and(|from| from <= first)
     }
@@ -84,7 +87,7 @@ impl Promiser {
     fn add(&mut self, page: Page) {
         self.pages.push(page);
         let mut whole = self.whole_from;
-        // Each page may connect others.
+        // A new page may close a gap between earlier ones.
         loop {
             let reaches = |page: &&Page| {
                 let after = page.through.map(|through| through.saturating_add(1));
@@ -100,64 +103,64 @@ impl Promiser {
     }
 }
 
-/// The time from which a ballot's promises are fixed, but for those that new voters give.
+/// The state of a ballot that won its election. Only new voters can add promises that are needed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Leadership {
-    /// Whose promises counted when it began.
+    /// Acceptors whose promises counted at the election.
     pub(super) counted: Set,
-    /// The highest committed prefix that was reported then.
+    /// The highest committed prefix reported at the election.
     pub(super) base: u64,
-    /// The highest slot that was named then.
+    /// The highest slot reported at the election.
     pub(super) named: u64,
-    /// The epoch of those whose promises were enough to begin.
+    /// The epoch of the membership that elected it.
     pub(super) epoch: u64,
-    /// The slot up to which the leader knows all values, chosen or proposed by itself.
+    /// The slot up to which the leader knows every value, as chosen or as its own proposal.
     pub(super) knows: u64,
-    /// The highest clock that it proposed, or that stands in those slots.
+    /// The highest log clock among those slots and its own proposals.
     pub(super) clock: u64,
-    /// The prefix up to which its proposals were held against what is chosen.
+    /// The prefix up to which its proposals were compared with the chosen values.
     pub(super) settled: u64,
 }
 
-/// What one promise says of one slot.
+/// One promise's report about one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Witness {
     /// The promiser.
     pub acceptor: Acceptor,
-    /// The number of the event at which the page was delivered; `None` for the candidate itself.
+    /// The number of the event that delivered the page, or `None` for the candidate's own promise.
     pub event: Option<u64>,
-    /// What it says; `None` if it never voted there.
+    /// The report, or `None` if the promiser never voted in the slot.
     pub report: Option<Report>,
 }
 
-/// Whether a promise is one that the leader heeds.
+/// Whether a promise counts for the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PromiseStatus {
-    /// It counted when the reign began.
+    /// It counted at the election.
     Counted,
-    /// It is whole, and the leader may count it.
+    /// It is complete, and the leader may count it.
     Whole,
     /// Pages are missing.
     Partial,
 }
 
-/// What one promise says of the whole log.
+/// The committed prefix and the highest slot that one promise reports.
 pub(super) struct PromiseSummary {
     pub(super) committed: u64,
     pub(super) named: u64,
 }
 
-/// What decides over a slot: the chosen value, or the vote at the highest ballot.
+/// The report that dictates a slot's value: the chosen value, or else the highest vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Constraint {
     pub(super) by: Acceptor,
-    /// `None` for a value that is chosen, which nothing outranks.
+    /// `None` for a chosen value, which outranks every vote.
     pub(super) ballot: Option<Ballot>,
     pub(super) value: Value,
 }
 
 impl Constraint {
-    /// The stronger of what was found and a further report.
+    /// Returns the stronger of `found` and `report`.
     pub(super) fn max(found: Option<Self>, by: Acceptor, report: Option<Report>) -> Option<Self> {
         let next = match report {
             Some(Report::Accepted { ballot, value }) => Self { by, ballot: Some(ballot), value },
@@ -168,7 +171,7 @@ impl Constraint {
         if next.ballot.is_some() && weaker { found } else { Some(next) }
     }
 
-    /// Whether it decides whatever a report does not say, because that was lost.
+    /// Returns whether `report` is a lost vote that could not have outranked this constraint.
     pub(super) fn outweighs(self, report: Option<Report>) -> bool {
         let Some(Report::Unknown { up_to }) = report else {
             return false;
@@ -190,7 +193,7 @@ impl Campaign {
         }
     }
 
-    /// Takes a page in that was delivered.
+    /// Records a delivered page.
     pub(super) fn promised(&mut self, from: Acceptor, page: Page, entries: &[Entry]) {
         let (first, leads) = (self.first, self.leadership.is_some());
         let promiser = self.promisers.entry(from).or_default();
@@ -199,12 +202,13 @@ impl Campaign {
             self.told.extend(chosen.map(|entry| entry.slot));
         }
         if promiser.is_complete(if leads { page.first } else { first }) && promiser.is_heard() {
-            // It is whole: what is said again adds nothing (Q2), a longer prefix included.
+            // The promise is complete, so a retransmission adds nothing, not even a longer prefix
+            // (Q2).
             let committed = page.committed.min(promiser.committed());
             promiser.add(Page { committed, ..page });
             return;
         }
-        // So it is with a page that comes again before the last one.
+        // The same holds for a page that is repeated before the promise is complete.
         let same = |known: &Page| (known.first, known.through) == (page.first, page.through);
         let is_repeated = promiser.is_heard() && promiser.pages.iter().any(same);
         let committed =
@@ -212,14 +216,14 @@ impl Campaign {
         promiser.add(Page { committed, ..page });
         for entry in entries {
             let report = promiser.reports.entry(entry.slot).or_insert(entry.report);
-            // A later page may know what an earlier one did not.
+            // A later page may report a slot as chosen.
             if matches!(entry.report, Report::Chosen(_)) {
                 *report = entry.report;
             }
         }
     }
 
-    /// Whether a promise that came in the reign told that this slot is decided.
+    /// Returns whether a promise that arrived during leadership reported `slot` as chosen.
     pub(super) fn was_told(&self, slot: u64) -> bool {
         self.told.contains(&slot)
     }
@@ -228,8 +232,9 @@ impl Campaign {
         self.leadership.is_some_and(|leadership| leadership.counted.contains(acceptor))
     }
 
-    /// Whether what a prepare quorum's promises say of the log from `slot` on is as wanted, the
-    /// candidate's own included. Those that certainly counted must be.
+    /// Returns whether a prepare quorum of promises that are complete from `slot` on satisfies
+    /// `wanted`. Every promise that certainly counted, including the candidate's own, must satisfy
+    /// it.
     pub(super) fn whole(
         &self,
         wanted: impl Fn(&PromiseSummary) -> bool,
@@ -260,7 +265,7 @@ impl Campaign {
         q.is_prepare(set)
     }
 
-    /// What each acceptor that covers `slot` says of it.
+    /// Returns the report about `slot` of each acceptor whose promise covers it.
     pub(super) fn witnesses<'a>(
         &'a self,
         ballot: Ballot,
@@ -281,7 +286,7 @@ impl Campaign {
         });
         let voted = || {
             let vote = own.disk.vote_below(slot, ballot);
-            // Of what its disk lost it knows as little as the others.
+            // The candidate's own lost votes are unknown, like those of any other acceptor.
             match own.memory.lost_votes.get(&slot) {
                 Some(up_to) if vote.is_none_or(|(voted, _)| voted <= *up_to) => {
                     Some(Report::Unknown { up_to: *up_to })

@@ -1,8 +1,7 @@
-//! The monitor's vocabulary: what can be seen of a run from outside the replicas.
+//! The monitor's input: the externally observable events of a run.
 //!
-//! Owns the events and the plain types that they are made of. It shares no type with the replicas,
-//! so that a mistake in one of theirs is not a mistake here too. Invariant: an event says what
-//! happened, never what it was meant for.
+//! These types are deliberately separate from the replica's, so that a bug in one of those cannot
+//! affect the monitor. An event states what happened, never what was intended.
 
 use std::fmt;
 
@@ -12,19 +11,20 @@ use super::members::Membership;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Acceptor(pub u8);
 
-/// One life of a replica's directory (docs/protocol.md §11).
+/// One run of a replica from its directory (docs/protocol.md §11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation {
-    /// The half of the nonce that stays with the directory.
+    /// The half of the nonce that identifies the directory.
     pub directory: u64,
     /// The boot counter.
     pub boot: u64,
-    /// The half of the nonce that is drawn anew: it tells two starts of copies apart.
+    /// The half of the nonce that is drawn at each start. It distinguishes starts from copies of
+    /// one directory.
     pub start: u64,
 }
 
 impl Incarnation {
-    /// Whether this life is a later one of the same directory.
+    /// Returns whether this is a later incarnation of the same directory.
     pub fn succeeds(self, other: Self) -> bool {
         self.directory == other.directory && self.boot > other.boot
     }
@@ -35,7 +35,7 @@ impl Incarnation {
 pub struct Ballot {
     /// The round.
     pub round: u64,
-    /// Who leads it.
+    /// The replica that owns the ballot.
     pub leader: Acceptor,
 }
 
@@ -44,16 +44,16 @@ impl Ballot {
     pub(super) const MAX: Self = Self { round: u64::MAX, leader: Acceptor(u8::MAX) };
 }
 
-/// What a value is, as far as the protocol cares.
+/// The kind of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing.
+    /// A no-op.
     Noop,
-    /// A membership, whose digest is that of an [`Event::Described`].
+    /// A membership, whose digest matches an [`Event::Described`].
     Membership,
-    /// Commands, with the clock of the leader that stamped them.
+    /// A batch of commands.
     Batch {
-        /// The clock, in whatever unit the leader uses.
+        /// The log clock that the leader assigned, in any unit.
         clock: u64,
     },
 }
@@ -61,14 +61,14 @@ pub enum Kind {
 /// A value, reduced to a fingerprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Value {
-    /// Tells the content of two values apart. For a batch it covers the commands without the clock,
-    /// so that it equals that of [`Event::Submitted`].
+    /// Identifies the contents. For a batch it covers the commands but not the clock, so that it
+    /// matches [`Event::Submitted`].
     pub digest: u128,
-    /// What it is.
+    /// The kind of value.
     pub kind: Kind,
 }
 
-/// What a promise, or a disk, says of one slot.
+/// The state of one slot, as reported by a promise or a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
     /// The last vote.
@@ -80,23 +80,23 @@ pub enum Report {
     },
     /// The chosen value.
     Chosen(Value),
-    /// A damaged record: there may have been a vote up to this ballot.
+    /// A lost vote: the record is damaged.
     Unknown {
         /// The highest ballot that the lost vote can have had.
         up_to: Ballot,
     },
 }
 
-/// What is said of one slot.
+/// A slot and its reported state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The slot.
     pub slot: u64,
-    /// What is said of it.
+    /// The reported state.
     pub report: Report,
 }
 
-/// A message (docs/protocol.md §5), without what the monitor has no use for.
+/// A protocol message (docs/protocol.md §5), reduced to the fields that the monitor needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message<'a> {
     /// A candidate asks for promises for every slot at or above `from`.
@@ -114,9 +114,9 @@ pub enum Message<'a> {
         committed: u64,
         /// The first slot that the page covers.
         from: u64,
-        /// The last slot that the page covers; `None` if it covers all that follow.
+        /// The last slot that the page covers, or `None` if it covers all later slots.
         through: Option<u64>,
-        /// What it says, in ascending order of slots.
+        /// The reported slots, in ascending order.
         entries: &'a [Entry],
     },
     /// A leader proposes values in consecutive slots.
@@ -139,21 +139,21 @@ pub enum Message<'a> {
         /// The last slot.
         last: u64,
     },
-    /// A ballot is too low.
+    /// An acceptor rejects a ballot as too low.
     Reject {
         /// The ballot that is refused.
         refused: Ballot,
-        /// What was promised.
+        /// The acceptor's promise.
         promised: Ballot,
     },
-    /// A watermark of the leader of `ballot`.
+    /// The leader of `ballot` announces its committed prefix, called its watermark.
     Commit {
         /// The leader's ballot.
         ballot: Ballot,
         /// The leader's committed prefix.
         committed: u64,
     },
-    /// A leader asks whether it still leads.
+    /// A leader asks whether it is still the leader.
     Confirm {
         /// Its ballot.
         ballot: Ballot,
@@ -163,29 +163,29 @@ pub enum Message<'a> {
         /// The ballot.
         ballot: Ballot,
     },
-    /// A leader makes way for the receiver; a watermark too.
+    /// A leader transfers leadership to the receiver. Also a watermark.
     Transfer {
         /// The leader's ballot.
         ballot: Ballot,
         /// The leader's committed prefix.
         committed: u64,
     },
-    /// A replica asks how far the log may reach.
+    /// A replica starts a quorum read by asking for the receiver's highest slot.
     Survey,
-    /// The sender has accepted in no slot above `highest`.
+    /// The reply to `Survey`: the sender has no vote above `highest`.
     Surveyed {
         /// The sender's committed prefix.
         committed: u64,
-        /// The highest slot that it has accepted in, or knows to be chosen.
+        /// The highest slot that it voted in or knows to be chosen.
         highest: u64,
     },
-    /// A heartbeat. That of a leader is a watermark too.
+    /// A heartbeat. A leader's heartbeat is also a watermark.
     Heartbeat {
         /// The sender's committed prefix.
         committed: u64,
-        /// The ballot of the leader that the sender is or follows.
+        /// The ballot of the current leader, which may be the sender.
         leader: Option<Ballot>,
-        /// The committed prefix that the sender's disk has a record of.
+        /// The committed prefix that is durable on the sender's disk.
         held: u64,
     },
     /// A learner asks for chosen values.
@@ -201,37 +201,37 @@ pub enum Message<'a> {
         /// The last slot that the sender has trimmed.
         trimmed: u64,
     },
-    /// The receiver's life is not one that the sender talks to.
+    /// The sender refuses the receiver's incarnation.
     Refused {
-        /// The life of the message that is refused.
+        /// The refused incarnation.
         refused: Incarnation,
-        /// The life that is remembered.
+        /// The incarnation that the sender has on record.
         remembered: Incarnation,
     },
-    /// The receiver is a member no longer.
+    /// The receiver is no longer a member.
     Removed {
-        /// The membership that governs, as far as the sender knows.
+        /// The epoch in effect, as far as the sender knows.
         epoch: u64,
-        /// The first slot that it governs.
+        /// The slot at which that epoch takes effect.
         from: u64,
     },
 }
 
-/// What a replica read back from its disk at a start.
+/// The state that a replica read from its disk at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovered<'a> {
     /// The promise, if there was one.
     pub promised: Option<Ballot>,
-    /// The committed prefix that was recorded.
+    /// The recorded committed prefix.
     pub committed: u64,
-    /// What the disk says of the slots above it, in ascending order of slots; before those, as Unknown,
-    /// the slots up to it whose values are lost and not applied.
+    /// In ascending order: the slots within that prefix whose values are lost and not applied, as
+    /// [`Report::Unknown`], and then the slots above it.
     pub entries: &'a [Entry],
-    /// The newest life of each peer.
+    /// The newest recorded incarnation of each peer.
     pub lives: &'a [(Acceptor, Incarnation)],
-    /// The slot that the state machine begins after.
+    /// The last slot that the state machine includes.
     pub applied: u64,
-    /// The slot of the newest snapshot that counts; 0 if there is none.
+    /// The slot of the newest valid snapshot, or 0 if there is none.
     pub snapshot: u64,
     /// The last slot that was trimmed.
     pub trimmed: u64,
@@ -239,62 +239,62 @@ pub struct Recovered<'a> {
     pub epoch: u64,
 }
 
-/// What is said of a snapshot: a state that stands for every slot up to its own.
+/// The metadata of a snapshot, which replaces every slot up to its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Snapshot<'a> {
     /// The last slot.
     pub slot: u64,
-    /// Tells its image apart.
+    /// A digest that identifies the image.
     pub image: u128,
     /// The highest clock of a batch in its slots.
     pub clock: u64,
-    /// Who governs the slots after it: first slots, and the digests of memberships.
+    /// The memberships in effect for later slots, each as its first slot and its digest.
     pub governs: &'a [(u64, u128)],
 }
 
-/// Something that happened.
+/// One observable event of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// A replica starts. Nothing of an earlier life but its disk is left.
+    /// A replica starts. Only its disk remains from earlier incarnations.
     Started {
         /// The replica.
         at: Acceptor,
-        /// Its life.
+        /// Its new incarnation.
         life: Incarnation,
-        /// What it read back.
+        /// The state it recovered.
         recovered: Recovered<'a>,
     },
-    /// A replica stops, in order or not. What was not durable may be lost.
+    /// A replica stops or crashes. Writes that are not durable may be lost.
     Stopped {
         /// The replica.
         at: Acceptor,
     },
-    /// An operator put another directory, empty or an old copy, in the place of a replica's. What it
-    /// holds is nobody's memory.
+    /// An operator replaced a replica's directory with an empty one or an old copy. The new
+    /// directory's promises and votes do not count.
     Replaced {
         /// The replica, which is down.
         at: Acceptor,
     },
-    /// A batch was handed to some replica to be proposed.
+    /// A batch was submitted to some replica for proposal.
     Submitted {
         /// The digest of its commands.
         batch: u128,
     },
-    /// What a membership says, before anything else names it.
+    /// Defines a membership. Must precede any event that refers to its digest.
     Described {
-        /// It.
+        /// The membership.
         membership: &'a Membership,
     },
-    /// The disk attested a promise.
+    /// A promise became durable.
     PromiseDurable {
-        /// Whose disk.
+        /// The replica.
         at: Acceptor,
         /// The ballot that is promised.
         ballot: Ballot,
     },
-    /// The disk attested a vote.
+    /// A vote became durable.
     VoteDurable {
-        /// Whose disk.
+        /// The replica.
         at: Acceptor,
         /// The slot.
         slot: u64,
@@ -303,70 +303,70 @@ pub enum Event<'a> {
         /// The value.
         value: Value,
     },
-    /// The disk attested a value that is recorded as chosen.
+    /// A value recorded as chosen became durable.
     ChosenDurable {
-        /// Whose disk.
+        /// The replica.
         at: Acceptor,
         /// The slot.
         slot: u64,
         /// The value.
         value: Value,
     },
-    /// The disk attested a committed prefix.
+    /// A committed prefix became durable.
     PrefixDurable {
-        /// Whose disk.
+        /// The replica.
         at: Acceptor,
         /// The prefix.
         committed: u64,
     },
-    /// The disk attested from which slot on a membership governs.
+    /// The record of the slot at which a membership takes effect became durable.
     GovernsDurable {
-        /// Whose disk.
+        /// The replica.
         at: Acceptor,
         /// The slot.
         from: u64,
         /// The digest of the membership.
         membership: u128,
     },
-    /// The disk attested that slots were trimmed.
+    /// A trim became durable.
     TrimDurable {
-        /// Whose disk.
+        /// The replica.
         at: Acceptor,
-        /// The last one.
+        /// The last trimmed slot.
         through: u64,
     },
-    /// The disk attested the newest life of a peer.
+    /// The record of a peer's newest incarnation became durable.
     LifeDurable {
-        /// Whose disk.
+        /// The replica.
         at: Acceptor,
         /// The peer.
         peer: Acceptor,
-        /// Its life.
+        /// The peer's incarnation.
         life: Incarnation,
     },
-    /// A message left its sender.
+    /// A message was sent.
     Left {
         /// The sender.
         from: Acceptor,
-        /// The sender's life, as the message says.
+        /// The sender's incarnation, as stated in the message.
         life: Incarnation,
-        /// The receiver; `None` if it goes to every peer.
+        /// The receiver, or `None` for a broadcast.
         to: Option<Acceptor>,
-        /// What it says.
+        /// The message.
         message: Message<'a>,
     },
-    /// A message is handed to its receiver, which has not yet acted on it.
+    /// A message is delivered. The receiver has not acted on it yet.
     Delivered {
         /// The sender.
         from: Acceptor,
-        /// The sender's life, as the message says.
+        /// The sender's incarnation, as stated in the message.
         life: Incarnation,
         /// The receiver.
         to: Acceptor,
-        /// What it says.
+        /// The message.
         message: Message<'a>,
     },
-    /// A leader assigned a value to a slot: its own vote is on the way to its disk.
+    /// A leader assigned a value to a slot and issued the write of its own vote.
     Proposed {
         /// The ballot, which names the leader.
         ballot: Ballot,
@@ -389,7 +389,7 @@ pub enum Event<'a> {
         /// The prefix.
         through: u64,
     },
-    /// A value is handed to a replica's state machine.
+    /// A value is delivered to a replica's state machine.
     Applied {
         /// The replica.
         at: Acceptor,
@@ -400,11 +400,11 @@ pub enum Event<'a> {
         /// The hash of the state afterwards, if it is known.
         state: Option<u128>,
     },
-    /// The disk attested a snapshot.
+    /// A snapshot became durable.
     SnapshotDurable {
-        /// Whose disk.
+        /// The replica.
         at: Acceptor,
-        /// What is said of it.
+        /// The snapshot's metadata.
         snapshot: Snapshot<'a>,
     },
     /// A replica asks for a snapshot of a slot above its prefix.
@@ -414,7 +414,7 @@ pub enum Event<'a> {
         /// The peer that it asks.
         from: Acceptor,
     },
-    /// A replica and its state machine jumped to a snapshot.
+    /// A replica installed a snapshot.
     Installed {
         /// The replica.
         at: Acceptor,

@@ -1,26 +1,27 @@
-//! The learner's part: why a replica may believe that a slot is chosen, and what it may do then.
+//! Checks learner steps: committed prefixes, fetched values and applied slots (L1–L5, D4, D6).
 //!
-//! Owns the judgement of committed prefixes, fetched values and applied slots (L1–L5, D4, D6). May
-//! not touch votes. Invariant: a prefix is taken in only if each of its slots is chosen in fact, and
-//! was shown to be by what this life was told or found on its disk.
+//! # Invariants
+//!
+//! - A replica may commit a slot only if it is chosen and the current incarnation has evidence of
+//!   that, from a message or from its disk.
 
 use super::event::{Acceptor, Ballot, Kind, Value};
 use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Monitor, Replica};
 
 impl Replica {
-    /// Takes in a watermark of the leader of `ballot`.
+    /// Records a committed prefix announced by the leader of `ballot`.
     pub(super) fn watermark(&mut self, ballot: Ballot, committed: u64) {
         let held = self.memory.watermarks.entry(ballot).or_default();
         *held = committed.max(*held);
     }
 
-    /// Whether it was told, or read back, that `slot` is chosen, and has the value.
+    /// Returns whether the replica has the value of `slot` and evidence that it is chosen.
     pub(super) fn was_told(&self, slot: u64) -> bool {
         self.has_chosen(slot) || self.is_marked(slot, |_| true)
     }
 
-    /// The same, by messages that it has looked at: only of these it must take heed.
+    /// Like `was_told`, but counts only messages that the replica has certainly processed.
     pub(super) fn must_know(&self, slot: u64) -> bool {
         slot <= self.memory.committed
             || self.has_chosen(slot)
@@ -31,8 +32,8 @@ impl Replica {
         self.memory.known.contains(&slot) || self.disk.chosen.contains(slot)
     }
 
-    /// L3: it was told that all proposals of some ballot up to `slot` are chosen, and accepted the
-    /// one in `slot`.
+    /// Returns whether the replica accepted a proposal in `slot` from a ballot whose watermark
+    /// covers it (L3).
     fn is_marked(&self, slot: u64, counts: impl Fn(&Ballot) -> bool) -> bool {
         let marked = |ballot: &Ballot| {
             self.memory.watermarks.get(ballot).is_some_and(|committed| *committed >= slot)
@@ -45,11 +46,11 @@ impl Replica {
 }
 
 impl Monitor {
-    /// A value that is told, written or read back as chosen is so.
+    /// Checks that a value which is sent, written or recovered as chosen really is chosen.
     pub(super) fn is_chosen(&mut self, at: Acceptor, slot: u64, value: Value) -> StepResult {
         let chosen = self.chosen.get(slot).copied();
         require(chosen == Some(value), Rule::L4, Invariant::S1, || {
-            format!("{at} holds {value:?} to be chosen in slot {slot}, which is {chosen:?}")
+            format!("{at} treats {value:?} as chosen in slot {slot}, which holds {chosen:?}")
         })
     }
 
@@ -77,7 +78,8 @@ impl Monitor {
         for slot in after..=committed {
             let value = self.chosen(slot);
             let disk = &self.replica(at).disk;
-            // What a snapshot stands for is trimmed first: the log may hold another vote there.
+            // Slots replaced by a snapshot must be trimmed first, because the log may hold another
+            // vote there.
             let held = value.is_some_and(|value| disk.trimmed >= slot || disk.holds(slot, value));
             require(held, Rule::L4, Invariant::S10, || {
                 format!("{at} records prefix {committed} and its disk lacks slot {slot}")
@@ -86,15 +88,17 @@ impl Monitor {
         Ok(())
     }
 
-    /// What a replica says or records of its own prefix is at most what it has committed.
+    /// Checks that a prefix which a replica announces or records does not exceed what it has
+    /// committed.
     pub(super) fn claims_prefix(&mut self, at: Acceptor, committed: u64) -> StepResult {
         let held = self.replica(at).memory.committed;
         require(committed <= held, Rule::L2, Invariant::S13, || {
-            format!("{at} has committed {held} and says {committed}")
+            format!("{at} has committed {held} but claims {committed}")
         })
     }
 
-    /// What the sender forgot of its votes must lie below what it names, or a read would miss it.
+    /// Checks that a quorum read reply covers all of the sender's votes. Otherwise the read could
+    /// miss one.
     pub(super) fn left_surveyed(
         &mut self,
         from: Acceptor,
@@ -106,7 +110,7 @@ impl Monitor {
         let voted = replica.disk.votes.last_key().map_or(0, |(slot, _)| slot);
         let known = if replica.is_voter() { voted.max(replica.disk.committed) } else { 0 };
         require(highest >= known, Rule::R11, Invariant::S15, || {
-            format!("{from} names {highest} as its highest slot, and its disk holds {known}")
+            format!("{from} reports {highest} as its highest slot, but its disk holds {known}")
         })
     }
 
@@ -121,7 +125,7 @@ impl Monitor {
         let memory = &self.replica(from).memory;
         let read = !values.is_empty() && first <= memory.installed;
         require(!read || memory.trimmed >= memory.installed, Rule::N3, Invariant::S17, || {
-            format!("{from} gives what its log holds in slot {first}, which a snapshot stands for")
+            format!("{from} serves slot {first} from its log, although a snapshot replaced it")
         })?;
         for (slot, value) in (first..).zip(values) {
             self.is_chosen(from, slot, *value)?;
@@ -160,8 +164,8 @@ impl Monitor {
         require(through >= before, Rule::L2, Invariant::S13, || {
             format!("{at} goes back from prefix {before} to {through}")
         })?;
-        // What a copy of a directory held is not followed. Whoever runs from one, and whoever was
-        // answered by one before anybody could tell, is judged by what is chosen alone.
+        // The monitor does not track the contents of copied directories. Once one exists, any
+        // replica may have learned from it, so only check that the slot is chosen.
         let is_followed = self.replicas.iter().all(|(_, replica)| !replica.replaced);
         for slot in before + 1..=through {
             if self.replica(at).memory.offered.remove(&slot)
@@ -182,7 +186,8 @@ impl Monitor {
         Ok(())
     }
 
-    /// L1: what a replica saw chosen behind a gap in its last reign it still knows in the next.
+    /// Carries slots that a replica saw chosen beyond a gap over from its last leadership to the
+    /// next (L1).
     pub(super) fn recall_counted(&mut self, at: Acceptor) {
         let memory = &self.replicas.of(at).memory;
         let Some(last) = memory.leaderships.last().and_then(|ballot| self.campaigns.get(ballot))
@@ -195,7 +200,8 @@ impl Monitor {
         self.replica(at).memory.known.extend(slots);
     }
 
-    /// The rule by which `at` has no reason to believe that `slot` is chosen; `None` if it has one.
+    /// Returns the rule that `at` would break by committing `slot`, or `None` if it has evidence
+    /// that the slot is chosen.
     pub(super) fn missing_evidence(&mut self, at: Acceptor, slot: u64) -> Option<Rule> {
         let replica = self.replicas.of(at);
         if replica.was_told(slot) {
@@ -214,7 +220,7 @@ impl Monitor {
             rule = if quorums.is_accept(own) {
                 Rule::D4
             } else if tally.without(quorums.voters()).next().is_some() {
-                // Somebody voted who does not govern the slot.
+                // The tally includes a replica that is not a voter for this slot.
                 Rule::M3
             } else {
                 Rule::L1
@@ -240,7 +246,7 @@ impl Monitor {
             format!("{at} applies {value:?} in slot {slot}, which is {chosen:?}")
         })?;
         if replica.is_voter() {
-            // The record of a prefix follows the values that it rests on.
+            // A prefix is recorded only after its values, so it implies that they are durable.
             let held = slot <= replica.disk.committed || replica.disk.holds(slot, value);
             require(held, Rule::D6, Invariant::S11, || {
                 format!("{at} applies slot {slot}, whose value its disk does not hold")

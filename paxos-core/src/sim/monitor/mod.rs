@@ -1,20 +1,23 @@
-//! A refinement monitor: Multi-Paxos in the abstract, which judges every step of a run.
+//! A refinement monitor that checks every step of a run against abstract Multi-Paxos.
 //!
-//! Owns: the facts that are durable on each disk, what each replica was told in its present life,
-//! the promises behind each ballot, and what is chosen, all of them rebuilt from [`Event`]s. Each
-//! event is a step of the abstract protocol or a [`Verdict`]; there is nothing in between, and no
-//! step is inferred from what a replica says of itself. What left a replica is held against what its
-//! disk had attested at that moment, so a sync that was skipped is found though nothing was lost yet.
+//! From a stream of [`Event`]s it rebuilds each disk's durable state, the messages each incarnation
+//! received, the promises behind each ballot and the chosen values. Each event is either a legal
+//! step of the abstract protocol or produces a [`Verdict`]; a replica's own status is never
+//! trusted. Every sent message is compared with what was durable at that moment, so a skipped fsync
+//! is found even if no data is lost.
 //!
-//! May not touch: replicas, their types, the simulator. It is written from docs/protocol.md alone,
-//! so that it agrees with the code because both are right.
+//! The monitor is written only from docs/protocol.md §§4–9, 11 and 14, and shares no types with the
+//! replica. It uses a refinement mapping in the sense of Abadi and Lamport (1991), and the safety
+//! argument "value v is safe at ballot b" from Lamport, "Fast Paxos" §2.2.
 //!
-//! Invariants: facts on a disk only grow; a slot that is chosen stays so; a campaign's promises are
-//! fixed once it reigns. The cost of an event is logarithmic in what is remembered, times the number
-//! of slots that it names; a fact about an old slot moves those of the newer ones.
+//! An event costs time logarithmic in the history for each slot that it names. Adding a record for
+//! an old slot also shifts the records of newer slots.
 //!
-//! Source: docs/protocol.md §§4–9, 11 and 14. The notion is that of a refinement mapping, Abadi and
-//! Lamport 1991; the safety argument is "value v is safe at ballot b" of Lamport, "Fast Paxos" §2.2.
+//! # Invariants
+//!
+//! - The recorded durable state of a disk only grows.
+//! - A chosen slot stays chosen.
+//! - The promises that count for a campaign are fixed once it is won.
 
 mod acceptor;
 mod campaign;
@@ -44,10 +47,9 @@ use campaign::{Campaign, Page};
 use members::MembershipHistory;
 use verdict::{Breach, StepResult, require};
 
-/// The abstract state of a group of replicas, and the judge of its steps.
+/// The abstract state of a replica group, which checks each step.
 #[derive(Clone, Debug)]
 pub struct Monitor {
-    /// Who governs which slot.
     memberships: MembershipHistory,
     /// The window α.
     window: u64,
@@ -55,40 +57,41 @@ pub struct Monitor {
     replicas: AcceptorMap<Replica>,
     campaigns: BTreeMap<Ballot, Campaign>,
     chosen: SortedMap<u64, Value>,
-    /// For each slot of the chosen prefix, the highest clock up to it.
+    /// For each slot of the chosen prefix, the highest log clock up to it.
     clocks: Vec<u64>,
     batches: BTreeMap<u128, Batch>,
     /// The hash of the state after each slot.
     states: SortedMap<u64, u128>,
-    /// What tells the image of a slot apart.
+    /// The image digest of each snapshot slot.
     images: BTreeMap<u64, u128>,
 }
 
-/// What is known of one batch's commands.
+/// The number of times a batch was submitted and the slots in which it was proposed.
 #[derive(Clone, Debug, Default)]
 struct Batch {
     submitted: usize,
     slots: BTreeSet<u64>,
 }
 
-/// What is known of one replica.
+/// The monitor's view of one replica.
 #[derive(Clone, Debug, Default)]
 struct Replica {
-    /// The present life, if it runs.
+    /// The current incarnation, if it is running.
     life: Option<Incarnation>,
-    /// The newest life of the directory that votes.
+    /// The newest incarnation of the original directory, the only one whose votes count.
     newest: Option<Incarnation>,
-    /// Another directory is in the place of the one that votes.
+    /// Whether the original directory was replaced.
     replaced: bool,
     disk: Disk,
     memory: Memory,
 }
 
-/// What the disk attested.
+/// The durable state of one replica.
 #[derive(Clone, Debug, Default)]
 struct Disk {
     promised: Option<Ballot>,
-    /// All votes ever, by slot and ballot: a message may name one that was replaced since.
+    /// Every vote ever made, by slot and ballot. A message may refer to one that was overwritten
+    /// since.
     votes: SortedMap<(u64, Ballot), Value>,
     /// Values recorded as chosen.
     chosen: SortedMap<u64, Value>,
@@ -97,44 +100,45 @@ struct Disk {
     snapshot: u64,
     /// The last slot that is recorded as trimmed.
     trimmed: u64,
-    /// Memberships of which it is recorded from where on they govern.
+    /// Digests of the memberships whose first slot is recorded.
     governs: BTreeSet<u128>,
     /// The epoch of the membership that it was formatted with.
     epoch: u64,
     lives: AcceptorMap<Incarnation>,
 }
 
-/// What a life was told and did, which ends with it.
+/// The volatile state of one incarnation.
 #[derive(Clone, Debug, Default)]
 struct Memory {
     committed: u64,
     applied: u64,
     trimmed: u64,
-    /// The last slot that it knows to be committed because of a snapshot alone.
+    /// The last slot that it knows to be committed only because of a snapshot.
     installed: u64,
-    /// The rule by which it should not have started.
+    /// The rule that it broke by starting without its trimmed slots.
     lacks: Option<Rule>,
-    /// The most that the newest life of each peer said it has trimmed.
+    /// The highest trim that the newest incarnation of each peer has reported.
     trims: BTreeMap<Acceptor, (Incarnation, u64)>,
-    /// Prepares that were delivered.
+    /// Ballots of the delivered Prepares.
     asked: BTreeSet<Ballot>,
-    /// Proposals that were delivered, by slot and ballot.
+    /// Delivered proposals, by slot and ballot.
     heard: SortedMap<(u64, Ballot), ()>,
-    /// Ballots whose last proposal came before the life of its sender was on record: it waits, or was dropped (D5).
+    /// Ballots whose last proposal arrived before the sender's incarnation was recorded, and so is
+    /// deferred or was dropped (D5).
     waiting: BTreeSet<Ballot>,
-    /// Watermarks that were delivered.
+    /// The highest committed prefix announced for each ballot.
     watermarks: BTreeMap<Ballot, u64>,
-    /// Slots above the prefix whose chosen value was delivered as such.
+    /// Slots above the prefix whose value was delivered as chosen.
     known: BTreeSet<u64>,
-    /// The same, in a message that it may have dropped.
+    /// Like `known`, but from messages that the replica may have dropped.
     offered: BTreeSet<u64>,
-    /// Slots above the prefix in which its disk lost votes, and up to which ballot (X2).
+    /// Slots above the prefix with a lost vote, and the highest ballot that vote can have had (X2).
     lost_votes: BTreeMap<u64, Ballot>,
     leaderships: Vec<Ballot>,
 }
 
 impl Memory {
-    /// What was said earlier may come later: in one life, or before the disk has the next.
+    /// Records a peer's trim. Messages may arrive out of order, within and across incarnations.
     fn told_trim(&mut self, peer: Acceptor, life: Incarnation, trimmed: u64) {
         let said = self.trims.entry(peer).or_insert((life, trimmed));
         if said.0 == life {
@@ -145,7 +149,7 @@ impl Memory {
     }
 }
 
-/// What is known of acceptors that were told of, each in the place of its number.
+/// A map from acceptor to `T`, stored as a vector.
 #[derive(Clone, Debug)]
 struct AcceptorMap<T>(Vec<Option<T>>);
 
@@ -173,7 +177,7 @@ impl<T> AcceptorMap<T> {
         self.0.resize_with(place + 1, || None);
     }
 
-    /// What is known of this one, which is told of from here on.
+    /// Returns the entry of an acceptor, creating it if necessary.
     #[inline]
     fn of(&mut self, at: Acceptor) -> &mut T
     where
@@ -191,14 +195,15 @@ impl<T> AcceptorMap<T> {
     }
 }
 
-/// Apart, as it is long and seldom asked for.
+/// Kept out of line because it is large and rarely runs.
 #[cold]
 fn insert_default<T: Default>(unknown: &mut Option<T>) -> &mut T {
     unknown.insert(T::default())
 }
 
 impl Replica {
-    /// Whether it runs from the directory that votes. Another one's disk is nobody's memory.
+    /// Returns whether the replica runs from its original directory. The state of any other does
+    /// not count.
     fn is_voter(&self) -> bool {
         !self.replaced
             && match (self.life, self.newest) {
@@ -209,14 +214,15 @@ impl Replica {
 }
 
 impl Replica {
-    /// Whether this is a life of the directory that votes, and not a later one of an old copy.
+    /// Returns whether `life` is an incarnation of the original directory, and not a later one of
+    /// an old copy.
     fn is_voting_incarnation(&self, life: Incarnation) -> bool {
         self.newest.is_some_and(|n| n.directory == life.directory && n.boot >= life.boot)
     }
 }
 
 impl Monitor {
-    /// A monitor of a group whose first membership is this one.
+    /// Creates a monitor for a group with this initial membership.
     pub fn new(first: Membership) -> Self {
         Self {
             window: first.window,
@@ -232,23 +238,27 @@ impl Monitor {
         }
     }
 
-    /// The number of events judged.
+    /// Returns the number of events checked.
     pub fn events(&self) -> u64 {
         self.events
     }
 
-    /// The value that is chosen in `slot`.
+    /// Returns the value chosen in `slot`.
     pub fn chosen(&self, slot: u64) -> Option<Value> {
         self.chosen.get(slot).copied()
     }
 
-    /// The last slot up to which every slot is chosen.
+    /// Returns the slot up to which every slot is chosen.
     pub fn chosen_prefix(&self) -> u64 {
         self.clocks.len() as u64
     }
 
-    /// Takes one event in. After a verdict the monitor knows no more than before the event, or less
-    /// than all of it: the run is over.
+    /// Checks one event and applies it to the abstract state.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`Verdict`] if the protocol does not allow the step. The event may then be partly
+    /// applied, so stop using the monitor.
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Verdict> {
         self.events += 1;
         self.judge(event).map_err(|Breach { rule, invariant, story }| Verdict {
@@ -308,17 +318,18 @@ impl Monitor {
         }
     }
 
-    /// Whether a sender is one whose messages are judged; it speaks as the life that it is, and lacks nothing.
+    /// Checks that a sender uses its current incarnation and has all its trimmed slots. Returns
+    /// whether its messages are subject to further checks.
     fn check_sender(&mut self, from: Acceptor, life: Incarnation) -> Result<bool, Breach> {
         let sender = self.replica(from);
         let own = sender.life == Some(life);
-        require(own, Rule::Lives, Invariant::S19, || format!("{from} speaks as {life:?}"))?;
+        require(own, Rule::Lives, Invariant::S19, || format!("{from} sends as {life:?}"))?;
         if !sender.is_voter() {
             return Ok(false);
         }
         let lacks = sender.memory.lacks;
         require(lacks.is_none(), lacks.unwrap_or(Rule::N3), Invariant::S17, || {
-            format!("{from} runs, and lacks what it trimmed")
+            format!("{from} runs without the slots it trimmed")
         })?;
         Ok(true)
     }
@@ -368,7 +379,7 @@ impl Monitor {
             Message::Fetch | Message::Survey => Ok(()),
             Message::Confirm { ballot } => {
                 require(ballot.leader == from, Rule::Messages, Invariant::S19, || {
-                    format!("{from} asks for {ballot}")
+                    format!("{from} sends a Confirm for {ballot}")
                 })
             }
             Message::Confirmed { ballot } => {
@@ -384,7 +395,8 @@ impl Monitor {
                 self.left_fetched(from, first, values, committed)
             }
             Message::Refused { refused, remembered } => {
-                // D7: one that tells less than the life before is refused too. Only another directory does.
+                // D7 also refuses an incarnation that reports less than its predecessor, which only
+                // a replaced directory does.
                 let forgot = to.is_some_and(|to| self.replica(to).replaced);
                 let old = refused != remembered && (forgot || !refused.succeeds(remembered));
                 require(old, Rule::Lives, Invariant::S19, || {
@@ -416,9 +428,10 @@ impl Monitor {
                 receiver.memory.asked.insert(ballot);
             }
             Message::Promise { ballot, committed, from: first, through, entries } => {
-                // The vote of a directory that was wiped counts for nobody.
+                // Promises from a wiped directory do not count.
                 if votes {
-                    // The receiver may know of a newer life before its disk does, and drops the page then.
+                    // The receiver may learn of a newer incarnation before its disk does, and then
+                    // drops the page.
                     let heard = heard && is_newest;
                     let page = Page { event, committed, first, through, heard };
                     self.delivered_promise(from, to, ballot, page, entries);
@@ -443,7 +456,8 @@ impl Monitor {
             }
             Message::Fetched { first, values, trimmed, .. } => {
                 receiver.memory.told_trim(from, life, trimmed);
-                // A page may be dropped that leaves a gap, or is of a life that has not told what it holds (D7).
+                // The receiver may drop a page that leaves a gap or comes from an incarnation that
+                // has not reported its state yet (D7).
                 let is_taken = heard && is_newest && first <= receiver.memory.committed + 1;
                 for (slot, value) in (first..).zip(values) {
                     if is_taken {
@@ -474,7 +488,7 @@ impl Monitor {
         self.replicas.of(at)
     }
 
-    /// Extends the chosen prefix over every slot that is chosen.
+    /// Extends the chosen prefix as far as possible.
     fn extend_prefix(&mut self) {
         while let Some(value) = self.chosen.get(self.clocks.len() as u64 + 1) {
             let before = self.clocks.last().copied().unwrap_or(0);

@@ -1,7 +1,8 @@
-//! The proposer's part: what may be proposed because of what was promised.
+//! Checks proposer steps: campaigns, elections and proposals (D3, D4, P1–P8, Q1–Q3, V1, V2, M2).
 //!
-//! Owns the judgement of campaigns, reigns and proposals (D3, D4, P1–P8, Q1–Q3, V1, V2, M2). May not
-//! touch disks beyond reading them. Invariant: a proposal is recorded only after it was judged.
+//! # Invariants
+//!
+//! - A proposal is recorded only after it was checked.
 
 use super::campaign::{
     Campaign, Constraint, Leadership, Page, PromiseStatus, PromiseSummary, Promiser, Proposal,
@@ -13,20 +14,20 @@ use super::quorums::Set;
 use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Monitor, Replica};
 
-/// Why a proposal is safe at its ballot: what a prepare quorum said of the slot.
+/// The evidence that a proposal is safe at its ballot: the promises' reports about its slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Justification {
-    /// The value.
+    /// The proposed value.
     pub value: Value,
-    /// All that told of the slot, the proposer last, if it counts itself.
+    /// Every report about the slot. The proposer's own comes last, if it counts itself.
     pub witnesses: Vec<Witness>,
-    /// The promise that dictated the value; `None` if it was free.
+    /// The acceptor whose promise dictated the value, or `None` if the leader was free to choose.
     pub decisive: Option<Acceptor>,
 }
 
 impl Leadership {
-    /// Takes in what the leader has come to know of the slots after those that it knew, and `before` the one
-    /// that it proposes in.
+    /// Advances `knows` and `clock` over the slots below `before` whose values the leader now
+    /// knows.
     fn learn(
         &mut self,
         before: u64,
@@ -40,7 +41,7 @@ impl Leadership {
             if !is_known && !is_own {
                 return;
             }
-            // What it proposed itself has its clock in already.
+            // The clocks of its own proposals are already included.
             if let Some(Value { kind: Kind::Batch { clock }, .. }) =
                 chosen(next).filter(|_| !is_own || own.must_know(next))
             {
@@ -68,7 +69,7 @@ impl Monitor {
             format!("{from} sends a Prepare of {ballot}, its disk holds {promised:?}")
         })?;
         if let Some(campaign) = self.campaigns.get_mut(&ballot) {
-            // Whoever leads asks new voters for the slots from theirs on.
+            // A leader asks new voters only for the slots in which they vote.
             if campaign.leadership.is_none() {
                 campaign.first = campaign.first.min(first);
             }
@@ -79,7 +80,7 @@ impl Monitor {
         require(first <= committed + 1, Rule::P1, Invariant::S8, || {
             format!("{from} asks from {first} on, its prefix is {committed}")
         })?;
-        // Its prefix may have grown since it began, while its promise was on the way to the disk.
+        // Its prefix may have grown while its own promise was being written.
         self.may_campaign(from, ballot, first.saturating_sub(1))?;
         self.campaigns.insert(ballot, Campaign::new(life, first));
         Ok(())
@@ -94,7 +95,8 @@ impl Monitor {
         entries: &[Entry],
     ) {
         let (life, committed) = (self.replica(to).life, self.replica(to).memory.committed);
-        // The promise of one that the candidate does not know as a voter yet may be dropped (M3).
+        // The candidate may drop a promise from a replica that it does not know as a voter yet
+        // (M3).
         let votes =
             self.memberships.open(committed).any(|open| open.membership.quorums.votes(from));
         let page = Page { heard: page.heard && votes, ..page };
@@ -133,7 +135,7 @@ impl Monitor {
         let recorded = own.disk.chosen.last_key().unwrap_or(0);
         let mut named = own.disk.last_slot_below(ballot).max(learned).max(recorded);
         let mut repeated = false;
-        // What others promise may be heeded, or not.
+        // The leader may use or ignore promises from non-voters.
         for (acceptor, promiser) in campaign.promisers.iter().filter(|(a, _)| quorums.votes(**a)) {
             partial.insert(*acceptor);
             if promiser.is_complete(campaign.first) {
@@ -170,7 +172,7 @@ impl Monitor {
         Ok(())
     }
 
-    /// The messages that made a proposal safe at its ballot, if it was made.
+    /// Returns the promises that made a proposal safe, or `None` if there is no such proposal.
     pub fn justification(&self, ballot: Ballot, slot: u64) -> Option<Justification> {
         let campaign = self.campaigns.get(&ballot)?;
         let value = campaign.proposals.get(slot)?.value;
@@ -183,12 +185,12 @@ impl Monitor {
         Some(Justification { value, witnesses, decisive })
     }
 
-    /// Records a proposal; judged if it is new.
+    /// Records a proposal, and checks it if it is new.
     pub(super) fn propose(&mut self, ballot: Ballot, slot: u64, value: Value) -> StepResult {
         let current = self.campaigns.get(&ballot).and_then(|c| c.leadership);
         let Some((campaign, mut leadership)) = self.campaigns.get_mut(&ballot).zip(current) else {
             return require(false, Rule::P1, Invariant::S8, || {
-                format!("{ballot} proposes in slot {slot} and does not reign")
+                format!("{ballot} proposes in slot {slot} without leading")
             });
         };
         if let Some(proposal) = campaign.proposals.get(slot) {
@@ -200,14 +202,16 @@ impl Monitor {
         let own = self.replicas.of(ballot.leader);
         let quorums = &self.memberships.governing(slot).membership.quorums;
         let leaves = slot > leadership.base || {
-            // Promises that wait for the life of their sender were delivered and did not count.
+            // Promises deferred until their sender's incarnation is recorded were delivered but did
+            // not count.
             campaign.whole(|of| of.committed < slot, ballot, slot, own, quorums)
         };
         require(leaves, Rule::P3, Invariant::S8, || {
             format!("{ballot} proposes in slot {slot}, prefix {} was reported", leadership.base)
         })?;
         leadership.learn(slot, campaign, own, |slot| self.chosen.get(slot).copied());
-        // A page of a promise that is not complete does not count, but may be heeded.
+        // An incomplete promise does not count towards the quorum, but the leader may adopt its
+        // values.
         let adopted = || {
             let told = campaign.witnesses(ballot, slot, own, None);
             { told }.any(|(witness, _)| match witness.report {
@@ -247,8 +251,8 @@ impl Monitor {
         Ok(())
     }
 
-    /// M2: whoever proposes in a slot knows every value up to a window before it, and so who governs
-    /// it; and has proposed in no later one.
+    /// Checks that the leader has committed up to one window before `slot`, so that it knows the
+    /// slot's membership, and has not proposed in a later slot (M2).
     fn is_in_turn(&self, ballot: Ballot, slot: u64) -> StepResult {
         let committed = self.replicas.get(ballot.leader).map_or(0, |own| own.memory.committed);
         require(slot <= committed.saturating_add(self.window), Rule::M2, Invariant::S18, || {
@@ -260,8 +264,8 @@ impl Monitor {
         })
     }
 
-    /// P2, P4, P5 and M2: the value is the one that the promises of those who govern the slot dictate,
-    /// or they leave it free.
+    /// Checks that the promises of the slot's voters dictate `value` or leave the choice free (P2,
+    /// P4, P5 and M2).
     fn is_safe(&self, ballot: Ballot, slot: u64, value: Value) -> StepResult {
         let Some((campaign, own)) =
             self.campaigns.get(&ballot).zip(self.replicas.get(ballot.leader))
@@ -299,7 +303,7 @@ impl Monitor {
             Rule::P1
         };
         require(quorums.is_prepare(covering), rule, Invariant::S8, || {
-            format!("{ballot} proposes in slot {slot} of epoch {epoch}, only {covering:?} told")
+            format!("{ballot} proposes in slot {slot} of epoch {epoch}, only {covering:?} promised")
         })?;
         let dictated = |bound: Option<Constraint>| bound.is_some_and(|bound| bound.value == value);
         let fills = slot > named || value.kind == Kind::Noop;
@@ -314,18 +318,19 @@ impl Monitor {
         if let Some(Constraint { by, ballot: highest, value: dictated }) = bound.or(bound_of_all) {
             return require(false, Rule::P2, Invariant::S8, || {
                 format!(
-                    "{ballot} proposes {value:?} in slot {slot}; {by} told {dictated:?}, {highest:?}"
+                    "{ballot} proposes {value:?} in slot {slot}; {by} has {dictated:?}, {highest:?}"
                 )
             });
         }
         let rule = if matches!(value.kind, Kind::Batch { .. }) { Rule::P4 } else { Rule::P2 };
         require(fills, rule, Invariant::S8, || {
-            format!("{ballot} proposes {value:?} in slot {slot}, slot {named} was named")
+            format!("{ballot} proposes {value:?} in slot {slot}, slot {named} was reported")
         })
     }
 
-    /// Whether the value is permitted without some promise that was delivered and may not have
-    /// counted: it waits until the life of its sender is remembered, or came when others were enough.
+    /// Returns whether `value` is permitted when delivered promises that may not have counted are
+    /// left out. Such a promise was deferred until its sender's incarnation is recorded, or arrived
+    /// after the quorum was complete.
     fn is_permitted(&self, ballot: Ballot, slot: u64, value: Value) -> bool {
         let Some((campaign, own)) =
             self.campaigns.get(&ballot).zip(self.replicas.get(ballot.leader))
@@ -345,7 +350,7 @@ impl Monitor {
                     None => true,
                     Some(Report::Accepted { ballot, .. }) => Some(ballot) <= limit,
                     Some(Report::Chosen(_)) => false,
-                    // The others must be a quorum without it (P5).
+                    // The others must form a quorum without it (P5).
                     Some(Report::Unknown { .. }) => continue,
                 };
                 let heard =
@@ -371,14 +376,15 @@ impl Monitor {
         })
     }
 
-    /// A batch was submitted, and stands in no more slots than it was submitted for.
+    /// Checks that a batch was submitted at least as often as the number of slots it is proposed
+    /// in.
     fn is_valid(&mut self, ballot: Ballot, slot: u64, value: Value) -> StepResult {
         if !matches!(value.kind, Kind::Batch { .. }) {
             return Ok(());
         }
         let batch = self.batches.entry(value.digest).or_default();
         require(batch.submitted > 0, Rule::Validity, Invariant::S2, || {
-            format!("{ballot} proposes {value:?} in slot {slot}, which nobody submitted")
+            format!("{ballot} proposes {value:?} in slot {slot}, which was never submitted")
         })?;
         batch.slots.insert(slot);
         require(batch.slots.len() <= batch.submitted, Rule::V2, Invariant::S14, || {
@@ -386,27 +392,27 @@ impl Monitor {
         })
     }
 
-    /// What a leader may send at all under `ballot`, at this moment.
+    /// Checks that `from` may currently send as the leader of `ballot`.
     fn may_lead(&mut self, from: Acceptor, ballot: Ballot) -> StepResult {
         require(ballot.leader == from, Rule::Messages, Invariant::S19, || {
-            format!("{from} speaks for {ballot}")
+            format!("{from} sends for {ballot}")
         })?;
         let replica = self.replica(from);
         let (promised, life) = (replica.disk.promised, replica.life);
         require(promised <= Some(ballot), Rule::P7, Invariant::S6, || {
-            format!("{from} speaks for {ballot} and promised {promised:?}")
+            format!("{from} sends for {ballot} and promised {promised:?}")
         })?;
         let Some(campaign) = self.campaigns.get(&ballot).filter(|c| c.leadership.is_some()) else {
             return require(false, Rule::P1, Invariant::S8, || {
-                format!("{from} speaks for {ballot} and does not reign")
+                format!("{from} sends for {ballot} without leading")
             });
         };
         require(Some(campaign.life) == life, Rule::D3, Invariant::S3, || {
-            format!("{from} speaks for {ballot}, which {:?} won", campaign.life)
+            format!("{from} sends for {ballot}, which {:?} won", campaign.life)
         })?;
         let rule = campaign.overruled.map_or(Rule::P8, |(rule, _)| rule);
         require(campaign.overruled.is_none(), rule, Invariant::S13, || {
-            format!("{from} speaks for {ballot}, overruled in slot {:?}", campaign.overruled)
+            format!("{from} sends for {ballot}, overruled in slot {:?}", campaign.overruled)
         })
     }
 
@@ -440,8 +446,8 @@ impl Monitor {
         self.left_watermark(from, ballot, committed)
     }
 
-    /// A leader makes way for one voter, which is another (E8). Whether it hears and follows that
-    /// leader is a matter of time, and shows nowhere but in the campaign that it begins.
+    /// Checks that a leadership transfer goes to exactly one other voter (E8). Whether the target
+    /// acts on it depends on timing, and shows only in its campaign.
     pub(super) fn left_transfer(
         &mut self,
         from: Acceptor,
@@ -452,12 +458,13 @@ impl Monitor {
         let prefix = self.replica(from).memory.committed;
         let next = &self.memberships.governing(prefix + 1).membership.quorums;
         let is_target = to.is_some_and(|to| to != from && next.votes(to));
-        require(is_target, Rule::E8, Invariant::S19, || format!("{from} makes way for {to:?}"))?;
+        require(is_target, Rule::E8, Invariant::S19, || format!("{from} transfers to {to:?}"))?;
         self.may_lead(from, ballot)?;
         self.left_watermark(from, ballot, committed)
     }
 
-    /// L3 rests on this: what was proposed at the ballot, up to its watermark, is what is chosen.
+    /// Checks that every proposal of `ballot` up to its watermark is the chosen value. L3 depends
+    /// on this.
     fn left_watermark(&mut self, from: Acceptor, ballot: Ballot, committed: u64) -> StepResult {
         self.claims_prefix(from, committed)?;
         let Some(campaign) = self.campaigns.get_mut(&ballot) else { return Ok(()) };
@@ -469,13 +476,14 @@ impl Monitor {
         for (slot, proposal) in campaign.proposals.range(after..=committed) {
             let chosen = self.chosen.get(*slot);
             require(chosen == Some(&proposal.value), Rule::P8, Invariant::S13, || {
-                format!("{from} marks {committed} at {ballot}; slot {slot} holds {chosen:?}")
+                format!("{from} announces {committed} at {ballot}; slot {slot} holds {chosen:?}")
             })?;
         }
         Ok(())
     }
 
-    /// N5: a reign ends when a snapshot includes a slot that it proposed in and did not see decided.
+    /// Ends a leadership if an installed snapshot covers a slot that it proposed in and did not see
+    /// chosen (N5).
     pub(super) fn skip_proposals(&mut self, at: Acceptor, before: u64, through: u64) {
         let Some(ballot) = self.replica(at).memory.leaderships.last().copied() else { return };
         let Some(campaign) = self.campaigns.get(&ballot) else { return };
@@ -487,7 +495,7 @@ impl Monitor {
         }
     }
 
-    /// P8: a reign ends when it learns that another value than its own was chosen.
+    /// Ends a leadership if the leader learns that a value other than its proposal was chosen (P8).
     pub(super) fn overrule(&mut self, at: Acceptor, slot: u64, value: Value) {
         let Some(ballot) = self.replica(at).memory.leaderships.last().copied() else { return };
         if let Some(campaign) = self.campaigns.get_mut(&ballot) {

@@ -1,8 +1,11 @@
-//! Who votes, and which sets of voters decide.
+//! The monitor's own implementation of quorum systems.
 //!
-//! Owns the monitor's own idea of a quorum system: weights and two thresholds, which covers
-//! majorities, counts and weights; or the sets that suffice, one by one. Invariant (rule Q1): each
-//! prepare quorum intersects each accept quorum.
+//! A system has either weights and two thresholds, which also covers majorities and counts, or
+//! explicit lists of sets.
+//!
+//! # Invariants
+//!
+//! - Every prepare quorum intersects every accept quorum (rule Q1).
 
 use std::collections::BTreeSet;
 
@@ -26,12 +29,12 @@ impl Set {
         self
     }
 
-    /// Those whose bits are set.
+    /// Creates a set from a bit mask.
     pub(super) const fn of(bits: u64) -> Self {
         Self(bits)
     }
 
-    /// The members of this set that are not in the other one.
+    /// Returns the members of this set that are not in `other`.
     pub(super) fn without(self, other: Self) -> impl Iterator<Item = Acceptor> {
         (0..64).map(Acceptor).filter(move |a| self.contains(*a) && !other.contains(*a))
     }
@@ -43,36 +46,37 @@ pub struct Quorums(Rule);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Rule {
-    /// The weight of each acceptor, by number; 0 for one that does not vote.
+    /// The weight of each acceptor, by number. Non-voters weigh 0.
     Weighted { weights: Vec<u64>, prepare: u64, accept: u64 },
-    /// Acceptors as bits, by number: who votes, and the sets that suffice.
+    /// The voters and the minimal quorums, as bit masks by acceptor number.
     Listed { voters: u64, prepare: Vec<u64>, accept: Vec<u64> },
 }
 
 impl Quorums {
-    /// A system in which a set is a prepare quorum if it weighs at least `prepare`, and an accept
-    /// quorum if it weighs at least `accept`. `weights` are by the number of the acceptor, of which
-    /// there are at most 64.
+    /// Creates a system whose prepare quorums weigh at least `prepare` and whose accept quorums
+    /// weigh at least `accept`. `weights` is indexed by acceptor number and has at most 64 entries.
     ///
-    /// `None` if two quorums of different kinds need not intersect, or cannot be reached.
+    /// Returns `None` if a threshold is unreachable, or a prepare and an accept quorum can be
+    /// disjoint.
     pub fn weighted(weights: Vec<u64>, prepare: u64, accept: u64) -> Option<Self> {
         let total: u64 = weights.iter().try_fold(0_u64, |sum, w| sum.checked_add(*w))?;
         let reachable = (1..=total).contains(&prepare) && (1..=total).contains(&accept);
         if weights.len() > 64 || !reachable {
             return None;
         }
-        // Two that add up to more than all must meet. Others do if no set of acceptors weighs
-        // enough for the one and leaves enough for the other.
+        // Thresholds that sum to more than the total always intersect. Otherwise look for a subset
+        // that reaches one threshold and leaves enough for the other.
         let apart = |weight: u64| weight >= prepare && total - weight >= accept;
         let meet = prepare.checked_add(accept).is_none_or(|sum| sum > total)
             || !subset_weights(&weights).into_iter().any(apart);
         meet.then_some(Self(Rule::Weighted { weights, prepare, accept }))
     }
 
-    /// A system of `voters` in which a set is a prepare quorum if it contains one of `prepare`, and an
-    /// accept quorum if it contains one of `accept`. Acceptors are bits, by number.
+    /// Creates a system whose prepare quorums contain a set from `prepare` and whose accept quorums
+    /// contain a set from `accept`. All sets are bit masks by acceptor number.
     ///
-    /// `None` if two quorums of different kinds do not intersect, or there is none of a kind.
+    /// Returns `None` if a list is empty, a set includes a non-voter, or a prepare and an accept
+    /// set are disjoint.
     pub fn listed(voters: u64, prepare: Vec<u64>, accept: Vec<u64>) -> Option<Self> {
         let known = prepare.iter().chain(&accept).all(|set| set & !voters == 0);
         let meet = prepare.iter().all(|first| accept.iter().all(|second| first & second != 0));
@@ -80,7 +84,7 @@ impl Quorums {
         (known && meet && some).then_some(Self(Rule::Listed { voters, prepare, accept }))
     }
 
-    /// Majorities of `voters`, which are bits, by number.
+    /// Creates a majority system over `voters`, a bit mask by acceptor number.
     pub fn majority(voters: u64) -> Option<Self> {
         let last = 64 - voters.leading_zeros();
         let weights = (0..last).map(|number| voters >> number & 1).collect();
@@ -126,7 +130,7 @@ fn weigh(weights: &[u64], set: Set) -> u64 {
     (0_u8..).zip(weights).filter(|(a, _)| set.contains(Acceptor(*a))).map(|(_, w)| w).sum()
 }
 
-/// What the sets of acceptors weigh.
+/// Returns the weights of all subsets of the acceptors.
 fn subset_weights(weights: &[u64]) -> BTreeSet<u64> {
     let mut reached = BTreeSet::from([0]);
     for weight in weights {

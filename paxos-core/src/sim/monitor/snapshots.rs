@@ -1,14 +1,16 @@
-//! Snapshots: what they stand for, and what may be forgotten because of them.
+//! Checks snapshots, trims and installs (N1–N8).
 //!
-//! Owns the judgement of trims, of images and of jumps to them (N1–N8). May not touch what a state
-//! machine makes of an image. Invariant: what is trimmed is in a snapshot of the same disk.
+//! # Invariants
+//!
+//! - Every trimmed slot is covered by a snapshot on the same disk.
 
 use super::event::{Acceptor, Snapshot};
 use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Monitor, Replica};
 
 impl Replica {
-    /// N4: whoever tells of a prefix that a snapshot gave has on record that its slots are trimmed.
+    /// Returns whether the disk records the prefix gained from a snapshot. A replica may announce
+    /// that prefix only afterwards (N4).
     pub(super) fn has_recorded_install(&self) -> bool {
         self.memory.installed <= self.disk.trimmed.max(self.disk.committed)
     }
@@ -40,7 +42,7 @@ impl Monitor {
         let Snapshot { slot, image, clock, governs } = *snapshot;
         let prefix = self.chosen_prefix();
         require(slot <= prefix, Rule::N2, Invariant::S17, || {
-            format!("{at} keeps a snapshot of {slot}, chosen is the prefix to {prefix}")
+            format!("{at} keeps a snapshot of {slot}, beyond the chosen prefix {prefix}")
         })?;
         let first = *self.images.entry(slot).or_insert(image);
         require(first == image, Rule::N2, Invariant::S12, || {
@@ -52,7 +54,7 @@ impl Monitor {
         })?;
         let wanted = self.memberships.known_after(slot);
         require(governs == wanted, Rule::M1, Invariant::S18, || {
-            format!("{at} says that {governs:x?} govern after {slot}, and {wanted:x?} do")
+            format!("{at} records memberships {governs:x?} after {slot}, not {wanted:x?}")
         })?;
         let replica = self.replica(at);
         if replica.is_voter() {
@@ -65,7 +67,9 @@ impl Monitor {
         let memory = &self.replica(at).memory;
         let (committed, begins) = (memory.committed, memory.trims.get(&from).map(|said| said.1));
         require(begins > Some(committed), Rule::N6, Invariant::S17, || {
-            format!("{at} lacks what follows {committed} and asks {from}, which trimmed {begins:?}")
+            format!(
+                "{at} needs the slots after {committed} and asks {from}, which trimmed {begins:?}"
+            )
         })
     }
 

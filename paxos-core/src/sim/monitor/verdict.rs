@@ -1,16 +1,11 @@
-//! What the monitor says of a step that the protocol does not allow.
-//!
-//! Owns the names: the rules of docs/protocol.md and the invariants that they uphold. Invariant: a
-//! verdict names one of each.
+//! The report of an illegal step, which names one rule of docs/protocol.md and the invariant that
+//! the rule upholds.
 
 use std::fmt;
 
-/// A rule of docs/protocol.md, by its id there.
+/// A rule of docs/protocol.md, by its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(
-    missing_docs,
-    reason = "each is the id of a rule, and its words stand in docs/protocol.md"
-)]
+#[expect(missing_docs, reason = "each is the id of a rule, defined in docs/protocol.md")]
 pub enum Rule {
     V1,
     V2,
@@ -61,11 +56,11 @@ pub enum Rule {
     N6,
     N7,
     N8,
-    /// §15: one value for each slot is chosen, for ever.
+    /// §15: at most one value is ever chosen per slot.
     Agreement,
-    /// §5: who sends which message to whom.
+    /// §5: each message has an allowed sender and receiver.
     Messages,
-    /// §11: lives succeed each other, and a directory that was wiped does not vote.
+    /// §11: incarnations succeed each other, and a wiped directory does not vote.
     Lives,
     /// §15: a chosen value is a proposed batch or a no-op.
     Validity,
@@ -73,48 +68,49 @@ pub enum Rule {
     Hashes,
 }
 
-/// The invariant that would break, or has.
+/// The invariant that an illegal step breaks or endangers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Invariant {
-    /// Agreement: one value for each slot is chosen, for ever.
+    /// Agreement: at most one value is ever chosen per slot.
     S1,
-    /// Validity: what is chosen was submitted, or is a no-op or a membership.
+    /// Validity: a chosen value is a submitted batch, a no-op or a membership.
     S2,
-    /// A ballot is used by one life of one replica.
+    /// A ballot is used by only one incarnation of one replica.
     S3,
-    /// One value for each ballot and slot, over all Accepts.
+    /// All Accepts of one ballot for one slot carry the same value.
     S4,
-    /// Promises never go back, on disk either.
+    /// A promise never decreases, in memory or on disk.
     S5,
-    /// No vote below the promise.
+    /// An acceptor never votes below its promise.
     S6,
-    /// A vote is replaced by a higher one alone, and stays until its slot is committed.
+    /// A vote stays until its slot is committed, unless a higher vote replaces it.
     S7,
     /// A proposal is safe at its ballot.
     S8,
     /// Prepare quorums and accept quorums intersect.
     S9,
-    /// What is chosen can be read back from the disks of those who say so.
+    /// A chosen value can be read back from the disks of the replicas that report it.
     S10,
-    /// What is visible is durable.
+    /// Externally visible state is durable.
     S11,
-    /// What is applied is a prefix of what is chosen, each slot once.
+    /// The applied values are a prefix of the chosen values, each applied once.
     S12,
     /// The committed prefix is chosen and never shrinks.
     S13,
-    /// What was certainly refused or superseded is never applied, and nothing twice.
+    /// A command that was definitely refused or superseded is never applied, and no command is
+    /// applied twice.
     S14,
-    /// Reads are fresh.
+    /// Reads are never stale.
     S15,
-    /// A snapshot stands for the slots that were trimmed.
+    /// A snapshot covers all trimmed slots.
     S17,
-    /// Who governs a slot follows from the log.
+    /// The log determines the membership of each slot.
     S18,
-    /// Messages of others than they claim, or of earlier lives, change nothing.
+    /// Messages with a false sender or from an earlier incarnation have no effect.
     S19,
-    /// What the disk lost is admitted.
+    /// A replica reports the data that its disk lost.
     S20,
-    /// Windows hold.
+    /// Window limits are respected.
     S22,
 }
 
@@ -127,7 +123,7 @@ pub struct Verdict {
     pub rule: Rule,
     /// The invariant that the rule upholds.
     pub invariant: Invariant,
-    /// What happened, in a sentence.
+    /// A one-sentence description of the step.
     pub story: String,
 }
 
@@ -140,7 +136,7 @@ impl fmt::Display for Verdict {
 
 impl std::error::Error for Verdict {}
 
-/// A verdict that does not know the number of its event yet.
+/// A verdict without its event number.
 #[derive(Debug)]
 pub(super) struct Breach {
     pub(super) rule: Rule,
@@ -148,10 +144,10 @@ pub(super) struct Breach {
     pub(super) story: String,
 }
 
-/// Whether a step is allowed.
+/// The result of checking a step.
 pub(super) type StepResult = Result<(), Breach>;
 
-/// A step is allowed only if `holds`; else it breaks `rule`.
+/// Reports a breach of `rule` unless `holds` is true.
 pub(super) fn require(
     holds: bool,
     rule: Rule,

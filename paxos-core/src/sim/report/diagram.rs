@@ -1,12 +1,15 @@
-//! A run as a space-time diagram: one picture, in one file, for a browser.
+//! Renders a [`Trace`] as a space-time diagram in a self-contained SVG or HTML file.
 //!
-//! Owns: [`Diagram`], the last events of a [`Trace`] as SVG or HTML. Time runs downwards, each replica is
-//! a vertical line, a message an arrow from the line that it left to the line that it reached. A
-//! ballot has one colour wherever it shows. Every event has a mark with its words as the title, so
-//! that pointing at it tells all.
-//! Invariants: every event of the window is drawn exactly once; a moment later is never drawn
-//! higher; the same trace gives the same bytes.
-//! Source: Lamport, "Time, Clocks, and the Ordering of Events in a Distributed System", figure 1.
+//! Time runs downwards, each replica is a vertical line, and each message is an arrow from sender
+//! to receiver, as in figure 1 of Lamport, "Time, Clocks, and the Ordering of Events in a
+//! Distributed System". Each ballot has its own colour, and each event has a tooltip with its full
+//! text.
+//!
+//! # Invariants
+//!
+//! - Every event in the window is drawn exactly once.
+//! - A later event is never drawn above an earlier one.
+//! - The same trace gives the same bytes.
 
 #![allow(
     clippy::cast_possible_wrap,
@@ -14,7 +17,7 @@
 )]
 #![allow(
     clippy::wildcard_enum_match_arm,
-    reason = "an event that has no mark of its own is drawn by its words"
+    reason = "an event that has no dedicated mark is drawn as text"
 )]
 
 mod draw;
@@ -27,7 +30,7 @@ use draw::Canvas;
 use lines::Lines;
 use rows::Rows;
 
-/// What is to be drawn.
+/// A space-time diagram of a trace.
 #[derive(Clone, Debug)]
 pub struct Diagram<'a> {
     trace: &'a Trace,
@@ -37,27 +40,27 @@ pub struct Diagram<'a> {
 }
 
 impl<'a> Diagram<'a> {
-    /// The diagram of a trace of so many replicas, under a title.
+    /// Creates a diagram of a trace of `replicas` replicas.
     pub fn new(trace: &'a Trace, replicas: u16, title: &str) -> Self {
         Self { trace, replicas, title: title.to_owned(), last: usize::MAX }
     }
 
-    /// Only the last so many events. Heartbeats and timers between them are drawn, faintly, and not
-    /// counted.
+    /// Limits the diagram to the last `events` events. Heartbeats and timers among them are drawn
+    /// faintly and not counted.
     #[must_use]
     pub fn last(mut self, events: usize) -> Self {
         self.last = events;
         self
     }
 
-    /// As SVG, which needs nothing else.
+    /// Renders a standalone SVG document.
     pub fn svg(&self) -> String {
         let rows = Rows::new(self.trace, self.last);
         let lines = Lines::new(self.trace, &rows, self.replicas);
         let mut canvas = Canvas::new(&rows, &lines, self.replicas);
         canvas.heading(&self.title);
         canvas.lines();
-        // Arrows lie under every mark and every word.
+        // Draw arrows first so that marks and labels cover them.
         for index in 0..rows.events.len() {
             canvas.ways(index);
         }
@@ -67,7 +70,7 @@ impl<'a> Diagram<'a> {
         canvas.finish()
     }
 
-    /// As a page of HTML around the SVG.
+    /// Renders an HTML page that embeds the SVG.
     pub fn html(&self) -> String {
         let title = draw::escape(&self.title);
         format!(

@@ -1,10 +1,12 @@
-//! Coverage marks: the rare and telling things that a long run must have met to have shown anything.
+//! Coverage marks: rare situations that a long run must reach to be meaningful.
 //!
-//! Owns: [`Mark`] and [`Marks`], their counts. The events of a run, the messages that leave and what replicas
-//! say of themselves are looked at from outside; no production code knows of marks.
-//! Invariants: a mark is counted where the thing happened, never where it was meant to; looking
-//! changes nothing.
-//! Source: coverage marks as in rust-analyzer; the list of `research/reliability.md`, section 3.2.
+//! Marks are detected from outside, using trace events, sent messages and replica status, so
+//! production code knows nothing about them. The idea comes from rust-analyzer's coverage marks.
+//!
+//! # Invariants
+//!
+//! - A mark counts a situation that happened, never one that was only scheduled.
+//! - Detecting marks does not affect the run.
 
 mod watch;
 
@@ -14,7 +16,7 @@ pub(crate) use watch::MarkDetector;
 
 macro_rules! marks {
     ($($(#[doc = $doc:literal])+ $name:ident => $words:literal),* $(,)?) => {
-        /// One thing that a long run must meet.
+        /// A situation that a long run must reach.
         #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
         #[non_exhaustive]
         pub enum Mark { $($(#[doc = $doc])+ $name),* }
@@ -23,7 +25,7 @@ macro_rules! marks {
             /// Every mark.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// What happened, in words.
+            /// Returns a short description.
             pub const fn words(self) -> &'static str {
                 match self { $(Self::$name => $words),* }
             }
@@ -32,139 +34,139 @@ macro_rules! marks {
 }
 
 marks! {
-    /// The values of one reign were adopted from more than one lower ballot.
+    /// One leader adopted values from more than one lower ballot.
     AdoptedFromSeveral => "values of several ballots adopted by one leader",
-    /// Two values had been proposed in the slot, and the leader had to take the higher ballot's.
+    /// Two values had been proposed in a slot, and the leader had to adopt the higher ballot's.
     AdoptedAmongSeveral => "value of the highest of several ballots adopted",
     /// A slot was proposed at three ballots or more before it was chosen.
     ThirdBallot => "slot proposed at a third ballot",
-    /// A no-op is chosen.
+    /// A no-op was chosen.
     NoopChosen => "no-op chosen in a gap",
     /// A Promise was lost, and the same acceptor promised the same ballot again.
     PromiseRetried => "Promise lost, then sent again",
     /// A promise came in more than one page.
     PromisePaged => "Promise in pages",
-    /// A promise named a prefix that the candidate did not have.
+    /// A promise reported a longer committed prefix than the candidate's.
     PromiseAhead => "Promise names a longer prefix",
-    /// A promise named a value as chosen beyond a gap.
+    /// A promise reported a chosen value beyond a gap.
     PromiseChosen => "Promise names a chosen value",
-    /// A leader stopped leading with values in flight, and without a crash.
+    /// A leader was deposed with values in flight.
     DeposedInFlight => "leader deposed with values in flight",
-    /// A leader lost its power with values in flight.
+    /// A leader crashed with values in flight.
     CrashedInFlight => "leader crashed with values in flight",
-    /// A campaign ended without a reign.
+    /// A candidate lost its election.
     CampaignLost => "campaign lost",
-    /// A candidate lost its power.
+    /// A candidate crashed.
     CandidateCrashed => "candidate crashed",
-    /// Two replicas believe that they lead.
+    /// Two replicas claimed leadership at once.
     TwoLeaders => "two leaders at once",
-    /// A leader stands still.
+    /// A leader was paused.
     LeaderPaused => "leader paused",
-    /// A value was chosen before the disk of its leader held it.
+    /// A value was chosen before its leader's own vote was durable.
     LeaderVotedLate => "self-vote durable after the remote quorum",
-    /// A value was chosen, and a slot before it was not.
+    /// A value was chosen while an earlier slot was not.
     ChosenOutOfOrder => "value chosen beyond a gap",
-    /// A value was recorded as chosen by a replica that had voted for another, or for none.
+    /// A replica recorded a chosen value that it had not voted for.
     LearnedWithoutVote => "chosen value learned without a vote",
-    /// Several values left in one Accept.
+    /// One Accept carried several values.
     AcceptOfSeveral => "Accept of several slots",
-    /// A slow acceptor or candidate was told of a higher ballot.
+    /// A replica sent a Reject because it had promised a higher ballot.
     Rejected => "Reject sent",
-    /// A replica read its log to apply it after a start.
+    /// A replica replayed its log after a restart.
     LogReplayed => "log replayed after a restart",
     /// A replica read its log for a peer.
     LogServed => "Fetch served from the log",
-    /// A Fetch was answered with nothing, as the slot is trimmed.
+    /// A Fetch got an empty reply because the slot was trimmed.
     FetchedNothing => "Fetch below the trim",
-    /// A message of a life that is over, or not yet known, was dropped.
+    /// A message from an old or not yet known incarnation was dropped.
     StaleLife => "message of a stale life dropped",
-    /// A message of a ballot that is over, or a vote counted before, was dropped.
+    /// A message with an old ballot, or a duplicate vote, was dropped.
     StaleBallot => "stale vote or ballot dropped",
-    /// An Accept beyond twice the window was left for later.
+    /// An Accept more than two windows ahead was ignored.
     BeyondWindow => "Accept beyond the window left",
     /// A wiped directory was refused.
     LifeRefused => "incarnation refused",
-    /// Commands were refused by a replica that knows who leads.
+    /// A replica refused commands and named the leader.
     NotLeaderHint => "refused: another leads",
-    /// Commands were refused by a replica that knows of no leader.
+    /// A replica refused commands and knew of no leader.
     NotLeader => "refused: nobody leads",
-    /// Commands were refused, as the window of slots was full.
+    /// Commands were refused because the slot window was full.
     WindowFull => "refused: the window of slots is full",
-    /// Commands were refused, as the window had slots and no bytes left.
+    /// Commands were refused because the byte window was full.
     WindowBytesFull => "refused: the window of bytes is full",
-    /// A round of Confirm stood, and served several reads.
+    /// One Confirm round served several reads.
     ReadsShared => "several reads at one read point",
-    /// A leader stopped leading, and reads waited.
+    /// A leader was deposed with reads pending.
     ReadsLost => "reads lost with the leader",
     /// A read waited for slots of earlier ballots to be committed.
     ReadsWaited => "reads wait for what earlier ballots chose",
-    /// A quorum read was given its point by a replica that knew of no leader.
+    /// A replica that knew of no leader served a quorum read.
     LeaderlessRead => "quorum read without a leader",
-    /// A quorum read was given a point above what its replica had committed when it was asked.
+    /// A quorum read got a read index above its replica's committed prefix.
     QuorumReadWaited => "quorum read waits for its slot",
-    /// A quorum read was given up, as too few voters answered.
+    /// A quorum read failed because too few voters answered.
     QuorumReadUnreached => "quorum read without a quorum",
-    /// A quorum read was given up, as nobody settled its slot.
+    /// A quorum read failed because its slot was not decided in time.
     QuorumReadUnsettled => "quorum read of a slot that is not settled",
     /// A read was served by a lease.
     LeaseRead => "read served by a lease",
-    /// A read was served by a lease of voters who came to govern by a change.
+    /// A read was served by a lease after a membership change.
     LeaseMoved => "read served by a lease after a change",
-    /// A leader was asked for a read when its lease had run out.
+    /// A leader got a read after its lease had expired.
     LeaseRanOut => "read not served by a lease that ran out",
-    /// A voter was asked again to confirm a round.
+    /// A Confirm was retransmitted to a voter.
     ConfirmRetried => "round of Confirm asked again",
-    /// A leader gave up its lease.
+    /// A leader released its lease.
     LeaseReleased => "lease given up",
     /// A Prepare was left unanswered until a grant ended.
     PrepareWithheld => "Prepare withheld for a grant",
-    /// A leader made way, and promised the ballot of the one that it made way for.
+    /// A leadership transfer completed: the old leader promised the target's ballot.
     TransferDone => "leader handed over",
-    /// A leader made way, nobody took over in time, and it led on.
+    /// A leadership transfer timed out and the leader continued.
     TransferGivenUp => "handing over given up",
-    /// A replica heard that a leader makes way, and did not follow that leader or could not lead.
+    /// A replica ignored a Transfer because it did not follow the sender or could not lead.
     TransferIgnored => "stale Transfer ignored",
-    /// Commands were refused for a while by a leader that makes way.
+    /// Commands were refused during a leadership transfer.
     Transferring => "refused: the leader makes way",
-    /// A snapshot was installed by a replica that led, and leads on or not.
+    /// A leader installed a snapshot.
     InstalledByLeader => "snapshot installed by a leader",
-    /// A snapshot was whole when everything in it was committed already.
+    /// All slots of an incoming snapshot were committed before it was installed.
     InstallOvertaken => "snapshot overtaken by the log",
-    /// An image was gone on with that an earlier life had begun to receive.
+    /// A snapshot transfer resumed after the receiver restarted.
     SnapshotResumed => "snapshot resumed after a restart",
-    /// A second peer went on with an image that another one had begun to send.
+    /// A second peer continued a snapshot transfer that another had begun.
     SnapshotOfTwo => "snapshot of two senders",
-    /// The sender had removed the image.
+    /// The sender removed an image during its transfer.
     SnapshotGone => "snapshot gone at its sender",
-    /// A state machine was restored from a snapshot at a start.
+    /// A state machine was restored from a snapshot at startup.
     SnapshotRestored => "state restored from a snapshot",
-    /// What a connected peer lacked was not trimmed.
+    /// A trim was limited to keep slots that a connected peer lacked.
     TrimHeldBack => "trim held back for a peer",
-    /// A membership was chosen that governs from some slot on.
+    /// A membership was chosen and takes effect.
     MembershipGoverns => "membership chosen that governs",
-    /// A membership was chosen that changes nothing, as another one of its epoch was before it.
+    /// A chosen membership was void because another of its epoch preceded it.
     MembershipVoid => "membership chosen that changes nothing",
-    /// An observer that had caught up was made a voter by the leader.
+    /// The leader promoted an observer that had caught up to voter.
     Promoted => "joiner promoted by the leader",
-    /// A leader that is a member no longer stopped.
+    /// A leader halted because it was removed.
     LeaderRemoved => "leader removed",
-    /// A replica was told that it was removed.
+    /// A removal notice was sent.
     RemovedTold => "removal told to a former member",
-    /// A replica that joins jumped to a snapshot that told it who governs.
+    /// A joining replica learned the memberships from a snapshot.
     JoinedBySnapshot => "joiner began with a snapshot",
-    /// A leader filled slots so that a membership governs soon.
+    /// A leader filled slots so that a new membership takes effect sooner.
     WindowFilled => "window filled for a change",
-    /// A replica promised, and said in which slots its disk may have forgotten a vote.
+    /// A promise reported slots with lost votes.
     DoubtTold => "Promise doubts a slot",
-    /// A replica began without some value of its recorded prefix, and had it back from others.
+    /// A replica started without a value of its recorded prefix and repaired it from its peers.
     PrefixRepaired => "recorded prefix repaired by others",
-    /// As many slots were handed out to be applied as may be.
+    /// The queue of slots being applied reached its limit.
     ApplyFull => "queue of slots to apply at its bound",
 }
 
 impl Mark {
-    /// Whether it is seen only where the cluster itself asks replicas to propose and to read, and sends their
-    /// snapshots: a host does that by itself, and counts what it meets by its own names.
+    /// Returns whether this mark is visible only with bare replicas. Hosts propose, read and
+    /// transfer snapshots internally, and count their own marks.
     pub const fn is_of_bare_replicas(self) -> bool {
         matches!(
             self,
@@ -200,7 +202,7 @@ impl Mark {
     }
 }
 
-/// How often each mark was met.
+/// The number of hits of each mark.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Marks([u64; Mark::ALL.len()]);
 
@@ -211,17 +213,15 @@ impl Default for Marks {
 }
 
 impl Marks {
-    /// Meets a mark.
     pub(crate) fn hit(&mut self, mark: Mark) {
         self.hit_times(mark, 1);
     }
 
-    /// Meets a mark so many times.
     pub(crate) fn hit_times(&mut self, mark: Mark, times: u64) {
         self.0[mark as usize] += times;
     }
 
-    /// How often this one was met.
+    /// Returns the number of hits of a mark.
     pub fn count(&self, mark: Mark) -> u64 {
         self.0[mark as usize]
     }
@@ -233,7 +233,7 @@ impl Marks {
         }
     }
 
-    /// Those that were never met.
+    /// Returns the marks that were never hit.
     pub fn missing(&self) -> impl Iterator<Item = Mark> {
         Mark::ALL.iter().copied().filter(|mark| self.count(*mark) == 0)
     }

@@ -1,7 +1,7 @@
-//! What a run, or many, saw: proof that the faults were there.
+//! Statistics of one or more runs, which show that the faults really happened.
 //!
-//! Owns: [`Totals`]. A simulation that never lost a message has shown nothing, so a total that must
-//! not be zero has a name and is looked at.
+//! A simulation that never lost a message proves little, so [`Totals`] also reports the counts that
+//! should not be zero.
 
 pub(super) mod diagram;
 pub(super) mod marks;
@@ -15,97 +15,97 @@ use crate::output::Counters;
 use crate::sim::env::kind::Kind;
 use crate::sim::fault::FaultKind;
 
-/// Counts of many runs.
+/// Counts summed over one or more runs.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Totals {
     /// Seeds run.
     pub seeds: u64,
-    /// Events of all of them.
+    /// Events in all runs.
     pub events: u64,
-    /// Commands made by clients.
+    /// Commands created by clients.
     pub commands: u64,
     /// Commands proposed before the faults ended.
     pub commands_under_faults: u64,
     /// Commands known to be in the log.
     pub committed: u64,
-    /// Commands known not to be.
+    /// Commands known not to be in the log.
     pub rejected: u64,
-    /// Commands of which the client was never told.
+    /// Commands whose outcome the client never learned.
     pub unknown: u64,
     /// Elections won.
     pub elections: u64,
-    /// Processes that lost their power.
+    /// Process crashes.
     pub crashes: u64,
-    /// Processes that stood still for a while.
+    /// Process pauses.
     pub pauses: u64,
-    /// Cuts of the network.
+    /// Network partitions.
     pub partitions: u64,
-    /// Crashes that lost writes which were not proved.
+    /// Crashes with writes that were not durable yet.
     pub torn_tails: u64,
     /// Values that a new leader adopted.
     pub values_adopted: u64,
     /// Slots that a new leader filled with no-ops.
     pub gaps_filled: u64,
-    /// Accepts sent again.
+    /// Retransmitted Accepts.
     pub retransmissions: u64,
-    /// Proposals that a peer was not sent at once.
+    /// Proposals that were not sent to a peer immediately.
     pub held_back: u64,
     /// Values learned by Fetch.
     pub values_fetched: u64,
     /// Reads of the log.
     pub loads: u64,
-    /// Reads that a bare leader took, those whose point it named, and those that it gave up.
+    /// Reads that a bare leader accepted.
     pub reads: u64,
-    /// See [`Totals::reads`].
+    /// Those of [`Totals::reads`] that got a read index.
     pub reads_ready: u64,
-    /// See [`Totals::reads`].
+    /// Those of [`Totals::reads`] that were abandoned.
     pub reads_lost: u64,
-    /// Quorum reads that a bare replica took, those whose point it named, and those that it gave up.
+    /// Quorum reads that a bare replica accepted.
     pub quorum_reads: u64,
-    /// See [`Totals::quorum_reads`].
+    /// Those of [`Totals::quorum_reads`] that got a read index.
     pub quorum_reads_ready: u64,
-    /// See [`Totals::quorum_reads`].
+    /// Those of [`Totals::quorum_reads`] that were abandoned.
     pub quorum_reads_lost: u64,
     /// Trims of a log.
     pub trims: u64,
     /// Snapshots that became durable.
     pub snapshots: u64,
-    /// Starts from an older snapshot than the newest one that had become durable.
+    /// Starts that fell back to an older snapshot than the newest durable one.
     pub older_snapshots: u64,
-    /// Snapshots that took the place of a part of a log.
+    /// Snapshots installed.
     pub installs: u64,
-    /// Changes of the membership that leaders proposed on request, and replicas that stopped as
-    /// members no longer.
+    /// Membership changes that leaders proposed on request.
     pub changes: u64,
-    /// See [`Totals::changes`].
+    /// Replicas that halted because they were removed.
     pub removals: u64,
-    /// Clusters that lost somebody at the moment at which a change made it needed, and stand still.
+    /// Clusters that cannot make progress because a replica was lost just as a membership change
+    /// made it necessary.
     pub stranded: u64,
-    /// Blows that waited for their moment and struck.
+    /// Triggered faults that fired.
     pub ambushes_sprung: u64,
-    /// Directories taken away.
+    /// Directories wiped.
     pub wipes: u64,
-    /// Replicas that stopped because a peer remembers another life of them.
+    /// Replicas that halted because a peer refused their incarnation.
     pub refusals: u64,
-    /// Faults that happened, by kind.
+    /// Faults injected, by kind.
     pub faults: [u64; FaultKind::ALL.len()],
-    /// Faults ordered for disks.
+    /// Disk faults injected.
     pub disk_faults: u64,
-    /// Processes that a failure of their storage stopped, or kept from starting.
+    /// Storage failures that stopped a process or prevented its start.
     pub storage_failures: u64,
-    /// Those of them that are final.
+    /// Storage failures that were permanent.
     pub damage_named: u64,
-    /// Starts on a log that had lost something, to be had back from others.
+    /// Starts on a log with lost records that peers must repair.
     pub damage_borne: u64,
-    /// Replicas left off because their disk had lied.
+    /// Replicas kept down because their disk faked an fsync.
     pub left_off: u64,
-    /// Whole nodes ran, some of whose doings cannot be seen from outside.
+    /// Whether whole nodes ran, which hides some marks.
     pub of_hosts: bool,
-    /// The rarer things, which a long run must have met.
+    /// Coverage marks, all of which a long run must hit.
     pub marks: Marks,
-    /// How requests to whole nodes ended, by name; empty for bare replicas.
+    /// Requests to whole nodes by the name of their outcome. Empty for bare replicas.
     pub endings: BTreeMap<&'static str, u64>,
-    /// What else whole nodes met, by name; empty for bare replicas.
+    /// Coverage marks of whole nodes, by name. Empty for bare replicas.
     pub met: BTreeMap<&'static str, u64>,
     /// Messages delivered.
     pub delivered: u64,
@@ -116,10 +116,10 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// With so many seeds a run is long, and must have met every mark.
+    /// Number of seeds from which a run counts as long and must hit every mark.
     pub const LONG_RUN: u64 = 20_000;
 
-    /// Adds what a life of a replica counted.
+    /// Adds an incarnation's counters.
     pub(crate) fn count(&mut self, counters: &Counters) {
         self.elections += counters.elections_won;
         self.values_adopted += counters.values_adopted;
@@ -233,13 +233,13 @@ impl Totals {
         ]
     }
 
-    /// What never happened although so many seeds of all profiles must show it: every fault, and in a long run
-    /// every mark.
+    /// Returns the events that never happened although a run of all profiles requires them: every
+    /// fault and, in a long run, every mark.
     pub fn missing(&self) -> Vec<String> {
         if self.seeds >= Self::LONG_RUN { self.unmet() } else { self.unmet_faults() }
     }
 
-    /// What never happened and a long run must show, however short this one was.
+    /// Returns the faults and marks that never happened, whatever the length of the run.
     pub fn unmet(&self) -> Vec<String> {
         let is_seen = |mark: &Mark| !(self.of_hosts && mark.is_of_bare_replicas());
         let marks = self.marks.missing().filter(is_seen).map(Mark::words);
@@ -248,12 +248,13 @@ impl Totals {
     }
 
     fn unmet_faults(&self) -> Vec<String> {
-        // Disks in memory are never damaged, and an older snapshot seldom serves.
+        // In-memory disks are never corrupted, and falling back to an older snapshot is rare.
         let older = "starts from an older snapshot";
         let seldom = ["damage named", "damage borne", "left off", "clusters stranded", older];
         let is_of_logs = |name| seldom.contains(&name);
         let rows = self.rows().into_iter().filter(|row| row.1 == 0 && !is_of_logs(row.0));
-        // Nodes trim and change by themselves, and their reads are judged by what clients were answered.
+        // Whole nodes trim and change membership internally, and their reads are checked through
+        // client replies.
         let hosted = !self.endings.is_empty();
         let of_bare =
             |name: &str| ["trims", "changes", "removals"].contains(&name) || name.contains("read");
@@ -261,7 +262,7 @@ impl Totals {
         let mut missing: Vec<String> = rows.map(|row| row.0.to_owned()).collect();
         let endings = self.endings.iter().filter(|ending| *ending.1 == 0);
         missing.extend(endings.map(|(name, _)| format!("requests that end as {name}")));
-        // Where whole nodes run, voters and observers change places and nobody leaves.
+        // With whole nodes, voters and observers swap roles but no member is removed.
         for kind in Kind::ALL.into_iter().filter(|kind| !hosted || *kind != Kind::Removed) {
             if self.lost[kind.index()] == 0 {
                 missing.push(format!("{kind} lost"));

@@ -1,8 +1,9 @@
-//! What happened, in order: for people, for failure reports, and to compare two runs.
+//! The event trace, used for failure reports and for comparing runs.
 //!
-//! Owns: [`Trace`], a bounded ring of the last events and, where it is asked for, a running hash of all of them.
-//! Invariant: two runs of one seed have the same hash, in one process or in two, whatever the
-//! build; every event counts, whether it is remembered or not.
+//! # Invariants
+//!
+//! - Two runs of one seed have the same hash, in any process and any build.
+//! - The hash covers every event, including those that the ring no longer holds.
 
 use core::fmt;
 use core::hash::Hash;
@@ -11,14 +12,14 @@ use std::collections::VecDeque;
 use crate::ids::{ReplicaId, Time};
 use crate::trace::{Digest, Event};
 
-/// One thing that happened, when and where.
+/// An event with its time and replica.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// The true time.
+    /// The true simulation time.
     pub at: Time,
-    /// At which replica; none for the whole cluster.
+    /// The replica, or `None` for a cluster-wide event.
     pub replica: Option<ReplicaId>,
-    /// What.
+    /// The event.
     pub event: Event,
 }
 
@@ -32,7 +33,7 @@ impl fmt::Display for Record {
     }
 }
 
-/// The last events, and the hash of all.
+/// A bounded ring of the latest events, and a running hash of all events.
 #[derive(Clone, Debug)]
 pub struct Trace {
     ring: VecDeque<Record>,
@@ -42,14 +43,14 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// A trace that hashes all events and remembers the last `capacity` of them; none of both without one.
+    /// Creates a trace that hashes all events and keeps the last `capacity`. `None` disables both.
     pub fn new(capacity: Option<usize>) -> Self {
         let digest = capacity.map(|_| Digest::new());
         let capacity = capacity.unwrap_or_default();
         Self { ring: VecDeque::with_capacity(capacity.min(4096)), capacity, digest, events: 0 }
     }
 
-    /// Something happened at this replica, or to the whole cluster.
+    /// Adds an event.
     pub(crate) fn push(&mut self, at: Time, replica: Option<ReplicaId>, event: &Event) {
         self.events += 1;
         if self.is_kept() {
@@ -57,7 +58,7 @@ impl Trace {
         }
     }
 
-    /// The same of an event that is made only if it is hashed or remembered.
+    /// Adds an event, building it only if it will be hashed or kept.
     pub(crate) fn push_with(
         &mut self,
         at: Time,
@@ -70,7 +71,7 @@ impl Trace {
         }
     }
 
-    /// Whether events are hashed or remembered.
+    /// Returns whether events are hashed or kept.
     pub(crate) fn is_kept(&self) -> bool {
         self.digest.is_some() || self.capacity > 0
     }
@@ -88,22 +89,23 @@ impl Trace {
         self.ring.push_back(Record { at, replica, event: event.clone() });
     }
 
-    /// A number that two runs share exactly if the same happened in both; none if it was not asked for.
+    /// Returns the hash of all events, or `None` if hashing is disabled. Identical runs have equal
+    /// hashes.
     pub fn hash(&self) -> Option<u128> {
         self.digest.as_ref().map(Digest::value)
     }
 
-    /// How many events there were.
+    /// Returns the total number of events.
     pub fn events(&self) -> u64 {
         self.events
     }
 
-    /// The events that are remembered, in order.
+    /// Returns the retained events in order.
     pub fn records(&self) -> impl DoubleEndedIterator<Item = &Record> + ExactSizeIterator {
         self.ring.iter()
     }
 
-    /// The remembered events as JSON, one object a line; docs/traces.md has the schema.
+    /// Returns the retained events as JSON, one object per line. docs/traces.md has the schema.
     pub fn json(&self) -> String {
         let mut lines = String::new();
         for Record { at, replica, event } in &self.ring {

@@ -1,8 +1,7 @@
-//! The directed scheduler: short scripts of faults aimed at places known to be hard.
+//! The directed scheduler: short fault scripts aimed at situations known to be hard.
 //!
-//! Owns: [`Spot`], each a story that a random schedule tells too seldom.
-//! Source: the scenarios that need three ballots or two crashes at named moments, which random
-//! walks missed when planted bugs were searched for; the partitions of the Omni-Paxos paper.
+//! Random schedules rarely produce these, as searches for planted bugs showed: most need three
+//! ballots, or two crashes at specific moments. The partitions come from the Omni-Paxos paper.
 
 use core::time::Duration;
 
@@ -16,60 +15,60 @@ use crate::sim::env::network::{LinkQuality, Rule};
 use crate::sim::env::rng::Rng;
 use crate::sim::fault::{Fault, FaultAction, Side, Target, Trigger, TriggeredFault, WriteKind};
 
-/// A place known to be hard.
+/// A hard situation that the directed scheduler aims for.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Scenario {
-    /// A leader dies when its Accepts are on the wire and its own vote is not on its disk.
+    /// A leader crashes after sending its Accepts and before its own vote is durable.
     LeaderDiesBeforeItsSync,
-    /// A leader dies when its own vote is on its disk, or on those of a few.
+    /// A leader crashes just after its own vote is durable, when few others may have voted.
     LeaderDiesAfterItsSync,
-    /// Every new leader reaches one other only, so that votes of three and more ballots meet.
+    /// Each new leader reaches only one peer, so that slots get votes from three or more ballots.
     ManyBallots,
-    /// No vote is counted for a while, and leaders come and go.
+    /// Accepted messages are lost for a while, and leadership changes repeatedly.
     NothingIsChosen,
-    /// Promises are lost, and asked for again.
+    /// Promises are lost and requested again.
     PromisesLost,
-    /// A leader stands still past its time, with proposals in flight, and goes on.
+    /// A leader with proposals in flight pauses for longer than the election timeout, and resumes.
     LeaderPaused,
     /// A candidate is cut off in some phase of its campaign.
     CampaignCut,
-    /// Promisers die before or after their promise is on the disk.
+    /// Acceptors crash just before or after their promise is durable.
     PromiserDies,
-    /// Acceptors die before or after their vote is on the disk.
+    /// Acceptors crash just before or after their vote is durable.
     AcceptorDies,
-    /// Votes arrive at a leader that has been elected anew since.
+    /// Votes arrive at a leader that has been re-elected since.
     OldAcks,
-    /// Proposals and promises arrive when others lead.
+    /// Proposals and promises arrive after leadership has changed.
     OldProposals,
-    /// Directories are lost, around the votes of their owners.
+    /// Directories are wiped while their replicas are voting.
     Wiped,
-    /// Everybody loses power, at a named moment of one of them.
+    /// All replicas crash, and some also crash at a specific write.
     WholeCluster,
-    /// A replica dies again and again while it starts.
+    /// A replica crashes repeatedly during recovery.
     DiesAtRecovery,
-    /// One falls far behind and then has to lead.
+    /// A replica falls far behind and then has to lead.
     LaggardLeads,
     /// Candidates outbid each other over a slow network.
     Duel,
-    /// A leader is heard and hears nothing, or the other way round.
+    /// A leader can send but not receive, or the reverse.
     HalfDeafLeader,
-    /// Clocks stand still, run off and jump while leaders change.
+    /// Clocks freeze, drift and jump while leadership changes.
     Clocks,
-    /// The word that values are chosen is lost.
+    /// Commit messages are lost.
     WatermarksLost,
-    /// The network falls apart as soon as somebody leads.
+    /// A new leader is partitioned as soon as it is elected.
     SplitAtElection,
-    /// Disks have no space left, most often all of them, so that whoever leads meets it.
+    /// Disks fill up, usually all of them, so that every leader is affected.
     FullDisks,
-    /// Leaders make way, and something happens to them, to the other one, or on the way.
+    /// Leadership transfers meet faults at the leader, at the target or in the network.
     Transfer,
-    /// An old copy of a directory is put in its place, and those who did not see the votes that it lacks would be a quorum
-    /// with its replica. Where a storage keeps no copies, its replica only dies.
+    /// A directory is rolled back to an old copy, which forms a quorum with the replicas that never
+    /// saw its lost votes. If the storage cannot roll back, the replica only crashes.
     OldCopyElects,
 }
 
 impl Scenario {
-    /// Every spot.
+    /// Every scenario.
     pub const ALL: [Self; 23] = [
         Self::LeaderDiesBeforeItsSync,
         Self::LeaderDiesAfterItsSync,
@@ -96,15 +95,15 @@ impl Scenario {
         Self::OldCopyElects,
     ];
 
-    /// The spot of a seed. The last one came later and is drawn apart, so that whatever else a seed means does not
-    /// depend on it.
+    /// Draws the scenario of a seed. The last one uses a separate generator so that it does not
+    /// shift the other draws.
     pub(crate) fn of(seed: u64, rng: &mut Rng) -> Self {
         let [usual @ .., last] = &Self::ALL;
         let drawn = *rng.pick(usual);
         if Rng::new(seed ^ 0x00f0_2607).chance(60) { *last } else { drawn }
     }
 
-    /// The faults of a run that aims here, and when they end.
+    /// Draws the faults of this scenario and the time at which they end.
     pub(crate) fn draw(self, options: &Options, rng: &mut Rng) -> (Vec<(Time, Fault)>, Time) {
         let timeout = options.election_timeout();
         let length = timeout * rng.between(8, 14) as u32;
@@ -195,7 +194,7 @@ impl Scenario {
     }
 }
 
-/// What a script is drawn with.
+/// The fault plan of a scenario, while it is being drawn.
 struct PlanBuilder<'a> {
     options: &'a Options,
     rng: &'a mut Rng,
@@ -205,12 +204,12 @@ struct PlanBuilder<'a> {
 }
 
 impl PlanBuilder<'_> {
-    /// From `low` to `high` tenths of an election timeout.
+    /// Draws a duration of `low` to `high` tenths of an election timeout.
     fn timeouts(&mut self, low: u32, high: u32) -> Duration {
         self.rng.duration(self.timeout * low / 10, self.timeout * high / 10)
     }
 
-    /// A time in the first so many tenths of the run.
+    /// Draws a time in the first `tenths` tenths of the run.
     fn when(&mut self, tenths: u32) -> Time {
         Time::ZERO.after(self.rng.duration(self.timeout, self.length * tenths / 10))
     }
@@ -248,7 +247,7 @@ impl PlanBuilder<'_> {
         }
     }
 
-    /// A little loss, or none: what is aimed at should happen.
+    /// Adds little or no background loss, so that the intended situation still occurs.
     fn background_loss(&mut self) {
         let quality = match self.rng.below(4) {
             0 => draw_link_quality(self.rng),
@@ -264,7 +263,7 @@ impl PlanBuilder<'_> {
         self.push(at, Fault::Ambush(TriggeredFault { whom, cue, after, times, blow }));
     }
 
-    /// Loses a kind of message for `low` to `high` tenths of an election timeout.
+    /// Drops one kind of message for `low` to `high` tenths of an election timeout.
     fn lose(&mut self, kind: Kind, low: u32, high: u32) {
         let at = self.when(4);
         let rule = match self.rng.below(3) {
@@ -284,7 +283,7 @@ impl PlanBuilder<'_> {
         self.push(at.after(self.length / 2), Fault::Pass);
     }
 
-    /// Ends reigns, some by a crash and some by a cut.
+    /// Deposes the leader `times` times, by a crash, a pause or a cut.
     fn unseat(&mut self, times: u32) {
         for _ in 0..times {
             let (at, time) = (self.when(8), self.timeouts(3, 25));
@@ -320,7 +319,7 @@ impl PlanBuilder<'_> {
         self.unseat(3);
     }
 
-    /// One replica is elected again and again, and its voters' answers come late.
+    /// Has one replica re-elected repeatedly while its Accepted messages arrive late.
     fn old_acks(&mut self) {
         let leader = self.any();
         for other in (1..=self.options.replicas).map(ReplicaId::new).filter(|id| *id != leader) {
@@ -459,12 +458,13 @@ impl PlanBuilder<'_> {
         self.unseat(1);
     }
 
-    /// One begins a new life, and half of the others hear of no value in it. Then nobody votes any more, for as long as it
-    /// takes all to hear what each holds; that one dies and starts from what it was before that life, and whoever saw its
-    /// votes is away.
+    /// Restarts one replica and hides later values from half of its peers. Voting then stops until
+    /// all have exchanged their state. Finally the replica is rolled back to before the restart
+    /// while the peers that saw its votes are cut off.
     fn old_copy_elects(&mut self) {
         let replicas = self.options.replicas;
-        // Elsewhere some of those who would elect a leader hold what was forgotten.
+        // With other quorum systems, every electing quorum includes a replica that holds the lost
+        // votes.
         if replicas < 3
             || replicas.is_multiple_of(2)
             || self.options.quorums != QuorumRule::Majority

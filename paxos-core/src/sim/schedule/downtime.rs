@@ -1,11 +1,14 @@
-//! How long a cluster does not serve when some of its links break, and whether its leader stays.
+//! Measures how long a cluster is unavailable under a partial partition, and whether its leader
+//! then stays stable.
 //!
-//! Owns: [`Downtime`], the measure of one run of a [`Case`], and the bounds on it. Everything but
-//! the links is calm, so that whatever is slow is slow because of them.
-//! Invariants: a command counts only if it was asked for after the cut; the time is measured from
-//! the moment at which the links broke. Commands are asked for of whoever says that it leads, as a
-//! client would that knows all addresses; of whole nodes, of every node.
-//! Source: the Omni-Paxos paper measures down-time in election timeouts.
+//! The partition is the only fault. As in the Omni-Paxos paper, downtime is measured in election
+//! timeouts. Probe commands go to every bare replica that claims leadership, or to every whole
+//! node, as from a client that knows all addresses.
+//!
+//! # Invariants
+//!
+//! - Only commands submitted after the cut count.
+//! - Times are measured from the cut.
 
 use core::fmt;
 use core::time::Duration;
@@ -26,35 +29,35 @@ use crate::sim::cluster::options::Options;
 use crate::sim::env::disk::CrashStorage;
 use crate::value::Command;
 
-/// Once a cluster serves again, nobody campaigns for so many election timeouts.
+/// Number of election timeouts for which no replica may campaign once service is restored.
 pub const STAY: u32 = 100;
-/// A whole cluster elects its first leader within so many.
+/// Election timeouts within which a healthy cluster must elect its first leader.
 const BEGIN_WITHIN: u32 = 12;
-/// How often a command is asked for, and the measure looked at, before and after the cut.
+/// Interval between probes until service is restored.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How often in an election timeout it is while the leader is to stay.
+/// Probes per election timeout while the leader must stay stable.
 const LOOKS: u32 = 4;
-/// Clocks run off by so many millionths at most.
+/// Maximum clock drift in parts per million.
 const SKEW: u32 = 1_000;
 
-/// What was measured in one run.
+/// The measurements of one run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Downtime {
-    /// The unit: the longest time from the loss of a leader to the start of a campaign.
+    /// The unit of measurement: the longest time from losing a leader to starting a campaign.
     pub election_timeout: Duration,
-    /// From the cut to the first time that somebody knows a new command to be committed.
+    /// Time from the cut until a replica first knows that a new command is committed.
     pub down: Duration,
-    /// From the cut to the first time that a command is known to be committed which was asked for
-    /// after the last campaign.
+    /// Time from the cut until a command submitted after the last campaign is known to be
+    /// committed.
     pub settled: Duration,
-    /// Campaigns that were won after the cut.
+    /// Elections won after the cut.
     pub elections: u64,
-    /// The longest that a command took while the leader stayed.
+    /// The highest command latency while the leader was stable.
     pub slowest: Duration,
 }
 
 impl Downtime {
-    /// A duration in election timeouts.
+    /// Converts a duration to election timeouts.
     pub fn in_timeouts(&self, duration: Duration) -> f64 {
         duration.as_secs_f64() / self.election_timeout.as_secs_f64()
     }
@@ -73,17 +76,17 @@ impl fmt::Display for Downtime {
     }
 }
 
-/// One run of a case.
+/// The result of running one [`Case`].
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// What came of it: a violation if a bound was missed, or if anything else was broken.
+    /// The outcome, which has a violation if a time limit was missed or an invariant failed.
     pub outcome: Outcome,
-    /// The measure; none if the run ended before.
+    /// The measurements, or `None` if the run ended early.
     pub downtime: Option<Downtime>,
 }
 
-/// Runs a seed of a case on storages that `make` formats. Of the limits, those of messages and
-/// traces count.
+/// Runs one seed of a case on storages formatted by `make`. Only `codec` and `trace_capacity` of
+/// `limits` apply.
 pub fn run_preset_on(
     seed: u64,
     case: Case,
@@ -93,7 +96,7 @@ pub fn run_preset_on(
     measure(Cluster::with_storage(options(seed, case, limits), make), case)
 }
 
-/// Runs a seed of a case with whole nodes that `fleet` makes.
+/// Runs one seed of a case with whole nodes built by `fleet`.
 pub fn run_preset_of_hosts(
     seed: u64,
     case: Case,
@@ -127,7 +130,7 @@ fn measure(cluster: Cluster, case: Case) -> Measured {
     Measured { outcome, downtime }
 }
 
-/// None if a bound was missed, which is a violation then.
+/// Runs a case. Records a violation and returns `None` if a time limit is missed.
 fn course(cluster: &mut Cluster, case: Case) -> Option<Downtime> {
     let mut prober = Prober::default();
     let everybody: Vec<ReplicaId> = cluster.ids().collect();
@@ -147,7 +150,8 @@ fn course(cluster: &mut Cluster, case: Case) -> Option<Downtime> {
     Some(Downtime { election_timeout, down, settled, elections, slowest })
 }
 
-/// Somebody leads and serves, everybody follows, and some time passes.
+/// Waits until all replicas follow a serving leader, runs for a random time more, and returns the
+/// leader.
 fn begin(cluster: &mut Cluster, prober: &mut Prober) -> Option<ReplicaId> {
     let timeout = cluster.options.election_timeout();
     let limit = Time::ZERO.after(timeout * BEGIN_WITHIN);
@@ -161,7 +165,7 @@ fn begin(cluster: &mut Cluster, prober: &mut Prober) -> Option<ReplicaId> {
     };
     while is_agreed(cluster).is_none() {
         if cluster.now > limit || cluster.violation().is_some() {
-            cluster.no_progress("no leader to begin with");
+            cluster.no_progress("no initial leader");
             return None;
         }
         prober.ask_for(cluster, PAUSE);
@@ -171,8 +175,8 @@ fn begin(cluster: &mut Cluster, prober: &mut Prober) -> Option<ReplicaId> {
     is_agreed(cluster)
 }
 
-/// Up to the first command that was asked for after the last campaign: the times at which the
-/// first of all new commands, and that one, were known to be committed.
+/// Waits for service after the cut. Returns the commit times of the first new command and of the
+/// first one submitted after the last campaign.
 fn settle(cluster: &mut Cluster, prober: &mut Prober, cut: Time) -> Option<(Time, Time)> {
     let limit = cut.after(cluster.options.election_timeout() * SERVE_WITHIN);
     let (mut known, mut since) = (campaigns(cluster), cut);
@@ -193,13 +197,13 @@ fn settle(cluster: &mut Cluster, prober: &mut Prober, cut: Time) -> Option<(Time
         }
     }
     if down.is_none() || settled.is_none() {
-        let what = if down.is_none() { "no new command" } else { "no leader that stays" };
+        let what = if down.is_none() { "no new command" } else { "no stable leader" };
         cluster.no_progress(&format!("{what} within {SERVE_WITHIN} election timeouts of the cut"));
     }
     down.zip(settled)
 }
 
-/// Nobody campaigns, and commands are committed: the longest that one of them took.
+/// Checks that commands commit and no replica campaigns. Returns the highest latency.
 fn stay(cluster: &mut Cluster, prober: &mut Prober, settled: Time) -> Option<Duration> {
     let timeout = cluster.options.election_timeout();
     let before = campaigns(cluster);
@@ -214,7 +218,7 @@ fn stay(cluster: &mut Cluster, prober: &mut Prober, settled: Time) -> Option<Dur
             cluster.no_progress("a command takes longer than an election timeout");
         } else if campaigns(cluster) != before {
             let after = cluster.now.since(settled);
-            cluster.no_progress(&format!("somebody campaigns {after:?} after service was back"));
+            cluster.no_progress(&format!("a replica campaigns {after:?} after service resumed"));
         }
         cluster.run_until(asked.after(timeout / LOOKS));
     }
@@ -231,17 +235,17 @@ fn won(cluster: &Cluster) -> u64 {
     processes.map(|process| process.counters().elections_won).sum()
 }
 
-/// Asks for commands.
+/// A client that submits probe commands.
 #[derive(Debug, Default)]
 struct Prober {
     requests: u64,
-    /// What bare replicas were asked and have not committed.
+    /// Probes proposed at bare replicas and not yet committed there.
     open: Vec<(Time, ReplicaId, Slot, RequestNumber)>,
     newest: Option<Time>,
 }
 
 impl Prober {
-    /// Lets time pass, with a command now and then.
+    /// Runs for `duration`, probing periodically.
     fn ask_for(&mut self, cluster: &mut Cluster, duration: Duration) {
         let end = cluster.now.after(duration);
         while cluster.now < end && cluster.violation().is_none() {
@@ -252,7 +256,7 @@ impl Prober {
         }
     }
 
-    /// Asks for one command of everybody who may have it committed.
+    /// Submits one probe to every replica that may be able to commit it.
     fn ask(&mut self, cluster: &mut Cluster) {
         for id in cluster.ids() {
             if cluster.fleet.is_some() {
@@ -271,7 +275,7 @@ impl Prober {
         }
     }
 
-    /// When the newest command was asked for of those that somebody knows to be committed.
+    /// Returns the submission time of the newest probe known to be committed.
     fn newest_served(&mut self, cluster: &Cluster) -> Option<Time> {
         if let Some(fleet) = &cluster.fleet {
             return fleet.newest_served();
@@ -282,7 +286,8 @@ impl Prober {
             if knows && cluster.check.slot_of(PROBE, *request) == Some(*slot) {
                 *newest = (*newest).max(Some(*asked));
             }
-            // What a deposed leader proposed may be committed under another; it is not told.
+            // Drop the probe once its slot is committed, even if another leader's value took the
+            // slot.
             !knows
         });
         *newest

@@ -1,11 +1,14 @@
-//! The end of a random run: some of the cluster is well for good, the rest is ill for good, and
-//! progress is demanded.
+//! The liveness phase of a random run: heals a core of the cluster, leaves the rest faulty forever,
+//! and requires progress within fixed limits.
 //!
-//! Owns: the quorum-connected core, what becomes of the others, and every bound on progress.
-//! Invariants: the core holds a prepare and an accept quorum, is fully connected and up; nobody
-//! outside it is connected, both ways, to as many as could lead; nothing changes any more.
-//! Source: the liveness mode of `TigerBeetle`'s simulator: faults that heal in the end never show
-//! a replica that disturbs for ever.
+//! Healing every fault would hide a replica that disrupts the others indefinitely. The design
+//! follows the liveness mode of `TigerBeetle`'s simulator.
+//!
+//! # Invariants
+//!
+//! - The core is up, fully connected, and contains a prepare and an accept quorum.
+//! - No replica outside the core has two-way links to enough voters to lead.
+//! - The set of faults does not change during this phase.
 
 use core::time::Duration;
 
@@ -26,36 +29,38 @@ use crate::sim::fault::inject::{ids_of, index_of};
 use crate::sim::fault::{FaultAction, Target, Trigger, TriggeredFault};
 use crate::value::Command;
 
-/// The client that asks whether the cluster serves again.
+/// The client that probes whether the cluster is serving again.
 pub(crate) const PROBE: ClientId = ClientId::new(1_000_000);
-/// A leader in the core has a new command committed within so many election timeouts: one to miss
-/// the old leader, and up to three campaigns. The bound; invariants L1 and L9.
+/// Election timeouts within which a leader in the core must commit a new command: one to detect the
+/// loss of the old leader, and up to three campaigns (invariants L1 and L9).
 pub const SERVE_WITHIN: u32 = 4;
-/// What clients had asked before is resolved within so many: the new leader, twice over, and what
-/// is missing to be fetched. Invariant L2.
+/// Election timeouts within which earlier client requests must be resolved: two elections, plus
+/// time to fetch missing values (invariant L2).
 pub(crate) const RESOLVE_WITHIN: u32 = 10;
-/// Every member of the core has everything within so many, beside the time that clients take.
+/// Election timeouts within which all core members must catch up, on top of the time that clients
+/// need.
 pub(crate) const CONVERGE_WITHIN: u32 = 40;
-/// So many are then watched in one run of twenty, in which nobody else may lead, and nothing may be left in
-/// flight. Invariant L3.
+/// Length of the idle phase in election timeouts, in one run of twenty. The leader must not change,
+/// and nothing may stay in flight (invariant L3).
 const IDLE: u32 = 20;
-/// The same in the other runs, at most: a quiet cluster teaches little, and would be half of their events.
+/// Maximum length of the idle phase in the other runs. An idle cluster reveals few bugs and would
+/// otherwise take half of the events.
 const SHORT_IDLE: u32 = 3;
 /// The slowest and the fastest clock of the core, in millionths of the true speed.
 const CLOCKS: (u64, u64) = (900_000, 1_100_000);
 
-/// What is wrong for good with a replica outside the core.
+/// The permanent fault of a replica outside the core.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum OutsiderFault {
-    /// It is up, behind links that are cut, one-way, lossy or flapping.
+    /// It runs, but its links are cut, one-way, lossy or flapping.
     Remote,
     /// It is down.
     Down,
-    /// It stands still.
+    /// It is paused.
     Paused,
-    /// Its clock stands still, and it answers.
+    /// Its clock is frozen, but it still answers.
     Frozen,
-    /// It loses its power whenever it sends a heartbeat.
+    /// It crashes whenever it sends a heartbeat.
     Crashing,
 }
 
@@ -74,8 +79,7 @@ const OUTSIDER_FAULTS: [OutsiderFault; 8] = [
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Core {
     pub(crate) members: VoterSet,
-    /// The election timeout, with its random part, by the slowest clock and the longest timers of
-    /// the core.
+    /// The core's longest election timeout including jitter, in true time.
     timeout: Duration,
 }
 
@@ -85,14 +89,14 @@ impl Core {
     }
 }
 
-/// Demands progress of a random core; a violation says what was missing.
+/// Heals a random core and records a violation unless it makes progress.
 pub(crate) fn demand_progress(cluster: &mut Cluster) {
     let core = cluster.settle_core();
     let is_alone_and_damaged =
         core.members.len() == 1 && ids_of(core.members).all(|only| cluster.may_lack(only));
     if cluster.options.newcomers > 0 && (!cluster.may_serve(core.members) || is_alone_and_damaged) {
-        // Somebody was lost at the moment at which a change made it needed, or a change sent all away who could
-        // repair the one that is left: nobody promises more.
+        // A replica was lost just as a change made it necessary, or a change removed every peer
+        // that could repair the last one. The protocol promises no progress then.
         cluster.totals.stranded += 1;
         return cluster.remark("too many disks are lost".to_owned());
     }
@@ -107,7 +111,7 @@ pub(crate) fn demand_progress(cluster: &mut Cluster) {
 }
 
 impl Cluster {
-    /// Heals a core, lets everybody else's troubles last for ever, and says who is in the core.
+    /// Heals a random core, makes the faults of all other replicas permanent, and returns the core.
     pub(crate) fn settle_core(&mut self) -> Core {
         let members = self.draw_core();
         self.network.calm();
@@ -142,17 +146,17 @@ impl Cluster {
         Core { members, timeout }
     }
 
-    /// Who may be healed: not those whose disks are lost.
+    /// Draws the core from the replicas whose disks are not lost.
     fn draw_core(&mut self) -> VoterSet {
         let mut left: Vec<ReplicaId> = self.ids().filter(|id| !self.is_lost(*id)).collect();
         if self.options.newcomers > 0 {
-            // Whoever has been removed for good is nobody's concern, and newcomers may be let in yet. One whose
-            // storage gave up over a read that went astray is as good as the others: it is started again.
+            // Exclude removed replicas and include those that may still join. One that stopped on a
+            // misdirected read is eligible, because it restarts.
             left.retain(|id| self.node(*id).halted.is_none());
             left.extend(ids_of(self.unprovisioned()));
         }
         let mut core = VoterSet::EMPTY;
-        // Whoever has caught up is made a voter at any moment, and is needed from then on.
+        // A joining member may be promoted at any moment, and is needed from then on.
         for membership in self.check.needed() {
             for joining in membership.joining().iter().filter(|of| !self.is_lost(of.id)) {
                 core.insert(index_of(joining.id));
@@ -183,8 +187,9 @@ impl Cluster {
         core.without(forgotten)
     }
 
-    /// Whether a replica lost something of its log, or may find so when it reads there. Until it has that again it may
-    /// answer no Prepare, or doubt a slot: the others have to be a quorum without it (protocol.md §19).
+    /// Returns whether a replica has lost log records, or may discover that on a read. Until they
+    /// are repaired it may ignore a Prepare or report lost votes, so the others must form a quorum
+    /// without it (protocol.md §19).
     fn may_lack(&self, id: ReplicaId) -> bool {
         match self.status(id) {
             Some(status) => status.repairing.is_some() || self.check.has_rotted_unseen(id),
@@ -192,7 +197,7 @@ impl Cluster {
         }
     }
 
-    /// Whether these places hold quorums of every membership that is needed.
+    /// Returns whether these replicas contain both quorums of every needed membership.
     fn may_serve(&self, places: VoterSet) -> bool {
         self.check.needed().iter().all(|membership| {
             let set = membership.voters_where(|id| places.contains(index_of(id)));
@@ -201,7 +206,7 @@ impl Cluster {
         })
     }
 
-    /// Those of the core that are members, or may not know yet that they are none.
+    /// Returns the core replicas that are members, or may not know yet that they were removed.
     fn serving(&self, core: Core) -> impl Iterator<Item = ReplicaId> {
         let newest = self.check.newest();
         let serves = move |id: &ReplicaId| {
@@ -211,8 +216,8 @@ impl Cluster {
         self.ids().filter(move |id| core.holds(*id)).filter(serves)
     }
 
-    /// Whether a replica was away until nobody of the core was a member whom it knows: nobody tells it that it
-    /// is removed, and it can do nothing.
+    /// Returns whether a removed replica knows no current member in the core, so that it is never
+    /// told of its removal and can do nothing.
     fn is_forgotten(&self, id: ReplicaId, core: VoterSet) -> bool {
         let newest = self.check.newest();
         match &self.node(id).process {
@@ -226,12 +231,13 @@ impl Cluster {
         }
     }
 
-    /// Whether a replica has its directory, or has stopped, or finds nobody whom it knows.
+    /// Returns whether a replica was not wiped, has stopped, or knows no member to contact.
     fn is_harmless(&self, id: ReplicaId, core: Core) -> bool {
         !self.is_wiped(id) || self.has_stopped(id) || self.is_forgotten(id, core.members)
     }
 
-    /// Whether changes of the membership are over: everybody knows the newest one, nobody joins.
+    /// Returns whether membership changes are complete: all serving replicas know the newest epoch,
+    /// and none is joining.
     fn is_changed(&self, core: Core) -> bool {
         let newest = self.check.newest();
         let joining = newest.joining().iter().any(|joining| core.holds(joining.id));
@@ -244,7 +250,7 @@ impl Cluster {
 
     fn leave_outside(&mut self, id: ReplicaId, core: VoterSet) {
         if self.is_wiped(id) {
-            // Whoever lost its disk must stop as soon as it is heard.
+            // A wiped replica must halt as soon as it reaches a peer.
             self.resume(id);
             self.set_clock_rate(id, 1_000_000);
             self.restart(id);
@@ -252,7 +258,7 @@ impl Cluster {
             return;
         }
         let fault = if self.options.newcomers > 0 {
-            // One that is heard now and then may be let in as a voter, and needed from then on.
+            // An intermittently reachable replica could be promoted to voter and become needed.
             OutsiderFault::Down
         } else {
             *self.rng.pick(&OUTSIDER_FAULTS)
@@ -273,7 +279,7 @@ impl Cluster {
             }
             OutsiderFault::Frozen => {
                 self.restart(id);
-                // It stands still, unless leases need a bound.
+                // Freeze the clock, or slow it as far as the lease terms allow.
                 let still = self.options.clock_rate(0);
                 self.set_clock_rate(id, still);
             }
@@ -293,8 +299,8 @@ impl Cluster {
         self.break_links(id, core);
     }
 
-    /// Cuts one way at least to as many of the core that this replica could not lead, and does
-    /// anything to its other links.
+    /// Cuts at least one direction to enough core members that this replica cannot lead, and gives
+    /// its other links random faults.
     fn break_links(&mut self, id: ReplicaId, core: VoterSet) {
         let mut severed = VoterSet::EMPTY;
         let mut left: Vec<ReplicaId> = ids_of(core).collect();
@@ -342,7 +348,7 @@ impl Cluster {
         Flap { period, open: period * self.rng.between(1, 9) as u32 / 10 }
     }
 
-    /// Who of the core leads, as it says itself: of several the one with the highest ballot.
+    /// Returns the core replica that claims leadership with the highest ballot.
     fn leader_in(&self, core: Core) -> Option<ReplicaId> {
         let members = self.ids().filter(|id| core.holds(*id));
         members.filter_map(|id| self.process(id)?.reign()).max().map(Ballot::leader)
@@ -375,14 +381,14 @@ impl Cluster {
         format!("core {core:?}; {}", self.ids().map(of).collect::<String>())
     }
 
-    /// Something did not happen in time.
+    /// Records a progress violation with the state of every replica.
     pub(crate) fn no_progress(&mut self, what: &str) {
         let detail = self.describe();
         self.check.fail(Invariant::Progress, || format!("{what}: {detail}"));
     }
 
-    /// What is left at a replica that should hold nothing, by name. A peer that starts again and
-    /// again makes work for the disk for ever; nothing else does.
+    /// Describes any unfinished work at a replica that should be idle. Only a peer that keeps
+    /// restarting causes endless disk work.
     fn leftover(&self, id: ReplicaId) -> Option<&'static str> {
         let Some(status) = self.status(id) else {
             return Some("it is down");
@@ -395,12 +401,12 @@ impl Cluster {
         }
         let is_reached = |peer| self.core.is_none_or(|core| core.contains(index_of(peer)));
         if status.flows.iter().any(|flow| flow.slots > 0 && is_reached(flow.peer)) {
-            return Some("proposals that a peer has not answered");
+            return Some("unacknowledged proposals");
         }
         self.lag(id)
     }
 
-    /// What a replica of the core lacks, or has not got rid of, by name.
+    /// Describes how a core replica is behind or still busy, if it is.
     fn lag(&self, id: ReplicaId) -> Option<&'static str> {
         let Some(status) = self.status(id) else {
             return Some("it is down");
@@ -408,25 +414,25 @@ impl Cluster {
         let prefix = self.check.chosen_prefix();
         let window = self.format.membership.window() as usize;
         let leftovers = [
-            (status.committed != prefix, "another committed prefix than is chosen"),
+            (status.committed != prefix, "a committed prefix behind the chosen one"),
             (status.applied != prefix, "values that are not applied"),
             (status.slots_in_flight > 0, "slots in flight"),
             (status.bytes_in_flight > 0, "bytes in flight"),
             (status.values_ahead > 0, "chosen values behind a gap"),
             (status.slots_being_applied > 0, "slots being applied"),
-            (status.reads_waiting > 0, "reads that wait"),
-            (status.quorum_reads_waiting > 0, "quorum reads that wait"),
-            (status.transferring.is_some(), "a leader that makes way"),
-            // Votes that nobody asked for again stay until their slot is decided.
+            (status.reads_waiting > 0, "pending reads"),
+            (status.quorum_reads_waiting > 0, "pending quorum reads"),
+            (status.transferring.is_some(), "a leadership transfer in progress"),
+            // Votes that no later leader asked for stay until their slot is decided.
             (status.votes_held > 2 * window, "more votes than twice the window"),
         ];
         leftovers.into_iter().find(|(is_left, _)| *is_left).map(|(_, what)| what)
     }
 }
 
-/// A new command is chosen, and the leader knows it, soon after the faults: one that is asked for
-/// here, or one of a client, which may take the only place in a window. Above what was proposed
-/// before stands nothing else.
+/// Requires a leader to commit a new command soon after the faults end. A client's command counts
+/// as well as a probe, because it may occupy the only slot of the window. Any slot above those
+/// proposed earlier holds a new command.
 fn serves_again(cluster: &mut Cluster, core: Core, since: Time) {
     let before = cluster.check.last_slot();
     let pause = cluster.options.config.heartbeat_interval / 2;
@@ -471,7 +477,7 @@ fn serves_again(cluster: &mut Cluster, core: Core, since: Time) {
     }
 }
 
-/// What clients asked before the faults ended comes to something.
+/// Requires the requests from before the end of the faults to be resolved.
 fn resolves(cluster: &mut Cluster, core: Core, since: Time) {
     let limit = since.after(core.timeout * RESOLVE_WITHIN);
     let within = limit.since(cluster.now);
@@ -491,11 +497,11 @@ fn resolves(cluster: &mut Cluster, core: Core, since: Time) {
     }
 }
 
-/// Every command is resolved, everything chosen is applied everywhere in the core, and whoever
-/// lost its disk has stopped.
+/// Requires all commands to be resolved, all chosen values to be applied in the core, and all wiped
+/// replicas to have stopped.
 fn converges(cluster: &mut Cluster, core: Core, _since: Time) {
     let left = cluster.commands_left();
-    // What clients have not asked yet comes on top, at a leisurely pace.
+    // Allow extra time for the commands that clients have yet to send.
     let timeouts = CONVERGE_WITHIN + u32::try_from(left).unwrap_or(u32::MAX / 2) / 2;
     let poll = Duration::from_millis(5);
     let mut next = Time::ZERO;
@@ -505,7 +511,7 @@ fn converges(cluster: &mut Cluster, core: Core, _since: Time) {
             return false;
         }
         next = cluster.now.after(poll);
-        // What was said before the faults ended may still unseat a leader for one timeout.
+        // Messages from the fault phase can still depose a leader for one timeout.
         let agreed = agreed_leader(cluster, core);
         if agreed != leader.0 {
             leader = (agreed, cluster.now);
@@ -531,7 +537,8 @@ fn converges(cluster: &mut Cluster, core: Core, _since: Time) {
     }
 }
 
-/// The ballot that every member of the core follows, and whose leader knows that it leads.
+/// Returns the ballot that all serving core replicas follow, if its leader leads and reaches a
+/// quorum.
 fn agreed_leader(cluster: &Cluster, core: Core) -> Option<Ballot> {
     let mut leaders = cluster.serving(core).map(|id| cluster.process(id)?.leader());
     let first = leaders.next()??;
@@ -543,14 +550,15 @@ fn agreed_leader(cluster: &Cluster, core: Core) -> Option<Ballot> {
     leads.then_some(first)
 }
 
-/// How many election timeouts a run rests at its end. Drawn apart, so that a seed means the same up to there.
+/// Draws the length of the idle phase in election timeouts. Uses a separate generator so that it
+/// does not shift earlier draws.
 fn draw_idle(seed: u64) -> u32 {
     let mut rng = Rng::new(seed ^ 0x0000_4e57);
     if rng.chance(50) { IDLE } else { rng.between(1, SHORT_IDLE.into()) as u32 }
 }
 
-/// A replica that was cut off takes itself for connected for an election timeout, by its own timers and clock (E1),
-/// and may campaign meanwhile. Where there is such a one, the rest begins after that.
+/// Delays the idle phase if an outsider may still campaign. A replica that was cut off believes it
+/// is connected for one election timeout by its own clock (E1).
 fn outwaits_stale_connectivity(cluster: &mut Cluster, core: Core, since: Time) {
     let left = (cluster.options.election_timeout() * 2).saturating_sub(cluster.now.since(since));
     let may_campaign = |id| {
@@ -563,11 +571,11 @@ fn outwaits_stale_connectivity(cluster: &mut Cluster, core: Core, since: Time) {
     }
 }
 
-/// Nobody disturbs the leader, and nothing is left in flight; but that a leader makes way for one that
-/// is preferred, each time for one of higher priority.
+/// Requires a stable leader and nothing left in flight.
 ///
-/// A replica outside that promised a higher ballot before, and is heard at last, unseats the leader
-/// once: the leader could not go on without it if it were needed.
+/// Two leader changes are allowed: a transfer to a replica of higher priority, and one change for
+/// each outsider that promised a higher ballot earlier. The leader must step down when it hears of
+/// such a ballot, because it might need that replica.
 fn stays_idle(cluster: &mut Cluster, core: Core, since: Time) {
     let ballot = agreed_leader(cluster, core);
     let outside = cluster.ids().filter(|id| !core.holds(*id));
@@ -577,14 +585,14 @@ fn stays_idle(cluster: &mut Cluster, core: Core, since: Time) {
     loop {
         let before = agreed_leader(cluster, core);
         cluster.run_for(rest);
-        // One leader may be making way for another at this very moment.
+        // A leadership transfer may be in progress right now.
         let settled = |cluster: &mut Cluster| agreed_leader(cluster, core).is_some();
         let _ = cluster.run_until_done(core.timeout * SERVE_WITHIN, settled);
         let after = agreed_leader(cluster, core);
         if before == after {
             break;
         }
-        // A leader makes way for one that is preferred, and that one for nobody less so.
+        // Each such transfer raises the priority, so the loop ends.
         if let (Some(before), Some(after)) = (before, after)
             && cluster.priority_of(before) < cluster.priority_of(after)
         {
@@ -600,7 +608,7 @@ fn stays_idle(cluster: &mut Cluster, core: Core, since: Time) {
         }
     }
     let mut busy: Vec<ReplicaId> = cluster.serving(core).collect();
-    // A short rest gives nobody less time to finish.
+    // A short idle phase does not shorten the time allowed to finish.
     let left = (core.timeout * IDLE).saturating_sub(cluster.now.since(begin)) + core.timeout;
     let idle = cluster.run_until_done(left, |cluster| {
         busy.retain(|id| cluster.leftover(*id).is_some());

@@ -1,10 +1,13 @@
-//! The course of a random run: which faults happen when, drawn from the seed alone.
+//! The plan of a random run: the cluster and its timed faults, drawn from the seed.
 //!
-//! Owns: [`Plan`], [`Profile`]. A portfolio of schedulers, because none of them finds every kind of
-//! mistake: each is some ten times better than the others at some, and worse at others.
-//! Invariant: the same seed and limits give the same plan; every plan ends its faults in bounded
-//! time.
-//! Source: Groce and others, "Swarm Testing"; the simulators of `TigerBeetle` and `FoundationDB`.
+//! There are several schedulers because no single one finds every kind of bug: each is about ten
+//! times better than the others at some kinds, and worse at others. See Groce et al., "Swarm
+//! Testing", and the simulators of `TigerBeetle` and `FoundationDB`.
+//!
+//! # Invariants
+//!
+//! - The same seed and limits give the same plan.
+//! - Every plan ends its faults in bounded time.
 
 use core::fmt;
 use core::str::FromStr;
@@ -23,19 +26,19 @@ use crate::sim::env::rng::Rng;
 use crate::sim::fault::Fault;
 use crate::sim::fault::atlas::Atlas;
 
-/// How faults are drawn.
+/// The scheduler that draws a run's faults.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub enum Profile {
-    /// Every kind of fault may happen at any time, each with its usual weight.
+    /// Every kind of fault may happen at any time, with fixed weights.
     Uniform,
-    /// A random few kinds of faults, and random weights of kinds and of replicas.
+    /// A random subset of the fault kinds, with random weights for kinds and replicas.
     Swarm,
-    /// A short script of faults aimed at a place known to be hard: a [`Spot`].
+    /// A short fault script aimed at a hard situation, see [`Scenario`].
     Directed,
-    /// A small cluster, and a short fault every few round trips: campaigns that wait for no timer, messages that
-    /// come again much later, records that are lost while they matter.
+    /// A small cluster with a short fault every few round trips: forced campaigns, late duplicates
+    /// and lost records.
     Storm,
-    /// One seed in five is a storm. Of ten others, four are uniform, four swarm and two directed.
+    /// One seed in five is a storm. The rest are uniform, swarm and directed in the ratio 4:4:2.
     #[default]
     Mixed,
 }
@@ -58,13 +61,13 @@ impl fmt::Display for Profile {
     }
 }
 
-/// No profile has this name.
+/// The error for an unknown profile name.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct UnknownProfile(pub String);
 
 impl fmt::Display for UnknownProfile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "no profile is called {}", self.0)
+        write!(f, "unknown profile `{}`", self.0)
     }
 }
 
@@ -79,20 +82,21 @@ impl FromStr for Profile {
     }
 }
 
-/// The course of one random run.
+/// The plan of one random run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The cluster.
+    /// The cluster options.
     pub options: Options,
-    /// What happens when, in order.
+    /// The faults and their times, in time order.
     pub faults: Vec<(Time, Fault)>,
-    /// For each kind, after how many messages one is lost and one repeated for certain.
+    /// For each message kind, the number of messages before a forced loss and before a forced
+    /// duplicate.
     pub forced: Vec<(Kind, u32, u32)>,
-    /// When the faults end.
+    /// The time at which the faults end.
     pub end: Time,
-    /// Whose disks the faults damage.
+    /// The replicas whose disks the faults may destroy.
     pub doomed: Vec<ReplicaId>,
-    /// How the faults were drawn: never [`Profile::Mixed`].
+    /// The scheduler that drew the faults. Never [`Profile::Mixed`].
     pub profile: Profile,
 }
 
@@ -101,11 +105,11 @@ const fn ms(millis: u64) -> Duration {
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// Draws the plan of a seed.
     pub fn new(seed: u64, limits: &Limits) -> Self {
         let mut rng = Rng::new(seed ^ 0x00fa_0175);
         let profile = match limits.profile {
-            // Drawn apart, so that what other seeds mean does not depend on it.
+            // Use a separate generator so that this choice does not shift the other draws.
             Profile::Mixed if Rng::new(seed ^ 0x0057_0a31).chance(200) => Profile::Storm,
             Profile::Mixed => match rng.below(10) {
                 0..=3 => Profile::Uniform,
@@ -139,7 +143,7 @@ impl Plan {
         faults.extend(disks.map(|(at, id, fault)| (at, Fault::Disk(id, fault))));
         let mut doomed = atlas.spent;
         if options.newcomers > 0 {
-            // Who must stay whole depends on who votes, which is not known here.
+            // The disks that must stay intact depend on the future voters, which are not known yet.
             doomed.clear();
             faults.extend(draw_changes(&options, end));
         }
@@ -148,12 +152,12 @@ impl Plan {
         Self { options, faults: in_order(faults), forced, end, doomed, profile }
     }
 
-    /// The same for hosts, which keep the members that they were built with: in some clusters these move. Drawn
-    /// apart, so that whatever else a seed means does not depend on it.
+    /// Adds address changes to some plans for hosts, whose set of members is fixed. Uses a separate
+    /// generator so that it does not shift the other draws.
     #[must_use]
     pub(crate) fn with_moves(mut self) -> Self {
         if Rng::new(self.options.seed ^ 0x00c4_a9e2).chance(300) {
-            // A change fills a window, and the state machines have to take it.
+            // A change fills a whole window with slots to apply, so keep the window small.
             self.options.window = self.options.window.min(16);
             self.faults.extend(draw_changes(&self.options, self.end));
             self.faults = in_order(self.faults);
@@ -161,12 +165,13 @@ impl Plan {
         self
     }
 
-    /// The plan of a seed that aims at one spot.
+    /// Draws a plan that aims at one scenario.
     pub fn for_scenario(seed: u64, limits: &Limits, scenario: Scenario) -> Self {
         let mut rng = Rng::new(seed ^ 0x0005_9075);
         let mut options = draw_options(seed, limits, &mut rng);
         if scenario == Scenario::OldCopyElects {
-            // Who forgets what it heard cannot refuse: nobody dies over a snapshot.
+            // Disable snapshots: their crashes could make a peer forget the state it needs to
+            // refuse the copy.
             (options.lives_apart, options.trim) = (true, false);
         }
         let (faults, end) = scenario.draw(&options, &mut rng);
@@ -175,20 +180,20 @@ impl Plan {
     }
 }
 
-/// In a quarter of the clusters the membership changes. Drawn apart, so that whatever
-/// else a seed means does not depend on it.
+/// Enables membership changes in a quarter of the clusters. Uses a separate generator so that it
+/// does not shift the other draws.
 fn with_newcomers(options: Options, limits: &Limits) -> Options {
     let mut rng = Rng::new(options.seed ^ 0x00c4_a9e0);
     let changes = limits.changes && rng.chance(250);
     if !changes {
         return options;
     }
-    // A change fills a window, and the state machines have to take it.
+    // A change fills a whole window with slots to apply, so keep the window small.
     let window = options.window.min(16);
     Options { newcomers: rng.between(1, 6) as u16, window, ..options }
 }
 
-/// The same cluster, if everybody who may ever be a member were one: all disks may fail.
+/// Returns options in which all potential members are voters, so that any of their disks may fail.
 fn with_all_places(options: &Options) -> Options {
     if options.newcomers == 0 {
         return options.clone();
@@ -197,7 +202,7 @@ fn with_all_places(options: &Options) -> Options {
     Options { replicas, quorums: QuorumRule::Majority, ..options.clone() }
 }
 
-/// When the operator asks for changes.
+/// Draws the operator's requests for membership changes.
 fn draw_changes(options: &Options, end: Time) -> Vec<(Time, Fault)> {
     let mut rng = Rng::new(options.seed ^ 0x00c4_a9e1);
     let count = rng.between(2, 24);
@@ -264,7 +269,7 @@ mod tests {
                 }
             }
             for kind in FaultKind::ALL {
-                // What names kinds of messages, or strikes everybody, is aimed.
+                // Only directed runs and storms target specific message kinds.
                 let aimed = matches!(kind, FaultKind::Drop | FaultKind::Delay | FaultKind::Pass);
                 let general = matches!(
                     kind,

@@ -1,8 +1,7 @@
-//! The uniform and the swarm scheduler: faults of every kind, at random times.
+//! The uniform and swarm schedulers, which inject faults of every kind at random times.
 //!
-//! Owns: `Feature`, a family of faults that may be in a run or not, and how each is drawn.
-//! Source: the fault list of `FoundationDB`'s and `TigerBeetle`'s simulators; swizzle-clogging is
-//! the former's.
+//! The fault list comes from the simulators of `FoundationDB` and `TigerBeetle`. Swizzle-clogging
+//! is `FoundationDB`'s.
 
 use core::time::Duration;
 
@@ -59,8 +58,8 @@ impl Feature {
         Self::Transfer,
     ];
 
-    /// How often it is drawn in a uniform run, beside the others. Crashes at a write and
-    /// partitions have shown most; what ends a run early for a replica comes seldom.
+    /// Returns the relative weight in a uniform run. Crashes at a write and partitions have found
+    /// the most bugs. Faults that take a replica out of the run early are rare.
     const fn weight(self) -> u64 {
         match self {
             Self::CrashAtWrite | Self::Partition => 8,
@@ -91,17 +90,17 @@ impl Feature {
     }
 }
 
-/// What the faults of a run are drawn with.
+/// The fault list of a run, while it is being drawn.
 struct Draw<'a> {
     options: &'a Options,
     end: Time,
     rng: &'a mut Rng,
-    /// How often each replica is struck, beside the others.
+    /// Each replica's relative chance of being the target.
     weights: Vec<u64>,
     faults: Vec<(Time, Fault)>,
 }
 
-/// Faults of every kind: at least one crash and one cut.
+/// Draws faults of every kind, including at least one crash and one partition.
 pub(crate) fn draw_uniform(options: &Options, end: Time, rng: &mut Rng) -> Vec<(Time, Fault)> {
     let mut draw = Draw::new(options, end, rng);
     draw.quality_at(Time::ZERO);
@@ -116,7 +115,7 @@ pub(crate) fn draw_uniform(options: &Options, end: Time, rng: &mut Rng) -> Vec<(
     draw.faults
 }
 
-/// A random few families, with weights of this run's own.
+/// Draws faults from a random subset of the families, with random weights.
 pub(crate) fn draw_swarm(options: &Options, end: Time, rng: &mut Rng) -> Vec<(Time, Fault)> {
     let mut draw = Draw::new(options, end, rng);
     for weight in &mut draw.weights {
@@ -137,7 +136,7 @@ fn heavy(rng: &mut Rng) -> u64 {
     1 << rng.below(6)
 }
 
-/// Weights of which most are zero, and not all.
+/// Draws weights of which most, but not all, are zero.
 pub(crate) fn swarm_weights<const N: usize>(rng: &mut Rng) -> [u64; N] {
     let mut weights = [(); N].map(|()| if rng.chance(400) { heavy(rng) } else { 0 });
     if weights.iter().sum::<u64>() == 0 {
@@ -146,7 +145,7 @@ pub(crate) fn swarm_weights<const N: usize>(rng: &mut Rng) -> [u64; N] {
     weights
 }
 
-/// The place of one of the weights, drawn by them.
+/// Draws an index with probability proportional to its weight.
 pub(crate) fn weighted(weights: &[u64], rng: &mut Rng) -> usize {
     let mut drawn = rng.below(weights.iter().sum());
     for (index, weight) in weights.iter().enumerate() {
@@ -158,7 +157,7 @@ pub(crate) fn weighted(weights: &[u64], rng: &mut Rng) -> usize {
     0
 }
 
-/// A duration whose order of magnitude is as likely as any other's in the range.
+/// Draws a duration in which every order of magnitude in the range is about equally likely.
 pub(crate) fn log_uniform(rng: &mut Rng, low: Duration, high: Duration) -> Duration {
     let mut most = low;
     let mut orders = vec![low];
@@ -188,7 +187,7 @@ impl<'a> Draw<'a> {
         ReplicaId::new(weighted(&self.weights, self.rng) as u16 + 1)
     }
 
-    /// Two replicas; there must be two.
+    /// Draws two different replicas. The cluster must have at least two.
     fn two(&mut self) -> (ReplicaId, ReplicaId) {
         let one = self.one();
         let step = self.rng.between(1, u64::from(self.options.replicas) - 1) as u16;
@@ -276,7 +275,7 @@ impl<'a> Draw<'a> {
         }
     }
 
-    /// The lead is asked for, once or again and again, for one replica or for any.
+    /// Adds one or more leadership transfer requests, to a fixed target or to random ones.
     fn transfer(&mut self, at: Time) {
         let (one, same) = (self.one(), self.rng.chance(300));
         let step = log_uniform(self.rng, ms(5), ms(600));
@@ -313,7 +312,7 @@ impl<'a> Draw<'a> {
         self.push(at, Fault::Crash(Target::One(id), down));
     }
 
-    /// The links of a few replicas are clogged one after another, and freed in another order.
+    /// Clogs the links of a few replicas one after another, and frees them in a different order.
     fn swizzle(&mut self, at: Time) {
         let step = log_uniform(self.rng, ms(5), ms(100));
         let longest = log_uniform(self.rng, ms(50), ms(2000));
@@ -329,7 +328,7 @@ impl<'a> Draw<'a> {
         }
     }
 
-    /// A link is cut and joined again and again.
+    /// Cuts and restores a link repeatedly.
     fn flap(&mut self, at: Time) {
         let (one, other) = self.two();
         let (cut, open) =
@@ -346,7 +345,7 @@ impl<'a> Draw<'a> {
     }
 }
 
-/// Loss of up to 30 %, duplication of up to 50 %, delays with a tail of up to seconds.
+/// Draws up to 30% loss, up to 50% duplication, and delays with a tail of up to four seconds.
 pub(crate) fn draw_link_quality(rng: &mut Rng) -> LinkQuality {
     let some = |rng: &mut Rng, most| {
         if rng.chance(500) { rng.below(most) as u32 } else { 0 }

@@ -1,11 +1,14 @@
-//! Partial partitions by name, for measuring how long a cluster does not serve.
+//! Named partial partitions for measuring downtime. The seed decides which replica plays which
+//! role.
 //!
-//! Owns: [`Preset`] and [`Case`], and how each cuts a cluster that has a leader. Who plays which
-//! part is drawn from the seed.
-//! Invariant: after every preset some replica still reaches a prepare and an accept quorum in both
-//! directions, so that a leader is possible.
-//! Source: the topologies of the Omni-Paxos artifact (quorum loss, constrained, chained); the five
-//! servers of Howard and Abraham, "Raft does not guarantee liveness in the face of network faults".
+//! The topologies come from the Omni-Paxos artifact (quorum loss, constrained, chained) and from
+//! the five-server example in Howard and Abraham, "Raft does not guarantee liveness in the face of
+//! network faults".
+//!
+//! # Invariants
+//!
+//! - Under every preset some replica has two-way links to a prepare and an accept quorum, so a
+//!   leader is possible.
 
 use core::fmt;
 use core::str::FromStr;
@@ -15,38 +18,39 @@ use crate::ids::ReplicaId;
 use crate::sim::cluster::Cluster;
 use crate::sim::env::network::Shape;
 
-/// A named way to break some of the links of a cluster for good.
+/// A named permanent partial partition.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Preset {
-    /// One follower keeps all its links; every link between two others is cut. Five replicas: with
-    /// three it is [`Preset::Chained`].
+    /// One follower keeps all its links, and every other link is cut. Needs five replicas: with
+    /// three it equals [`Preset::Chained`].
     QuorumLoss,
-    /// As quorum loss, the leader is cut from everybody, and the follower that keeps its links
-    /// misses the newest part of the log.
+    /// Like `QuorumLoss`, but the leader is isolated and the connected follower lacks the newest
+    /// part of the log.
     Constrained,
     /// The link between the leader and one follower is cut.
     Chained,
-    /// Each of five reaches its neighbours in a row; the leader stands anywhere.
+    /// Five replicas form a line and reach only their neighbours. The leader may be anywhere in it.
     Row,
-    /// Three of five reach each other; of the two others each reaches one of the three.
+    /// Three of five replicas reach each other. Each of the other two reaches only one of the
+    /// three.
     Howard,
-    /// One follower reaches everybody, and the others only one half of them. Five replicas.
+    /// Five replicas are split into two halves, and only one follower reaches both.
     Bridge,
-    /// Nobody hears the leader.
+    /// The leader cannot send.
     LeaderMute,
-    /// The leader hears nobody.
+    /// The leader cannot receive.
     LeaderDeaf,
-    /// Nobody hears one follower.
+    /// One follower cannot send.
     FollowerMute,
-    /// One follower hears nobody.
+    /// One follower cannot receive.
     FollowerDeaf,
-    /// What the leader sends one follower is lost.
+    /// Messages from the leader to one follower are lost.
     ToFollower,
-    /// What one follower sends the leader is lost.
+    /// Messages from one follower to the leader are lost.
     FromFollower,
-    /// The link between the leader and one follower is cut and joined again and again.
+    /// The link between the leader and one follower goes up and down periodically.
     FlappingLink,
-    /// All links of one follower are cut and joined again and again.
+    /// All links of one follower go up and down periodically.
     FlappingFollower,
 }
 
@@ -69,7 +73,7 @@ impl Preset {
         Self::FlappingFollower,
     ];
 
-    /// The sizes of clusters in which it is a shape of its own.
+    /// Returns the cluster sizes at which this preset is a distinct topology.
     pub const fn sizes(self) -> &'static [u16] {
         match self {
             Self::QuorumLoss | Self::Row | Self::Howard | Self::Bridge => &[5],
@@ -86,7 +90,7 @@ impl Preset {
         }
     }
 
-    /// Breaks the links of a cluster in which `leader` leads. `meanwhile` lets time pass.
+    /// Partitions a cluster led by `leader`. Calls `meanwhile` to let time pass.
     pub(crate) fn apply(
         self,
         cluster: &mut Cluster,
@@ -100,7 +104,7 @@ impl Preset {
         let shape = match self {
             Self::QuorumLoss => Shape::QuorumLoss { hub: other },
             Self::Constrained => {
-                // For less than it takes to lose faith in each other.
+                // Let the follower lag, but for less than an election timeout.
                 cluster.network.shape(&Shape::Chained(leader, other));
                 let timeout = cluster.options.config.election_timeout;
                 let lag = cluster.rng.duration(timeout / 5, timeout * 4 / 5);
@@ -113,8 +117,8 @@ impl Preset {
                 let row = shuffled(cluster);
                 Shape::Arms([(row[0], row[1]), (row[2], row[3])])
             }
-            // The halves are of odd and of even numbers, so that some bridges leave three on one
-            // side: any other will do, and the sides are two and two only for odd ones.
+            // The halves are the odd and the even ids, so only an odd bridge splits the others two
+            // and two.
             Self::Bridge => {
                 let ids: Vec<ReplicaId> = cluster.ids().collect();
                 let odd = |id: &ReplicaId| id.number() % 2 == 1 && *id != leader;
@@ -138,7 +142,7 @@ impl Preset {
     }
 }
 
-/// All links between one replica and these are cut and joined together.
+/// Makes the links between `one` and `others` flap together.
 fn flap(cluster: &mut Cluster, one: ReplicaId, others: &[ReplicaId]) {
     let flap = cluster.draw_flap();
     cluster.remark(format!("links of {one} to {others:?} flap: {flap:?}"));
@@ -178,13 +182,13 @@ impl fmt::Display for Preset {
     }
 }
 
-/// No preset has this name.
+/// The error for an unknown preset name.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct UnknownPreset(pub String);
 
 impl fmt::Display for UnknownPreset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "no preset is called {}; there are", self.0)?;
+        write!(f, "unknown preset `{}`; expected one of:", self.0)?;
         Preset::ALL.iter().try_for_each(|preset| write!(f, " {preset}"))
     }
 }
@@ -200,22 +204,22 @@ impl FromStr for Preset {
     }
 }
 
-/// A preset in a cluster of one size.
+/// A preset at one cluster size.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Case {
-    /// What is broken.
+    /// The partition.
     pub preset: Preset,
-    /// How many voters there are: one of [`Preset::sizes`].
+    /// The number of voters: one of [`Preset::sizes`].
     pub replicas: u16,
 }
 
 impl Case {
-    /// Every preset in every size that it has.
+    /// Returns every preset at each of its sizes.
     pub fn all() -> Vec<Self> {
         Preset::ALL.into_iter().flat_map(Self::of).collect()
     }
 
-    /// A preset in every size that it has.
+    /// Returns one preset at each of its sizes.
     pub fn of(preset: Preset) -> impl Iterator<Item = Self> {
         preset.sizes().iter().map(move |replicas| Self { preset, replicas: *replicas })
     }

@@ -1,8 +1,10 @@
-//! One random run: a phase with faults, and a phase in which progress is demanded of a core.
+//! Executes one random run: a fault phase followed by a liveness phase.
 //!
-//! Owns: [`run_seed`]. The same seed gives the same run, to the last event.
-//! Invariant: safety is checked throughout; progress is demanded only after the faults, within
-//! bounds counted in election timeouts.
+//! # Invariants
+//!
+//! - The same seed gives the same run, event for event.
+//! - Safety is checked throughout.
+//! - Progress is required only after the faults end, within limits measured in election timeouts.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -21,26 +23,27 @@ use crate::sim::fault::inject::index_of;
 use crate::sim::report::Totals;
 use crate::sim::report::trace::Trace;
 
-/// How large random runs are.
+/// The size and features of random runs.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// How faults are drawn.
+    /// The fault scheduler.
     pub profile: Profile,
-    /// The fewest replicas: 1 to 9.
+    /// Minimum number of replicas: 1 to 9.
     pub replicas_min: u16,
-    /// The most replicas: at least the fewest, at most 9.
+    /// Maximum number of replicas: `replicas_min` to 9.
     pub replicas_max: u16,
-    /// How many clients.
+    /// Number of clients.
     pub clients: u64,
-    /// How many commands of all clients together.
+    /// Total number of commands from all clients.
     pub commands: u64,
-    /// How many clusters of a thousand have leases.
+    /// Clusters that use leases, per thousand.
     pub leases: u32,
-    /// Whether the membership of some clusters changes.
+    /// Whether some clusters change their membership.
     pub changes: bool,
-    /// Whether each message is encoded, decoded and compared with itself as it leaves.
+    /// Whether each sent message is encoded, decoded and compared with the original.
     pub codec: bool,
-    /// How many events the trace remembers, beside a hash of all. None if it needs neither: that is a twentieth faster.
+    /// Number of events that the trace keeps, besides a hash of all events. `None` disables both
+    /// and is about 5% faster.
     pub trace_capacity: Option<usize>,
 }
 
@@ -60,18 +63,19 @@ impl Default for Limits {
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// The seed.
     pub seed: u64,
-    /// The first broken invariant.
+    /// The first invariant violation.
     pub violation: Option<Violation>,
-    /// What it saw.
+    /// The run's statistics.
     pub totals: Totals,
-    /// The same for every run of this seed; none if the limits ask for none.
+    /// The trace hash, which is the same for every run of this seed. `None` if the limits disable
+    /// it.
     pub hash: Option<u128>,
-    /// The last events; none where the limits keep none.
+    /// The last events, as many as the limits keep.
     pub trace: Trace,
 }
 
@@ -80,7 +84,7 @@ pub fn run_seed(seed: u64, limits: &Limits) -> Outcome {
     run_seed_on(seed, limits, |format| Box::new(SimDisk::new(format)))
 }
 
-/// Runs a seed on storages that `make` formats.
+/// Runs a seed on storages formatted by `make`.
 pub fn run_seed_on(
     seed: u64,
     limits: &Limits,
@@ -89,7 +93,7 @@ pub fn run_seed_on(
     run_plan_on(&Plan::new(seed, limits), limits, make)
 }
 
-/// Runs a plan on storages that `make` formats. Of the limits, only the clients count.
+/// Runs a plan on storages formatted by `make`. Only `clients` and `commands` of `limits` apply.
 pub fn run_plan_on(
     plan: &Plan,
     limits: &Limits,
@@ -99,8 +103,8 @@ pub fn run_plan_on(
     run_cluster(cluster, plan, limits)
 }
 
-/// Runs a seed with whole nodes: `fleet` is given the options of the cluster, to change where its
-/// hosts need others, and makes who makes the hosts and speaks for their clients.
+/// Runs a seed with whole nodes. `fleet` may adjust the cluster options, and returns the [`Fleet`]
+/// that builds the hosts and drives their clients.
 pub fn run_seed_of_hosts(
     seed: u64,
     limits: &Limits,
@@ -120,15 +124,15 @@ fn run_cluster(cluster: Cluster, plan: &Plan, limits: &Limits) -> Outcome {
     run_course(cluster, |cluster| course(cluster, plan, limits))
 }
 
-/// Lets a course happen to a cluster, and says what came of it.
+/// Runs `course` on a cluster and collects the outcome.
 pub(crate) fn run_course(mut cluster: Cluster, course: impl FnOnce(&mut Cluster)) -> Outcome {
     let course = || course(&mut cluster);
-    // A failed assertion is reported like a broken invariant, with the trace that led to it.
+    // Report a panic as a violation, with the trace that led to it.
     let panic = catch_unwind(AssertUnwindSafe(course)).err();
     if let Some(panic) = panic {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        let detail = || text.unwrap_or_else(|| "a panic without words".to_owned());
+        let detail = || text.unwrap_or_else(|| "a panic without a message".to_owned());
         cluster.check.fail(Invariant::NoPanic, detail);
     } else {
         count_running(&mut cluster);
@@ -166,7 +170,7 @@ fn course(cluster: &mut Cluster, plan: &Plan, limits: &Limits) {
     for (at, fault) in &plan.faults {
         cluster.run_until(*at);
         if cluster.violation().is_some() {
-            // The trace ends with what broke it.
+            // Stop here so that the trace ends with the violation.
             break;
         }
         cluster.inject(fault);

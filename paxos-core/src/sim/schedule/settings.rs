@@ -1,8 +1,10 @@
-//! The cluster of a random run: its size, quorums, tunables, clocks and load.
+//! Draws the cluster of a random run: its size, quorums, settings, clocks and load.
 //!
-//! Owns: how [`Options`] are drawn. The same in every profile, so that what a profile finds depends
-//! on its faults alone.
-//! Invariant: what is drawn is within the bounds of [`Config::check`] and of a membership.
+//! All profiles share this code, so that they differ in their faults.
+//!
+//! # Invariants
+//!
+//! - The drawn options pass [`Config::check`] and describe a valid membership.
 
 use core::time::Duration;
 
@@ -18,7 +20,7 @@ const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// The cluster of a seed.
+/// Draws the cluster options of a seed.
 pub(crate) fn draw_options(seed: u64, limits: &Limits, rng: &mut Rng) -> Options {
     let replicas = draw_replicas(limits, rng);
     let quorums = draw_quorums(replicas, rng);
@@ -46,10 +48,11 @@ pub(crate) fn draw_options(seed: u64, limits: &Limits, rng: &mut Rng) -> Options
         machine,
         trim: match machine {
             Machine::Durable => rng.chance(500),
-            // Drawn apart, so that whatever else a seed means does not depend on it.
+            // Use a separate generator so that this choice does not shift the other draws.
             Machine::Volatile => Rng::new(seed ^ 0x7a1e_0000).chance(500),
         },
-        // Some take several blocks of the real store, which goes on after the last whole one.
+        // Some images span several blocks of the real store, which resumes after the last complete
+        // block.
         image_scale: if seed % 11 == 7 { 12 } else { 1 },
         configs,
         commands_max,
@@ -61,8 +64,7 @@ pub(crate) fn draw_options(seed: u64, limits: &Limits, rng: &mut Rng) -> Options
     }
 }
 
-/// Every second replica's election timers are drawn from twice the range, so that they come due
-/// together again and again.
+/// Doubles every second replica's election timers, so that timers expire together repeatedly.
 fn harmonic(config: &Config, replicas: u16) -> Vec<Config> {
     let factor = |number| 1 + u32::from(number % 2 == 0);
     let tuned = |number| Config {
@@ -73,7 +75,8 @@ fn harmonic(config: &Config, replicas: u16) -> Vec<Config> {
     (1..=replicas).map(tuned).collect()
 }
 
-/// Three and five replicas are what people run; the others find what counts to two.
+/// Draws a cluster size, favouring the common three and five. Other sizes expose wrong quorum
+/// arithmetic.
 fn draw_replicas(limits: &Limits, rng: &mut Rng) -> u16 {
     let usual = [3, 3, 3, 3, 3, 5, 5, 5, 4, 2, 1, 6, 7, 9, 8];
     let (low, high) = (limits.replicas_min, limits.replicas_max);
@@ -85,8 +88,8 @@ fn draw_replicas(limits: &Limits, rng: &mut Rng) -> u16 {
     }
 }
 
-/// Leases in so many clusters of a thousand, and clocks that are off by as much as any fault makes them. Drawn
-/// apart, so that whatever else a seed means does not depend on it.
+/// Enables leases in `share` clusters per thousand, with a drift limit that covers the clock
+/// faults. Uses a separate generator so that it does not shift the other draws.
 fn draw_lease(seed: u64, share: u32, config: &Config) -> Option<LeaseTerms> {
     let mut rng = Rng::new(seed ^ 0x1ea5_e000);
     let duration = rng.duration(config.heartbeat_interval * 2, config.election_timeout);
@@ -110,8 +113,8 @@ fn draw_quorums(replicas: u16, rng: &mut Rng) -> QuorumRule {
     }
 }
 
-/// A grid where the replicas make one, or what a few sets of acceptors leave for promises: every
-/// smallest set that meets them all.
+/// Draws a grid if the cluster size allows one. Otherwise draws a few accept sets, and uses every
+/// minimal set that intersects them all as a prepare set.
 fn draw_sets(replicas: u16, rng: &mut Rng) -> QuorumRule {
     let all = usize::from(replicas);
     let shapes: Vec<usize> = (2..all).filter(|rows| all.is_multiple_of(*rows)).collect();
@@ -132,11 +135,11 @@ fn draw_sets(replicas: u16, rng: &mut Rng) -> QuorumRule {
     let meets_all = |set: &VoterSet| accept.iter().all(|other| set.meets(*other));
     let prepare = smallest((1..1 << all).map(subset).filter(meets_all).collect());
     let used = |voter: usize| accept.iter().any(|set| set.contains(voter));
-    // Who is in none of them is not in the smallest that meet them either.
+    // A voter in no accept set is in no minimal prepare set either, so it would be unused.
     if (0..all).all(used) { QuorumRule::Sets { prepare, accept } } else { QuorumRule::Majority }
 }
 
-/// Those that contain no other.
+/// Returns the sets that contain no other set.
 fn smallest(mut sets: Vec<VoterSet>) -> Vec<VoterSet> {
     sets.sort_unstable();
     sets.dedup();
@@ -147,7 +150,7 @@ fn smallest(mut sets: Vec<VoterSet>) -> Vec<VoterSet> {
 fn draw_config(rng: &mut Rng) -> Config {
     let heartbeat = rng.duration(ms(30), ms(80));
     let election_timeout = heartbeat * rng.between(3, 6) as u32;
-    // Timers that are all but equal come due together.
+    // Nearly equal timers expire together.
     let jitter =
         if rng.chance(150) { ms(1) } else { rng.duration(election_timeout / 4, election_timeout) };
     let batch_bytes_max = 512;

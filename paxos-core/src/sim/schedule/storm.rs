@@ -1,11 +1,15 @@
-//! The storm scheduler: a small cluster, and a fault every few round trips.
+//! The storm scheduler: a small cluster with a fault every few round trips.
 //!
-//! Owns: `Gust`, a family of short faults, and how a storm is drawn of them. The other schedulers wait for
-//! election timers, and so have a handful of ballots in a run. Here replicas campaign on the spot, messages are
-//! sieved by kind and come again much later, and records are lost while they matter: what takes four
-//! coincidences happens within some hundred seeds.
-//! Invariant: nothing happens that protocol.md does not allow for; safety never rested on timers.
-//! Source: the nondeterministic steps of a specification, as in docs/spec; `FoundationDB`'s `BUGGIFY`.
+//! The other schedulers wait for election timers, so their runs have only a few ballots. Here
+//! replicas campaign immediately, messages are filtered by kind or duplicated much later, and
+//! records are lost while they are still needed. A bug that takes four coincidences shows up within
+//! a few hundred seeds. The faults mirror the nondeterministic steps of the specification in
+//! docs/spec, in the spirit of `FoundationDB`'s `BUGGIFY`.
+//!
+//! # Invariants
+//!
+//! - Every fault is one that protocol.md allows. Forced campaigns are, because safety does not
+//!   depend on timers.
 
 use core::time::Duration;
 
@@ -30,16 +34,16 @@ enum Burst {
     Campaign,
     Restart,
     Sever,
-    /// One kind of message is lost or late, on some ways.
+    /// One kind of message is dropped or delayed on some links.
     Filter,
     Hang,
     Pause,
     Transfer,
     Change,
     LoseRecord,
-    /// A leader is outbid, and hears of nothing but what is chosen.
+    /// A leader is outbid, but learns only of the chosen values.
     Usurp,
-    /// Two leaders propose changes that nobody hears of, and the next one finds both.
+    /// Two leaders propose membership changes that reach no peer, and the next leader finds both.
     Rivals,
     WallClock,
 }
@@ -59,11 +63,11 @@ const BURSTS: [Burst; 12] = [
     Burst::WallClock,
 ];
 
-/// What would tell a leader that it was outbid.
+/// The message kinds that would reveal a higher ballot to a leader.
 const REVEALING: [Kind; 5] =
     [Kind::Prepare, Kind::Accept, Kind::Commit, Kind::Reject, Kind::Heartbeat];
 
-/// The cluster of a storm: few replicas and slots, so that what happens, happens to the same ones.
+/// Draws a cluster with few replicas and a small window, so that faults keep hitting the same ones.
 pub(crate) fn draw_cluster(seed: u64, limits: &Limits, rng: &mut Rng) -> Options {
     let within = |replicas: u16| replicas.clamp(limits.replicas_min, limits.replicas_max);
     let small = Limits { replicas_min: within(3), replicas_max: within(5), ..limits.clone() };
@@ -81,11 +85,11 @@ pub(crate) fn draw_cluster(seed: u64, limits: &Limits, rng: &mut Rng) -> Options
     }
 }
 
-/// The faults of a storm, and when it ends.
+/// Draws the faults of a storm and the time at which it ends.
 pub(crate) fn draw_faults(options: &Options, rng: &mut Rng) -> (Vec<(Time, Fault)>, Time) {
     let end = Time::ZERO.after(rng.duration(ms(1200), ms(2400)));
     let mut weights: [u64; BURSTS.len()] = swarm_weights(rng);
-    // Where members may change they do, whatever else this storm is made of.
+    // If membership changes are enabled, always include them.
     weights[Burst::Change as usize] = u64::from(options.newcomers.min(1)) * 32;
     weights[Burst::Campaign as usize] += 2;
     let gap = log_uniform(rng, ms(20), ms(160));
@@ -96,7 +100,8 @@ pub(crate) fn draw_faults(options: &Options, rng: &mut Rng) -> (Vec<(Time, Fault
         storm.add_burst(burst);
         storm.wait(ms(1), gap);
     }
-    // What a gust began it ends, and members stay where the cluster is not made for changes.
+    // Drop membership changes if they are disabled. Faults past the end are moved to it, so each
+    // burst completes.
     let faults = storm
         .faults
         .into_iter()
@@ -104,7 +109,7 @@ pub(crate) fn draw_faults(options: &Options, rng: &mut Rng) -> (Vec<(Time, Fault
     (faults.map(|(at, fault)| (at.min(end), fault)).collect(), end)
 }
 
-/// A storm, as far as it is drawn.
+/// The fault list of a storm, while it is being drawn.
 struct Storm<'a> {
     options: &'a Options,
     rng: &'a mut Rng,
@@ -170,7 +175,7 @@ impl Storm<'_> {
         }
     }
 
-    /// Somebody is elected, and what it proposes from then on reaches nobody.
+    /// Elects a random replica and then drops its Accepts.
     fn elect_and_mute(&mut self) -> ReplicaId {
         let leader = self.founder();
         self.push(Fault::Campaign(Target::One(leader)));
@@ -188,7 +193,7 @@ impl Storm<'_> {
     fn usurp(&mut self) {
         let leader = self.elect_and_mute();
         self.hide_higher_ballots(leader);
-        // By a slow clock it misses its quorum late.
+        // A slow clock delays its noticing that it lost its quorum.
         self.push(Fault::ClockRate(leader, self.options.clock_rate(300_000)));
         self.wait(ms(1), ms(40));
         self.push(Fault::Campaign(Target::Follower));

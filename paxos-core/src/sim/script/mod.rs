@@ -1,7 +1,6 @@
-//! Scenarios written by hand: cut this, crash that, expect a leader.
+//! Hand-written scenarios for tests: cut a link, crash a replica, expect a leader.
 //!
-//! Owns: [`Script`], a [`Cluster`] with short words for tests. Replicas are plain numbers from 1.
-//! Invariant: a broken invariant ends the test at the next step, with the trace.
+//! An invariant violation panics at the next step and prints the trace.
 
 pub(super) mod play;
 
@@ -21,7 +20,7 @@ use crate::value::{Command, Value};
 /// The client of every scripted command.
 const CLIENT: ClientId = ClientId::new(7);
 
-/// A cluster in the hands of a test.
+/// A [`Cluster`] with convenience methods for tests. Replicas are plain numbers starting at 1.
 #[derive(Debug)]
 pub struct Script {
     cluster: Cluster,
@@ -29,50 +28,50 @@ pub struct Script {
 }
 
 impl Script {
-    /// A calm cluster of so many replicas.
+    /// Creates a fault-free cluster of `replicas` voters.
     pub fn new(replicas: u16) -> Self {
         Self::with(Options::new(u64::from(replicas), replicas))
     }
 
-    /// A calm cluster with these options.
+    /// Creates a fault-free cluster with these options.
     pub fn with(options: Options) -> Self {
         Self { cluster: Cluster::new(options), requests: 0 }
     }
 
-    /// The cluster beneath.
+    /// Returns the underlying cluster.
     pub fn cluster(&mut self) -> &mut Cluster {
         &mut self.cluster
     }
 
-    /// Fails the test if an invariant is broken.
+    /// Panics if an invariant is violated.
     pub fn assert_safe(&self) {
         if let Some(violation) = self.cluster.violation() {
             panic!("{violation}\n{}", self.cluster.trace());
         }
     }
 
-    /// Fails the test with the trace.
+    /// Panics with `why` and the trace.
     pub fn fail(&self, why: &str) -> ! {
         panic!("{why}\n{}", self.cluster.trace())
     }
 
-    /// The longest time from the loss of a leader to the start of a campaign.
+    /// Returns the longest time from losing a leader to starting a campaign.
     pub fn election_timeout(&self) -> Duration {
         self.cluster.options().election_timeout()
     }
 
-    /// Lets time pass.
+    /// Runs for `duration`.
     pub fn run_for(&mut self, duration: Duration) {
         self.cluster.run_for(duration);
         self.assert_safe();
     }
 
-    /// Lets time pass, in election timeouts.
+    /// Runs for a number of election timeouts.
     pub fn run_timeouts(&mut self, timeouts: u32) {
         self.run_for(self.election_timeout() * timeouts);
     }
 
-    /// Runs until this holds; fails the test if it does not within so many election timeouts.
+    /// Runs until `done` returns true. Panics after `timeouts` election timeouts.
     pub fn expect(&mut self, what: &str, timeouts: u32, done: impl FnMut(&mut Cluster) -> bool) {
         let within = self.election_timeout() * timeouts;
         let held = self.cluster.run_until_done(within, done);
@@ -82,30 +81,31 @@ impl Script {
         }
     }
 
-    /// Who leads: the leader of the highest ballot that reaches a quorum.
+    /// Returns the leader with the highest ballot among those that reach a quorum.
     pub fn leader(&self) -> Option<u16> {
         leader_among(&self.cluster, |_| true)
     }
 
-    /// Runs until somebody leads; fails the test after so many election timeouts.
+    /// Runs until there is a leader, and returns it. Panics after `timeouts` election timeouts.
     pub fn expect_leader(&mut self, timeouts: u32) -> u16 {
         self.expect_leader_among(timeouts, |_| true)
     }
 
-    /// Runs until one of these leads.
+    /// Runs until a replica selected by `among` is the leader, and returns it.
     pub fn expect_leader_among(&mut self, timeouts: u32, among: impl Fn(u16) -> bool) -> u16 {
         self.expect("a leader", timeouts, |cluster| leader_among(cluster, &among).is_some());
-        leader_among(&self.cluster, &among).expect("it was there just before")
+        leader_among(&self.cluster, &among).expect("the leader was just found")
     }
 
-    /// Makes `id` the leader: until it is, nobody else's Prepare arrives. Clears all rules.
+    /// Makes `id` the leader by dropping all other Prepares until it wins. Clears all drop and
+    /// delay rules.
     pub fn elect(&mut self, id: u16) {
         for other in (1..=self.cluster.options().replicas).filter(|other| *other != id) {
             self.drop_kind(Kind::Prepare, Some(other), None);
         }
         self.expect_leader_among(12, |leader| leader == id);
         self.drop_nothing();
-        // The others hear of it before anything else happens.
+        // Wait until all replicas know the leader.
         self.expect("the others follow", 4, |cluster| {
             let ids = cluster.ids();
             let leads = |status: Status| {
@@ -116,7 +116,7 @@ impl Script {
         });
     }
 
-    /// A replica's own account; fails the test if it is down.
+    /// Returns a replica's status. Panics if it is down.
     pub fn status(&self, id: u16) -> Status {
         self.cluster
             .status(ReplicaId::new(id))
@@ -133,7 +133,7 @@ impl Script {
         result.unwrap_or_else(|| self.fail(&format!("replica {at} does not answer")))
     }
 
-    /// Proposes and runs until the proposer knows that it is chosen.
+    /// Proposes a command and runs until the proposer has committed it. Returns its slot.
     pub fn commit(&mut self, at: u16, payload: &[u8], timeouts: u32) -> Slot {
         let proposed = self.propose(at, payload);
         let Ok(Proposed { slot, .. }) = proposed else {
@@ -144,12 +144,12 @@ impl Script {
             status.is_some_and(|status| status.committed >= slot)
         });
         if self.payloads(slot) != [payload] {
-            self.fail(&format!("another value is in {slot}"));
+            self.fail(&format!("a different value was chosen in {slot}"));
         }
         slot
     }
 
-    /// The payloads of the commands that are chosen in a slot.
+    /// Returns the payloads of the commands chosen in `slot`.
     pub fn payloads(&mut self, slot: Slot) -> Vec<Vec<u8>> {
         match self.cluster.check().chosen(slot) {
             Some(Value::Batch(batch)) => {
@@ -160,7 +160,7 @@ impl Script {
         }
     }
 
-    /// Runs until these have applied everything that is chosen.
+    /// Runs until these replicas have applied every chosen value.
     pub fn expect_applied(&mut self, ids: &[u16], timeouts: u32) {
         self.expect("everything chosen is applied", timeouts, |cluster| {
             let prefix = cluster.check().chosen_prefix();
@@ -171,36 +171,37 @@ impl Script {
         });
     }
 
-    /// Cuts both ways between two replicas.
+    /// Cuts the link between two replicas in both directions.
     pub fn cut(&mut self, a: u16, b: u16) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// Cuts the way from one replica to another.
+    /// Cuts one direction of a link.
     pub fn cut_one_way(&mut self, from: u16, to: u16) {
         let network = self.cluster.network();
         network.cut(ReplicaId::new(from), ReplicaId::new(to));
     }
 
-    /// Cuts a replica from everybody.
+    /// Cuts all links of a replica.
     pub fn isolate(&mut self, id: u16) {
         self.shape(&Shape::Isolate(ReplicaId::new(id)));
     }
 
-    /// Cuts the network into a shape.
+    /// Partitions the network.
     pub fn shape(&mut self, shape: &Shape) {
         self.cluster.remark(format!("{shape:?}"));
         self.cluster.network().shape(shape);
     }
 
-    /// Opens every way.
+    /// Restores all links.
     pub fn heal(&mut self) {
         self.cluster.remark("healed".to_owned());
         self.cluster.network().heal();
     }
 
-    /// Drops every message of a kind, from and to these or anybody, until [`Script::drop_nothing`].
+    /// Drops all messages of a kind until [`Script::drop_nothing`]. `None` matches any sender or
+    /// receiver.
     pub fn drop_kind(&mut self, kind: Kind, from: Option<u16>, to: Option<u16>) {
         self.cluster.network().add_rule(Rule {
             kind,
@@ -209,12 +210,12 @@ impl Script {
         });
     }
 
-    /// Lets every kind through again.
+    /// Removes all drop and delay rules.
     pub fn drop_nothing(&mut self) {
         self.cluster.network().clear_rules();
     }
 
-    /// Takes a replica's power away.
+    /// Crashes a replica.
     pub fn crash(&mut self, id: u16) {
         self.cluster.crash(ReplicaId::new(id));
     }

@@ -1,12 +1,17 @@
-//! Scenarios as text: commands, a line of dashes, and what came of them.
+//! Text scenarios, modelled on the data-driven interaction tests of etcd's Raft.
 //!
-//! Owns: [`play`], which plays a script and gives it back with the transcript of what happened. A
-//! script that tells the truth comes back as it was. A block is one or more commands, a line
-//! `----`, and the transcript up to the next empty line; lines that begin with `#` are kept.
+//! A script consists of blocks. Each block has one or more commands, a `----` line, and a
+//! transcript up to the next empty line. Lines that start with `#` are comments. [`play`] runs the
+//! commands and returns the script with fresh transcripts, so an up-to-date script comes back
+//! unchanged.
 //!
-//! Replicas have ordered patience, so that of those who can lead the most impatient does: replica 1
-//! unless the script says otherwise. Every message takes one millisecond, every write ten
-//! microseconds. Heartbeats are not told, and no times: what follows from what is the story.
+//! Election timers are staggered, so the first eligible replica becomes the leader: replica 1,
+//! unless the script sets another order. Every message takes one millisecond and every write ten
+//! microseconds. Transcripts show only the order of events, without times or heartbeats.
+//!
+//! An invariant violation, or a wait that times out, gives an error instead of a transcript.
+//!
+//! # Examples
 //!
 //! ```
 //! let script = "\
@@ -20,9 +25,6 @@
 //! let told = paxos_core::sim::play(script).unwrap();
 //! assert!(told.ends_with("log: 1 = A\n"), "{told}");
 //! ```
-//!
-//! Invariant: a broken invariant, or a thing awaited in vain, is an error and no transcript.
-//! Source: etcd's datadriven tests of raft ("interaction tests"), which read like its paper.
 
 mod awaits;
 mod changes;
@@ -37,15 +39,15 @@ use crate::sim::cluster::Cluster;
 use crate::sim::env::disk::{CrashStorage, SimDisk};
 use transcript::Transcriber;
 
-/// Makes the storage of a replica.
+/// A function that formats a replica's storage.
 type Make<'a> = &'a mut dyn FnMut(Format) -> Box<dyn CrashStorage>;
 
-/// Why a script cannot be played to its end.
+/// The error that stopped a script.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PlayError {
-    /// The line of the script, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What is wrong with it, or what happened.
+    /// A description of the mistake in the line, or of the failure it caused.
     pub why: String,
 }
 
@@ -57,19 +59,19 @@ impl fmt::Display for PlayError {
 
 impl std::error::Error for PlayError {}
 
-/// Plays a script on simulated disks, and gives it back with what happened.
+/// Runs a script on simulated disks and returns it with fresh transcripts.
 pub fn play(script: &str) -> Result<String, PlayError> {
     play_on(script, &mut |format| Box::new(SimDisk::new(format)))
 }
 
-/// Plays a script on storages that `make` formats.
+/// Runs a script like [`play`], on storages formatted by `make`.
 pub fn play_on(script: &str, make: Make<'_>) -> Result<String, PlayError> {
     let mut player = Player { cluster: None, transcriber: Transcriber::default(), requests: 0 };
     let mut told = String::new();
     let mut transcript = String::new();
     let mut in_transcript = false;
     let mut in_commands = false;
-    // One empty line more ends the last block.
+    // An extra empty line ends the last block.
     for (index, line) in script.lines().chain([""]).enumerate() {
         let line = line.trim_end();
         if line.is_empty() {
@@ -92,7 +94,7 @@ pub fn play_on(script: &str, make: Make<'_>) -> Result<String, PlayError> {
             }
         }
     }
-    // The empty line that ended the last block is not of the script.
+    // Remove the extra empty line.
     told.pop();
     while told.ends_with("\n\n") {
         told.pop();
@@ -100,7 +102,7 @@ pub fn play_on(script: &str, make: Make<'_>) -> Result<String, PlayError> {
     Ok(told)
 }
 
-/// A script being played.
+/// The state of a running script.
 struct Player {
     cluster: Option<Cluster>,
     transcriber: Transcriber,
@@ -109,11 +111,11 @@ struct Player {
 
 impl Player {
     fn cluster(&mut self) -> Result<&mut Cluster, String> {
-        self.cluster.as_mut().ok_or_else(|| "a script begins with `cluster`".to_owned())
+        self.cluster.as_mut().ok_or_else(|| "a script must begin with `cluster`".to_owned())
     }
 
     fn id(&self, word: &str) -> Result<ReplicaId, String> {
-        let cluster = self.cluster.as_ref().ok_or("a script begins with `cluster`")?;
+        let cluster = self.cluster.as_ref().ok_or("a script must begin with `cluster`")?;
         let number = word.trim_start_matches('r').parse().ok();
         let options = cluster.options();
         let places = options.replicas + options.newcomers;

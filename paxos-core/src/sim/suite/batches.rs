@@ -1,11 +1,10 @@
-//! Write batches without a replica, for tests of storages.
-//!
-//! Owns: [`Batches`], the only maker of write batches beside the outbox.
+//! Creates write batches without a replica, for storage tests. Otherwise only the outbox creates
+//! them.
 
 use crate::durable::{Write, WriteBatch, WriteSequence};
 use crate::message::Origin;
 
-/// Numbers write batches as one life of a replica does.
+/// A source of consecutively numbered write batches, like those of one incarnation of a replica.
 #[derive(Debug)]
 pub struct Batches {
     origin: Origin,
@@ -13,12 +12,12 @@ pub struct Batches {
 }
 
 impl Batches {
-    /// The batches of this origin, from the first.
+    /// Starts a new sequence of batches from `origin`.
     pub fn new(origin: Origin) -> Self {
         Self { origin, last: WriteSequence::default() }
     }
 
-    /// The next batch.
+    /// Returns the next batch.
     pub fn batch(&mut self, writes: Vec<Write>) -> WriteBatch {
         self.last = self.last.next();
         WriteBatch::new(self.origin, self.last, writes)

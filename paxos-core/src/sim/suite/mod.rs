@@ -1,6 +1,4 @@
-//! Suites that adapters of the ports run, ours and strangers'.
-//!
-//! Owns: nothing; each module beneath is the suite of one port.
+//! Conformance suites for adapters, including third-party ones. There is one module per port.
 
 pub(super) mod batches;
 pub mod storage;

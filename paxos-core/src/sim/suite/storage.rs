@@ -1,9 +1,11 @@
-//! What every storage must do: checks that an adapter runs on itself.
+//! The conformance suite for storage adapters.
 //!
-//! Owns: [`Testbed`], what the checks need of an adapter beside the port; [`Rule`], what is checked; [`run`].
-//! Invariants: whatever a check expects stands in the documentation of [`crate::port`]; what is proved is compared
-//! with what [`crate::sim::SimDisk`] remembers of the same writes; the same adapter gives the same outcome.
-//! Source: docs/adapters.md; "All File Systems Are Not Created Equal" (OSDI 2014), for a crash after every call.
+//! Implement [`Testbed`] for the adapter and call [`run`]. The suite is deterministic, expects only
+//! what [`crate::port`] documents, and compares the adapter with a [`crate::sim::SimDisk`] that got
+//! the same writes. See docs/adapters.md. Crashing after every call follows "All File Systems Are
+//! Not Created Equal" (OSDI 2014).
+//!
+//! # Examples
 //!
 //! ```
 //! # use paxos_core::port::{Format, Storage, StorageError};
@@ -26,71 +28,77 @@ use crate::port::{Format, Storage, StorageError};
 
 pub use memory::MemoryTestbed;
 
-/// A place where an adapter keeps things, with a hand on its power. The suite makes many; each is empty at first.
+/// A device for the adapter under test, with fault injection. The suite creates many, and each must
+/// start empty.
 ///
-/// The storage that was opened last may still be there when the power goes. It is dropped right after, and what it
-/// does then must reach nothing.
+/// The last opened storage may still exist when the power fails. It is dropped right afterwards,
+/// and anything it writes then must not reach the device.
 pub trait Testbed {
-    /// Opens what is there. An empty place is formatted first; another call has the same format.
+    /// Opens the storage, formatting the device first if it is empty. Every call passes the same
+    /// format.
     fn open(&mut self, format: &Format) -> Result<Box<dyn Storage>, StorageError>;
 
-    /// The power goes and comes back. Of what was not made durable anything may survive: the seed says what.
-    /// An adapter on a real device, whose power cannot be cut, does nothing: then only the process dies.
+    /// Cuts and restores the power. `seed` decides which non-durable data survives. On a real
+    /// device whose power cannot be cut, do nothing, which tests only a process crash.
     fn crash(&mut self, seed: u64);
 
-    /// The power goes after so many more changes of the device, wherever the storage is then: everything fails until
-    /// [`Testbed::crash`]. False if this cannot be had, and then [`Rule::Power`] is not checked.
+    /// Cuts the power after `changes` more changes to the device, even in the middle of a call.
+    /// Everything then fails until [`Testbed::crash`].
+    ///
+    /// Returns false if this is not supported, which skips [`Rule::Power`].
     fn cut_power_after(&mut self, changes: u64) -> bool {
         let _ = changes;
         false
     }
 
-    /// The next write or sync fails, once; what follows would succeed. False if this cannot be had, and then
-    /// [`Rule::Failure`] is not checked.
+    /// Makes the next write or fsync fail once.
+    ///
+    /// Returns false if this is not supported, which skips [`Rule::Failure`].
     fn fail_once(&mut self) -> bool {
         false
     }
 
-    /// From here on the device has no space for more. False if this cannot be had, and then [`Rule::Space`] is not
-    /// checked.
+    /// Leaves the device without free space.
+    ///
+    /// Returns false if this is not supported, which skips [`Rule::Space`].
     fn fill(&mut self) -> bool {
         false
     }
 
-    /// There is space again.
+    /// Frees space after [`Testbed::fill`].
     fn make_space(&mut self) {}
 }
 
-/// What a storage must do.
+/// A requirement on a storage.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Rule {
-    /// Each start is a new life, and says whether there was one before.
+    /// Each start is a new incarnation and reports whether it is the first.
     Lives,
-    /// Each batch has its proof, in the order of the batches.
+    /// Each batch gets a durability proof, in batch order.
     Proofs,
-    /// What was proved is there in the next life.
+    /// Durable writes are recovered by the next incarnation.
     Memory,
-    /// Ranges of committed values are read back as they are asked for.
+    /// Loads return exactly the requested committed values.
     Loads,
-    /// What was trimmed is gone, and nothing else is.
+    /// A trim removes the trimmed slots and nothing else.
     Trims,
-    /// Of what was not proved a beginning survives the loss of power, in order; also where it goes during recovery.
+    /// A power failure, even during recovery, keeps a prefix of the pending writes.
     Power,
-    /// After a failure nothing is proved.
+    /// No write is reported as durable after a failure.
     Failure,
     /// A directory that a peer refused never starts again.
     Refusal,
-    /// A large value, and many batches in one call.
+    /// Large values and calls with many batches work.
     Sizes,
-    /// Without space it says so in time, takes what must be written, and goes on when there is space.
+    /// A full disk is reported early, essential writes still succeed, and freed space is noticed.
     Space,
-    /// Images are whole or absent.
+    /// Snapshot images are either complete or absent.
     Snapshots,
 }
 
 impl Rule {
-    /// All of them, in the order in which they are checked.
+    /// Every rule, in the order in which they are checked.
     pub const ALL: [Self; 11] = [
         Self::Lives,
         Self::Proofs,
@@ -105,31 +113,31 @@ impl Rule {
         Self::Snapshots,
     ];
 
-    /// What it asks for.
+    /// Returns a one-line description.
     pub const fn words(self) -> &'static str {
         match self {
-            Self::Lives => "each start is a new life",
-            Self::Proofs => "each batch has its proof, in order",
-            Self::Memory => "what was proved is there in the next life",
-            Self::Loads => "committed values are read back as they are asked for",
-            Self::Trims => "what was trimmed is gone, and nothing else",
-            Self::Power => "of what was not proved a beginning survives, in order",
-            Self::Failure => "after a failure nothing is proved",
+            Self::Lives => "each start is a new incarnation",
+            Self::Proofs => "each batch gets a durability proof, in order",
+            Self::Memory => "durable writes survive a restart",
+            Self::Loads => "loads return the requested committed values",
+            Self::Trims => "a trim removes the trimmed slots and nothing else",
+            Self::Power => "a power failure keeps a prefix of the pending writes",
+            Self::Failure => "no write is reported as durable after a failure",
             Self::Refusal => "a refused directory never starts again",
-            Self::Sizes => "large values and many batches are taken",
-            Self::Space => "a full device is told in time, and left again",
-            Self::Snapshots => "images are whole or absent",
+            Self::Sizes => "large values and many batches are accepted",
+            Self::Space => "a full device is reported in time, and freed space is noticed",
+            Self::Snapshots => "snapshot images are complete or absent",
         }
     }
 }
 
-/// A rule that an adapter breaks.
+/// A rule that an adapter violates.
 #[derive(Clone, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Broken {
-    /// Which.
+    /// The violated rule.
     pub rule: Rule,
-    /// What the adapter did, and what was expected.
+    /// The actual and the expected behaviour.
     pub what: String,
 }
 
@@ -139,7 +147,7 @@ impl fmt::Display for Broken {
     }
 }
 
-/// As it is displayed, so that `unwrap` says what is broken.
+/// Same as `Display`, so that `unwrap` prints a readable message.
 impl fmt::Debug for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -148,13 +156,14 @@ impl fmt::Debug for Broken {
 
 impl std::error::Error for Broken {}
 
-/// What an adapter that breaks nothing was asked.
+/// The result for an adapter that violates no rule.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Passed {
-    /// The rules that it keeps.
+    /// The rules that were checked and hold.
     pub kept: Vec<Rule>,
-    /// Those that could not be checked: the testbed has no hand on what they need, or the storage keeps no snapshots.
+    /// The rules that were skipped because the testbed cannot inject the fault or the storage has
+    /// no snapshots.
     pub unchecked: Vec<Rule>,
 }
 
@@ -166,14 +175,18 @@ impl fmt::Display for Passed {
     }
 }
 
-/// Whether a check could be made.
+/// Whether a rule could be checked.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Checked {
     Yes,
     No,
 }
 
-/// Checks every rule, each on testbeds of its own; stops at the first that is broken.
+/// Checks every rule, each on fresh testbeds from `make`.
+///
+/// # Errors
+///
+/// Returns the first violated rule.
 pub fn run<T: Testbed + 'static>(mut make: impl FnMut() -> T) -> Result<Passed, Broken> {
     let mut passed = Passed::default();
     for rule in Rule::ALL {
@@ -182,7 +195,11 @@ pub fn run<T: Testbed + 'static>(mut make: impl FnMut() -> T) -> Result<Passed, 
     Ok(passed)
 }
 
-/// Checks one rule.
+/// Checks one rule on fresh testbeds from `make`.
+///
+/// # Errors
+///
+/// Returns a description of the violation.
 pub fn run_one<T: Testbed + 'static>(
     rule: Rule,
     mut make: impl FnMut() -> T,

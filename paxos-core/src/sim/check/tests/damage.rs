@@ -1,4 +1,4 @@
-//! Disks that fail, forget and lie, seen and unseen.
+//! Tests of the checks for disks that fail or lose data.
 
 use std::io;
 
@@ -53,8 +53,8 @@ fn a_log_that_gives_back_what_is_not_chosen_or_less_than_all_is_seen() {
     world.assert_broken(Invariant::DamageNamed);
 }
 
-/// One of the two that hold it is gone: the other is in every prepare quorum of those left. With
-/// both gone from the disks, a prepare quorum knows nothing of it.
+/// With one of the two holders down, the other is in every remaining prepare quorum. Once it loses
+/// the value too, a prepare quorum can miss it.
 #[test]
 fn a_chosen_value_that_is_on_no_disk_of_a_prepare_quorum_is_seen() {
     let mut world = World::new();
@@ -67,7 +67,7 @@ fn a_chosen_value_that_is_on_no_disk_of_a_prepare_quorum_is_seen() {
     world.assert_broken(Invariant::ChosenStable);
 }
 
-/// What a recovery calls lost is not forgotten; but it needs a cause, and another copy.
+/// A reported loss is allowed only if a fault explains it and another copy exists.
 #[test]
 fn a_loss_without_a_cause_or_of_the_last_copy_is_seen() {
     let lose = |struck: &[u16], losers: &[u16]| {
@@ -129,20 +129,20 @@ fn only_a_disk_that_lied_and_lost_something_is_forgetful() {
         votes: vec![RecoveredVote { slot: slot(1), ballot: ballot(1, 1), value: value(1) }],
         ..empty.clone()
     };
-    assert!(!world.check.forgets(id(1), &empty), "it never lied");
+    assert!(!world.check.forgets(id(1), &empty), "it never faked an fsync");
     world.check.disk_fault_injected(id(1), FaultImpact::Amnesia);
     assert!(world.check.forgets(id(1), &empty));
     assert!(!world.check.forgets(id(1), &whole));
     let older = Recovered { incarnation: Incarnation::new(1, 5), ..whole.clone() };
-    assert!(world.check.forgets(id(1), &older), "its life is lost");
+    assert!(world.check.forgets(id(1), &older), "its incarnation record is lost");
     world.recover(1, &whole);
-    assert!(!world.check.forgets(id(1), &empty), "it did not lie since");
+    assert!(!world.check.forgets(id(1), &empty), "it faked no fsync since");
     world.assert_no_violation();
     world.check.left_off(id(1));
     world.assert_no_violation();
 }
 
-/// What an old copy says counts for nothing, and what its owner promised before stays promised.
+/// Votes from an old copy do not count, and the original's promises stay in force.
 #[test]
 fn a_copy_of_an_earlier_life_counts_for_nothing() {
     let mut world = World::new();
@@ -168,8 +168,8 @@ fn a_copy_of_an_earlier_life_counts_for_nothing() {
     world.assert_no_violation();
 }
 
-/// A storm had a replica fetch what it had lost, and crash before that was on record as committed. The observer
-/// missed the vote.
+/// A replica fetches a lost value and crashes before recording it as committed. The checker must
+/// not demand the lost vote.
 #[test]
 fn a_lost_vote_is_not_missed_once_the_chosen_value_is_back() {
     let mut world = World::new();

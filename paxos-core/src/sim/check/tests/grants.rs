@@ -1,4 +1,4 @@
-//! The observer has teeth for leases: what was granted binds its grantor.
+//! Tests of the checks on lease grants.
 
 use core::time::Duration;
 
@@ -12,7 +12,7 @@ const HELD: Ballot = ballot(1, 1);
 const RIVAL: Ballot = ballot(2, 3);
 
 impl World {
-    /// A message leaves when its sender's clock shows this.
+    /// Sends a message at local time `millis`.
     fn say(&mut self, replica: u16, body: impl Into<Body>, millis: u64) {
         let message = Message { origin: Self::origin(replica), body: body.into() };
         let at = Time::ZERO.after(Duration::from_millis(millis));
@@ -20,7 +20,7 @@ impl World {
     }
 }
 
-/// Replica 1 leads, and replica 2 granted it a lease after a second.
+/// Returns a world in which replica 2 granted leader 1 a lease at the one-second mark.
 fn granted() -> World {
     let terms = LeaseTerms::new(LEASE, 1000).unwrap();
     let first = Membership::voters_only((1..=3).map(id)).unwrap().with_lease(terms);
@@ -58,13 +58,14 @@ fn a_grant_that_is_not_kept_is_seen() {
         |world, at| world.say(2, promise(RIVAL), at),
         |world, at| world.say(2, Prepare { ballot: ballot(2, 2), from: slot(1) }, at),
         |world, at| world.say(2, Confirmed { ballot: RIVAL, round: 1 }, at),
-        // A start forgets what was granted; its disk has nothing of it.
+        // Grants are not persisted, so a restart forgets them.
         |world, at| {
             let recovered = Recovered { promised: Some(HELD), ..world.recovered(2, 2) };
             world.recover(2, &recovered);
             world.say(2, promise(RIVAL), at);
         },
-        // Whom others elected it may confirm then, and is bound by what it granted before all the same.
+        // After a restart it may confirm a leader that others elected, but the old grant still
+        // applies.
         |world, at| {
             let recovered = Recovered { promised: Some(HELD), ..world.recovered(2, 2) };
             world.recover(2, &recovered);
@@ -77,11 +78,11 @@ fn a_grant_that_is_not_kept_is_seen() {
         let mut world = granted();
         breach(&mut world, 1399);
         world.assert_broken(Invariant::GrantsKept);
-        // It lasts for its time.
+        // The grant expires.
         let mut world = granted();
         breach(&mut world, 1400);
         world.assert_no_violation();
-        // Its holder may give it up; not by a word about earlier rounds.
+        // The holder may release it, but releasing an earlier round is not enough.
         let mut world = granted();
         world.hear(2, 1, heartbeat(6));
         world.hear(2, 1, heartbeat(7));
@@ -104,7 +105,7 @@ fn a_grant_that_is_not_kept_is_seen() {
 #[test]
 fn a_start_under_the_same_membership_ends_no_grant() {
     let mut world = granted();
-    // So early that only the grant is left to forbid anything.
+    // Restart so early that the lease wait is over and only the grant applies.
     world.check.start_lease_wait(id(2), Time::ZERO);
     world.say(2, promise(RIVAL), 1399);
     world.assert_broken(Invariant::GrantsKept);
@@ -125,9 +126,9 @@ fn a_start_beyond_shorter_terms_ends_a_grant_that_was_renewed_by_them() {
         }
         world.say(2, promise(RIVAL), 1300);
         if starts {
-            world.assert_no_violation()
+            world.assert_no_violation();
         } else {
-            world.assert_broken(Invariant::GrantsKept)
+            world.assert_broken(Invariant::GrantsKept);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The observer has teeth for changes of the membership.
+//! Tests of the checks on membership changes.
 
 use super::*;
 use crate::membership::{Change, Member};
@@ -8,12 +8,12 @@ fn with(change: Change) -> Arc<Membership> {
     Arc::new(first.changed(change).unwrap())
 }
 
-/// Replicas 1 and 2 choose this in slot 1; what follows up to slot 256 is chosen too.
+/// Has replicas 1 and 2 choose `next` in slot 1 and no-ops up to slot 256.
 fn world(next: &Arc<Membership>) -> World {
     changed(World::new(), next)
 }
 
-/// The same in a world that has begun otherwise.
+/// Does the same as [`world`], starting from an existing world.
 pub(super) fn changed(mut world: World, next: &Arc<Membership>) -> World {
     let b = ballot(1, 1);
     world.promise(&[1, 2], b);
@@ -50,7 +50,7 @@ fn votes_count_by_the_membership_of_their_slot() {
 #[test]
 fn what_only_the_old_voters_promised_is_seen_beyond_the_boundary() {
     let mut world = world(&with(Change::Remove(id(2))));
-    // Replica 3 has promised nothing, and votes there.
+    // Replica 3 is a voter for this slot but has not promised.
     world.accept_at(ballot(1, 1), slot(257), &Value::Noop, slot(256));
     world.assert_broken(Invariant::SafeAt);
 }
@@ -66,9 +66,9 @@ fn a_record_of_who_governs_that_nothing_chosen_says_is_seen() {
         let mut world = world(&next);
         world.write_durably(2, Write::Governs { from: slot(from), membership });
         if holds {
-            world.assert_no_violation()
+            world.assert_no_violation();
         } else {
-            world.assert_broken(Invariant::CommittedPrefix)
+            world.assert_broken(Invariant::CommittedPrefix);
         }
     }
 }
@@ -90,8 +90,8 @@ fn a_replica_that_stops_while_it_is_needed_is_seen() {
     member.assert_broken(Invariant::NoHalt);
 }
 
-/// One of the next quorum is wiped before the other has all: its peers know what it had, and the other is enough
-/// for whoever asks the rest. The observer forgot that, and called removals untrue in seeds 2020028 and 2031196.
+/// One member of the next quorum is wiped before the other has caught up. Its peers know what it
+/// held, and the other member is in every remaining quorum, so the removal is valid.
 #[test]
 fn what_a_wiped_disk_had_on_record_counts_for_removals() {
     let next = with(Change::Remove(id(2)));

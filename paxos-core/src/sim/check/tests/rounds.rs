@@ -1,4 +1,4 @@
-//! The observer has teeth for rounds: what too few have answered does not stand.
+//! Tests that the checker detects reads and leases without a quorum of replies.
 
 use core::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The observer has teeth for snapshots.
+//! Tests of the checks on snapshots.
 
 use super::*;
 use crate::snapshot::{Governs, ImageDigest, SnapshotMeta};
@@ -17,7 +17,7 @@ fn meta(at: u64) -> SnapshotMeta {
     }
 }
 
-/// Slots 1 to 3 are chosen, and replica 1 has applied two.
+/// Returns a world in which slots 1 to 3 are chosen and replica 1 has applied two of them.
 fn world() -> World {
     let mut world = World::new();
     (1..=3).for_each(|n| world.choose(n, slot(n)));
@@ -113,7 +113,7 @@ fn a_start_without_the_snapshot_or_without_what_was_trimmed_is_seen() {
     recover(Some(9), 2).assert_broken(Invariant::CommittedPrefix);
 }
 
-/// What a snapshot includes is not missed among the votes, and counts where others ask who holds it.
+/// Slots in a snapshot need no recovered votes, and count as copies of the chosen values.
 #[test]
 fn a_snapshot_stands_for_votes() {
     let mut world = world();
@@ -145,7 +145,7 @@ fn only_a_write_that_is_gone_excuses_a_forgotten_trim() {
     recover(FaultImpact::Damage).assert_broken(Invariant::RecoveryExact);
 }
 
-/// A disk that lied may have lost a snapshot.
+/// A disk that faked fsync may have lost a snapshot.
 #[test]
 fn a_snapshot_that_a_lie_took_is_missed() {
     let mut world = world();

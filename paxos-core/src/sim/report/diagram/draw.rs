@@ -1,6 +1,4 @@
-//! Lines, arrows and marks as SVG.
-//!
-//! Owns: [`Canvas`]. Knows where things stand from `rows` and `lines`, and what they look like.
+//! Draws lines, arrows and marks as SVG, at the positions computed by `rows` and `lines`.
 
 use core::fmt::Write as _;
 
@@ -13,13 +11,13 @@ use crate::message::Body;
 use crate::output::Role;
 use crate::trace::{Delivery, Event};
 
-/// Where the first line stands, and how far apart they are.
+/// Horizontal position of the first replica's line, and the distance between lines.
 const LEFT: i64 = 120;
 const COLUMN: i64 = 236;
-/// The longest label.
+/// Maximum label length in characters.
 const LABEL_MAX: usize = 40;
 
-/// Text as it may stand in SVG.
+/// Escapes text for SVG.
 pub(super) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
@@ -34,7 +32,7 @@ pub(super) fn escape(text: &str) -> String {
     safe
 }
 
-/// The ballot that a message is under.
+/// Returns the ballot that a message carries.
 pub(super) fn ballot_of(body: &Body) -> Option<Ballot> {
     match body {
         Body::Prepare(message) => Some(message.ballot),
@@ -63,7 +61,7 @@ fn short(text: &str) -> String {
     text.chars().take(LABEL_MAX - 1).chain(['\u{2026}']).collect()
 }
 
-/// The picture as far as it is drawn.
+/// The SVG document being built.
 pub(super) struct Canvas<'a> {
     rows: &'a Rows<'a>,
     lines: &'a Lines,
@@ -93,7 +91,7 @@ impl<'a> Canvas<'a> {
         self.out.push('\n');
     }
 
-    /// The frame, the title, the legend, the heads of the lines and the scale of time.
+    /// Draws the frame, title, legend, replica labels and time scale.
     pub(super) fn heading(&mut self, title: &str) {
         let (width, height) = (self.width(), self.rows.bottom + 60);
         self.put(&format!(
@@ -108,7 +106,7 @@ impl<'a> Canvas<'a> {
         let total = self.rows.total;
         self.put(&format!(
             "<text class=\"sub\" x=\"24\" y=\"58\">events {first} to {last} of {total}; time runs \
-             down, not to scale; point at anything for its words</text>"
+             down, not to scale; hover over an event for details</text>"
         ));
         let colours: Vec<(String, String)> = (self.lines.ballots.iter())
             .map(|ballot| (ballot.to_string(), self.lines.colour(Some(*ballot))))
@@ -130,7 +128,7 @@ impl<'a> Canvas<'a> {
         self.scale();
     }
 
-    /// When things happened: one label for each moment that has room for it.
+    /// Draws a time label for each distinct moment that has space for one.
     fn scale(&mut self) {
         let mut free = TOP;
         let mut told: Option<Time> = None;
@@ -162,7 +160,7 @@ impl<'a> Canvas<'a> {
         }
     }
 
-    /// The lines of the replicas.
+    /// Draws the replicas' lines.
     pub(super) fn lines(&mut self) {
         for Span { id, from, to, is } in &self.lines.states {
             let (x, height) = (Self::x(*id), to - from);
@@ -220,7 +218,7 @@ impl<'a> Canvas<'a> {
         }
     }
 
-    /// One event: its mark, its label, and its title.
+    /// Draws an event's mark, label and tooltip.
     pub(super) fn event(&mut self, index: usize) {
         let placed = &self.rows.events[index];
         let title = escape(&placed.record.to_string());
@@ -260,17 +258,17 @@ impl<'a> Canvas<'a> {
                 x + 5
             ),
             Event::Started { incarnation, .. } => {
-                dot("start", 6) + &label(x, y, "start", &format!("life {}", incarnation.boot()))
+                dot("start", 6) + &label(x, y, "start", &format!("boot {}", incarnation.boot()))
             }
             Event::Crashed { unproved } => {
                 let lost = if *unproved > 0 {
-                    format!("crash, {unproved} facts unproved")
+                    format!("crash, {unproved} pending writes")
                 } else {
                     "crash".to_owned()
                 };
                 cross(x, y, 7, "crash") + &label(x, y, "crash", &lost)
             }
-            Event::Paused { .. } => dot("pausing", 6) + &label(x, y, "pausing", "stands still"),
+            Event::Paused { .. } => dot("pausing", 6) + &label(x, y, "pausing", "paused"),
             Event::Halted { .. } => cross(x, y, 9, "crash") + &words("crash"),
             Event::Persist { writes, .. } => {
                 let facts: Vec<String> = writes.iter().map(ToString::to_string).collect();
@@ -322,12 +320,12 @@ impl<'a> Canvas<'a> {
             (Role::Candidate, _) => label(x, y, "role", "campaigns"),
             (_, Some(ballot)) => label(x, y, "role", &format!("follows {ballot}")),
             (Role::Leader | Role::Follower | Role::Observer, None) => {
-                label(x, y, "role", "follows nobody")
+                label(x, y, "role", "no leader")
             }
         }
     }
 
-    /// The ways of a message that left, as far as they are known.
+    /// Draws the arrows of a sent message.
     pub(super) fn ways(&mut self, index: usize) {
         let placed = &self.rows.events[index];
         let (Some(id), Event::Sent { to, delivery, .. }) =
@@ -358,19 +356,19 @@ impl<'a> Canvas<'a> {
         self.put(&format!("<g class=\"{class}\"><title>{title}</title>{text}</g>"));
     }
 
-    /// A message that left: its label, once for all to whom it left.
+    /// Returns the label of a sent message. A broadcast gets only one.
     fn sent(&self, placed: &Placed<'_>, x: i64) -> String {
         let ballot = placed.message.and_then(|message| ballot_of(&message.body));
         if placed.is_copy || placed.is_quiet {
             return String::new();
         }
         let words = placed.record.event.packet().map_or(String::new(), ToString::to_string);
-        // Where the sender's prefix stands is in the title.
+        // The sender's prefix appears only in the tooltip.
         let words = words.split("; committed").next().unwrap_or_default();
         coloured(x, placed.y, &self.lines.colour(ballot), words)
     }
 
-    /// A message that arrived: the head of its arrow.
+    /// Returns the arrowhead of a received message.
     fn received(&self, placed: &Placed<'_>, x: i64) -> String {
         let y = placed.y;
         let ballot = placed.message.and_then(|message| ballot_of(&message.body));
@@ -388,7 +386,7 @@ impl<'a> Canvas<'a> {
             high + 1
         );
         if placed.others.is_empty() {
-            // It left before the window.
+            // It was sent before the window.
             let start = x + back * 6;
             let _ = write!(
                 text,
@@ -400,14 +398,14 @@ impl<'a> Canvas<'a> {
         text
     }
 
-    /// The whole picture.
+    /// Closes the document and returns it.
     pub(super) fn finish(mut self) -> String {
         self.put("</svg>");
         self.out
     }
 }
 
-/// A message that never arrived, within the window at least.
+/// Returns the stub arrow of a message that did not arrive within the window.
 fn unarrived(x: i64, y: i64, goal: i64, delivery: Delivery, colour: &str) -> String {
     let end = x + (goal - x).signum() * 62;
     let low = y + 12;

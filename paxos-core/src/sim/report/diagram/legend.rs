@@ -1,10 +1,8 @@
-//! What the marks and colours mean.
-//!
-//! Owns: the style of the picture, and its legend.
+//! The diagram's style sheet and legend.
 
 use core::fmt::Write as _;
 
-/// The legend needs this much room.
+/// The width that the legend needs.
 pub(super) const WIDTH: i64 = 1090;
 
 pub(super) const STYLE: &str = "<style>
@@ -53,11 +51,11 @@ text.label.client{fill:#101828;font-weight:700}
 .event:hover .way{stroke-width:3}
 </style>";
 
-/// A mark and its meaning.
+/// The SVG of each mark, with its caption.
 const MARKS: [(&str, &str); 12] = [
     ("<circle class=\"start\" cx=\"6\" cy=\"0\" r=\"6\"/>", "starts"),
     ("<path class=\"crash\" d=\"M0 -6 L12 6 M12 -6 L0 6\"/>", "crashes"),
-    ("<rect class=\"pause\" x=\"0\" y=\"-7\" width=\"13\" height=\"14\"/>", "stands still"),
+    ("<rect class=\"pause\" x=\"0\" y=\"-7\" width=\"13\" height=\"14\"/>", "paused"),
     ("<line x1=\"6\" x2=\"6\" y1=\"-7\" y2=\"7\" class=\"down\"/>", "down"),
     ("<rect class=\"campaign\" x=\"2\" y=\"-7\" width=\"8\" height=\"14\"/>", "campaigns"),
     (
@@ -69,11 +67,11 @@ const MARKS: [(&str, &str); 12] = [
         "<path class=\"diamond\" fill=\"#1570ef\" d=\"M6 -6 L12 0 L6 6 L0 0Z\"/>",
         "a client's commands",
     ),
-    ("<rect class=\"persist\" x=\"2\" y=\"-6\" width=\"8\" height=\"8\"/>", "given to the disk"),
+    ("<rect class=\"persist\" x=\"2\" y=\"-6\" width=\"8\" height=\"8\"/>", "write issued"),
     ("<rect class=\"durable\" x=\"2\" y=\"-6\" width=\"8\" height=\"8\"/>", "durable"),
     ("<path class=\"lost\" d=\"M2 -4 L10 4 M10 -4 L2 4\"/>", "lost"),
-    ("<line class=\"cut\" x1=\"6\" x2=\"6\" y1=\"-6\" y2=\"6\"/>", "met a cut"),
-    ("<circle class=\"hold\" cx=\"6\" cy=\"0\" r=\"4\"/>", "kept back"),
+    ("<line class=\"cut\" x1=\"6\" x2=\"6\" y1=\"-6\" y2=\"6\"/>", "link cut"),
+    ("<circle class=\"hold\" cx=\"6\" cy=\"0\" r=\"4\"/>", "held"),
 ];
 
 /// Draws the legend: marks in one row, ballots in the next.

@@ -1,6 +1,4 @@
-//! What each replica was, from where to where: down, leading, following, standing still, writing.
-//!
-//! Owns: [`Lines`].
+//! Splits each replica's line into spans: down, leading, following, paused or writing.
 
 use std::collections::BTreeSet;
 
@@ -12,20 +10,20 @@ use crate::output::Role;
 use crate::sim::report::trace::{Record, Trace};
 use crate::trace::Event;
 
-/// What a replica is for a while.
+/// A replica's state during a span.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum State {
-    /// It has no power, or stopped for good.
+    /// Crashed or halted.
     Down,
-    /// It follows this leader, or nobody.
+    /// Following this leader, if it knows one.
     Follows(Option<Ballot>),
-    /// It asks for promises.
+    /// Running an election.
     Campaigns,
-    /// It leads.
+    /// Leading at this ballot.
     Leads(Ballot),
 }
 
-/// A part of a line.
+/// A vertical segment of a replica's line.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span<T> {
     pub(super) id: ReplicaId,
@@ -34,7 +32,7 @@ pub(super) struct Span<T> {
     pub(super) is: T,
 }
 
-/// Whether a write came to its end.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Writing {
     Proved,
@@ -42,17 +40,17 @@ pub(super) enum Writing {
     Open,
 }
 
-/// Every part of every line.
+/// The spans of all replicas.
 #[derive(Debug)]
 pub(super) struct Lines {
     pub(super) states: Vec<Span<State>>,
     pub(super) pauses: Vec<Span<()>>,
     pub(super) writes: Vec<Span<Writing>>,
-    /// Every ballot that shows, in rising order: its place gives its colour.
+    /// Every visible ballot in ascending order. A ballot's position determines its colour.
     pub(super) ballots: Vec<Ballot>,
 }
 
-/// One replica, as it is being followed.
+/// One replica's current span while the trace is scanned.
 struct Course {
     id: ReplicaId,
     state: State,
@@ -61,7 +59,7 @@ struct Course {
 }
 
 impl Course {
-    /// What it is from here on; the part that ends, if it shows.
+    /// Switches to `state` at `y`. Returns the span that ended, if it is visible.
     fn turn(&mut self, state: State, y: i64) -> Option<Span<State>> {
         let span = Span { id: self.id, from: self.since, to: y, is: self.state };
         let ended = self.state != state && y > self.since;
@@ -156,28 +154,28 @@ impl Lines {
         self.states.extend(course.turn(state, y));
     }
 
-    /// The colour of a ballot.
+    /// Returns the colour of a ballot.
     pub(super) fn colour(&self, ballot: Option<Ballot>) -> String {
         let index = ballot.and_then(|ballot| self.ballots.binary_search(&ballot).ok());
         index.map_or_else(|| "#667085".to_owned(), |index| hue(index as u64))
     }
 }
 
-/// Neighbours in rank are far apart in colour: each is a golden angle from the last. Yellows are
-/// darker than the rest, or they could not be read on white.
+/// Returns the colour at `index`. Successive hues are a golden angle apart. Yellows are darkened to
+/// stay legible on white.
 fn hue(index: u64) -> String {
     let hue = (212 + index * 138) % 360;
     let light = if (40..190).contains(&hue) { 34 } else { 46 };
     rgb(hue, 72, light)
 }
 
-/// A colour in the form that every viewer knows; hue in degrees, the others in hundredths.
+/// Converts HSL (degrees and percentages) to `#rrggbb`, which every viewer supports.
 fn rgb(hue: u64, saturation: u64, light: u64) -> String {
     let (light, saturation) = (light as i64, saturation as i64);
     let chroma = (100 - (2 * light - 100).abs()) * saturation / 100;
     let part = |shift: u64| {
         let index = ((hue + shift) % 360) as i64;
-        // From 0 to 60 degrees it rises, up to 180 it stays, up to 240 it falls.
+        // The channel rises from 0 to 60 degrees, stays level up to 180 and falls up to 240.
         let share = match index {
             0..60 => index * chroma / 60,
             60..180 => chroma,

@@ -1,6 +1,4 @@
-//! Which events are drawn, how far down each stands, and which message each arrival ends.
-//!
-//! Owns: [`Rows`].
+//! Selects the events to draw, assigns their vertical positions and matches sends with arrivals.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,29 +8,29 @@ use crate::message::{Body, Message};
 use crate::sim::report::trace::{Record, Trace};
 use crate::trace::{Event, Packet};
 
-/// Where the first event stands.
+/// Vertical position of the first event.
 pub(super) const TOP: i64 = 190;
-/// From one event to the next.
+/// Distance between events.
 const STEP: i64 = 17;
-/// From one heartbeat or timer to the next.
+/// Distance between heartbeats or timers.
 const QUIET_STEP: i64 = 3;
-/// A pause longer than this is shown as one.
+/// Idle time beyond which a gap is drawn.
 const GAP: Duration = Duration::from_millis(20);
-/// How much room it takes.
+/// Height of a gap.
 const GAP_STEP: i64 = 26;
 
-/// One event in its place.
+/// An event with its position.
 #[derive(Debug)]
 pub(super) struct Placed<'a> {
     pub(super) record: &'a Record,
     pub(super) message: Option<&'a Message>,
     pub(super) number: u64,
     pub(super) y: i64,
-    /// A heartbeat or a timer.
+    /// Whether it is a heartbeat or a timer.
     pub(super) is_quiet: bool,
-    /// For one that left: where it arrived. For one that arrived: where it left.
+    /// The indices of a send's arrivals, or of an arrival's send.
     pub(super) others: Vec<usize>,
-    /// Part of the same message to several, and not its first.
+    /// Whether it is a send of a broadcast other than the first.
     pub(super) is_copy: bool,
 }
 
@@ -40,12 +38,12 @@ pub(super) struct Placed<'a> {
 #[derive(Debug)]
 pub(super) struct Rows<'a> {
     pub(super) events: Vec<Placed<'a>>,
-    /// Where nothing happened for long: how far down, and how long.
+    /// Position and duration of each idle gap.
     pub(super) gaps: Vec<(i64, Duration)>,
-    /// How many remembered events stand before the window.
+    /// Number of retained events before the window.
     pub(super) before: usize,
     pub(super) bottom: i64,
-    /// How many events the whole run had.
+    /// Number of events in the whole run.
     pub(super) total: u64,
 }
 
@@ -108,8 +106,8 @@ impl<'a> Rows<'a> {
         self.events.push(Placed { record, message, number, y, is_quiet, others, is_copy });
     }
 
-    /// Finds for each arrival the message that left: the same contents on the same way, the
-    /// earliest that has not arrived as often as it was to.
+    /// Matches each arrival with the earliest unmatched send of the same message on the same link.
+    /// A duplicate matches the latest such send.
     fn join(&mut self) {
         let mut leaving: BTreeMap<(ReplicaId, ReplicaId), Vec<usize>> = BTreeMap::new();
         for index in 0..self.events.len() {
@@ -133,7 +131,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// How far down this moment stands.
+    /// Returns the vertical position of a time.
     pub(super) fn y_of(&self, at: Time) -> i64 {
         let after = self.events.iter().find(|placed| placed.record.at >= at);
         after.map_or(self.bottom + STEP, |placed| placed.y)

@@ -8,7 +8,7 @@ use crate::sim::report::trace::{Record, Trace};
 use crate::sim::{Limits, run_seed};
 use crate::trace::{Event, Packet};
 
-/// The names of all elements, if the text is well-formed.
+/// Returns the names of all elements, asserting that the text is well-formed.
 fn elements(text: &str) -> Vec<String> {
     let (mut open, mut all) = (Vec::new(), Vec::new());
     let mut rest = text;
@@ -69,7 +69,7 @@ fn every_event_is_drawn_once_in_well_formed_svg() {
         assert!(names.contains("svg") && names.contains("title"), "{names:?}");
         let all: Vec<u64> = (0..trace.events()).collect();
         assert_eq!(numbers(&svg), all, "seed {seed}");
-        // The words of each event are there to be pointed at.
+        // Each event has a tooltip with its text.
         let titles: BTreeSet<&str> = svg.split("<title>").skip(1).map(until_its_end).collect();
         for record in trace.records() {
             let words = super::draw::escape(&record.to_string());

@@ -1,10 +1,8 @@
-//! Sees the marks of one run.
-//!
-//! Owns: [`Watch`]: what has to be remembered to recognise them.
+//! Detects the coverage marks of one run.
 
 #![allow(
     clippy::wildcard_enum_match_arm,
-    reason = "most events and changes are no mark, and new ones are none either"
+    reason = "most events, including future ones, are not marks"
 )]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,37 +17,36 @@ use crate::stored::Recovered;
 use crate::trace::Event;
 use crate::value::Value;
 
-/// What was seen of a replica in its life.
+/// The observed state of a replica's current incarnation.
 #[derive(Debug, Default)]
 struct Seen {
     role: Option<Role>,
     in_flight: usize,
     window_is_full: bool,
     applied: Slot,
-    /// Own proposals whose vote is not on the own disk yet.
+    /// Its own proposals whose vote is not durable yet.
     unproved: Vec<(WriteSequence, Slot)>,
-    /// What its disk lost of its recorded prefix.
+    /// Lost slots within its recorded prefix.
     lacks: BTreeSet<Slot>,
 }
 
-/// Looks at a run from outside.
+/// The marks hit so far, and the state needed to detect them.
 #[derive(Debug, Default)]
 pub(crate) struct MarkDetector {
     marks: Marks,
-    /// By their numbers.
+    /// Indexed by replica number.
     replicas: Vec<Seen>,
-    /// What each ballot proposed in a slot that is not known to be settled.
+    /// The proposals of each ballot in slots beyond the chosen prefix.
     proposed: BTreeMap<Slot, Vec<(Ballot, Value)>>,
-    /// From which ballots a leader adopted.
+    /// For each leader's ballot, the ballots from which it adopted values.
     sources: BTreeMap<Ballot, BTreeSet<Ballot>>,
-    /// The promises that were lost: promiser, ballot, first slot.
+    /// Lost promises, as promiser, ballot and first slot.
     lost: BTreeSet<(ReplicaId, Ballot, Slot)>,
     chosen: BTreeSet<Slot>,
     chosen_prefix: Slot,
 }
 
 impl MarkDetector {
-    /// What was met so far.
     pub(crate) fn marks(&self) -> &Marks {
         &self.marks
     }
@@ -62,24 +59,24 @@ impl MarkDetector {
         &mut self.replicas[index]
     }
 
-    /// Something that the cluster itself sees.
+    /// Counts a mark that the cluster detected itself.
     pub(crate) fn hit(&mut self, mark: Mark) {
         self.marks.hit(mark);
     }
 
-    /// Something that the cluster saw so many times.
+    /// Counts several hits of a mark that the cluster detected itself.
     pub(crate) fn hit_times(&mut self, mark: Mark, times: u64) {
         self.marks.hit_times(mark, times);
     }
 
-    /// A replica starts, whose state machine has applied so much.
+    /// Observes a start with a state machine that has applied up to `applied`.
     pub(crate) fn started(&mut self, id: ReplicaId, recovered: &Recovered, applied: Slot) {
         let lost = recovered.lost.iter().copied();
         let lacks = lost.filter(|slot| *slot > applied && *slot <= recovered.committed);
         self.seen(id).lacks = lacks.collect();
     }
 
-    /// A message leaves.
+    /// Observes a sent message.
     pub(crate) fn sent(&mut self, from: ReplicaId, message: &Message) {
         match &message.body {
             Body::Accept(accept) => self.sent_accept(accept),
@@ -126,7 +123,7 @@ impl MarkDetector {
         }
     }
 
-    /// A message is lost on its way, or meets a cut.
+    /// Observes a message that was lost or cut.
     pub(crate) fn lost(&mut self, from: ReplicaId, message: &Message) {
         if let Body::Promise(promise) = &message.body {
             self.lost.insert((from, promise.ballot, promise.from));
@@ -144,7 +141,7 @@ impl MarkDetector {
         }
     }
 
-    /// A ballot proposes a value in a slot, perhaps not for the first time.
+    /// Observes a proposal, which may be a retransmission.
     fn propose(&mut self, slot: Slot, ballot: Ballot, value: &Value) {
         if slot <= self.chosen_prefix {
             return;
@@ -171,7 +168,7 @@ impl MarkDetector {
         }
     }
 
-    /// What a replica says of itself after each of its steps, and how many slots it may hand out.
+    /// Observes a replica's status after a step. `apply_max` is its limit on slots being applied.
     pub(crate) fn observed(&mut self, id: ReplicaId, glance: &Glance, window: u32, apply_max: u32) {
         let (role, in_flight) = (glance.role, glance.slots_in_flight);
         let seen = self.seen(id);
@@ -197,7 +194,7 @@ impl MarkDetector {
         }
     }
 
-    /// Something else happens at a replica.
+    /// Observes a trace event.
     pub(crate) fn event(&mut self, id: ReplicaId, event: &Event) {
         match event {
             Event::Crashed { .. } => {
@@ -227,7 +224,7 @@ impl MarkDetector {
         }
     }
 
-    /// A replica gives its disk something to write.
+    /// Observes a write batch.
     pub(crate) fn handed_out(&mut self, id: ReplicaId, batch: &WriteBatch) {
         for write in batch.writes() {
             match write {
@@ -270,13 +267,13 @@ impl MarkDetector {
             NotProposed::Busy if self.seen(id).window_is_full => Mark::WindowFull,
             NotProposed::Busy => Mark::WindowBytesFull,
             NotProposed::Transferring { .. } => Mark::Transferring,
-            // Clients of random runs do not ask for these; unit tests do.
+            // Random runs do not cause these. Unit tests cover them.
             NotProposed::TooLarge { .. } | NotProposed::Empty | NotProposed::Halted => return,
         };
         self.marks.hit(mark);
     }
 
-    /// What a life of a replica counted.
+    /// Adds the marks that an incarnation's counters imply.
     pub(crate) fn counted(&mut self, counters: &Counters) {
         self.marks.hit_times(Mark::StaleLife, counters.dropped_stale_life);
         self.marks.hit_times(Mark::StaleBallot, counters.dropped_stale);

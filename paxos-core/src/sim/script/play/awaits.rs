@@ -1,6 +1,4 @@
-//! What a script can wait for.
-//!
-//! Owns: [`Await`].
+//! The conditions that a script can wait for.
 
 use crate::ids::{Epoch, ReplicaId, Slot};
 use crate::message::Connectivity;
@@ -8,34 +6,34 @@ use crate::output::Role;
 use crate::sim::cluster::Cluster;
 use crate::sim::env::kind::Kind;
 
-/// Something that is to become true.
+/// A condition on the cluster.
 #[derive(Clone, Debug)]
 pub(super) enum Await {
-    /// These replicas lead, and reach a quorum.
+    /// These replicas lead and reach a quorum.
     Leader(Vec<ReplicaId>),
-    /// These follow nobody, and lead nobody.
+    /// These replicas know no leader.
     Leaderless(Vec<ReplicaId>),
-    /// These campaign.
+    /// These replicas are candidates.
     Candidate(Vec<ReplicaId>),
-    /// These all follow the same leader, and it is the first of them.
+    /// These replicas all follow the first of them.
     Follow(Vec<ReplicaId>),
-    /// An accept quorum voted for one value in this slot.
+    /// A value is chosen in this slot.
     Chosen(Slot),
-    /// These know that all up to this slot is chosen.
+    /// These replicas have committed up to this slot.
     Committed(Slot, Vec<ReplicaId>),
-    /// These have applied everything that is chosen.
+    /// These replicas have applied every chosen value.
     Applied(Vec<ReplicaId>),
-    /// These stopped for good.
+    /// These replicas have halted.
     Halted(Vec<ReplicaId>),
-    /// The processes of these ended.
+    /// These replicas are not running.
     Down(Vec<ReplicaId>),
-    /// The newest membership that these know has this epoch.
+    /// The newest membership that these replicas know has this epoch.
     Epoch(Epoch, Vec<ReplicaId>),
-    /// A message of this kind is kept back.
+    /// A message of this kind is held back.
     Held(Kind),
-    /// These have a durable snapshot of this slot or a later one.
+    /// These replicas have a durable snapshot of this slot or a later one.
     Kept(Slot, Vec<ReplicaId>),
-    /// These have received a part of a snapshot, and not all of it.
+    /// These replicas have received part of a snapshot, but not all of it.
     Taking(Vec<ReplicaId>),
 }
 

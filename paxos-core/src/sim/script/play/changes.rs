@@ -1,4 +1,4 @@
-//! The command of a script that changes the membership.
+//! The `change` command, which changes the membership.
 
 use core::fmt::Write as _;
 
@@ -12,10 +12,10 @@ fn member(id: ReplicaId) -> Member {
 }
 
 impl Player {
-    /// Asks a replica to add a voter or an observer, to remove or replace a member, or to put a set of
-    /// voters in the place of those that vote.
+    /// Asks a replica to add a voter or an observer, remove or replace a member, or replace all
+    /// voters.
     pub(super) fn change(&mut self, words: &[&str], out: &mut String) -> Result<(), String> {
-        let usage = "change 1 add 4, observe 4, remove 2, replace 2 4, set 1 4 5";
+        let usage = "usage: change 1 add 4, observe 4, remove 2, replace 2 4, set 1 4 5";
         let [at, what, whom @ ..] = words else { return Err(usage.to_owned()) };
         let (at, ids) = (self.id(at)?, self.ids(whom)?);
         let change = match (*what, &ids[..]) {

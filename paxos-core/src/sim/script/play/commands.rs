@@ -1,7 +1,7 @@
-//! The commands of a script.
+//! Parses and executes script commands.
 //!
-//! Owns: what each command does to the cluster. A command is one verb, then
-//! replicas by number, message kinds by name, durations as `20ms` or `3s`.
+//! A command is a verb followed by its arguments: replicas by number, message kinds by name, and
+//! durations such as `20ms` or `3s`.
 
 use core::fmt::Write as _;
 use core::time::Duration;
@@ -28,18 +28,18 @@ use crate::value::Command;
 
 /// The client of every scripted command.
 const CLIENT: ClientId = ClientId::new(7);
-/// Whatever is awaited comes within this time, or never.
+/// Simulated time after which a wait fails.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A script that fails shows so many of the last events.
+/// Number of trailing events shown when a script fails.
 const EVENTS: usize = 40;
-/// By how much clocks may differ where there are leases.
+/// Allowed clock drift when leases are enabled.
 const DRIFT_PPM: u32 = 10_000;
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Which messages a command is about.
+/// The messages that a command applies to.
 #[derive(Clone, Copy, Debug, Default)]
 struct MessageFilter {
     kind: Option<Kind>,
@@ -65,7 +65,7 @@ impl MessageFilter {
 }
 
 fn duration(word: &str) -> Result<Duration, String> {
-    let wrong = || format!("{word} is no duration: 20ms, 3s");
+    let wrong = || format!("invalid duration `{word}`: expected a value such as 20ms or 3s");
     let number = |text: &str| text.parse().map_err(|_| wrong());
     match (word.strip_suffix("ms"), word.strip_suffix('s')) {
         (Some(text), _) => number(text).map(Duration::from_millis),
@@ -76,15 +76,17 @@ fn duration(word: &str) -> Result<Duration, String> {
 
 fn kind(word: &str) -> Result<Kind, String> {
     let mut kinds = Kind::ALL.into_iter();
-    kinds.find(|kind| kind.to_string() == word).ok_or_else(|| format!("no message is a {word}"))
+    kinds
+        .find(|kind| kind.to_string() == word)
+        .ok_or_else(|| format!("unknown message kind `{word}`"))
 }
 
 fn slot(word: &str) -> Result<Slot, String> {
-    word.parse().map(Slot::new).map_err(|_| format!("{word} is no slot"))
+    word.parse().map(Slot::new).map_err(|_| format!("invalid slot `{word}`"))
 }
 
-/// The tunables of the replica with this place in the order of patience: whatever is drawn at
-/// random stays below what the next one waits at least.
+/// Returns the settings of the replica at `index` in the election order. Its timers, jitter
+/// included, expire before those of the next replica.
 fn config(index: usize, base: &Config) -> Config {
     let heartbeat = [20, 45, 100, 220, 480][index.min(4)];
     Config {
@@ -96,15 +98,18 @@ fn config(index: usize, base: &Config) -> Config {
 }
 
 fn grid(word: &str) -> Result<QuorumRule, String> {
-    let (rows, columns) = word.split_once('x').ok_or("grid=2x2")?;
-    let number = |word: &str| word.parse().map_err(|_| format!("{word} is no number"));
+    let (rows, columns) = word.split_once('x').ok_or("usage: grid=2x2")?;
+    let number = |word: &str| word.parse().map_err(|_| format!("invalid number `{word}`"));
     QuorumRule::grid(number(rows)?, number(columns)?).map_err(|error| error.to_string())
 }
 
 fn options(words: &[&str]) -> Result<Options, String> {
-    let (count, settings) = words.split_first().ok_or("cluster of how many?")?;
-    let replicas: u16 =
-        count.parse().ok().filter(|count| (1..=5).contains(count)).ok_or("1 to 5")?;
+    let (count, settings) = words.split_first().ok_or("`cluster` needs the number of replicas")?;
+    let replicas: u16 = count
+        .parse()
+        .ok()
+        .filter(|count| (1..=5).contains(count))
+        .ok_or("a scripted cluster has 1 to 5 replicas")?;
     let mut options = Options::new(u64::from(replicas), replicas);
     options.disk_delay_max = Duration::from_micros(10);
     options.apply_delay_max = Duration::ZERO;
@@ -133,16 +138,16 @@ fn options(words: &[&str]) -> Result<Options, String> {
             "machine" if value == "durable" => options.machine = Machine::Durable,
             "priority" => {
                 let each: Result<Vec<u8>, _> = value.split(',').map(str::parse).collect();
-                let each = each.map_err(|_| "priority=0,0,1")?;
+                let each = each.map_err(|_| "usage: priority=0,0,1")?;
                 priorities.extend(each.into_iter().map(Priority::new));
             }
             "order" => {
                 let first: Result<Vec<u16>, _> = value.split(',').map(str::parse).collect();
-                let first = first.map_err(|_| "order=2,1,3")?;
+                let first = first.map_err(|_| "usage: order=2,1,3")?;
                 order.retain(|id| !first.contains(id));
                 order.splice(0..0, first);
             }
-            _ => return Err(format!("a cluster has no {setting}")),
+            _ => return Err(format!("unknown cluster setting `{setting}`")),
         }
     }
     let mut priorities = priorities.into_iter();
@@ -156,7 +161,7 @@ fn options(words: &[&str]) -> Result<Options, String> {
 }
 
 impl Player {
-    /// Does what a line says, and appends what came of it.
+    /// Executes one command line and appends its transcript.
     pub(super) fn act(
         &mut self,
         line: &str,
@@ -164,7 +169,7 @@ impl Player {
         out: &mut String,
     ) -> Result<(), String> {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let (verb, rest) = words.split_first().ok_or("a command has a verb")?;
+        let (verb, rest) = words.split_first().ok_or("empty command")?;
         if *verb == "cluster" {
             let options = options(rest)?;
             let mut cluster = Cluster::with_storage(options, make);
@@ -193,10 +198,10 @@ impl Player {
             "status" => self.status(rest, out),
             "log" => self.log(out),
             "held" => self.tell_held(out),
-            _ => Err(format!("what is {verb}?")),
+            _ => Err(format!("unknown command `{verb}`")),
         };
         done?;
-        let cluster = self.cluster.as_mut().ok_or("a script begins with `cluster`")?;
+        let cluster = self.cluster.as_mut().ok_or("a script must begin with `cluster`")?;
         if let Some(violation) = cluster.violation() {
             return Err(format!("{violation}\n{}", last(cluster)));
         }
@@ -206,9 +211,11 @@ impl Player {
         Ok(())
     }
 
-    /// A client reads at one replica, by its leader's point or by what a quorum knows.
+    /// Starts a leader read or a quorum read at one replica.
     fn read(&mut self, words: &[&str], out: &mut String) -> Result<(), String> {
-        let ([at] | [at, "quorum"]) = words else { return Err("read 1, read 1 quorum".to_owned()) };
+        let ([at] | [at, "quorum"]) = words else {
+            return Err("usage: read 1, read 1 quorum".to_owned());
+        };
         let (id, by_quorum) = (self.id(at)?, words.len() == 2);
         let cluster = self.cluster()?;
         let answer = if by_quorum { cluster.read_quorum(id) } else { cluster.read(id) };
@@ -219,14 +226,16 @@ impl Player {
     }
 
     fn propose(&mut self, words: &[&str]) -> Result<(), String> {
-        let (at, payloads) = words.split_first().ok_or("propose where?")?;
+        let (at, payloads) = words.split_first().ok_or("`propose` needs a replica")?;
         let id = self.id(at)?;
         let mut commands = Vec::new();
         for payload in payloads {
-            // A word like x*500 is a payload of 500 bytes.
+            // `x*500` is the text `x` repeated 500 times.
             let bytes = match payload.split_once('*') {
                 Some((text, count)) => {
-                    let count = count.parse().map_err(|_| format!("{payload}: x*500"))?;
+                    let count = count.parse().map_err(|_| {
+                        format!("invalid payload `{payload}`: expected a form such as x*500")
+                    })?;
                     text.repeat(count).into_bytes()
                 }
                 None => payload.as_bytes().to_vec(),
@@ -239,9 +248,9 @@ impl Player {
         answer.map(|_| ()).ok_or_else(|| format!("{at} does not answer"))
     }
 
-    /// Asks the first replica to make way for the second.
+    /// Asks the first replica to transfer leadership to the second.
     fn transfer(&mut self, words: &[&str], out: &mut String) -> Result<(), String> {
-        let [at, to] = self.ids(words)?[..] else { return Err("transfer 1 2".to_owned()) };
+        let [at, to] = self.ids(words)?[..] else { return Err("usage: transfer 1 2".to_owned()) };
         let answer = self.cluster()?.transfer(at, to);
         let answer = answer.ok_or_else(|| format!("r{} does not answer", at.number()))?;
         let (at, to) = (at.number(), to.number());
@@ -260,13 +269,13 @@ impl Player {
                 self.cluster()?.run_for(time);
                 Ok(())
             }
-            _ => Err("run 20ms, run until leader 1".to_owned()),
+            _ => Err("usage: run 20ms, run until leader 1".to_owned()),
         }
     }
 
     fn run_until(&mut self, words: &[&str]) -> Result<(), String> {
-        let (what, rest) = words.split_first().ok_or("until what?")?;
-        let first = || rest.first().copied().ok_or_else(|| format!("{what} what?"));
+        let (what, rest) = words.split_first().ok_or("`run until` needs a condition")?;
+        let first = || rest.first().copied().ok_or_else(|| format!("`{what}` needs an argument"));
         let awaited = match *what {
             "leader" => Await::Leader(self.ids(rest)?),
             "leaderless" => Await::Leaderless(self.ids(rest)?),
@@ -278,25 +287,28 @@ impl Player {
             "halted" => Await::Halted(self.ids(rest)?),
             "down" => Await::Down(self.ids(rest)?),
             "epoch" => {
-                let epoch = first()?.parse().map_err(|_| format!("{rest:?}: epoch 2 r1"))?;
+                let epoch = first()?
+                    .parse()
+                    .map_err(|_| format!("invalid epoch in {rest:?}; usage: epoch 2 r1"))?;
                 Await::Epoch(Epoch::new(epoch), self.ids(&rest[1..])?)
             }
             "held" => Await::Held(kind(first()?)?),
             "kept" => Await::Kept(slot(first()?)?, self.ids(&rest[1..])?),
             "taking" => Await::Taking(self.ids(rest)?),
-            _ => return Err(format!("nobody can wait for {what}")),
+            _ => return Err(format!("unknown condition `{what}`")),
         };
         let cluster = self.cluster()?;
         if cluster.run_until_done(AWAIT_TIMEOUT, |cluster| awaited.holds(cluster)) {
             return Ok(());
         }
         let violation = cluster.violation().map(ToString::to_string).unwrap_or_default();
-        Err(format!("in vain: {}\n{violation}\n{}", words.join(" "), last(cluster)))
+        Err(format!("timed out waiting for: {}\n{violation}\n{}", words.join(" "), last(cluster)))
     }
 
-    /// Makes a replica the leader, with everybody else following, and tells nothing of how.
+    /// Waits until a replica leads and all others follow, and omits the election from the
+    /// transcript.
     fn elect(&mut self, words: &[&str]) -> Result<(), String> {
-        let [word] = words else { return Err("elect whom?".to_owned()) };
+        let [word] = words else { return Err("`elect` needs one replica".to_owned()) };
         let id = self.id(word)?;
         self.run_until(&["leader", word])?;
         let cluster = self.cluster()?;
@@ -304,7 +316,7 @@ impl Player {
         let ids = core::iter::once(id).chain(up.into_iter().filter(|other| *other != id));
         let follow = Await::Follow(ids.collect());
         if !cluster.run_until_done(AWAIT_TIMEOUT, |cluster| follow.holds(cluster)) {
-            return Err(format!("in vain: follow {word}\n{}", last(cluster)));
+            return Err(format!("timed out waiting for: follow {word}\n{}", last(cluster)));
         }
         cluster.run_for(ms(5));
         let mut unseen = String::new();
@@ -343,7 +355,7 @@ impl Player {
                 network.join(*one, *other);
                 network.join(*other, *one);
             }
-            _ => return Err(format!("how to {verb} {words:?}?")),
+            _ => return Err(format!("invalid arguments for `{verb}`: {words:?}")),
         }
         Ok(())
     }
@@ -369,7 +381,7 @@ impl Player {
             match verb {
                 "hold" => self.cluster()?.hold_disk(id),
                 "release" => self.cluster()?.release_disk(id),
-                _ => return Err(format!("a disk cannot be {verb}")),
+                _ => return Err(format!("`{verb}` does not apply to a disk")),
             }
             return Ok(());
         }
@@ -377,7 +389,7 @@ impl Player {
             match verb {
                 "hold" => self.cluster()?.hold_no_more(),
                 "drop" => self.cluster()?.network().clear_rules(),
-                _ => return Err(format!("{verb} nothing?")),
+                _ => return Err(format!("`{verb} nothing` is not a command")),
             }
             return Ok(());
         }
@@ -394,14 +406,14 @@ impl Player {
             }
             "release" => {
                 let count = cluster.release(|held| filter.is(held), filter.keep);
-                // What was let go arrives, and no more.
+                // Run just long enough for the released messages to arrive.
                 cluster.run_for(Duration::from_micros(count as u64));
                 count
             }
             _ => cluster.forget_held(|held| filter.is(held)),
         };
         if count == 0 {
-            return Err(format!("nothing such is held: {words:?}"));
+            return Err(format!("no held message matches {words:?}"));
         }
         let (verb, messages) = match verb {
             "release" => ("arrived", if count == 1 { "message" } else { "messages" }),
@@ -420,7 +432,8 @@ impl Player {
             }
             return Ok(());
         }
-        let (word, rest) = words.split_first().ok_or_else(|| format!("{verb} whom?"))?;
+        let (word, rest) =
+            words.split_first().ok_or_else(|| format!("`{verb}` needs a replica"))?;
         let id = self.id(word)?;
         let cluster = self.cluster()?;
         match (verb, rest) {
@@ -435,26 +448,28 @@ impl Player {
                 let time = duration(time)?;
                 self.cluster()?.pause(id, time);
             }
-            _ => return Err(format!("how to {verb} {words:?}?")),
+            _ => return Err(format!("invalid arguments for `{verb}`: {words:?}")),
         }
         Ok(())
     }
 
-    /// Something happens to a disk, which has to be one that it can happen to.
+    /// Injects a disk fault. Fails if the storage does not support it.
     fn disk(&mut self, words: &[&str]) -> Result<(), String> {
         let (word, fault) = match words {
             [word, "fails", "to", "sync"] => (word, DiskFault::SyncError),
             [word, "rots"] => (word, DiskFault::Rot),
             [word, "is", "full"] => (word, DiskFault::Full),
             [word, "has", "space"] => (word, DiskFault::Space),
-            _ => return Err("disk 1 fails to sync, rots, is full, has space".to_owned()),
+            _ => return Err("usage: disk 1 fails to sync, rots, is full, has space".to_owned()),
         };
         let id = self.id(word)?;
         let cluster = self.cluster()?;
         let before = cluster.totals.disk_faults;
         cluster.inject_disk_fault(id, fault);
         let struck = cluster.totals.disk_faults > before;
-        struck.then_some(()).ok_or_else(|| format!("that cannot happen to the disk of {id}"))
+        struck
+            .then_some(())
+            .ok_or_else(|| format!("the storage of {id} does not support this fault"))
     }
 
     fn show(&mut self, verb: &str, words: &[&str]) -> Result<(), String> {
@@ -507,7 +522,7 @@ impl Player {
     }
 }
 
-/// The last events, without heartbeats, for whom a script fails.
+/// Returns the last events, without heartbeats and timers, for a failure report.
 fn last(cluster: &Cluster) -> String {
     let told = |record: &&Record| {
         let message = record.event.packet().and_then(Packet::message);
@@ -520,7 +535,7 @@ fn last(cluster: &Cluster) -> String {
     events.join("\n")
 }
 
-/// What a replica says of itself, shortly.
+/// Returns a one-line summary of a replica's status.
 fn describe(cluster: &Cluster, id: ReplicaId) -> String {
     let Some(status) = cluster.status(id) else {
         return match cluster.halted(id) {

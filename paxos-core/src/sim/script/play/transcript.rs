@@ -1,7 +1,4 @@
-//! What of the trace a transcript tells, and how.
-//!
-//! Owns: [`Teller`]: which events are told, and where the last one stands in the trace. One message
-//! to several replicas is one line.
+//! Turns trace events into transcript lines. A broadcast takes one line.
 
 use core::fmt::Write as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +11,7 @@ use crate::sim::env::kind::Kind;
 use crate::sim::report::trace::Record;
 use crate::trace::{Delivery, Event};
 
-/// Sorts of events that are told only if the script asks for them.
+/// Event categories that appear only if the script asks for them.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Category {
     Applies,
@@ -35,16 +32,16 @@ impl Category {
     }
 }
 
-/// One message, to all to whom it left at once.
+/// A message with all its receivers.
 struct Line {
     from: ReplicaId,
     to: Vec<String>,
     words: String,
-    /// It left more than once for one of them.
+    /// Whether it was sent to some receiver more than once.
     again: bool,
 }
 
-/// Tells what happened since it last did.
+/// A cursor in the trace that transcribes new events.
 #[derive(Debug)]
 pub(super) struct Transcriber {
     told: u64,
@@ -65,12 +62,12 @@ impl Default for Transcriber {
 }
 
 impl Transcriber {
-    /// Passes over what happened so far.
+    /// Skips all events so far.
     pub(super) fn skip(&mut self, cluster: &Cluster) {
         self.told = cluster.trace().events();
     }
 
-    /// Appends what happened meanwhile.
+    /// Appends the events since the last call.
     pub(super) fn tell(&mut self, cluster: &Cluster, out: &mut String) {
         let fresh = cluster.trace().events() - self.told;
         self.told = cluster.trace().events();
@@ -126,7 +123,7 @@ impl Transcriber {
         follow(followers, out);
     }
 
-    /// An event in words; none if it is not told.
+    /// Returns the text of an event, or `None` if it is not shown.
     fn words(&mut self, id: ReplicaId, record: &Record) -> Option<String> {
         let event = &record.event;
         let if_shown = |category| self.shown.contains(&category).then(|| event.to_string());
@@ -171,7 +168,7 @@ impl Transcriber {
         }
     }
 
-    /// Who leads, begins to campaign, or leads no more.
+    /// Returns the text for a replica that starts leading, starts campaigning or stops leading.
     fn role(&mut self, id: ReplicaId, role: Role, leader: Option<Ballot>) -> Option<String> {
         let before = self.leaders.insert(id, (role, leader)).map(|(role, _)| role);
         match (role, leader) {

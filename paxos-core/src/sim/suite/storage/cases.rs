@@ -1,6 +1,4 @@
-//! The checks of the log, one function for each rule.
-//!
-//! Owns: what is done to a storage, and what is said of it where it does something else.
+//! The checks of the log, with one function per rule.
 
 use super::Checked;
 use super::harness::{
@@ -11,9 +9,9 @@ use crate::durable::Write;
 use crate::ids::{Incarnation, ReplicaId, Slot};
 use crate::port::{Loaded, Room, Start, StorageError};
 
-/// What of an adapter's device may fail between two calls: enough for a write, a sync, and a new file.
+/// Number of power cut points to try per call: enough for a write, an fsync and a new file.
 const CUTS: u64 = 14;
-/// With no space for more, a storage has to say so within so many votes of 8 KiB.
+/// Number of 8 KiB votes within which a storage must report a full disk.
 const VOTES_MAX: u64 = 20_000;
 
 type Outcome = Result<Checked, String>;
@@ -33,19 +31,19 @@ pub(super) fn incarnations(make_testbed: MakeTestbed<'_>) -> Outcome {
         let (told, now) = (opened.recovered.start, opened.recovered.incarnation);
         let due = if last.is_none() { Start::First } else { Start::Again };
         if told != due {
-            return Err(format!("start {start} was called {told:?}, and is {due:?}"));
+            return Err(format!("start {start} was reported as {told:?}, expected {due:?}"));
         }
         if now.boot() != start || last.is_some_and(|last| !now.succeeds(last)) {
             return Err(format!(
-                "start {start} is life {now}, and the last one was {last:?}: a peer takes it for the same or for \
-                 another replica"
+                "start {start} is incarnation {now} after {last:?}: peers would see \
+                 the same incarnation or another replica"
             ));
         }
         last = Some(now);
         if start % 2 == 0 {
             testbed.crash(u64::from(start));
         }
-        compare(&opened, &[], "in a place where nothing was written")?;
+        compare(&opened, &[], "on an empty device")?;
     }
     Ok(Checked::Yes)
 }
@@ -61,13 +59,14 @@ pub(super) fn proofs(make_testbed: MakeTestbed<'_>) -> Outcome {
         let proofs = proofs.map_err(|error| format!("a write failed: {error}"))?;
         let got: Vec<_> = proofs.iter().map(|proof| proof.through().number()).collect();
         if got != due {
-            return Err(format!("batches {due:?} were given, and {got:?} were proved"));
+            return Err(format!("batches {due:?} were written, but proofs came for {got:?}"));
         }
     }
     Ok(Checked::Yes)
 }
 
-/// Everything that was proved, after each call, after an orderly end and after the loss of power.
+/// Checks that all durable writes are recovered after each call, both after a clean shutdown and
+/// after a power failure.
 pub(super) fn memory(make_testbed: MakeTestbed<'_>) -> Outcome {
     let history = history();
     for (count, seed) in (1..=history.len()).flat_map(|count| (0..3).map(move |seed| (count, seed)))
@@ -79,20 +78,20 @@ pub(super) fn memory(make_testbed: MakeTestbed<'_>) -> Outcome {
         }
         let when = if seed == 0 {
             drop(opened);
-            "after an orderly end"
+            "after a clean shutdown"
         } else {
             testbed.crash(seed);
             drop(opened);
-            "after the power was lost"
+            "after a power failure"
         };
         let written = history[..count].concat();
         let opened = OpenStorage::begin(&mut *testbed)?;
         compare(&opened, &written, &format!("{when} and call {count}"))?;
-        // What a start returned must itself survive.
+        // Recovered state must itself be durable.
         testbed.crash(seed);
         drop(opened);
         let opened = OpenStorage::begin(&mut *testbed)?;
-        compare(&opened, &written, "after the power was lost twice")?;
+        compare(&opened, &written, "after two power failures")?;
     }
     Ok(Checked::Yes)
 }
@@ -104,7 +103,7 @@ fn slots_of(loaded: &Loaded, from: u64) -> String {
     }
 }
 
-/// Compares loads of every range, with several bounds, with what memory gives.
+/// Compares loads of every range, at several byte limits, with the in-memory reference.
 fn compare_loads(opened: &mut OpenStorage, writes: &[Write], last: u64) -> Result<(), String> {
     for from in 1..=last + 2 {
         for through in from..=last + 2 {
@@ -114,7 +113,7 @@ fn compare_loads(opened: &mut OpenStorage, writes: &[Write], last: u64) -> Resul
                 let asked = format!("of slots {from} to {through}, at most {bytes_max} bytes");
                 if found.trimmed != due.trimmed {
                     let (found, due) = (found.trimmed, due.trimmed);
-                    return Err(format!("a load says that {found} was trimmed, and it was {due}"));
+                    return Err(format!("a load reports {found} as trimmed, expected {due}"));
                 }
                 if found.values.len() != due.values.len() {
                     let trimmed = due.trimmed.number();
@@ -124,7 +123,7 @@ fn compare_loads(opened: &mut OpenStorage, writes: &[Write], last: u64) -> Resul
                         String::new()
                     };
                     return Err(format!(
-                        "{asked}, {} came back, and {} was due{gone}",
+                        "{asked}, a load returned {}, expected {}{gone}",
                         slots_of(&found, from),
                         slots_of(&due, from)
                     ));
@@ -133,8 +132,8 @@ fn compare_loads(opened: &mut OpenStorage, writes: &[Write], last: u64) -> Resul
                     (0..due.values.len()).find(|at| found.values[*at] != due.values[*at])
                 {
                     return Err(format!(
-                        "the value of slot {} is neither the one recorded as chosen nor, without that, the one \
-                         last accepted",
+                        "the value of slot {} is neither the one recorded as chosen nor, \
+                         without that, the one last accepted",
                         from + at as u64
                     ));
                 }
@@ -144,7 +143,8 @@ fn compare_loads(opened: &mut OpenStorage, writes: &[Write], last: u64) -> Resul
     Ok(())
 }
 
-/// Ten committed slots: accepted, accepted twice, chosen without a vote, chosen over another vote.
+/// Returns writes that commit ten slots: voted once, voted twice, chosen without a vote, and chosen
+/// over another vote.
 fn committed() -> Vec<Write> {
     let mut writes: Vec<_> = (1..=10)
         .filter(|slot| *slot != 4)
@@ -189,21 +189,22 @@ pub(super) fn trims(make_testbed: MakeTestbed<'_>) -> Outcome {
     Ok(Checked::Yes)
 }
 
-/// Which beginning of the writes a life was given, from `least` on.
+/// Returns the length of the prefix of `writes` that was recovered, which must be at least `least`.
 fn surviving_prefix(opened: &OpenStorage, writes: &[Write], least: usize) -> Result<usize, String> {
     let is = |count: &usize| difference(&opened.recovered, &expected(&writes[..*count])).is_none();
     (least..=writes.len()).rev().find(is).ok_or_else(|| {
         let what = difference(&opened.recovered, &expected(&writes[..least]));
         let what = what.unwrap_or_default();
         format!(
-            "{what}; {least} facts were proved of {} that were given, and what is there is no beginning of them \
-             with all that were proved",
+            "{what}; {least} of {} writes were durable, and the recovered state is not a prefix \
+             that includes them",
             writes.len()
         )
     })
 }
 
-/// The power goes at every change of the device: in each call, and again while the next life begins.
+/// Cuts the power at every change to the device, in each call and again during the following
+/// recovery.
 pub(super) fn power(make_testbed: MakeTestbed<'_>) -> Outcome {
     let history = history();
     for (call, cut) in (0..history.len()).flat_map(|call| (0..CUTS).map(move |cut| (call, cut))) {
@@ -228,12 +229,12 @@ pub(super) fn power(make_testbed: MakeTestbed<'_>) -> Outcome {
         testbed.crash(seed);
         drop(opened);
         let all = history.concat();
-        // A start that is cut short tells nothing and must lose nothing.
+        // An interrupted recovery returns nothing and must lose nothing.
         testbed.cut_power_after(seed % CUTS);
         let cut_short = OpenStorage::try_begin(&mut *testbed).ok();
-        let when = format!("the power went {cut} changes after call {call}");
+        let when = format!("the power failed {cut} changes after call {call}");
         if let Some(opened) = &cut_short {
-            // What a life was told is durable.
+            // Whatever a completed recovery returned counts as durable.
             proved = surviving_prefix(opened, &all[..given], proved)
                 .map_err(|what| format!("{when}: {what}"))?;
         }
@@ -246,7 +247,8 @@ pub(super) fn power(make_testbed: MakeTestbed<'_>) -> Outcome {
     Ok(Checked::Yes)
 }
 
-/// A sync that failed says nothing of what it was for, and one after it that succeeds proves nothing.
+/// Checks that a failure poisons the storage. A failed fsync may have lost its data, so a later
+/// successful one proves nothing.
 pub(super) fn failure(make_testbed: MakeTestbed<'_>) -> Outcome {
     for seed in 0..8 {
         let mut testbed = make_testbed();
@@ -257,12 +259,13 @@ pub(super) fn failure(make_testbed: MakeTestbed<'_>) -> Outcome {
             return Ok(Checked::No);
         }
         if opened.try_write(vec![all[1].clone()]).is_ok() {
-            return Err("a write was proved though the device had failed".to_owned());
+            return Err("a write was reported durable although the device failed".to_owned());
         }
         for write in &all[2..] {
             if opened.try_write(vec![write.clone()]).is_ok() {
-                return Err("after a failed write a later one was proved: what failed may be lost"
-                    .to_owned());
+                return Err(
+                    "a write was reported durable after an earlier one had failed".to_owned()
+                );
             }
         }
         testbed.crash(seed);
@@ -305,7 +308,11 @@ pub(super) fn sizes(make_testbed: MakeTestbed<'_>) -> Outcome {
     let proofs = opened.storage.persist(batches);
     let proofs = proofs.map_err(|error| format!("a call of many batches failed: {error}"))?;
     if proofs.len() != many.len() {
-        return Err(format!("{} batches were given, and {} were proved", many.len(), proofs.len()));
+        return Err(format!(
+            "{} batches were written, but {} proofs came",
+            many.len(),
+            proofs.len()
+        ));
     }
     testbed.crash(5);
     drop(opened);
@@ -323,20 +330,18 @@ pub(super) fn space(make_testbed: MakeTestbed<'_>) -> Outcome {
     while opened.storage.room() == Room::Ample {
         slot += 1;
         if slot > VOTES_MAX {
-            return Err(
-                "the device has no space for more, and the storage never said so".to_owned()
-            );
+            return Err("the device is full, but the storage never reported it".to_owned());
         }
         writes.push(vote(slot, 1, large.clone()));
         let last = writes.last().cloned().into_iter().collect();
         let failed =
-            |error| format!("a write failed before the storage said that it is full: {error}");
+            |error| format!("a write failed before the storage reported a full disk: {error}");
         opened.try_write(last).map_err(failed)?;
     }
     for write in [Write::Promised(ballot(7)), vote(slot + 1, 7, value(1, 100))] {
         writes.push(write.clone());
         let failed =
-            |error| format!("a full storage must take promises and votes in flight: {error}");
+            |error| format!("a full storage must accept promises and in-flight votes: {error}");
         opened.try_write(vec![write]).map_err(failed)?;
     }
     testbed.make_space();
@@ -345,7 +350,7 @@ pub(super) fn space(make_testbed: MakeTestbed<'_>) -> Outcome {
         looked && opened.storage.room() == Room::Ample
     });
     if !looked {
-        return Err("there is space again, and an empty call of persist does not notice".to_owned());
+        return Err("space was freed, but an empty call of persist does not notice".to_owned());
     }
     testbed.crash(1);
     drop(opened);

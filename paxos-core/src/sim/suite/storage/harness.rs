@@ -1,6 +1,5 @@
-//! One life of the storage under test, and what it should remember.
-//!
-//! Owns: [`Life`], the writes that checks make, and [`difference`], which says in words what is missing.
+//! Opens the storage under test, builds test writes and compares recovered state with the expected
+//! one.
 
 use std::sync::Arc;
 
@@ -39,7 +38,7 @@ pub(super) fn ballot(round: u64) -> Ballot {
     Ballot::new(round, ReplicaId::new(1))
 }
 
-/// A batch whose bytes are told from those of every other seed.
+/// Returns a batch whose payload is derived from `seed`.
 pub(super) fn value(seed: u64, len: usize) -> Value {
     let bytes = seed.to_le_bytes().into_iter().cycle().take(len).collect::<Vec<_>>();
     let command = Command::apply(ClientId::new(seed), RequestNumber::new(seed), Bytes::from(bytes));
@@ -50,7 +49,7 @@ pub(super) fn vote(slot: u64, round: u64, value: Value) -> Write {
     Write::Accepted { slot: Slot::new(slot), ballot: ballot(round), value }
 }
 
-/// The membership after so many changes, from a slot on.
+/// Returns a write stating that the membership after `changes` changes takes effect at slot `from`.
 fn governs(from: u64, changes: u16) -> Write {
     let mut membership = format().membership;
     for id in 0..changes {
@@ -60,8 +59,8 @@ fn governs(from: u64, changes: u16) -> Write {
     Write::Governs { from: Slot::new(from), membership: Arc::new(membership) }
 }
 
-/// What a replica may write, one call a line: every kind of fact, later ones that win over earlier ones, a
-/// hole, and values that no small buffer holds.
+/// Returns a plausible write history with one entry per call. It has every kind of write,
+/// overwritten records, a hole and large values.
 pub(super) fn history() -> Vec<Vec<Write>> {
     let peer =
         |id, boot| Write::Peer { peer: ReplicaId::new(id), incarnation: Incarnation::new(boot, 7) };
@@ -81,7 +80,7 @@ pub(super) fn history() -> Vec<Vec<Write>> {
     ]
 }
 
-/// What a storage must say after these writes, in this life.
+/// Returns the state that a storage must recover after these writes.
 pub(super) fn expected(writes: &[Write]) -> Recovered {
     expected_disk(writes).1
 }
@@ -91,12 +90,12 @@ fn expected_disk(writes: &[Write]) -> (SimDisk, Recovered) {
     let mut recover = || disk.recover(NONCE).expect("memory recovers").remove(0);
     let origin = origin(&recover());
     let batch = Batches::new(origin).batch(writes.to_vec());
-    drop(disk.persist(vec![batch]).expect("memory takes everything"));
+    drop(disk.persist(vec![batch]).expect("the in-memory disk accepts all writes"));
     let recovered = disk.recover(NONCE).expect("memory recovers").remove(0);
     (disk, recovered)
 }
 
-/// What a storage must read back after these writes.
+/// Returns the values that a storage must load after these writes.
 pub(super) fn expected_load(writes: &[Write], range: LoadRange) -> Loaded {
     expected_disk(writes).0.load(range).expect("memory can be read")
 }
@@ -112,7 +111,7 @@ fn origin(recovered: &Recovered) -> Origin {
     }
 }
 
-/// A storage that was recovered.
+/// One incarnation of the storage under test.
 pub(super) struct OpenStorage {
     pub(super) storage: Box<dyn Storage>,
     pub(super) recovered: Recovered,
@@ -127,7 +126,7 @@ impl OpenStorage {
         Ok(Self { storage, recovered, batches })
     }
 
-    /// Begins a life where nothing stands in its way.
+    /// Opens and recovers the storage, expecting success.
     pub(super) fn begin(testbed: &mut dyn Testbed) -> Result<Self, String> {
         Self::try_begin(testbed).map_err(|error| format!("a start failed: {error}"))
     }
@@ -137,7 +136,7 @@ impl OpenStorage {
         self.storage.persist(vec![batch]).map(drop)
     }
 
-    /// Writes where nothing stands in the way.
+    /// Persists one batch, expecting success.
     pub(super) fn write(&mut self, writes: Vec<Write>) -> Result<(), String> {
         self.try_write(writes).map_err(|error| format!("a write failed: {error}"))
     }
@@ -151,40 +150,41 @@ pub(super) fn range(from: u64, through: u64, bytes_max: usize) -> LoadRange {
     LoadRange { group: GROUP, from: Slot::new(from), through: Slot::new(through), bytes_max }
 }
 
-/// The memberships that may not be missing: those that no later one replaced by the slot after the trimmed prefix.
+/// Returns the memberships that must be recovered: those not superseded by the first slot after the
+/// trim.
 fn in_force(recovered: &Recovered) -> Vec<&Governs> {
     let next = recovered.trimmed.next();
     let newest = recovered.governs.iter().rposition(|governs| governs.from <= next);
     recovered.governs.iter().skip(newest.unwrap_or(0)).collect()
 }
 
-/// What a storage says otherwise than it should; `None` if it is right.
+/// Describes the first difference between the recovered and the expected state, if there is one.
 pub(super) fn difference(found: &Recovered, expected: &Recovered) -> Option<String> {
     if found.format != expected.format {
-        return Some("the format is another than the one that was written".to_owned());
+        return Some("the recovered format differs from the written one".to_owned());
     }
     if found.promised != expected.promised {
         let word = |ballot: Option<Ballot>| {
             ballot.map_or("no ballot".to_owned(), |ballot| format!("ballot {ballot}"))
         };
         let (found, expected) = (word(found.promised), word(expected.promised));
-        return Some(format!("the promise is of {found}, and {expected} was promised"));
+        return Some(format!("the recovered promise has {found}, expected {expected}"));
     }
     for (what, found, expected) in [
         ("committed", found.committed, expected.committed),
         ("trimmed", found.trimmed, expected.trimmed),
     ] {
         if found != expected {
-            return Some(format!("{what} is {found}, and {expected} was written"));
+            return Some(format!("{what} is {found}, expected {expected}"));
         }
     }
     for vote in &expected.votes {
         let (slot, ballot) = (vote.slot, vote.ballot);
         match found.votes.iter().find(|found| found.slot == slot) {
-            None => return Some(format!("the vote for {slot} at ballot {ballot} is gone")),
+            None => return Some(format!("the vote for {slot} at ballot {ballot} is missing")),
             Some(found) if found != vote => {
                 return Some(format!(
-                    "the vote for {slot} is of ballot {}, and the last one was of {ballot}, or its value is another",
+                    "the vote for {slot} has ballot {}, expected {ballot}, or has the wrong value",
                     found.ballot
                 ));
             }
@@ -193,32 +193,29 @@ pub(super) fn difference(found: &Recovered, expected: &Recovered) -> Option<Stri
     }
     for (slot, value) in &expected.chosen {
         if !found.chosen.contains(&(*slot, value.clone())) {
-            return Some(format!("the chosen value of {slot} is gone, or is another"));
+            return Some(format!("the chosen value of {slot} is missing or wrong"));
         }
     }
     let extra = found.votes.iter().map(|vote| vote.slot).chain(found.chosen.iter().map(|c| c.0));
     if (found.votes.len(), found.chosen.len()) != (expected.votes.len(), expected.chosen.len()) {
         let slots: Vec<_> = extra.map(|slot| slot.number().to_string()).collect();
-        return Some(format!(
-            "votes or chosen values are told that are none: {}",
-            slots.join(", ")
-        ));
+        return Some(format!("unexpected votes or chosen values among slots {}", slots.join(", ")));
     }
     if found.votes != expected.votes || found.chosen != expected.chosen {
         return Some("votes and chosen values are not in the order of their slots".to_owned());
     }
     if found.clock != expected.clock {
         let (found, expected) = (found.clock.millis(), expected.clock.millis());
-        return Some(format!("the clock is {found}, and the highest of a batch was {expected}"));
+        return Some(format!("the clock is {found}, but the highest batch clock is {expected}"));
     }
     if found.peers != expected.peers {
         return Some(format!(
-            "the lives of peers are {:?}, and {:?} were written",
+            "the peers' incarnations are {:?}, expected {:?}",
             found.peers, expected.peers
         ));
     }
     if in_force(found) != in_force(expected) {
-        return Some("the memberships that govern are others than were written".to_owned());
+        return Some("the recovered memberships differ from the written ones".to_owned());
     }
     None
 }

@@ -1,6 +1,4 @@
-//! The checks of snapshots: images are whole or absent, whatever happens while they are written.
-//!
-//! Owns: [`snapshots`]. A storage that keeps none is not checked.
+//! Checks that snapshot images are complete or absent, whatever happens while they are written.
 
 use super::Checked;
 use super::harness::{GROUP, MakeTestbed, OpenStorage, format};
@@ -10,7 +8,7 @@ use crate::snapshot::{Governs, ImageHasher, SnapshotMeta};
 
 type Store = Box<dyn SnapshotStore>;
 
-/// Bytes of which no two pieces are equal.
+/// Returns test data in which no two words are equal.
 fn image(seed: u64, len: usize) -> Vec<u8> {
     let words =
         (0..len.div_ceil(8) as u64).map(|at| (seed << 40 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -41,15 +39,13 @@ fn make(store: &mut Store, slot: u64, bytes: &[u8]) -> Result<SnapshotMeta, Stri
     }
     let meta = meta(slot, bytes);
     if writer.image() != (meta.bytes, meta.digest) {
-        return Err(
-            "a writer tells another length or digest than that of what it was given".to_owned()
-        );
+        return Err("a writer reports the wrong length or digest for its image".to_owned());
     }
     writer.finish(&meta).map_err(failed("finishing an image"))?;
     Ok(meta)
 }
 
-/// Reads an image back in pieces of no particular length.
+/// Reads an image in unaligned chunks.
 fn read(store: &mut Store, meta: &SnapshotMeta) -> Result<Option<Vec<u8>>, String> {
     let Some(mut reader) = store.open(meta).map_err(failed("opening an image"))? else {
         return Ok(None);
@@ -73,7 +69,7 @@ fn listed(store: &mut Store, due: &[&SnapshotMeta], when: &str) -> Result<(), St
         metas.map(|meta| meta.slot.number().to_string()).collect::<Vec<_>>().join(", ")
     };
     let (found, due) = (slots(&mut found.iter()), slots(&mut due.iter().copied()));
-    Err(format!("{when}, the snapshots of slots [{found}] are listed, and there are [{due}]"))
+    Err(format!("{when}, the snapshots of slots [{found}] are listed, expected [{due}]"))
 }
 
 pub(super) fn snapshots(make_testbed: MakeTestbed<'_>) -> Result<Checked, String> {
@@ -87,7 +83,7 @@ pub(super) fn snapshots(make_testbed: MakeTestbed<'_>) -> Result<Checked, String
         listed(&mut store, &[&older, &newer], "after two were made")?;
         reject(&mut store)?;
         listed(&mut store, &[&older, &newer], "after one that was refused")?;
-        // One of its own, and one of a peer's, are cut short.
+        // Interrupt one local and one incoming image.
         let mut own = store.create(GROUP).map_err(failed("beginning an image"))?;
         own.write(&first[..5000]).map_err(failed("writing an image"))?;
         let third = image(3, 300_000);
@@ -101,48 +97,46 @@ pub(super) fn snapshots(make_testbed: MakeTestbed<'_>) -> Result<Checked, String
         if opened.recovered.snapshot.as_ref() != Some(&newer) {
             let told = opened.recovered.snapshot.map(|meta| meta.slot);
             return Err(format!(
-                "a start says that the newest snapshot is {told:?}, and it is of slot 20"
+                "recovery reports that the newest snapshot is {told:?}, expected slot 20"
             ));
         }
         let mut store =
-            opened.storage.snapshots().ok_or("the snapshots are gone with the first life")?;
-        listed(&mut store, &[&older, &newer], "after the power was lost")?;
+            opened.storage.snapshots().ok_or("no snapshot store after the first restart")?;
+        listed(&mut store, &[&older, &newer], "after a power failure")?;
         for (meta, bytes) in [(&older, &first), (&newer, &second)] {
             if read(&mut store, meta)?.as_ref() != Some(bytes) {
-                return Err(format!("the image of {} is gone, or is another", meta.slot));
+                return Err(format!("the image of {} is missing or wrong", meta.slot));
             }
         }
         let mut theirs = store.receive(&newest).map_err(failed("receiving an image"))?;
         let held = theirs.held() as usize;
         if held > 200_000 {
-            return Err(format!("{held} bytes are held of an image of which 200000 were received"));
+            return Err(format!(
+                "a partial image holds {held} bytes, but only 200000 were received"
+            ));
         }
         theirs.write(&third[held..]).map_err(failed("writing an image"))?;
-        theirs
-            .finish(&newest)
-            .map_err(failed("finishing an image that was received in two lives"))?;
+        theirs.finish(&newest).map_err(failed("finishing an image received across a restart"))?;
         store.remove_below(GROUP, Slot::MAX).map_err(failed("removing images"))?;
         listed(&mut store, &[&newest], "after all but the newest were removed")?;
         testbed.crash(seed + 1);
         drop((store, opened));
         let mut opened = OpenStorage::begin(&mut *testbed)?;
         let mut store =
-            opened.storage.snapshots().ok_or("the snapshots are gone with the second life")?;
+            opened.storage.snapshots().ok_or("no snapshot store after the second restart")?;
         if read(&mut store, &newest)?.as_ref() != Some(&third) {
-            return Err("an image that was received in two lives is gone, or is another".to_owned());
+            return Err("an image received across a restart is missing or wrong".to_owned());
         }
     }
     Ok(Checked::Yes)
 }
 
-/// An image that is not what its facts say is no snapshot.
+/// Checks that an image which does not match its metadata is rejected.
 fn reject(store: &mut Store) -> Result<(), String> {
     let mut writer = store.create(GROUP).map_err(failed("beginning an image"))?;
     writer.write(&image(4, 500)).map_err(failed("writing an image"))?;
     match writer.finish(&meta(25, &image(5, 500))) {
         Err(_) => Ok(()),
-        Ok(()) => {
-            Err("an image whose digest is another than was said became a snapshot".to_owned())
-        }
+        Ok(()) => Err("an image with the wrong digest became a snapshot".to_owned()),
     }
 }

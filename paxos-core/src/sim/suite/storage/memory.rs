@@ -1,6 +1,5 @@
-//! The suite's own storage: what a testbed looks like, and the proof that the suite can be passed.
-//!
-//! Owns: [`MemoryTestbed`], whose storage is [`SimDisk`].
+//! An in-memory testbed over [`SimDisk`]. It serves as an example and shows that the suite can be
+//! passed.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,7 +11,7 @@ use crate::port::{
 };
 use crate::sim::{CrashStorage as _, DiskFault, Rng, SimDisk};
 
-/// A simulated disk with its switches. Clones share it.
+/// A simulated disk with fault injection. Clones share the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryTestbed {
     shared: Arc<Mutex<Shared>>,
@@ -21,12 +20,12 @@ pub struct MemoryTestbed {
 #[derive(Debug, Default)]
 struct Shared {
     disk: Option<SimDisk>,
-    /// Counts losses of power; the handles of earlier lives are dead.
+    /// Number of power failures, used to invalidate handles from before the last one.
     generation: u64,
-    /// How many more facts are written before the power goes.
+    /// Number of writes left before the power fails.
     power: Option<u64>,
     is_full: bool,
-    /// What the storage says of the space.
+    /// The disk space state that the storage reports.
     told: Option<Room>,
 }
 
@@ -72,7 +71,7 @@ impl Testbed for MemoryTestbed {
     }
 }
 
-/// The storage of one life.
+/// The storage of one incarnation.
 #[derive(Debug)]
 struct Handle {
     testbed: MemoryTestbed,
@@ -101,7 +100,7 @@ impl Handle {
     }
 }
 
-/// Writes so many facts, with which the power goes.
+/// Persists the first `facts` writes and then fails with a power cut.
 fn write_part(disk: &mut SimDisk, batches: &[WriteBatch], facts: u64) -> Result<(), StorageError> {
     let writes = batches.iter().flat_map(WriteBatch::writes).take(facts as usize).cloned();
     if let Some(first) = batches.first() {

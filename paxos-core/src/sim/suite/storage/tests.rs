@@ -1,6 +1,6 @@
-//! The suite lets a sound storage pass, and tells each broken one what it breaks.
+//! Tests that the suite passes a correct storage and names the rule that each faulty one violates.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-#![allow(clippy::wildcard_enum_match_arm, reason = "each call goes wrong by a few faults of many")]
+#![allow(clippy::wildcard_enum_match_arm, reason = "each call is affected by only a few faults")]
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn memory_keeps_every_rule() {
     assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
 }
 
-/// What an adapter does wrong.
+/// A bug in an adapter.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Fault {
     SameIncarnation,
@@ -44,7 +44,7 @@ enum Fault {
     DigestIgnored,
 }
 
-/// A sound storage, and what goes wrong on the way to it.
+/// A correct storage wrapped with one bug.
 struct Faulty {
     testbed: MemoryTestbed,
     fault: Fault,
@@ -81,10 +81,10 @@ impl Testbed for Faulty {
 struct FaultyStorage {
     inner: Box<dyn Storage>,
     fault: Fault,
-    /// Called durable, and not written yet.
+    /// Batches reported as durable but not written yet.
     held: Vec<WriteBatch>,
     votes: BTreeMap<Slot, Value>,
-    /// Once it said that it is full.
+    /// Whether it ever reported a full disk.
     was_full: bool,
 }
 
@@ -201,7 +201,7 @@ impl Storage for FaultyStorage {
     }
 }
 
-/// Calls every image finished.
+/// A wrapper that reports every image as finished, even if its digest is wrong.
 struct IgnoresDigest<T>(T);
 
 impl SnapshotStore for IgnoresDigest<Box<dyn SnapshotStore>> {
@@ -248,28 +248,32 @@ impl SnapshotWriter for IgnoresDigest<Box<dyn SnapshotWriter>> {
     }
 }
 
-/// Each rule is broken in the ways in which storages were broken, and the words say how.
+/// Each rule is violated by a realistic bug, and the message describes it.
 #[test]
 fn each_broken_storage_is_told_what_it_breaks() {
     for (fault, rule, words) in [
-        (Fault::SameIncarnation, Rule::Lives, "start 2 is life 1."),
-        (Fault::AlwaysFirst, Rule::Lives, "start 2 was called First, and is Again"),
-        (Fault::ProofsReversed, Rule::Proofs, "batches [2, 3] were given, and [3, 2] were proved"),
+        (Fault::SameIncarnation, Rule::Lives, "start 2 is incarnation 1."),
+        (Fault::AlwaysFirst, Rule::Lives, "start 2 was reported as First, expected Again"),
+        (
+            Fault::ProofsReversed,
+            Rule::Proofs,
+            "batches [2, 3] were written, but proofs came for [3, 2]",
+        ),
         (
             Fault::SyncSkipped,
             Rule::Memory,
-            "after the power was lost and call 1, the promise is of no ballot",
+            "after a power failure and call 1, the recovered promise has no ballot",
         ),
         (
             Fault::PromiseLost,
             Rule::Memory,
-            "the promise is of no ballot, and ballot 1.1 was promised",
+            "the recovered promise has no ballot, expected ballot 1.1",
         ),
-        (Fault::PeersLost, Rule::Memory, "the lives of peers are []"),
+        (Fault::PeersLost, Rule::Memory, "the peers' incarnations are []"),
         (
             Fault::BytesIgnored,
             Rule::Loads,
-            "at most 0 bytes, slots 1 to 2 came back, and slots 1 to 1 was due",
+            "at most 0 bytes, a load returned slots 1 to 2, expected slots 1 to 1",
         ),
         (
             Fault::VoteOverChosen,
@@ -280,17 +284,21 @@ fn each_broken_storage_is_told_what_it_breaks() {
         (
             Fault::PromiseTrimmed,
             Rule::Trims,
-            "after slots up to 1 were trimmed, the promise is of no ballot",
+            "after slots up to 1 were trimmed, the recovered promise has no ballot",
         ),
-        (Fault::Reordered, Rule::Power, "is no beginning of them"),
-        (Fault::ErrorSwallowed, Rule::Failure, "proved though the device had failed"),
-        (Fault::GoesOnAfterError, Rule::Failure, "after a failed write a later one was proved"),
+        (Fault::Reordered, Rule::Power, "is not a prefix that includes them"),
+        (Fault::ErrorSwallowed, Rule::Failure, "reported durable although the device failed"),
+        (
+            Fault::GoesOnAfterError,
+            Rule::Failure,
+            "reported durable after an earlier one had failed",
+        ),
         (Fault::RefusalLost, Rule::Refusal, "start 1 succeeded though replica 3 had refused"),
-        (Fault::BatchesDropped, Rule::Sizes, "697 batches were given, and 512 were proved"),
-        (Fault::NeverFull, Rule::Space, "the storage never said so"),
+        (Fault::BatchesDropped, Rule::Sizes, "697 batches were written, but 512 proofs came"),
+        (Fault::NeverFull, Rule::Space, "the storage never reported it"),
         (Fault::FullForEver, Rule::Space, "does not notice"),
         (Fault::SnapshotUnreported, Rule::Snapshots, "the newest snapshot is None"),
-        (Fault::DigestIgnored, Rule::Snapshots, "whose digest is another than was said"),
+        (Fault::DigestIgnored, Rule::Snapshots, "with the wrong digest"),
     ] {
         let make = || Faulty { testbed: MemoryTestbed::default(), fault };
         let broken = run_one(rule, make).expect_err(&format!("{fault:?} breaks {rule:?}"));
@@ -298,12 +306,12 @@ fn each_broken_storage_is_told_what_it_breaks() {
         let text = broken.to_string();
         assert!(text.contains(words), "{fault:?}: {text}");
         assert!(text.starts_with(rule.words()), "{text}");
-        assert_eq!(format!("{broken:?}"), text, "unwrap says it as well");
+        assert_eq!(format!("{broken:?}"), text, "unwrap prints the same message");
         assert!(run(make).is_err());
     }
 }
 
-/// A testbed without switches checks what it can, and says what it cannot.
+/// A testbed without fault injection runs the other checks and lists the skipped ones.
 #[test]
 fn what_cannot_be_checked_is_told() {
     struct Plain(MemoryTestbed);

@@ -1,15 +1,15 @@
-//! Multi-Paxos consensus as a library: your state machine, on several replicas, as one.
+//! Multi-Paxos consensus as a library: replicate a state machine across machines.
 //!
-//! You write a [`StateMachine`]: what a command does to a state. Each replica of a cluster runs a
-//! [`Node`] around a copy of it. A [`Client`] of any node has commands applied, in the same order
-//! on all replicas, as long as a majority of them is up and connected; what was answered survives
-//! the loss of any minority, disks included: a replica that lost its disk is replaced by a new one.
+//! You implement [`StateMachine`]. Each replica runs a [`Node`] with its own copy of it. Commands
+//! sent through a [`Client`] of any node are applied in the same order on all replicas, as long as
+//! a majority is up and connected. An acknowledged command survives the loss of any minority of
+//! replicas, disks included.
 //!
-//! # The whole picture
+//! # Example
 //!
-//! A replicated counter: three replicas in one process, over the in-memory transport and storage.
-//! A deployment differs in the two adapters that it gives to the builder (features `wal` and
-//! `quic`), and runs each node in a process of its own.
+//! A replicated counter with three replicas in one process, using the in-memory transport and
+//! storage. A real deployment runs one node per process and passes the builder a write-ahead log
+//! and a QUIC transport (features `wal` and `quic`).
 //!
 //! ```
 //! # #[cfg(feature = "wal")]
@@ -20,7 +20,7 @@
 //!     ReplicaId, Slot, StateMachine, async_trait,
 //! };
 //!
-//! // 1. What is replicated: a function of state and commands, and of nothing else.
+//! // 1. The replicated state. `apply` must be deterministic.
 //! #[derive(Default)]
 //! struct Counter(u64);
 //!
@@ -45,13 +45,13 @@
 //! }
 //!
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-//! // 2. Who votes.
+//! // 2. The voters.
 //! let ids = [1, 2, 3].map(ReplicaId::new);
 //! let membership = Membership::voters_only(ids)?;
 //! let network = MemoryNetwork::new();
 //! let mut nodes = Vec::new();
 //! for replica in ids {
-//!     // 3. Each replica's storage is formatted once, for it alone.
+//!     // 3. Format each replica's storage once.
 //!     let storage = MemoryStorage::formatted(Format {
 //!         cluster: ClusterId::new(7),
 //!         group: GroupId::default(),
@@ -67,36 +67,35 @@
 //!     nodes.push(node);
 //! }
 //!
-//! // 5. Any node takes any command, and answers queries from a state that includes it.
+//! // 5. Any node accepts commands, and its queries see all earlier ones.
 //! assert_eq!(nodes[0].client().execute(5).await, Ok(5));
 //! assert_eq!(nodes[1].client().execute(2).await, Ok(7));
 //! assert_eq!(nodes[2].client().query(()).await, Ok(7));
 //!
-//! // 6. One of them leads, and makes way for another when it is asked to, or shut down. What was
-//! //    applied can be followed slot by slot.
+//! // 6. Leadership can be transferred, and applied slots can be streamed.
 //! for (node, next) in nodes.iter().zip([ids[1], ids[2], ids[0]]) {
 //!     if let Leadership::Leads(ballot) = *node.leadership().borrow() {
-//!         println!("leads since {ballot}");
+//!         println!("leader at {ballot}");
 //!     } else {
 //!         continue;
 //!     }
 //!     match node.transfer(next).await {
-//!         Ok(ballot) => println!("{} leads since {ballot}", ballot.leader()),
-//!         Err(why) => println!("nothing has changed, or another leads: {why}"),
+//!         Ok(ballot) => println!("{} is leader at {ballot}", ballot.leader()),
+//!         Err(why) => println!("the transfer failed: {why}"),
 //!     }
 //!     break;
 //! }
 //! println!("the first slot: {:?}", nodes[0].applied_from(Slot::FIRST).next().await?);
 //!
-//! // 7. An error says whether the command is certainly not applied, or may be.
+//! // 7. An error says whether the command may have been applied.
 //! let client = nodes[0].client();
 //! for node in nodes {
 //!     println!("{}", node.shutdown().await);
 //! }
 //! match client.execute(1).await {
 //!     Ok(total) => println!("{total}"),
-//!     Err(ClientError::Rejected(why)) => println!("send it again if you like: {why}"),
-//!     Err(ClientError::Unknown(why)) => println!("ask before you send it again: {why}"),
+//!     Err(ClientError::Rejected(why)) => println!("safe to retry: {why}"),
+//!     Err(ClientError::Unknown(why)) => println!("check the state before retrying: {why}"),
 //!     Err(other) => println!("{other}"),
 //! }
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -108,17 +107,17 @@
 //!
 //! # Testing
 //!
-//! The module `sim` (feature `sim`) runs clusters of whole nodes, with a state machine of yours, in
-//! one thread and from one seed: a bad network, failing disks, crashes, pauses, and clients whose
-//! histories are checked. The example `deterministic_test` is such a test.
+//! The `sim` module (feature `sim`) runs whole clusters with your state machine in one thread, from
+//! one seed. It injects network faults, disk failures, crashes and pauses, and checks the clients'
+//! histories. See the `deterministic_test` example.
 //!
-//! # From a command to its reply
+//! # The path of a command
 //!
-//! [`Client::execute`] encodes the command on the caller's task and parks there. The node's task,
-//! the one owner of the protocol's replica, takes everything that is ready, makes one batch of it,
-//! and proposes it, or sends it to the node that leads. Accepts leave for the peers while the
-//! journal's thread syncs the log. Chosen slots go in order to the task that owns the state
-//! machine, which applies each batch by one call and answers whoever waits.
+//! [`Client::execute`] encodes the command on the caller's task. The node's driver task, which owns
+//! the protocol state, batches all pending commands and proposes them, or forwards them to the
+//! leader. The leader sends Accept messages while its journal thread fsyncs the log. Chosen slots
+//! go in order to the apply task, which calls the state machine once per batch and replies to the
+//! callers.
 
 #[cfg(all(unix, feature = "ctl"))]
 pub mod admin;
@@ -150,7 +149,7 @@ mod trace;
 mod wire;
 mod worker;
 
-/// The guide's code is compiled and run with the documentation's.
+/// Runs the code in the state machine guide as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/state-machines.md")]
 mod guide {}

@@ -1,11 +1,7 @@
-//! The user's state machine: what commands do (the book's Replicated Log, its consumer's side).
+//! The [`StateMachine`] trait that applications implement.
 //!
-//! Owns: [`StateMachine`], [`Batch`], [`SnapshotStream`], [`StateDigest`]. Knows no slots but as names, no replicas,
-//! no disks.
-//! Invariants, which the implementor keeps: `apply`, `snapshot` and `restore` are functions of the state and
-//! their arguments alone (no local clock, no randomness, no iteration over unordered maps), so that
-//! all replicas hold equal states at equal slots; `query` changes nothing.
-//! Source: Schneider, "Implementing Fault-Tolerant Services Using the State Machine Approach".
+//! The approach follows Schneider, "Implementing Fault-Tolerant Services Using the State Machine
+//! Approach".
 
 use core::fmt;
 use core::future::poll_fn;
@@ -19,11 +15,11 @@ use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Level;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The image of a state machine, in pieces of any size.
+/// A serialized state, in chunks of any size.
 pub type SnapshotStream = BoxStream<'static, std::io::Result<Bytes>>;
 
-/// A digest of the state of a state machine: equal for equal states, on every replica, in every release
-/// that replicas run together. Finds accidents; it need not resist anybody.
+/// A digest of a state machine's state. It must be equal for equal states, on every replica and in
+/// all releases that run together. It detects accidents and need not be cryptographic.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct StateDigest(pub u128);
 
@@ -36,49 +32,83 @@ impl fmt::Display for StateDigest {
 /// The commands of one slot, in order.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Batch<C> {
-    /// The slot. Rises from batch to batch; slots without commands are left out.
+    /// The slot. It increases from batch to batch; slots without commands are skipped.
     pub slot: Slot,
-    /// The leader's clock: the one clock that a state machine may look at. A batch that a later leader
-    /// adopted keeps its own, so it may be lower than that of the batch before: whoever expires by
-    /// it keeps the highest so far in the state. It measures durations, and need not be the date: see
-    /// [`crate::ClockStatus`].
+    /// The leader's clock, which is the only clock that a state machine may use.
+    ///
+    /// A batch adopted by a later leader keeps its clock, so this can be lower than in the previous
+    /// batch. To expire things, keep the maximum so far in the state. It measures durations and
+    /// need not be the date: see [`crate::ClockStatus`].
     pub clock: LogClock,
     /// The commands. Never empty.
     pub commands: Vec<C>,
 }
 
-/// What is replicated: a deterministic machine that takes commands in the order of the log.
+/// A deterministic state machine that applies commands in log order.
+///
+/// `apply`, `snapshot` and `restore` must depend only on the state and their arguments: no local
+/// clock, no randomness, no iteration over unordered maps. `query` must not change the state.
+///
+/// # Example
+///
+/// ```
+/// use paxos::{Batch, StateMachine, async_trait};
+///
+/// struct Counter(u64);
+///
+/// #[async_trait]
+/// impl StateMachine for Counter {
+///     type Command = u64;
+///     type Reply = u64;
+///     type Query = ();
+///     type Answer = u64;
+///
+///     async fn apply(&mut self, batch: Batch<u64>) -> Vec<u64> {
+///         let add = |amount| {
+///             self.0 = self.0.wrapping_add(amount);
+///             self.0
+///         };
+///         batch.commands.into_iter().map(add).collect()
+///     }
+///
+///     async fn query(&self, (): ()) -> u64 {
+///         self.0
+///     }
+/// }
+/// ```
 #[async_trait]
 pub trait StateMachine: Send + Sync + 'static {
-    /// What changes the state. A command that the codec would not decode exactly as sent is rejected
-    /// before it is proposed; [`crate::Postcard`] lists the cases.
+    /// A request that changes the state. A command that the codec would not decode exactly as sent
+    /// is rejected before it is proposed; [`crate::Postcard`] lists the cases.
     type Command: Serialize + DeserializeOwned + Send + 'static;
-    /// What a command answers.
+    /// The result of a command.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
-    /// What is asked without changing anything. Never leaves the process, unless remote clients are
-    /// served: [`crate::Node::serve`] and [`crate::RemoteClient`] ask for serde of it and its answer.
+    /// A read-only request. It needs serde only if remote clients are served
+    /// ([`crate::Node::serve`]), as does [`StateMachine::Answer`].
     type Query: Send + 'static;
-    /// What a query answers.
+    /// The result of a query.
     type Answer: Send + 'static;
 
-    /// Applies the commands of one slot, and returns exactly one reply for each, in their order.
-    /// Called once for each slot with commands, in rising order of slots.
+    /// Applies the commands of one slot and returns exactly one reply for each, in order. Called
+    /// once per slot that has commands, in slot order.
     ///
-    /// A panic stops the node, naming the slot: every other replica would panic there too. The
-    /// returned future is driven to its end unless the node is dropped. It must not block its
-    /// thread for long: timeouts of waiting requests are watched from the same task.
+    /// A panic stops the node and names the slot, since every other replica would panic too. The
+    /// future runs to completion unless the node is dropped. It must not block its thread for long,
+    /// because the same task enforces request timeouts.
     async fn apply(&mut self, batch: Batch<Self::Command>) -> Vec<Self::Reply>;
 
-    /// The highest level of commands that this machine knows: a release that adds a command, or changes what
-    /// one does, raises it by one. Told to the other nodes; the log may hold commands of a level once it was
-    /// raised to it, which [`crate::Node::raise`] does when every member knows it. A node whose log or snapshot
-    /// is of a higher level than its machine's stops, with [`crate::StopReason::Level`], or does not start.
-    /// docs/state-machines.md shows how a command is added.
+    /// Returns the highest command level that this release supports. Increase it by one when a
+    /// release adds a command or changes what one does.
+    ///
+    /// Commands of a level are accepted once [`crate::Node::raise_level`] has raised the log to it,
+    /// which requires every member to support it. A node whose log or snapshot has a higher level
+    /// stops with [`crate::StopReason::Level`] or fails to start. docs/state-machines.md shows how
+    /// to add a command.
     fn level(&self) -> u32 {
         0
     }
 
-    /// The level at which this command may stand in the log: below it a client's is rejected.
+    /// Returns the level that a command needs. It is rejected while the log's level is lower.
     fn level_of(_command: &Self::Command) -> u32
     where
         Self: Sized,
@@ -86,67 +116,75 @@ pub trait StateMachine: Send + Sync + 'static {
         0
     }
 
-    /// The log was raised to this level: all commands of later slots were proposed by nodes that knew it, and
-    /// are applied by none that does not. Told in the order of the log, between two batches, and again at the start and after
-    /// [`StateMachine::restore`]; a machine that behaves otherwise from here on does so on every replica.
+    /// Reports that the log was raised to this level. Only nodes that support the level apply later
+    /// slots.
+    ///
+    /// Called in log order between two batches, and again at startup and after
+    /// [`StateMachine::restore`], so a change of behaviour takes effect at the same slot on every
+    /// replica.
     fn raised(&mut self, _level: u32) {}
 
-    /// Answers a question, from a state as new as [`crate::Consistency`] says. Called between two
-    /// batches; it must not wait for anything but its own work. One that panics is refused, with
-    /// [`crate::Rejection::Answer`], and the node goes on.
+    /// Answers a query from the current state. Called between two batches, once the state is as
+    /// fresh as the read's [`crate::Consistency`] requires. It should not wait for anything else.
+    ///
+    /// A panic rejects the query with [`crate::Rejection::Answer`]; the node keeps running.
     async fn query(&self, query: Self::Query) -> Self::Answer;
 
-    /// The last slot that this machine's own durable state includes, read once at the start. Slots
-    /// up to it are not applied again; the node reads them all the same, as the table of sessions is
-    /// made of the whole log. The default, [`Slot::ZERO`], is right for a machine in
-    /// memory: it is rebuilt from the log.
+    /// Returns the last slot included in this machine's own durable state. Called once at startup.
     ///
-    /// A slot beyond everything in the node's storage fails the start with
+    /// Slots up to it are not applied again, although the node still reads them to rebuild the
+    /// session table. The default, [`Slot::ZERO`], suits an in-memory machine, which is rebuilt
+    /// from the log. A slot beyond everything in the node's storage fails the start with
     /// [`crate::StartError::AheadOfLog`].
     fn applied(&self) -> Slot {
         Slot::ZERO
     }
 
-    /// Every slot up to `through` is done and held no command for this machine. A machine that
-    /// stores [`StateMachine::applied`] may take note.
+    /// Reports that the slots up to `through` held no further command for this machine. A machine
+    /// that persists [`StateMachine::applied`] may record it.
     fn skipped(&mut self, _through: Slot) {}
 
-    /// A digest of the state, which nodes compare with each other: one whose state is not that of most
-    /// members stops, with [`crate::StopReason::Diverged`]. Asked for after each slot whose number is a
-    /// multiple of [`crate::NodeOptions::digest_slots`], between two batches; that should take no longer than a
-    /// batch may. Machines that keep it as they go, such as a sum of hashes of what they hold, give it at
-    /// once. It is of the state alone: nothing that restarts, snapshots or the number of
-    /// [`StateMachine::skipped`] calls change. `None`, the default: nothing is compared.
+    /// Returns a digest of the state, or `None` (the default) to disable state comparison. A node
+    /// whose digest differs from the majority's stops with [`crate::StopReason::Diverged`].
     ///
-    /// docs/state-machines.md shows one, and what makes states differ.
+    /// Called between two batches, after every slot that is a multiple of
+    /// [`crate::NodeOptions::digest_slots`]. It should take no longer than a batch; maintain it
+    /// incrementally, for example as a sum of hashes. It must not depend on restarts, snapshots or
+    /// calls of [`StateMachine::skipped`]. docs/state-machines.md has an example.
     fn digest(&self) -> Option<StateDigest> {
         None
     }
 
-    /// An image of the state, so that the log up to here can be forgotten, and replicas that need what is
-    /// gone be sent the image. Called between two batches, and once at the start, when nothing more than
-    /// the error is looked at: [`SnapshotError::NotSupported`], the default, means that there are no
-    /// snapshots, and that the log is never trimmed.
+    /// Returns a serialized copy of the state, which lets the node trim its log and bring lagging
+    /// replicas up to date. Called between two batches, and once at startup to detect support.
     ///
-    /// The stream is read on another thread while batches are applied, and must not see what they do: it
-    /// owns a copy of the state, or shares one that is copied where it is written, or reads a transaction
-    /// of its own. To get hold of that should take no longer than a batch may. Equal states must give
-    /// equal bytes, on every replica and however the pieces are cut: no iteration over unordered maps.
-    /// What sessions have applied is kept by the node, beside it.
+    /// The stream is read on another thread while later batches are applied, and must not see their
+    /// effects. Give it a clone, a copy-on-write view or a read transaction, and obtain that in
+    /// about the time of a batch. Equal states must produce equal bytes on every replica, so do not
+    /// iterate over unordered maps. The node stores the session table itself.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError::NotSupported`], the default, disables snapshots, and the log is never
+    /// trimmed. After any other error the node keeps running and retries later.
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         Err(SnapshotError::NotSupported)
     }
 
-    /// Replaces the state by that of an image, which includes every slot up to this one and none above:
-    /// the next batch is of a later slot. Called at the start, unless [`StateMachine::applied`] is as
-    /// high, and whenever this replica has fallen behind the logs of all others.
+    /// Replaces the state with a snapshot that includes exactly the slots up to `slot`. Called at
+    /// startup, unless [`StateMachine::applied`] is at least `slot`, and when this replica has
+    /// fallen behind all other logs. A machine with durable state must replace it atomically,
+    /// together with its applied slot.
     ///
-    /// An error stops the node, or has an older image restored at a start, if the log reaches back to that;
-    /// the state may be anything then, for it is restored again before anything is applied. A machine with
-    /// a durable state replaces it as a whole, together with its applied slot.
+    /// Implement it as `async fn restore(&mut self, slot: Slot, from: SnapshotStream)`. Without it
+    /// the node makes no snapshots and never trims its log, even if [`StateMachine::snapshot`] is
+    /// implemented.
     ///
-    /// Implement it as `async fn restore(&mut self, slot: Slot, from: SnapshotStream)`. Without it the
-    /// node makes no snapshots and never trims its log, even if [`StateMachine::snapshot`] is implemented.
+    /// # Errors
+    ///
+    /// An error stops the node. At startup the node first tries an older snapshot, if the log
+    /// reaches back to it. The state may be left inconsistent, because it is restored again before
+    /// anything is applied.
     fn restore<'life0, 'async_trait>(
         &'life0 mut self,
         _slot: Slot,
@@ -161,19 +199,19 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 }
 
-/// Why there is no snapshot, or none was restored.
+/// Making or restoring a snapshot failed.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The state machine does not implement this method.
     NotSupported,
-    /// Reading or writing failed, or the stream holds something else.
+    /// Reading or writing failed, or the stream's contents are invalid.
     Io(std::io::Error),
-    /// A newer release made it.
+    /// The snapshot was made by a newer release.
     Level {
-        /// What must be known to go on from it.
+        /// The level that the snapshot needs.
         needed: Level,
-        /// What this release knows.
+        /// The level that this release supports.
         known: Level,
     },
 }
@@ -187,8 +225,8 @@ impl fmt::Display for SnapshotError {
             Self::Io(error) => error.fmt(f),
             Self::Level { needed, known } => write!(
                 f,
-                "the log was raised to level {needed}, and this release knows {known}: start the \
-                 release that ran before, or a newer one; there is no way back"
+                "the log was raised to level {needed}, but this release supports only {known}: \
+                 it cannot be downgraded, so start the previous release or a newer one"
             ),
         }
     }

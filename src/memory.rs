@@ -56,7 +56,7 @@ struct End {
     /// Tells this end from a later one of the same replica.
     serial: u64,
     links: VecDeque<TransportEvent>,
-    admission: BTreeMap<(Lane, ReplicaId), Queue>,
+    lanes: BTreeMap<(Lane, ReplicaId), Queue>,
     waker: Option<Waker>,
     counters: TransportCounters,
 }
@@ -150,9 +150,9 @@ impl State {
     fn unlink(&mut self, one: ReplicaId, other: ReplicaId, reason: &str) {
         for (at, peer) in [(one, other), (other, one)] {
             if let Some(end) = self.ends.get_mut(&at) {
-                let admission = end.admission.iter().filter(|((_, from), _)| *from == peer);
-                let lost: u64 = admission.map(|(_, queue)| queue.frames.len() as u64).sum();
-                end.admission.retain(|(_, from), _| *from != peer);
+                let lanes = end.lanes.iter().filter(|((_, from), _)| *from == peer);
+                let lost: u64 = lanes.map(|(_, queue)| queue.frames.len() as u64).sum();
+                end.lanes.retain(|(_, from), _| *from != peer);
                 let reason = reason.to_owned();
                 end.tell(TransportEvent::Down { peer, reason });
                 if let Some(sender) = self.ends.get_mut(&peer) {
@@ -246,7 +246,7 @@ impl MemoryTransport {
         }
         let mut drained = Vec::new();
         self.arrived.extend(end.links.drain(..));
-        for ((lane, from), queue) in &mut end.admission {
+        for ((lane, from), queue) in &mut end.lanes {
             end.counters.frames_received += queue.frames.len() as u64;
             end.counters.bytes_received += queue.bytes as u64;
             queue.bytes = 0;
@@ -294,7 +294,7 @@ impl Transport for MemoryTransport {
             life: incarnation,
             serial,
             links: VecDeque::new(),
-            admission: BTreeMap::new(),
+            lanes: BTreeMap::new(),
             waker: None,
             counters: TransportCounters::default(),
         };
@@ -331,7 +331,7 @@ impl Transport for MemoryTransport {
             && !lost
             && let Some(end) = state.ends.get_mut(&to)
         {
-            let queue = end.admission.entry((frame.lane, self.replica)).or_default();
+            let queue = end.lanes.entry((frame.lane, self.replica)).or_default();
             for _ in 0..copies {
                 sent = queue.push(&frame, bytes.clone(), &mut counters);
                 if overtakes && let Some(last) = queue.frames.pop_back() {

@@ -1,7 +1,6 @@
-//! What a node counts, and how that is shown.
+//! A node's counters, gauges and histograms.
 //!
-//! Owns: [`Metrics`], a plain copy for whoever asks, and `Meters`, what it is a copy of.
-//! Invariant: counting costs relaxed atomic additions, per batch and not per command.
+//! Counting costs a few relaxed atomic additions per batch, not per command.
 
 mod histogram;
 
@@ -21,7 +20,7 @@ impl Histogram {
     }
 }
 
-/// A number that others may read.
+/// An atomic counter or gauge.
 #[derive(Debug, Default)]
 pub(crate) struct Cell(AtomicU64);
 
@@ -41,13 +40,15 @@ impl Cell {
 
 macro_rules! meters {
     (
-        cells { $($(#[doc = $cell_doc:literal])* $cell:ident,)* }
+        counters { $($(#[doc = $cell_doc:literal])* $cell:ident,)* }
+        gauges { $($(#[doc = $gauge_doc:literal])* $gauge:ident,)* }
         histograms { $($(#[doc = $histogram_doc:literal])* $histogram:ident,)* }
     ) => {
-        /// What is counted as it happens.
+        /// The live values behind [`Metrics`].
         #[derive(Debug)]
         pub(crate) struct Meters {
             $(pub(crate) $cell: Cell,)*
+            $(pub(crate) $gauge: Cell,)*
             $(pub(crate) $histogram: Histogram,)*
         }
 
@@ -55,6 +56,7 @@ macro_rules! meters {
             pub(crate) fn new() -> Self {
                 Self {
                     $($cell: Cell::default(),)*
+                    $($gauge: Cell::default(),)*
                     $($histogram: Histogram::new(),)*
                 }
             }
@@ -64,133 +66,140 @@ macro_rules! meters {
                     core,
                     transport,
                     $($cell: self.$cell.get(),)*
+                    $($gauge: self.$gauge.get(),)*
                     $($histogram: self.$histogram.snapshot(),)*
                 }
             }
         }
 
-        /// What a node counted since it started.
+        /// A copy of a node's metrics. Counters start at zero when the node starts.
         #[derive(Clone, Debug)]
         #[non_exhaustive]
         pub struct Metrics {
-            /// What the protocol counted: elections, retransmissions, drops by reason.
+            /// The protocol's counters: elections, retransmissions, and drops by reason.
             pub core: Counters,
-            /// What the transport counted: frames, bytes, drops by reason.
+            /// The transport's counters: frames, bytes, and drops by reason.
             pub transport: TransportCounters,
             $($(#[doc = $cell_doc])* pub $cell: u64,)*
+            $($(#[doc = $gauge_doc])* pub $gauge: u64,)*
             $($(#[doc = $histogram_doc])* pub $histogram: Distribution,)*
         }
 
         impl Metrics {
-            /// Names and values of what is counted here, and the words above; those of a gauge, which may
-            /// fall, begin with `Gauge:`.
-            pub(crate) fn cells(&self) -> Vec<(&'static str, u64, &'static str)> {
+            /// Returns the name, value and help text of each counter.
+            pub(crate) fn counters(&self) -> Vec<(&'static str, u64, &'static str)> {
                 vec![$((stringify!($cell), self.$cell, concat!($($cell_doc),*)),)*]
+            }
+
+            /// Returns the name, value and help text of each gauge.
+            pub(crate) fn gauges(&self) -> Vec<(&'static str, u64, &'static str)> {
+                vec![$((stringify!($gauge), self.$gauge, concat!($($gauge_doc),*)),)*]
             }
         }
     };
 }
 
 meters! {
-    cells {
-        /// Requests taken from this node's clients.
+    counters {
+        /// Requests received from this node's clients.
         requests,
-        /// Requests that were refused because too many wait.
+        /// Requests rejected because too many were pending.
         requests_busy,
-        /// Gauge: requests of this node's clients without an answer.
-        requests_waiting,
-        /// Gauge: requests of this node's clients that are not proposed.
-        requests_pending,
-        /// Commands that clients of this node sent again: nobody could say what had come of the first attempt,
-        /// or its session was lost before it was applied.
+        /// Commands retried because their outcome was unknown or their session was lost.
         requests_again,
-        /// Commands proposed here, as leader.
+        /// Commands proposed as leader.
         commands_proposed,
-        /// Batches proposed here, as leader.
+        /// Batches proposed as leader.
         batches_proposed,
-        /// Commands given to the state machine.
+        /// Commands passed to the state machine.
         commands_applied,
-        /// Commands in the log that were applied before, and not again.
+        /// Duplicate commands in the log that were skipped.
         commands_repeated,
-        /// Commands applied before whose reply was wanted here, and was kept.
+        /// Duplicate commands answered from the reply cache.
         replies_recalled,
-        /// Commands applied before whose reply was wanted here, and is not kept any more.
+        /// Duplicate commands whose reply was no longer cached.
         replies_not_kept,
-        /// Commands in the log that were not applied, as their session is not known.
+        /// Commands in the log that were skipped because their session is unknown.
         commands_astray,
-        /// Commands in the log that were not applied: acknowledged before, or one too many to remember.
+        /// Commands in the log that were skipped because they were already acknowledged or their
+        /// session was full.
         commands_refused,
-        /// Gauge: sessions that are known.
-        sessions,
-        /// Sessions that expired, or gave way to others.
+        /// Sessions that expired or were evicted.
         sessions_expired,
-        /// Gauge: slots handed out to be applied that are not.
-        apply_slots_waiting,
-        /// Frames of commands sent to another leader.
+        /// Frames of commands forwarded to the leader.
         forwards_sent,
-        /// Frames of commands that another leader said it proposed.
+        /// Forwarded frames that the leader proposed.
         forwards_taken,
-        /// Frames of commands that another leader refused.
+        /// Forwarded frames that the leader refused.
         forwards_refused,
-        /// Gauge: frames of commands sent to another leader, without an answer.
-        forwards_unanswered,
-        /// Frames of commands that peers sent here.
+        /// Frames of commands forwarded by peers to this node.
         forwards_received,
-        /// Frames of commands of peers met with silence: repeated, or for another life.
+        /// Frames from peers that were ignored as duplicates or as meant for another incarnation.
         forwards_ignored,
-        /// Frames of commands of peers that were refused.
+        /// Frames from peers that this node refused.
         forwards_turned_away,
-        /// Reads that clients asked of this node.
+        /// Reads requested by this node's clients.
         reads,
-        /// Questions for a read point that this node put to another; each is for all reads that wait.
+        /// Read index requests sent to the leader; each covers all pending reads.
         read_points_asked,
-        /// Frames of a peer that do not decode.
+        /// Frames from peers that did not decode.
         dropped_undecodable,
-        /// Values of a leader or peer left out because the storage is full.
+        /// Messages with values that were dropped because the disk is full.
         dropped_no_room,
-        /// Messages not sent because a lane was full.
+        /// Messages dropped because a transport lane was full.
         dropped_full,
-        /// Messages not sent because the peer was not linked.
+        /// Messages dropped because the peer was not connected.
         dropped_down,
-        /// Messages not sent because they exceed the transport's frames.
+        /// Messages dropped because they exceed the transport's frame size.
         dropped_too_large,
-        /// Snapshots of this node's own making that became durable.
+        /// Snapshots made by this node.
         snapshots_made,
-        /// Snapshots of peers that became durable here.
+        /// Snapshots received from peers.
         snapshots_received,
-        /// Snapshots of peers that the state machine was restored from while the node ran, as no log had what
-        /// was missing here. One that a start goes on from is not counted.
+        /// Snapshots from peers that were installed while the node was running.
         snapshots_restored,
         /// Bytes of snapshots sent to peers.
         snapshot_bytes_sent,
-        /// Bytes of snapshots that came from peers, repeated ones included.
+        /// Bytes of snapshots received from peers, including duplicates.
         snapshot_bytes_received,
-        /// Digests of peers' states compared with this node's after the same slot.
+        /// State digests of peers that were compared with this node's.
         digests_compared,
-        /// Times that a peer's digest was found to differ: it, or this node, went astray.
+        /// State or history digests of peers that differed from this node's.
         digests_differing,
-        /// Gauge: how far log time is ahead of this node's wall clock.
-        log_clock_ahead_seconds,
-        /// Gauge: how far this node's wall clock is from the median of the voters' clocks.
-        clock_skew_seconds,
         /// Batches not stamped with this leader's wall clock, because it was ahead of the voters'.
         clock_readings_refused,
         /// Reads of the log.
         loads,
-        /// How often the node woke up.
+        /// Wake-ups of the driver task.
         wakes,
     }
+    gauges {
+        /// Requests of this node's clients that await a reply.
+        requests_waiting,
+        /// Requests of this node's clients that are not yet proposed.
+        requests_pending,
+        /// Open sessions.
+        sessions,
+        /// Slots delivered to the apply task and not yet applied.
+        apply_slots_waiting,
+        /// Forwarded frames that the leader has not answered yet.
+        forwards_unanswered,
+        /// Seconds by which log time is ahead of this node's wall clock.
+        log_clock_ahead_seconds,
+        /// Seconds between this node's wall clock and the median of the voters' clocks.
+        clock_skew_seconds,
+    }
     histograms {
-        /// Nanoseconds of one write to the log, its sync included; the count is that of the syncs.
+        /// Duration of a log write including its fsync, in nanoseconds. The count is the number of
+        /// fsyncs.
         sync,
-        /// Commands in a batch proposed here.
+        /// Commands per proposed batch.
         batch_commands,
-        /// Encoded bytes of a batch proposed here.
+        /// Encoded bytes per proposed batch.
         batch_bytes,
-        /// Nanoseconds from proposing a batch to its being committed here, as leader.
+        /// Time from proposing a batch to committing it as leader, in nanoseconds.
         round,
-        /// Nanoseconds by which a peer's heartbeat came later than this node's heartbeat interval after the one
-        /// before it.
+        /// Delay of a peer's heartbeat beyond this node's heartbeat interval, in nanoseconds.
         heartbeat_delay,
     }
 }
@@ -211,7 +220,8 @@ impl fmt::Display for Metrics {
             ("frames_received", transport.frames_received),
             ("bytes_received", transport.bytes_received),
         ];
-        let cells = self.cells().into_iter().map(|(name, value, _)| (name, value));
+        let cells =
+            self.counters().into_iter().chain(self.gauges()).map(|(name, value, _)| (name, value));
         for (name, value) in cells.chain(more) {
             writeln!(f, "{name:<22} {value:>14}")?;
         }

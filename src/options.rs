@@ -1,6 +1,4 @@
-//! The bounds and timeouts of a node, beside the protocol's own [`paxos_core::config::Config`].
-//!
-//! Owns: [`NodeOptions`].
+//! A node's limits and timeouts. The protocol's own settings are in [`crate::Config`].
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -10,77 +8,77 @@ use paxos_core::config::Config;
 use crate::error::StartError;
 use crate::trace::TraceSink;
 
-/// The bounds and timeouts of a node. Start from [`NodeOptions::default`].
+/// A node's limits and timeouts. Start from [`NodeOptions::default`].
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// How many requests of this node's clients may wait for an answer at once; one more is
-    /// refused as `Busy`. A client may have eight times as many as are left free, so that alone it has
-    /// eight ninths of them at most and others find places: of the default 58,254. Bounds the memory of
-    /// the waiting list. Default 65,536.
+    /// Maximum number of pending requests of all local clients; further ones are rejected as
+    /// `Busy`. Default 65,536.
+    ///
+    /// One client may hold eight times as many as remain free, so it gets at most eight ninths of
+    /// the limit (58,254 by default) and leaves room for others.
     pub requests_max: usize,
-    /// How many bytes of commands forwarded by peers may wait to be proposed here; a frame beyond
-    /// is refused as busy, unless none waits. Default 64 MiB.
+    /// Maximum bytes of commands forwarded by peers and waiting to be proposed here. A frame beyond
+    /// the limit is refused as busy, unless the queue is empty. Default 64 MiB.
     pub forwarded_bytes_max: usize,
-    /// How many forwarded frames of this node may be unanswered at once; what comes meanwhile is
-    /// sent together afterwards. At most 512. They are small until half as
-    /// many are unanswered, and larger beyond. Default 256.
+    /// Maximum number of frames forwarded to the leader and not yet acknowledged, up to 512.
+    /// Commands that arrive meanwhile are batched. Frames grow larger once half the limit is in
+    /// use. Default 256.
     pub forwards_max: usize,
-    /// How long a client waits for its answer unless it says otherwise; above the election timeout.
-    /// Default 5 s.
+    /// Default timeout of a client's request. Must exceed the election timeout. Default 5 s.
     pub request_timeout: Duration,
-    /// How long the session in which this node's commands are sent outlives its last use, by the
-    /// clock of the log; the next command after that opens another. Longer than any request may
-    /// take: one that is sent again after its session expired ends as unknown. Default 1 h.
+    /// Idle time, by the log's clock, after which this node's session expires; the next command
+    /// opens a new one. Keep it above any request timeout: a command retried after its session
+    /// expired has an unknown outcome. Default 1 h.
     pub session_ttl: Duration,
-    /// How long [`crate::Node::shutdown`] waits for what is proposed. Default 5 s.
+    /// Time that [`crate::Node::shutdown`] waits for pending requests. Default 5 s.
     pub shutdown_timeout: Duration,
-    /// How long a forwarded command, or a question for a read point, that the leader refused waits before
-    /// it is tried again; grows
-    /// with each refusal, and is drawn at random from the upper half. Default 5 ms.
+    /// Initial backoff before retrying a forwarded command or read index request that the leader
+    /// refused. It doubles with each refusal, and the actual wait is drawn from its upper half.
+    /// Default 5 ms.
     pub backoff_min: Duration,
-    /// What that wait grows to at most, from `backoff_min`. Default 200 ms.
+    /// Maximum backoff. Default 200 ms.
     pub backoff_max: Duration,
-    /// A snapshot is made when the log took so many bytes since the last one; or as many as the last
-    /// image has, if that is more, so that images never cost more writing than the log. The disk holds at
-    /// most about this much log, [`NodeOptions::trim_reserve_bytes`], and what is applied while an image
-    /// is made. Default 64 MiB.
+    /// Makes a snapshot after this many bytes of log, or after as many as the last snapshot has if
+    /// that is more, so snapshots never cause more writing than the log. Default 64 MiB.
+    ///
+    /// The disk holds roughly this much log, plus [`NodeOptions::trim_reserve_bytes`], plus
+    /// whatever is applied while a snapshot is being written.
     pub snapshot_log_bytes: u64,
-    /// Or when so many slots were applied since: bounds how much a start applies again. Default
+    /// Also makes a snapshot after this many slots, which limits the replay at startup. Default
     /// 1,048,576.
     pub snapshot_slots: u64,
-    /// Or when so much time has passed since and something was applied. Default none: a state that
-    /// changes little is written seldom.
+    /// Also makes a snapshot after this much time, if anything was applied. Default `None`.
     pub snapshot_interval: Option<Duration>,
-    /// So many slots below the last applied one stay in the log though a snapshot includes them: a
-    /// replica that was away for less is served from there, which costs less than a snapshot. Default
-    /// 10,000.
+    /// Number of slots below the last applied one that stay in the log even if a snapshot includes
+    /// them. A replica that was briefly away catches up from them, which is cheaper than a
+    /// snapshot. Default 10,000.
     pub trim_tail_slots: u64,
-    /// No more than so many bytes of the log are kept of what a snapshot includes, for that tail and for
-    /// connected replicas that lack them; for those as many as the newest snapshot has, where that is more, as they
-    /// would be sent another one instead. Default 64 MiB.
+    /// Maximum bytes of log kept below a snapshot, for that tail and for connected replicas that
+    /// lag. For lagging replicas the limit rises to the size of the newest snapshot, which they
+    /// would otherwise be sent. Default 64 MiB.
     pub trim_reserve_bytes: u64,
-    /// How many bytes of its own image this node writes in a second at most: a disk that swallows a large
-    /// image at once lets the log's syncs wait. Default 64 MiB.
+    /// Rate limit for writing this node's snapshots. Writing a large image at full speed would
+    /// delay the log's fsyncs. Default 64 MiB.
     pub snapshot_write_bytes_per_second: u64,
-    /// How many bytes of snapshots leave in a second at most, to all peers together: leaves the network
-    /// and the disk to the log. Default 64 MiB.
+    /// Rate limit for sending snapshots, shared by all peers. Default 64 MiB.
     pub snapshot_send_bytes_per_second: u64,
-    /// How many bytes of a snapshot this node asks for in a second at most. Default 64 MiB.
+    /// Rate limit for receiving a snapshot. Default 64 MiB.
     pub snapshot_receive_bytes_per_second: u64,
-    /// To how many peers snapshots are sent at once; one more asks another replica, or later. Default 2.
+    /// Maximum number of peers that are sent a snapshot at once. Others ask another replica or
+    /// retry later. Default 2.
     pub snapshot_senders_max: usize,
-    /// The bytes of a snapshot in one frame, or what a frame of the transport takes if that is less; of
-    /// each peer that is sent one, a few are in memory. Default 256 KiB.
+    /// Size of a snapshot chunk, capped by the transport's frame size. A few chunks per receiving
+    /// peer are held in memory. Default 256 KiB.
     pub snapshot_chunk_bytes: usize,
-    /// After each slot whose number is a multiple of this, the digest of the state machine's state
-    /// ([`crate::StateMachine::digest`]) is compared with those of the other members: so many slots a
-    /// replica that went astray serves at most, and some more while the answers are on their way. The same on
-    /// all nodes, or little is compared; [`u64::MAX`] for never. A machine that takes a millisecond for its
-    /// digest pays a microsecond a slot at the default of 1,024, and each node sends each other one or two
-    /// frames of 49 bytes.
+    /// Compares state digests ([`crate::StateMachine::digest`]) with the other members after every
+    /// slot that is a multiple of this. Use the same value on all nodes, or [`u64::MAX`] to
+    /// disable. Default 1,024.
+    ///
+    /// A replica whose state diverges serves for about this many slots before it stops. Each
+    /// comparison costs one `digest` call and one or two 49-byte frames per peer.
     pub digest_slots: u64,
-    /// Is shown every event of the replica: messages, writes, proofs, values, changes of leader.
-    /// Default none, which costs nothing.
+    /// Receives every event of the replica: messages, writes, values and leader changes. Default
+    /// `None`, which costs nothing.
     pub trace: Option<Arc<dyn TraceSink>>,
 }
 
@@ -139,7 +137,7 @@ impl NodeOptions {
             (self.backoff_min <= self.backoff_max, "backoff_min must not be above backoff_max"),
             (
                 self.request_timeout > config.election_timeout,
-                "request_timeout must be above the election timeout, or no command outlives a leader",
+                "request_timeout must be above the election timeout, or commands time out during an election",
             ),
         ];
         match fits.into_iter().find(|(holds, _)| !holds) {

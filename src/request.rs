@@ -1,71 +1,70 @@
-//! What a request says beside its bytes, and what became of a command.
-//!
-//! Owns: [`Consistency`] of a read, [`Delivery`] and [`SessionRequest`] of a command, and [`Applied`].
-//! Knows no client and no node.
+//! Options and results of client requests.
 
 use core::time::Duration;
 
 use paxos_core::ids::{RequestNumber, SessionId, Slot};
 
-/// How new the state must be that answers a read.
+/// The freshness that a read requires.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// It includes every command that anybody was answered before the read was asked. Costs a round
-    /// trip from the leader to a quorum, and one from this node to the leader where that is another.
+    /// The read sees every command acknowledged before it began. Costs one round trip from the
+    /// leader to a quorum, plus one to the leader if this node is a follower.
     #[default]
     Linearizable,
-    /// The same, without a leader: this node asks the voters itself, until they are a prepare quorum, for
-    /// the highest slot that each has accepted in, and answers once it has applied that slot. For when
-    /// nobody leads, or the leader is far and a quorum is not. Costs two messages for each voter, for all
-    /// reads that wait together. The slot may hold what was proposed and is not chosen: such a read waits
-    /// until a leader settles it. Ends as [`crate::Rejection::NoQuorum`] or [`crate::Rejection::Unsettled`] within twice
-    /// [`paxos_core::config::Config::quorum_read_timeout`], if its own time is not over before.
+    /// Linearizable without a leader. This node asks a prepare quorum for the highest slot that
+    /// each voter has accepted, and answers once it has applied that slot.
+    ///
+    /// Use it when there is no leader, or when the leader is farther away than a quorum. It costs
+    /// two messages per voter, shared by all concurrent reads. If the slot holds an undecided
+    /// proposal, the read waits for a leader to decide it. It fails with
+    /// [`crate::Rejection::NoQuorum`] or [`crate::Rejection::Unsettled`] within twice
+    /// [`crate::Config::quorum_read_timeout`], unless the request times out first.
     Quorum,
-    /// It has applied this slot. Costs nothing but the wait until this node has it.
+    /// The read sees this slot and all before it. Sends no message; waits until this node has
+    /// applied the slot.
     AtLeast(Slot),
-    /// It includes every command that anybody was answered so long before the read was asked, or
-    /// earlier. Costs what a linearizable read costs once in so long, and nothing otherwise. The
-    /// bound is measured by this node's monotonic clock: where that stands still, as it may while a
-    /// machine is suspended, so does the bound.
+    /// The read sees every command acknowledged at least `lag_max` before it began. Costs one
+    /// linearizable read per `lag_max`, and nothing in between.
+    ///
+    /// The lag is measured by this node's monotonic clock, which may stop while the machine is
+    /// suspended.
     Stale {
-        /// How long before.
+        /// The maximum staleness.
         lag_max: Duration,
     },
 }
 
-/// How often a command may be sent.
+/// The delivery guarantee of a command.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Delivery {
-    /// In the node's session, in which a command is applied once however often it is sent: it is sent
-    /// again by itself where the leader or the link to it was lost, until its time is over. All clients
-    /// of a node share the session; the first command opens it, which takes one command more.
+    /// The command is sent in the node's session, which deduplicates it, and is retried
+    /// automatically after a leader change or a lost connection until it times out. All clients of
+    /// a node share the session; opening it takes one extra command.
     #[default]
     ExactlyOnce,
-    /// Once, without a session: nothing is remembered of it. For commands that may be applied twice
-    /// as well, such as those that set a value: the program sends them again, or not. Saves 24
-    /// bytes and the table's work.
+    /// The command is sent once, without a session, and is never retried automatically. Suits
+    /// idempotent commands, such as setting a value. Saves 24 bytes and the deduplication work.
     AtMostOnce,
 }
 
-/// A request's name, in a session that a program opened by itself.
+/// Identifies a request in a session opened with [`crate::Client::open_session`].
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct SessionRequest {
     /// The session.
     pub session: SessionId,
-    /// Which request of it; the same each time it is sent, and of no other request.
+    /// The request's number: unique in the session, and the same for every retry.
     pub request: RequestNumber,
-    /// Requests below this one will never be sent again, and what is remembered of them may go.
+    /// The caller will never retry requests below this number, so their records can be dropped.
     pub acknowledged_below: RequestNumber,
 }
 
-/// What became of a command that is applied.
+/// The result of an applied command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Applied<R> {
-    /// Every state that has applied this slot includes the command: a read on any node with
-    /// [`Consistency::AtLeast`] this slot sees it.
+    /// A read on any node with [`Consistency::AtLeast`] this slot sees the command.
     pub slot: Slot,
-    /// What the state machine replied.
+    /// The state machine's reply.
     pub reply: R,
 }

@@ -17,132 +17,134 @@ use crate::history::HistoryConflict;
 use crate::machine::StateDigest;
 use crate::snapshot::status::SnapshotStatus;
 
-/// What can be seen of a node.
+/// The status of a node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeStatus {
-    /// What its replica says of itself. `applied` is what its state machine holds.
+    /// The replica's status. Its `applied` is the state machine's last applied slot.
     pub replica: Status,
-    /// Whether its storage takes new commands.
+    /// Whether the storage has space for new commands.
     pub room: Room,
-    /// Its snapshots.
+    /// Snapshots stored, being made and being transferred.
     pub snapshots: SnapshotStatus,
-    /// Whether its state is that of the others.
+    /// The result of comparing state and history with the other members.
     pub comparison: ComparisonStatus,
-    /// Members whose tunables do not go together with this node's, and how.
+    /// Members whose settings conflict with this node's.
     pub mismatches: Vec<(ReplicaId, Mismatch)>,
-    /// How its wall clock relates to log time and to the other voters' clocks.
+    /// The wall clock's offset from log time and from the other voters' clocks.
     pub clock: ClockStatus,
-    /// What the log was raised to, as far as it is applied here: see [`crate::Node::raise`].
+    /// The log's level as of the last applied slot: see [`crate::Node::raise_level`].
     pub level: Level,
-    /// What this node's release knows.
+    /// The highest level that this release supports.
     pub known: Level,
-    /// Why it stopped, if it did.
+    /// The reason why the node stopped, if it did.
     pub stopped: Option<StopReason>,
 }
 
-/// What [`crate::Node::watch`] tells of.
+/// The state reported by [`crate::Node::watch`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct NodeEventState {
-    /// The ballot of the leader that this node is or follows.
+    /// The current leader's ballot, if a leader is known.
     pub leader: Option<Ballot>,
-    /// Whether that is this node.
+    /// Whether this node is the leader.
     pub is_leader: bool,
-    /// The last slot that this node's state machine holds.
+    /// The last slot that the state machine has applied.
     pub applied: Slot,
 }
 
-/// Who leads, as far as a node knows: what [`crate::Node::leadership`] tells of.
+/// The leader as known to a node, reported by [`crate::Node::leadership`].
 ///
-/// A hint about the past, and no lock: by the time it is read another may lead, and two nodes may say
-/// at once that they lead. Whoever acts upon it outside the state machine takes the ballot along as a
-/// fencing token, and has it refused wherever a higher one was seen: ballots of later leaders are higher.
+/// This is a hint, not a lock: the leader may have changed by the time it is read, and two nodes
+/// can both believe that they lead. To act on it outside the state machine, pass the ballot as a
+/// fencing token and reject it wherever a higher one has been seen. Later leaders have higher
+/// ballots.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum Leadership {
     /// The node knows no leader, or has stopped.
     #[default]
     Unknown,
-    /// It leads, since it won this ballot.
+    /// This node is the leader, with this ballot.
     Leads(Ballot),
-    /// It hears and follows the leader of this ballot: [`Ballot::leader`] names it.
+    /// This node follows the leader of this ballot, which [`Ballot::leader`] names.
     Follows(Ballot),
 }
 
-/// A digest that differs from this node's. See [`ComparisonStatus::differing`].
+/// A peer's state digest that differs from this node's. See [`ComparisonStatus::differing`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Difference {
-    /// After which slot.
+    /// The slot after which both digests were taken.
     pub slot: Slot,
     /// This node's digest.
     pub own: StateDigest,
-    /// Whose digest differs.
+    /// The peer.
     pub peer: ReplicaId,
-    /// That digest.
+    /// The peer's digest.
     pub theirs: StateDigest,
 }
 
-/// What a node knows of the equality of its state with those of others.
+/// The result of comparing this node's state and history with those of its peers.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct ComparisonStatus {
-    /// The newest digest of this node's state, and after which slot; none if the state machine gives none.
+    /// This node's latest state digest and its slot; `None` if the state machine provides no
+    /// digest.
     pub newest: Option<(Slot, StateDigest)>,
-    /// The newest slot after which more than half of all members hold the state that this node holds.
+    /// The latest slot at which more than half of all members had the same state as this node.
     pub confirmed: Option<Slot>,
-    /// The newest digest of a peer that differs from this node's after the same slot. One of the two went
-    /// astray: that one stops by itself where a majority holds the other state; where there is none, as with two
-    /// members, both go on and say this.
+    /// The latest state digest of a peer that differs from this node's. The node that disagrees
+    /// with a majority stops. Without a majority, as with two members, both keep running and report
+    /// this.
     pub differing: Option<Difference>,
     /// A peer that committed different values than this node, whatever the state machine. The node
     /// that disagrees with most members stops with [`StopReason::HistoryDiverged`].
     pub history: Option<HistoryConflict>,
 }
 
-/// How the tunables of a node and those of a peer do not go together. Each is said by the node that suffers
-/// from it, or that would do the harm.
+/// A conflict between this node's settings and a peer's. It is reported by the node that suffers
+/// from it or would cause the harm.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Mismatch {
-    /// The peer's heartbeats come so seldom that this node takes it for dead when two are late:
-    /// [`Config::election_timeout`] here is below three of its [`Config::heartbeat_interval`].
+    /// This node's [`crate::Config::election_timeout`] is less than three of the peer's
+    /// [`crate::Config::heartbeat_interval`], so two late heartbeats trigger an election.
     Elections {
-        /// For how long this node waits.
+        /// This node's election timeout.
         timeout: Duration,
-        /// How often the peer says that it is there.
+        /// The peer's heartbeat interval.
         interval: Duration,
     },
-    /// What this node may send is larger than the frames that the peer's transport takes:
-    /// [`Config::page_bytes_max`] and [`Config::batch_bytes_max`] are too large for it.
+    /// This node's messages can exceed the peer's frame size: [`crate::Config::page_bytes_max`] or
+    /// [`crate::Config::batch_bytes_max`] is too large.
     Frames {
-        /// The largest message of this node.
+        /// This node's largest message, in bytes.
         sends: u64,
-        /// The largest frame that the peer takes.
+        /// The peer's largest frame, in bytes.
         takes: u64,
     },
-    /// Commands that clients of this node may send are refused while the peer leads:
-    /// [`Config::batch_bytes_max`] is smaller there.
+    /// The peer's [`crate::Config::batch_bytes_max`] is smaller, so large commands from this node
+    /// are rejected while the peer leads.
     Batches {
-        /// The largest batch of this node.
+        /// This node's largest batch, in bytes.
         sends: u64,
-        /// The largest batch of the peer.
+        /// The peer's largest batch, in bytes.
         takes: u64,
     },
-    /// While this node leads, it may have more under way than the peer takes before its disk has it, so that
-    /// under load the peer falls behind: [`Config::window_bytes_max`] is smaller there.
+    /// The peer's [`crate::Config::window_bytes_max`] is smaller, so it falls behind under load
+    /// while this node leads.
     Window {
-        /// What this node has in flight at most.
+        /// This node's limit on in-flight bytes.
         sends: u64,
-        /// What the peer takes at most.
+        /// The peer's limit.
         takes: u64,
     },
-    /// States are compared after other slots, so that little is compared: [`NodeOptions::digest_slots`].
+    /// [`crate::NodeOptions::digest_slots`] differs, so few states are compared.
     Digests {
-        /// After how many slots here.
+        /// This node's value.
         own: u64,
-        /// After how many slots there.
+        /// The peer's value.
         peer: u64,
     },
 }
@@ -152,8 +154,8 @@ impl fmt::Display for Mismatch {
         match self {
             Self::Elections { timeout, interval } => write!(
                 f,
-                "its heartbeat_interval is {interval:?}, and election_timeout is {timeout:?} here, below three \
-                 of them: there will be elections without need"
+                "its heartbeat_interval is {interval:?}, but election_timeout is {timeout:?} here, less \
+                 than three heartbeats: expect unnecessary elections"
             ),
             Self::Frames { sends, takes } => write!(
                 f,
@@ -176,14 +178,14 @@ impl fmt::Display for Mismatch {
     }
 }
 
-/// A membership that somebody asked for governs, and no earlier one is needed any more: who was a member
-/// of those alone may be switched off.
+/// A completed membership change. No earlier membership is needed, so removed members can be
+/// switched off.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub struct Changed {
-    /// Its number.
+    /// The new membership's epoch.
     pub epoch: Epoch,
-    /// The first slot that it governs.
+    /// The first slot for which it is in effect.
     pub from: Slot,
 }
 
@@ -198,7 +200,7 @@ pub struct ClockStatus {
 }
 
 impl ClockStatus {
-    /// What an operator should know, if an offset exceeds five seconds.
+    /// Returns a warning for operators if an offset exceeds five seconds.
     pub fn alarm(&self) -> Option<String> {
         if self.is_skewed() {
             let side = if self.skew_millis > 0 { "ahead of" } else { "behind" };
@@ -228,28 +230,28 @@ impl ClockStatus {
     }
 }
 
-/// What the node's task wrote down last.
+/// The state that the driver last published.
 #[derive(Debug)]
 pub(crate) struct Published {
-    /// When.
+    /// The time of publication.
     pub(crate) at: Time,
     pub(crate) status: Status,
     pub(crate) room: Room,
     pub(crate) snapshots: SnapshotStatus,
     pub(crate) comparison: ComparisonStatus,
-    /// What each peer said that it knows.
+    /// The level that each peer announced.
     pub(crate) levels: Vec<(ReplicaId, Option<Level>)>,
     pub(crate) mismatches: Vec<(ReplicaId, Mismatch)>,
     pub(crate) clock: ClockStatus,
     pub(crate) membership: Membership,
-    /// With those that are still needed, oldest first.
+    /// The memberships still in use, oldest first.
     pub(crate) memberships: Vec<(Option<Slot>, Arc<Membership>)>,
     pub(crate) core: Counters,
     pub(crate) transport: TransportCounters,
 }
 
 impl Published {
-    /// Before anything happened.
+    /// Returns the state at startup.
     pub(crate) fn first(replica: &Replica, transport: TransportCounters) -> Self {
         let status = replica.status();
         log_repair(status.replica, None, status.repairing);
@@ -270,7 +272,7 @@ impl Published {
     }
 }
 
-/// Says what a damaged disk lost, and that it is made good.
+/// Logs the start and the end of a log repair.
 pub(crate) fn log_repair(
     replica: ReplicaId,
     before: Option<(Slot, Slot)>,
@@ -280,7 +282,7 @@ pub(crate) fn log_repair(
         (None, Some((first, last))) => {
             tracing::warn!(%replica, "the log is damaged: repairing slots {first} to {last}");
         }
-        (Some(_), None) => tracing::info!(%replica, "repaired: the log lacks nothing any more"),
+        (Some(_), None) => tracing::info!(%replica, "repaired: the log is complete again"),
         (None, None) | (Some(_), Some(_)) => {}
     }
 }

@@ -23,12 +23,11 @@ pub(crate) fn text(status: &StatusReport, metrics: &Metrics) -> String {
     let mut page = Page { text: String::new(), replica: status.replica.number() };
     about(&mut page, status);
     flows(&mut page, status);
-    for (name, value, help) in metrics.cells() {
-        let help = help.trim();
-        match help.strip_prefix("Gauge: ") {
-            Some(help) => page.gauge(name, help, value),
-            None => page.counter(name, help, value),
-        }
+    for (name, value, help) in metrics.counters() {
+        page.counter(name, help.trim(), value);
+    }
+    for (name, value, help) in metrics.gauges() {
+        page.gauge(name, help.trim(), value);
     }
     for (name, help, value) in core(&metrics.core) {
         page.counter(name, help, value);
@@ -275,7 +274,10 @@ mod tests {
     #[test]
     fn every_text_says_by_itself_what_is_counted() {
         let metrics = Meters::new().snapshot(Counters::default(), TransportCounters::default());
-        let cells = metrics.cells().into_iter().map(|(name, _, help)| (name, help.trim()));
+        let cells = [metrics.counters(), metrics.gauges()]
+            .concat()
+            .into_iter()
+            .map(|(name, _, help)| (name, help.trim()));
         let core = core(&metrics.core).map(|(name, help, _)| (name, help));
         let transport = transport(&metrics.transport).map(|(name, help, _)| (name, help));
         for (name, help) in cells.chain(core).chain(transport) {
@@ -297,7 +299,7 @@ mod tests {
         meters.requests_waiting.set(9);
         let metrics = meters.snapshot(counters, TransportCounters::default());
         let of = |wanted: &str| {
-            let cells = metrics.cells();
+            let cells = [metrics.counters(), metrics.gauges()].concat();
             cells.iter().find(|(name, ..)| *name == wanted).map(|(_, value, _)| *value)
         };
         assert_eq!((of("forwards_sent"), of("requests_waiting")), (Some(7), Some(9)));

@@ -1,19 +1,16 @@
-//! Distributions of durations and sizes at a fixed cost.
+//! A lock-free histogram of fixed size.
 //!
-//! Owns: [`Histogram`], counted into by one or more threads, and [`Distribution`], a copy of it.
-//! Invariant: a value falls into a bucket whose bounds are at most a sixteenth of it apart, so that
-//! quantiles are off by no more than that.
+//! A bucket is at most a sixteenth of its value wide, which bounds the error of quantiles.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// Each doubling is divided into this many buckets: two to the power of [`PART_BITS`].
+/// Number of buckets per power of two.
 const PARTS: usize = 1 << PART_BITS;
 const PART_BITS: u32 = 4;
-/// Values up to 2^48: as nanoseconds, three days.
+/// Covers values up to 2^48, which is three days in nanoseconds.
 const BUCKETS: usize = (48 - PART_BITS as usize + 1) * PARTS;
 
-/// Counts values into buckets. 6 KiB; one value costs one atomic addition and two for the sum
-/// and the maximum.
+/// Takes 6 KiB. Recording a value costs three atomic operations.
 #[derive(Debug)]
 pub(crate) struct Histogram {
     buckets: Box<[AtomicU64]>,
@@ -61,7 +58,7 @@ fn bucket(value: u64) -> usize {
     ((low as usize + 1) * PARTS + part).min(BUCKETS - 1)
 }
 
-/// The largest value that falls into a bucket.
+/// Returns the largest value in a bucket.
 fn bucket_end(bucket: usize) -> u64 {
     if bucket < PARTS {
         return bucket as u64;
@@ -83,24 +80,24 @@ fn quantile(counts: &[u64], count: u64, percent: u64) -> u64 {
     0
 }
 
-/// What was counted, at the time of asking. Quantiles are upper bounds, off by at most a sixteenth.
+/// A summary of a histogram. Quantiles are upper bounds, at most a sixteenth too high.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Distribution {
-    /// How many values.
+    /// The number of values.
     pub count: u64,
-    /// Their sum.
+    /// The sum of the values.
     pub sum: u64,
-    /// Half of them are at most this.
+    /// The median.
     pub p50: u64,
-    /// All but one in a hundred are at most this.
+    /// The 99th percentile.
     pub p99: u64,
-    /// The largest, exactly.
+    /// The exact maximum.
     pub max: u64,
 }
 
 impl Distribution {
-    /// The mean, rounded down; zero of nothing.
+    /// Returns the mean, rounded down, or zero if there are no values.
     pub fn mean(&self) -> u64 {
         self.sum.checked_div(self.count).unwrap_or(0)
     }

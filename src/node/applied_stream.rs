@@ -1,11 +1,10 @@
-//! What was applied, slot by slot, for whoever wants to follow the log (the book's Replicated Log, its
-//! readers' side).
+//! A stream of applied slots, read from the replica's log.
 //!
-//! Owns: [`AppliedStream`], and [`Pages`], which streams wait for a page of the log. The log is the
-//! replica's and the storage's; nothing is kept for streams.
-//! Invariants: (1) a stream tells of every slot from its first on, in order, each once; (2) it tells of a
-//! slot after this node's state machine has applied it; (3) a stream holds one page at most, and waits
-//! for one at most.
+//! # Invariants
+//!
+//! - A stream yields every slot from its first on, once and in order.
+//! - It yields a slot only after this node's state machine has applied it.
+//! - It buffers at most one page and has at most one page request outstanding.
 
 use core::fmt;
 use std::collections::VecDeque;
@@ -24,20 +23,19 @@ use crate::shared::Shared;
 use crate::status::NodeEventState;
 use crate::wire::replay;
 
-/// What stands in one slot that was applied.
+/// The contents of an applied slot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum AppliedSlot<C> {
-    /// Commands, as the log has them. Not all of them were applied: one that was sent again in a session may stand in
-    /// several slots, and one of a session that is not known, or has no room, in a slot without any effect. What came of
-    /// each is in the state alone.
+    /// The commands as the log holds them, before deduplication. A retried command may appear in
+    /// several slots, and one whose session was unknown or full appears although it had no effect.
     Batch(Batch<C>),
-    /// Nothing that the state machine was told of.
+    /// A slot without commands for the state machine.
     Skipped(Slot),
 }
 
 impl<C> AppliedSlot<C> {
-    /// The slot.
+    /// Returns the slot.
     pub const fn slot(&self) -> Slot {
         match self {
             Self::Batch(batch) => batch.slot,
@@ -46,9 +44,9 @@ impl<C> AppliedSlot<C> {
     }
 }
 
-/// Every slot that a node applies, from one on, in order.
+/// The slots that a node applies, in order.
 ///
-/// Slow readers hold nobody up and miss nothing, until what they have not read is trimmed.
+/// A slow reader does not delay the node, and misses nothing unless its next slot is trimmed.
 pub struct AppliedStream<C> {
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<C>>,
@@ -75,16 +73,15 @@ impl<C: 'static> AppliedStream<C> {
         Self { shared, codec, decode_command, events, next, page: VecDeque::new(), ordered: None }
     }
 
-    /// The next slot, once this node has applied it.
+    /// Waits for the next applied slot.
     ///
     /// # Errors
     ///
-    /// [`StreamEnd::Trimmed`] where the log no longer has it; then, and after any other error, nothing
-    /// follows.
+    /// [`StreamEnd::Trimmed`] if the log no longer has the slot. Any error ends the stream.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: what was not returned is returned by the next call.
+    /// Cancel safe: no slot is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<AppliedSlot<C>, StreamEnd> {
         while self.page.is_empty() {
             self.turn_page().await?;
@@ -95,7 +92,7 @@ impl<C: 'static> AppliedStream<C> {
         self.decode(slot, &value)
     }
 
-    /// The same as a [`Stream`], which ends after the first error.
+    /// Converts this into a [`Stream`], which ends after the first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<AppliedSlot<C>, StreamEnd>> {
         stream::unfold(Some(self), |state| async {
             let mut this = state?;

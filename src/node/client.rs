@@ -1,9 +1,10 @@
-//! How a program asks its node.
+//! The in-process [`Client`] and its retry logic.
 //!
-//! Owns: [`Client`], and when it sends a command again. Knows no protocol.
-//! Invariants: (1) a command is sent again only in the session and under the number that it had,
-//! or after it certainly was not applied; (2) a command is said to be rejected only if no attempt may
-//! have applied it. Rules S6 and S7 of protocol.md §13.
+//! # Invariants
+//!
+//! - A command is retried only with the same session and number, or after it was certainly not
+//!   applied (rules S6 and S7 of protocol.md).
+//! - A command is reported as rejected only if no attempt can have applied it.
 
 use core::fmt;
 use core::time::Duration;
@@ -26,25 +27,39 @@ use crate::shared::{Closing, Shared};
 use crate::wire::payload::{self, Payload};
 use crate::worker::apply::{Failed, Replied, ReplyTo};
 
-/// Asks the node that it came from. Cheap to clone; any number of tasks may use it at once.
+/// Sends commands and queries to a local [`crate::Node`]. Cheap to clone and safe to share.
 ///
-/// A node takes commands from its clients in turn, and while several ask it lets each have no more on
-/// its way into the log than about fills a round trip. All clones of a client are one; each that
-/// [`crate::Node::client`] makes is another. So whoever has many commands waiting does not hold up those
-/// who have few, if each has a client of its own. The number of requests that may wait
-/// ([`crate::NodeOptions::requests_max`]) is for all clients of a node together; one may have eight times
-/// as many as it leaves free, and is told `Busy` beyond.
+/// The node serves its clients in turn and, under contention, limits each to about one round trip's
+/// worth of in-flight bytes, so a busy client cannot starve the others. Clones count as one client;
+/// each call of [`crate::Node::client`] creates a new one. All clients share
+/// [`crate::NodeOptions::requests_max`].
+///
+/// # Example
+///
+/// ```
+/// # use paxos::{Client, ClientError, Consistency, StateMachine};
+/// # async fn run<M: StateMachine>(client: Client<M>, command: M::Command, query: M::Query)
+/// # -> Result<(), ClientError> {
+/// match client.execute_at(command).await {
+///     // Read your own write, on any node.
+///     Ok(applied) => drop(client.read(Consistency::AtLeast(applied.slot), query).await?),
+///     Err(ClientError::Rejected(why)) => println!("not applied, safe to retry: {why}"),
+///     Err(other) => println!("may have been applied: {other}"),
+/// }
+/// # Ok(())
+/// # }
+/// ```
 ///
 /// # Cancel safety
 ///
-/// Dropping the future of [`Client::execute`] and its like does not withdraw the command: it may be applied
-/// all the same, as after [`ClientError::Unknown`]; it is not sent again.
+/// Dropping the future of [`Client::execute`] or a similar method stops the retries but does not
+/// withdraw the command. It may still be applied, as after [`ClientError::Unknown`].
 pub struct Client<M: StateMachine> {
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<M::Command>>,
     requests: mpsc::UnboundedSender<Request<ReplyTo<M>>>,
     timeout: Duration,
-    /// Clones share their turns, and their places.
+    /// Shared by clones, which therefore share one fair share.
     lane: ClientBucket,
 }
 
@@ -77,21 +92,25 @@ impl<M: StateMachine> Client<M> {
         Self { shared, codec, requests, timeout, lane }
     }
 
-    /// Another client of the same node, with turns and places of its own.
+    /// Returns a client of the same node with its own fair share.
     pub(crate) fn another(&self) -> Self {
         Self { lane: self.shared.next_bucket(), ..self.clone() }
     }
 
-    /// The same client, waiting so long for each answer. An answer that does not come in time is
-    /// said to be missing within 100 ms after that.
+    /// Sets this client's request timeout. A timeout is reported at most 100 ms late.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Has a command applied, once, and returns what the state machine replied: the reply of
-    /// [`Client::execute_at`].
+    /// Replicates `command`, applies it exactly once and returns the reply.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Rejected`] if the command was not applied and is safe to retry.
+    /// [`ClientError::Unknown`] if it may have been applied. [`ClientError::ReplyNotKept`] if it
+    /// was applied but its reply was lost.
     pub async fn execute(&self, command: M::Command) -> Result<M::Reply, ClientError> {
         let (payload, deadline) = (self.encode(&command)?, self.deadline());
         drop(command);
@@ -99,8 +118,11 @@ impl<M: StateMachine> Client<M> {
         Ok(applied.reply)
     }
 
-    /// Has several commands applied, in this order and with no other between them, once, and returns what
-    /// the state machine replied to each: the replies of [`Client::execute_all_at`].
+    /// Like [`Client::execute_all_at`], but returns only the replies.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`], for all commands together.
     pub async fn execute_all(
         &self,
         commands: Vec<M::Command>,
@@ -108,13 +130,17 @@ impl<M: StateMachine> Client<M> {
         self.execute_all_at(commands).await.map(|applied| applied.reply)
     }
 
-    /// Has several commands applied as one, and returns in which slot, with the reply to each.
+    /// Applies several commands exactly once, in order and with no other command between them.
+    /// Returns their slot and one reply each.
     ///
-    /// Either all are applied or none is; one that the state machine refuses undoes none of the others. Together they
-    /// cost the log about as much as one: whoever has many commands at hand gets several times as many through. They must
-    /// fit into a batch, as if each stood there by itself ([`Rejection::TooLarge`],
-    /// [`paxos_core::config::Config::batch_bytes_max`]). Their replies are kept as one, should they be lost on their
-    /// way. Without any command nothing is asked for, and the slot is zero.
+    /// Either all reach the state machine or none does; there is no rollback if the state machine
+    /// refuses one. The group costs about as much as a single command, so it raises throughput
+    /// severalfold. An empty group sends nothing and returns slot zero.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`]. [`Rejection::TooLarge`] unless the commands, each counted with its
+    /// own header, fit in one batch ([`crate::Config::batch_bytes_max`]).
     pub async fn execute_all_at(
         &self,
         commands: Vec<M::Command>,
@@ -127,20 +153,24 @@ impl<M: StateMachine> Client<M> {
         self.execute_once(payload, self.deadline(), ReplyTo::Group).await
     }
 
-    /// Has a command applied, once, and returns in which slot, with what the state machine replied
-    /// on this node: [`Client::execute_with`] and [`Delivery::ExactlyOnce`].
+    /// Like [`Client::execute`], but also returns the command's slot.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`].
     pub async fn execute_at(&self, command: M::Command) -> Result<Applied<M::Reply>, ClientError> {
         self.execute_with(Delivery::ExactlyOnce, command).await
     }
 
-    /// Has a command applied, and returns in which slot, with what the state machine replied on this
-    /// node. `delivery` says whether it is sent again where nobody can say what came of it.
+    /// Replicates `command` with the given delivery guarantee, and returns its slot and this node's
+    /// reply.
     ///
-    /// The command is encoded on the calling task, and read back once, so that one that the codec
-    /// cannot read is rejected and never stands in the log.
+    /// The command is encoded and decoded once on the calling task, so one that the codec cannot
+    /// read back never reaches the log.
     ///
-    /// What ends as [`ClientError::Unknown`] in a session may have been applied, once at most: its time
-    /// was over, its node stopped, or its session was lost.
+    /// # Errors
+    ///
+    /// As [`Client::execute`]. After [`ClientError::Unknown`] the command was applied at most once.
     pub async fn execute_with(
         &self,
         delivery: Delivery,
@@ -157,12 +187,15 @@ impl<M: StateMachine> Client<M> {
         }
     }
 
-    /// Opens a session of the program's own, in which commands may be sent by any node, and again by
-    /// another when one is lost: [`Client::attempt`]. Returns the slot from which on it is known.
+    /// Opens a caller-managed session for [`Client::execute_in_session`], which lets a command be
+    /// retried through any node. Returns the slot that opened it.
     ///
-    /// It lasts until it is closed, or until the log's clock is `ttl` above that of its last use, or
-    /// until so many others are used that it gives way ([`paxos_core::session::Bounds`]). An
-    /// id is for one call: after an error open another.
+    /// The session lasts until it is closed, is idle for `ttl` by the log's clock, or is evicted by
+    /// newer sessions ([`paxos_core::session::Bounds`]).
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`]. Never reuse a session id: after an error, open another.
     pub async fn open_session(
         &self,
         session: SessionId,
@@ -172,17 +205,23 @@ impl<M: StateMachine> Client<M> {
         self.arrange(CommandKind::OpenSession { session, ttl }).await
     }
 
-    /// Ends a session: nothing is remembered of it, and no request of it will be applied any more.
+    /// Closes a session. Its records are dropped, and no further request in it is applied.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`].
     pub async fn close_session(&self, session: SessionId) -> Result<Slot, ClientError> {
         self.arrange(CommandKind::CloseSession { session }).await
     }
 
-    /// Sends a command of a session of the program's own, once. However often it is sent under its
-    /// name, by whichever nodes, it is applied once at most.
+    /// Sends one attempt of a command in a caller-managed session. However many attempts are sent
+    /// with the same `name`, through whichever nodes, the command is applied at most once.
     ///
-    /// [`ClientError::Rejected`] says that this attempt is not applied, and nothing of earlier ones.
-    /// After [`ClientError::Unknown`] it may be sent again, the same command under the same name.
-    pub async fn attempt(
+    /// # Errors
+    ///
+    /// [`ClientError::Rejected`] describes only this attempt, not earlier ones. After
+    /// [`ClientError::Unknown`], retry the same command with the same `name`.
+    pub async fn execute_in_session(
         &self,
         name: SessionRequest,
         command: M::Command,
@@ -192,9 +231,13 @@ impl<M: StateMachine> Client<M> {
         self.attempt_encoded(Some(name), payload, ReplyTo::Command).await
     }
 
-    /// The same with several commands, applied as by [`Client::execute_all_at`]. Without any, the
-    /// request stands in the log all the same.
-    pub async fn attempt_all(
+    /// Like [`Client::execute_in_session`], for a group of commands as in
+    /// [`Client::execute_all_at`]. An empty group is still written to the log.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute_in_session`].
+    pub async fn execute_all_in_session(
         &self,
         name: SessionRequest,
         commands: Vec<M::Command>,
@@ -204,7 +247,7 @@ impl<M: StateMachine> Client<M> {
         self.attempt_encoded(Some(name), payload, ReplyTo::Group).await
     }
 
-    /// The same with a command's bytes, which the codec reads; without a name it is of no session.
+    /// Sends one attempt of an encoded command, outside any session if `name` is `None`.
     pub(crate) async fn attempt_encoded<T>(
         &self,
         name: Option<SessionRequest>,
@@ -221,13 +264,13 @@ impl<M: StateMachine> Client<M> {
         self.send_once(stamp, payload, self.deadline(), waits).await
     }
 
-    /// Puts a command into the log that is not for the state machine.
+    /// Replicates a control command, which the state machine does not see.
     pub(crate) async fn arrange(&self, kind: CommandKind) -> Result<Slot, ClientError> {
         let (answer, slot) = oneshot::channel();
         let stamp = SessionTag::Given(Box::new((kind, RequestNumber::default())));
         let asked = RequestKind::Command(stamp, Payload::default());
         self.ask(asked, self.deadline(), ReplyTo::Session(answer), Attempt::First)?;
-        // Nobody will answer: the node ended with the request in its hands.
+        // The node stopped while it held the request.
         slot.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
     }
 
@@ -243,7 +286,7 @@ impl<M: StateMachine> Client<M> {
         payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))
     }
 
-    /// Whether the log may hold this command. Rule U3.
+    /// Checks that the log's level allows this command. Rule U3.
     pub(crate) fn admit(&self, command: &M::Command) -> Result<(), ClientError> {
         let (needed, raised) = (M::level_of(command), self.shared.level().machine);
         if needed > raised {
@@ -252,7 +295,7 @@ impl<M: StateMachine> Client<M> {
         Ok(())
     }
 
-    /// Has the log raised: what [`crate::Node::raise`] does. Rule U1.
+    /// Implements [`crate::Node::raise_level`]. Rule U1.
     pub(crate) async fn raise(&self, level: u32) -> Result<Level, RaiseError> {
         let peers = self.shared.published(|published| published.levels.clone());
         let level = target(level, self.shared.known, peers)?;
@@ -261,7 +304,7 @@ impl<M: StateMachine> Client<M> {
         Ok(self.shared.level())
     }
 
-    /// What the log was raised to, as far as it is applied on this node.
+    /// Returns the log's level as of this node's last applied slot.
     pub fn level(&self) -> Level {
         self.shared.level()
     }
@@ -270,7 +313,7 @@ impl<M: StateMachine> Client<M> {
         self.shared.clock.now().after(self.timeout)
     }
 
-    /// Sends a command in the session of this life until something is known of it.
+    /// Sends a command in the node's session, retrying until its outcome is known or it times out.
     async fn execute_once<T>(
         &self,
         payload: Payload,
@@ -295,7 +338,7 @@ impl<M: StateMachine> Client<M> {
             let late = || self.shared.clock.now() >= deadline;
             match attempt.judge(outcome) {
                 Next::Done(outcome) => return outcome,
-                // Without its number it would be another request.
+                // Without its number a retry would be a different request.
                 Next::Again(why) if late() || ticket.is_none() => {
                     return Err(ClientError::Unknown(why));
                 }
@@ -309,7 +352,7 @@ impl<M: StateMachine> Client<M> {
         }
     }
 
-    /// Sends a command that has no number in the session of this life.
+    /// Sends a command once, outside the node's session.
     async fn send_once<T>(
         &self,
         stamp: SessionTag,
@@ -321,7 +364,7 @@ impl<M: StateMachine> Client<M> {
         outcome.map_err(|failed| failed.error)
     }
 
-    /// Sends a command once.
+    /// Sends one attempt.
     async fn send<T>(
         &self,
         stamp: SessionTag,
@@ -336,21 +379,26 @@ impl<M: StateMachine> Client<M> {
         }
         let (answer, reply) = oneshot::channel();
         self.ask(RequestKind::Command(stamp, payload), deadline, waits(answer), attempt)?;
-        // Nobody will answer: the node ended with the request in its hands.
+        // The node stopped while it held the request.
         reply.await.unwrap_or_else(|_| Err(ClientError::Unknown(Uncertainty::Stopped).into()))
     }
 
-    /// Asks the state machine of this node, which answers from a state that includes every command
-    /// answered to anyone before this call: [`Client::read`] with [`Consistency::Linearizable`].
+    /// Runs a linearizable query, which sees every command acknowledged before this call.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::read`].
     pub async fn query(&self, query: M::Query) -> Result<M::Answer, ClientError> {
         self.read(Consistency::Linearizable, query).await
     }
 
-    /// Asks the state machine of this node, which answers from a state as new as `consistency`
-    /// demands. Writes nothing; reads that wait together share what they ask of the leader.
+    /// Runs a query on this node's state machine with the given consistency. Writes nothing to the
+    /// log; concurrent reads share one read index request.
     ///
-    /// The error is a [`ClientError::Rejected`] always: nothing was changed, and the read may be asked
-    /// again.
+    /// # Errors
+    ///
+    /// Always [`ClientError::Rejected`], for example when there is no leader or the read times out.
+    /// A read is always safe to retry.
     pub async fn read(
         &self,
         consistency: Consistency,
@@ -359,7 +407,7 @@ impl<M: StateMachine> Client<M> {
         let (answer, reply) = oneshot::channel();
         let waiter = ReplyTo::Query(Box::new((query, answer)));
         self.ask(RequestKind::Read(consistency), self.deadline(), waiter, Attempt::First)?;
-        // Nobody will answer: the node ended with the request in its hands.
+        // The node stopped while it held the request.
         reply.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
     }
 
@@ -388,11 +436,11 @@ impl<M: StateMachine> Client<M> {
     }
 }
 
-/// Payloads up to so many bytes are copied by whoever may have to send them again: the count of
-/// holders of one that is shared is written to by every task that it passes.
+/// Payloads up to this size are copied for retries. Sharing them would make every task on the path
+/// write to the same reference count.
 const SPARE_LEN: usize = 64;
 
-/// A payload that may have to be sent again.
+/// A payload kept for a retry.
 enum RetryPayload {
     Copied(u8, [u8; SPARE_LEN]),
     Shared(Payload),
@@ -420,28 +468,28 @@ impl RetryPayload {
     }
 }
 
-/// Whether a command may have been applied before it is sent.
+/// Whether an earlier attempt may have applied the command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Attempt {
-    /// It certainly was not.
+    /// It was certainly not applied.
     First,
-    /// Nobody can say, for this reason.
+    /// The earlier outcome is unknown, for this reason.
     After(Uncertainty),
 }
 
-/// What to do with a command that was sent in a session.
+/// The next step for a command that was sent in a session.
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum Next<T> {
-    /// This is what became of it.
+    /// Return this outcome.
     Done(Result<T, ClientError>),
-    /// It is sent again as it is; nobody can say what became of it, for this reason.
+    /// Retry unchanged: the outcome is unknown, for this reason.
     Again(Uncertainty),
-    /// It is sent in another session: it certainly was not applied.
+    /// Retry in a new session: the command was certainly not applied.
     Anew,
 }
 
 impl Attempt {
-    /// Judges by how this attempt ended, and by those before it.
+    /// Decides the next step from this attempt's outcome and the earlier ones.
     fn judge<T>(self, outcome: Result<T, ClientError>) -> Next<T> {
         match (outcome, self) {
             (Err(ClientError::Unknown(why)), _) => match why {
@@ -456,7 +504,7 @@ impl Attempt {
             (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::After(_)) => {
                 Next::Done(Err(ClientError::Unknown(Uncertainty::SessionLost)))
             }
-            // This attempt is not applied. An earlier one may be.
+            // This attempt was not applied, but an earlier one may have been.
             (Err(ClientError::Rejected(Rejection::Superseded)), Self::After(why)) => {
                 Next::Again(why)
             }
@@ -523,7 +571,7 @@ mod tests {
         }
     }
 
-    /// S7: what is sent again is what nobody can say anything of, and nothing else.
+    /// S7: only a command whose outcome is unknown is retried.
     #[test]
     fn what_is_lost_is_sent_again_and_what_has_an_end_is_not() {
         for attempt in [Attempt::First, Attempt::After(Uncertainty::LinkLost)] {

@@ -11,7 +11,7 @@ use crate::shared::{Closing, Shared};
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::Changed;
 
-/// Asks a node for a change, and waits for what comes of it.
+/// Requests a membership change and waits for the outcome.
 pub(crate) async fn reconfigure(
     shared: &Shared,
     change: Change,
@@ -20,15 +20,10 @@ pub(crate) async fn reconfigure(
         return Err(ReconfigureError::Stopped);
     }
     let outcome = shared.request_reconfigure(change);
-    let mut stopped = shared.stopped.subscribe();
-    tokio::select! {
-        biased;
-        answer = outcome => answer.unwrap_or(Err(ReconfigureError::Stopped)),
-        _ = stopped.wait_for(Option::is_some) => Err(ReconfigureError::Stopped),
-    }
+    shared.unless_stopped(outcome).await.unwrap_or(Err(ReconfigureError::Stopped))
 }
 
-/// Asks a node to make way for this replica, or for one that it chooses, and waits for what comes of it.
+/// Requests a leadership transfer, to the best voter if `to` is `None`, and waits for the outcome.
 pub(crate) async fn transfer(
     shared: &Shared,
     to: Option<ReplicaId>,
@@ -37,28 +32,23 @@ pub(crate) async fn transfer(
         return Err(TransferError::Stopped);
     }
     let outcome = shared.request_transfer(to);
-    let mut stopped = shared.stopped.subscribe();
-    tokio::select! {
-        biased;
-        answer = outcome => answer.unwrap_or(Err(TransferError::Stopped)),
-        _ = stopped.wait_for(Option::is_some) => Err(TransferError::Stopped),
-    }
+    shared.unless_stopped(outcome).await.unwrap_or(Err(TransferError::Stopped))
 }
 
-/// Has a snapshot made by the node's task.
+/// Requests a snapshot and waits until it is durable.
 pub(crate) async fn make(shared: &Shared) -> Result<SnapshotInfo, MakeSnapshotError> {
     let made = shared.request_snapshot();
     shared.unless_stopped(made).await.unwrap_or(Err(MakeSnapshotError::Stopped))
 }
 
-/// Has the log trimmed by the node's task.
+/// Requests a log trim and returns the last trimmed slot.
 pub(crate) async fn trim(shared: &Shared, through: Option<Slot>) -> Result<Slot, TrimLogError> {
     let (order, trimmed) = oneshot::channel();
     shared.request_log(LogRequest::Trim(through, order));
     shared.unless_stopped(trimmed).await.unwrap_or(Err(TrimLogError::Stopped))
 }
 
-/// The newest snapshot, to read.
+/// Opens the newest snapshot for reading.
 pub(crate) async fn lend(shared: &Shared) -> Result<OpenSnapshot, MakeSnapshotError> {
     let (order, lent) = oneshot::channel();
     shared.request_log(LogRequest::Lend(order));

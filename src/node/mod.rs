@@ -1,12 +1,12 @@
-//! A running node, as its program sees it.
+//! The [`Node`] handle, its builder and its clients.
 //!
-//! Owns: [`Node`], the handle. The work is done by the driver's task, the applier's task and the
-//! journal's thread.
+//! The work is done by the driver task, the apply task and the storage threads.
 
 pub(crate) mod applied_stream;
 pub(crate) mod builder;
 pub(crate) mod client;
 pub(crate) mod control;
+mod deprecated;
 pub(crate) mod machine_checks;
 mod raise;
 
@@ -37,7 +37,7 @@ use crate::snapshot::status::SnapshotInfo;
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus};
 use crate::worker::apply::ReplyTo;
 
-/// Which replica of which group a node runs.
+/// The identity of the replica that a node runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub(crate) cluster: ClusterId,
@@ -51,10 +51,24 @@ impl Place {
     }
 }
 
-/// One member of a cluster, running.
+/// A running member of a cluster.
 ///
-/// Dropping it stops it where it stands, as a crash would; [`Node::shutdown`] first finishes what
-/// was asked for. Both leave a state from which it can be started again.
+/// Dropping it stops it immediately, like a crash; [`Node::shutdown`] first finishes pending
+/// requests. After either, the node can be restarted from its storage.
+///
+/// # Example
+///
+/// ```
+/// # use paxos::{Node, StateMachine};
+/// # async fn run<M: StateMachine>(node: Node<M>, command: M::Command) -> Result<(), paxos::ClientError> {
+/// let reply = node.client().execute(command).await?;
+/// println!("applied through {}", node.status().replica.applied);
+/// node.shutdown().await;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The [crate documentation](crate) shows how to start one.
 pub struct Node<M: StateMachine> {
     pub(crate) place: Place,
     shared: Arc<Shared>,
@@ -70,12 +84,11 @@ impl<M: StateMachine> fmt::Debug for Node<M> {
 }
 
 impl<M: StateMachine> Node<M> {
-    /// Begins to put a node together.
+    /// Returns a builder for a node.
     pub fn builder() -> Builder<M> {
         Builder::new()
     }
 
-    /// The handle of the node that this task runs.
     pub(crate) fn new(
         place: Place,
         shared: Arc<Shared>,
@@ -86,8 +99,8 @@ impl<M: StateMachine> Node<M> {
         Self { place, shared, codec, requests, timeout }
     }
 
-    /// A client of this node, which takes turns with its others. It outlives the node, and then
-    /// answers `Rejected(Stopped)`.
+    /// Returns a new client, which gets its own fair share of the node. After the node stops, its
+    /// requests fail with `Rejected(Stopped)`.
     pub fn client(&self) -> Client<M> {
         let shared = Arc::clone(&self.shared);
         let codec = Arc::clone(&self.codec);
@@ -102,161 +115,168 @@ impl<M: StateMachine> Node<M> {
         Arc::clone(&self.shared)
     }
 
-    /// What can be seen of the node. Cheap: a copy of what its task wrote down last, with each
-    /// heartbeat and change of leadership; `applied` is that of this moment.
+    /// Returns the node's status. Cheap: it copies what the driver published at the last heartbeat
+    /// or leader change. Only `applied` is current.
     pub fn status(&self) -> NodeStatus {
         self.shared.status()
     }
 
-    /// What the node counted since it started. Cheap, and consistent in each number only; those of
-    /// the replica and the transport are up to one heartbeat old.
+    /// Returns the node's counters since it started. Cheap. The values are not one consistent
+    /// snapshot, and those of the replica and the transport are up to one heartbeat old.
     pub fn metrics(&self) -> Metrics {
         self.shared.metrics()
     }
 
-    /// Who the members are, and how many of them are enough, as this node knows it: a copy, up to one
-    /// heartbeat old.
+    /// Returns the newest membership that this node knows, up to one heartbeat old.
     pub fn membership(&self) -> Membership {
         self.shared.membership()
     }
 
-    /// Changes of leadership and of the applied slot (the book's State Watch). A slow reader sees
-    /// the newest state and misses those between.
+    /// Watches the leader and the applied slot. A slow reader sees only the latest state.
     pub fn watch(&self) -> watch::Receiver<NodeEventState> {
         self.shared.events.subscribe()
     }
 
-    /// Who leads, as far as this node knows, and under which ballot: each change. A slow reader sees the
-    /// newest state and misses those between, but never takes one reign for another. Read what
-    /// [`Leadership`] says before you rely on it.
+    /// Watches the leader and its ballot. A slow reader sees only the latest state, but the ballot
+    /// tells two terms of office apart. See [`Leadership`] before relying on it.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.subscribe()
     }
 
-    /// Every slot that this node applies from this one on, in order: first what was applied before, from
-    /// memory or the log, then what follows as it is applied. Ends with
-    /// [`crate::StreamEnd::Trimmed`] where the log no longer has a slot.
+    /// Streams every applied slot from `slot` on: first past slots from memory or the log, then new
+    /// ones as they are applied. Ends with [`crate::StreamEnd::Trimmed`] if the log no longer has a
+    /// slot.
     pub fn applied_from(&self, slot: Slot) -> AppliedStream<M::Command> {
         AppliedStream::new(Arc::clone(&self.shared), Arc::clone(&self.codec), slot)
     }
 
-    /// Asks this node, which must lead, to make way for the node of another voter, and returns the
-    /// ballot under which that one leads.
+    /// Transfers leadership from this node to another voter and returns the new leader's ballot.
     ///
-    /// Commands wait meanwhile, at this node and at those that forward to it, for an election timeout at
-    /// most; nobody is refused because of it. After that time this node leads on, and says
-    /// [`TransferError::GivenUp`].
+    /// Commands wait meanwhile, for at most an election timeout; none is rejected because of the
+    /// transfer.
     ///
     /// # Errors
     ///
-    /// Where this node does not lead, where the other one is not connected or is more than a window
-    /// behind, or where it did not take over.
+    /// [`TransferError::Refused`] if this node is not the leader, or the target is disconnected or
+    /// more than a window behind. [`TransferError::GivenUp`] if the target does not take over
+    /// within an election timeout; this node then stays leader.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws nothing: the other node may take over all the same.
+    /// Dropping the future does not cancel the transfer.
     pub async fn transfer(&self, to: ReplicaId) -> Result<Ballot, TransferError> {
         transfer(&self.shared, Some(to)).await
     }
 
-    /// As [`Node::transfer`], to whichever voter is the best: of the highest priority, and of these the
-    /// one that has committed most.
+    /// Like [`Node::transfer`], to the voter with the highest priority and, among those, the most
+    /// committed slots.
     ///
     /// # Errors
     ///
-    /// As [`Node::transfer`], and [`TransferError::NoHeir`] where no voter could take over.
+    /// As [`Node::transfer`], and [`TransferError::NoHeir`] if no voter can take over.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws nothing: another node may take over all the same.
-    pub async fn make_way(&self) -> Result<Ballot, TransferError> {
+    /// Dropping the future does not cancel the transfer.
+    pub async fn transfer_to_best(&self) -> Result<Ballot, TransferError> {
         transfer(&self.shared, None).await
     }
 
-    /// Changes who votes, who observes, where they are or by which quorums, and waits until the new membership
-    /// governs and no earlier one is needed any more: whoever was a member of those alone may be switched off.
-    /// The node must lead. A node that joins is to be formatted with the new membership.
+    /// Changes the members, their addresses or the quorums. This node must be the leader.
     ///
-    /// Who is to vote observes first ([`Change::AddVoter`], [`Change::Replace`]): what is waited for here
-    /// is that it observes. The leader makes it a voter, by a change of its own, once it has caught up; the
-    /// status tells how far it is. A leader that is removed makes way, and its node stops.
+    /// Returns once the new membership is in effect and no earlier one is needed, so removed
+    /// members can be switched off. Format a joining node with the new membership.
+    ///
+    /// A new voter ([`Change::AddVoter`], [`Change::Replace`]) starts as an observer, and this call
+    /// returns at that point. The leader promotes it once it has caught up. A leader that is
+    /// removed transfers leadership and stops.
     ///
     /// # Errors
     ///
-    /// Where this node does not lead, another change is under way, or what the change gives could not serve:
-    /// the voters that are connected and keep a valid key must be a quorum. The id of a removed replica cannot be
+    /// Fails if this node is not the leader, if another change is in progress, or if the connected
+    /// voters that keep a valid key would not form a quorum. The id of a removed replica cannot be
     /// added again.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws nothing: the change may be made all the same.
+    /// Dropping the future does not cancel the change.
     pub async fn reconfigure(&self, change: Change) -> Result<Changed, ReconfigureError> {
         reconfigure(&self.shared, change).await
     }
 
-    /// The memberships that are needed, oldest first, each with the first slot that it governs: one, and more
-    /// while a change is under way. A node that joins does not know that slot yet. A copy, up to one
+    /// Returns the memberships still in use, oldest first, each with its first slot. There are
+    /// several while a change is in progress. A joining node does not know the slot yet. Up to one
     /// heartbeat old.
     pub fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
         self.shared.memberships()
     }
 
-    /// Makes a snapshot of a state that includes everything that this node had applied, and waits until it
-    /// is durable. If that is the newest one already, it is told of that one. The node goes on meanwhile.
+    /// Makes a snapshot that includes everything this node has applied, and waits until it is
+    /// durable. Returns the newest snapshot if that is already current. The node keeps serving
+    /// meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// Fails if snapshots are not supported, nothing has been applied, or the state machine or
+    /// storage reports an error.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws nothing: the snapshot is made all the same.
+    /// Dropping the future does not cancel the snapshot.
     pub async fn snapshot(&self) -> Result<SnapshotInfo, MakeSnapshotError> {
         control::make(&self.shared).await
     }
 
-    /// Trims the log up to this slot, or as far as the newest snapshot goes, and says where it begins after:
-    /// at a later slot where it was trimmed further before. By itself a node keeps a tail, for peers that are
-    /// a little behind; those are sent a snapshot instead.
+    /// Trims the log through the given slot, or through the newest snapshot if `None`. Returns the
+    /// last trimmed slot, which is higher if the log was already trimmed further.
+    ///
+    /// This also drops the tail that a node normally keeps, so peers that are slightly behind get a
+    /// snapshot instead.
     ///
     /// # Errors
     ///
-    /// Where no durable snapshot includes that slot: see [`Node::snapshot`].
+    /// Fails if no durable snapshot includes the slot: see [`Node::snapshot`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws nothing: the log is trimmed all the same.
+    /// Dropping the future does not cancel the trim.
     pub async fn trim(&self, through: Option<Slot>) -> Result<Slot, TrimLogError> {
         control::trim(&self.shared, through).await
     }
 
-    /// Raises the log to this level of the state machine's commands, and to what all members know of the library's
-    /// own; from then on, commands of that level are taken. Returns what the log was raised to; one that was
-    /// raised as high before stays as it is. There is no way back: releases that do not know the level do not
-    /// start any more.
+    /// Raises the log's command level, so that commands of that level are accepted. Also raises the
+    /// library's level to what all members support. Returns the resulting level; it never
+    /// decreases.
+    ///
+    /// This cannot be undone: releases that do not support the level no longer start.
     ///
     /// # Errors
     ///
-    /// Nothing is raised while a member has not said that it knows the level, those that are down among them;
-    /// or where this node's own state machine does not.
+    /// Fails unless this node's state machine supports the level and every member, including those
+    /// that are down, has announced that it does.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws nothing: the log may be raised all the same.
-    pub async fn raise(&self, level: u32) -> Result<Level, RaiseError> {
+    /// Dropping the future does not cancel the change.
+    pub async fn raise_level(&self, level: u32) -> Result<Level, RaiseError> {
         self.client().raise(level).await
     }
 
-    /// Stops the node in an orderly way: refuses new requests; where it leads and another voter can, makes
-    /// way for that one first, for an election timeout at most; waits up to
-    /// [`crate::NodeOptions::shutdown_timeout`] for the requests that were taken, which the next leader
-    /// may carry out; and ends the tasks and the thread. Returns why the node stopped, which is another
-    /// reason if it had stopped before.
+    /// Stops the node gracefully and returns why it stopped, which is an earlier reason if it had
+    /// already stopped.
+    ///
+    /// The node rejects new requests. A leader first tries to transfer leadership, for at most an
+    /// election timeout. Pending requests get up to [`crate::NodeOptions::shutdown_timeout`] to
+    /// finish.
     ///
     /// When it returns, the ports of the transport and of [`Node::serve`] can be bound again, the
     /// storage and the state machine are dropped, and the process can exit. A snapshot or backup in
-    /// progress is abandoned. A storage call or state machine that is stuck is waited for for two
-    /// seconds, and then named in a warning.
+    /// progress is abandoned. A stuck storage call or state machine gets two seconds, and is then
+    /// named in a warning.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops the node at once, as dropping the node does.
+    /// Dropping the future stops the node immediately, like dropping the node.
     pub async fn shutdown(self) -> StopReason {
         self.begin_shutdown();
         self.stopped().await

@@ -5,8 +5,8 @@ use paxos_core::value::Level;
 
 use crate::error::RaiseError;
 
-/// To what the log can be raised: the library's number by as much as all of these know, the state machine's to
-/// `wanted`. Rule U1.
+/// Returns the level to raise the log to: `wanted` for the state machine, and for the library the
+/// highest that all members support. Rule U1.
 pub(crate) fn target(
     wanted: u32,
     own: Level,
@@ -58,7 +58,7 @@ mod tests {
         let lacking = RaiseError::Members(vec![(PEER, old)]);
         assert_eq!(of(7, [old, Some(level(4, 7))]), Err(lacking));
         let unheard = RaiseError::Members(vec![(PEER, None)]);
-        assert!(unheard.to_string().contains("has not said"), "{unheard}");
+        assert!(unheard.to_string().contains("has not announced"), "{unheard}");
         assert_eq!(of(1, [None, Some(level(4, 7))]), Err(unheard));
         assert_eq!(target(3, own, Vec::new()), Ok(level(4, 3)), "alone it decides alone");
     }

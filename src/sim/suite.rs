@@ -56,7 +56,7 @@ pub async fn transport<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) 
 /// The same, and what makes a cluster fast: as long as a link stays up, nothing queued is lost or overtaken
 /// within its lane, whatever its size; a full lane refuses what is new, holds up no other and tells when it has
 /// room; what was queued when a link ended does not come out of the next. For adapters on top of streams; takes about a second.
-pub async fn admission<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
+pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
     transport(&mut make).await;
     let mut pair = Pair::linked(&mut make).await;
     pair.order_is_kept(ONE).await;

@@ -373,7 +373,7 @@ async fn who_has_no_other_voter_makes_way_for_none() {
     assert_eq!(cluster.node(0).make_way().await, Err(TransferError::NoHeir));
     let endpoints = Endpoints::open(&cluster).await;
     let reason = failed(endpoints.ask(0, Request::Transfer { to: None }).await);
-    assert_eq!(reason, "no other voter is connected and near enough to take over");
+    assert_eq!(reason, "no other voter is connected and sufficiently caught up to take over");
     // And leads on.
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(1));
 }
@@ -521,7 +521,7 @@ async fn a_node_is_told_to_make_snapshots_to_trim_and_to_write_a_backup() {
     }
     let through = Some(paxos::Slot::new(1));
     let reason = failed(endpoints.ask(0, Request::Trim { through }).await);
-    assert_eq!(reason, "slot 1 is in no snapshot, for there is none: make one first");
+    assert_eq!(reason, "cannot trim through slot 1: there is no snapshot; make one first");
     let Answer::Snapshot(made) = endpoints.ask(0, Request::Snapshot).await else {
         panic!("no snapshot")
     };
@@ -616,12 +616,12 @@ async fn the_log_is_raised_as_far_as_every_member_knows() {
     let report = endpoints.status(0).await;
     assert_eq!((report.level.machine, report.known.machine), (0, 0));
     let reason = failed(endpoints.ask(1, Request::Raise { level: 1 }).await);
-    assert_eq!(reason, "the state machine of this node knows levels up to 0");
+    assert_eq!(reason, "this node's state machine supports levels up to 0");
     soon("every member to be heard", async {
         loop {
             match endpoints.ask(1, Request::Raise { level: 0 }).await {
                 Answer::Raised(report) => break assert_eq!(report.level.machine, 0),
-                answer => assert!(failed(answer).contains("has not said what it knows")),
+                answer => assert!(failed(answer).contains("has not announced its level")),
             }
         }
     })

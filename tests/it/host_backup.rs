@@ -222,7 +222,7 @@ async fn a_log_is_trimmed_on_order_as_far_as_a_snapshot_reaches() {
     let trim = async |through: Option<u64>| soon("a trim", node.trim(through.map(Slot::new))).await;
     assert_eq!(trim(None).await, Ok(Slot::ZERO), "there is nothing that could be");
     let refused = TrimLogError::NotIncluded { asked: Slot::new(1), snapshot: Slot::ZERO };
-    assert_eq!(refused.to_string(), "slot 1 is in no snapshot, for there is none: make one first");
+    assert_eq!(refused.to_string(), "cannot trim through slot 1: there is no snapshot; make one first");
     assert_eq!(trim(Some(1)).await, Err(refused));
     for name in 0..20 {
         assert_eq!(mark(&node.client(), name).await, Ok(1));

@@ -363,7 +363,7 @@ async fn n8_a_snapshot_that_cannot_be_read_is_named_with_the_way_out() {
     let whole = NodeOptions { trim_tail_slots: 1000, trim_reserve_bytes: 1 << 20, ..on_demand() };
     for (options, words) in [
         (on_demand(), "replace this replica"),
-        (whole, "move the replica's snapshots away, for its log begins with the first slot"),
+        (whole, "move the replica's snapshots away to rebuild the state from the log"),
     ] {
         let mut cluster = Cluster::with(1, options).await;
         assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(1));

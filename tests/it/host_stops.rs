@@ -220,8 +220,7 @@ async fn a_start_that_cannot_be_says_why() {
     let error = start(other).await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the storage is that of replica 1 and the transport that of replica 2: \
-         both must be of one replica"
+        "the storage belongs to replica 1 but the transport to replica 2; they must match"
     );
 }
 

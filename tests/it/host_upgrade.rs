@@ -352,7 +352,7 @@ async fn u2_there_is_no_way_back_and_nothing_is_passed_over() {
         panic!("stopped for another reason: {reason}");
     };
     assert_eq!((needed.machine, known.machine), (1, 0));
-    assert!(reason.to_string().contains("no way back"), "{reason}");
+    assert!(reason.to_string().contains("cannot be downgraded"), "{reason}");
     assert_eq!(cluster.seen[2].lock().unwrap().numbers, [3], "the slots before it");
     cluster.nodes[2] = None;
 

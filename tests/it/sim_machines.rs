@@ -188,7 +188,7 @@ fn nodes_catch_a_state_that_no_reply_shows() {
     let simulation = Simulation::new(make, draw).limits(limits).linearizable(Adding);
     let failure = simulation.seeds(0..50).run().expect_err("it is wrong, and that is seen");
     let words = failure.to_string();
-    assert!(words.contains("went astray") || words.contains("different states"), "{words}");
+    assert!(words.contains("state diverged") || words.contains("different states"), "{words}");
 }
 
 #[test]

@@ -316,7 +316,7 @@ fn an_operator_makes_snapshots_trims_logs_and_looks_at_directories() {
     let told = set(&mut cluster.client(leader), 0..100);
 
     let words = complaint(&ask("trim", &home, &["--slot", "1"]), 1);
-    assert!(words.contains("for there is none"), "{words}");
+    assert!(words.contains("there is no snapshot"), "{words}");
     let made = json(&done("snapshot", &home, &["--json"]));
     let slot = made["slot"].as_u64().unwrap();
     assert!(slot >= told.len() as u64 && made["bytes"].as_u64().unwrap() > 0, "{made}");

@@ -10,7 +10,7 @@ use core::task::{Context, Poll, Waker};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use paxos_core::ids::{LogClock, Time};
-use paxos_core::sim::{Moment, Rng};
+use paxos_core::sim::{ClockReadings, Rng};
 
 use crate::clock::{Alarm, Clock};
 
@@ -26,7 +26,7 @@ struct State {
     local: Time,
     wall: LogClock,
     /// The time of this turn.
-    turn: Moment,
+    turn: ClockReadings,
     rng: Rng,
     alarms: Vec<Ring>,
 }
@@ -38,8 +38,8 @@ struct Ring {
 }
 
 impl SimClock {
-    pub(super) fn new(moment: Moment, seed: u64) -> Self {
-        let Moment { local, wall, .. } = moment;
+    pub(super) fn new(moment: ClockReadings, seed: u64) -> Self {
+        let ClockReadings { local, wall, .. } = moment;
         let state = State { local, wall, turn: moment, rng: Rng::new(seed), alarms: Vec::new() };
         Self { state: Arc::new(Mutex::new(state)) }
     }
@@ -55,7 +55,7 @@ impl SimClock {
     }
 
     /// Another turn begins at this time. Wakes whoever waits for it.
-    pub(super) fn set(&self, moment: Moment) {
+    pub(super) fn set(&self, moment: ClockReadings) {
         let mut state = self.state();
         state.turn = moment;
         let now = moment.local;

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::session::Bounds;
 use paxos_core::sim::linear::{History, OperationId, Outcome};
-use paxos_core::sim::{Act, Birth, Fleet, Host, Options, Rng, Tally, Temper};
+use paxos_core::sim::{ClientAction, Fleet, Host, HostInit, Options, RequestCounts, Rng, Temper};
 use paxos_core::value::Command;
 
 use crate::error::{ClientError, Rejection, Uncertainty};
@@ -131,7 +131,7 @@ pub(super) struct SimFleet<M: StateMachine> {
     history: HistoryOf<M>,
     /// The number of each command in the history; none for queries.
     numbers: Vec<Option<u64>>,
-    tally: Tally,
+    tally: RequestCounts,
 }
 
 impl<M: StateMachine> fmt::Debug for SimFleet<M> {
@@ -182,7 +182,7 @@ const ENDINGS: [&str; 17] = [
     "reply not kept",
 ];
 
-fn count_met(tally: &mut Tally, meters: &Meters) {
+fn count_met(tally: &mut RequestCounts, meters: &Meters) {
     for (name, cell) in MET {
         *tally.met.entry(name).or_default() += cell(meters).get();
     }
@@ -334,14 +334,14 @@ where
             newest_served: None,
             history: History::new(),
             numbers: Vec::new(),
-            tally: Tally {
+            tally: RequestCounts {
                 endings: ENDINGS.map(|name| (name, 0)).into(),
                 met: MET
                     .map(|(name, _)| (name, 0))
                     .into_iter()
                     .chain([(SENT_ELSEWHERE, 0), (GROUP_ANSWERED, 0)])
                     .collect(),
-                ..Tally::default()
+                ..RequestCounts::default()
             },
         }
     }
@@ -545,7 +545,9 @@ where
         }
         let Held { command, operation, number, .. } = roamer.held.clone()?;
         let future: Pin<Box<dyn Future<Output = Told<M>> + Send>> = Box::pin(async move {
-            door.attempt(name, command).await.map(|applied| vec![Answer::Reply(applied.reply)])
+            door.execute_in_session(name, command)
+                .await
+                .map(|applied| vec![Answer::Reply(applied.reply)])
         });
         let (flag, number) = (Flag::raised(), Some(number));
         let mut pending = Pending {
@@ -629,7 +631,7 @@ where
     M::Command: Clone,
     M::Query: Clone,
 {
-    fn start(&mut self, birth: Birth) -> Box<dyn Host> {
+    fn start(&mut self, birth: HostInit) -> Box<dyn Host> {
         let id = birth.recovered.format.replica;
         let machine = (self.setting.make)();
         let (host, client, shared) = SimHost::start(birth, machine, &self.common);
@@ -647,14 +649,14 @@ where
         self.clients.len()
     }
 
-    fn act(&mut self, client: usize, now: Time, under_faults: bool, rng: &mut Rng) -> Act {
+    fn act(&mut self, client: usize, now: Time, under_faults: bool, rng: &mut Rng) -> ClientAction {
         let pause = rng.between(1, if under_faults { self.pause_max } else { 40 });
-        let mut act = Act { asked: None, again: Some(Duration::from_millis(pause)) };
+        let mut act = ClientAction { asked: None, again: Some(Duration::from_millis(pause)) };
         if self.clients[client].pending.is_some() {
             return act;
         }
         if !self.clients[client].is_open() {
-            return Act::default();
+            return ClientAction::default();
         }
         let at = self.any_place();
         if under_faults && now < CLOSE_BEFORE && self.rng.chance(SHUTDOWN) {
@@ -761,7 +763,7 @@ where
         self.common.ledger.is_submitted(command)
     }
 
-    fn tally(&self) -> Tally {
+    fn tally(&self) -> RequestCounts {
         let mut tally = self.tally.clone();
         for place in self.places.iter().flatten() {
             count_met(&mut tally, &place.shared.meters);

@@ -19,7 +19,7 @@ use paxos_core::membership::{Change, Member};
 use paxos_core::output::{Counters, Glance, Status};
 use paxos_core::port::{Recovered, SnapshotStore, TransportEvent};
 use paxos_core::session::Bounds;
-use paxos_core::sim::{Birth, Effect, Ending, Host, Moment, Rng, Stimulus};
+use paxos_core::sim::{ClockReadings, Effect, Ending, Host, HostInit, Rng, Stimulus};
 use paxos_core::snapshot::SnapshotMeta;
 use tokio::sync::mpsc;
 
@@ -137,11 +137,11 @@ pub(super) struct Common<M: StateMachine> {
 impl<M: StateMachine> SimHost<M> {
     /// Starts a node, and gives a client of it.
     pub(super) fn start(
-        birth: Birth,
+        birth: HostInit,
         machine: M,
         common: &Common<M>,
     ) -> (Self, Client<Watched<M>>, Arc<Shared>) {
-        let Birth { mut recovered, config, seed, moment, snapshots } = birth;
+        let HostInit { mut recovered, config, seed, moment, snapshots } = birth;
         let Recovered { ref format, .. } = recovered;
         let id: ReplicaId = format.replica;
         let mut rng = Rng::new(seed);
@@ -402,7 +402,7 @@ impl<M: StateMachine> SimHost<M> {
 }
 
 impl<M: StateMachine> Host for SimHost<M> {
-    fn turn(&mut self, stimulus: Stimulus, moment: Moment, effects: &mut Vec<Effect>) {
+    fn turn(&mut self, stimulus: Stimulus, moment: ClockReadings, effects: &mut Vec<Effect>) {
         if self.stopped {
             return;
         }

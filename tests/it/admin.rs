@@ -370,7 +370,7 @@ async fn a_status_says_how_old_it_is() {
 async fn who_has_no_other_voter_makes_way_for_none() {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;
-    assert_eq!(cluster.node(0).make_way().await, Err(TransferError::NoHeir));
+    assert_eq!(cluster.node(0).transfer_to_best().await, Err(TransferError::NoHeir));
     let endpoints = Endpoints::open(&cluster).await;
     let reason = failed(endpoints.ask(0, Request::Transfer { to: None }).await);
     assert_eq!(reason, "no other voter is connected and sufficiently caught up to take over");

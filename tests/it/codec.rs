@@ -141,8 +141,8 @@ async fn a_value_with_an_omitted_field_is_never_delivered_as_another() {
     let (session, request) = (SessionId::new(77), RequestNumber::new(1));
     local.open_session(session, PATIENCE * 100).await.unwrap();
     let name = SessionRequest { session, request, acknowledged_below: request };
-    assert_eq!(local.attempt(name, Op::Fetch).await.unwrap().reply, put(None));
-    let again = local.attempt(name, Op::Fetch).await;
+    assert_eq!(local.execute_in_session(name, Op::Fetch).await.unwrap().reply, put(None));
+    let again = local.execute_in_session(name, Op::Fetch).await;
     assert!(matches!(again, Err(ClientError::ReplyNotKept { .. })), "{again:?}");
 }
 

@@ -82,7 +82,7 @@ async fn attempt(client: &Client<Marks>, number: u64) -> Result<u64, ClientError
     soon("an outcome", async {
         loop {
             let leaderless = ClientError::Rejected(Rejection::NoLeader);
-            match client.attempt(request(number), Op::Mark(500)).await {
+            match client.execute_in_session(request(number), Op::Mark(500)).await {
                 Err(ClientError::Unknown(_)) => {}
                 Err(error) if error == leaderless => {}
                 outcome => return outcome.map(|applied| applied.reply),
@@ -222,7 +222,10 @@ async fn a_log_is_trimmed_on_order_as_far_as_a_snapshot_reaches() {
     let trim = async |through: Option<u64>| soon("a trim", node.trim(through.map(Slot::new))).await;
     assert_eq!(trim(None).await, Ok(Slot::ZERO), "there is nothing that could be");
     let refused = TrimLogError::NotIncluded { asked: Slot::new(1), snapshot: Slot::ZERO };
-    assert_eq!(refused.to_string(), "cannot trim through slot 1: there is no snapshot; make one first");
+    assert_eq!(
+        refused.to_string(),
+        "cannot trim through slot 1: there is no snapshot; make one first"
+    );
     assert_eq!(trim(Some(1)).await, Err(refused));
     for name in 0..20 {
         assert_eq!(mark(&node.client(), name).await, Ok(1));

@@ -199,7 +199,7 @@ async fn increment_anywhere(doors: Doors, own: u64, times: u64) -> (u64, u64) {
     for number in (1..=times).map(RequestNumber::new) {
         let name = SessionRequest { session, request: number, acknowledged_below: number };
         loop {
-            match next().attempt(name, Op::Mark(COUNTER)).await {
+            match next().execute_in_session(name, Op::Mark(COUNTER)).await {
                 Ok(_) => break,
                 Err(ClientError::ReplyNotKept { .. }) => {
                     lost += 1;
@@ -272,10 +272,12 @@ async fn a_group_that_is_sent_again_has_the_replies_of_the_first_time() {
     };
     let marks = |count| vec![Op::Mark(COUNTER); count];
     for client in &clients {
-        let told = soon("three replies", client.attempt_all(name(1), marks(3))).await.unwrap();
+        let told =
+            soon("three replies", client.execute_all_in_session(name(1), marks(3))).await.unwrap();
         assert_eq!(told.reply, [1, 2, 3]);
     }
-    let next = soon("two replies", clients[1].attempt_all(name(2), marks(2))).await.unwrap();
+    let next =
+        soon("two replies", clients[1].execute_all_in_session(name(2), marks(2))).await.unwrap();
     assert_eq!(next.reply, [4, 5]);
     // Each command counts as much as if it was sent alone.
     let many = clients[0].execute_all(marks(100_000)).await;
@@ -295,7 +297,7 @@ async fn what_is_not_in_a_session_or_stale_is_refused_with_the_reason() {
         request: RequestNumber::new(request),
         acknowledged_below: RequestNumber::new(below),
     };
-    let ask = |name| client.attempt(name, Op::Mark(COUNTER));
+    let ask = |name| client.execute_in_session(name, Op::Mark(COUNTER));
     let unknown = Err(ClientError::Rejected(Rejection::SessionUnknown));
     assert_eq!(ask(name(1, 1)).await, unknown);
     let opened = client.open_session(session, Duration::from_secs(600)).await.unwrap();

@@ -203,7 +203,7 @@ async fn attempt(client: &Client<Marks>, request: u64) -> Result<u64, ClientErro
     };
     soon("an outcome", async {
         loop {
-            match client.attempt(name, Op::Mark(5)).await {
+            match client.execute_in_session(name, Op::Mark(5)).await {
                 Err(ClientError::Unknown(_) | ClientError::Rejected(_)) => {}
                 outcome => return outcome.map(|applied| applied.reply),
             }

@@ -260,7 +260,7 @@ async fn send(client: &Client<Numbers>, command: Command) -> Result<u64, ClientE
 async fn raise(node: &Node<Numbers>) -> Result<Level, RaiseError> {
     soon("a level", async {
         loop {
-            match node.raise(1).await {
+            match node.raise_level(1).await {
                 // What it said in an earlier life, or not yet in this one.
                 Err(RaiseError::Members(_)) => tokio::time::sleep(Duration::from_millis(2)).await,
                 Err(RaiseError::Client(ClientError::Rejected(_))) => {}
@@ -305,13 +305,13 @@ async fn p42_releases_mix_until_the_last_member_knows_the_level() {
     cluster.start_node(2, Release::Middle).await.unwrap();
     until_raise_says(cluster.node(0), &told(2, Some(Level { library: 0, machine: 0 }))).await;
     assert_eq!(
-        cluster.node(2).raise(1).await,
+        cluster.node(2).raise_level(1).await,
         Err(RaiseError::NotKnown { known: 0 }),
         "it does not know it itself"
     );
     // One that is down holds the level back as well.
     cluster.stop_node(2).await;
-    assert!(matches!(cluster.node(0).raise(1).await, Err(RaiseError::Members(_))));
+    assert!(matches!(cluster.node(0).raise_level(1).await, Err(RaiseError::Members(_))));
 
     cluster.start_node(2, Release::New).await.unwrap();
     assert_eq!(raise(cluster.node(0)).await, Ok(Level { library: 0, machine: 1 }));
@@ -326,7 +326,7 @@ async fn p42_releases_mix_until_the_last_member_knows_the_level() {
 /// Asks until the answer is this one: what a peer says takes its time.
 async fn until_raise_says(node: &Node<Numbers>, expected: &RaiseError) {
     soon("this answer", async {
-        while node.raise(1).await.as_ref() != Err(expected) {
+        while node.raise_level(1).await.as_ref() != Err(expected) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     })

@@ -112,7 +112,7 @@ fn request(session: SessionId, number: u64) -> SessionRequest {
 }
 
 async fn append(node: &Node<Lines>, name: SessionRequest, line: &str) -> usize {
-    retry(async || node.client().attempt(name, line.to_owned()).await).await.reply
+    retry(async || node.client().execute_in_session(name, line.to_owned()).await).await.reply
 }
 
 /// The lines of a group: enough of them to fill several segments.
@@ -136,12 +136,12 @@ async fn write_groups_fixture() {
             let (client, lines) = (nodes[0].client(), lines(group));
             let lines = &lines[half * 42..][..42];
             if session == EARLY {
-                retry(async || nodes[0].raise(1).await).await;
+                retry(async || nodes[0].raise_level(1).await).await;
                 client.open_session(CLOSED, SESSION_TTL).await.unwrap();
             }
             client.open_session(session, SESSION_TTL).await.unwrap();
-            client.attempt(request(session, 1), lines[0].clone()).await.unwrap();
-            client.attempt_all(request(session, 2), lines[1..3].to_vec()).await.unwrap();
+            client.execute_in_session(request(session, 1), lines[0].clone()).await.unwrap();
+            client.execute_all_in_session(request(session, 2), lines[1..3].to_vec()).await.unwrap();
             for line in &lines[3..] {
                 client.execute(line.clone()).await.unwrap();
             }
@@ -181,16 +181,20 @@ async fn assert_holds(node: &Node<Lines>, group: u64, lines: &[String]) {
 async fn assert_deduplicates(node: &Node<Lines>, lines: &[String]) {
     let client = node.client();
     for number in [1, 2] {
-        retry(async || match client.attempt(request(EARLY, number), lines[0].clone()).await {
-            Err(ClientError::ReplyNotKept { .. }) => Ok(()),
-            other => Err(other),
+        retry(async || {
+            match client.execute_in_session(request(EARLY, number), lines[0].clone()).await {
+                Err(ClientError::ReplyNotKept { .. }) => Ok(()),
+                other => Err(other),
+            }
         })
         .await;
     }
     assert_eq!(append(node, request(LATE, 1), &lines[42]).await, 43);
-    let pair = retry(async || client.attempt_all(request(LATE, 2), lines[43..45].to_vec()).await);
+    let pair = retry(async || {
+        client.execute_all_in_session(request(LATE, 2), lines[43..45].to_vec()).await
+    });
     assert_eq!(pair.await.reply, [44, 45]);
-    retry(async || match client.attempt(request(CLOSED, 1), "late".to_owned()).await {
+    retry(async || match client.execute_in_session(request(CLOSED, 1), "late".to_owned()).await {
         Err(ClientError::Rejected(Rejection::SessionUnknown)) => Ok(()),
         other => Err(other),
     })

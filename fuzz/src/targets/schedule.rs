@@ -9,8 +9,8 @@ use core::time::Duration;
 use paxos_core::fuzzing::Input;
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::sim::{
-    Ambush, Blow, Cue, Fact, Fault, Kind, Limits, Plan, Profile, Rule, Shape, Side, SimDisk,
-    Target, Weather, run_plan_on,
+    Blow, Cue, Fact, Fault, Kind, Limits, LinkQuality, Plan, Profile, Rule, Shape, Side, SimDisk,
+    Target, TriggeredFault, run_plan_on,
 };
 
 /// More faults than this make a run slow, and say nothing that fewer do not.
@@ -158,7 +158,7 @@ impl<'a> Draw<'a> {
         }
     }
 
-    fn ambush(&mut self) -> Ambush {
+    fn ambush(&mut self) -> TriggeredFault {
         let fact = Fact::ALL[self.input.below(Fact::ALL.len())];
         let cue = match self.input.below(6) {
             0 => Cue::Writing(fact),
@@ -175,7 +175,7 @@ impl<'a> Draw<'a> {
             _ => Blow::CutAllButOne(self.time(12)),
         };
         let (after, times) = (self.input.below(4) as u32, 1 + self.input.below(2) as u32);
-        Ambush { whom: self.whom(), cue, after, times, blow }
+        TriggeredFault { whom: self.whom(), cue, after, times, blow }
     }
 
     fn shape(&mut self) -> Shape {
@@ -196,10 +196,10 @@ impl<'a> Draw<'a> {
         }
     }
 
-    fn weather(&mut self) -> Weather {
+    fn weather(&mut self) -> LinkQuality {
         let part = |byte: u8, most: u32| u32::from(byte) * most / 255;
         let delay_min = self.time(5);
-        Weather {
+        LinkQuality {
             loss: part(self.input.byte(), 300),
             duplication: part(self.input.byte(), 500),
             delay_min,

@@ -107,15 +107,15 @@ impl World {
         self.agenda.insert((at, self.scheduled), (node, stimulus));
     }
 
-    fn moment(&self) -> Moment {
+    fn moment(&self) -> ClockReadings {
         let wall = LogClock::from_millis(self.now.since(Time::ZERO).as_millis() as u64);
-        Moment { now: self.now, local: self.now, wall }
+        ClockReadings { now: self.now, local: self.now, wall }
     }
 
     fn start(&mut self, node: usize) {
         let recovered = self.disks[node].recover(self.rng.bits() as u32).unwrap().remove(0);
         let incarnation = recovered.incarnation;
-        let birth = Birth {
+        let birth = HostInit {
             recovered,
             config: Config::default(),
             seed: self.rng.bits(),

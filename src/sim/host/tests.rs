@@ -44,12 +44,12 @@ impl TraceSink for Readings {
 /// The node stands still for a minute just before it looks for requests. By a reading from before, a lease would last.
 #[test]
 fn r7_the_clock_is_read_after_a_read_came_in() {
-    let at = |now| Moment { now, local: now, wall: LogClock::default() };
+    let at = |now| ClockReadings { now, local: now, wall: LogClock::default() };
     let (replica, readings) = (ReplicaId::new(1), Arc::new(Readings::default()));
     let membership = Membership::voters_only([replica]).unwrap();
     let format =
         Format { cluster: ClusterId::new(1), group: GroupId::default(), replica, membership };
-    let birth = Birth {
+    let birth = HostInit {
         recovered: Recovered::formatted(format, Incarnation::first(0)),
         config: Config::default(),
         seed: 1,

@@ -117,7 +117,7 @@ fn a_majority_is_lost_for_good_and_the_documented_commands_bring_the_store_back(
     let within = cluster.scratch().to_owned();
     let old = crate::cluster::setting(&cluster.home(1), "cluster", 0);
 
-    let commands = documented("When a majority of voters is lost for good");
+    let commands = documented("Recovering from a lost majority");
     let [look, recover, adopt, serve] = commands.as_slice() else { panic!("{commands:?}") };
     let before = names(&cluster.home(1));
     let shown = run(look, &within);

@@ -1,4 +1,4 @@
-//! ARCHITECTURE.md is short, and what it names is there.
+//! Checks that ARCHITECTURE.md is short and names only paths that exist.
 
 use crate::source::{read, root};
 
@@ -13,7 +13,7 @@ fn architecture_names_every_folder_of_code() {
     let text = read("ARCHITECTURE.md");
     for folder in ["paxos-core/src/sim/", "paxos-storage/src/", "paxos-transport-quic/src/", "src/"]
     {
-        assert!(text.contains(&format!("`{folder}`")), "{folder} is not on the map");
+        assert!(text.contains(&format!("`{folder}`")), "{folder} is not mentioned");
     }
 }
 
@@ -25,5 +25,5 @@ fn architecture_names_only_files_that_exist() {
         .filter(|name| name.contains('/') && !name.contains([' ', ':']))
         .filter(|name| !root().join(name).exists())
         .collect();
-    assert!(gone.is_empty(), "on the map and gone:\n{}", gone.join("\n"));
+    assert!(gone.is_empty(), "these paths do not exist:\n{}", gone.join("\n"));
 }

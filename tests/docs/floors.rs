@@ -1,22 +1,17 @@
-//! What the library rests on has no flaw that is known and that strangers can use.
+//! Rejects dependency versions with known, remotely exploitable vulnerabilities.
 
 use crate::source::read;
 
-/// The first versions without a published flaw that a peer, or whoever reaches the port, could use; and where it
-/// is described.
+/// Each package with its first fixed version and the advisory.
 const FLOORS: [(&str, [u32; 3], &str); 5] = [
-    ("quinn", [0, 11, 12], "RUSTSEC-2026-0185: it asks for a quinn-proto without that flaw"),
-    (
-        "quinn-proto",
-        [0, 11, 15],
-        "RUSTSEC-2026-0185: memory without bound, before any key is asked",
-    ),
-    ("rustls", [0, 23, 18], "RUSTSEC-2024-0399: a panic on a ClientHello in fragments"),
+    ("quinn", [0, 11, 12], "RUSTSEC-2026-0185: requires a fixed quinn-proto"),
+    ("quinn-proto", [0, 11, 15], "RUSTSEC-2026-0185: unbounded memory use before authentication"),
+    ("rustls", [0, 23, 18], "RUSTSEC-2024-0399: a panic on a fragmented ClientHello"),
     ("rustls-webpki", [0, 103, 13], "GHSA-82j2-j2ch-gfr8: a panic on malformed revocations"),
     ("ring", [0, 17, 12], "RUSTSEC-2025-0009: a panic on crafted QUIC packets"),
 ];
 
-/// The versions of this package in a lock file.
+/// Returns the versions of `package` in a lock file.
 fn versions(lock: &str, package: &str) -> Vec<[u32; 3]> {
     let named = format!("name = \"{package}\"\nversion = \"");
     let found = lock.split(&named).skip(1).map(|rest| {

@@ -1,12 +1,9 @@
-//! The documents say what the code does: their tables, names and code blocks are checked here,
-//! and so are the rules of style that no lint covers.
+//! Checks that the documents match the code, and enforces the style rules that no lint covers.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a failed unwrap is a failed test, and its message says where"
-)]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod architecture;
+mod coverage;
 mod floors;
 mod patterns;
 mod protocol;
@@ -14,4 +11,3 @@ mod readme;
 mod references;
 mod source;
 mod tidy;
-mod verification;

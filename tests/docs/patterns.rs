@@ -1,78 +1,83 @@
-//! docs/patterns.md has a row for each of the book's 30 patterns, and each row is true.
+//! Checks docs/patterns.md against `patterns.toml`, and both against the code.
 
-use crate::references;
-use crate::source::{quoted, read, root, table_rows};
+use std::collections::BTreeSet;
 
-/// The patterns of "Patterns of Distributed Systems", in the book's order.
-const PATTERNS: [&str; 30] = [
-    "Write-Ahead Log",
-    "Segmented Log",
-    "Low-Water Mark",
-    "Leader and Followers",
-    "HeartBeat",
-    "Majority Quorum",
-    "Generation Clock",
-    "High-Water Mark",
-    "Paxos",
-    "Replicated Log",
-    "Singular Update Queue",
-    "Request Waiting List",
-    "Idempotent Receiver",
-    "Follower Reads",
-    "Versioned Value",
-    "Version Vector",
-    "Fixed Partitions",
-    "Key-Range Partitions",
-    "Two-Phase Commit",
-    "Lamport Clock",
-    "Hybrid Clock",
-    "Clock-Bound Wait",
-    "Consistent Core",
-    "Lease",
-    "State Watch",
-    "Gossip Dissemination",
-    "Emergent Leader",
-    "Single-Socket Channel",
-    "Request Batch",
-    "Request Pipeline",
-];
+use serde::Deserialize;
 
-/// The rows of the document: pattern, what it is here, module, check.
-fn rows() -> Vec<Vec<String>> {
-    table_rows(&read("docs/patterns.md"))
-        .into_iter()
-        .filter(|row| row.first().is_some_and(|name| name != "Pattern"))
-        .collect()
+use crate::coverage;
+use crate::references::Evidence;
+use crate::source::{assert_none, quoted, read, root, table_rows};
+
+/// The number of patterns in "Patterns of Distributed Systems".
+const PATTERNS_IN_BOOK: usize = 30;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Patterns {
+    pattern: Vec<Pattern>,
+}
+
+#[derive(Deserialize)]
+struct Pattern {
+    name: String,
+    prefix: Option<String>,
+    #[serde(default)]
+    modules: Vec<String>,
+    #[serde(flatten)]
+    evidence: Evidence,
+}
+
+fn patterns() -> Vec<Pattern> {
+    let patterns: Patterns = toml::from_str(&read("tests/docs/patterns.toml")).unwrap();
+    patterns.pattern
 }
 
 #[test]
-fn patterns_has_a_row_for_each_of_the_thirty() {
-    let names: Vec<String> = rows().into_iter().map(|row| row[0].clone()).collect();
-    assert_eq!(names, PATTERNS);
-}
-
-#[test]
-fn patterns_rows_name_files_and_checks_that_exist() {
-    let mut faults = Vec::new();
-    for row in rows() {
-        let [name, here, modules, check] = row.as_slice() else {
-            panic!("{} has four cells", row[0]);
+fn page_has_a_matching_row_for_each_pattern() {
+    let patterns = patterns();
+    let rows = table_rows(&read("docs/patterns.md")).split_off(1);
+    assert_eq!((patterns.len(), rows.len()), (PATTERNS_IN_BOOK, PATTERNS_IN_BOOK));
+    for (pattern, row) in patterns.iter().zip(&rows) {
+        let [name, used, description, module] = row.as_slice() else {
+            panic!("{}: expected four cells", row[0]);
         };
-        if here.is_empty() {
-            faults.push(format!("{name}: says nothing"));
+        assert_eq!(*name, pattern.name);
+        assert!(!description.is_empty(), "{name} has no description");
+        let allowed: &[&str] = match &pattern.evidence {
+            Evidence { tests, .. } if tests.is_empty() => &["no"],
+            Evidence { missing: Some(_), .. } => &["partly"],
+            Evidence { .. } => &["yes", "partly", "example"],
+        };
+        assert!(allowed.contains(&used.as_str()), "{name}: expected one of {allowed:?}");
+        for module in quoted(module) {
+            let is_listed = pattern.modules.iter().any(|listed| listed == module);
+            assert!(is_listed, "{name}: {module} is not in patterns.toml");
         }
-        let modules = quoted(modules);
-        let inapplicable = check.starts_with("does not apply") || check.starts_with("waits for");
-        if modules.is_empty() && !inapplicable {
-            faults.push(format!("{name}: names no module"));
-        }
-        for module in modules {
-            if !root().join(module).exists() {
-                faults.push(format!("{name}: there is no {module}"));
-            }
-        }
-        let of_check = references::faults_of(check);
-        faults.extend(of_check.into_iter().map(|fault| format!("{name}: {fault}")));
     }
-    assert!(faults.is_empty(), "docs/patterns.md:\n{}", faults.join("\n"));
+}
+
+#[test]
+fn every_pattern_names_existing_modules_and_tests() {
+    let mut faults = Vec::new();
+    for Pattern { name, modules, evidence, .. } in patterns() {
+        if modules.is_empty() && !evidence.tests.is_empty() {
+            faults.push(format!("{name}: no module is listed"));
+        }
+        let absent = modules.iter().filter(|module| !root().join(module).exists());
+        faults.extend(absent.map(|module| format!("{name}: {module} does not exist")));
+        faults.extend(evidence.faults().into_iter().map(|fault| format!("{name}: {fault}")));
+    }
+    assert_none(&faults, "tests/docs/patterns.toml is out of date");
+}
+
+#[test]
+fn requirement_ids_match_the_pattern_prefixes() {
+    let declared: BTreeSet<String> =
+        patterns().into_iter().filter_map(|pattern| pattern.prefix).collect();
+    let used: BTreeSet<String> = coverage::cases()
+        .iter()
+        .filter_map(|case| Some(case.id.split_once('-')?.0.to_owned()))
+        .filter(|prefix| prefix != "INV" && prefix != "INTRO")
+        .collect();
+    assert_eq!(used, declared);
 }

@@ -1,25 +1,25 @@
-//! The README shows the quickstart as it is, and names commands and files that exist.
+//! Checks the README's copy of the quickstart, and the links of all documents.
 
 use crate::source::{read, root};
 
-/// The most lines of code that the quickstart may have.
+/// The maximum number of code lines in the quickstart.
 const LINES_MAX: usize = 60;
 
-/// The contents of the first fenced block of this language.
+/// Returns the contents of the first code block in `language`.
 fn first_block(text: &str, language: &str) -> String {
     let fence = format!("```{language}\n");
-    let (_, rest) = text.split_once(&fence).expect("the document has such a block");
-    let (block, _) = rest.split_once("```\n").expect("the block ends");
+    let (_, rest) = text.split_once(&fence).expect("no code block in this language");
+    let (block, _) = rest.split_once("```\n").expect("unterminated code block");
     block.to_owned()
 }
 
 #[test]
 fn readme_shows_the_quickstart_as_it_is() {
     let readme = read("README.md");
-    let first = readme.find("```").expect("the README has a code block");
+    let first = readme.find("```").expect("the README has no code block");
     assert!(
         readme[first..].starts_with("```rust\n"),
-        "the README's first code block is the quickstart"
+        "the README's first code block must be the quickstart"
     );
     assert_eq!(first_block(&readme, "rust"), read("examples/quickstart.rs"));
 }
@@ -41,7 +41,12 @@ fn documents_link_to_files_that_exist() {
     let pages = std::fs::read_dir(root().join("docs")).unwrap();
     let pages = pages.map(|page| format!("docs/{}", page.unwrap().file_name().to_string_lossy()));
     let own = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"];
-    let indexes = ["examples/README.md", "tools/README.md", "mutants/README.md"];
+    let indexes = [
+        "examples/README.md",
+        "tools/README.md",
+        "mutants/README.md",
+        "examples/consistent-core/README.md",
+    ];
     let own = own.into_iter().chain(indexes).map(String::from);
     let documents = own.chain(pages).filter(|page| root().join(page).is_file());
     for document in documents {

@@ -1,24 +1,22 @@
-//! References from documents to checks: `path/to/file.rs::name`.
+//! Resolves references of the form `path/to/file.rs::name` to tests.
 //!
-//! The name is that of a test function in the file, or `compile_fail` for the file's documentation
-//! tests that must not compile, or `lint` for a configuration file that forbids something, or the id
-//! of a story that a text script tells.
+//! The name is a test function in that file, `compile_fail` for its doctests that must not compile,
+//! `lint` for a configuration file that forbids something, or an id in the name of a script.
 
-use crate::source::{quoted, read, root};
+use serde::Deserialize;
 
-/// What later pieces of work a row may wait for.
-const PIECES: [&str; 2] = ["several groups", "sharded store"];
+use crate::source::{read, root};
 
-/// Where the scripts are: `tests/it/scripts.rs` of each crate plays every one of them.
+/// The folders of the scenario scripts, which each crate's `tests/it/scripts.rs` runs.
 const SCRIPTS: [&str; 2] = ["paxos-core/tests/scripts/", "paxos-storage/tests/scripts/"];
 
-/// The ids of the stories that a script tells, which its name begins with.
+/// Returns the bug ids at the start of a script's file name.
 fn ids_of(path: &str) -> impl Iterator<Item = &str> {
     let name = path.rsplit('/').next().unwrap_or_default();
     name.split('_').take_while(|word| word.len() == 3 && word[1..].parse::<u8>().is_ok())
 }
 
-/// Every script, once for each story, as a reference.
+/// Returns a reference to every script, one for each id in its name.
 pub(crate) fn scripts() -> Vec<String> {
     let mut references = Vec::new();
     for folder in SCRIPTS {
@@ -31,7 +29,7 @@ pub(crate) fn scripts() -> Vec<String> {
     references
 }
 
-/// Why a reference leads nowhere.
+/// Returns an error message if `reference` does not resolve.
 fn broken(reference: &str) -> Option<String> {
     let Some((path, name)) = reference.split_once("::") else {
         return Some(format!("`{reference}` is not path::name"));
@@ -41,9 +39,9 @@ fn broken(reference: &str) -> Option<String> {
     }
     let text = read(path);
     if std::path::Path::new(path).extension().is_some_and(|kind| kind == "txt") {
-        let told = SCRIPTS.iter().any(|folder| path.starts_with(folder))
+        let exists = SCRIPTS.iter().any(|folder| path.starts_with(folder))
             && ids_of(path).any(|id| id == name);
-        return (!told).then(|| format!("`{reference}`: no script tells this story there"));
+        return (!exists).then(|| format!("`{reference}`: not a script with this id in its name"));
     }
     let found = match name {
         "compile_fail" => text.contains("```compile_fail"),
@@ -53,7 +51,7 @@ fn broken(reference: &str) -> Option<String> {
     (!found).then(|| format!("`{reference}`: {path} has no test of this name"))
 }
 
-/// Whether `name` is a function with a test attribute, possibly with others and comments between.
+/// Returns whether `text` defines a function `name` that has a test attribute.
 fn is_test(text: &str, name: &str) -> bool {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let start = format!("fn {name}(");
@@ -67,89 +65,80 @@ fn is_test(text: &str, name: &str) -> bool {
     })
 }
 
-/// What a cell says of a story.
-#[derive(Debug, Eq, PartialEq)]
-enum Claim<'a> {
-    /// It is checked, and nothing of it is left to come.
-    Checked,
-    /// It, or what its checks leave out, waits for this piece of work.
-    Waits(&'a str),
-    /// It cannot happen here, for this reason.
-    DoesNotApply(&'a str),
+/// The tests that cover an entry of a data file, or the reason why there are none.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Evidence {
+    #[serde(default)]
+    pub(crate) tests: Vec<String>,
+    /// The reason why the design rules the scenario out.
+    pub(crate) not_applicable: Option<String>,
+    /// The part that is not implemented.
+    pub(crate) missing: Option<String>,
 }
 
-fn claim(cell: &str) -> Claim<'_> {
-    let waits = cell.split_once("waits for: ").map(|(_, piece)| Claim::Waits(piece));
-    let not = cell.split_once("does not apply: ").map(|(_, why)| Claim::DoesNotApply(why));
-    waits.or(not).unwrap_or(Claim::Checked)
-}
-
-/// The faults of a cell that names checks, or says why there is none.
-///
-/// It holds at least one reference, or begins with `does not apply:` or `waits for:` and a piece
-/// of work; a reference may be followed by `; waits for: …` for the rest of a story.
-pub(crate) fn faults_of(cell: &str) -> Vec<String> {
-    let mut faults = Vec::new();
-    let references: Vec<_> = quoted(cell).into_iter().filter(|text| text.contains("::")).collect();
-    faults.extend(references.iter().filter_map(|reference| broken(reference)));
-    match claim(cell) {
-        Claim::Waits(waits) => {
-            if !PIECES.iter().any(|piece| waits.starts_with(piece)) {
-                faults.push(format!("waits for something that is no piece of work: {waits}"));
-            }
+impl Evidence {
+    /// Returns a message for each broken reference and each missing or contradictory reason.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        let mut faults: Vec<_> = self.tests.iter().filter_map(|test| broken(test)).collect();
+        let reasons: Vec<_> = self.not_applicable.iter().chain(&self.missing).collect();
+        if self.tests.is_empty() && reasons.is_empty() {
+            faults.push("needs `tests`, `not_applicable` or `missing`".into());
         }
-        Claim::DoesNotApply(why) => {
-            if why.len() < 10 {
-                faults.push("says in no words why it does not apply".into());
-            }
-            if !references.is_empty() || !cell.starts_with("does not apply: ") {
-                faults.push(format!("what does not apply has no check: {cell}"));
-            }
+        if reasons.iter().any(|reason| reason.len() < 10) {
+            faults.push("the reason is too short".into());
         }
-        Claim::Checked if references.is_empty() => {
-            faults.push(format!("names no check and no reason: {cell}"));
+        if self.not_applicable.is_some() && (!self.tests.is_empty() || self.missing.is_some()) {
+            faults.push("`not_applicable` excludes `tests` and `missing`".into());
         }
-        Claim::Checked => {}
+        faults
     }
-    faults
 }
+
+/// A reference that resolves.
+const VALID: &str = "tests/docs/references.rs::accepts_only_references_that_resolve";
 
 #[test]
-fn a_broken_reference_is_found() {
-    let own = "tests/docs/references.rs::a_broken_reference_is_found";
-    for cell in [
-        &format!("`{own}`"),
-        &format!("`{own}`; the rest waits for: sharded store"),
-        "waits for: several groups",
-        "does not apply: nothing is ever truncated",
-        "`paxos-core/tests/scripts/p07_r10_figure_8.txt::p07`",
-        "`paxos-core/tests/scripts/p07_r10_figure_8.txt::r10`",
+fn accepts_only_references_that_resolve() {
+    for reference in [
+        VALID,
+        "paxos-core/tests/scripts/p07_r10_figure_8.txt::p07",
+        "paxos-core/tests/scripts/p07_r10_figure_8.txt::r10",
     ] {
-        assert_eq!(faults_of(cell), Vec::<String>::new(), "{cell}");
+        assert_eq!(broken(reference), None);
     }
-    for cell in [
+    for reference in [
         "",
         "-",
-        "`tests/docs/references.rs::is_test`",
-        "`tests/docs/references.rs::absent`",
-        "`tests/docs/absent.rs::absent`",
-        "`tests/docs/main.rs::compile_fail`",
-        "waits for: rain",
-        "waits for: repair",
-        "does not apply: no",
-        "does not apply: it has a check all the same `tests/docs/main.rs::x`",
-        "`paxos-core/tests/scripts/absent.txt::p07`",
-        "`paxos-core/tests/scripts/p07_r10_figure_8.txt::p08`",
-        "`paxos-core/tests/golden/athens.txt::p07`",
+        "tests/docs/references.rs::is_test",
+        "tests/docs/references.rs::absent",
+        "tests/docs/absent.rs::absent",
+        "tests/docs/main.rs::compile_fail",
+        "paxos-core/tests/scripts/absent.txt::p07",
+        "paxos-core/tests/scripts/p07_r10_figure_8.txt::p08",
+        "paxos-core/tests/golden/athens.txt::p07",
     ] {
-        assert!(!faults_of(cell).is_empty(), "{cell}");
+        assert!(broken(reference).is_some(), "{reference}");
     }
 }
 
 #[test]
-fn a_cell_is_told_from_one_that_waits_and_from_one_that_does_not_apply() {
-    assert_eq!(claim("`a.rs::b`"), Claim::Checked);
-    assert_eq!(claim("waits for: leases"), Claim::Waits("leases"));
-    assert_eq!(claim("`a.rs::b`; mixed releases: waits for: upgrades"), Claim::Waits("upgrades"));
-    assert_eq!(claim("does not apply: no reason"), Claim::DoesNotApply("no reason"));
+fn evidence_needs_tests_or_a_reason() {
+    let tests = format!("tests = ['{VALID}']\n");
+    let missing = "missing = 'there is no sharded store'\n";
+    let not_applicable = "not_applicable = 'nothing is ever truncated'\n";
+    for (entry, is_valid) in [
+        (tests.as_str(), true),
+        (missing, true),
+        (not_applicable, true),
+        (&format!("{tests}{missing}"), true),
+        ("", false),
+        ("tests = ['tests/docs/absent.rs::absent']", false),
+        ("missing = 'rain'", false),
+        ("not_applicable = 'no'", false),
+        (&format!("{tests}{not_applicable}"), false),
+        (&format!("{missing}{not_applicable}"), false),
+    ] {
+        let evidence: Evidence = toml::from_str(entry).unwrap();
+        assert_eq!(evidence.faults().is_empty(), is_valid, "{entry}");
+    }
 }

@@ -1,28 +1,32 @@
-//! The files of the workspace as the checks see them.
+//! Reads the workspace's source files and documents for the checks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The workspace's root.
+/// Fails with `rule` and the list of `faults`, unless that is empty.
+pub(crate) fn assert_none(faults: &[String], rule: &str) {
+    assert!(faults.is_empty(), "{rule}:\n{}", faults.join("\n"));
+}
+
+/// Returns the workspace root.
 pub(crate) fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The text of a file, named from the root.
+/// Reads a file, given its path relative to the root.
 pub(crate) fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// A Rust file.
 pub(crate) struct Source {
-    /// Its path from the root, with `/` between the parts.
+    /// The path relative to the root, with `/` as the separator.
     pub(crate) path: String,
-    /// What it says.
     pub(crate) text: String,
 }
 
 impl Source {
-    /// The lines with their numbers, without comments and without what stands in string literals.
+    /// Returns the numbered lines of code, without comments and the contents of strings.
     pub(crate) fn code(&self) -> impl Iterator<Item = (usize, String)> {
         self.text
             .lines()
@@ -32,8 +36,7 @@ impl Source {
     }
 }
 
-/// A line without its comment and without the contents of its string literals. Good enough for
-/// formatted code; literals over several lines keep their text.
+/// Removes a line's comment and the contents of its strings. Multi-line strings keep their text.
 fn strip(line: &str) -> String {
     let mut out = String::with_capacity(line.len());
     let mut chars = line.chars().peekable();
@@ -55,7 +58,7 @@ fn strip(line: &str) -> String {
     out
 }
 
-/// All Rust files of the workspace, in the order of their paths.
+/// Returns all Rust files of the workspace, sorted by path.
 pub(crate) fn all() -> Vec<Source> {
     let mut sources = Vec::new();
     for top in [
@@ -73,11 +76,11 @@ pub(crate) fn all() -> Vec<Source> {
         collect(&root().join(top), &mut sources);
     }
     sources.sort_by(|left, right| left.path.cmp(&right.path));
-    assert!(sources.len() > 20, "the workspace's files are found");
+    assert!(sources.len() > 20, "found too few source files");
     sources
 }
 
-/// The files that are part of a library, not of its tests, examples or benches.
+/// Returns the files under a `src` folder, except those of tests and benches.
 pub(crate) fn libraries() -> Vec<Source> {
     let mut sources = all();
     sources.retain(|source| {
@@ -107,13 +110,13 @@ fn collect(dir: &Path, sources: &mut Vec<Source>) {
     }
 }
 
-/// The identifiers of a line of code.
+/// Returns the identifiers in a line of code.
 pub(crate) fn identifiers(line: &str) -> impl Iterator<Item = &str> {
     line.split(|char: char| !char.is_ascii_alphanumeric() && char != '_')
         .filter(|word| !word.is_empty())
 }
 
-/// The rows of all tables in a document: the cells of each, trimmed.
+/// Returns the trimmed cells of every table row in a Markdown document.
 pub(crate) fn table_rows(text: &str) -> Vec<Vec<String>> {
     text.lines()
         .filter(|line| {
@@ -123,7 +126,7 @@ pub(crate) fn table_rows(text: &str) -> Vec<Vec<String>> {
         .collect()
 }
 
-/// What stands between backticks in a cell.
+/// Returns the code spans in a table cell.
 pub(crate) fn quoted(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }

@@ -1,14 +1,13 @@
-//! Rules of style that no lint covers. CONTRIBUTING.md gives the reasons.
+//! Style rules that no lint covers. CONTRIBUTING.md gives the reasons.
 
-use crate::source::{Source, all, identifiers, libraries};
+use crate::source::{Source, all, assert_none, identifiers, libraries};
 
-/// Longer files do not pass; those above the second number are named in the output.
+/// Longer files fail the check. Those above `FILE_LINES_WARN` get a warning.
 const FILE_LINES_MAX: usize = 800;
 const FILE_LINES_WARN: usize = 500;
-/// Longer functions do not pass.
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Words that have another name here, and that name.
+/// Banned identifiers, each with the term to use instead.
 const BANNED: [(&str, &str); 21] = [
     ("AppendEntries", "Accept"),
     ("NodeId", "ReplicaId"),
@@ -33,11 +32,7 @@ const BANNED: [(&str, &str); 21] = [
     ("term", "ballot"),
 ];
 
-fn assert_none(faults: &[String], rule: &str) {
-    assert!(faults.is_empty(), "{rule}:\n{}", faults.join("\n"));
-}
-
-/// Where a line of code of these files meets the condition.
+/// Returns the location and text of each line of code that matches `is_fault`.
 fn lines_where(sources: &[Source], is_fault: impl Fn(&Source, &str) -> bool) -> Vec<String> {
     let mut faults = Vec::new();
     for source in sources {
@@ -53,11 +48,11 @@ fn lines_where(sources: &[Source], is_fault: impl Fn(&Source, &str) -> bool) -> 
 fn within(dir: &str) -> Vec<Source> {
     let mut sources = libraries();
     sources.retain(|source| source.path.starts_with(dir));
-    assert!(!sources.is_empty(), "{dir} has files");
+    assert!(!sources.is_empty(), "no source files in {dir}");
     sources
 }
 
-/// Without the unit tests at their ends, which may make what the code is given.
+/// Removes the unit tests at the end of each file, which are exempt from some rules.
 fn without_tests(mut sources: Vec<Source>) -> Vec<Source> {
     for source in &mut sources {
         let end = source.text.find("\n#[cfg(test)]\n").unwrap_or(source.text.len());
@@ -76,7 +71,7 @@ fn tidy_one_word_per_concept() {
         let getter = line.contains("fn get_") && !line.contains("fn get_mut(");
         getter || BANNED.iter().any(|(word, _)| mentions(line, word))
     });
-    assert_none(&faults, "a concept has another name here (CONTRIBUTING.md)");
+    assert_none(&faults, "use the terms of docs/glossary.md, and no `get_` prefix");
 }
 
 #[test]
@@ -87,7 +82,7 @@ fn tidy_modules_are_named_for_what_they_own() {
         .map(|source| source.path)
         .filter(|path| path.split(['/', '.']).any(|part| nameless.contains(&part)))
         .collect();
-    assert_none(&faults, "a module owns a noun, and has its name");
+    assert_none(&faults, "name each module after its job");
 }
 
 #[test]
@@ -100,7 +95,7 @@ fn tidy_protocol_modules_do_not_know_the_ports() {
         let imports = line.contains("port::") && !line.contains("pub mod");
         imports || mentions(line, "Storage") || mentions(line, "Transport")
     });
-    assert_none(&faults, "no protocol module imports the ports");
+    assert_none(&faults, "protocol modules must not import the ports");
 }
 
 #[test]
@@ -113,11 +108,11 @@ fn tidy_safety_modules_never_see_time() {
                 || source.path.starts_with(&format!("paxos-core/src/{name}/"))
         })
     });
-    assert!(sources.len() >= 2, "the safety modules are found");
+    assert!(sources.len() >= 2, "found too few safety modules");
     let faults = lines_where(&without_tests(sources), |_, line| {
         ["Time", "Duration", "Instant", "LogClock"].iter().any(|word| mentions(line, word))
     });
-    assert_none(&faults, "acceptor, learner, quorum and ballot never see time");
+    assert_none(&faults, "acceptor, learner, quorum and ballot must not use time");
 }
 
 #[test]
@@ -131,26 +126,26 @@ fn tidy_the_core_does_no_io_and_has_no_threads() {
                 .iter()
                 .any(|word| mentions(line, word))
     });
-    assert_none(&faults, "the core is sans-IO and deterministic");
+    assert_none(&faults, "the core must be sans-IO and deterministic");
 }
 
 #[test]
 fn tidy_adapters_know_the_core_alone() {
     let storage = lines_where(&within("paxos-storage/src/"), |_, line| {
-        // A program of its own.
+        // This is the name of the storage's binary, not of the crate `paxos`.
         let line = &line.replace("paxos-wal", "");
         ["tokio", "quinn", "paxos", "paxos_transport_quic", "async"]
             .iter()
             .any(|word| mentions(line, word))
     });
-    assert_none(&storage, "the storage is synchronous and knows the core alone");
+    assert_none(&storage, "the storage must be synchronous and depend only on the core");
     // A transport moves opaque frames: it neither decodes nor builds a message.
     let transport = lines_where(&within("paxos-transport-quic/src/"), |_, line| {
         ["paxos", "paxos_storage", "Ballot", "Slot", "Message"]
             .iter()
             .any(|word| mentions(line, word))
     });
-    assert_none(&transport, "a transport knows identities and bytes alone");
+    assert_none(&transport, "the transport must not use protocol types");
 }
 
 #[test]
@@ -164,7 +159,7 @@ fn tidy_only_storages_vouch_for_durability() {
             && source.path != "paxos-core/src/single/gate.rs"
     });
     let faults = lines_where(&without_tests(sources), |_, line| mentions(line, "into_durable"));
-    assert_none(&faults, "only a storage says that a batch is durable");
+    assert_none(&faults, "only a storage may call `into_durable`");
 }
 
 #[test]
@@ -182,17 +177,17 @@ fn tidy_nothing_is_left_to_be_done() {
             }
         }
     }
-    assert_none(&faults, "what is committed is done");
+    assert_none(&faults, "finish or remove this code");
 }
 
 #[test]
 fn tidy_code_is_ascii() {
     let faults = lines_where(&all(), |_, line| !line.is_ascii());
-    assert_none(&faults, "outside comments and literals, source is ASCII");
+    assert_none(&faults, "code must be ASCII outside comments and strings");
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "names files that grow, without failing")]
+#[expect(clippy::print_stderr, reason = "warns about long files without failing")]
 fn tidy_files_are_short() {
     let mut faults = Vec::new();
     for source in all() {
@@ -203,11 +198,10 @@ fn tidy_files_are_short() {
             eprintln!("warning: {} has {lines} lines; 250 is normal", source.path);
         }
     }
-    assert_none(&faults, "no file has more than 800 lines");
+    assert_none(&faults, "files may have at most 800 lines");
 }
 
-/// Each function with its lines, told by the indentation that rustfmt gives. A method that a trait
-/// only declares has no body to end.
+/// Returns the name and line count of each function, relying on rustfmt's indentation.
 fn functions(source: &Source) -> Vec<(String, usize)> {
     let lines: Vec<&str> = source.text.lines().collect();
     let mut found = Vec::new();
@@ -233,7 +227,7 @@ fn function_name(line: &str) -> Option<&str> {
     for qualifier in ["pub ", "pub(crate) ", "pub(super) ", "const ", "async "] {
         rest = rest.strip_prefix(qualifier).unwrap_or(rest);
     }
-    // A signature that ends on its own line has no body here.
+    // Skip declarations and one-line functions.
     let name = rest.strip_prefix("fn ")?;
     (!line.ends_with(';') && !line.ends_with('}')).then(|| name.split(['(', '<']).next())?
 }
@@ -248,5 +242,5 @@ fn tidy_functions_are_short() {
             }
         }
     }
-    assert_none(&faults, "functions have at most 70 lines");
+    assert_none(&faults, "functions may have at most 70 lines");
 }

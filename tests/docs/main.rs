@@ -5,6 +5,7 @@
 mod architecture;
 mod coverage;
 mod floors;
+mod links;
 mod patterns;
 mod protocol;
 mod readme;

@@ -1,6 +1,6 @@
-//! Checks the README's copy of the quickstart, and the links of all documents.
+//! Checks the README's copy of the quickstart.
 
-use crate::source::{read, root};
+use crate::source::read;
 
 /// The maximum number of code lines in the quickstart.
 const LINES_MAX: usize = 60;
@@ -33,35 +33,4 @@ fn quickstart_has_at_most_sixty_lines_of_code() {
         .filter(|line| !line.is_empty() && !line.starts_with("//"))
         .count();
     assert!(lines <= LINES_MAX, "{lines} lines of code, at most {LINES_MAX}");
-}
-
-#[test]
-fn documents_link_to_files_that_exist() {
-    let mut faults = Vec::new();
-    let pages = std::fs::read_dir(root().join("docs")).unwrap();
-    let pages = pages.map(|page| format!("docs/{}", page.unwrap().file_name().to_string_lossy()));
-    let own = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"];
-    let indexes = [
-        "examples/README.md",
-        "tools/README.md",
-        "mutants/README.md",
-        "examples/consistent-core/README.md",
-    ];
-    let own = own.into_iter().chain(indexes).map(String::from);
-    let documents = own.chain(pages).filter(|page| root().join(page).is_file());
-    for document in documents {
-        let text = read(&document);
-        let folder = root().join(&document);
-        let folder = folder.parent().unwrap();
-        for link in text.split("](").skip(1) {
-            let target = link.split([')', '#']).next().unwrap();
-            if target.is_empty() || target.contains("://") {
-                continue;
-            }
-            if !folder.join(target).exists() {
-                faults.push(format!("{document} links to {target}"));
-            }
-        }
-    }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
 }

@@ -73,7 +73,10 @@ pub(crate) fn all() -> Vec<Source> {
         "paxos-storage",
         "paxos-transport-quic",
     ] {
-        collect(&root().join(top), &mut sources);
+        sources.extend(files(&root().join(top), "rs").into_iter().map(|path| Source {
+            path: path.strip_prefix(root()).unwrap().to_str().unwrap().replace('\\', "/"),
+            text: fs::read_to_string(&path).unwrap(),
+        }));
     }
     sources.sort_by(|left, right| left.path.cmp(&right.path));
     assert!(sources.len() > 20, "found too few source files");
@@ -90,24 +93,20 @@ pub(crate) fn libraries() -> Vec<Source> {
     sources
 }
 
-fn collect(dir: &Path, sources: &mut Vec<Source>) {
-    let Ok(entries) = fs::read_dir(dir) else {
-        return;
-    };
-    for entry in entries {
+/// Returns the files with this extension below `dir`, skipping build output.
+pub(crate) fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            if path.file_name().is_some_and(|name| name != "target") {
-                collect(&path, sources);
+            if !path.ends_with("target") {
+                found.extend(files(&path, extension));
             }
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let relative = path.strip_prefix(root()).unwrap();
-            sources.push(Source {
-                path: relative.to_str().unwrap().replace('\\', "/"),
-                text: fs::read_to_string(&path).unwrap(),
-            });
+        } else if path.extension().is_some_and(|actual| actual == extension) {
+            found.push(path);
         }
     }
+    found
 }
 
 /// Returns the identifiers in a line of code.

@@ -1,12 +1,13 @@
-//! What the members of a cluster must agree on, in six bytes that every message carries.
+//! A six-byte digest of the membership, carried in every message.
 //!
-//! Owns [`MembershipDigest`] and [`Disagreement`]. Replicas that were formatted with different first
-//! memberships share a cluster's id and an epoch, and would count each other's votes by different
-//! rules; the digest tells them apart, and says what they do not share. Addresses and keys are not
-//! in it: they may differ from machine to machine, and no vote depends on them.
-//! Bounds: other members go unnoticed once in 2^48 times, other quorums among the same members once
-//! in 2^32, another window never. It guards against mistakes, not against malice.
-//! Source: protocol.md §4, Q4; the hash is FNV-1a.
+//! Replicas formatted with different initial memberships can share a cluster id and an epoch, and
+//! would then count votes by different rules. The digest detects this and identifies the
+//! difference. It excludes addresses and keys, which may differ between machines and do not affect
+//! voting.
+//!
+//! A difference in members goes undetected with probability 2^-48, and a difference in quorums with
+//! probability 2^-32. A different window is always detected. The hash is FNV-1a, so it guards
+//! against mistakes but not attacks. See protocol.md §4, Q4.
 
 use core::fmt;
 
@@ -15,26 +16,26 @@ use bytes::{BufMut, BytesMut};
 use crate::codec;
 use crate::membership::Membership;
 
-/// Who votes and who listens, by which quorums and leases, with which window. Two that are equal agree.
+/// A digest of a membership's voters, observers, quorum rule, lease terms and window.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct MembershipDigest {
-    /// Of voters and observers.
+    /// Hash of the voters and observers.
     members: u16,
-    /// Of the quorum rule, the terms of leases, and the members.
+    /// Hash of the members, the quorum rule and the lease terms.
     quorums: u16,
-    /// The window, hidden by what the others hash to.
+    /// The window, combined by XOR with further bits of that hash.
     window: u16,
 }
 
-/// What a peer was told of the cluster that this replica was not told.
+/// The way in which a peer's initial membership differs from this replica's.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Disagreement {
-    /// Other voters or observers.
+    /// The voters or observers differ.
     Members,
-    /// The same members, other quorums or leases.
+    /// The members match, but the quorum rule or lease terms differ.
     Quorums,
-    /// The same members and quorums, another window.
+    /// Only the window differs.
     Window,
 }
 
@@ -68,7 +69,7 @@ impl MembershipDigest {
         }
     }
 
-    /// What the other does not share; nothing if they agree.
+    /// Returns how the two digests differ, or `None` if they are equal.
     pub fn disagreement(self, other: Self) -> Option<Disagreement> {
         if self.members != other.members {
             Some(Disagreement::Members)
@@ -79,7 +80,7 @@ impl MembershipDigest {
         }
     }
 
-    /// As it stands in a message.
+    /// Returns the digest's wire encoding.
     pub fn to_bytes(self) -> [u8; 6] {
         let mut bytes = [0; 6];
         let words = [self.members, self.quorums, self.window];
@@ -89,15 +90,15 @@ impl MembershipDigest {
         bytes
     }
 
-    /// As it was read from a message.
+    /// Decodes a digest from its wire encoding.
     pub fn from_bytes(bytes: [u8; 6]) -> Self {
         let word = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
         Self { members: word(0), quorums: word(2), window: word(4) }
     }
 }
 
-/// FNV-1a over these bytes, begun where another ended, with its bits spread: the low ones of the
-/// plain hash say little of the last bytes.
+/// Hashes `bytes` with FNV-1a starting from `seed`, then mixes the result, because the low bits of
+/// plain FNV-1a depend only weakly on the last bytes.
 fn hash(begun: u64, bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     let hash = bytes.iter().fold(begun, step);

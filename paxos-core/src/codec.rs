@@ -1,8 +1,13 @@
-//! Bytes to messages and values, and back. Little-endian, versioned, drawn in docs/format.md.
+//! Encodes and decodes messages and values.
 //!
-//! Owns: the wire layout of [`Message`], and of [`Value`] in messages and in the log.
-//! Invariants: decoding never panics, allocates for no more items than the bytes can hold, and takes
-//! payloads as slices of the received buffer; encoding what was decoded gives the same bytes.
+//! The format is little-endian and versioned, and is specified in docs/format.md. A [`Value`] has
+//! the same encoding in messages and in the log.
+//!
+//! # Invariants
+//!
+//! - Decoding never panics and never allocates for more items than the input can hold.
+//! - Decoded payloads are slices of the input buffer.
+//! - Encoding a decoded message reproduces its bytes.
 
 mod membership;
 mod snapshot;
@@ -29,51 +34,51 @@ use crate::message::{
 use crate::value::{Batch, Command, CommandKind, Level, Value};
 use membership::put_membership;
 
-/// The version of the wire format. A message of another version is refused as a whole.
+/// The wire format version. A message with any other version is rejected.
 pub const VERSION: u16 = 7;
-/// The bytes before a message's body.
+/// Length of a message header.
 pub const HEADER_LEN: usize = 48;
-/// The bytes before a batch's commands.
+/// Length of a batch header.
 pub const BATCH_HEADER_LEN: usize = 12;
-/// The bytes before a command's payload.
+/// Length of a command header.
 pub const COMMAND_HEADER_LEN: usize = 32;
-/// What follows the envelope of a command that opens a session: its id and its time to live.
+/// Length of the fields after the header of an open-session command: session id and time to live.
 pub const OPEN_SESSION_LEN: usize = 24;
-/// What precedes the payload of a command in a session: the session's id and the request's number.
+/// Length of the fields before the payload of an in-session command: session id and request number.
 pub const IN_SESSION_LEN: usize = 24;
-/// What follows the envelope of a command that ends a session: its id.
+/// Length of the field after the header of a close-session command: the session id.
 pub const CLOSE_SESSION_LEN: usize = 16;
-/// What follows the envelope of a command that raises the level: the library's number, two zeros, and the
-/// state machine's.
+/// Length of the fields after the header of a raise-level command: library level, two zero bytes
+/// and state machine level.
 pub const RAISE_LEN: usize = 8;
-/// The bytes before a value's own.
+/// Length of a value header.
 pub const VALUE_HEADER_LEN: usize = 5;
 
-/// The most bytes of a promise's entry besides its value's own.
+/// Maximum length of a promise entry, excluding its value's bytes.
 pub const PROMISE_ENTRY_LEN: usize = 24;
 
-/// Values longer than this travel as chunks of their own; shorter ones are copied beside the head.
+/// Values of at least this length become separate chunks. Shorter values are copied.
 const CHUNK_MIN: usize = 1024;
-/// The bytes of a heartbeat before its echoes and their count, and those of each echo.
+/// Length of a heartbeat's fixed fields, which precede the echo count.
 const HEARTBEAT_LEN: usize = 64;
 const ECHO_LEN: usize = 18;
 const COMMAND_VERSION: u8 = 3;
 
-/// Why bytes are not a message or a value. A peer's bytes raise a counter, never more.
+/// The reason bytes could not be decoded. Undecodable bytes from a peer only increment a counter.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum DecodeError {
     /// The format version is not [`VERSION`].
     Version(u16),
-    /// The bytes end before what they claim to hold.
+    /// The input ends early.
     Truncated,
-    /// Bytes follow the end.
+    /// The input has trailing bytes.
     Trailing,
-    /// No message, value or rule has this kind.
+    /// The kind of a message, value or quorum rule is unknown.
     Kind(u8),
-    /// No command has this kind and version: it was written by another release.
+    /// A command's kind and version are unknown, so another release wrote it.
     CommandKind(u8, u8),
-    /// A field has a value that no sender writes.
+    /// The named field has an invalid value.
     Field(&'static str),
 }
 
@@ -99,7 +104,7 @@ impl std::error::Error for DecodeError {}
 // ---------------------------------------------------------------------------------------------
 // Encoding
 
-/// Gathers chunks: small parts are copied together, large values are shared.
+/// Builds chunks, copying small parts together and sharing large values.
 struct Writer {
     chunks: Vec<Bytes>,
     head: Vec<u8>,
@@ -140,12 +145,12 @@ impl Writer {
     }
 }
 
-/// The bytes of a message, in chunks that share its values' buffers.
+/// Encodes a message as chunks that share its values' buffers.
 pub fn encode(message: &Message) -> Vec<Bytes> {
     write(message, Vec::with_capacity(256)).finish()
 }
 
-/// What the bytes of a message say. They are left in `buffer`, in one piece.
+/// Encodes a message into `buffer` and decodes it again. The encoding stays in `buffer`.
 #[cfg(any(test, feature = "sim"))]
 pub(crate) fn round_trip(message: &Message, buffer: &mut Vec<u8>) -> Result<Message, DecodeError> {
     buffer.clear();
@@ -171,7 +176,7 @@ fn write(message: &Message, head: Vec<u8>) -> Writer {
     writer
 }
 
-/// Room for the next fields, which take `len` bytes together: it is asked for once, not for each.
+/// Appends `len` zero bytes and returns them, so that several fields need only one capacity check.
 fn room(out: &mut Vec<u8>, len: usize) -> &mut [u8] {
     let start = out.len();
     out.resize(start + len, 0);
@@ -317,7 +322,7 @@ const fn body_kind(body: &Body) -> u8 {
     }
 }
 
-/// The byte that says what kind of value follows, in messages and in the log.
+/// Returns the tag byte of a value, as used in messages and in the log.
 pub const fn value_kind(value: &Value) -> u8 {
     match value {
         Value::Noop => 0,
@@ -326,7 +331,7 @@ pub const fn value_kind(value: &Value) -> u8 {
     }
 }
 
-/// The byte that says what kind of command follows.
+/// Returns the tag byte of a command.
 pub const fn command_kind(kind: CommandKind) -> u8 {
     match kind {
         CommandKind::Apply => 0,
@@ -337,7 +342,7 @@ pub const fn command_kind(kind: CommandKind) -> u8 {
     }
 }
 
-/// The bytes of a value without its kind and length, as the log stores them.
+/// Encodes a value without its kind and length, as the log stores it.
 pub fn encode_value(value: &Value) -> Bytes {
     match value {
         Value::Noop => Bytes::new(),
@@ -403,10 +408,10 @@ fn len_u16(len: usize) -> u16 {
 // ---------------------------------------------------------------------------------------------
 // Decoding
 
-/// How a value gets to keep its part of the bytes that are read.
+/// Turns a part of the input into `Bytes` that a decoded value can own.
 type Keep<'a> = &'a dyn Fn(&[u8]) -> Bytes;
 
-/// Takes bytes from the front.
+/// A cursor over the input.
 struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -422,7 +427,8 @@ impl<'a> Reader<'a> {
         Ok(*array)
     }
 
-    /// The reader of the next fields, which take `len` bytes together: that they are there is asked once.
+    /// Splits off a reader for the next `len` bytes, so that several fields need only one length
+    /// check.
     fn fixed(&mut self, len: usize) -> Result<Self, DecodeError> {
         self.take(len).map(|rest| Self { rest })
     }
@@ -481,7 +487,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// A count of items that take at least `item_min` bytes each, so that it bounds an allocation.
+    /// Reads an item count and checks that the remaining input can hold that many items of at least
+    /// `item_min` bytes. This limits allocation.
     fn count(&mut self, item_min: usize) -> Result<usize, DecodeError> {
         let count = self.u32()? as usize;
         if count > self.rest.len() / item_min {
@@ -490,7 +497,7 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
-    /// Such a count, and so many items.
+    /// Reads a count followed by that many items.
     fn list<T>(
         &mut self,
         item_min: usize,
@@ -530,7 +537,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Reads a message. Payloads are slices of `bytes`, and keep it alive.
+/// Decodes a message. Payloads are slices of `bytes` and keep it alive.
 pub fn decode(bytes: &Bytes) -> Result<Message, DecodeError> {
     read(bytes, &|part| bytes.slice_ref(part))
 }
@@ -664,7 +671,7 @@ fn decode_heartbeat(reader: &mut Reader) -> Result<Heartbeat, DecodeError> {
     })
 }
 
-/// Reads a value of the kind that [`value_kind`] gave from the bytes that [`encode_value`] gave.
+/// Decodes a value from the outputs of [`value_kind`] and [`encode_value`].
 pub fn decode_value(kind: u8, bytes: Bytes) -> Result<Value, DecodeError> {
     match kind {
         0 if bytes.is_empty() => Ok(Value::Noop),

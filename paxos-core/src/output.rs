@@ -1,9 +1,8 @@
-//! What a replica hands its host: effects, errors and what can be seen from outside.
+//! The effects, errors and status that a replica returns to its host.
 //!
-//! Owns: [`Output`], the errors of the replica's operations, [`Status`], [`Counters`].
-//! Invariant: every output may be executed the moment it appears, in any order and in parallel,
-//! except that Persist and Load are executed in sequence, and Apply is executed in sequence.
-//! Everything else that depends on an effect is held back inside the core until its proof returns.
+//! The host may execute each [`Output`] as soon as it appears, in any order and in parallel, with
+//! two exceptions: `Persist` and `Load` run in sequence, and `Apply` runs in sequence. The replica
+//! holds back anything else that depends on an effect until the host reports that effect complete.
 
 use core::fmt;
 
@@ -21,121 +20,122 @@ use crate::value::{Command, Value};
 #[derive(Debug)]
 #[must_use]
 pub enum Output {
-    /// For the transport; may be lost.
+    /// A message for the transport. It may be lost.
     Send {
-        /// Who is to get it.
+        /// The recipients.
         to: Recipients,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// For the storage; give its proof to [`crate::replica::Replica::handle_durable`].
+    /// Writes for the storage. Pass the durability proof to
+    /// [`crate::replica::Replica::handle_durable`].
     Persist(WriteBatch),
-    /// For the storage; give the values to [`crate::replica::Replica::handle_loaded`].
+    /// A log read for the storage. Pass the values to [`crate::replica::Replica::handle_loaded`].
     Load {
-        /// Which request this is.
+        /// The id of this request.
         ticket: LoadTicket,
-        /// What to read.
+        /// The slots to read.
         range: LoadRange,
     },
-    /// For the state machine, in slot order, each slot once in a life, and none that a snapshot which
-    /// was installed includes; say when it is done to [`crate::replica::Replica::handle_applied`].
+    /// A committed value for the state machine. Values come in slot order, once per incarnation,
+    /// and skip the slots covered by an installed snapshot. Report completion to
+    /// [`crate::replica::Replica::handle_applied`].
     Apply {
         /// The slot.
         slot: Slot,
         /// Its chosen value.
         value: Value,
     },
-    /// Reads up to this ticket that are not settled yet may be answered from a state that has
-    /// applied `point`: it includes every write that anybody knew of when they were asked.
+    /// Pending reads up to this ticket may be answered once the state machine has applied `point`.
+    /// That state includes every write that completed before the reads were requested.
     ReadsReady {
         /// The last ticket.
         through: ReadTicket,
-        /// The read point.
+        /// The read index.
         point: Slot,
     },
-    /// Reads up to this ticket that are not settled yet get no read point here: this replica leads
-    /// no more. They may be asked again elsewhere.
+    /// Pending reads up to this ticket failed because this replica is no longer the leader. They
+    /// may be retried on another replica.
     ReadsLost {
         /// The last ticket.
         through: ReadTicket,
     },
-    /// Quorum reads up to this ticket that are not settled yet may be answered from a state that has
-    /// applied `point`, which is committed here: it includes every write that anybody knew of when they
-    /// were asked.
+    /// Pending quorum reads up to this ticket may be answered once the state machine has applied
+    /// `point`, which is committed here. That state includes every write that completed before the
+    /// reads were requested.
     QuorumReadsReady {
-        /// The last ticket, of those of quorum reads.
+        /// The last quorum read ticket.
         through: ReadTicket,
-        /// The read point.
+        /// The read index.
         point: Slot,
     },
-    /// Quorum reads up to this ticket that are not settled yet get no read point in time. They may be
-    /// asked again, here or elsewhere.
+    /// Pending quorum reads up to this ticket timed out. They may be retried on any replica.
     QuorumReadsLost {
-        /// The last ticket, of those of quorum reads.
+        /// The last quorum read ticket.
         through: ReadTicket,
-        /// Why.
+        /// The cause.
         reason: QuorumReadLoss,
     },
-    /// What this replica lacks is gone from its peers' logs: ask this one for a snapshot of a slot
-    /// above `above`, and give it to [`crate::replica::Replica::install`] once it is durable. Said
-    /// again each [`crate::config::Config::fetch_timeout`] while it lasts, of another peer in turn:
-    /// whoever has a transfer under way that gets on heeds none of them.
+    /// The peers have trimmed slots that this replica lacks. Fetch a snapshot of a slot above
+    /// `above` from `from`, make it durable, and pass it to [`crate::replica::Replica::install`].
+    ///
+    /// Repeats every [`crate::config::Config::fetch_timeout`], naming the peers in turn. A host
+    /// whose snapshot transfer is making progress ignores the repeats.
     SnapshotWanted {
-        /// The peer.
+        /// The peer to ask.
         from: ReplicaId,
-        /// The committed prefix here.
+        /// This replica's committed prefix.
         above: Slot,
     },
-    /// The replica will do nothing more. The host stops and says why.
+    /// The replica has stopped permanently. The host should shut down and report the reason.
     Halt(Halt),
-    /// Drained: nothing more to do before `wake_at`, or before the next input.
+    /// There are no more outputs until `wake_at` or the next input.
     Idle {
-        /// When [`crate::replica::Replica::handle_timeout`] is due.
+        /// The time at which to call [`crate::replica::Replica::handle_timeout`].
         wake_at: Option<Time>,
     },
 }
 
-/// Who is to get a message.
+/// The recipients of a message.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Recipients {
-    /// This peer.
+    /// A single peer.
     One(ReplicaId),
     /// Every peer: [`crate::replica::Replica::peers`].
     AllPeers,
 }
 
-/// Names one request to read the log.
+/// Identifies a request to read the log.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct LoadTicket(pub(crate) u64);
 
-/// Names one read that waits for its read point. Tickets of a life rise by one, from 1; those of
-/// quorum reads are counted by themselves.
+/// Identifies a read that is waiting for its read index. Tickets count up from 1 in each
+/// incarnation. Quorum reads have a separate sequence.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct ReadTicket(u64);
 
 impl ReadTicket {
-    /// The ticket with this number. It is a name alone: naming one that a replica never gave asks
-    /// for nothing.
+    /// Returns the ticket with this number. This does not request a read.
     pub const fn new(number: u64) -> Self {
         Self(number)
     }
 
-    /// No ticket comes after this.
+    /// The highest possible ticket.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// The number.
+    /// Returns the ticket's number.
     pub const fn number(self) -> u64 {
         self.0
     }
 }
 
-/// Why a read got no ticket.
+/// The reason a read was refused.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// This replica does not lead.
+    /// This replica is not the leader.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader, if known.
         hint: Option<ReplicaId>,
     },
     /// The replica has halted.
@@ -154,13 +154,13 @@ impl fmt::Display for ReadError {
 
 impl std::error::Error for ReadError {}
 
-/// Why quorum reads got no read point within [`crate::config::Config::quorum_read_timeout`].
+/// The reason quorum reads got no read index within [`crate::config::Config::quorum_read_timeout`].
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum QuorumReadLoss {
-    /// Too few voters answered to be a prepare quorum.
+    /// The voters that answered do not form a prepare quorum.
     Unreached,
-    /// A slot that a voter has accepted in is not settled: no leader has it chosen, or another value.
+    /// A voter has accepted a value in a slot for which no leader has got any value chosen.
     Unsettled {
         /// The slot.
         point: Slot,
@@ -178,46 +178,47 @@ impl fmt::Display for QuorumReadLoss {
     }
 }
 
-/// Why a replica stopped for good.
+/// The reason a replica stopped permanently.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum Halt {
-    /// A peer remembers a newer life of this replica, or more of what it held: its directory was
-    /// wiped, or is a copy.
+    /// A peer knows a newer incarnation of this replica, or knows that its disk once held more. The
+    /// data directory was wiped or is a copy.
     Refused {
         /// The peer.
         by: ReplicaId,
-        /// The life that it remembers.
+        /// The incarnation that the peer knows.
         remembered: Incarnation,
-        /// The life that this replica believes to have.
+        /// This replica's current incarnation.
         own: Incarnation,
     },
-    /// Evidence that two values were chosen in one slot. Never expected; nothing can be trusted.
+    /// Two different values were chosen in one slot. This must never happen, and the cluster's data
+    /// cannot be trusted.
     AgreementBroken {
         /// The slot.
         slot: Slot,
     },
-    /// A membership is chosen that cannot follow the one that this replica was formatted with: it was
-    /// formatted for another cluster, or with another window.
+    /// A chosen membership cannot follow the one this replica was formatted with. The replica was
+    /// formatted for another cluster or with a different window.
     OtherFoundation {
-        /// The slot of that membership.
+        /// The slot in which that membership was chosen.
         slot: Slot,
     },
-    /// This replica is a member no longer, and what it holds is needed no more.
+    /// This replica was removed from the membership, and its data is no longer needed.
     Removed {
-        /// The membership that governs.
+        /// The epoch of the membership in effect.
         epoch: Epoch,
-        /// The first slot that it governs.
+        /// The first slot for which that membership is in effect.
         from: Slot,
     },
-    /// A committed value that is to be applied is in no place where it must be.
+    /// A committed value that must be applied is missing from the log.
     LogLost {
         /// The slot.
         slot: Slot,
     },
 }
 
-/// What is left to do with a directory that may have forgotten votes.
+/// Operator advice for a data directory that may have lost votes.
 pub(crate) const WAY_BACK: &str = "put back the newest directory of this replica if it still \
      exists; otherwise replace this replica by one with a new id and an empty directory; the others \
      go on while a majority is up";
@@ -262,24 +263,25 @@ impl fmt::Display for Halt {
     }
 }
 
-/// Why a replica could not be recovered.
+/// The reason a replica could not be recovered.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum RecoverError {
-    /// A tunable is out of its bounds.
+    /// A setting is out of range.
     Config(ConfigError),
     /// The replica is not in the membership that its directory was formatted with.
     NotAMember(ReplicaId),
-    /// The directory was formatted with a later membership that was made from no earlier one.
+    /// The directory was formatted with a membership whose epoch is above the first, but which was
+    /// not derived from an earlier membership.
     Unfounded(Epoch),
-    /// The state machine and the newest snapshot include less than what was trimmed from the log.
+    /// The log is trimmed past both the state machine and the newest snapshot.
     AppliedBelowTrim {
-        /// What the state machine or the snapshot includes, whichever is more.
+        /// The last slot included in the state machine or the snapshot, whichever is higher.
         applied: Slot,
-        /// What was trimmed.
+        /// The last trimmed slot.
         trimmed: Slot,
     },
-    /// The newest snapshot names other voters for the slots after it than the log does.
+    /// The newest snapshot and the log disagree on the membership of the slots after the snapshot.
     SnapshotMembership {
         /// The snapshot's slot.
         slot: Slot,
@@ -325,40 +327,40 @@ impl std::error::Error for RecoverError {
     }
 }
 
-/// Commands that were certainly not proposed, handed back with the reason.
+/// Commands that were definitely not proposed, returned with the reason.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ProposeError {
-    /// The commands as they were given.
+    /// The commands, unchanged.
     pub commands: Vec<Command>,
-    /// Why.
+    /// The reason.
     pub reason: NotProposed,
 }
 
-/// Why commands were not proposed.
+/// The reason commands were not proposed.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum NotProposed {
-    /// This replica does not lead.
+    /// This replica is not the leader.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader, if known.
         hint: Option<ReplicaId>,
     },
-    /// The window of slots in flight is full. Try again after the next output.
+    /// The window of in-flight slots is full. Retry after the next output.
     Busy,
-    /// This replica leads and makes way for another, for an election timeout at most. Keep the
-    /// commands, and try again soon, here or there: this is no reason to refuse them.
+    /// A leadership transfer is in progress, for at most one election timeout. Keep the commands
+    /// and retry soon, here or on the new leader, instead of rejecting them.
     Transferring {
-        /// For whom.
+        /// The transfer target.
         to: ReplicaId,
     },
     /// The batch exceeds [`crate::config::Config::batch_bytes_max`].
     TooLarge {
-        /// Its encoded bytes.
+        /// The encoded size of the batch.
         bytes: usize,
-        /// The bound.
+        /// The limit.
         bytes_max: usize,
     },
-    /// There was no command.
+    /// The list of commands was empty.
     Empty,
     /// The replica has halted.
     Halted,
@@ -384,34 +386,34 @@ impl fmt::Display for ProposeError {
 
 impl std::error::Error for ProposeError {}
 
-/// Why a change of the membership was not proposed. Nothing has changed.
+/// The reason a membership change was not proposed. Nothing has changed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum ReconfigureError {
-    /// This replica does not lead.
+    /// This replica is not the leader.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader, if known.
         hint: Option<ReplicaId>,
     },
-    /// This replica leads and makes way for another. Try again soon, here or there.
+    /// A leadership transfer is in progress. Retry soon, here or on the new leader.
     Transferring {
-        /// For whom.
+        /// The transfer target.
         to: ReplicaId,
     },
-    /// Another change is under way. Try again when it is done.
+    /// Another change is in progress. Retry when it completes.
     UnderWay {
-        /// The newest membership that is known to be chosen.
+        /// The epoch of the newest membership known to be chosen.
         epoch: Epoch,
     },
-    /// The window of slots in flight is full. Try again soon.
+    /// The window of in-flight slots is full. Retry soon.
     Busy,
-    /// The change gives no membership.
+    /// The change does not produce a valid membership.
     Change(ChangeError),
-    /// This replica is to vote, and is not connected or has not caught up. Make it an observer first.
+    /// A new voter is not connected or has not caught up. Add it as an observer first.
     Behind(ReplicaId),
-    /// This leader would not reach the quorums of the new membership.
+    /// The leader would not reach the quorums of the new membership.
     Unreachable,
-    /// The leases do not fit this leader's config, which is likely that of all.
+    /// The lease terms conflict with the leader's config, which the other replicas probably share.
     Config(ConfigError),
     /// The replica has halted.
     Halted,
@@ -460,31 +462,32 @@ impl From<ChangeError> for ReconfigureError {
     }
 }
 
-/// Why a leader does not make way for another replica. Nothing has changed.
+/// The reason a leadership transfer was refused. Nothing has changed.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum TransferError {
-    /// This replica does not lead.
+    /// This replica is not the leader.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader, if known.
         hint: Option<ReplicaId>,
     },
-    /// It leads already.
+    /// The target is already the leader.
     AlreadyLeads,
-    /// That replica does not vote.
+    /// The target is not a voter.
     NotAVoter(ReplicaId),
-    /// That replica does not exchange heartbeats with this one, or says that it reaches no quorum.
+    /// The target is not exchanging heartbeats with this replica, or reports that it reaches no
+    /// quorum.
     NotConnected(ReplicaId),
-    /// That replica lacks more than a window of what is committed.
+    /// The target is more than one window behind the committed prefix.
     Behind {
-        /// Its committed prefix, as it said last.
+        /// The target's last reported committed prefix.
         committed: Slot,
-        /// The least that it must be.
+        /// The minimum committed prefix required.
         wanted: Slot,
     },
-    /// This leader makes way for another already.
+    /// Another transfer is in progress.
     UnderWay {
-        /// For this one.
+        /// The target of that transfer.
         to: ReplicaId,
     },
     /// The replica has halted.
@@ -510,8 +513,8 @@ impl fmt::Display for TransferError {
 
 impl std::error::Error for TransferError {}
 
-/// Where commands were proposed. If another value is chosen in this slot, they are certainly not
-/// applied, and never will be.
+/// The slot and ballot of a proposal. If a different value is chosen in this slot, the proposed
+/// commands are never applied.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Proposed {
     /// The slot.
@@ -520,12 +523,12 @@ pub struct Proposed {
     pub ballot: Ballot,
 }
 
-/// Why the log was not trimmed. Nothing has changed.
+/// The reason the log was not trimmed. Nothing has changed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct TrimError {
-    /// The last slot that is applied.
+    /// The last applied slot.
     pub applied: Slot,
-    /// The slot of the newest snapshot that is durable here.
+    /// The slot of this replica's newest durable snapshot.
     pub snapshot: Slot,
 }
 
@@ -542,21 +545,21 @@ impl fmt::Display for TrimError {
 
 impl std::error::Error for TrimError {}
 
-/// Why a snapshot was not installed. Nothing has changed.
+/// The reason a snapshot was not installed. Nothing has changed.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum InstallError {
-    /// Everything in it is committed here.
+    /// Every slot in the snapshot is already committed here.
     Old {
         /// The committed prefix.
         committed: Slot,
     },
-    /// It is of another replicated log.
+    /// The snapshot belongs to another group.
     Foreign {
-        /// Of this one.
+        /// The snapshot's group.
         group: GroupId,
     },
-    /// It names other voters for the slots after it than this replica knows.
+    /// The snapshot's memberships conflict with those this replica knows.
     Membership,
     /// The replica has halted.
     Halted,
@@ -575,16 +578,16 @@ impl fmt::Display for InstallError {
 
 impl std::error::Error for InstallError {}
 
-/// What a replica does at the moment.
+/// A replica's current role.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Role {
-    /// Votes, and follows whoever leads.
+    /// Votes and follows the leader.
     Follower,
-    /// Asks for promises.
+    /// Campaigns for promises.
     Candidate,
-    /// Proposes.
+    /// Proposes values.
     Leader,
-    /// Votes on nothing.
+    /// Receives the log but does not vote.
     Observer,
 }
 
@@ -599,192 +602,195 @@ impl fmt::Display for Role {
     }
 }
 
-/// What any step of a replica may change: a part of [`Status`] that can be had after each.
+/// The part of [`Status`] that any step may change. It is cheap enough to read after every step.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Glance {
-    /// Its life.
+    /// The replica's incarnation.
     pub incarnation: Incarnation,
-    /// What it does.
+    /// The replica's role.
     pub role: Role,
-    /// The highest ballot it has promised.
+    /// The highest ballot promised.
     pub promised: Option<Ballot>,
-    /// The ballot of the leader that it is or follows.
+    /// The ballot of the current leader, which may be this replica.
     pub leader: Option<Ballot>,
-    /// Its committed prefix.
+    /// The last slot of the committed prefix.
     pub committed: Slot,
-    /// What the host said is applied.
+    /// The last slot that the host reported as applied.
     pub applied: Slot,
-    /// Slots proposed and not chosen, as leader.
+    /// Slots that this leader has proposed and that are not yet chosen.
     pub slots_in_flight: usize,
-    /// Messages kept until a write that they depend on is proved.
+    /// Messages waiting for a write to become durable.
     pub messages_waiting: usize,
-    /// Votes kept in memory: in slots that are not committed here.
+    /// Votes kept in memory for slots that are not committed here.
     pub votes_held: usize,
-    /// Slots handed out to be applied and not reported back.
+    /// Slots delivered to the state machine and not yet reported as applied.
     pub slots_being_applied: usize,
 }
 
 impl Glance {
-    /// The ballot at which it leads, if it does.
+    /// Returns this replica's ballot if it is the leader.
     pub fn reign(&self) -> Option<Ballot> {
         self.leader.filter(|_| self.role == Role::Leader)
     }
 }
 
-/// What can be seen of a replica from outside.
+/// The observable state of a replica.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Status {
-    /// Its id.
+    /// The replica's id.
     pub replica: ReplicaId,
-    /// Its life.
+    /// The replica's incarnation.
     pub incarnation: Incarnation,
-    /// What it does.
+    /// The replica's role.
     pub role: Role,
-    /// The highest ballot it has promised.
+    /// The highest ballot promised.
     pub promised: Option<Ballot>,
-    /// The ballot of the leader that it is or follows.
+    /// The ballot of the current leader, which may be this replica.
     pub leader: Option<Ballot>,
-    /// The newest membership it knows.
+    /// The epoch of the newest known membership.
     pub epoch: Epoch,
-    /// Its committed prefix.
+    /// The last slot of the committed prefix.
     pub committed: Slot,
-    /// What the host said is applied.
+    /// The last slot that the host reported as applied.
     pub applied: Slot,
-    /// What was trimmed.
+    /// The last trimmed slot.
     pub trimmed: Slot,
-    /// Whether it could lead.
+    /// Whether the replica reaches enough voters to lead.
     pub connectivity: Connectivity,
-    /// The peers it exchanges heartbeats with, both ways.
+    /// The peers with which heartbeats flow in both directions.
     pub connected_peers: Vec<ReplicaId>,
-    /// Slots proposed and not chosen, as leader.
+    /// Slots that this leader has proposed and that are not yet chosen.
     pub slots_in_flight: usize,
-    /// Bytes of their values.
+    /// Total bytes of the values in those slots.
     pub bytes_in_flight: usize,
-    /// Write batches handed out and not proved.
+    /// Write batches given to the storage and not yet durable.
     pub writes_pending: u64,
-    /// Messages kept until a write that they depend on is proved.
+    /// Messages waiting for a write to become durable.
     pub messages_waiting: usize,
-    /// Votes kept in memory: in slots that are not committed here.
+    /// Votes kept in memory for slots that are not committed here.
     pub votes_held: usize,
-    /// Values known to be chosen beyond a gap.
+    /// Values known to be chosen beyond a gap in the log.
     pub values_ahead: usize,
-    /// Slots handed out to be applied and not reported back.
+    /// Slots delivered to the state machine and not yet reported as applied.
     pub slots_being_applied: usize,
-    /// Reads that wait for a read point, as leader.
+    /// Reads waiting for a read index from this leader.
     pub reads_waiting: u64,
-    /// Reads that wait for what a prepare quorum knows, or for that to be committed here.
+    /// Quorum reads waiting for a prepare quorum to answer or for their read index to be committed
+    /// here.
     pub quorum_reads_waiting: u64,
-    /// Before when, by this replica's clock, it gives read points without asking; nothing unless it
-    /// leads and has a lease, which may be over.
+    /// The expiry of this leader's lease on its own clock, possibly in the past. Until then it
+    /// serves reads without a round trip. `None` if it is not the leader or has no lease.
     pub lease_until: Option<Time>,
-    /// For whom it makes way, as leader.
+    /// The target of this leader's leadership transfer, if one is in progress.
     pub transferring: Option<ReplicaId>,
-    /// Replicas of this cluster that were formatted with something else than this one, and with
-    /// what: nothing that they say is heeded until one of the two is formatted anew.
+    /// Replicas of this cluster that were formatted with a different initial membership, and the
+    /// difference. Their messages are ignored until one side is reformatted.
     pub disagreeing: Vec<(ReplicaId, Disagreement)>,
-    /// What is on its way to each peer, as leader; empty otherwise.
+    /// Flow control state for each peer. Empty unless this replica is the leader.
     pub flows: Vec<PeerFlow>,
-    /// Who is to vote once it has caught up.
+    /// Observers that become voters once they have caught up.
     pub joining: Vec<JoiningStatus>,
-    /// The first and the last slot of which its disk lost something that is not made good yet.
+    /// The first and last slot whose data the disk lost and that are not yet repaired.
     pub repairing: Option<(Slot, Slot)>,
 }
 
-/// An observer that is to vote.
+/// The progress of an observer that is waiting to become a voter.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct JoiningStatus {
-    /// Which one.
+    /// The observer.
     pub id: ReplicaId,
-    /// The voter that leaves at the same time, if one does.
+    /// The voter that it replaces, if any.
     pub replaces: Option<ReplicaId>,
-    /// The committed prefix that its disk has on record, as far as was heard.
+    /// The observer's last reported durable committed prefix.
     pub held: Slot,
 }
 
-/// What a leader sent a peer and has no answer to. The values are those of the log's tail and of
-/// what is in flight, shared and not copied; what the transport keeps for the peer is at most this,
-/// beside answers to what it fetches.
+/// The unacknowledged proposals that a leader has sent to one peer.
+///
+/// The values are shared with the log's tail and the in-flight slots, not copied. Apart from
+/// answers to fetches, the transport queues at most this much for the peer.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct PeerFlow {
     /// The peer.
     pub peer: ReplicaId,
-    /// How many slots: at most twice the window.
+    /// The number of slots, at most twice the window.
     pub slots: usize,
-    /// Bytes of their values: at most [`crate::config::Config::window_bytes_max`], or one message.
+    /// Total bytes of their values: at most [`crate::config::Config::window_bytes_max`], or one
+    /// message.
     pub bytes: usize,
-    /// Whether it is sent one message at a time, as it does not keep up or is not heard.
+    /// Whether the peer gets one message at a time because it is slow or silent.
     pub probed: bool,
 }
 
-/// What a replica counted in this life.
+/// Event counts for the replica's current incarnation.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub struct Counters {
-    /// Campaigns begun.
+    /// Campaigns started.
     pub campaigns: u64,
     /// Campaigns won.
     pub elections_won: u64,
-    /// Reigns ended without a restart.
+    /// Times this replica stepped down as leader without a restart.
     pub step_downs: u64,
-    /// Reigns in which this leader began to make way for another: each time.
+    /// Leadership transfers started by this replica.
     pub transfers_begun: u64,
-    /// Those that ended with a promise to the other one.
+    /// Transfers that ended with a promise to the target.
     pub transfers_done: u64,
-    /// Those that took too long, after which this replica led on.
+    /// Transfers that timed out, after which this replica remained leader.
     pub transfers_given_up: u64,
-    /// Transfers heard that were no reason to campaign: of another ballot than that of the leader that
-    /// is heard, or while this replica could not lead.
+    /// `Transfer` messages ignored because their ballot was not the current leader's, or because
+    /// this replica could not lead.
     pub transfers_ignored: u64,
-    /// Campaigns begun because a leader made way.
+    /// Campaigns started because of a `Transfer` message.
     pub transfers_taken: u64,
-    /// Slots in which a new leader adopted what others had accepted.
+    /// Slots in which this replica, as a new leader, adopted a previously accepted value.
     pub values_adopted: u64,
-    /// Slots that a new leader filled with no-ops.
+    /// Slots that this replica, as a new leader, filled with no-ops.
     pub gaps_filled: u64,
-    /// Memberships that this replica saw committed and that govern from some slot on.
+    /// Committed memberships that take effect.
     pub memberships: u64,
-    /// Changes of the membership that this leader proposed, promotions among them.
+    /// Membership changes proposed by this replica, including promotions.
     pub changes: u64,
-    /// Observers that this leader proposed to make voters, as they had caught up.
+    /// Promotions of caught-up observers proposed by this replica.
     pub promotions: u64,
-    /// Slots filled with no-ops so that a new membership governs soon.
+    /// Slots filled with no-ops so that a new membership takes effect sooner.
     pub slots_filled: u64,
-    /// Accepts sent again.
+    /// `Accept` messages retransmitted.
     pub retransmissions: u64,
-    /// Proposals that a peer was not sent at once, as it did not keep up or was not heard.
+    /// Proposals not sent to a peer immediately because it was slow or silent.
     pub proposals_held_back: u64,
-    /// Values learned by Fetch.
+    /// Values learned through `Fetch`.
     pub values_fetched: u64,
-    /// How often a peer was named that is to give a snapshot.
+    /// Times this replica asked its host to fetch a snapshot.
     pub snapshots_wanted: u64,
-    /// Snapshots that took the place of a part of the log.
+    /// Snapshots installed.
     pub snapshots_installed: u64,
-    /// Values that this replica, as leader, saw chosen.
+    /// Values chosen while this replica was leader.
     pub values_chosen: u64,
-    /// Reads asked of this replica as leader.
+    /// Reads requested from this replica as leader.
     pub reads_asked: u64,
-    /// Rounds of Confirm begun, for them or to renew a lease.
+    /// `Confirm` rounds started, for reads or to renew a lease.
     pub read_rounds: u64,
-    /// Those of them that a lease served.
+    /// Reads served under a lease.
     pub lease_reads: u64,
-    /// Quorum reads asked of this replica.
+    /// Quorum reads requested from this replica.
     pub quorum_reads_asked: u64,
-    /// Rounds of Survey begun for them.
+    /// `Survey` rounds started for quorum reads.
     pub surveys: u64,
-    /// Quorum reads that got no read point in time.
+    /// Quorum reads that timed out.
     pub quorum_reads_lost: u64,
-    /// Prepares left unanswered until a grant ends.
+    /// `Prepare` messages left unanswered because of a lease grant or a log repair.
     pub prepares_withheld: u64,
-    /// Messages of another cluster or group, or whose sender is not who it says.
+    /// Messages dropped for a wrong cluster, group or sender.
     pub dropped_foreign: u64,
-    /// Messages of replicas that disagree on the membership.
+    /// Messages dropped because the sender has a different initial membership.
     pub dropped_disagreeing: u64,
-    /// Messages of a life that is no longer, or not yet, listened to.
+    /// Messages dropped because the sender's incarnation is outdated or not yet accepted.
     pub dropped_stale_life: u64,
-    /// Messages under a ballot that is over, and votes already counted.
+    /// Messages dropped for an outdated ballot, and duplicate votes.
     pub dropped_stale: u64,
-    /// Messages that a correct peer would not send.
+    /// Invalid messages, which a correct peer never sends.
     pub dropped_absurd: u64,
-    /// Accepts beyond the window, left for a retransmission.
+    /// `Accept` messages dropped for being beyond the window. The leader retransmits them.
     pub dropped_beyond_window: u64,
 }

@@ -1,10 +1,12 @@
-//! What a slot is filled with: a no-op, a membership, or a batch of commands (Request Batch).
+//! The values stored in log slots: no-ops, memberships and batches of commands.
 //!
-//! Owns: [`Value`], [`Batch`], [`Command`]. Knows no ballots and no protocol.
-//! Invariants: a value is immutable and shared by reference; a batch is encoded at most once, and
-//! the same bytes go to every peer and to the log; a decoded command's payload is a slice of the
-//! received buffer.
-//! Source: protocol.md §3.
+//! See protocol.md §3.
+//!
+//! # Invariants
+//!
+//! - A value is immutable and shared by reference.
+//! - A batch is encoded at most once. The same bytes go to every peer and to the log.
+//! - A decoded command's payload is a slice of the received buffer.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -16,19 +18,19 @@ use crate::codec;
 use crate::ids::{ClientId, LogClock, RequestNumber, SessionId, SessionTtl};
 use crate::membership::Membership;
 
-/// What a slot is filled with. Cheap to clone.
+/// The content of a slot. Cheap to clone.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum Value {
-    /// Fills a slot that would otherwise stay empty. Changes nothing.
+    /// A filler for a slot that would otherwise stay empty. Applying it has no effect.
     Noop,
-    /// A new membership; it governs the slots that are [`Membership::window`] or more later.
+    /// A new membership, which takes effect [`Membership::window`] slots later.
     Membership(Arc<Membership>),
     /// One or more commands.
     Batch(Batch),
 }
 
 impl Value {
-    /// The bytes that this value takes in messages and in the log, without framing.
+    /// Returns the value's encoded length in messages and in the log, without framing.
     #[inline]
     pub fn encoded_len(&self) -> usize {
         match self {
@@ -39,61 +41,60 @@ impl Value {
     }
 }
 
-/// What a command is, and the version of that kind. Kinds unknown to a replica stop it with a
-/// message: they were written by a newer release.
+/// The kind of a command. A replica that meets an unknown kind, written by a newer release, stops
+/// with an error.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum CommandKind {
-    /// Bytes for the state machine.
+    /// A payload for the state machine.
     Apply,
     /// Opens a session (protocol.md §13). Has no payload.
     OpenSession {
-        /// Which; no other command ever opens it.
+        /// The session. No other command may open the same id.
         session: SessionId,
-        /// How long after its last use it expires.
+        /// The idle time after which the session expires.
         ttl: SessionTtl,
     },
-    /// Bytes for the state machine, to be applied once, however often they are sent.
+    /// A payload for the state machine that is applied at most once, however often it is sent.
     InSession {
-        /// In which session.
+        /// The session.
         session: SessionId,
-        /// Which request of that session; the same each time it is sent.
+        /// The request's number within the session. Retries use the same number.
         request: RequestNumber,
     },
-    /// Ends a session: nothing more will be asked in it. Has no payload.
+    /// Closes a session. Has no payload.
     CloseSession {
-        /// Which.
+        /// The session.
         session: SessionId,
     },
-    /// From here on the log may hold what only those can read who know this level. Has no payload.
+    /// Raises the feature level. Later slots may hold values that require it. Has no payload.
     Raise {
-        /// The level; one that is not above the present one changes nothing.
+        /// The new level. A level that is not above the current one has no effect.
         level: Level,
     },
 }
 
-/// What must be known to read a log: one number for what the library puts into it and one for what the
-/// state machine's commands are. Zero and zero is the first release of each.
+/// The feature level required to read a log. Both numbers are zero in the first release.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Level {
-    /// Of the library's own values and commands.
+    /// The level of the library's values and commands.
     pub library: u16,
-    /// Of the state machine's commands.
+    /// The level of the state machine's commands.
     pub machine: u32,
 }
 
 impl Level {
-    /// What the library of this release knows, with a state machine that knows this.
+    /// Returns the level that this release supports with a state machine of level `machine`.
     pub const fn known(machine: u32) -> Self {
         Self { library: 0, machine }
     }
 
-    /// Whether who knows this level knows the other one as well.
+    /// Returns whether both numbers are at least those of `other`.
     pub fn covers(self, other: Self) -> bool {
         self.library >= other.library && self.machine >= other.machine
     }
 
-    /// The lowest level that covers both.
+    /// Returns the lowest level that covers both levels.
     #[must_use]
     pub fn join(self, other: Self) -> Self {
         Self { library: self.library.max(other.library), machine: self.machine.max(other.machine) }
@@ -107,7 +108,7 @@ impl core::fmt::Display for Level {
 }
 
 impl CommandKind {
-    /// The bytes that a command of this kind takes between its envelope and its payload.
+    /// Returns the number of bytes between the header and the payload of a command of this kind.
     pub const fn encoded_len(self) -> usize {
         match self {
             Self::Apply => 0,
@@ -119,26 +120,27 @@ impl CommandKind {
     }
 }
 
-/// A client's command in its envelope.
+/// A client's command with its metadata.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Command {
-    /// What it is.
+    /// The kind of command.
     pub kind: CommandKind,
-    /// Who asked for it.
+    /// The client that submitted it.
     pub client: ClientId,
-    /// Which of that client's requests it is: a new number each time that it is sent.
+    /// The client's request number. Each submission, including a retry, has a new one.
     pub request: RequestNumber,
-    /// In a session, its requests below this one are never sent again; zero elsewhere.
+    /// For a command in a session, the number below which requests are never retried. Otherwise
+    /// zero.
     pub acknowledged_below: RequestNumber,
-    /// Whether `payload` holds several of the state machine's commands, to be applied in their order with
-    /// nothing between them: each after its length in four bytes, the lowest first.
+    /// Whether `payload` holds several state machine commands, to be applied in order with nothing
+    /// in between. Each is prefixed with its length as a little-endian `u32`.
     pub is_group: bool,
-    /// What the state machine is given. Opaque to the protocol.
+    /// The state machine's input. Opaque to the protocol.
     pub payload: Bytes,
 }
 
 impl Command {
-    /// A command for the state machine.
+    /// Creates a command for the state machine, outside any session.
     pub fn apply(client: ClientId, request: RequestNumber, payload: Bytes) -> Self {
         Self {
             kind: CommandKind::Apply,
@@ -150,7 +152,7 @@ impl Command {
         }
     }
 
-    /// The bytes that this command takes in an encoded batch.
+    /// Returns the command's length in an encoded batch.
     pub fn encoded_len(&self) -> usize {
         codec::COMMAND_HEADER_LEN + self.kind.encoded_len() + self.payload.len()
     }
@@ -168,7 +170,7 @@ struct BatchBody {
     memo: Memo,
 }
 
-/// What somebody asked for once. Functions of the other fields, so they take no part in equality.
+/// Lazily computed data. It is derived from the other fields, so equality and hashing ignore it.
 #[derive(Default)]
 struct Memo {
     encoded: OnceLock<Bytes>,
@@ -189,11 +191,11 @@ impl Hash for Memo {
 }
 
 impl Batch {
-    /// A batch of `commands`, stamped with the leader's clock.
+    /// Creates a batch of `commands` stamped with the leader's clock.
     ///
     /// # Panics
     ///
-    /// If there is no command: a slot without commands is a no-op.
+    /// Panics if `commands` is empty. Use [`Value::Noop`] for an empty slot.
     pub fn new(clock: LogClock, commands: Vec<Command>) -> Self {
         assert!(!commands.is_empty(), "a batch holds at least one command");
         let encoded_len =
@@ -201,35 +203,35 @@ impl Batch {
         Self(Arc::new(BatchBody { clock, commands, encoded_len, memo: Memo::default() }))
     }
 
-    /// A batch just decoded from `encoded`, which is kept to be written on as it is.
+    /// Creates a decoded batch and keeps `encoded`, so that it is never encoded again.
     pub(crate) fn decoded(clock: LogClock, commands: Vec<Command>, encoded: Bytes) -> Self {
         let encoded_len = encoded.len();
         let memo = Memo { encoded: OnceLock::from(encoded), ..Memo::default() };
         Self(Arc::new(BatchBody { clock, commands, encoded_len, memo }))
     }
 
-    /// The leader's clock when the batch was made. See [`LogClock`] for what may be built on it.
+    /// Returns the leader's clock when the batch was created. See [`LogClock`] for its guarantees.
     pub fn clock(&self) -> LogClock {
         self.0.clock
     }
 
-    /// The commands in the order in which they are applied. Never empty.
+    /// Returns the commands in the order in which they are applied. Never empty.
     pub fn commands(&self) -> &[Command] {
         &self.0.commands
     }
 
-    /// The length of [`Batch::encoded`], known without encoding.
+    /// Returns the length of [`Batch::encoded`] without encoding the batch.
     pub fn encoded_len(&self) -> usize {
         self.0.encoded_len
     }
 
-    /// The bytes of the batch, made at the first call and shared from then on.
+    /// Returns the encoded batch, which is computed on the first call and then cached.
     #[inline]
     pub fn encoded(&self) -> &Bytes {
         self.0.memo.encoded.get_or_init(|| codec::encode_batch(self.clock(), self.commands()))
     }
 
-    /// What `make` once made of the commands.
+    /// Returns the digest of the commands, computed by `make` on the first call and then cached.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn digest(&self, make: impl FnOnce(&[Command]) -> u128) -> u128 {
         *self.0.memo.digest.get_or_init(|| make(self.commands()))

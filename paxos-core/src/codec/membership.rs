@@ -1,6 +1,7 @@
-//! The bytes of a membership, the same in messages, in the log and in a directory's first record.
+//! Encodes and decodes memberships.
 //!
-//! Owns: their layout, drawn in docs/format.md. What is read is checked as a whole.
+//! Messages, the log and a directory's first record share this layout, which docs/format.md
+//! specifies. Decoding validates the whole membership.
 
 use core::time::Duration;
 
@@ -14,13 +15,13 @@ use crate::membership::{
 };
 use crate::quorum::{QuorumRule, VoterSet};
 
-/// The bytes of an observer that is to vote: its id, whether it replaces a voter, and which.
+/// Length of a joining observer: its id, a flag, and the id of the voter it replaces.
 const JOINING_LEN: usize = 5;
 
-/// The bytes of the digest of the first membership, which a later one ends with.
+/// Length of the initial membership's digest, which ends every later membership.
 const FOUNDATION_LEN: usize = 6;
 
-/// The bytes of a membership.
+/// Encodes a membership.
 pub fn encode_membership(membership: &Membership) -> Bytes {
     let mut head = Vec::with_capacity(membership_len(membership));
     put_membership(&mut head, membership);
@@ -48,7 +49,7 @@ pub(crate) fn membership_len(membership: &Membership) -> usize {
     16 + rule + lease + joining + members + former.sum::<usize>() + founded
 }
 
-/// The kind of the rule, and what it says.
+/// Writes a quorum rule's tag and parameters.
 pub(crate) fn put_rule(out: &mut impl BufMut, rule: &QuorumRule) {
     match rule {
         QuorumRule::Majority => out.put_u8(0),
@@ -77,7 +78,7 @@ pub(crate) fn put_rule(out: &mut impl BufMut, rule: &QuorumRule) {
     }
 }
 
-/// Whether there are leases, and their terms.
+/// Writes a presence flag and the lease terms.
 pub(crate) fn put_lease(out: &mut impl BufMut, lease: Option<LeaseTerms>) {
     out.put_u8(u8::from(lease.is_some()));
     if let Some(terms) = lease {
@@ -125,7 +126,7 @@ pub(super) fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
     }
 }
 
-/// Reads a membership.
+/// Decodes and validates a membership.
 pub fn decode_membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
     let mut reader = Reader { rest: bytes };
     let epoch = Epoch::new(reader.u32()?);
@@ -207,7 +208,7 @@ fn decode_joining(reader: &mut Reader) -> Result<Joining, DecodeError> {
     Ok(Joining { id, replaces })
 }
 
-/// Those who left, with their keys.
+/// Decodes the former members and their keys.
 fn decode_former(reader: &mut Reader) -> Result<Vec<Former>, DecodeError> {
     let count = reader.u8()?;
     let one = |_| {
@@ -221,7 +222,7 @@ fn decode_former(reader: &mut Reader) -> Result<Vec<Former>, DecodeError> {
     (0..count).map(one).collect()
 }
 
-/// Explicit quorums, each kind in rising order, as they are written.
+/// Decodes explicit quorum sets. Each list must be sorted.
 fn decode_sets(reader: &mut Reader) -> Result<QuorumRule, DecodeError> {
     let (prepare, accept) = (reader.u8()?, reader.u8()?);
     let mut sets = |count: u8| -> Result<Vec<VoterSet>, DecodeError> {

@@ -1,6 +1,7 @@
-//! The bytes of what is known of a snapshot, the same in offers to peers and beside an image.
+//! Encodes and decodes snapshot metadata.
 //!
-//! Owns: their layout, drawn in docs/format-snapshot.md. What is read is checked as a whole.
+//! Offers to peers and stored snapshots share this layout, which docs/format-snapshot.md specifies.
+//! Decoding validates the whole record.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,7 +9,7 @@ use super::{DecodeError, Reader, decode_membership, encode_membership};
 use crate::ids::{GroupId, LogClock, Slot};
 use crate::snapshot::{Governs, ImageDigest, SnapshotMeta};
 
-/// The bytes of a snapshot's facts.
+/// Encodes snapshot metadata.
 pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
     let mut out = BytesMut::with_capacity(256);
     out.put_u64_le(meta.group.number());
@@ -28,7 +29,7 @@ pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
     out.freeze()
 }
 
-/// Reads a snapshot's facts.
+/// Decodes and validates snapshot metadata.
 pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, DecodeError> {
     let mut reader = Reader { rest: bytes };
     let group = GroupId::new(reader.u64()?);
@@ -48,7 +49,7 @@ pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, DecodeError> {
         let rises = governs
             .last()
             .is_none_or(|last| last.from < from && last.membership.epoch() < membership.epoch());
-        // The first one governs the slot after the snapshot's, the others begin later.
+        // The first membership is in effect for the slot after the snapshot; the rest start later.
         if !rises || (governs.is_empty() != (from <= slot.next())) {
             return Err(DecodeError::Field("governs"));
         }

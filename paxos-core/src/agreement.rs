@@ -11,11 +11,6 @@
 
 use core::fmt;
 
-use bytes::{BufMut, BytesMut};
-
-use crate::codec;
-use crate::membership::Membership;
-
 /// A digest of a membership's voters, observers, quorum rule, lease terms and window.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct MembershipDigest {
@@ -50,18 +45,12 @@ impl fmt::Display for Disagreement {
 }
 
 impl MembershipDigest {
-    pub(crate) fn of(membership: &Membership) -> Self {
-        let mut bytes = BytesMut::with_capacity(128);
-        bytes.put_u64_le(membership.voters().len() as u64);
-        for member in membership.members() {
-            bytes.put_u16_le(member.id.number());
-        }
-        let members = hash(0xcbf2_9ce4_8422_2325, &bytes);
-        bytes.clear();
-        codec::put_rule(&mut bytes, membership.quorums().rule());
-        codec::put_lease(&mut bytes, membership.lease());
-        let quorums = hash(members, &bytes);
-        let window = u16::try_from(membership.window() - 1).expect("bounded by WINDOW_MAX");
+    /// Computes the digest from the encoded member ids, the encoded quorum rule and lease terms,
+    /// and the window.
+    pub(crate) fn of(members: &[u8], quorums: &[u8], window: u32) -> Self {
+        let members = hash(0xcbf2_9ce4_8422_2325, members);
+        let quorums = hash(members, quorums);
+        let window = u16::try_from(window - 1).expect("bounded by WINDOW_MAX");
         Self {
             members: members as u16,
             quorums: quorums as u16,
@@ -99,9 +88,9 @@ impl MembershipDigest {
 
 /// Hashes `bytes` with FNV-1a starting from `seed`, then mixes the result, because the low bits of
 /// plain FNV-1a depend only weakly on the last bytes.
-fn hash(begun: u64, bytes: &[u8]) -> u64 {
+fn hash(seed: u64, bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = bytes.iter().fold(begun, step);
+    let hash = bytes.iter().fold(seed, step);
     let hash = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     hash ^ (hash >> 29)
 }

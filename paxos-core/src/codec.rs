@@ -16,8 +16,11 @@ use core::fmt;
 
 use bytes::{BufMut, Bytes};
 
+pub use crate::value::encode::{
+    BATCH_HEADER_LEN, CLOSE_SESSION_LEN, COMMAND_HEADER_LEN, IN_SESSION_LEN, OPEN_SESSION_LEN,
+    RAISE_LEN, command_kind,
+};
 pub use membership::{decode_membership, encode_membership};
-pub(crate) use membership::{membership_len, put_lease, put_rule};
 pub use snapshot::{decode_snapshot_meta, encode_snapshot_meta};
 
 use crate::agreement::MembershipDigest;
@@ -31,6 +34,7 @@ use crate::message::{
     Heartbeat, Message, Origin, Prepare, Promise, PromiseEntry, Refused, Reject, Removed,
     SlotState, Survey, Surveyed, Transfer,
 };
+use crate::value::encode::{COMMAND_VERSION, len_u32};
 use crate::value::{Batch, Command, CommandKind, Level, Value};
 use membership::put_membership;
 
@@ -38,19 +42,6 @@ use membership::put_membership;
 pub const VERSION: u16 = 7;
 /// Length of a message header.
 pub const HEADER_LEN: usize = 48;
-/// Length of a batch header.
-pub const BATCH_HEADER_LEN: usize = 12;
-/// Length of a command header.
-pub const COMMAND_HEADER_LEN: usize = 32;
-/// Length of the fields after the header of an open-session command: session id and time to live.
-pub const OPEN_SESSION_LEN: usize = 24;
-/// Length of the fields before the payload of an in-session command: session id and request number.
-pub const IN_SESSION_LEN: usize = 24;
-/// Length of the field after the header of a close-session command: the session id.
-pub const CLOSE_SESSION_LEN: usize = 16;
-/// Length of the fields after the header of a raise-level command: library level, two zero bytes
-/// and state machine level.
-pub const RAISE_LEN: usize = 8;
 /// Length of a value header.
 pub const VALUE_HEADER_LEN: usize = 5;
 
@@ -62,7 +53,6 @@ const CHUNK_MIN: usize = 1024;
 /// Length of a heartbeat's fixed fields, which precede the echo count.
 const HEARTBEAT_LEN: usize = 64;
 const ECHO_LEN: usize = 18;
-const COMMAND_VERSION: u8 = 3;
 
 /// The reason bytes could not be decoded. Undecodable bytes from a peer only increment a counter.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -331,17 +321,6 @@ pub const fn value_kind(value: &Value) -> u8 {
     }
 }
 
-/// Returns the tag byte of a command.
-pub const fn command_kind(kind: CommandKind) -> u8 {
-    match kind {
-        CommandKind::Apply => 0,
-        CommandKind::OpenSession { .. } => 1,
-        CommandKind::InSession { .. } => 2,
-        CommandKind::CloseSession { .. } => 3,
-        CommandKind::Raise { .. } => 4,
-    }
-}
-
 /// Encodes a value without its kind and length, as the log stores it.
 pub fn encode_value(value: &Value) -> Bytes {
     match value {
@@ -349,42 +328,6 @@ pub fn encode_value(value: &Value) -> Bytes {
         Value::Membership(membership) => encode_membership(membership),
         Value::Batch(batch) => batch.encoded().clone(),
     }
-}
-
-pub(crate) fn encode_batch(clock: LogClock, commands: &[Command]) -> Bytes {
-    let len = BATCH_HEADER_LEN + commands.iter().map(Command::encoded_len).sum::<usize>();
-    let mut out = Vec::with_capacity(len);
-    out.put_u64_le(clock.millis());
-    out.put_u32_le(len_u32(commands.len()));
-    for command in commands {
-        out.put_u8(command_kind(command.kind));
-        out.put_u8(COMMAND_VERSION);
-        out.put_u16_le(u16::from(command.is_group));
-        out.put_u32_le(len_u32(command.kind.encoded_len() + command.payload.len()));
-        out.put_u64_le(command.client.number());
-        out.put_u64_le(command.request.number());
-        out.put_u64_le(command.acknowledged_below.number());
-        match command.kind {
-            CommandKind::Apply => {}
-            CommandKind::OpenSession { session, ttl } => {
-                out.put_u128_le(session.bits());
-                out.put_u64_le(ttl.millis());
-            }
-            CommandKind::InSession { session, request } => {
-                out.put_u128_le(session.bits());
-                out.put_u64_le(request.number());
-            }
-            CommandKind::CloseSession { session } => out.put_u128_le(session.bits()),
-            CommandKind::Raise { level } => {
-                out.put_u16_le(level.library);
-                out.put_u16_le(0);
-                out.put_u32_le(level.machine);
-            }
-        }
-        out.put_slice(&command.payload);
-    }
-    assert_eq!(out.len(), len, "a batch's length is known without encoding it");
-    out.into()
 }
 
 fn put_ballot(out: &mut impl BufMut, ballot: Ballot) {
@@ -395,10 +338,6 @@ fn put_ballot(out: &mut impl BufMut, ballot: Ballot) {
 fn put_optional_ballot(out: &mut impl BufMut, ballot: Option<Ballot>) {
     out.put_u8(u8::from(ballot.is_some()));
     put_ballot(out, ballot.unwrap_or(Ballot::new(0, ReplicaId::new(0))));
-}
-
-fn len_u32(len: usize) -> u32 {
-    u32::try_from(len).expect("lengths are bounded far below 4 GiB")
 }
 
 fn len_u16(len: usize) -> u16 {

@@ -68,20 +68,25 @@
 mod acceptor;
 pub mod agreement;
 pub mod ballot;
+pub mod bootstrap;
 mod catchup;
 pub mod codec;
 pub mod config;
+mod digest;
 pub mod durable;
 mod flow;
+#[doc(hidden)]
+#[deprecated(note = "renamed to `bootstrap`")]
 pub mod founding;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod ids;
+mod incarnations;
 mod learner;
-mod lives;
 mod log;
 pub mod membership;
+mod membership_history;
 pub mod message;
 mod outbox;
 pub mod output;
@@ -90,17 +95,16 @@ mod peer_map;
 pub mod port;
 mod proposer;
 pub mod quorum;
+mod quorum_read;
 mod read;
-mod repeat;
 pub mod replica;
+mod retransmit;
 mod ring;
-mod roster;
 pub mod session;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
 pub mod single;
 pub mod snapshot;
 mod stored;
-mod survey;
 pub mod trace;
 pub mod value;

@@ -7,6 +7,7 @@
 //! Source: protocol.md §4; Lamport, Malkhi, Zhou, "Reconfiguring a State Machine" (the window α).
 
 mod change;
+pub(crate) mod encode;
 
 pub use change::{Change, ChangeError};
 
@@ -375,7 +376,7 @@ impl Membership {
 
     /// Who votes and observes, by which quorums, leases and window, in six bytes.
     pub fn digest(&self) -> MembershipDigest {
-        MembershipDigest::of(self)
+        encode::digest(self)
     }
 
     /// The digest of the first membership of the cluster, which all that follow it remember: what all

@@ -17,10 +17,10 @@ use crate::ballot::Ballot;
 use crate::config::Config;
 use crate::ids::{Epoch, Incarnation, Priority, ReplicaId, Slot, Time};
 use crate::membership::Membership;
+use crate::membership_history::Roster;
 use crate::message::{Connectivity, Echo, Heartbeat};
 use crate::quorum::VoterSet;
 use crate::read::Granted;
-use crate::roster::Roster;
 pub(crate) use lease::Leases;
 
 /// What time may be up for.

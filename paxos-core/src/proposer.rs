@@ -18,8 +18,8 @@ use crate::ballot::Ballot;
 use crate::durable::WriteSequence;
 use crate::ids::{ReplicaId, Slot};
 use crate::membership::Membership;
+use crate::membership_history::Roster;
 use crate::message::Promise;
-use crate::roster::Roster;
 use crate::value::Value;
 
 /// What this replica does about leading.

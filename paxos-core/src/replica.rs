@@ -14,12 +14,12 @@ mod lead;
 mod learn;
 mod members;
 mod page;
+mod quorum_read;
 mod read;
 mod reconfigure;
 mod repair;
 mod safety;
 mod snapshot;
-mod survey;
 mod transfer;
 
 pub use page::LogPage;
@@ -36,10 +36,11 @@ use crate::config::Config;
 use crate::durable::{Durable, Write, WriteSequence};
 use crate::flow::Flows;
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
+use crate::incarnations::{Lives, Verdict};
 use crate::learner::Learner;
-use crate::lives::{Lives, Verdict};
 use crate::log::{ApplyWindow, Log};
 use crate::membership::{Membership, OBSERVERS_MAX};
+use crate::membership_history::Roster;
 use crate::message::{Body, Message, Origin, Refused};
 use crate::outbox::Outbox;
 use crate::output::{
@@ -49,12 +50,11 @@ use crate::output::{
 use crate::pacemaker::{Pacemaker, Timer};
 use crate::proposer::Proposer;
 use crate::quorum::VOTERS_MAX;
+use crate::quorum_read::Surveys;
 use crate::read::Reads;
-use crate::repeat::Repeats;
 use crate::replica::snapshot::Reached;
-use crate::roster::Roster;
+use crate::retransmit::Repeats;
 use crate::stored::Recovered;
-use crate::survey::Surveys;
 use crate::value::{Batch, Command, Value};
 
 /// One copy of the state, and participant in the protocol.

@@ -9,9 +9,9 @@
 use core::fmt;
 use core::hash::Hasher;
 
+use crate::digest::Digest;
 use crate::ids::{Epoch, GroupId, LogClock, Slot};
 use crate::membership::Membership;
-use crate::trace::Digest;
 
 /// 128 bits of an image's bytes: tells two images apart, and is no defence against malice.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]

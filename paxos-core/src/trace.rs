@@ -9,17 +9,16 @@
 //! Source: the trace of `TigerBeetle`'s simulator; the lines that trace validation reads
 //! (Cirstea, Kuppe, Loillier, Merz, "Validating Traces of Distributed Programs Against TLA+").
 
-mod digest;
 mod json;
-mod words;
+mod text;
 
 use core::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-pub use digest::Digest;
-pub use words::Said;
+pub use crate::digest::Digest;
+pub use text::Said;
 
 use crate::ballot::Ballot;
 use crate::codec;

@@ -8,15 +8,17 @@
 //! - A batch is encoded at most once. The same bytes go to every peer and to the log.
 //! - A decoded command's payload is a slice of the received buffer.
 
+pub(crate) mod encode;
+
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::codec;
 use crate::ids::{ClientId, LogClock, RequestNumber, SessionId, SessionTtl};
 use crate::membership::Membership;
+use crate::membership::encode::membership_len;
 
 /// The content of a slot. Cheap to clone.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -35,7 +37,7 @@ impl Value {
     pub fn encoded_len(&self) -> usize {
         match self {
             Self::Noop => 0,
-            Self::Membership(membership) => codec::membership_len(membership),
+            Self::Membership(membership) => membership_len(membership),
             Self::Batch(batch) => batch.encoded_len(),
         }
     }
@@ -112,10 +114,10 @@ impl CommandKind {
     pub const fn encoded_len(self) -> usize {
         match self {
             Self::Apply => 0,
-            Self::OpenSession { .. } => codec::OPEN_SESSION_LEN,
-            Self::InSession { .. } => codec::IN_SESSION_LEN,
-            Self::CloseSession { .. } => codec::CLOSE_SESSION_LEN,
-            Self::Raise { .. } => codec::RAISE_LEN,
+            Self::OpenSession { .. } => encode::OPEN_SESSION_LEN,
+            Self::InSession { .. } => encode::IN_SESSION_LEN,
+            Self::CloseSession { .. } => encode::CLOSE_SESSION_LEN,
+            Self::Raise { .. } => encode::RAISE_LEN,
         }
     }
 }
@@ -154,7 +156,7 @@ impl Command {
 
     /// Returns the command's length in an encoded batch.
     pub fn encoded_len(&self) -> usize {
-        codec::COMMAND_HEADER_LEN + self.kind.encoded_len() + self.payload.len()
+        encode::COMMAND_HEADER_LEN + self.kind.encoded_len() + self.payload.len()
     }
 }
 
@@ -199,7 +201,7 @@ impl Batch {
     pub fn new(clock: LogClock, commands: Vec<Command>) -> Self {
         assert!(!commands.is_empty(), "a batch holds at least one command");
         let encoded_len =
-            codec::BATCH_HEADER_LEN + commands.iter().map(Command::encoded_len).sum::<usize>();
+            encode::BATCH_HEADER_LEN + commands.iter().map(Command::encoded_len).sum::<usize>();
         Self(Arc::new(BatchBody { clock, commands, encoded_len, memo: Memo::default() }))
     }
 
@@ -228,7 +230,7 @@ impl Batch {
     /// Returns the encoded batch, which is computed on the first call and then cached.
     #[inline]
     pub fn encoded(&self) -> &Bytes {
-        self.0.memo.encoded.get_or_init(|| codec::encode_batch(self.clock(), self.commands()))
+        self.0.memo.encoded.get_or_init(|| encode::encode_batch(self.clock(), self.commands()))
     }
 
     /// Returns the digest of the commands, computed by `make` on the first call and then cached.

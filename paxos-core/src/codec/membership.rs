@@ -10,82 +10,17 @@ use bytes::{BufMut, Bytes};
 use super::{DecodeError, Reader, len_u16};
 use crate::agreement::MembershipDigest;
 use crate::ids::{Epoch, ReplicaId};
+use crate::membership::encode::{membership_len, put_lease, put_rule};
 use crate::membership::{
     ADDRESSES_MAX, Former, Joining, KeyPin, LeaseTerms, Member, Membership, MembershipError,
 };
 use crate::quorum::{QuorumRule, VoterSet};
-
-/// Length of a joining observer: its id, a flag, and the id of the voter it replaces.
-const JOINING_LEN: usize = 5;
-
-/// Length of the initial membership's digest, which ends every later membership.
-const FOUNDATION_LEN: usize = 6;
 
 /// Encodes a membership.
 pub fn encode_membership(membership: &Membership) -> Bytes {
     let mut head = Vec::with_capacity(membership_len(membership));
     put_membership(&mut head, membership);
     head.into()
-}
-
-pub(crate) fn membership_len(membership: &Membership) -> usize {
-    let rule = match membership.quorums().rule() {
-        QuorumRule::Majority => 0,
-        QuorumRule::Counts { .. } => 4,
-        QuorumRule::Weights { weights, .. } => 8 + 2 * weights.len(),
-        QuorumRule::Sets { prepare, accept } => 2 + 4 * (prepare.len() + accept.len()),
-    };
-    let members: usize = membership
-        .members()
-        .map(|member| {
-            let addresses: usize = member.addresses.iter().map(|address| 2 + address.len()).sum();
-            4 + addresses + member.keys.len() * size_of::<KeyPin>()
-        })
-        .sum();
-    let lease = membership.lease().map_or(0, |_| 12);
-    let former = membership.former().iter().map(|left| 3 + left.keys.len() * size_of::<KeyPin>());
-    let founded = if membership.epoch() == Epoch::FIRST { 0 } else { FOUNDATION_LEN };
-    let joining = JOINING_LEN * membership.joining().len();
-    16 + rule + lease + joining + members + former.sum::<usize>() + founded
-}
-
-/// Writes a quorum rule's tag and parameters.
-pub(crate) fn put_rule(out: &mut impl BufMut, rule: &QuorumRule) {
-    match rule {
-        QuorumRule::Majority => out.put_u8(0),
-        QuorumRule::Counts { prepare, accept } => {
-            out.put_u8(1);
-            out.put_u16_le(*prepare);
-            out.put_u16_le(*accept);
-        }
-        QuorumRule::Weights { weights, prepare, accept } => {
-            out.put_u8(2);
-            out.put_u32_le(*prepare);
-            out.put_u32_le(*accept);
-            for weight in weights {
-                out.put_u16_le(*weight);
-            }
-        }
-        QuorumRule::Sets { prepare, accept } => {
-            out.put_u8(3);
-            for sets in [prepare, accept] {
-                out.put_u8(u8::try_from(sets.len()).expect("bounded by QUORUM_SETS_MAX"));
-            }
-            for set in prepare.iter().chain(accept) {
-                out.put_u32_le(set.bits());
-            }
-        }
-    }
-}
-
-/// Writes a presence flag and the lease terms.
-pub(crate) fn put_lease(out: &mut impl BufMut, lease: Option<LeaseTerms>) {
-    out.put_u8(u8::from(lease.is_some()));
-    if let Some(terms) = lease {
-        let nanos = terms.duration().as_nanos();
-        out.put_u64_le(u64::try_from(nanos).expect("a lease is a minute at most"));
-        out.put_u32_le(terms.drift_ppm());
-    }
 }
 
 pub(super) fn put_membership(out: &mut Vec<u8>, membership: &Membership) {

@@ -13,16 +13,16 @@ use crate::acceptor::Acceptor;
 use crate::ballot::Ballot;
 use crate::catchup::{Catchup, Loads};
 use crate::ids::{LogClock, ReplicaId, Slot};
+use crate::incarnations::LivesState;
 use crate::learner::Learner;
-use crate::lives::LivesState;
 use crate::log::Log;
+use crate::membership_history::Roster;
 use crate::outbox::OutboxState;
 use crate::pacemaker::{Leases, TIMERS};
 use crate::proposer::Proposer;
+use crate::quorum_read::Surveys;
 use crate::read::Reads;
-use crate::repeat::Repeats;
-use crate::roster::Roster;
-use crate::survey::Surveys;
+use crate::retransmit::Repeats;
 
 /// What may still happen to the replicas that are compared. They need not differ in what would matter
 /// only to something that will not happen.

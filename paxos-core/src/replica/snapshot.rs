@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use super::Replica;
 use crate::durable::Write;
 use crate::ids::{LogClock, ReplicaId, Slot, Time};
+use crate::membership_history::{Roster, Span};
 use crate::output::{InstallError, RecoverError, TrimError};
 use crate::proposer::Proposer;
-use crate::roster::{Roster, Span};
 use crate::snapshot::SnapshotMeta;
 use crate::stored::Recovered;
 

@@ -33,7 +33,7 @@ pub(crate) struct Acceptor {
     promised: Option<Ballot>,
     votes: SlotRing<Vote>,
     /// The slots in which the disk lost what was accepted, if anything was.
-    doubts: BTreeSet<Slot>,
+    lost_votes: BTreeSet<Slot>,
     /// What was lost was accepted at or below this ballot.
     lost_up_to: Option<Ballot>,
 }
@@ -43,7 +43,7 @@ impl Acceptor {
     pub(crate) fn recovered(
         promised: Option<Ballot>,
         votes: impl Iterator<Item = (Slot, Vote)>,
-        doubts: impl Iterator<Item = Slot>,
+        lost_votes: impl Iterator<Item = Slot>,
     ) -> Self {
         let mut ring = SlotRing::new();
         for (slot, vote) in votes {
@@ -51,8 +51,8 @@ impl Acceptor {
             ring.insert(slot, vote);
         }
         // Nobody votes without a promise.
-        let doubts = doubts.filter(|_| promised.is_some()).collect();
-        Self { promised, votes: ring, doubts, lost_up_to: promised }
+        let lost_votes = lost_votes.filter(|_| promised.is_some()).collect();
+        Self { promised, votes: ring, lost_votes, lost_up_to: promised }
     }
 
     pub(crate) fn promised(&self) -> Option<Ballot> {
@@ -77,16 +77,16 @@ impl Acceptor {
         if answer == AcceptAnswer::Accepted {
             self.votes.insert(slot, Vote { ballot, value: value.clone(), written });
             // What was lost was no later vote than this one (A2), and at this ballot the same (A3).
-            self.doubts.remove(&slot);
+            self.lost_votes.remove(&slot);
         }
         answer
     }
 
     /// The slots at or above `from` in which a vote may have been lost, in rising order, and up to which
     /// ballot. Rule X2.
-    pub(crate) fn doubts_from(&self, from: Slot) -> impl Iterator<Item = (Slot, Ballot)> {
-        let doubts = self.doubts.range(from..);
-        doubts.filter_map(|slot| self.lost_up_to.map(|up_to| (*slot, up_to)))
+    pub(crate) fn lost_votes_from(&self, from: Slot) -> impl Iterator<Item = (Slot, Ballot)> {
+        let lost_votes = self.lost_votes.range(from..);
+        lost_votes.filter_map(|slot| self.lost_up_to.map(|up_to| (*slot, up_to)))
     }
 
     pub(crate) fn vote(&self, slot: Slot) -> Option<&Vote> {
@@ -102,14 +102,14 @@ impl Acceptor {
     /// is named in every promise (A4) and no vote is cast in it (A5).
     pub(crate) fn forget_through(&mut self, committed: Slot) {
         self.votes.drop_through(committed);
-        if !self.doubts.is_empty() {
-            self.doubts = self.doubts.split_off(&committed.next());
+        if !self.lost_votes.is_empty() {
+            self.lost_votes = self.lost_votes.split_off(&committed.next());
         }
     }
 
     /// The same with its writes numbered from `proved` on, for comparing.
     #[must_use]
-    pub(crate) fn since(&self, proved: WriteSequence) -> Self {
+    pub(crate) fn normalized(&self, proved: WriteSequence) -> Self {
         let mut acceptor = self.clone();
         for vote in acceptor.votes.values_mut() {
             vote.written = vote.written.since(proved);
@@ -119,7 +119,7 @@ impl Acceptor {
 
     /// The highest slot with a vote, or with one that may have been lost.
     pub(crate) fn last_vote(&self) -> Option<Slot> {
-        self.votes.last().max(self.doubts.last().copied())
+        self.votes.last().max(self.lost_votes.last().copied())
     }
 
     pub(crate) fn votes_held(&self) -> usize {

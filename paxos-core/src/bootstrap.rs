@@ -18,7 +18,7 @@ use crate::ids::{ClientId, GroupId, LogClock, RequestNumber, SessionId, Slot};
 use crate::membership::Membership;
 use crate::message::Origin;
 use crate::session::SessionTable;
-use crate::snapshot::{Governs, SnapshotMeta};
+use crate::snapshot::{EffectiveMembership, SnapshotMeta};
 use crate::stored::{Recovered, Start};
 use crate::value::{Batch, Command, CommandKind, Value};
 
@@ -30,7 +30,7 @@ const CLOSER: ClientId = ClientId::new(0);
 /// Why a directory cannot begin with a past.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub enum FoundingError {
+pub enum BootstrapError {
     /// It was started before, or something is in it.
     NotEmpty,
     /// The snapshot is of another group, or says that others govern.
@@ -39,7 +39,7 @@ pub enum FoundingError {
     Table,
 }
 
-impl fmt::Display for FoundingError {
+impl fmt::Display for BootstrapError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NotEmpty => "the directory was used before: a past is put into a new one alone",
@@ -49,12 +49,12 @@ impl fmt::Display for FoundingError {
     }
 }
 
-impl std::error::Error for FoundingError {}
+impl std::error::Error for BootstrapError {}
 
 /// What is said of a snapshot in the directory of a cluster that begins with it. Its image is the same,
 /// byte by byte. Rule B3.
-pub fn founded(meta: &SnapshotMeta, group: GroupId, first: &Membership) -> SnapshotMeta {
-    let governs = vec![Governs { from: Slot::FIRST, membership: first.clone() }];
+pub fn rebase_snapshot(meta: &SnapshotMeta, group: GroupId, first: &Membership) -> SnapshotMeta {
+    let governs = vec![EffectiveMembership { from: Slot::FIRST, membership: first.clone() }];
     SnapshotMeta { group, governs, ..meta.clone() }
 }
 
@@ -63,7 +63,7 @@ pub fn founded(meta: &SnapshotMeta, group: GroupId, first: &Membership) -> Snaps
 /// Give it the values of all slots after the snapshot in order, persist each batch that it makes, and start
 /// the directory only after the last one is durable (B5): then with another life.
 #[derive(Debug)]
-pub struct Founding {
+pub struct Bootstrap {
     origin: Origin,
     sequence: WriteSequence,
     /// The slot that is filled next.
@@ -76,27 +76,27 @@ pub struct Founding {
     gathered_bytes: usize,
 }
 
-impl Founding {
+impl Bootstrap {
     /// Begins with what the storage gave for the directory, which no replica is made of any more, and with
     /// the snapshot, if there is one: its facts as [`founded`] gives them, and the sessions in its image. It
     /// is durable beside the log already.
     pub fn begin(
         recovered: Recovered,
-        past: Option<(&SnapshotMeta, &SessionTable)>,
-    ) -> Result<Self, FoundingError> {
+        snapshot: Option<(&SnapshotMeta, &SessionTable)>,
+    ) -> Result<Self, BootstrapError> {
         let Recovered { format, start, incarnation, promised, committed, .. } = recovered;
         let voted = !recovered.votes.is_empty() || !recovered.chosen.is_empty();
         let others = !recovered.peers.is_empty() || !recovered.governs.is_empty();
         let used = voted || promised.is_some() || others;
         if start != Start::First || used || committed != Slot::ZERO {
-            return Err(FoundingError::NotEmpty);
+            return Err(BootstrapError::NotEmpty);
         }
-        let mut founding = Self {
+        let mut bootstrap = Self {
             origin: Origin {
                 cluster: format.cluster,
                 group: format.group,
                 epoch: format.membership.epoch(),
-                membership: format.membership.foundation(),
+                membership: format.membership.initial_digest(),
                 replica: format.replica,
                 incarnation,
             },
@@ -107,18 +107,18 @@ impl Founding {
             gathered: Vec::new(),
             gathered_bytes: 0,
         };
-        if let Some((meta, table)) = past {
-            if *meta != founded(meta, format.group, &format.membership) {
-                return Err(FoundingError::Foreign);
+        if let Some((meta, table)) = snapshot {
+            if *meta != rebase_snapshot(meta, format.group, &format.membership) {
+                return Err(BootstrapError::Foreign);
             }
             if table.clock() != meta.clock {
-                return Err(FoundingError::Table);
+                return Err(BootstrapError::Table);
             }
-            (founding.next, founding.clock) = (meta.slot.next(), meta.clock);
-            founding.sessions.extend(table.ids());
-            founding.gathered.push(Write::Trimmed(meta.slot));
+            (bootstrap.next, bootstrap.clock) = (meta.slot.next(), meta.clock);
+            bootstrap.sessions.extend(table.ids());
+            bootstrap.gathered.push(Write::Trimmed(meta.slot));
         }
-        Ok(founding)
+        Ok(bootstrap)
     }
 
     /// The slot that is filled next.
@@ -200,7 +200,7 @@ fn closing((session, number): (&SessionId, usize)) -> Command {
 
 /// Why a value is kept in a slot above the committed prefix.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum Grounds {
+pub enum SalvageReason {
     /// It was chosen.
     Chosen,
     /// It was accepted here at this ballot, and may have been chosen.
@@ -219,7 +219,7 @@ pub struct Salvaged {
     /// What it holds from now on.
     pub value: Value,
     /// Why that.
-    pub grounds: Grounds,
+    pub grounds: SalvageReason,
 }
 
 /// The last slot that a replica knows to be committed: by its log, or by its newest snapshot.
@@ -232,15 +232,15 @@ pub fn known_prefix(recovered: &Recovered) -> Slot {
 /// the highest slot that it knows anything of. Rule B6.
 pub fn salvage(recovered: &Recovered) -> Vec<Salvaged> {
     let prefix = known_prefix(recovered);
-    let mut found: BTreeMap<Slot, (Value, Grounds)> = BTreeMap::new();
+    let mut found: BTreeMap<Slot, (Value, SalvageReason)> = BTreeMap::new();
     for slot in recovered.lost.iter().filter(|slot| **slot > prefix) {
-        found.insert(*slot, (Value::Noop, Grounds::Lost));
+        found.insert(*slot, (Value::Noop, SalvageReason::Lost));
     }
     for vote in &recovered.votes {
-        found.insert(vote.slot, (vote.value.clone(), Grounds::Accepted(vote.ballot)));
+        found.insert(vote.slot, (vote.value.clone(), SalvageReason::Accepted(vote.ballot)));
     }
     for (slot, value) in &recovered.chosen {
-        found.insert(*slot, (value.clone(), Grounds::Chosen));
+        found.insert(*slot, (value.clone(), SalvageReason::Chosen));
     }
     let Some((last, _)) = found.last_key_value().map(|(last, held)| (*last, held)) else {
         return Vec::new();
@@ -249,7 +249,7 @@ pub fn salvage(recovered: &Recovered) -> Vec<Salvaged> {
     let mut slot = prefix;
     while slot < last {
         slot = slot.next();
-        let (value, grounds) = found.remove(&slot).unwrap_or((Value::Noop, Grounds::Unknown));
+        let (value, grounds) = found.remove(&slot).unwrap_or((Value::Noop, SalvageReason::Unknown));
         salvaged.push(Salvaged { slot, value, grounds });
     }
     salvaged

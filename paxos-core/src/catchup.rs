@@ -21,7 +21,7 @@ pub(crate) struct Catchup {
     asked: Option<ReplicaId>,
     /// Who was asked since anybody answered, and has trimmed no more of its log since. Everybody has a turn before
     /// one of them has another.
-    in_vain: BTreeSet<ReplicaId>,
+    unanswered: BTreeSet<ReplicaId>,
     /// The one that was asked is to give a snapshot, not values.
     wanted: bool,
     /// Who answered last.
@@ -45,7 +45,7 @@ impl Catchup {
             reported: PeerMap::new(),
             trimmed: PeerMap::new(),
             asked: None,
-            in_vain: BTreeSet::new(),
+            unanswered: BTreeSet::new(),
             wanted: false,
             answered: None,
             noticed_at: Slot::ZERO,
@@ -55,7 +55,7 @@ impl Catchup {
     /// The same for comparing, where this prefix is committed: without what peers reported of it, and of
     /// when lagging was noticed it says only whether the prefix has grown since.
     #[must_use]
-    pub(crate) fn beyond(&self, committed: Slot) -> Self {
+    pub(crate) fn normalized(&self, committed: Slot) -> Self {
         let mut catchup = self.clone();
         catchup.reported.retain(|_, reported| *reported > committed);
         if catchup.noticed_at < committed {
@@ -85,7 +85,7 @@ impl Catchup {
         self.reported.retain(|peer, _| peers.contains(&peer));
         self.trimmed.retain(|peer, _| peers.contains(&peer));
         self.asked.take_if(|asked| !peers.contains(asked));
-        self.in_vain.retain(|peer| peers.contains(peer));
+        self.unanswered.retain(|peer| peers.contains(peer));
     }
 
     /// A peer says up to where its log is gone.
@@ -95,7 +95,7 @@ impl Catchup {
             let known = self.trimmed.or_default(peer);
             if trimmed > *known {
                 // It may have a snapshot that it had no reason to offer before.
-                self.in_vain.remove(&peer);
+                self.unanswered.remove(&peer);
                 *known = trimmed;
             }
         }
@@ -108,7 +108,7 @@ impl Catchup {
 
     /// A new life of this peer begins. What the last one said that it had trimmed may not have become
     /// durable: then its log reaches back to there again, and costs less than its snapshot.
-    pub(crate) fn begins(&mut self, peer: ReplicaId) {
+    pub(crate) fn on_restart(&mut self, peer: ReplicaId) {
         self.trimmed.remove(peer);
     }
 
@@ -137,13 +137,13 @@ impl Catchup {
         if ahead.iter().any(|(peer, _)| usable(*peer)) {
             ahead.retain(|(peer, _)| usable(*peer));
         }
-        if ahead.iter().all(|(peer, _)| self.in_vain.contains(peer)) {
-            self.in_vain.clear();
+        if ahead.iter().all(|(peer, _)| self.unanswered.contains(peer)) {
+            self.unanswered.clear();
             if ahead.len() > 1 {
                 ahead.retain(|(peer, _)| Some(*peer) != self.asked);
             }
         }
-        ahead.retain(|(peer, _)| !self.in_vain.contains(peer));
+        ahead.retain(|(peer, _)| !self.unanswered.contains(peer));
         let gone = |peer: ReplicaId| self.is_gone_at(peer, committed);
         if ahead.iter().any(|(peer, _)| !gone(*peer)) {
             ahead.retain(|(peer, _)| !gone(*peer));
@@ -153,7 +153,7 @@ impl Catchup {
         let choice = if gone(peer) { Choice::Snapshot(peer) } else { Choice::Values(peer, slot) };
         self.wanted = gone(peer);
         self.asked = Some(peer);
-        self.in_vain.insert(peer);
+        self.unanswered.insert(peer);
         Some(choice)
     }
 
@@ -175,7 +175,7 @@ impl Catchup {
     /// Nothing is missing any more, or it is not to be asked for yet.
     pub(crate) fn settle(&mut self) {
         self.asked = None;
-        self.in_vain.clear();
+        self.unanswered.clear();
     }
 }
 
@@ -299,9 +299,9 @@ mod tests {
         catchup.note_trimmed(FIRST, Slot::new(7));
         let ask = |catchup: &mut Catchup| catchup.choose(Slot::new(4), |_| true);
         assert_eq!(ask(&mut catchup), Some(Choice::Snapshot(FIRST)));
-        catchup.begins(SECOND);
+        catchup.on_restart(SECOND);
         assert_eq!(ask(&mut catchup), Some(Choice::Snapshot(FIRST)));
-        catchup.begins(FIRST);
+        catchup.on_restart(FIRST);
         assert_eq!(ask(&mut catchup), Some(Choice::Values(FIRST, end)));
     }
 

@@ -152,7 +152,7 @@ pub(crate) fn round_trip(message: &Message, buffer: &mut Vec<u8>) -> Result<Mess
 fn write(message: &Message, head: Vec<u8>) -> Writer {
     let mut writer = Writer { chunks: Vec::new(), head };
     let origin = &message.origin;
-    let mut fields = room(&mut writer.head, HEADER_LEN);
+    let mut fields = reserve(&mut writer.head, HEADER_LEN);
     fields.put_u16_le(VERSION);
     fields.put_u8(body_kind(&message.body));
     fields.put_u8(0);
@@ -167,7 +167,7 @@ fn write(message: &Message, head: Vec<u8>) -> Writer {
 }
 
 /// Appends `len` zero bytes and returns them, so that several fields need only one capacity check.
-fn room(out: &mut Vec<u8>, len: usize) -> &mut [u8] {
+fn reserve(out: &mut Vec<u8>, len: usize) -> &mut [u8] {
     let start = out.len();
     out.resize(start + len, 0);
     &mut out[start..][..len]
@@ -250,7 +250,7 @@ fn put_surveyed(head: &mut Vec<u8>, message: &Surveyed) {
 }
 
 fn put_heartbeat(head: &mut Vec<u8>, message: &Heartbeat) {
-    let mut fields = room(head, HEARTBEAT_LEN);
+    let mut fields = reserve(head, HEARTBEAT_LEN);
     fields.put_u64_le(message.sequence);
     put_optional_ballot(&mut fields, message.promised);
     put_optional_ballot(&mut fields, message.leader);
@@ -265,7 +265,7 @@ fn put_heartbeat(head: &mut Vec<u8>, message: &Heartbeat) {
     fields.put_u8(message.priority.number());
     head.put_u32_le(len_u32(message.echoes.len()));
     for echo in &message.echoes {
-        let mut fields = room(head, ECHO_LEN);
+        let mut fields = reserve(head, ECHO_LEN);
         fields.put_u16_le(echo.peer.number());
         fields.put_u64_le(echo.incarnation.bits());
         fields.put_u64_le(echo.sequence);

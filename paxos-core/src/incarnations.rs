@@ -18,22 +18,22 @@ const HELD_MAX: usize = 16;
 
 /// What is remembered of the peers.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-pub(crate) struct Lives {
+pub(crate) struct PeerIncarnations {
     newest: PeerMap<Incarnation>,
     /// Lives whose record is not durable yet.
     waiting: PeerMap<Waiting>,
     /// What was heard of the disks of peers since this replica started.
-    told: PeerMap<Told>,
+    report: PeerMap<DiskReport>,
 }
 
 /// What a peer said that its disk holds. Kept from its first heartbeat on.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
-struct Told {
+struct DiskReport {
     promised: Option<Ballot>,
     slot: Slot,
 }
 
-impl Told {
+impl DiskReport {
     /// Whether a disk that holds what this heartbeat says may hold all that was told.
     fn is_kept_by(self, heartbeat: &Heartbeat) -> bool {
         self.slot <= reach(heartbeat) && self.promised <= heartbeat.promised
@@ -53,10 +53,10 @@ struct Waiting {
 
 /// Lives, with each message that waits several times once, and with what one peer told.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-pub(crate) struct LivesState<'a> {
+pub(crate) struct IncarnationsState<'a> {
     newest: &'a PeerMap<Incarnation>,
     waiting: Vec<(ReplicaId, WriteSequence, Vec<&'a Message>)>,
-    told: Option<Told>,
+    report: Option<DiskReport>,
 }
 
 /// What to do with a message, by the life that sent it.
@@ -69,20 +69,28 @@ pub(crate) enum Verdict {
     /// The life is being made durable: hold the message.
     Waiting,
     /// It is new, and has not told what its disk holds, though the one before did.
-    Unproved,
+    Unverified,
     /// A newer life, or another one with the same counter, is remembered; or one before it told
     /// of more than this one's disk holds.
-    Forgetful(Incarnation),
+    Regressed(Incarnation),
 }
 
-impl Lives {
+impl PeerIncarnations {
     pub(crate) fn recovered(peers: impl IntoIterator<Item = (ReplicaId, Incarnation)>) -> Self {
-        Self { newest: peers.into_iter().collect(), waiting: PeerMap::new(), told: PeerMap::new() }
+        Self {
+            newest: peers.into_iter().collect(),
+            waiting: PeerMap::new(),
+            report: PeerMap::new(),
+        }
     }
 
     /// For comparing: its writes are numbered from `proved` on. What a peer told is held against its next
     /// life alone, and `starts` is the only one that may have another.
-    pub(crate) fn since(&self, proved: WriteSequence, starts: Option<ReplicaId>) -> LivesState<'_> {
+    pub(crate) fn normalized(
+        &self,
+        proved: WriteSequence,
+        starts: Option<ReplicaId>,
+    ) -> IncarnationsState<'_> {
         let waiting = self.waiting.iter().map(|(peer, waiting)| {
             let mut held: Vec<&Message> = Vec::new();
             for message in &waiting.held {
@@ -92,12 +100,12 @@ impl Lives {
             }
             (*peer, waiting.after.since(proved), held)
         });
-        let told = starts.and_then(|peer| self.told.get(peer)).copied();
-        LivesState { newest: &self.newest, waiting: waiting.collect(), told }
+        let report = starts.and_then(|peer| self.report.get(peer)).copied();
+        IncarnationsState { newest: &self.newest, waiting: waiting.collect(), report }
     }
 
     /// What becomes of this message of a peer's. Rules D5 and D7.
-    pub(crate) fn judge(&self, peer: ReplicaId, message: &Message) -> Verdict {
+    pub(crate) fn classify(&self, peer: ReplicaId, message: &Message) -> Verdict {
         let incarnation = message.origin.incarnation;
         match self.newest.get(peer) {
             Some(newest) if *newest == incarnation => {
@@ -107,34 +115,34 @@ impl Lives {
                     Verdict::Known
                 }
             }
-            Some(newest) if !incarnation.succeeds(*newest) => Verdict::Forgetful(*newest),
-            Some(newest) => match (self.told.get(peer), &message.body) {
+            Some(newest) if !incarnation.succeeds(*newest) => Verdict::Regressed(*newest),
+            Some(newest) => match (self.report.get(peer), &message.body) {
                 (None, _) => Verdict::New,
                 // There is nothing to forget.
-                (Some(told), _) if *told == Told::default() => Verdict::New,
-                (Some(told), Body::Heartbeat(own)) if told.is_kept_by(own) => Verdict::New,
-                (Some(_), Body::Heartbeat(_)) => Verdict::Forgetful(*newest),
-                (Some(_), _) => Verdict::Unproved,
+                (Some(report), _) if *report == DiskReport::default() => Verdict::New,
+                (Some(report), Body::Heartbeat(own)) if report.is_kept_by(own) => Verdict::New,
+                (Some(_), Body::Heartbeat(_)) => Verdict::Regressed(*newest),
+                (Some(_), _) => Verdict::Unverified,
             },
             None => Verdict::New,
         }
     }
 
     /// Takes in what the remembered life of a peer says of its disk.
-    pub(crate) fn note_told(&mut self, peer: ReplicaId, body: &Body) {
-        let (told, promised, slot) = if let Body::Heartbeat(heartbeat) = body {
+    pub(crate) fn note_disk_report(&mut self, peer: ReplicaId, body: &Body) {
+        let (report, promised, slot) = if let Body::Heartbeat(heartbeat) = body {
             // What it promised may not be durable yet.
-            (Some(self.told.or_default(peer)), None, reach(heartbeat))
+            (Some(self.report.or_default(peer)), None, reach(heartbeat))
         } else if let Body::Promise(promise) = body {
-            (self.told.get_mut(peer), Some(promise.ballot), Slot::ZERO)
+            (self.report.get_mut(peer), Some(promise.ballot), Slot::ZERO)
         } else if let Body::Accepted(accepted) = body {
-            (self.told.get_mut(peer), Some(accepted.ballot), accepted.last)
+            (self.report.get_mut(peer), Some(accepted.ballot), accepted.last)
         } else {
             return;
         };
-        if let Some(told) = told {
-            told.promised = told.promised.max(promised);
-            told.slot = told.slot.max(slot);
+        if let Some(report) = report {
+            report.promised = report.promised.max(promised);
+            report.slot = report.slot.max(slot);
         }
     }
 
@@ -154,11 +162,11 @@ impl Lives {
         let Some(waiting) = self.waiting.get_mut(peer) else {
             return false;
         };
-        let room = waiting.held.len() < HELD_MAX;
-        if room {
+        let fits = waiting.held.len() < HELD_MAX;
+        if fits {
             waiting.held.push(message.clone());
         }
-        room
+        fits
     }
 
     /// How many messages wait for the life of their sender to be remembered.
@@ -198,19 +206,19 @@ mod tests {
         };
         let body = Body::from(Prepare { ballot: Ballot::new(1, peer), from: Slot::FIRST });
         let message = Message { origin, body };
-        let mut lives = Lives::recovered([]);
-        assert!(!lives.hold(peer, &message), "nothing is written that it could wait for");
+        let mut incarnations = PeerIncarnations::recovered([]);
+        assert!(!incarnations.hold(peer, &message), "nothing is written that it could wait for");
         let after = WriteSequence::default().next();
-        lives.remember(peer, incarnation, after);
+        incarnations.remember(peer, incarnation, after);
         for count in 0..HELD_MAX {
-            assert_eq!(lives.messages_held(), count);
-            assert!(lives.hold(peer, &message));
+            assert_eq!(incarnations.messages_held(), count);
+            assert!(incarnations.hold(peer, &message));
         }
-        assert!(!lives.hold(peer, &message));
-        assert_eq!(lives.messages_held(), HELD_MAX);
-        assert_eq!(lives.take_ready(|sequence| sequence < after), None);
-        let ready = lives.take_ready(|sequence| sequence <= after);
+        assert!(!incarnations.hold(peer, &message));
+        assert_eq!(incarnations.messages_held(), HELD_MAX);
+        assert_eq!(incarnations.take_ready(|sequence| sequence < after), None);
+        let ready = incarnations.take_ready(|sequence| sequence <= after);
         assert_eq!(ready, Some((peer, vec![message; HELD_MAX])));
-        assert_eq!(lives.messages_held(), 0);
+        assert_eq!(incarnations.messages_held(), 0);
     }
 }

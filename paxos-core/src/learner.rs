@@ -64,7 +64,7 @@ impl Learner {
 
     /// The same with its writes numbered from `proved` on, for comparing.
     #[must_use]
-    pub(crate) fn since(&self, proved: WriteSequence) -> Self {
+    pub(crate) fn normalized(&self, proved: WriteSequence) -> Self {
         let mut learner = self.clone();
         for chosen in learner.ahead.values_mut() {
             chosen.written = chosen.written.since(proved);
@@ -117,16 +117,16 @@ impl Learner {
         voter: ReplicaId,
         slot: Slot,
         ballot: Ballot,
-        governing: &Membership,
+        effective_at: &Membership,
     ) -> Counted {
         let Some(tally) = self.tallies.get_mut(slot).filter(|tally| tally.ballot == ballot) else {
             return Counted::Stale;
         };
-        let place = governing.voter_index(voter);
+        let place = effective_at.voter_index(voter);
         if !place.is_some_and(|place| tally.accepted_by.insert(place)) {
             return Counted::Stale;
         }
-        if governing.quorums().is_accept_quorum(tally.accepted_by) {
+        if effective_at.quorums().is_accept_quorum(tally.accepted_by) {
             Counted::Chosen
         } else {
             Counted::New
@@ -181,7 +181,7 @@ impl Learner {
     }
 
     /// A snapshot holds every slot up to this one: the prefix reaches there. Rules L2 and N4.
-    pub(crate) fn jump(&mut self, through: Slot) {
+    pub(crate) fn skip_to(&mut self, through: Slot) {
         assert!(through > self.committed, "the committed prefix never shrinks");
         self.ahead.drop_through(through);
         let open = self.tallies().map(|(slot, _)| slot).take_while(|slot| *slot <= through);
@@ -246,7 +246,7 @@ pub(crate) mod tests {
         assert_eq!(in_flight(&learner), (5, 5 * one));
         assert_eq!(learner.choose(Slot::new(4), value(4), WriteSequence::default()), Ok(true));
         assert_eq!(in_flight(&learner), (4, 4 * one));
-        learner.jump(Slot::new(2));
+        learner.skip_to(Slot::new(2));
         assert_eq!(in_flight(&learner), (2, 2 * one), "a snapshot holds slots 1 and 2");
         learner.abandon();
         assert_eq!(in_flight(&learner), (0, 0));

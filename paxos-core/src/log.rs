@@ -36,10 +36,10 @@ pub(crate) struct Log {
     tail_bytes: usize,
     tail_bytes_max: usize,
     window: ApplyWindow,
-    handed: Slot,
+    delivered: Slot,
     /// The sizes of the values handed out and not applied.
-    handed_sizes: VecDeque<usize>,
-    handed_bytes: usize,
+    delivered_sizes: VecDeque<usize>,
+    delivered_bytes: usize,
     applied: Slot,
     trimmed: Slot,
 }
@@ -72,9 +72,9 @@ impl Log {
             tail_bytes: 0,
             tail_bytes_max,
             window,
-            handed: applied,
-            handed_sizes: VecDeque::new(),
-            handed_bytes: 0,
+            delivered: applied,
+            delivered_sizes: VecDeque::new(),
+            delivered_bytes: 0,
             applied,
             trimmed,
         }
@@ -82,7 +82,7 @@ impl Log {
 
     /// The same with its writes numbered from `proved` on, for comparing.
     #[must_use]
-    pub(crate) fn since(&self, proved: WriteSequence) -> Self {
+    pub(crate) fn normalized(&self, proved: WriteSequence) -> Self {
         let mut log = self.clone();
         for chosen in &mut log.tail {
             chosen.written = chosen.written.since(proved);
@@ -98,8 +98,8 @@ impl Log {
     }
 
     /// The last slot that was handed out to be applied.
-    pub(crate) fn handed(&self) -> Slot {
-        self.handed
+    pub(crate) fn delivered(&self) -> Slot {
+        self.delivered
     }
 
     pub(crate) fn trimmed(&self) -> Slot {
@@ -173,15 +173,15 @@ impl Log {
             self.loadable = *last;
             self.evicted.pop_front();
         }
-        let slot = self.handed.next();
-        if slot > self.committed() || !self.has_room() {
+        let slot = self.delivered.next();
+        if slot > self.committed() || !self.has_capacity() {
             return NextApply::Nothing;
         }
         match self.find(slot) {
             Some(chosen) if chosen.written > proved => NextApply::Nothing,
             Some(chosen) => {
                 let value = chosen.value.clone();
-                self.hand(slot, &value);
+                self.mark_delivered(slot, &value);
                 NextApply::Value(slot, value)
             }
             None if slot > self.loadable => NextApply::Nothing,
@@ -189,28 +189,29 @@ impl Log {
         }
     }
 
-    fn has_room(&self) -> bool {
-        self.handed_sizes.len() < self.window.slots_max && self.handed_bytes < self.window.bytes_max
+    fn has_capacity(&self) -> bool {
+        self.delivered_sizes.len() < self.window.slots_max
+            && self.delivered_bytes < self.window.bytes_max
     }
 
     /// A value read back is handed out. Returns false if it is not the next one.
-    pub(crate) fn hand(&mut self, slot: Slot, value: &Value) -> bool {
-        if slot != self.handed.next() {
+    pub(crate) fn mark_delivered(&mut self, slot: Slot, value: &Value) -> bool {
+        if slot != self.delivered.next() {
             return false;
         }
-        self.handed = slot;
-        self.handed_sizes.push_back(value.encoded_len());
-        self.handed_bytes += value.encoded_len();
+        self.delivered = slot;
+        self.delivered_sizes.push_back(value.encoded_len());
+        self.delivered_bytes += value.encoded_len();
         true
     }
 
     /// The state machine has applied every slot up to this one.
     pub(crate) fn on_applied(&mut self, through: Slot) {
-        assert!(through <= self.handed, "only what was handed out can be applied");
+        assert!(through <= self.delivered, "only what was handed out can be applied");
         while self.applied < through {
             self.applied = self.applied.next();
-            self.handed_bytes -=
-                self.handed_sizes.pop_front().expect("each slot handed out has a size");
+            self.delivered_bytes -=
+                self.delivered_sizes.pop_front().expect("each slot handed out has a size");
         }
     }
 
@@ -224,23 +225,23 @@ impl Log {
     }
 
     /// The state machine includes every slot up to this one by a snapshot: nothing of them is left here.
-    pub(crate) fn jump(&mut self, through: Slot) {
+    pub(crate) fn skip_to(&mut self, through: Slot) {
         assert!(through > self.committed(), "a snapshot replaces nothing that is committed here");
         self.first = through.next();
         self.tail.clear();
         self.evicted.clear();
         self.loadable = through;
         self.tail_bytes = 0;
-        self.handed = through;
-        self.handed_sizes.clear();
-        self.handed_bytes = 0;
+        self.delivered = through;
+        self.delivered_sizes.clear();
+        self.delivered_bytes = 0;
         self.applied = through;
         self.trimmed = through;
     }
 
     /// Values handed out and not applied.
     pub(crate) fn being_applied(&self) -> usize {
-        self.handed_sizes.len()
+        self.delivered_sizes.len()
     }
 }
 
@@ -266,7 +267,7 @@ mod tests {
         log
     }
 
-    fn handed(slot: u64) -> NextApply {
+    fn delivered(slot: u64) -> NextApply {
         NextApply::Value(Slot::new(slot), value(slot))
     }
 
@@ -280,20 +281,20 @@ mod tests {
         let load =
             |from, through| NextApply::Load { from: Slot::new(from), through: Slot::new(through) };
         assert_eq!(log.next_apply(sequence(1)), load(1, 2));
-        assert!(!log.hand(Slot::new(2), &value(2)), "slot 1 comes first");
-        assert!(log.hand(Slot::new(1), &value(1)));
-        assert!(!log.hand(Slot::new(1), &value(1)), "each is handed out once");
-        assert!(log.hand(Slot::new(2), &value(2)));
+        assert!(!log.mark_delivered(Slot::new(2), &value(2)), "slot 1 comes first");
+        assert!(log.mark_delivered(Slot::new(1), &value(1)));
+        assert!(!log.mark_delivered(Slot::new(1), &value(1)), "each is handed out once");
+        assert!(log.mark_delivered(Slot::new(2), &value(2)));
         assert_eq!(log.next_apply(sequence(1)), NextApply::Nothing, "slot 3 is not durable");
         assert_eq!(log.next_apply(sequence(2)), load(3, 3));
-        assert!(log.hand(Slot::new(3), &value(3)));
+        assert!(log.mark_delivered(Slot::new(3), &value(3)));
         assert_eq!(log.next_apply(sequence(2)), NextApply::Nothing, "three wait to be applied");
         log.on_applied(Slot::new(1));
         assert_eq!((log.applied(), log.being_applied()), (Slot::new(1), 2));
-        assert_eq!(log.next_apply(sequence(2)), handed(4));
+        assert_eq!(log.next_apply(sequence(2)), delivered(4));
         log.on_applied(Slot::new(4));
         assert_eq!(log.next_apply(sequence(2)), NextApply::Nothing, "slot 5 is not durable");
-        assert_eq!(log.next_apply(sequence(3)), handed(5));
+        assert_eq!(log.next_apply(sequence(3)), delivered(5));
         assert_eq!(log.next_apply(sequence(3)), NextApply::Nothing, "nothing more is committed");
     }
 
@@ -302,11 +303,11 @@ mod tests {
     fn no_more_is_handed_out_than_the_state_machine_has_room_for() {
         let mut log = log(9, 4);
         log.window.bytes_max = value(0).encoded_len() + 1;
-        assert_eq!(log.next_apply(sequence(9)), handed(1));
-        assert_eq!(log.next_apply(sequence(9)), handed(2), "one byte was free");
+        assert_eq!(log.next_apply(sequence(9)), delivered(1));
+        assert_eq!(log.next_apply(sequence(9)), delivered(2), "one byte was free");
         assert_eq!(log.next_apply(sequence(9)), NextApply::Nothing);
         log.on_applied(Slot::new(1));
-        assert_eq!(log.next_apply(sequence(9)), handed(3));
+        assert_eq!(log.next_apply(sequence(9)), delivered(3));
         log.window.bytes_max -= 1;
         log.on_applied(Slot::new(2));
         assert_eq!(log.next_apply(sequence(9)), NextApply::Nothing, "no byte is free");
@@ -335,11 +336,11 @@ mod tests {
         log.trim(Slot::new(1));
         assert_eq!((log.trimmed(), log.first()), (Slot::new(2), Slot::new(3)));
         assert_eq!((log.get(Slot::new(2)), log.get(Slot::new(3))), (None, Some(&value(3))));
-        log.jump(Slot::new(8));
+        log.skip_to(Slot::new(8));
         assert_eq!(log.get(Slot::new(5)), None);
-        let ends = (log.first(), log.handed(), log.applied(), log.trimmed());
+        let ends = (log.first(), log.delivered(), log.applied(), log.trimmed());
         assert_eq!(ends, (Slot::new(9), Slot::new(8), Slot::new(8), Slot::new(8)));
         log.push(Slot::new(9), Chosen { value: value(9), written: sequence(1) });
-        assert_eq!(log.next_apply(sequence(1)), handed(9));
+        assert_eq!(log.next_apply(sequence(1)), delivered(9));
     }
 }

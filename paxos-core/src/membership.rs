@@ -77,7 +77,7 @@ pub struct Joining {
 /// Remembered so that it can be told that it left, however long it was away. It has no other right: whoever
 /// has one of these keys gets an answer, and no link.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-pub struct Former {
+pub struct FormerMember {
     /// Its id.
     pub id: ReplicaId,
     /// The keys that it had in the end.
@@ -136,7 +136,7 @@ impl LeaseTerms {
     }
 
     /// For how long the leader relies on a grant, from when it asked.
-    pub const fn held(self) -> Duration {
+    pub const fn leader_duration(self) -> Duration {
         let drift = self.drift_ppm as u64;
         // Rounded down; 60 s in nanoseconds times a million fits.
         let nanos = self.nanos as u128 * (1_000_000 - drift) as u128 / (1_000_000 + drift) as u128;
@@ -155,9 +155,9 @@ pub struct Membership {
     window: u32,
     lease: Option<LeaseTerms>,
     joining: Vec<Joining>,
-    former: Vec<Former>,
+    former: Vec<FormerMember>,
     /// What the cluster was founded with; of a first membership that is itself.
-    founded: MembershipDigest,
+    initial_digest: MembershipDigest,
 }
 
 /// Why a membership was refused.
@@ -279,8 +279,18 @@ impl Membership {
             return Err(MembershipError::Duplicate(pair[0]));
         }
         let (lease, joining, former) = (None, Vec::new(), Vec::new());
-        let founded = MembershipDigest::default();
-        Ok(Self { epoch, voters, observers, quorums, window, lease, joining, former, founded })
+        let initial_digest = MembershipDigest::default();
+        Ok(Self {
+            epoch,
+            voters,
+            observers,
+            quorums,
+            window,
+            lease,
+            joining,
+            former,
+            initial_digest,
+        })
     }
 
     /// A first membership: these voters, majorities, the default window.
@@ -326,7 +336,7 @@ impl Membership {
     /// The same membership, which remembers that these left, in this order. Left out are members, those who
     /// had no key to prove who they are, and all but the last [`FORMER_MAX`].
     #[must_use]
-    pub fn with_former(mut self, former: impl IntoIterator<Item = Former>) -> Self {
+    pub fn with_former(mut self, former: impl IntoIterator<Item = FormerMember>) -> Self {
         self.former.clear();
         for left in former {
             self.former.retain(|other| other.id != left.id);
@@ -339,7 +349,7 @@ impl Membership {
     }
 
     /// The replicas that left last, in the order in which they did.
-    pub fn former(&self) -> &[Former] {
+    pub fn former(&self) -> &[FormerMember] {
         &self.former
     }
 
@@ -381,19 +391,19 @@ impl Membership {
 
     /// The digest of the first membership of the cluster, which all that follow it remember: what all
     /// members must share, whatever epoch each of them knows (Q4).
-    pub fn foundation(&self) -> MembershipDigest {
-        if self.epoch == Epoch::FIRST { self.digest() } else { self.founded }
+    pub fn initial_digest(&self) -> MembershipDigest {
+        if self.epoch == Epoch::FIRST { self.digest() } else { self.initial_digest }
     }
 
     /// Whether it is a first one, or was made from one that is.
-    pub(crate) fn is_founded(&self) -> bool {
-        self.foundation() != MembershipDigest::default()
+    pub(crate) fn has_initial_digest(&self) -> bool {
+        self.initial_digest() != MembershipDigest::default()
     }
 
     /// The same membership of another cluster, if it is a later one.
     #[must_use]
-    pub(crate) fn with_foundation(self, founded: MembershipDigest) -> Self {
-        Self { founded, ..self }
+    pub(crate) fn with_initial_digest(self, initial_digest: MembershipDigest) -> Self {
+        Self { initial_digest, ..self }
     }
 
     /// The place of `id` among the voters.
@@ -428,4 +438,24 @@ fn sort_with_rule(voters: &mut Vec<Member>, rule: QuorumRule) -> QuorumRule {
     }
     voters.extend(sorted.into_iter().map(|(_, member)| member));
     rule.reordered(&places)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `FormerMember`")]
+pub type Former = FormerMember;
+
+impl Membership {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `initial_digest`")]
+    pub fn foundation(&self) -> MembershipDigest {
+        self.initial_digest()
+    }
+}
+
+impl LeaseTerms {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `leader_duration`")]
+    pub const fn held(self) -> Duration {
+        self.leader_duration()
+    }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::ids::{Epoch, ReplicaId, Slot};
 use crate::membership::{LeaseTerms, Member, Membership};
-use crate::snapshot::{Governs, SnapshotMeta};
+use crate::snapshot::{EffectiveMembership, SnapshotMeta};
 
 /// How many memberships are remembered that govern no open slot: a snapshot of an older slot names them.
 const PAST_MAX: usize = 16;
@@ -27,7 +27,7 @@ pub(crate) struct Span {
 
 /// Who governs what.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-pub(crate) struct Roster {
+pub(crate) struct MembershipHistory {
     /// In rising order; those of the future last.
     spans: Vec<Span>,
     /// What was given up, right before those: for snapshots of slots that they governed.
@@ -40,12 +40,12 @@ pub(crate) struct Roster {
     window: u32,
 }
 
-impl Roster {
+impl MembershipHistory {
     /// What a replica knows when it starts: what it was formatted with, and what its log recorded, in
     /// rising order of slots.
-    pub(crate) fn recovered(format: &Membership, governs: &[Governs]) -> Self {
+    pub(crate) fn recovered(format: &Membership, governs: &[EffectiveMembership]) -> Self {
         let format = Arc::new(format.clone());
-        let mut roster = Self {
+        let mut history = Self {
             spans: Vec::new(),
             past: VecDeque::new(),
             newest: (Epoch::FIRST, Slot::FIRST),
@@ -53,12 +53,12 @@ impl Roster {
             window: format.window(),
         };
         if format.epoch() == Epoch::FIRST {
-            roster.spans.push(Span { from: Slot::FIRST, membership: format });
+            history.spans.push(Span { from: Slot::FIRST, membership: format });
         } else {
-            roster.joins = Some(format);
+            history.joins = Some(format);
         }
-        roster.install(governs);
-        roster
+        history.install(governs);
+        history
     }
 
     /// The replica has committed this prefix. Whoever proposed a change had seen to it that the one
@@ -66,15 +66,15 @@ impl Roster {
     pub(crate) fn start_at(&mut self, committed: Slot) {
         let here = self.spans.iter().rposition(|span| span.from <= committed.next());
         for _ in 1..here.unwrap_or_default() {
-            self.give_up_oldest();
+            self.retire_oldest();
         }
     }
 
     /// Takes in who governs according to the log's record or a snapshot, in rising order of slots.
     /// Returns what is new.
-    pub(crate) fn install(&mut self, governs: &[Governs]) -> Vec<Span> {
+    pub(crate) fn install(&mut self, governs: &[EffectiveMembership]) -> Vec<Span> {
         let mut learned = Vec::new();
-        for Governs { from, membership } in governs {
+        for EffectiveMembership { from, membership } in governs {
             let span = Span { from: *from, membership: Arc::new(membership.clone()) };
             if self.add(span.clone()) {
                 learned.push(span);
@@ -95,8 +95,8 @@ impl Roster {
         });
         // What a replica that joins was formatted with may have come otherwise, and is not compared.
         let known = |epoch| self.spans.iter().find(|span| span.membership.epoch() == epoch);
-        let fits = |Governs { membership, .. }: &Governs| {
-            self.is_of_this_log(membership)
+        let fits = |EffectiveMembership { membership, .. }: &EffectiveMembership| {
+            self.belongs_to_cluster(membership)
                 && known(membership.epoch())
                     .is_none_or(|known| known.membership.digest() == membership.digest())
         };
@@ -135,8 +135,9 @@ impl Roster {
 
     /// Whether a membership that is chosen, or named by a snapshot, may stand in the log of the cluster that
     /// this replica was formatted for. Rule M12.
-    pub(crate) fn is_of_this_log(&self, membership: &Membership) -> bool {
-        membership.window() == self.window && membership.foundation() == self.newest().foundation()
+    pub(crate) fn belongs_to_cluster(&self, membership: &Membership) -> bool {
+        membership.window() == self.window
+            && membership.initial_digest() == self.newest().initial_digest()
     }
 
     /// Returns whether this is new.
@@ -154,7 +155,7 @@ impl Roster {
         self.spans.push(span);
         if self.joins.take_if(|joins| epoch >= joins.epoch()).is_some() {
             while self.spans.len() > 2 {
-                self.give_up_oldest();
+                self.retire_oldest();
             }
         }
         true
@@ -173,7 +174,7 @@ impl Roster {
     }
 
     /// Who governs this slot: one after the committed prefix, and at most α after it.
-    pub(crate) fn governing(&self, slot: Slot) -> &Arc<Membership> {
+    pub(crate) fn effective_at(&self, slot: Slot) -> &Arc<Membership> {
         if let Some(joins) = &self.joins {
             return joins;
         }
@@ -183,7 +184,7 @@ impl Roster {
     }
 
     /// The prefix that tells from where on this membership governs.
-    pub(crate) fn told_in(&self, epoch: Epoch) -> Slot {
+    pub(crate) fn chosen_in(&self, epoch: Epoch) -> Slot {
         let span = self.spans.iter().find(|span| span.membership.epoch() == epoch);
         let from = span.map_or(Slot::FIRST, |span| span.from);
         Slot::new(from.number().saturating_sub(self.window()))
@@ -197,8 +198,8 @@ impl Roster {
 
     /// The one or two memberships that govern the α slots after the committed prefix.
     pub(crate) fn open(&self, committed: Slot) -> impl Iterator<Item = &Arc<Membership>> {
-        let here = self.governing(committed.next());
-        let end = self.governing(committed.plus(self.window()));
+        let here = self.effective_at(committed.next());
+        let end = self.effective_at(committed.plus(self.window()));
         let other = (here.epoch() != end.epoch()).then_some(end);
         core::iter::once(here).chain(other)
     }
@@ -210,14 +211,14 @@ impl Roster {
 
     /// Who governs the slots above this one, which is committed, as far as the log up to it tells.
     /// Nothing if this replica does not know: it joins, or asks for a slot far below what it has.
-    pub(crate) fn above(&self, slot: Slot) -> Option<Vec<Governs>> {
+    pub(crate) fn above(&self, slot: Slot) -> Option<Vec<EffectiveMembership>> {
         let known: Vec<&Span> = self.past.iter().chain(&self.spans).collect();
         let here = known.iter().rposition(|span| span.from <= slot.next())?;
         let end = slot.plus(self.window());
         let above = known[here..].iter().filter(|span| span.from <= end);
         let governs = |span: &&Span| {
             let membership = (*span.membership).clone();
-            Governs { from: span.from, membership }
+            EffectiveMembership { from: span.from, membership }
         };
         Some(above.map(governs).collect())
     }
@@ -255,7 +256,7 @@ impl Roster {
 
     /// Whether the memberships before the last but one are needed no more: whoever proposed the last one
     /// had seen to it (M4).
-    pub(crate) fn is_long_gone(&self, committed: Slot) -> bool {
+    pub(crate) fn has_obsolete(&self, committed: Slot) -> bool {
         self.spans.len() > 2 && self.spans[1].from <= committed.next()
     }
 
@@ -266,7 +267,7 @@ impl Roster {
     }
 
     /// The oldest membership is needed no more. Rule M6.
-    pub(crate) fn give_up_oldest(&mut self) {
+    pub(crate) fn retire_oldest(&mut self) {
         assert!(self.spans.len() > 1, "somebody governs every slot");
         self.past.push_back(self.spans.remove(0));
         if self.past.len() > PAST_MAX {
@@ -368,62 +369,68 @@ mod tests {
 
     #[test]
     fn a_membership_governs_alpha_slots_after_its_own() {
-        let mut roster = Roster::recovered(&first(), &[]);
+        let mut history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
-        assert_eq!(roster.on_committed(Slot::new(3), &second), Some(Slot::new(11)));
-        let epoch = |roster: &Roster, slot| roster.governing(Slot::new(slot)).epoch().number();
-        assert_eq!([epoch(&roster, 10), epoch(&roster, 11), epoch(&roster, 99)], [1, 2, 2]);
-        let open = |roster: &Roster, at: u64| {
-            roster.open(Slot::new(at)).map(|m| m.epoch().number()).collect::<Vec<_>>()
+        assert_eq!(history.on_committed(Slot::new(3), &second), Some(Slot::new(11)));
+        let epoch = |history: &MembershipHistory, slot| {
+            history.effective_at(Slot::new(slot)).epoch().number()
         };
-        assert_eq!(open(&roster, 2), [1]);
-        assert_eq!(open(&roster, 3), [1, 2]);
-        assert_eq!(open(&roster, 9), [1, 2]);
-        assert_eq!(open(&roster, 10), [2]);
-        assert_eq!(roster.peers(id(1)), [id(2)]);
-        assert_eq!(roster.outgoing(Slot::new(9)), None);
-        assert!(roster.outgoing(Slot::new(10)).is_some());
+        assert_eq!([epoch(&history, 10), epoch(&history, 11), epoch(&history, 99)], [1, 2, 2]);
+        let open = |history: &MembershipHistory, at: u64| {
+            history.open(Slot::new(at)).map(|m| m.epoch().number()).collect::<Vec<_>>()
+        };
+        assert_eq!(open(&history, 2), [1]);
+        assert_eq!(open(&history, 3), [1, 2]);
+        assert_eq!(open(&history, 9), [1, 2]);
+        assert_eq!(open(&history, 10), [2]);
+        assert_eq!(history.peers(id(1)), [id(2)]);
+        assert_eq!(history.outgoing(Slot::new(9)), None);
+        assert!(history.outgoing(Slot::new(10)).is_some());
     }
 
     #[test]
     fn what_does_not_follow_governs_nothing() {
-        let mut roster = Roster::recovered(&first(), &[]);
+        let mut history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
         let rival = with(&first(), 3);
         let third = with(&second, 4);
-        assert_eq!(roster.on_committed(Slot::new(3), &third), None, "an epoch is missing");
-        assert_eq!(roster.on_committed(Slot::new(4), &second), Some(Slot::new(12)));
-        assert_eq!(roster.on_committed(Slot::new(5), &rival), None, "the epoch is taken");
-        assert_eq!(roster.on_committed(Slot::new(11), &third), None, "the first one still governs");
-        assert_eq!(roster.on_committed(Slot::new(12), &third), Some(Slot::new(20)));
+        assert_eq!(history.on_committed(Slot::new(3), &third), None, "an epoch is missing");
+        assert_eq!(history.on_committed(Slot::new(4), &second), Some(Slot::new(12)));
+        assert_eq!(history.on_committed(Slot::new(5), &rival), None, "the epoch is taken");
+        assert_eq!(
+            history.on_committed(Slot::new(11), &third),
+            None,
+            "the first one still governs"
+        );
+        assert_eq!(history.on_committed(Slot::new(12), &third), Some(Slot::new(20)));
     }
 
     #[test]
     fn whoever_joins_learns_from_the_log_from_where_its_membership_governs() {
         let second = with(&first(), 2);
         let third = with(&second, 3);
-        let mut roster = Roster::recovered(&third, &[]);
-        assert!(!roster.is_exact(Slot::ZERO));
-        assert_eq!(roster.above(Slot::ZERO), None);
-        assert_eq!(roster.on_committed(Slot::new(4), &second), Some(Slot::new(12)));
+        let mut history = MembershipHistory::recovered(&third, &[]);
+        assert!(!history.is_exact(Slot::ZERO));
+        assert_eq!(history.above(Slot::ZERO), None);
+        assert_eq!(history.on_committed(Slot::new(4), &second), Some(Slot::new(12)));
         assert!(
-            !roster.is_exact(Slot::new(11)),
+            !history.is_exact(Slot::new(11)),
             "the second one governs, and the third is to come"
         );
-        assert_eq!(roster.above(Slot::new(4)), None, "the first one was never seen");
-        assert_eq!(roster.above(Slot::new(11)).map(|above| above.len()), Some(1));
-        assert_eq!(roster.on_committed(Slot::new(12), &third), Some(Slot::new(20)));
-        assert!(roster.is_exact(Slot::new(12)));
+        assert_eq!(history.above(Slot::new(4)), None, "the first one was never seen");
+        assert_eq!(history.above(Slot::new(11)).map(|above| above.len()), Some(1));
+        assert_eq!(history.on_committed(Slot::new(12), &third), Some(Slot::new(20)));
+        assert!(history.is_exact(Slot::new(12)));
         let written = |from, membership: &Arc<Membership>| {
             let membership = (**membership).clone();
-            Governs { from: Slot::new(from), membership }
+            EffectiveMembership { from: Slot::new(from), membership }
         };
-        let half = Roster::recovered(&third, &[written(12, &second)]);
+        let half = MembershipHistory::recovered(&third, &[written(12, &second)]);
         assert!(!half.is_exact(Slot::new(12)));
         let whole = [written(12, &second), written(20, &third)];
-        assert_eq!(Roster::recovered(&third, &whole), roster);
+        assert_eq!(MembershipHistory::recovered(&third, &whole), history);
         // Who joins with the second membership never sees the first, which governs up to slot 11.
-        let mut early = Roster::recovered(&second, &[]);
+        let mut early = MembershipHistory::recovered(&second, &[]);
         assert_eq!(early.on_committed(Slot::new(4), &second), Some(Slot::new(12)));
         assert!(!early.is_exact(Slot::new(10)));
         assert!(early.is_exact(Slot::new(11)));
@@ -436,18 +443,18 @@ mod tests {
         let third = with(&second, 3);
         let says = |from, membership: &Arc<Membership>| {
             let membership = (**membership).clone();
-            Governs { from: Slot::new(from), membership }
+            EffectiveMembership { from: Slot::new(from), membership }
         };
         let kept = |committed| {
             let governs = [says(9, &second), says(17, &third)];
-            let mut roster = Roster::recovered(&first(), &governs);
-            roster.start_at(Slot::new(committed));
-            let all: Vec<_> = roster
+            let mut history = MembershipHistory::recovered(&first(), &governs);
+            history.start_at(Slot::new(committed));
+            let all: Vec<_> = history
                 .memberships()
                 .into_iter()
                 .map(|(from, membership)| (from, membership.epoch()))
                 .collect();
-            assert_eq!(roster.epochs(), (all[0].1, Epoch::new(3)));
+            assert_eq!(history.epochs(), (all[0].1, Epoch::new(3)));
             all.into_iter().map(|(from, _)| from.unwrap().number()).collect::<Vec<_>>()
         };
         assert_eq!(kept(15), [1, 9, 17]);
@@ -456,19 +463,19 @@ mod tests {
 
     #[test]
     fn a_snapshot_of_an_older_slot_names_who_governed_after_it() {
-        let mut roster = Roster::recovered(&first(), &[]);
+        let mut history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
-        roster.on_committed(Slot::new(3), &second);
-        let all = roster.above(Slot::new(3));
+        history.on_committed(Slot::new(3), &second);
+        let all = history.above(Slot::new(3));
         assert_eq!(all.as_ref().map(Vec::len), Some(2));
-        roster.give_up_oldest();
-        assert_eq!(roster.above(Slot::new(3)), all, "given up or not");
-        assert_eq!(roster.above(Slot::new(2)).map(|above| above.len()), Some(1));
-        roster.forget(Slot::new(9));
-        assert_eq!(roster.above(Slot::new(3)), all);
-        roster.forget(Slot::new(10));
-        assert_eq!(roster.above(Slot::new(3)), None);
-        assert_eq!(roster.above(Slot::new(10)).map(|above| above.len()), Some(1));
+        history.retire_oldest();
+        assert_eq!(history.above(Slot::new(3)), all, "given up or not");
+        assert_eq!(history.above(Slot::new(2)).map(|above| above.len()), Some(1));
+        history.forget(Slot::new(9));
+        assert_eq!(history.above(Slot::new(3)), all);
+        history.forget(Slot::new(10));
+        assert_eq!(history.above(Slot::new(3)), None);
+        assert_eq!(history.above(Slot::new(10)).map(|above| above.len()), Some(1));
     }
 
     #[test]
@@ -478,20 +485,20 @@ mod tests {
         let fourth = with(&third, 4);
         let says = |from, membership: &Arc<Membership>| {
             let membership = (**membership).clone();
-            Governs { from: Slot::new(from), membership }
+            EffectiveMembership { from: Slot::new(from), membership }
         };
-        let epochs = |roster: &Roster| -> Vec<u32> {
-            roster.spans.iter().map(|span| span.membership.epoch().number()).collect()
+        let epochs = |history: &MembershipHistory| -> Vec<u32> {
+            history.spans.iter().map(|span| span.membership.epoch().number()).collect()
         };
-        let mut roster = Roster::recovered(&first(), &[]);
-        let learned = roster.install(&[says(20, &third), says(30, &fourth)]);
-        assert_eq!((learned.len(), epochs(&roster)), (2, vec![3, 4]), "the first two are over");
-        assert!(roster.install(&[says(20, &third)]).is_empty(), "nothing goes back");
-        let mut next = Roster::recovered(&first(), &[]);
+        let mut history = MembershipHistory::recovered(&first(), &[]);
+        let learned = history.install(&[says(20, &third), says(30, &fourth)]);
+        assert_eq!((learned.len(), epochs(&history)), (2, vec![3, 4]), "the first two are over");
+        assert!(history.install(&[says(20, &third)]).is_empty(), "nothing goes back");
+        let mut next = MembershipHistory::recovered(&first(), &[]);
         assert_eq!(next.install(&[says(12, &second)]).len(), 1);
         assert_eq!(epochs(&next), [1, 2], "the first one may be needed yet");
         // One that knows less than a joiner leaves it one that joins.
-        let mut joiner = Roster::recovered(&fourth, &[]);
+        let mut joiner = MembershipHistory::recovered(&fourth, &[]);
         joiner.install(&[says(20, &third)]);
         assert!(!joiner.is_exact(Slot::new(25)));
         assert_eq!(joiner.newest().epoch(), Epoch::new(4));
@@ -501,7 +508,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_of_another_cluster_is_seen_by_its_memberships() {
-        let roster = Roster::recovered(&first(), &[]);
+        let history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
         let third = with(&second, 3);
         let meta = |governs: &[(u64, &Membership)]| SnapshotMeta {
@@ -510,7 +517,7 @@ mod tests {
             clock: crate::ids::LogClock::default(),
             governs: governs
                 .iter()
-                .map(|(from, membership)| Governs {
+                .map(|(from, membership)| EffectiveMembership {
                     from: Slot::new(*from),
                     membership: (*membership).clone(),
                 })
@@ -518,7 +525,7 @@ mod tests {
             bytes: 0,
             digest: crate::snapshot::ImageDigest::default(),
         };
-        let admits = |governs: &[(u64, &Membership)]| roster.admits(&meta(governs));
+        let admits = |governs: &[(u64, &Membership)]| history.admits(&meta(governs));
         assert!(admits(&[(1, &first())]));
         assert!(admits(&[(12, &second), (28, &third)]));
         assert!(!admits(&[]), "nobody governs");
@@ -546,15 +553,15 @@ mod tests {
         let rule = crate::quorum::QuorumRule::Majority;
         let before = Membership::new(Epoch::FIRST, voters, Vec::new(), rule, 8).unwrap();
         let after = Arc::new(before.changed(Change::Addresses(at("new", 2))).unwrap());
-        let mut roster = Roster::recovered(&before, &[]);
-        roster.on_committed(Slot::new(3), &after);
+        let mut history = MembershipHistory::recovered(&before, &[]);
+        history.on_committed(Slot::new(3), &after);
         let both = Member {
             addresses: vec!["new".to_owned(), "old".to_owned()],
             keys: vec![[2; 32], [1; 32]],
             ..Member::new(id(1))
         };
-        assert_eq!(roster.members(), [both]);
-        assert_eq!(roster.told_in(after.epoch()), Slot::new(3));
+        assert_eq!(history.members(), [both]);
+        assert_eq!(history.chosen_in(after.epoch()), Slot::new(3));
     }
 
     /// Rule R13, and how many memberships are remembered for snapshots of older slots.
@@ -564,19 +571,19 @@ mod tests {
             let terms = LeaseTerms::new(Duration::from_millis(millis), 1000);
             Change::Leases(Some(terms.unwrap()))
         };
-        let mut roster = Roster::recovered(&first(), &[]);
-        assert_eq!(roster.longest_lease(), None);
+        let mut history = MembershipHistory::recovered(&first(), &[]);
+        assert_eq!(history.longest_lease(), None);
         let mut newest = Arc::new(first());
         for (number, millis) in (0..20).zip([300, 200].into_iter().cycle()) {
             newest = Arc::new(newest.changed(leases(millis)).unwrap());
-            assert!(roster.on_committed(Slot::new(1 + 8 * number), &newest).is_some());
-            assert_eq!(roster.longest_lease(), Some(Duration::from_millis(300)));
+            assert!(history.on_committed(Slot::new(1 + 8 * number), &newest).is_some());
+            assert_eq!(history.longest_lease(), Some(Duration::from_millis(300)));
             let end = Slot::new(8 + 8 * number);
-            assert_eq!(roster.is_long_gone(end), number > 0);
+            assert_eq!(history.has_obsolete(end), number > 0);
             if number > 0 {
-                roster.give_up_oldest();
+                history.retire_oldest();
             }
         }
-        assert_eq!((roster.spans.len(), roster.past.len()), (2, PAST_MAX));
+        assert_eq!((history.spans.len(), history.past.len()), (2, PAST_MAX));
     }
 }

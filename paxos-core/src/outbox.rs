@@ -18,7 +18,7 @@ use crate::stored::LoadRange;
 use crate::value::Value;
 
 /// How many messages may wait for the disk before repetitions are no longer answered.
-const GATED_MAX: usize = 1024;
+const BLOCKED_MAX: usize = 1024;
 
 /// An effect that needs nothing more. Everything in it can be cloned, so that a model can fork a
 /// replica; the batch of writes, which cannot, is made when it is handed out.
@@ -42,7 +42,7 @@ enum Addressee {
 }
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-struct Gated {
+struct Blocked {
     after: WriteSequence,
     to: Addressee,
     body: Body,
@@ -55,10 +55,10 @@ pub(crate) struct Outbox {
     effects: VecDeque<Effect>,
     /// Writes of the batch that is still open; it will have the sequence after `handed_out`.
     writes: Vec<Write>,
-    handed_out: WriteSequence,
+    issued: WriteSequence,
     proved: WriteSequence,
     /// Messages that wait for a proof, in the order of those.
-    gated: VecDeque<Gated>,
+    blocked: VecDeque<Blocked>,
     /// Messages to this replica itself that wait for nothing more.
     own: VecDeque<Body>,
     /// The batches that are handed out and not proved.
@@ -94,8 +94,8 @@ pub(crate) struct OutboxState<'a> {
     origin: Origin,
     effects: &'a VecDeque<Effect>,
     writes: &'a [Write],
-    handed_out: WriteSequence,
-    gated: Vec<(WriteSequence, Addressee, &'a Body)>,
+    issued: WriteSequence,
+    blocked: Vec<(WriteSequence, Addressee, &'a Body)>,
     own: &'a VecDeque<Body>,
     pending: Vec<(WriteSequence, Option<Slot>, usize)>,
     acknowledgement: Option<(Addressee, Accepted)>,
@@ -110,9 +110,9 @@ impl Outbox {
             origin,
             effects: VecDeque::new(),
             writes: Vec::new(),
-            handed_out: WriteSequence::default(),
+            issued: WriteSequence::default(),
             proved: WriteSequence::default(),
-            gated: VecDeque::new(),
+            blocked: VecDeque::new(),
             own: VecDeque::new(),
             pending: VecDeque::new(),
             acknowledgement: None,
@@ -127,19 +127,19 @@ impl Outbox {
     /// For comparing outboxes when time does not matter.
     pub(crate) fn state(&self) -> OutboxState<'_> {
         let pending = self.pending.iter();
-        let mut gated = Vec::new();
-        for waiting in &self.gated {
+        let mut blocked = Vec::new();
+        for waiting in &self.blocked {
             let message = (waiting.after.since(self.proved), waiting.to, &waiting.body);
-            if !gated.contains(&message) {
-                gated.push(message);
+            if !blocked.contains(&message) {
+                blocked.push(message);
             }
         }
         OutboxState {
             origin: self.origin,
             effects: &self.effects,
             writes: &self.writes,
-            handed_out: self.handed_out.since(self.proved),
-            gated,
+            issued: self.issued.since(self.proved),
+            blocked,
             own: &self.own,
             pending: pending
                 .map(|batch| (batch.sequence.since(self.proved), batch.vote, batch.bytes))
@@ -167,7 +167,7 @@ impl Outbox {
 
     /// Batches handed out and not proved.
     pub(crate) fn writes_pending(&self) -> u64 {
-        self.handed_out.number() - self.proved.number()
+        self.issued.number() - self.proved.number()
     }
 
     /// Since when the oldest batch has waited for its proof.
@@ -177,12 +177,12 @@ impl Outbox {
 
     /// The sequence that covers everything written so far.
     pub(crate) fn after_writes(&self) -> WriteSequence {
-        if self.writes.is_empty() { self.handed_out } else { self.handed_out.next() }
+        if self.writes.is_empty() { self.issued } else { self.issued.next() }
     }
 
     /// The batch that the next write goes into.
     pub(crate) fn open_batch(&self) -> WriteSequence {
-        self.handed_out.next()
+        self.issued.next()
     }
 
     /// Whether everything up to this sequence is durable.
@@ -197,22 +197,22 @@ impl Outbox {
 
     /// How many messages wait for the disk, or for this replica to take them.
     pub(crate) fn messages_waiting(&self) -> usize {
-        self.gated.len() + self.own.len()
+        self.blocked.len() + self.own.len()
     }
 
     /// Whether a message is the next to leave.
-    pub(crate) fn has_mail(&self) -> bool {
+    pub(crate) fn has_message(&self) -> bool {
         matches!(self.effects.front(), Some(Effect::Send { .. }))
     }
 
     /// Whether so much waits for the disk that answering a repetition again would only add to it.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.gated.len() >= GATED_MAX
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.blocked.len() >= BLOCKED_MAX
     }
 
     /// A campaign is over: its questions that still wait for the disk must not leave after it.
     pub(crate) fn drop_prepares(&mut self) {
-        self.gated.retain(|gated| !matches!(gated.body, Body::Prepare(_)));
+        self.blocked.retain(|blocked| !matches!(blocked.body, Body::Prepare(_)));
     }
 
     /// Sends at once.
@@ -222,13 +222,13 @@ impl Outbox {
 
     /// Sends when everything written so far is durable.
     pub(crate) fn send_after_durable(&mut self, to: Recipients, message: impl SendAfterDurable) {
-        self.gate(Addressee::Peers(to), message.into());
+        self.send_behind_barrier(Addressee::Peers(to), message.into());
     }
 
     /// A message to this replica itself, which it gets when everything written so far is durable:
     /// its own promise and its own votes count no earlier than anybody else's (D4).
     pub(crate) fn send_to_self(&mut self, message: impl SendAfterDurable) {
-        self.gate(Addressee::Own, message.into());
+        self.send_behind_barrier(Addressee::Own, message.into());
     }
 
     /// Tells the leader of `ballot` of a vote in `slot`, once it is durable.
@@ -252,27 +252,27 @@ impl Outbox {
 
     fn close_acknowledgement(&mut self) {
         if let Some((to, accepted)) = self.acknowledgement.take() {
-            self.gate_now(to, accepted.into());
+            self.block_or_enqueue(to, accepted.into());
         }
     }
 
-    fn gate(&mut self, to: Addressee, body: Body) {
+    fn send_behind_barrier(&mut self, to: Addressee, body: Body) {
         self.close_acknowledgement();
-        self.gate_now(to, body);
+        self.block_or_enqueue(to, body);
     }
 
-    fn gate_now(&mut self, to: Addressee, body: Body) {
+    fn block_or_enqueue(&mut self, to: Addressee, body: Body) {
         let after = self.after_writes();
         if self.is_durable(after) {
-            self.let_through(to, body);
+            self.enqueue(to, body);
         } else {
-            self.gated.push_back(Gated { after, to, body });
+            self.blocked.push_back(Blocked { after, to, body });
         }
     }
 
     /// A message to oneself passes through a queue too, so that it is never handled in the middle of another
     /// reaction.
-    fn let_through(&mut self, to: Addressee, body: Body) {
+    fn enqueue(&mut self, to: Addressee, body: Body) {
         match to {
             Addressee::Peers(to) => self.effects.push_back(Effect::Send { to, body }),
             Addressee::Own => self.own.push_back(body),
@@ -338,7 +338,7 @@ impl Outbox {
                 == (theirs.cluster, theirs.group, theirs.replica, theirs.incarnation),
             "a proof belongs to the life of the replica that wrote"
         );
-        assert!(proof.through() <= self.handed_out, "only what was handed out can be durable");
+        assert!(proof.through() <= self.issued, "only what was handed out can be durable");
         self.proved = self.proved.max(proof.through());
         while let Some(pending) = self.pending.front()
             && pending.sequence <= self.proved
@@ -347,13 +347,13 @@ impl Outbox {
             self.unproved_bytes -= pending.bytes;
             self.pending.pop_front();
         }
-        self.open_gate();
+        self.release_blocked();
     }
 
-    fn open_gate(&mut self) {
-        while self.gated.front().is_some_and(|gated| gated.after <= self.proved) {
-            let gated = self.gated.pop_front().expect("the front was just looked at");
-            self.let_through(gated.to, gated.body);
+    fn release_blocked(&mut self) {
+        while self.blocked.front().is_some_and(|blocked| blocked.after <= self.proved) {
+            let blocked = self.blocked.pop_front().expect("the front was just looked at");
+            self.enqueue(blocked.to, blocked.body);
         }
     }
 
@@ -372,7 +372,7 @@ impl Outbox {
         // Reading the log must see what was written before: the batch goes out first.
         let reads_log = matches!(self.effects.front(), Some(Effect::Load { .. }));
         if (reads_log || self.effects.is_empty()) && !self.writes.is_empty() {
-            return Some(Output::Persist(self.hand_out_writes(now)));
+            return Some(Output::Persist(self.issue_batch(now)));
         }
         Some(match self.effects.pop_front()? {
             Effect::Send { to, body } => {
@@ -396,17 +396,17 @@ impl Outbox {
     fn poll_closed(&mut self, now: Time) -> Option<Output> {
         if matches!(self.halt, Some(Halt::Refused { .. })) {
             if !self.writes.is_empty() {
-                return Some(Output::Persist(self.hand_out_writes(now)));
+                return Some(Output::Persist(self.issue_batch(now)));
             }
-            if self.proved < self.handed_out {
+            if self.proved < self.issued {
                 return None;
             }
         }
         self.halt.take().map(Output::Halt)
     }
 
-    fn hand_out_writes(&mut self, now: Time) -> WriteBatch {
-        self.handed_out = self.handed_out.next();
+    fn issue_batch(&mut self, now: Time) -> WriteBatch {
+        self.issued = self.issued.next();
         let writes = core::mem::take(&mut self.writes);
         let votes = writes.iter().filter_map(|write| match write {
             Write::Accepted { slot, .. } => Some(*slot),
@@ -421,13 +421,14 @@ impl Outbox {
         let vote = votes.max();
         let bytes = core::mem::take(&mut self.open_bytes);
         self.unproved_bytes += bytes;
-        self.pending.push_back(Pending { sequence: self.handed_out, since: now, vote, bytes });
-        WriteBatch::new(self.origin, self.handed_out, writes)
+        self.pending.push_back(Pending { sequence: self.issued, since: now, vote, bytes });
+        WriteBatch::new(self.origin, self.issued, writes)
     }
 
     /// Messages and records name this membership from here on.
     pub(crate) fn set_membership(&mut self, membership: &Membership) {
-        (self.origin.epoch, self.origin.membership) = (membership.epoch(), membership.foundation());
+        (self.origin.epoch, self.origin.membership) =
+            (membership.epoch(), membership.initial_digest());
     }
 
     pub(crate) fn origin(&self) -> Origin {
@@ -544,11 +545,11 @@ mod tests {
         let mut outbox = outbox();
         let (to, from) = (Recipients::One(ReplicaId::new(2)), Slot::FIRST);
         outbox.write(Write::Promised(ballot(1, 1)));
-        for count in 0..GATED_MAX {
-            assert_eq!((outbox.messages_waiting(), outbox.is_crowded()), (count, false));
+        for count in 0..BLOCKED_MAX {
+            assert_eq!((outbox.messages_waiting(), outbox.is_backlogged()), (count, false));
             outbox.send_after_durable(to, Prepare { ballot: ballot(1, 1), from });
         }
-        assert!(outbox.is_crowded());
+        assert!(outbox.is_backlogged());
         outbox.drop_prepares();
         assert_eq!(outbox.messages_waiting(), 0, "the campaign is over");
     }

@@ -7,12 +7,12 @@
 mod error;
 mod status;
 
-pub(crate) use error::WAY_BACK;
+pub(crate) use error::RECOVERY_ADVICE;
 pub use error::{
     Halt, InstallError, NotProposed, ProposeError, QuorumReadLoss, ReadError, ReconfigureError,
     RecoverError, TransferError, TrimError,
 };
-pub use status::{Counters, Glance, JoiningStatus, PeerFlow, Role, Status};
+pub use status::{Counters, JoiningStatus, PeerFlow, Role, Status, StatusSummary};
 
 use crate::ballot::Ballot;
 use crate::durable::WriteBatch;
@@ -143,3 +143,7 @@ pub struct Proposed {
     /// The leader's ballot.
     pub ballot: Ballot,
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `StatusSummary`")]
+pub type Glance = StatusSummary;

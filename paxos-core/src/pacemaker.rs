@@ -17,7 +17,7 @@ use crate::ballot::Ballot;
 use crate::config::Config;
 use crate::ids::{Epoch, Incarnation, Priority, ReplicaId, Slot, Time};
 use crate::membership::Membership;
-use crate::membership_history::Roster;
+use crate::membership_history::MembershipHistory;
 use crate::message::{Connectivity, Echo, Heartbeat};
 use crate::quorum::VoterSet;
 use crate::read::Granted;
@@ -62,7 +62,7 @@ pub(crate) const TIMERS: [Timer; 6] = [
 
 /// What a peer's newest heartbeat said, and when.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-struct PeerPulse {
+struct PeerState {
     id: ReplicaId,
     /// It votes in some membership that is kept.
     votes: bool,
@@ -76,7 +76,7 @@ struct PeerPulse {
     connectivity: Connectivity,
     priority: Priority,
     /// The prefix that its disk has a record of.
-    held: Slot,
+    durable_committed: Slot,
     /// The last slot that it accepted under a ballot of this replica's.
     voted: Option<(Ballot, Slot)>,
 }
@@ -99,7 +99,7 @@ pub(crate) struct Pacemaker {
     sequence: u64,
     /// When recent heartbeats were sent, for those that may still be echoed in time; the newest first.
     sent: VecDeque<Time>,
-    peers: Vec<PeerPulse>,
+    peers: Vec<PeerState>,
     /// The ballots of the peers whose newest heartbeat says that they lead and reach a quorum, and when that was heard.
     claims: Vec<(Ballot, Time)>,
     /// The highest ballot heard of, so that the next campaign is above it.
@@ -113,7 +113,7 @@ pub(crate) struct Pacemaker {
     /// Attempts to lead in a row that others outbid.
     outbid: u32,
     /// Somebody preferred was given time to campaign since a leader was heard last.
-    gave_way: bool,
+    deferred: bool,
     /// How often this replica gave the lead away by itself, each time soon after it got it back.
     yields: u32,
     /// When it gave the lead away last by itself, and when it may do so next.
@@ -126,7 +126,7 @@ pub(crate) struct Pacemaker {
 impl Pacemaker {
     pub(crate) fn new(
         config: &Config,
-        roster: &Roster,
+        history: &MembershipHistory,
         own: ReplicaId,
         incarnation: Incarnation,
         seed: u64,
@@ -153,17 +153,17 @@ impl Pacemaker {
             campaigned_at: now,
             wrote_in: Duration::ZERO,
             outbid: 0,
-            gave_way: false,
+            deferred: false,
             yields: 0,
             yielded_at: None,
             yield_at: now,
             random: seed,
-            leases: Leases::new(roster.longest_lease(), now),
+            leases: Leases::new(history.longest_lease(), now),
         };
-        pacemaker.set_peers(&roster.peers(own), roster);
+        pacemaker.set_peers(&history.peers(own), history);
         pacemaker.arm_at(Timer::Heartbeat, now);
         pacemaker.arm_election(now);
-        if roster.newest().voters().len() == 1 {
+        if history.newest().voters().len() == 1 {
             // There is nobody to listen for.
             pacemaker.arm_at(Timer::Election, now);
         }
@@ -171,14 +171,14 @@ impl Pacemaker {
     }
 
     /// These are the peers from here on. What was heard of those that stay is kept.
-    pub(crate) fn set_peers(&mut self, peers: &[ReplicaId], roster: &Roster) {
-        self.leases.set_duration(roster.longest_lease());
+    pub(crate) fn set_peers(&mut self, peers: &[ReplicaId], history: &MembershipHistory) {
+        self.leases.set_duration(history.longest_lease());
         let mut known = core::mem::take(&mut self.peers);
-        let pulse = |id: &ReplicaId| {
-            let votes = roster.is_voter(*id);
+        let state = |id: &ReplicaId| {
+            let votes = history.is_voter(*id);
             match known.iter().position(|peer| peer.id == *id) {
-                Some(place) => PeerPulse { votes, ..known.swap_remove(place) },
-                None => PeerPulse {
+                Some(place) => PeerState { votes, ..known.swap_remove(place) },
+                None => PeerState {
                     id: *id,
                     votes,
                     incarnation: None,
@@ -189,12 +189,12 @@ impl Pacemaker {
                     leader: None,
                     connectivity: Connectivity::Partial,
                     priority: Priority::default(),
-                    held: Slot::ZERO,
+                    durable_committed: Slot::ZERO,
                     voted: None,
                 },
             }
         };
-        self.peers = peers.iter().map(pulse).collect();
+        self.peers = peers.iter().map(state).collect();
         self.claims.retain(|(ballot, _)| peers.contains(&ballot.leader()));
     }
 
@@ -266,10 +266,10 @@ impl Pacemaker {
         now: Time,
         is_far_ahead: impl Fn(ReplicaId) -> bool,
     ) -> bool {
-        let goes_first = |peer: &PeerPulse| peer.priority > self.priority || is_far_ahead(peer.id);
-        let preferred = !self.gave_way && self.fit_voters(now).any(goes_first);
+        let goes_first = |peer: &PeerState| peer.priority > self.priority || is_far_ahead(peer.id);
+        let preferred = !self.deferred && self.eligible_voters(now).any(goes_first);
         if preferred {
-            self.gave_way = true;
+            self.deferred = true;
             self.arm_at(Timer::Election, now.after(self.election_jitter));
         }
         preferred
@@ -291,7 +291,7 @@ impl Pacemaker {
     }
 
     /// A reign begins. Unless it came back soon, what was given away before is forgotten.
-    pub(crate) fn begin_reign(&mut self, now: Time) {
+    pub(crate) fn begin_leadership(&mut self, now: Time) {
         let long_ago = now.before(self.yield_after() * 2);
         if self.yielded_at.is_none_or(|at| at < long_ago) {
             self.yields = 0;
@@ -342,10 +342,10 @@ impl Pacemaker {
     }
 
     /// Somebody leads, or what this replica proposed was chosen: no duel is going on.
-    pub(crate) fn note_peace(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         self.outbid = 0;
         self.wrote_in = Duration::ZERO;
-        self.gave_way = false;
+        self.deferred = false;
     }
 
     /// Values that are on their way get half a heartbeat to arrive before they are asked for.
@@ -377,7 +377,7 @@ impl Pacemaker {
     // --- heartbeats
 
     /// The sequence and echoes of the next heartbeat.
-    pub(crate) fn next_pulse(&mut self, now: Time) -> (u64, Vec<Echo>) {
+    pub(crate) fn next_heartbeat(&mut self, now: Time) -> (u64, Vec<Echo>) {
         self.sequence += 1;
         self.sent.push_front(now);
         let recently = self.recently(now);
@@ -423,7 +423,7 @@ impl Pacemaker {
         peer.leader = heartbeat.leader;
         peer.connectivity = heartbeat.connectivity;
         peer.priority = heartbeat.priority;
-        peer.held = heartbeat.held;
+        peer.durable_committed = heartbeat.held;
         self.claims.retain(|(ballot, _)| ballot.leader() != from);
         if let Some(ballot) = heartbeat.leader
             && ballot.leader() == from
@@ -453,7 +453,7 @@ impl Pacemaker {
 
     /// Leases for comparing, as of now.
     pub(crate) fn leases(&self, now: Time) -> Leases {
-        self.leases.since(now)
+        self.leases.normalized(now)
     }
 
     /// Whether any membership that is known here, and may be needed, has leases.
@@ -536,7 +536,7 @@ impl Pacemaker {
     }
 
     /// The peers connected in both directions. Rule E1.
-    fn connected(&self, now: Time) -> impl Iterator<Item = &PeerPulse> {
+    fn connected(&self, now: Time) -> impl Iterator<Item = &PeerState> {
         let recently = self.recently(now);
         self.peers.iter().filter(move |peer| peer.echoed.is_some_and(|at| at >= recently))
     }
@@ -555,7 +555,7 @@ impl Pacemaker {
     }
 
     /// The connected voters that could lead, as they say themselves.
-    fn fit_voters(&self, now: Time) -> impl Iterator<Item = &PeerPulse> {
+    fn eligible_voters(&self, now: Time) -> impl Iterator<Item = &PeerState> {
         self.connected(now).filter(move |peer| {
             peer.votes
                 && self.is_recent(peer.heard_at, now)
@@ -563,13 +563,16 @@ impl Pacemaker {
         })
     }
 
-    pub(crate) fn is_fit(&self, id: ReplicaId, now: Time) -> bool {
-        self.fit_voters(now).any(|peer| peer.id == id)
+    pub(crate) fn can_lead(&self, id: ReplicaId, now: Time) -> bool {
+        self.eligible_voters(now).any(|peer| peer.id == id)
     }
 
     /// The connected voters that could lead, with their priorities.
-    pub(crate) fn heirs(&self, now: Time) -> impl Iterator<Item = (Priority, ReplicaId)> {
-        self.fit_voters(now).map(|peer| (peer.priority, peer.id))
+    pub(crate) fn transfer_candidates(
+        &self,
+        now: Time,
+    ) -> impl Iterator<Item = (Priority, ReplicaId)> {
+        self.eligible_voters(now).map(|peer| (peer.priority, peer.id))
     }
 
     /// A voter accepted this slot under a ballot of this replica's.
@@ -584,13 +587,16 @@ impl Pacemaker {
     }
 
     /// The prefix that the peer's disk has a record of, as it said last.
-    pub(crate) fn held(&self, id: ReplicaId) -> Slot {
-        self.peers.iter().find(|peer| peer.id == id).map_or(Slot::ZERO, |peer| peer.held)
+    pub(crate) fn durable_committed(&self, id: ReplicaId) -> Slot {
+        self.peers
+            .iter()
+            .find(|peer| peer.id == id)
+            .map_or(Slot::ZERO, |peer| peer.durable_committed)
     }
 
     /// The same of every peer, for comparing.
-    pub(crate) fn holdings(&self) -> Vec<(ReplicaId, Slot)> {
-        self.peers.iter().map(|peer| (peer.id, peer.held)).collect()
+    pub(crate) fn peers_durable_committed(&self) -> Vec<(ReplicaId, Slot)> {
+        self.peers.iter().map(|peer| (peer.id, peer.durable_committed)).collect()
     }
 
     pub(crate) fn priority(&self) -> Priority {

@@ -18,8 +18,8 @@ use bytes::Bytes;
 
 use crate::durable::{Durable, WriteBatch};
 use crate::ids::{GroupId, Incarnation, ReplicaId, Slot};
-use crate::membership::{Former, KeyPin, Member};
-use crate::output::WAY_BACK;
+use crate::membership::{FormerMember, KeyPin, Member};
+use crate::output::RECOVERY_ADVICE;
 use crate::snapshot::{ImageDigest, SnapshotMeta};
 pub use crate::stored::{Format, LoadRange, Loaded, Recovered, RecoveredVote, Start};
 
@@ -28,7 +28,7 @@ pub use crate::stored::{Format, LoadRange, Loaded, Recovered, RecoveredVote, Sta
 
 /// Whether there is space for more.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum Room {
+pub enum DiskSpace {
     /// Everything is welcome.
     Ample,
     /// New commands must be refused; promises, votes in flight and trims still fit.
@@ -104,7 +104,7 @@ impl fmt::Display for StorageError {
                     f,
                     "{} was never formatted for a replica; format it only if this replica never \
                      ran anywhere: for one that did, look whether its disk is mounted there; \
-                     otherwise {WAY_BACK}",
+                     otherwise {RECOVERY_ADVICE}",
                     path.display()
                 )
             }
@@ -129,7 +129,7 @@ impl fmt::Display for StorageError {
                 f,
                 "{by} refused this directory, because it remembers more of life {remembered} of this \
                  replica: it was wiped, is an old copy or a backup, or ran in two processes, and may \
-                 have forgotten votes; {WAY_BACK}"
+                 have forgotten votes; {RECOVERY_ADVICE}"
             ),
             Self::Io { what, source } => write!(f, "{what}: {source}"),
             Self::Poisoned => {
@@ -179,7 +179,7 @@ pub trait Storage: Send {
 
     /// Whether there is space for more commands. Changes only within [`Storage::persist`]: while it
     /// is [`Room::Full`], calling that without batches looks again.
-    fn room(&self) -> Room;
+    fn room(&self) -> DiskSpace;
 
     /// Roughly how much the log of a group holds, when a life begins: slots that are committed, and the bytes
     /// of the values that stand above what is trimmed and up to each of them. Both rise, the bytes by `step`
@@ -434,8 +434,8 @@ pub trait Transport: Send {
     /// handed out. Holds until it is called again; a key of a member is that of a member. An adapter whose
     /// links do not depend on the members has nothing to do. With one that does nothing though they do, who
     /// was removed while it was away is refused for ever, and not told why.
-    fn set_former(&mut self, former: &[Former], farewell: &Frame) {
-        let _ = (former, farewell);
+    fn set_former(&mut self, former: &[FormerMember], notice: &Frame) {
+        let _ = (former, notice);
     }
 
     /// Whether there could be links with these members, or in words why not. Asked before a change of
@@ -548,3 +548,6 @@ pub trait ClientConnector: Send + Sync {
     /// the async runtime.
     fn connect(&self, to: ReplicaId) -> Connecting;
 }
+
+#[doc(hidden)]
+pub use DiskSpace as Room;

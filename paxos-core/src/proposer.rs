@@ -18,7 +18,7 @@ use crate::ballot::Ballot;
 use crate::durable::WriteSequence;
 use crate::ids::{ReplicaId, Slot};
 use crate::membership::Membership;
-use crate::membership_history::Roster;
+use crate::membership_history::MembershipHistory;
 use crate::message::Promise;
 use crate::value::Value;
 
@@ -30,22 +30,22 @@ pub(crate) enum Proposer {
     /// It asks for promises.
     Preparing(Campaign),
     /// It has them.
-    Leading(Reign),
+    Leading(LeaderState),
 }
 
 impl Proposer {
     /// The same for comparing: with its writes numbered from `proved` on, and without who promised a
     /// leader, unless others may come to vote.
     #[must_use]
-    pub(crate) fn since(&self, proved: WriteSequence, changes: bool) -> Self {
+    pub(crate) fn normalized(&self, proved: WriteSequence, changes: bool) -> Self {
         let mut proposer = self.clone();
         match &mut proposer {
             Self::Preparing(campaign) => campaign.written = campaign.written.since(proved),
-            Self::Leading(reign) => {
+            Self::Leading(leadership) => {
                 // It goes with a timer.
-                reign.watched = None;
+                leadership.watched = None;
                 if !changes {
-                    reign.promises.forget_who();
+                    leadership.promises.forget_promisers();
                 }
             }
             Self::Idle => {}
@@ -58,7 +58,7 @@ impl Proposer {
         match self {
             Self::Idle => None,
             Self::Preparing(campaign) => Some(campaign.ballot()),
-            Self::Leading(reign) => Some(reign.ballot()),
+            Self::Leading(leadership) => Some(leadership.ballot()),
         }
     }
 }
@@ -87,7 +87,7 @@ pub(crate) enum Step {
     /// Enough promises.
     Won,
     /// It contradicts itself or what others said.
-    Absurd,
+    Invalid,
 }
 
 impl Campaign {
@@ -131,38 +131,38 @@ impl Campaign {
         &mut self,
         replica: ReplicaId,
         promise: Promise,
-        roster: &Roster,
+        history: &MembershipHistory,
         committed: Slot,
     ) -> Step {
         match self.promises.on_page(replica, self.from, promise) {
             Page::Stale => Step::Stale,
-            Page::Absurd => Step::Absurd,
+            Page::Invalid => Step::Invalid,
             Page::Next(slot) => Step::NextPage(slot),
-            Page::Last if self.is_won(roster, committed) => Step::Won,
+            Page::Last if self.is_won(history, committed) => Step::Won,
             Page::Last => Step::Waiting,
         }
     }
 
-    fn is_won(&self, roster: &Roster, committed: Slot) -> bool {
-        let here = roster.governing(committed.next());
-        let ours = |slot: Slot| roster.governing(slot).epoch() == here.epoch();
-        let mut doubtful = self.promises.doubtful();
+    fn is_won(&self, history: &MembershipHistory, committed: Slot) -> bool {
+        let here = history.effective_at(committed.next());
+        let ours = |slot: Slot| history.effective_at(slot).epoch() == here.epoch();
+        let mut lost_slots = self.promises.lost_slots();
         self.promises.is_quorum_of(here)
-            && doubtful.all(|slot| {
+            && lost_slots.all(|slot| {
                 slot <= self.promises.reported() || !ours(slot) || self.promises.cover(slot, here)
             })
     }
 
     /// What the new leader proposes before anything else is what its promises named, in rising order of
     /// slots. Rules P2, P3 and P4.
-    pub(crate) fn into_reign(self) -> Reign {
+    pub(crate) fn into_leader_state(self) -> LeaderState {
         let mut promises = self.promises;
         let reported = promises.reported();
         let next = reported.next();
         promises.forget_below(next);
         let begin = next.max(promises.named().next());
         let settled = BTreeSet::new();
-        Reign { promises, begin, next, reported, settled, watched: None, heir: None }
+        LeaderState { promises, begin, next, reported, settled, watched: None, target: None }
     }
 }
 
@@ -185,7 +185,7 @@ pub(crate) enum AdoptedFrom {
 
 /// The time in which this replica proposes.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-pub(crate) struct Reign {
+pub(crate) struct LeaderState {
     promises: Promises,
     /// The first slot above everything that was named or reported and not proposed by then.
     begin: Slot,
@@ -199,18 +199,18 @@ pub(crate) struct Reign {
     /// The committed prefix when it was last looked at whether it grows.
     watched: Option<Slot>,
     /// For whom this reign makes way.
-    heir: Option<Heir>,
+    target: Option<TransferTarget>,
 }
 
 /// Somebody who is to lead next.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-struct Heir {
+struct TransferTarget {
     replica: ReplicaId,
     /// It was told so.
-    told: bool,
+    notified: bool,
 }
 
-impl Reign {
+impl LeaderState {
     pub(crate) fn ballot(&self) -> Ballot {
         self.promises.ballot()
     }
@@ -240,27 +240,27 @@ impl Reign {
     }
 
     /// Begins to make way: no new slot is assigned (E7).
-    pub(crate) fn make_way(&mut self, replica: ReplicaId) {
-        self.heir = Some(Heir { replica, told: false });
+    pub(crate) fn begin_transfer(&mut self, replica: ReplicaId) {
+        self.target = Some(TransferTarget { replica, notified: false });
     }
 
     /// The heir has not taken over: this reign goes on.
-    pub(crate) fn lead_on(&mut self) {
-        self.heir = None;
+    pub(crate) fn cancel_transfer(&mut self) {
+        self.target = None;
     }
 
-    pub(crate) fn heir(&self) -> Option<ReplicaId> {
-        self.heir.map(|heir| heir.replica)
+    pub(crate) fn transfer_target(&self) -> Option<ReplicaId> {
+        self.target.map(|target| target.replica)
     }
 
     /// The heir, if it was not told yet.
-    pub(crate) fn untold_heir(&self) -> Option<ReplicaId> {
-        self.heir.filter(|heir| !heir.told).map(|heir| heir.replica)
+    pub(crate) fn unnotified_target(&self) -> Option<ReplicaId> {
+        self.target.filter(|target| !target.notified).map(|target| target.replica)
     }
 
-    pub(crate) fn note_told(&mut self) {
-        if let Some(heir) = &mut self.heir {
-            heir.told = true;
+    pub(crate) fn note_notified(&mut self) {
+        if let Some(target) = &mut self.target {
+            target.notified = true;
         }
     }
 
@@ -274,7 +274,7 @@ impl Reign {
     pub(crate) fn next_adoption(
         &mut self,
         committed: Slot,
-        roster: &Roster,
+        history: &MembershipHistory,
         bytes_max: usize,
     ) -> Option<Adoption> {
         while self.next <= self.promises.named()
@@ -283,7 +283,7 @@ impl Reign {
             self.next = self.next.next();
         }
         let slot = self.next;
-        if slot > self.promises.named() || !self.may_propose(slot, roster, committed) {
+        if slot > self.promises.named() || !self.may_propose(slot, history, committed) {
             return None;
         }
         let adoption = self.promises.adoption(slot);
@@ -296,18 +296,22 @@ impl Reign {
     }
 
     /// Rules M2 and Q3.
-    fn may_propose(&self, slot: Slot, roster: &Roster, committed: Slot) -> bool {
-        slot.distance_from(committed) <= roster.window()
-            && self.promises.cover(slot, roster.governing(slot))
+    fn may_propose(&self, slot: Slot, history: &MembershipHistory, committed: Slot) -> bool {
+        slot.distance_from(committed) <= history.window()
+            && self.promises.cover(slot, history.effective_at(slot))
     }
 
     /// Whether a membership has said enough for every slot that it governs: as a quorum, and without those who
     /// lost a vote that nobody else named. Rules M2 and P5.
-    pub(crate) fn has_heard(&self, membership: &Membership, roster: &Roster) -> bool {
-        let governed = |slot: &Slot| roster.governing(*slot).epoch() == membership.epoch();
-        let mut doubtful = self.promises.doubtful().filter(governed);
+    pub(crate) fn has_promises_of(
+        &self,
+        membership: &Membership,
+        history: &MembershipHistory,
+    ) -> bool {
+        let governed = |slot: &Slot| history.effective_at(*slot).epoch() == membership.epoch();
+        let mut lost_slots = self.promises.lost_slots().filter(governed);
         self.promises.is_quorum_of(membership)
-            && doubtful.all(|slot| slot < self.next || self.promises.cover(slot, membership))
+            && lost_slots.all(|slot| slot < self.next || self.promises.cover(slot, membership))
     }
 
     /// Whether something was chosen where this reign has proposed nothing: another leads.
@@ -322,16 +326,16 @@ impl Reign {
 
     /// Whether everything that was named or reported is committed here, and those who govern the next
     /// slot have said all that they know. Rule R1.
-    pub(crate) fn knows_the_past(&self, roster: &Roster, committed: Slot) -> bool {
+    pub(crate) fn can_serve_reads(&self, history: &MembershipHistory, committed: Slot) -> bool {
         self.begin <= committed.next()
-            && self.promises.is_quorum_of(roster.governing(committed.next()))
+            && self.promises.is_quorum_of(history.effective_at(committed.next()))
     }
 
     /// Whether nothing new can be chosen before others say more: the values that were reported as committed
     /// are missing, or the promises of those who govern the next slot, who may have granted a lease.
-    pub(crate) fn waits(&self, roster: &Roster, committed: Slot) -> bool {
-        let here = roster.governing(committed.next());
-        let may_refuse = roster.longest_lease().is_some();
+    pub(crate) fn waits(&self, history: &MembershipHistory, committed: Slot) -> bool {
+        let here = history.effective_at(committed.next());
+        let may_refuse = history.longest_lease().is_some();
         // Whoever lost a vote in the next slot leaves it open until others say more.
         self.is_behind(committed) || may_refuse && !self.promises.cover(committed.next(), here)
     }
@@ -342,8 +346,8 @@ impl Reign {
     }
 
     /// Looks at the progress of a reign that waits; returns whether there is none.
-    pub(crate) fn is_stuck(&mut self, roster: &Roster, committed: Slot) -> bool {
-        self.waits(roster, committed) && self.watched.replace(committed) == Some(committed)
+    pub(crate) fn is_stuck(&mut self, history: &MembershipHistory, committed: Slot) -> bool {
+        self.waits(history, committed) && self.watched.replace(committed) == Some(committed)
     }
 
     /// A slot that waits to be adopted turned out to be chosen.
@@ -360,8 +364,8 @@ impl Reign {
 
     /// The slot for a new value, if the reported prefix is here, everything adopted is proposed, the
     /// window allows it, and those who govern it have promised. Rules V1, P4, M2 and Q3.
-    pub(crate) fn peek_next(&self, roster: &Roster, committed: Slot) -> Option<Slot> {
-        let may = self.has_adopted(committed) && self.may_propose(self.next, roster, committed);
+    pub(crate) fn peek_next(&self, history: &MembershipHistory, committed: Slot) -> Option<Slot> {
+        let may = self.has_adopted(committed) && self.may_propose(self.next, history, committed);
         may.then_some(self.next)
     }
 
@@ -389,9 +393,9 @@ mod tests {
     const OWN: Ballot = Ballot::new(9, ReplicaId::new(1));
     const OLD: Ballot = Ballot::new(1, ReplicaId::new(3));
 
-    fn voters(count: u16) -> Roster {
+    fn voters(count: u16) -> MembershipHistory {
         let voters = (1..=count).map(ReplicaId::new);
-        Roster::recovered(&Membership::voters_only(voters).unwrap(), &[])
+        MembershipHistory::recovered(&Membership::voters_only(voters).unwrap(), &[])
     }
 
     /// The only page of a promise: a committed prefix, and what is said of some slots.
@@ -409,30 +413,30 @@ mod tests {
     }
 
     /// Replica 1 after these promises of replicas 1, 2 and so on.
-    fn campaign(roster: &Roster, told: Vec<Promise>) -> (Campaign, Step) {
+    fn campaign(history: &MembershipHistory, told: Vec<Promise>) -> (Campaign, Step) {
         let written = WriteSequence::default();
-        let mut campaign = Campaign::new(OWN, None, Slot::ZERO, roster.window(), written);
+        let mut campaign = Campaign::new(OWN, None, Slot::ZERO, history.window(), written);
         let mut step = Step::Stale;
         for (promise, number) in told.into_iter().zip(1..) {
-            step = campaign.on_promise(ReplicaId::new(number), promise, roster, Slot::ZERO);
+            step = campaign.on_promise(ReplicaId::new(number), promise, history, Slot::ZERO);
         }
         (campaign, step)
     }
 
     /// The reign of replica 1 after such promises.
-    fn reign(roster: &Roster, told: Vec<Promise>) -> Reign {
-        let (campaign, step) = campaign(roster, told);
+    fn leadership(history: &MembershipHistory, told: Vec<Promise>) -> LeaderState {
+        let (campaign, step) = campaign(history, told);
         assert_eq!(step, Step::Won);
-        campaign.into_reign()
+        campaign.into_leader_state()
     }
 
     /// Rules P3 and P5: a slot within a reported prefix is fetched, so that nobody's lost vote matters.
     #[test]
     fn a_vote_that_was_lost_in_a_reported_prefix_is_not_missed() {
-        let roster = voters(5);
+        let history = voters(5);
         let after = |committed| {
             let lost = tells(0, &[(1, SlotState::Unknown(OLD))]);
-            campaign(&roster, vec![tells(0, &[]), lost, tells(committed, &[])]).1
+            campaign(&history, vec![tells(0, &[]), lost, tells(committed, &[])]).1
         };
         assert_eq!(after(0), Step::Waiting, "two of five know of no vote in slot 1");
         assert_eq!(after(1), Step::Won);
@@ -441,30 +445,34 @@ mod tests {
     /// Rule P4, and R1 for what is named when the reign has begun.
     #[test]
     fn what_was_named_comes_before_new_values_and_before_reads() {
-        let roster = voters(3);
-        let mut reign = reign(&roster, vec![tells(0, &[]), tells(0, &[voted(1)])]);
-        assert_eq!(reign.peek_next(&roster, Slot::ZERO), None, "slot 1 is to be adopted");
-        assert!(reign.next_adoption(Slot::ZERO, &roster, usize::MAX).is_some());
-        assert_eq!(reign.peek_next(&roster, Slot::ZERO), Some(Slot::new(2)));
-        assert!(reign.knows_the_past(&roster, Slot::FIRST));
+        let history = voters(3);
+        let mut leadership = leadership(&history, vec![tells(0, &[]), tells(0, &[voted(1)])]);
+        assert_eq!(leadership.peek_next(&history, Slot::ZERO), None, "slot 1 is to be adopted");
+        assert!(leadership.next_adoption(Slot::ZERO, &history, usize::MAX).is_some());
+        assert_eq!(leadership.peek_next(&history, Slot::ZERO), Some(Slot::new(2)));
+        assert!(leadership.can_serve_reads(&history, Slot::FIRST));
         for named in [2, 4] {
-            let mut reign = reign.clone();
-            let page = reign.on_promise(ReplicaId::new(3), Slot::FIRST, tells(0, &[voted(named)]));
+            let mut leadership = leadership.clone();
+            let page =
+                leadership.on_promise(ReplicaId::new(3), Slot::FIRST, tells(0, &[voted(named)]));
             assert_eq!(page, Page::Last);
-            assert!(!reign.knows_the_past(&roster, Slot::new(named - 1)), "{named} may be chosen");
-            assert!(reign.knows_the_past(&roster, Slot::new(named)));
+            assert!(
+                !leadership.can_serve_reads(&history, Slot::new(named - 1)),
+                "{named} may be chosen"
+            );
+            assert!(leadership.can_serve_reads(&history, Slot::new(named)));
         }
     }
 
     /// Rule P2: one after the other, but for what is known to be chosen by then.
     #[test]
     fn what_was_named_is_adopted_in_order_unless_it_is_settled() {
-        let roster = voters(3);
+        let history = voters(3);
         let named = [1, 2, 3, 4, 5].map(voted);
-        let mut reign = reign(&roster, vec![tells(0, &[]), tells(0, &named)]);
-        reign.settle(Slot::new(2));
+        let mut leadership = leadership(&history, vec![tells(0, &[]), tells(0, &named)]);
+        leadership.settle(Slot::new(2));
         let mut next = |committed, bytes_max| {
-            let adoption = reign.next_adoption(Slot::new(committed), &roster, bytes_max);
+            let adoption = leadership.next_adoption(Slot::new(committed), &history, bytes_max);
             adoption.map(|adoption| adoption.slot.number())
         };
         assert_eq!(next(0, usize::MAX), Some(1));
@@ -485,24 +493,31 @@ mod tests {
         let first = first.unwrap();
         let change = Change::Set { voters: members([1, 4, 5]), observers: Vec::new(), rule };
         let next = Arc::new(first.changed(change).unwrap());
-        let mut roster = Roster::recovered(&first, &[]);
-        assert_eq!(roster.on_committed(Slot::FIRST, &next), Some(Slot::new(9)));
-        let mut reign = reign(&roster, vec![tells(0, &[]); 2]);
-        while reign.take_next() < Slot::new(8) {}
-        assert!(reign.has_heard(&first, &roster) && !reign.has_heard(&next, &roster));
+        let mut history = MembershipHistory::recovered(&first, &[]);
+        assert_eq!(history.on_committed(Slot::FIRST, &next), Some(Slot::new(9)));
+        let mut leadership = leadership(&history, vec![tells(0, &[]); 2]);
+        while leadership.take_next() < Slot::new(8) {}
+        assert!(
+            leadership.has_promises_of(&first, &history)
+                && !leadership.has_promises_of(&next, &history)
+        );
         let lost = tells(8, &[(11, SlotState::Unknown(OLD))]);
-        assert_eq!(reign.on_promise(ReplicaId::new(4), Slot::new(9), lost), Page::Last);
-        assert!(!reign.has_heard(&next, &roster), "1 alone knows of no vote in slot 11");
+        assert_eq!(leadership.on_promise(ReplicaId::new(4), Slot::new(9), lost), Page::Last);
+        assert!(
+            !leadership.has_promises_of(&next, &history),
+            "1 alone knows of no vote in slot 11"
+        );
         let none = tells(8, &[]);
-        assert_eq!(reign.on_promise(ReplicaId::new(5), Slot::new(9), none), Page::Last);
-        assert!(reign.has_heard(&next, &roster));
+        assert_eq!(leadership.on_promise(ReplicaId::new(5), Slot::new(9), none), Page::Last);
+        assert!(leadership.has_promises_of(&next, &history));
     }
 
     #[test]
     fn a_reign_is_stuck_when_what_it_waits_for_does_not_come_nearer() {
-        let roster = voters(3);
-        let mut reign = reign(&roster, vec![tells(0, &[]), tells(9, &[])]);
-        let stuck = [3, 5, 5, 9, 9].map(|committed| reign.is_stuck(&roster, Slot::new(committed)));
+        let history = voters(3);
+        let mut leadership = leadership(&history, vec![tells(0, &[]), tells(9, &[])]);
+        let stuck =
+            [3, 5, 5, 9, 9].map(|committed| leadership.is_stuck(&history, Slot::new(committed)));
         assert_eq!(stuck, [false, false, true, false, false]);
     }
 }

@@ -16,7 +16,7 @@ use crate::quorum::{QuorumSystem, VoterSet};
 
 /// The reads that wait, and what is to serve some of them.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
-pub(crate) struct Surveys {
+pub(crate) struct QuorumReads {
     /// The last ticket given out in this life, and the last one settled.
     asked: u64,
     settled: u64,
@@ -51,16 +51,16 @@ struct Unsettled {
     point: Slot,
 }
 
-impl Surveys {
+impl QuorumReads {
     /// The same for comparing when time does not matter.
     #[must_use]
-    pub(crate) fn timeless(&self) -> Self {
-        let mut surveys = self.clone();
-        surveys.again = surveys.again.map(|_| Time::ZERO);
-        let open = surveys.open.as_mut().map(|round| &mut round.began_at);
-        let named = surveys.unsettled.as_mut().map(|unsettled| &mut unsettled.began_at);
+    pub(crate) fn normalized(&self) -> Self {
+        let mut quorum_reads = self.clone();
+        quorum_reads.again = quorum_reads.again.map(|_| Time::ZERO);
+        let open = quorum_reads.open.as_mut().map(|round| &mut round.began_at);
+        let named = quorum_reads.unsettled.as_mut().map(|unsettled| &mut unsettled.began_at);
         open.into_iter().chain(named).for_each(|at| *at = Time::ZERO);
-        surveys
+        quorum_reads
     }
 
     /// One more read waits.
@@ -100,10 +100,10 @@ impl Surveys {
     }
 
     /// When the first of what is under way has taken too long.
-    pub(crate) fn due(&self, patience: Duration) -> Option<Time> {
+    pub(crate) fn due(&self, timeout: Duration) -> Option<Time> {
         let open = self.open.as_ref().map(|round| round.began_at);
         let began_at = self.unsettled.as_ref().map(|unsettled| unsettled.began_at).or(open)?;
-        Some(began_at.after(patience))
+        Some(began_at.after(timeout))
     }
 
     /// Begins a round for all that wait, and returns its number; `epoch` is of those who are asked, and
@@ -177,10 +177,10 @@ impl Surveys {
     /// Gives up what began so long ago. Returns the last ticket of that, and why.
     pub(crate) fn expire(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         now: Time,
     ) -> Option<(ReadTicket, QuorumReadLoss)> {
-        let is_late = |began_at: Time| now.since(began_at) >= patience;
+        let is_late = |began_at: Time| now.since(began_at) >= timeout;
         let unsettled = self.unsettled.take_if(|unsettled| is_late(unsettled.began_at));
         let (through, reason) = if let Some(Unsettled { through, point, .. }) = unsettled {
             (through, QuorumReadLoss::Unsettled { point })
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
     use crate::quorum::QuorumRule;
 
-    const PATIENCE: Duration = Duration::from_nanos(100);
+    const TIMEOUT: Duration = Duration::from_nanos(100);
 
     fn at(nanos: u64) -> Time {
         Time::from_nanos(nanos)
@@ -227,89 +227,92 @@ mod tests {
 
     #[test]
     fn who_halts_leaves_no_read_and_no_round() {
-        let mut surveys = Surveys::default();
-        surveys.ask();
-        surveys.begin(at(0), Epoch::FIRST, Slot::ZERO);
-        assert!(!surveys.is_idle());
-        surveys.abandon();
-        assert!(surveys.is_idle());
+        let mut quorum_reads = QuorumReads::default();
+        quorum_reads.ask();
+        quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);
+        assert!(!quorum_reads.is_idle());
+        quorum_reads.abandon();
+        assert!(quorum_reads.is_idle());
     }
 
     #[test]
     fn a_round_serves_those_that_asked_before_it_and_no_other() {
-        let (quorums, mut surveys) = (quorums(), Surveys::default());
-        assert!(!surveys.wants_round());
-        let first = surveys.ask();
-        let round = surveys.begin(at(0), Epoch::FIRST, Slot::ZERO);
-        let late = surveys.ask();
-        assert!(surveys.answer(0, round, slot(7), &quorums));
-        assert!(!surveys.answer(0, round, slot(9), &quorums), "each voter once");
-        assert_eq!(surveys.settle(Slot::MAX), None, "one is no quorum");
-        assert!(surveys.awaits(1) && !surveys.awaits(0));
-        assert!(surveys.answer(1, round, slot(3), &quorums));
-        assert_eq!(surveys.settle(slot(6)), None);
-        assert_eq!(surveys.settle(slot(7)), Some((first, slot(7))));
-        assert_eq!((surveys.waiting(), surveys.wants_round()), (1, true));
-        let next = surveys.begin(at(1), Epoch::FIRST, Slot::ZERO);
+        let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
+        assert!(!quorum_reads.wants_round());
+        let first = quorum_reads.ask();
+        let round = quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);
+        let late = quorum_reads.ask();
+        assert!(quorum_reads.answer(0, round, slot(7), &quorums));
+        assert!(!quorum_reads.answer(0, round, slot(9), &quorums), "each voter once");
+        assert_eq!(quorum_reads.settle(Slot::MAX), None, "one is no quorum");
+        assert!(quorum_reads.awaits(1) && !quorum_reads.awaits(0));
+        assert!(quorum_reads.answer(1, round, slot(3), &quorums));
+        assert_eq!(quorum_reads.settle(slot(6)), None);
+        assert_eq!(quorum_reads.settle(slot(7)), Some((first, slot(7))));
+        assert_eq!((quorum_reads.waiting(), quorum_reads.wants_round()), (1, true));
+        let next = quorum_reads.begin(at(1), Epoch::FIRST, Slot::ZERO);
         assert!(next > round);
-        assert!(!surveys.answer(2, round, slot(9), &quorums), "a round before");
-        surveys.answer(1, next, slot(7), &quorums);
-        surveys.answer(2, next, slot(7), &quorums);
-        assert_eq!(surveys.settle(slot(7)), Some((late, slot(7))));
-        assert!(!surveys.wants_round() && !surveys.is_busy());
+        assert!(!quorum_reads.answer(2, round, slot(9), &quorums), "a round before");
+        quorum_reads.answer(1, next, slot(7), &quorums);
+        quorum_reads.answer(2, next, slot(7), &quorums);
+        assert_eq!(quorum_reads.settle(slot(7)), Some((late, slot(7))));
+        assert!(!quorum_reads.wants_round() && !quorum_reads.is_busy());
     }
 
     #[test]
     fn a_later_round_replaces_a_point_by_a_lower_one_and_never_by_a_higher() {
-        let (quorums, mut surveys) = (quorums(), Surveys::default());
-        let round = |surveys: &mut Surveys, highest, now| {
-            let round = surveys.begin(at(now), Epoch::FIRST, Slot::ZERO);
+        let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
+        let round = |quorum_reads: &mut QuorumReads, highest, now| {
+            let round = quorum_reads.begin(at(now), Epoch::FIRST, Slot::ZERO);
             for voter in [0, 1] {
-                assert!(surveys.answer(voter, round, slot(highest), &quorums));
+                assert!(quorum_reads.answer(voter, round, slot(highest), &quorums));
             }
         };
-        surveys.ask();
-        round(&mut surveys, 9, 0);
-        let second = surveys.ask();
-        round(&mut surveys, 12, 10);
-        assert_eq!(surveys.due(PATIENCE), Some(at(100)));
-        round(&mut surveys, 5, 20);
-        assert_eq!(surveys.due(PATIENCE), Some(at(100)), "nobody waits longer for that");
-        assert_eq!(surveys.settle(slot(5)), Some((second, slot(5))));
-        assert_eq!(surveys.due(PATIENCE), None);
+        quorum_reads.ask();
+        round(&mut quorum_reads, 9, 0);
+        let second = quorum_reads.ask();
+        round(&mut quorum_reads, 12, 10);
+        assert_eq!(quorum_reads.due(TIMEOUT), Some(at(100)));
+        round(&mut quorum_reads, 5, 20);
+        assert_eq!(quorum_reads.due(TIMEOUT), Some(at(100)), "nobody waits longer for that");
+        assert_eq!(quorum_reads.settle(slot(5)), Some((second, slot(5))));
+        assert_eq!(quorum_reads.due(TIMEOUT), None);
     }
 
     #[test]
     fn a_round_that_nobody_needs_any_more_keeps_no_other_waiting() {
-        let (quorums, mut surveys) = (quorums(), Surveys::default());
-        let first = surveys.ask();
-        let round = surveys.begin(at(0), Epoch::FIRST, Slot::ZERO);
-        surveys.answer(0, round, slot(4), &quorums);
-        surveys.answer(1, round, slot(4), &quorums);
-        let again = surveys.begin(at(50), Epoch::FIRST, Slot::ZERO);
-        assert_eq!(surveys.settle(slot(4)), Some((first, slot(4))));
-        assert!(!surveys.answer(0, again, slot(4), &quorums));
-        surveys.ask();
-        assert!(surveys.wants_round());
-        assert!(surveys.begin(at(60), Epoch::FIRST, Slot::ZERO) > again);
+        let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
+        let first = quorum_reads.ask();
+        let round = quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);
+        quorum_reads.answer(0, round, slot(4), &quorums);
+        quorum_reads.answer(1, round, slot(4), &quorums);
+        let again = quorum_reads.begin(at(50), Epoch::FIRST, Slot::ZERO);
+        assert_eq!(quorum_reads.settle(slot(4)), Some((first, slot(4))));
+        assert!(!quorum_reads.answer(0, again, slot(4), &quorums));
+        quorum_reads.ask();
+        assert!(quorum_reads.wants_round());
+        assert!(quorum_reads.begin(at(60), Epoch::FIRST, Slot::ZERO) > again);
     }
 
     #[test]
     fn what_takes_too_long_is_given_up() {
-        let (quorums, mut surveys) = (quorums(), Surveys::default());
-        let first = surveys.ask();
-        let round = surveys.begin(at(0), Epoch::FIRST, Slot::ZERO);
-        surveys.answer(0, round, slot(4), &quorums);
-        surveys.answer(1, round, slot(2), &quorums);
-        let second = surveys.ask();
-        let round = surveys.begin(at(50), Epoch::FIRST, Slot::ZERO);
-        surveys.answer(0, round, slot(4), &quorums);
-        assert_eq!(surveys.expire(PATIENCE, at(99)), None);
+        let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
+        let first = quorum_reads.ask();
+        let round = quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);
+        quorum_reads.answer(0, round, slot(4), &quorums);
+        quorum_reads.answer(1, round, slot(2), &quorums);
+        let second = quorum_reads.ask();
+        let round = quorum_reads.begin(at(50), Epoch::FIRST, Slot::ZERO);
+        quorum_reads.answer(0, round, slot(4), &quorums);
+        assert_eq!(quorum_reads.expire(TIMEOUT, at(99)), None);
         let unsettled = QuorumReadLoss::Unsettled { point: slot(4) };
-        assert_eq!(surveys.expire(PATIENCE, at(100)), Some((first, unsettled)));
-        assert_eq!(surveys.expire(PATIENCE, at(149)), None);
-        assert_eq!(surveys.expire(PATIENCE, at(150)), Some((second, QuorumReadLoss::Unreached)));
-        assert_eq!((surveys.waiting(), surveys.is_busy()), (0, false));
-        assert!(!surveys.answer(1, round, slot(1), &quorums), "nobody waits for it");
+        assert_eq!(quorum_reads.expire(TIMEOUT, at(100)), Some((first, unsettled)));
+        assert_eq!(quorum_reads.expire(TIMEOUT, at(149)), None);
+        assert_eq!(
+            quorum_reads.expire(TIMEOUT, at(150)),
+            Some((second, QuorumReadLoss::Unreached))
+        );
+        assert_eq!((quorum_reads.waiting(), quorum_reads.is_busy()), (0, false));
+        assert!(!quorum_reads.answer(1, round, slot(1), &quorums), "nobody waits for it");
     }
 }

@@ -8,6 +8,7 @@
 //! broken halts it.
 //! Source: protocol.md.
 
+mod deprecated;
 mod election;
 mod follow;
 mod lead;
@@ -23,7 +24,7 @@ mod snapshot;
 mod transfer;
 
 pub use page::LogPage;
-pub use safety::{Prospect, SafetyState};
+pub use safety::{ModelScope, SafetyState};
 
 use core::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,24 +37,24 @@ use crate::config::Config;
 use crate::durable::{Durable, Write, WriteSequence};
 use crate::flow::Flows;
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
-use crate::incarnations::{Lives, Verdict};
+use crate::incarnations::{PeerIncarnations, Verdict};
 use crate::learner::Learner;
 use crate::log::{ApplyWindow, Log};
 use crate::membership::{Membership, OBSERVERS_MAX};
-use crate::membership_history::Roster;
+use crate::membership_history::MembershipHistory;
 use crate::message::{Body, Message, Origin, Refused};
 use crate::outbox::Outbox;
 use crate::output::{
-    Counters, Glance, Halt, NotProposed, Output, ProposeError, Proposed, ReadError, ReadTicket,
-    Recipients, RecoverError, Role, Status,
+    Counters, Halt, NotProposed, Output, ProposeError, Proposed, ReadError, ReadTicket, Recipients,
+    RecoverError, Role, Status, StatusSummary,
 };
 use crate::pacemaker::{Pacemaker, Timer};
 use crate::proposer::Proposer;
 use crate::quorum::VOTERS_MAX;
-use crate::quorum_read::Surveys;
+use crate::quorum_read::QuorumReads;
 use crate::read::Reads;
-use crate::replica::snapshot::Reached;
-use crate::retransmit::Repeats;
+use crate::replica::snapshot::StartState;
+use crate::retransmit::Retransmits;
 use crate::stored::Recovered;
 use crate::value::{Batch, Command, Value};
 
@@ -65,7 +66,7 @@ use crate::value::{Batch, Command, Value};
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Replica {
     config: Config,
-    roster: Roster,
+    history: MembershipHistory,
     /// Every member of a membership that is kept, but this replica.
     peers: Vec<ReplicaId>,
     /// Whether this replica votes in one of those memberships.
@@ -74,11 +75,11 @@ pub struct Replica {
     learner: Learner,
     proposer: Proposer,
     log: Log,
-    lives: Lives,
+    incarnations: PeerIncarnations,
     catchup: Catchup,
     loads: Loads,
     reads: Reads,
-    surveys: Surveys,
+    quorum_reads: QuorumReads,
     pacemaker: Pacemaker,
     outbox: Outbox,
     /// The highest clock of any batch known; the next batch has it or a higher one (V1).
@@ -92,12 +93,12 @@ pub struct Replica {
     /// Records of the committed prefix whose writes are not proved, and the highest that is. What was
     /// lost is on record again when it is written again.
     recording: VecDeque<(WriteSequence, Slot)>,
-    held: Slot,
+    durable_committed: Slot,
     /// The slot of the newest snapshot that is durable here.
     snapshot: Slot,
     /// The committed prefix that this leader has told its peers.
-    told: Slot,
-    repeats: Repeats,
+    announced: Slot,
+    retransmits: Retransmits,
     flows: Flows,
     counters: Counters,
     /// Who was formatted differently, and in what (Q4).
@@ -114,7 +115,7 @@ fn check_member(own: ReplicaId, membership: &Membership) -> Result<(), RecoverEr
     if !membership.contains(own) {
         return Err(RecoverError::NotAMember(own));
     }
-    membership.is_founded().then_some(()).ok_or(RecoverError::Unfounded(membership.epoch()))
+    membership.has_initial_digest().then_some(()).ok_or(RecoverError::Unfounded(membership.epoch()))
 }
 
 impl Replica {
@@ -133,16 +134,16 @@ impl Replica {
         config.check_for(&recovered.format.membership).map_err(RecoverError::Config)?;
         let own = recovered.format.replica;
         check_member(own, &recovered.format.membership)?;
-        let reached = Reached::after(&recovered, applied)?;
-        let (acceptor, learner) = reached.roles(&mut recovered);
-        let Reached { committed, applied, trimmed, snapshot, reach, clock, roster, .. } = reached;
+        let start = StartState::after(&recovered, applied)?;
+        let (acceptor, learner) = start.roles(&mut recovered);
+        let StartState { committed, applied, trimmed, snapshot, reach, clock, history, .. } = start;
         let recorded = recovered.committed;
         let Recovered { format, incarnation, peers, .. } = recovered;
         let origin = Origin {
             cluster: format.cluster,
             group: format.group,
-            epoch: roster.newest().epoch(),
-            membership: roster.newest().foundation(),
+            epoch: history.newest().epoch(),
+            membership: history.newest().initial_digest(),
             replica: own,
             incarnation,
         };
@@ -155,35 +156,35 @@ impl Replica {
             learner,
             proposer: Proposer::Idle,
             log: Log::recovered(committed, applied, trimmed, config.tail_bytes_max, window),
-            lives: Lives::recovered(peers),
+            incarnations: PeerIncarnations::recovered(peers),
             catchup: Catchup::new(),
             loads: Loads::new(),
             reads: Reads::default(),
-            surveys: Surveys::default(),
-            pacemaker: Pacemaker::new(&config, &roster, own, incarnation, seed, now),
+            quorum_reads: QuorumReads::default(),
+            pacemaker: Pacemaker::new(&config, &history, own, incarnation, seed, now),
             outbox: Outbox::new(origin, reach),
             clock,
             watermark: None,
             recorded,
-            missing: reached.missing,
+            missing: start.missing,
             recording: VecDeque::new(),
-            held: recorded.min(committed),
+            durable_committed: recorded.min(committed),
             snapshot,
-            told: Slot::ZERO,
-            repeats: Repeats::new(),
-            flows: Flows::new(&roster.peers(own), roster.window(), config.window_bytes_max),
+            announced: Slot::ZERO,
+            retransmits: Retransmits::new(),
+            flows: Flows::new(&history.peers(own), history.window(), config.window_bytes_max),
             counters: Counters::default(),
             disagreeing: BTreeMap::new(),
             now,
             halted: false,
-            peers: roster.peers(own),
-            is_voter: roster.is_voter(own),
-            roster,
+            peers: history.peers(own),
+            is_voter: history.is_voter(own),
+            history,
             config,
         };
-        replica.record_governs(reached.learned);
-        if reached.jumps {
-            replica.record_jump(snapshot);
+        replica.record_memberships(start.learned);
+        if start.skips {
+            replica.record_skip(snapshot);
         }
         replica.extend_committed();
         replica.settle();
@@ -195,10 +196,10 @@ impl Replica {
     /// A decoded message, from the peer that the transport authenticated. Infallible: what a peer
     /// says can raise a counter, never an error. It may be lent: no value in it is copied.
     pub fn handle_message(&mut self, from: ReplicaId, message: impl Borrow<Message>, now: Time) {
-        self.hear(from, message.borrow(), now);
+        self.receive(from, message.borrow(), now);
     }
 
-    fn hear(&mut self, from: ReplicaId, message: &Message, now: Time) {
+    fn receive(&mut self, from: ReplicaId, message: &Message, now: Time) {
         self.advance_time(now);
         if self.halted {
             return;
@@ -220,28 +221,28 @@ impl Replica {
             self.counters.dropped_absurd += 1;
             return;
         }
-        match self.lives.judge(from, message) {
+        match self.incarnations.classify(from, message) {
             Verdict::Known => self.route(from, message),
             Verdict::New => {
                 self.outbox.write(Write::Peer { peer: from, incarnation: theirs.incarnation });
                 let after = self.outbox.after_writes();
-                self.lives.remember(from, theirs.incarnation, after);
-                self.catchup.begins(from);
-                self.lives.hold(from, message);
+                self.incarnations.remember(from, theirs.incarnation, after);
+                self.catchup.on_restart(from);
+                self.incarnations.hold(from, message);
             }
             Verdict::Waiting => {
-                if !self.lives.hold(from, message) {
+                if !self.incarnations.hold(from, message) {
                     self.counters.dropped_stale_life += 1;
                 }
             }
             // Who removed this replica sends it no heartbeats; and it speaks of what is chosen,
             // which is true whatever its sender forgot.
-            Verdict::Unproved if matches!(message.body, Body::Removed(_)) => {
+            Verdict::Unverified if matches!(message.body, Body::Removed(_)) => {
                 self.route(from, message);
             }
             // Its heartbeat comes first, and again.
-            Verdict::Unproved => self.counters.dropped_stale_life += 1,
-            Verdict::Forgetful(remembered) => {
+            Verdict::Unverified => self.counters.dropped_stale_life += 1,
+            Verdict::Regressed(remembered) => {
                 self.counters.dropped_stale_life += 1;
                 // A refusal is not answered with a refusal, or two wiped replicas never stop.
                 if !matches!(message.body, Body::Refused(_)) {
@@ -262,7 +263,7 @@ impl Replica {
     pub fn handle_durable(&mut self, durable: Durable, now: Time) {
         self.advance_time(now);
         self.outbox.release(&durable);
-        self.note_held();
+        self.note_durable_committed();
         if self.halted {
             return;
         }
@@ -312,7 +313,7 @@ impl Replica {
             return;
         }
         self.log.on_applied(through);
-        self.hand_out();
+        self.deliver();
     }
 
     /// Proposes one batch of commands, in the next slot. `clock` is the host's wall clock, raised to
@@ -366,10 +367,10 @@ impl Replica {
     /// The next effect. Drain until [`Output::Idle`] after every input, or after several.
     pub fn poll_output(&mut self) -> Output {
         // What may still join others in one message, or one round, waits for those before it.
-        if !self.halted && !self.outbox.has_mail() {
+        if !self.halted && !self.outbox.has_message() {
             self.serve_reads();
             self.serve_quorum_reads();
-            self.tell_committed();
+            self.announce_committed();
             if self.outbox.has_writes() {
                 self.record_committed();
             }
@@ -381,8 +382,8 @@ impl Replica {
 
     /// What any step may have changed.
     #[inline]
-    pub fn glance(&self) -> Glance {
-        Glance {
+    pub fn summary(&self) -> StatusSummary {
+        StatusSummary {
             incarnation: self.incarnation(),
             role: self.role(),
             promised: self.acceptor.promised(),
@@ -390,7 +391,7 @@ impl Replica {
             committed: self.learner.committed(),
             applied: self.log.applied(),
             slots_in_flight: self.learner.slots_in_flight(),
-            messages_waiting: self.outbox.messages_waiting() + self.lives.messages_held(),
+            messages_waiting: self.outbox.messages_waiting() + self.incarnations.messages_held(),
             votes_held: self.acceptor.votes_held(),
             slots_being_applied: self.log.being_applied(),
         }
@@ -398,28 +399,28 @@ impl Replica {
 
     /// What can be seen from outside.
     pub fn status(&self) -> Status {
-        let glance = self.glance();
+        let summary = self.summary();
         Status {
             replica: self.outbox.replica(),
-            incarnation: glance.incarnation,
-            role: glance.role,
-            promised: glance.promised,
-            leader: glance.leader,
-            epoch: self.roster.newest().epoch(),
-            committed: glance.committed,
-            applied: glance.applied,
+            incarnation: summary.incarnation,
+            role: summary.role,
+            promised: summary.promised,
+            leader: summary.leader,
+            epoch: self.history.newest().epoch(),
+            committed: summary.committed,
+            applied: summary.applied,
             trimmed: self.log.trimmed(),
             connectivity: self.connectivity(),
             connected_peers: self.pacemaker.connected_peers(self.now),
-            slots_in_flight: glance.slots_in_flight,
+            slots_in_flight: summary.slots_in_flight,
             bytes_in_flight: self.learner.bytes_in_flight(),
             writes_pending: self.outbox.writes_pending(),
-            messages_waiting: glance.messages_waiting,
-            votes_held: glance.votes_held,
+            messages_waiting: summary.messages_waiting,
+            votes_held: summary.votes_held,
             values_ahead: self.learner.values_ahead(),
-            slots_being_applied: glance.slots_being_applied,
+            slots_being_applied: summary.slots_being_applied,
             reads_waiting: self.reads_waiting(),
-            quorum_reads_waiting: self.surveys.waiting(),
+            quorum_reads_waiting: self.quorum_reads.waiting(),
             lease_until: self.lease_until(),
             transferring: self.transferring(),
             disagreeing: self.disagreeing.iter().map(|(peer, what)| (*peer, *what)).collect(),
@@ -444,18 +445,18 @@ impl Replica {
 
     /// The ballot of the leader that this replica is, or hears and follows.
     pub fn leader(&self) -> Option<Ballot> {
-        self.reign().or_else(|| {
+        self.leader_ballot().or_else(|| {
             let heard = self.pacemaker.heard_leader(self.now);
             // No leader makes way for the promise of one that does not vote.
-            let observes = || !self.roster.is_voter(self.outbox.replica());
+            let observes = || !self.history.is_voter(self.outbox.replica());
             heard.filter(|ballot| Some(*ballot) >= self.acceptor.promised() || observes())
         })
     }
 
     /// The ballot at which this replica leads, if it does.
-    pub(crate) fn reign(&self) -> Option<Ballot> {
+    pub(crate) fn leader_ballot(&self) -> Option<Ballot> {
         match &self.proposer {
-            Proposer::Leading(reign) => Some(reign.ballot()),
+            Proposer::Leading(leadership) => Some(leadership.ballot()),
             Proposer::Idle | Proposer::Preparing(_) => None,
         }
     }
@@ -482,7 +483,7 @@ impl Replica {
 
     /// The newest membership known.
     pub fn membership(&self) -> &Membership {
-        self.roster.newest()
+        self.history.newest()
     }
 
     /// This life.
@@ -514,7 +515,7 @@ impl Replica {
     }
 
     fn route(&mut self, from: ReplicaId, message: &Message) {
-        self.lives.note_told(from, &message.body);
+        self.incarnations.note_disk_report(from, &message.body);
         match message.body {
             Body::Prepare(prepare) => self.on_prepare(from, prepare),
             Body::Promise(ref promise) => self.on_promise(from, promise),
@@ -548,7 +549,7 @@ impl Replica {
                 let origin = self.outbox.origin();
                 self.route(origin.replica, &Message { origin, body });
             } else if let Some((peer, held)) =
-                self.lives.take_ready(|sequence| self.outbox.is_durable(sequence))
+                self.incarnations.take_ready(|sequence| self.outbox.is_durable(sequence))
             {
                 for message in &held {
                     self.route(peer, message);
@@ -557,9 +558,9 @@ impl Replica {
                 break;
             }
         }
-        self.tell_heir();
+        self.notify_transfer_target();
         self.read_back();
-        self.hand_out();
+        self.deliver();
     }
 
     fn on_refused(&mut self, from: ReplicaId, refused: Refused) {
@@ -581,7 +582,7 @@ impl Replica {
         self.halted = true;
         self.proposer = Proposer::Idle;
         self.reads.abandon();
-        self.surveys.abandon();
+        self.quorum_reads.abandon();
         self.outbox.halt(halt, last);
     }
 
@@ -590,14 +591,14 @@ impl Replica {
         if self.halted {
             return Err(NotProposed::Halted);
         }
-        let Proposer::Leading(reign) = &self.proposer else {
+        let Proposer::Leading(leadership) = &self.proposer else {
             let hint = self.leader().map(Ballot::leader);
             return Err(NotProposed::NotLeader { hint });
         };
         if commands.is_empty() {
             return Err(NotProposed::Empty);
         }
-        if let Some(to) = reign.heir() {
+        if let Some(to) = leadership.transfer_target() {
             return Err(NotProposed::Transferring { to });
         }
         let bytes = crate::codec::BATCH_HEADER_LEN
@@ -610,14 +611,18 @@ impl Replica {
         if in_flight + bytes > self.config.window_bytes_max {
             return Err(NotProposed::Busy);
         }
-        match reign.peek_next(&self.roster, self.learner.committed()) {
-            Some(slot) => Ok((slot, reign.ballot())),
+        match leadership.peek_next(&self.history, self.learner.committed()) {
+            Some(slot) => Ok((slot, leadership.ballot())),
             None => Err(NotProposed::Busy),
         }
     }
 
     /// The last slot in which anything may be proposed. Rule Q3.
     fn window_end(&self) -> Slot {
-        self.learner.committed().plus(self.roster.window())
+        self.learner.committed().plus(self.history.window())
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ModelScope`")]
+pub type Prospect = ModelScope;

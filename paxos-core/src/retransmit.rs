@@ -13,7 +13,7 @@ use crate::ids::{ReplicaId, Slot};
 
 /// How far repetitions have come.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-pub(crate) struct Repeats {
+pub(crate) struct Retransmits {
     /// Slots up to this one were in flight when the retransmission was due for the last time but
     /// one: they may be sent again.
     old: Slot,
@@ -23,7 +23,7 @@ pub(crate) struct Repeats {
     pages: BTreeMap<ReplicaId, Slot>,
 }
 
-impl Repeats {
+impl Retransmits {
     pub(crate) fn new() -> Self {
         Self { old: Slot::ZERO, recent: Slot::ZERO, pages: BTreeMap::new() }
     }

@@ -86,7 +86,7 @@ impl Default for ImageHasher {
 
 /// A membership, and the first slot that it governs.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-pub struct Governs {
+pub struct EffectiveMembership {
     /// The first slot.
     pub from: Slot,
     /// Who votes there and after it, until another one governs.
@@ -104,7 +104,7 @@ pub struct SnapshotMeta {
     pub clock: LogClock,
     /// Who governs the slots above, in rising order: those whose memberships stand in slots that it
     /// includes. Never empty; the first one governs the slot after `slot`.
-    pub governs: Vec<Governs>,
+    pub governs: Vec<EffectiveMembership>,
     /// How many bytes its image has.
     pub bytes: u64,
     /// The digest of its image.
@@ -118,6 +118,10 @@ impl SnapshotMeta {
         newest.membership.epoch()
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `EffectiveMembership`")]
+pub type Governs = EffectiveMembership;
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@
 use crate::ballot::Ballot;
 use crate::ids::{ClusterId, GroupId, Incarnation, LogClock, ReplicaId, Slot};
 use crate::membership::Membership;
-use crate::snapshot::{Governs, SnapshotMeta};
+use crate::snapshot::{EffectiveMembership, SnapshotMeta};
 use crate::value::Value;
 
 /// What an explicit act of formatting writes into an empty directory.
@@ -72,7 +72,7 @@ pub struct Recovered {
     /// Who governs the log beside the membership in `format`: what [`crate::durable::Write::Governs`]
     /// recorded, in rising order of slots. Those that a later one replaced by the slot after the
     /// trimmed prefix may be missing.
-    pub governs: Vec<Governs>,
+    pub governs: Vec<EffectiveMembership>,
     /// The newest snapshot. Whatever the log lacks up to its slot is in it.
     pub snapshot: Option<SnapshotMeta>,
 }

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 pub use crate::digest::Digest;
-pub use text::Said;
+pub use text::DisplayBody;
 
 use crate::ballot::Ballot;
 use crate::codec;
@@ -30,7 +30,7 @@ use crate::value::Value;
 
 /// Bytes on their way, with their digest, which stands for them wherever many are told apart.
 #[derive(Clone, Debug)]
-pub struct Sealed(Arc<Contents>);
+pub struct PacketBytes(Arc<Contents>);
 
 #[derive(Debug)]
 struct Contents {
@@ -41,7 +41,7 @@ struct Contents {
     message: Option<Message>,
 }
 
-impl Sealed {
+impl PacketBytes {
     /// These bytes, which nobody reads on their way.
     pub fn new(bytes: Bytes) -> Self {
         Self(Arc::new(Contents { bytes, digest: OnceLock::new(), message: None }))
@@ -53,7 +53,7 @@ impl Sealed {
     }
 }
 
-impl Hash for Sealed {
+impl Hash for PacketBytes {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let digest = || {
             let mut digest = Digest::new();
@@ -68,13 +68,13 @@ impl Hash for Sealed {
 #[derive(Clone, Debug, Hash)]
 pub enum Packet {
     /// As bytes, and as what they say.
-    Encoded(Sealed),
+    Encoded(PacketBytes),
     /// As it is, where nobody asks for its bytes.
     Shared(Arc<Message>),
     /// Between hosts, and no message of the protocol.
-    Host(Sealed),
+    Host(PacketBytes),
     /// Between hosts too, on the channel of snapshots.
-    Snapshot(Sealed),
+    Snapshot(PacketBytes),
 }
 
 impl Packet {
@@ -85,13 +85,13 @@ impl Packet {
     /// If they are none that a replica encoded.
     pub fn encoded(bytes: Bytes) -> Self {
         let message = codec::decode(&bytes);
-        Self::saying(bytes, message.expect("what one replica encodes every replica decodes"))
+        Self::from_parts(bytes, message.expect("what one replica encodes every replica decodes"))
     }
 
     /// The same of bytes that are known to say this.
-    pub(crate) fn saying(bytes: Bytes, message: Message) -> Self {
+    pub(crate) fn from_parts(bytes: Bytes, message: Message) -> Self {
         let message = Some(message);
-        Self::Encoded(Sealed(Arc::new(Contents { bytes, digest: OnceLock::new(), message })))
+        Self::Encoded(PacketBytes(Arc::new(Contents { bytes, digest: OnceLock::new(), message })))
     }
 
     /// The message in it; none in what hosts say to each other.
@@ -381,6 +381,13 @@ impl Event {
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `PacketBytes`")]
+pub type Sealed = PacketBytes;
+
+#[doc(hidden)]
+pub use DisplayBody as Said;
 
 #[cfg(test)]
 mod tests;

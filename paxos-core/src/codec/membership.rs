@@ -12,7 +12,7 @@ use crate::agreement::MembershipDigest;
 use crate::ids::{Epoch, ReplicaId};
 use crate::membership::encode::{membership_len, put_lease, put_rule};
 use crate::membership::{
-    ADDRESSES_MAX, Former, Joining, KeyPin, LeaseTerms, Member, Membership, MembershipError,
+    ADDRESSES_MAX, FormerMember, Joining, KeyPin, LeaseTerms, Member, Membership, MembershipError,
 };
 use crate::quorum::{QuorumRule, VoterSet};
 
@@ -49,7 +49,7 @@ pub(super) fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
         }
     }
     out.put_u8(u8::try_from(membership.former().len()).expect("bounded by FORMER_MAX"));
-    for Former { id, keys } in membership.former() {
+    for FormerMember { id, keys } in membership.former() {
         out.put_u16_le(id.number());
         out.put_u8(u8::try_from(keys.len()).expect("bounded by ADDRESSES_MAX"));
         for key in keys {
@@ -57,7 +57,7 @@ pub(super) fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
         }
     }
     if membership.epoch() != Epoch::FIRST {
-        out.put_slice(&membership.foundation().to_bytes());
+        out.put_slice(&membership.initial_digest().to_bytes());
     }
 }
 
@@ -101,7 +101,7 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
     let voters = members(voters)?;
     let observers = members(observers)?;
     let former = decode_former(&mut reader)?;
-    let founded = match epoch {
+    let initial_digest = match epoch {
         Epoch::FIRST => MembershipDigest::default(),
         _ => MembershipDigest::from_bytes(reader.array()?),
     };
@@ -123,7 +123,8 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
     if membership.joining() != joining {
         return Err(DecodeError::Field("joining"));
     }
-    let membership = membership.with_former(former.iter().cloned()).with_foundation(founded);
+    let membership =
+        membership.with_former(former.iter().cloned()).with_initial_digest(initial_digest);
     if membership.former() != former {
         return Err(DecodeError::Field("former"));
     }
@@ -144,7 +145,7 @@ fn decode_joining(reader: &mut Reader) -> Result<Joining, DecodeError> {
 }
 
 /// Decodes the former members and their keys.
-fn decode_former(reader: &mut Reader) -> Result<Vec<Former>, DecodeError> {
+fn decode_former(reader: &mut Reader) -> Result<Vec<FormerMember>, DecodeError> {
     let count = reader.u8()?;
     let one = |_| {
         let (id, keys) = (reader.replica()?, usize::from(reader.u8()?));
@@ -152,7 +153,7 @@ fn decode_former(reader: &mut Reader) -> Result<Vec<Former>, DecodeError> {
             return Err(DecodeError::Field("former"));
         }
         let keys = (0..keys).map(|_| reader.array()).collect::<Result<Vec<KeyPin>, _>>()?;
-        Ok(Former { id, keys })
+        Ok(FormerMember { id, keys })
     };
     (0..count).map(one).collect()
 }

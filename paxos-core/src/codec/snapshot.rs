@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{DecodeError, Reader, decode_membership, encode_membership};
 use crate::ids::{GroupId, LogClock, Slot};
-use crate::snapshot::{Governs, ImageDigest, SnapshotMeta};
+use crate::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 
 /// Encodes snapshot metadata.
 pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
@@ -41,7 +41,7 @@ pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, DecodeError> {
     if slot == Slot::ZERO || slot == Slot::MAX {
         return Err(DecodeError::Field("slot"));
     }
-    let mut governs: Vec<Governs> = Vec::new();
+    let mut governs: Vec<EffectiveMembership> = Vec::new();
     for _ in 0..count {
         let from = reader.slot()?;
         let len = reader.u32()? as usize;
@@ -53,7 +53,7 @@ pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, DecodeError> {
         if !rises || (governs.is_empty() != (from <= slot.next())) {
             return Err(DecodeError::Field("governs"));
         }
-        governs.push(Governs { from, membership });
+        governs.push(EffectiveMembership { from, membership });
     }
     if governs.is_empty() {
         return Err(DecodeError::Field("governs"));
@@ -78,7 +78,7 @@ mod tests {
             group: GroupId::new(3),
             slot: Slot::new(77),
             clock: LogClock::from_millis(5),
-            governs: vec![Governs { from: Slot::FIRST, membership }],
+            governs: vec![EffectiveMembership { from: Slot::FIRST, membership }],
             bytes: 1 << 40,
             digest: ImageDigest(9 << 100),
         }

@@ -7,7 +7,7 @@
 
 use core::fmt;
 
-use super::{Former, Joining, LeaseTerms, Member, Membership, MembershipError};
+use super::{FormerMember, Joining, LeaseTerms, Member, Membership, MembershipError};
 use crate::ids::ReplicaId;
 use crate::quorum::QuorumRule;
 
@@ -96,7 +96,7 @@ impl From<MembershipError> for ChangeError {
 impl Membership {
     /// The membership that this change makes of this one, with the next epoch.
     pub fn changed(&self, change: Change) -> Result<Self, ChangeError> {
-        let next = self.changed_alone(change)?;
+        let next = self.apply_change(change)?;
         // Whoever joins has to be able to: nobody would wait for it to end otherwise.
         let mut later = next.clone();
         while let Some(joining) = later.joining.first().copied() {
@@ -105,7 +105,7 @@ impl Membership {
         Ok(next)
     }
 
-    fn changed_alone(&self, change: Change) -> Result<Self, ChangeError> {
+    fn apply_change(&self, change: Change) -> Result<Self, ChangeError> {
         let rule = self.quorums.rule().clone();
         let (voters, observers) = (self.voters.clone(), self.observers.clone());
         match change {
@@ -198,9 +198,9 @@ impl Membership {
         let next = Self::from_stored(self.epoch.next(), voters, observers, rule, self.window)?;
         let next = next.with_joining(self.joining.iter().copied());
         let left = self.members().filter(|member| !next.contains(member.id));
-        let left = left.map(|member| Former { id: member.id, keys: member.keys.clone() });
+        let left = left.map(|member| FormerMember { id: member.id, keys: member.keys.clone() });
         let former: Vec<_> = self.former.iter().cloned().chain(left).collect();
-        let next = next.with_former(former).with_foundation(self.foundation());
+        let next = next.with_former(former).with_initial_digest(self.initial_digest());
         Ok(Self { lease: self.lease, ..next })
     }
 }

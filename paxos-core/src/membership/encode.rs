@@ -12,7 +12,7 @@ use crate::quorum::QuorumRule;
 /// Length of a joining observer: its id, a flag, and the id of the voter it replaces.
 const JOINING_LEN: usize = 5;
 /// Length of the initial membership's digest, which ends every later membership.
-const FOUNDATION_LEN: usize = 6;
+const INITIAL_DIGEST_LEN: usize = 6;
 
 pub(crate) fn membership_len(membership: &Membership) -> usize {
     let rule = match membership.quorums().rule() {
@@ -30,9 +30,9 @@ pub(crate) fn membership_len(membership: &Membership) -> usize {
         .sum();
     let lease = membership.lease().map_or(0, |_| 12);
     let former = membership.former().iter().map(|left| 3 + left.keys.len() * size_of::<KeyPin>());
-    let founded = if membership.epoch() == Epoch::FIRST { 0 } else { FOUNDATION_LEN };
+    let initial_digest = if membership.epoch() == Epoch::FIRST { 0 } else { INITIAL_DIGEST_LEN };
     let joining = JOINING_LEN * membership.joining().len();
-    16 + rule + lease + joining + members + former.sum::<usize>() + founded
+    16 + rule + lease + joining + members + former.sum::<usize>() + initial_digest
 }
 
 /// Writes a quorum rule's tag and parameters.

@@ -97,7 +97,7 @@ pub enum Halt {
 }
 
 /// Operator advice for a data directory that may have lost votes.
-pub(crate) const WAY_BACK: &str = "put back the newest directory of this replica if it still \
+pub(crate) const RECOVERY_ADVICE: &str = "put back the newest directory of this replica if it still \
      exists; otherwise replace this replica by one with a new id and an empty directory; the others \
      go on while a majority is up";
 
@@ -108,13 +108,13 @@ impl fmt::Display for Halt {
                 f,
                 "{by} was told more by life {remembered} of this replica than is in the data \
                  directory of life {own}: it is a backup or an old copy, or its disk lost what was \
-                 synced, and it may have forgotten votes; {WAY_BACK}"
+                 synced, and it may have forgotten votes; {RECOVERY_ADVICE}"
             ),
             Self::Refused { by, remembered, own } => write!(
                 f,
                 "{by} remembers life {remembered} of this replica, and this is life {own}: its \
                  data directory was wiped, is an old copy, or runs in two processes, and it may have \
-                 forgotten votes; {WAY_BACK}"
+                 forgotten votes; {RECOVERY_ADVICE}"
             ),
             Self::AgreementBroken { slot } => write!(
                 f,

@@ -33,7 +33,7 @@ impl fmt::Display for Role {
 
 /// The part of [`Status`] that any step may change. It is cheap enough to read after every step.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Glance {
+pub struct StatusSummary {
     /// The replica's incarnation.
     pub incarnation: Incarnation,
     /// The replica's role.
@@ -56,9 +56,9 @@ pub struct Glance {
     pub slots_being_applied: usize,
 }
 
-impl Glance {
+impl StatusSummary {
     /// Returns this replica's ballot if it is the leader.
-    pub fn reign(&self) -> Option<Ballot> {
+    pub fn leader_ballot(&self) -> Option<Ballot> {
         self.leader.filter(|_| self.role == Role::Leader)
     }
 }
@@ -222,4 +222,12 @@ pub struct Counters {
     pub dropped_absurd: u64,
     /// `Accept` messages dropped for being beyond the window. The leader retransmits them.
     pub dropped_beyond_window: u64,
+}
+
+impl StatusSummary {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `leader_ballot`")]
+    pub fn reign(&self) -> Option<Ballot> {
+        self.leader_ballot()
+    }
 }

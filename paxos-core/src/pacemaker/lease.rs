@@ -37,7 +37,7 @@ pub(crate) struct Leases {
     /// For how long this replica grants.
     duration: Option<Duration>,
     /// Nothing new is promised to anybody before.
-    sits_out_until: Time,
+    startup_wait_until: Time,
     grant: Option<Grant>,
     /// The newest round asked for, and when that was first done.
     asked: Option<(u64, Time)>,
@@ -49,9 +49,9 @@ pub(crate) struct Leases {
 
 impl Leases {
     pub(super) fn new(duration: Option<Duration>, now: Time) -> Self {
-        let sits_out_until = duration.map_or(now, |duration| now.after(duration));
+        let startup_wait_until = duration.map_or(now, |duration| now.after(duration));
         let (grant, asked, held) = (None, None, None);
-        Self { duration, sits_out_until, grant, asked, held, released: 0 }
+        Self { duration, startup_wait_until, grant, asked, held, released: 0 }
     }
 
     /// Whether this replica grants any.
@@ -65,7 +65,7 @@ impl Leases {
     }
 
     /// The same for comparing: with times in whole seconds from `now` on, as far as they are not over.
-    pub(super) fn since(&self, now: Time) -> Self {
+    pub(super) fn normalized(&self, now: Time) -> Self {
         let seconds = |span: Duration| (span + Duration::from_millis(500)).as_secs();
         let left = |until: Time| Time::from_nanos(seconds(until.since(now)));
         let lasts = |until: Time| until > Time::ZERO;
@@ -75,7 +75,7 @@ impl Leases {
         let age = |at| now.since(at).min(self.duration.unwrap_or_default());
         Self {
             duration: self.duration,
-            sits_out_until: left(self.sits_out_until),
+            startup_wait_until: left(self.startup_wait_until),
             grant: grant.filter(|grant| lasts(grant.until)),
             asked: self.asked.map(|(round, at)| (round, Time::from_nanos(seconds(age(at))))),
             held: held.filter(|held| lasts(held.until)),
@@ -101,7 +101,7 @@ impl Leases {
             && asked == round
             && round > self.released
         {
-            let until = self.held_until(by).max(Some(at.after(terms.held())));
+            let until = self.held_until(by).max(Some(at.after(terms.leader_duration())));
             self.held = until.map(|until| Held { by, until });
         }
     }
@@ -157,7 +157,7 @@ impl Leases {
     pub(super) fn withheld_until(&self, candidate: ReplicaId, now: Time) -> Option<Time> {
         let granted = self.grant.as_ref().filter(|grant| grant.ballot.leader() != candidate);
         let granted = granted.map_or(Time::ZERO, |grant| grant.until);
-        let until = self.sits_out_until.max(granted);
+        let until = self.startup_wait_until.max(granted);
         (now < until).then_some(until)
     }
 }

@@ -8,7 +8,7 @@ use crate::membership::LeaseTerms;
 const OWN: ReplicaId = ReplicaId::new(1);
 const PEER: ReplicaId = ReplicaId::new(2);
 const THIRD: ReplicaId = ReplicaId::new(3);
-const LIFE: Incarnation = Incarnation::new(1, 0);
+const INCARNATION: Incarnation = Incarnation::new(1, 0);
 
 fn at(millis: u64) -> Time {
     Time::from_nanos(millis * 1_000_000)
@@ -20,14 +20,21 @@ fn three() -> Membership {
 
 /// With the default timers: heartbeats each 100 ms, elections after 500 to 750 ms.
 fn start(membership: &Membership) -> Pacemaker {
-    Pacemaker::new(&Config::default(), &Roster::recovered(membership, &[]), OWN, LIFE, 7, at(0))
+    Pacemaker::new(
+        &Config::default(),
+        &MembershipHistory::recovered(membership, &[]),
+        OWN,
+        INCARNATION,
+        7,
+        at(0),
+    )
 }
 
 /// Of a peer that reaches a quorum, and has heard the first heartbeat.
 fn heartbeat(sequence: u64) -> Heartbeat {
     Heartbeat {
         sequence,
-        echoes: vec![Echo { peer: OWN, incarnation: LIFE, sequence: 1 }],
+        echoes: vec![Echo { peer: OWN, incarnation: INCARNATION, sequence: 1 }],
         promised: None,
         leader: None,
         connectivity: Connectivity::Quorum,
@@ -59,7 +66,7 @@ fn candidates_that_are_outbid_leave_time_for_a_slow_disk() {
         assert_eq!(longest_haste(&mut pacemaker), 100 + range);
         pacemaker.note_outbid();
     }
-    pacemaker.note_peace();
+    pacemaker.reset_backoff();
     assert_eq!(longest_haste(&mut pacemaker), 350);
 }
 
@@ -73,7 +80,7 @@ fn a_pause_is_a_heartbeat_that_is_late_by_more_than_an_election_timeout() {
 fn heartbeats_are_remembered_as_long_as_their_echo_counts() {
     let mut pacemaker = start(&three());
     for (now, kept) in [(0, 1), (500, 2), (501, 2), (2000, 1)] {
-        pacemaker.next_pulse(at(now));
+        pacemaker.next_heartbeat(at(now));
         assert_eq!(pacemaker.sent.len(), kept, "at {now} ms");
     }
 }
@@ -81,11 +88,11 @@ fn heartbeats_are_remembered_as_long_as_their_echo_counts() {
 #[test]
 fn an_echo_connects_the_life_that_gave_it() {
     let mut pacemaker = start(&three());
-    pacemaker.next_pulse(at(0));
-    pacemaker.on_heartbeat(PEER, LIFE, &heartbeat(1), at(1));
+    pacemaker.next_heartbeat(at(0));
+    pacemaker.on_heartbeat(PEER, INCARNATION, &heartbeat(1), at(1));
     let deaf = Heartbeat { echoes: Vec::new(), ..heartbeat(2) };
-    for (life, connected) in [(LIFE, true), (Incarnation::new(2, 0), false)] {
-        pacemaker.on_heartbeat(PEER, life, &deaf, at(2));
+    for (incarnation, connected) in [(INCARNATION, true), (Incarnation::new(2, 0), false)] {
+        pacemaker.on_heartbeat(PEER, incarnation, &deaf, at(2));
         assert_eq!(pacemaker.is_connected(PEER, at(2)), connected);
     }
 }
@@ -93,22 +100,22 @@ fn an_echo_connects_the_life_that_gave_it() {
 #[test]
 fn a_peer_that_votes_no_more_is_no_heir() {
     let mut pacemaker = start(&three());
-    pacemaker.next_pulse(at(0));
-    pacemaker.on_heartbeat(PEER, LIFE, &heartbeat(1), at(1));
-    assert!(pacemaker.is_fit(PEER, at(1)));
+    pacemaker.next_heartbeat(at(0));
+    pacemaker.on_heartbeat(PEER, INCARNATION, &heartbeat(1), at(1));
+    assert!(pacemaker.can_lead(PEER, at(1)));
     let others = Membership::voters_only([OWN, THIRD]).unwrap();
-    pacemaker.set_peers(&[PEER, THIRD], &Roster::recovered(&others, &[]));
-    assert!(pacemaker.is_connected(PEER, at(1)) && !pacemaker.is_fit(PEER, at(1)));
+    pacemaker.set_peers(&[PEER, THIRD], &MembershipHistory::recovered(&others, &[]));
+    assert!(pacemaker.is_connected(PEER, at(1)) && !pacemaker.can_lead(PEER, at(1)));
 }
 
 #[test]
 fn nobody_vouches_for_a_leader_that_says_it_reaches_too_few() {
     let (mut pacemaker, leader) = (start(&three()), Some(Ballot::new(1, THIRD)));
-    pacemaker.next_pulse(at(0));
-    pacemaker.on_heartbeat(PEER, LIFE, &Heartbeat { leader, ..heartbeat(1) }, at(1));
+    pacemaker.next_heartbeat(at(0));
+    pacemaker.on_heartbeat(PEER, INCARNATION, &Heartbeat { leader, ..heartbeat(1) }, at(1));
     assert!(pacemaker.is_vouched(at(1)));
     let own_word = Heartbeat { leader, connectivity: Connectivity::Partial, ..heartbeat(1) };
-    pacemaker.on_heartbeat(THIRD, LIFE, &own_word, at(1));
+    pacemaker.on_heartbeat(THIRD, INCARNATION, &own_word, at(1));
     assert!(!pacemaker.is_vouched(at(1)));
 }
 
@@ -132,7 +139,7 @@ fn a_grantor_campaigns_soon_after_its_grant() {
 #[test]
 fn r6_a_grant_binds_after_leases_were_turned_off() {
     let mut pacemaker = grantor();
-    pacemaker.set_peers(&[PEER, THIRD], &Roster::recovered(&three(), &[]));
+    pacemaker.set_peers(&[PEER, THIRD], &MembershipHistory::recovered(&three(), &[]));
     assert!(!pacemaker.has_leases());
     let next = Ballot::new(2, THIRD);
     assert_eq!([1399, 1400].map(|now| pacemaker.grant_lease(next, 1, at(now))), [false, true]);
@@ -149,7 +156,7 @@ fn same_round_the_higher_leader_is_the_highest_ballot_in_either_order() {
         let mut pacemaker = start(&three());
         for ballot in ballots {
             let leads = Heartbeat { leader: Some(ballot), promised: Some(ballot), ..heartbeat(1) };
-            assert!(pacemaker.on_heartbeat(ballot.leader(), LIFE, &leads, at(0)));
+            assert!(pacemaker.on_heartbeat(ballot.leader(), INCARNATION, &leads, at(0)));
             pacemaker.withhold(ballot);
             pacemaker.note_vote(PEER, ballot, Slot::new(if ballot == LOW { 2 } else { 1 }));
         }
@@ -164,9 +171,9 @@ fn same_round_the_higher_leader_is_the_highest_ballot_in_either_order() {
 #[test]
 fn same_round_a_peer_that_follows_one_leader_does_not_support_the_other() {
     let mut pacemaker = start(&three());
-    pacemaker.next_pulse(at(0));
+    pacemaker.next_heartbeat(at(0));
     let follows = Heartbeat { leader: Some(HIGH), promised: Some(HIGH), ..heartbeat(1) };
-    assert!(pacemaker.on_heartbeat(PEER, LIFE, &follows, at(0)));
+    assert!(pacemaker.on_heartbeat(PEER, INCARNATION, &follows, at(0)));
     assert!(pacemaker.says_promised(PEER, HIGH, at(0)));
     assert!(!pacemaker.says_promised(PEER, LOW, at(0)));
     assert!(pacemaker.denies(LOW, at(0)));

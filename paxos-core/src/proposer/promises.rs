@@ -26,7 +26,7 @@ pub(crate) enum Page {
     /// The promiser is done.
     Last,
     /// It contradicts itself or what others said.
-    Absurd,
+    Invalid,
 }
 
 /// The best that is known about a slot. The order of the variants is the order of preference.
@@ -107,7 +107,7 @@ impl Promises {
         }
         let reach = promise.committed.plus(self.reach);
         if promise.entries.last().is_some_and(|entry| entry.slot > reach) {
-            return Page::Absurd;
+            return Page::Invalid;
         }
         self.reported = self.reported.max(promise.committed);
         for entry in promise.entries {
@@ -115,7 +115,7 @@ impl Promises {
                 continue;
             }
             if !self.merge(replica, entry.slot, entry.state) {
-                return Page::Absurd;
+                return Page::Invalid;
             }
         }
         if promise.through < Slot::MAX {
@@ -177,7 +177,7 @@ impl Promises {
     }
 
     /// The slots of which somebody lost what it may have accepted.
-    pub(super) fn doubtful(&self) -> impl Iterator<Item = Slot> {
+    pub(super) fn lost_slots(&self) -> impl Iterator<Item = Slot> {
         self.unknown.keys().copied()
     }
 
@@ -192,7 +192,7 @@ impl Promises {
     }
 
     /// For comparing: who promised is needed no more.
-    pub(super) fn forget_who(&mut self) {
+    pub(super) fn forget_promisers(&mut self) {
         self.uncovered.clear();
         self.complete.clear();
     }
@@ -271,7 +271,7 @@ mod tests {
             assert_eq!(says(2, first.clone()), Page::Last);
             let answer = says(3, second.clone());
             let Some(kept) = kept else {
-                assert_eq!(answer, Page::Absurd, "{first:?}, then {second:?}");
+                assert_eq!(answer, Page::Invalid, "{first:?}, then {second:?}");
                 continue;
             };
             assert_eq!(answer, Page::Last);
@@ -284,7 +284,7 @@ mod tests {
     /// Rule A6, as the candidate knows it.
     #[test]
     fn a_vote_beyond_the_reach_of_its_voter_is_absurd() {
-        for (slot, answer) in [(16, Page::Last), (17, Page::Absurd)] {
+        for (slot, answer) in [(16, Page::Last), (17, Page::Invalid)] {
             let mut promises = Promises::new(OWN, Slot::ZERO, 8);
             let told = page(1, Slot::MAX.number(), vec![entry(slot, voted(1, slot))]);
             assert_eq!(promises.on_page(ReplicaId::new(2), Slot::FIRST, told), answer);

@@ -15,18 +15,18 @@ use crate::proposer::{Campaign, Proposer, Step};
 
 impl Replica {
     pub(super) fn on_heartbeat_due(&mut self) {
-        self.check_reign();
+        self.check_leadership();
         self.review_members();
         if self.halted {
             return;
         }
-        self.prefer();
+        self.transfer_to_preferred();
         self.send_heartbeat();
         self.record_committed();
     }
 
     /// Rule E4.
-    fn check_reign(&mut self) {
+    fn check_leadership(&mut self) {
         if !matches!(self.proposer, Proposer::Leading(_)) {
             return;
         }
@@ -44,9 +44,9 @@ impl Replica {
 
     pub(super) fn send_heartbeat(&mut self) {
         let now = self.now;
-        let (sequence, echoes) = self.pacemaker.next_pulse(now);
+        let (sequence, echoes) = self.pacemaker.next_heartbeat(now);
         let leader = match &self.proposer {
-            Proposer::Leading(reign) => Some(reign.ballot()),
+            Proposer::Leading(leadership) => Some(leadership.ballot()),
             Proposer::Idle | Proposer::Preparing(_) => self.pacemaker.vouches_for(now),
         };
         let heartbeat = Heartbeat {
@@ -57,7 +57,7 @@ impl Replica {
             connectivity: self.connectivity(),
             committed: self.learner.committed(),
             durable: self.outbox.durable_vote(),
-            held: self.held,
+            held: self.durable_committed,
             released: self.pacemaker.released(),
             priority: self.pacemaker.priority(),
         };
@@ -95,7 +95,7 @@ impl Replica {
                 }
                 if matches!(self.proposer, Proposer::Idle) {
                     self.pacemaker.arm_election(now);
-                    self.pacemaker.note_peace();
+                    self.pacemaker.reset_backoff();
                 }
             }
             // A campaign that is under way needs no hurry: it has its own deadline. Nor is there any where a
@@ -116,12 +116,13 @@ impl Replica {
         }
         // A voter that promised more than this reign's ballot will refuse its Accepts. One that is
         // not connected would get none: it is no reason to disturb those that vote.
-        if let (Proposer::Leading(reign), Some(promised)) = (&self.proposer, heartbeat.promised)
-            && promised > reign.ballot()
-            && self.roster.is_voter(from)
+        if let (Proposer::Leading(leadership), Some(promised)) =
+            (&self.proposer, heartbeat.promised)
+            && promised > leadership.ballot()
+            && self.history.is_voter(from)
             && self.pacemaker.is_connected(from, now)
         {
-            self.give_way(promised);
+            self.on_outbid(promised);
         }
     }
 
@@ -135,11 +136,11 @@ impl Replica {
 
     pub(super) fn on_election_due(&mut self) {
         let now = self.now;
-        if let Proposer::Leading(reign) = &mut self.proposer {
-            let (ballot, committed) = (reign.ballot(), self.learner.committed());
+        if let Proposer::Leading(leadership) = &mut self.proposer {
+            let (ballot, committed) = (leadership.ballot(), self.learner.committed());
             let (waits, behind) =
-                (reign.waits(&self.roster, committed), reign.is_behind(committed));
-            let is_stuck = reign.is_stuck(&self.roster, committed);
+                (leadership.waits(&self.history, committed), leadership.is_behind(committed));
+            let is_stuck = leadership.is_stuck(&self.history, committed);
             if is_stuck && (behind || !self.is_promised(ballot)) {
                 // Nobody can serve the prefix that was reported, and other promises may do without it; or
                 // those who govern the next slot stay with another leader.
@@ -186,7 +187,7 @@ impl Replica {
         let now = self.now;
         let led = self.pacemaker.heard_leader(now).is_some() || self.pacemaker.is_vouched(now);
         // Where a quorum has answered and that was not enough, its disks are not what is missing.
-        let here = self.roster.governing(self.learner.committed().next());
+        let here = self.history.effective_at(self.learner.committed().next());
         !led && self.connectivity() == Connectivity::Quorum
             && !self.is_disk_stalled()
             && !campaign.promises().is_quorum_of(here)
@@ -196,7 +197,7 @@ impl Replica {
     /// Whether enough of those who govern the next slot say that they have promised this ballot: what is
     /// missing then waits for their disks.
     fn is_promised(&self, ballot: Ballot) -> bool {
-        let here = self.roster.governing(self.learner.committed().next());
+        let here = self.history.effective_at(self.learner.committed().next());
         let (own, now) = (self.outbox.replica(), self.now);
         let promised = |id| id == own || self.pacemaker.says_promised(id, ballot, now);
         here.quorums().is_prepare_quorum(here.voters_where(promised))
@@ -212,7 +213,7 @@ impl Replica {
         self.outbox.write(Write::Promised(ballot));
         let written = self.outbox.after_writes();
         let committed = self.learner.committed();
-        let campaign = Campaign::new(ballot, after, committed, self.roster.window(), written);
+        let campaign = Campaign::new(ballot, after, committed, self.history.window(), written);
         let from = campaign.from();
         self.proposer = Proposer::Preparing(campaign);
         if !self.peers.is_empty() {
@@ -226,7 +227,7 @@ impl Replica {
     }
 
     pub(super) fn on_promise(&mut self, from: ReplicaId, promise: &Promise) {
-        if !self.roster.is_voter(from) {
+        if !self.history.is_voter(from) {
             self.counters.dropped_absurd += 1;
             return;
         }
@@ -239,7 +240,7 @@ impl Replica {
         let promise = promise.clone();
         let step = match &mut self.proposer {
             Proposer::Preparing(campaign) => {
-                campaign.on_promise(from, promise, &self.roster, committed)
+                campaign.on_promise(from, promise, &self.history, committed)
             }
             Proposer::Idle | Proposer::Leading(_) => self.on_late_promise(from, promise),
         };
@@ -249,7 +250,7 @@ impl Replica {
         }
         match step {
             Step::Stale => self.counters.dropped_stale += 1,
-            Step::Absurd => self.counters.dropped_absurd += 1,
+            Step::Invalid => self.counters.dropped_absurd += 1,
             Step::NextPage(next) => {
                 let prepare = Prepare { ballot, from: next };
                 self.outbox.send_after_durable(Recipients::One(from), prepare);
@@ -264,30 +265,31 @@ impl Replica {
                 self.pacemaker.arm_election(self.now);
             }
             Step::Waiting => {}
-            Step::Won => self.begin_reign(),
+            Step::Won => self.begin_leadership(),
         }
         if from != self.outbox.replica() {
             self.note_committed(from, reported);
         }
     }
 
-    fn begin_reign(&mut self) {
+    fn begin_leadership(&mut self) {
         let Proposer::Preparing(campaign) = core::mem::replace(&mut self.proposer, Proposer::Idle)
         else {
             unreachable!("only a campaign is won");
         };
         self.counters.elections_won += 1;
-        let reign = campaign.into_reign();
+        let leadership = campaign.into_leader_state();
         let committed = self.learner.committed();
-        let (overtaken, behind) = (reign.is_overtaken(committed), reign.is_behind(committed));
-        self.proposer = Proposer::Leading(reign);
+        let (overtaken, behind) =
+            (leadership.is_overtaken(committed), leadership.is_behind(committed));
+        self.proposer = Proposer::Leading(leadership);
         if overtaken {
             self.step_down();
             return;
         }
-        self.told = self.learner.committed();
-        self.repeats.begin(self.learner.committed());
-        self.pacemaker.begin_reign(self.now);
+        self.announced = self.learner.committed();
+        self.retransmits.begin(self.learner.committed());
+        self.pacemaker.begin_leadership(self.now);
         self.pacemaker.disarm(Timer::Election);
         if behind {
             self.watch_progress();
@@ -298,15 +300,15 @@ impl Replica {
 
     /// This leader begins to wait for others: an election timeout later it looks whether it got on.
     pub(super) fn watch_progress(&mut self) {
-        if let Proposer::Leading(reign) = &mut self.proposer {
-            reign.watch(self.learner.committed());
+        if let Proposer::Leading(leadership) = &mut self.proposer {
+            leadership.watch(self.learner.committed());
             self.pacemaker.arm_election(self.now);
         }
     }
 
     /// Asks again those voters whose promise is not complete. The others hear that the campaign goes on, and are
     /// asked for no slot (E12).
-    pub(super) fn repeat_prepare(&mut self) {
+    pub(super) fn retransmit_prepare(&mut self) {
         self.pacemaker.arm_retransmit(self.now);
         self.ask_promises();
         let Proposer::Preparing(campaign) = &self.proposer else { return };
@@ -320,20 +322,20 @@ impl Replica {
     pub(super) fn on_reject(&mut self, from: ReplicaId, reject: Reject) {
         self.pacemaker.see(Some(reject.promised));
         let leads = matches!(self.proposer, Proposer::Leading(_));
-        if !self.roster.is_voter(from) || leads && !self.pacemaker.is_connected(from, self.now) {
+        if !self.history.is_voter(from) || leads && !self.pacemaker.is_connected(from, self.now) {
             // It does not vote, or not for this leader, whose quorum does without it; what is left of
             // it may have been said long ago.
             self.counters.dropped_stale += 1;
         } else if self.proposer.ballot() == Some(reject.refused) && reject.promised > reject.refused
         {
-            self.give_way(reject.promised);
+            self.on_outbid(reject.promised);
         } else {
             self.counters.dropped_stale += 1;
         }
     }
 
     /// Somebody promised a higher ballot: stop, and try again soon unless another leads by then.
-    pub(super) fn give_way(&mut self, to: Ballot) {
+    pub(super) fn on_outbid(&mut self, to: Ballot) {
         self.pacemaker.see(Some(to));
         if self.note_taken_over(to) {
             // The one that was asked to is at work, and gets the time to win.

@@ -34,7 +34,7 @@ impl Replica {
                 self.counters.prepares_withheld += 1;
                 return;
             }
-            if self.outbox.is_crowded() {
+            if self.outbox.is_backlogged() {
                 return;
             }
         }
@@ -45,7 +45,7 @@ impl Replica {
             }
             PrepareAnswer::Promised => {
                 self.outbox.write(Write::Promised(ballot));
-                self.obey(ballot);
+                self.step_down_if_outbid(ballot);
                 // The candidate gets the time to win.
                 self.pacemaker.arm_election(self.now);
             }
@@ -61,7 +61,7 @@ impl Replica {
     }
 
     /// Rule P7: whoever promises a higher ballot stops leading under its own.
-    fn obey(&mut self, ballot: Ballot) {
+    fn step_down_if_outbid(&mut self, ballot: Ballot) {
         if self.proposer.ballot().is_some_and(|own| own < ballot) {
             self.note_taken_over(ballot);
             self.step_down();
@@ -78,22 +78,22 @@ impl Replica {
         let mut bytes = 0;
         let mut votes = self.acceptor.votes_from(begin).peekable();
         let mut ahead = self.learner.ahead_from(begin).peekable();
-        let mut doubts = self.acceptor.doubts_from(begin).peekable();
+        let mut lost_votes = self.acceptor.lost_votes_from(begin).peekable();
         loop {
             // All run in rising order of slots; where two know a slot, chosen says more.
             let next = [
                 votes.peek().map(|(slot, _)| *slot),
                 ahead.peek().map(|(slot, _)| *slot),
-                doubts.peek().map(|(slot, _)| *slot),
+                lost_votes.peek().map(|(slot, _)| *slot),
             ];
             let Some(slot) = next.into_iter().flatten().min() else {
                 break;
             };
             let vote = votes.next_if(|(at, _)| *at == slot).map(|(_, vote)| vote);
-            let doubt = doubts.next_if(|(at, _)| *at == slot).map(|(_, up_to)| up_to);
+            let lost_vote = lost_votes.next_if(|(at, _)| *at == slot).map(|(_, up_to)| up_to);
             let state = if let Some((_, value)) = ahead.next_if(|(at, _)| *at == slot) {
                 SlotState::Chosen(value.clone())
-            } else if let Some(up_to) = doubt {
+            } else if let Some(up_to) = lost_vote {
                 SlotState::Unknown(up_to)
             } else {
                 let vote = vote.expect("the slot came from one of the three");
@@ -122,11 +122,11 @@ impl Replica {
             self.outbox.send(Recipients::One(from), Reject { refused: ballot, promised });
             return;
         }
-        if self.acceptor.promised() < Some(ballot) && self.outbox.is_crowded() {
+        if self.acceptor.promised() < Some(ballot) && self.outbox.is_backlogged() {
             // One ballot after the other could vote in the whole window again while the disk hangs.
             return;
         }
-        self.obey(ballot);
+        self.step_down_if_outbid(ballot);
         // The watermark first: it makes room in the window.
         self.on_watermark(from, ballot, committed);
         if self.halted {
@@ -150,7 +150,7 @@ impl Replica {
             return true;
         }
         // Rule A6.
-        if slot.distance_from(self.learner.committed()) > 2 * self.roster.window() {
+        if slot.distance_from(self.learner.committed()) > 2 * self.history.window() {
             self.counters.dropped_beyond_window += 1;
             return false;
         }
@@ -173,7 +173,7 @@ impl Replica {
                 true
             }
             AcceptAnswer::AcceptedBefore => {
-                if !self.outbox.is_crowded() {
+                if !self.outbox.is_backlogged() {
                     self.outbox.acknowledge(ballot, slot);
                 }
                 true

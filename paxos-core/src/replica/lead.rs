@@ -17,10 +17,10 @@ use crate::value::Value;
 impl Replica {
     /// Proposes a new batch in the slot that the reign names next.
     pub(super) fn propose_next(&mut self, slot: Slot, ballot: Ballot, value: Value) {
-        let Proposer::Leading(reign) = &mut self.proposer else {
+        let Proposer::Leading(leadership) = &mut self.proposer else {
             unreachable!("only a leader proposes");
         };
-        assert!(reign.take_next() == slot, "the slot is the one that was looked up");
+        assert!(leadership.take_next() == slot, "the slot is the one that was looked up");
         self.open(slot, ballot, &value);
         self.send_proposals(ballot, slot, vec![value]);
     }
@@ -62,7 +62,7 @@ impl Replica {
             }
         }
         // Those that are held back learn of it by the next heartbeat.
-        self.told = self.learner.committed();
+        self.announced = self.learner.committed();
         if held_back.is_empty() {
             self.send_accept(Recipients::AllPeers, ballot, first, values);
         } else {
@@ -77,10 +77,10 @@ impl Replica {
     /// size allows. Returns whether there was anything. Rules P2 and Q3.
     pub(super) fn propose_adopted(&mut self) -> bool {
         let committed = self.learner.committed();
-        let Proposer::Leading(reign) = &mut self.proposer else {
+        let Proposer::Leading(leadership) = &mut self.proposer else {
             return false;
         };
-        let ballot = reign.ballot();
+        let ballot = leadership.ballot();
         let page = self.config.page_bytes_max;
         let mut run: Vec<(Slot, Value)> = Vec::new();
         let mut bytes = 0;
@@ -88,7 +88,9 @@ impl Replica {
             // A value that does not fit any more begins the next message; one that is too long for
             // any goes alone.
             let room = if run.is_empty() { usize::MAX } else { page.saturating_sub(bytes) };
-            let Some(adoption) = reign.next_adoption(committed, &self.roster, room) else { break };
+            let Some(adoption) = leadership.next_adoption(committed, &self.history, room) else {
+                break;
+            };
             match adoption.origin {
                 AdoptedFrom::Promise => self.counters.values_adopted += 1,
                 AdoptedFrom::Gap => self.counters.gaps_filled += 1,
@@ -114,10 +116,10 @@ impl Replica {
     /// A peer has asked for the rest of the prefix: if it was held back, what is in flight follows.
     /// Rule F3.
     pub(super) fn resume_proposals(&mut self, peer: ReplicaId) {
-        let Proposer::Leading(reign) = &self.proposer else {
+        let Proposer::Leading(leadership) = &self.proposer else {
             return;
         };
-        let ballot = reign.ballot();
+        let ballot = leadership.ballot();
         let Some(place) = self.peers.iter().position(|other| *other == peer) else {
             return;
         };
@@ -137,7 +139,7 @@ impl Replica {
 
     pub(super) fn on_accepted(&mut self, from: ReplicaId, accepted: Accepted) {
         let Accepted { ballot, first, last } = accepted;
-        if !self.is_leading_at(ballot) || !self.roster.is_voter(from) {
+        if !self.is_leading_at(ballot) || !self.history.is_voter(from) {
             self.counters.dropped_stale += 1;
             return;
         }
@@ -148,39 +150,40 @@ impl Replica {
         self.pacemaker.note_vote(from, ballot, last);
         let mut slot = first;
         while slot <= last {
-            match self.learner.count(from, slot, ballot, self.roster.governing(slot)) {
+            match self.learner.count(from, slot, ballot, self.history.effective_at(slot)) {
                 Counted::New => {}
                 Counted::Stale => self.counters.dropped_stale += 1,
                 Counted::Chosen => {
                     let value = self.learner.tally(slot).map(|tally| tally.value.clone());
                     let value = value.expect("the vote was counted in this tally");
                     self.counters.values_chosen += 1;
-                    self.pacemaker.note_peace();
+                    self.pacemaker.reset_backoff();
                     self.choose_voted(slot, value);
                 }
             }
             slot = slot.next();
         }
         self.extend_committed();
-        if self.is_leading_at(ballot) && self.repeats.answered(from, accepted.first, accepted.last)
+        if self.is_leading_at(ballot)
+            && self.retransmits.answered(from, accepted.first, accepted.last)
         {
-            self.repeat_page(from, ballot, self.config.page_bytes_max);
+            self.retransmit_page(from, ballot, self.config.page_bytes_max);
         }
     }
 
     pub(super) fn is_leading_at(&self, ballot: Ballot) -> bool {
-        matches!(&self.proposer, Proposer::Leading(reign) if reign.ballot() == ballot)
+        matches!(&self.proposer, Proposer::Leading(leadership) if leadership.ballot() == ballot)
     }
 
     /// Tells the watermark, unless an Accept carried it.
-    pub(super) fn tell_committed(&mut self) {
-        let Proposer::Leading(reign) = &self.proposer else {
+    pub(super) fn announce_committed(&mut self) {
+        let Proposer::Leading(leadership) = &self.proposer else {
             return;
         };
         let committed = self.learner.committed();
-        if self.told < committed && !self.peers.is_empty() {
-            self.told = committed;
-            let ballot = reign.ballot();
+        if self.announced < committed && !self.peers.is_empty() {
+            self.announced = committed;
+            let ballot = leadership.ballot();
             self.outbox.send(Recipients::AllPeers, Commit { ballot, committed });
         }
     }
@@ -188,46 +191,50 @@ impl Replica {
     pub(super) fn on_retransmit_due(&mut self) {
         match &self.proposer {
             Proposer::Idle => {}
-            Proposer::Preparing(_) => self.repeat_prepare(),
-            Proposer::Leading(reign) => {
-                let ballot = reign.ballot();
-                let waits = reign.waits(&self.roster, self.learner.committed());
+            Proposer::Preparing(_) => self.retransmit_prepare(),
+            Proposer::Leading(leadership) => {
+                let ballot = leadership.ballot();
+                let waits = leadership.waits(&self.history, self.learner.committed());
                 if waits && !self.pacemaker.is_armed(Timer::Election) {
                     self.watch_progress();
                 }
                 self.ask_promises();
-                self.repeat_confirm(ballot);
-                self.repeat_accepts(ballot);
-                self.repeat_transfer();
+                self.retransmit_confirm(ballot);
+                self.retransmit_accepts(ballot);
+                self.retransmit_transfer();
             }
         }
     }
 
     /// Sends again what was in flight a whole interval ago, to the voters that have not answered.
-    fn repeat_accepts(&mut self, ballot: Ballot) {
+    fn retransmit_accepts(&mut self, ballot: Ballot) {
         let in_flight = self.learner.tallies().last().map(|(slot, _)| slot);
-        self.repeats.interval(in_flight.unwrap_or_else(|| self.window_end()));
+        self.retransmits.interval(in_flight.unwrap_or_else(|| self.window_end()));
         for voter in self.open_voters() {
             // Rule F4.
-            let silent = self.repeats.is_unanswered(voter);
-            self.repeat_page(voter, ballot, if silent { 0 } else { self.config.page_bytes_max });
+            let silent = self.retransmits.is_unanswered(voter);
+            self.retransmit_page(
+                voter,
+                ballot,
+                if silent { 0 } else { self.config.page_bytes_max },
+            );
         }
         self.pacemaker.arm_retransmit(self.now);
     }
 
     /// Sends a voter again as much as fits of what it has not accepted, and one value at least.
-    fn repeat_page(&mut self, voter: ReplicaId, ballot: Ballot, bytes_max: usize) {
+    fn retransmit_page(&mut self, voter: ReplicaId, ballot: Ballot, bytes_max: usize) {
         if voter == self.outbox.replica() || !self.pacemaker.hears(voter, self.now) {
             return;
         }
-        let through = self.repeats.through();
+        let through = self.retransmits.through();
         let mut bytes = 0;
         let missing: Vec<_> = self
             .learner
             .tallies()
             .take_while(|(slot, _)| *slot <= through)
             .filter(|(slot, tally)| {
-                let place = self.roster.governing(*slot).voter_index(voter);
+                let place = self.history.effective_at(*slot).voter_index(voter);
                 place.is_some_and(|place| !tally.accepted_by.contains(place))
             })
             .take_while(|(_, tally)| {
@@ -237,7 +244,7 @@ impl Replica {
             })
             .map(|(slot, tally)| (slot, tally.value.clone()))
             .collect();
-        self.repeats.sent(voter, missing.last().map(|(slot, _)| *slot));
+        self.retransmits.sent(voter, missing.last().map(|(slot, _)| *slot));
         for (first, values) in consecutive(missing, self.config.page_bytes_max) {
             self.counters.retransmissions += 1;
             self.send_accept(Recipients::One(voter), ballot, first, values);

@@ -42,7 +42,7 @@ impl Replica {
         }
         if self.proposer.ballot().is_some_and(|own| own < ballot) {
             // Somebody leads above this replica's ballot.
-            self.give_way(ballot);
+            self.on_outbid(ballot);
         }
         self.apply_watermark();
         self.note_committed(from, committed);
@@ -95,8 +95,8 @@ impl Replica {
         if self.learner.tally(slot).is_some_and(|tally| tally.value != value) {
             self.step_down();
         }
-        if let Proposer::Leading(reign) = &mut self.proposer {
-            reign.settle(slot);
+        if let Proposer::Leading(leadership) = &mut self.proposer {
+            leadership.settle(slot);
         }
         let voted = self.acceptor.vote(slot).filter(|vote| vote.value == value);
         let voted = voted.map(|vote| vote.written);
@@ -128,12 +128,12 @@ impl Replica {
                     chosen.written
                 }
                 Value::Membership(membership) => {
-                    if !self.roster.is_of_this_log(membership) {
+                    if !self.history.belongs_to_cluster(membership) {
                         self.halt(Halt::OtherFoundation { slot });
                         return;
                     }
                     // Rule M7: applied no earlier than that it governs is on record.
-                    let recorded = self.govern(slot, &membership.clone());
+                    let recorded = self.on_membership_committed(slot, &membership.clone());
                     recorded.map_or(chosen.written, |recorded| recorded.max(chosen.written))
                 }
             };
@@ -144,11 +144,11 @@ impl Replica {
             return;
         }
         if before < self.recorded {
-            self.regain(committed);
+            self.note_repaired(committed);
         }
         self.acceptor.forget_through(committed);
-        if let Proposer::Leading(reign) = &self.proposer
-            && reign.is_overtaken(committed)
+        if let Proposer::Leading(leadership) = &self.proposer
+            && leadership.is_overtaken(committed)
         {
             self.step_down();
         }
@@ -157,7 +157,7 @@ impl Replica {
     /// Rule A6 holds on disk too: no vote is written more than twice the window above the recorded
     /// prefix, or a torn write could leave votes that no promise may name.
     pub(super) fn keep_record_near(&mut self, slot: Slot) {
-        if slot.distance_from(self.recorded) > 2 * self.roster.window() {
+        if slot.distance_from(self.recorded) > 2 * self.history.window() {
             self.record_committed();
         }
     }
@@ -175,23 +175,23 @@ impl Replica {
     /// Puts the committed prefix on record, though nothing else is to be written, and returns it. For a host
     /// that is about to stop: a life that finds less has to ask others for what this one knew. Nothing rests
     /// on it; [`Replica::held`] tells when it is durable. Of a log that lost something it is what is whole.
-    pub fn record(&mut self) -> Slot {
+    pub fn persist_committed(&mut self) -> Slot {
         if self.halted {
-            return self.held;
+            return self.durable_committed;
         }
         self.record_committed();
         self.recorded.min(self.learner.committed())
     }
 
     /// The committed prefix that the log durably has a record of.
-    pub fn held(&self) -> Slot {
-        self.held
+    pub fn durable_committed(&self) -> Slot {
+        self.durable_committed
     }
 
     // --- applying
 
     /// Hands committed values to the state machine, as far as it has room. Rule L5.
-    pub(super) fn hand_out(&mut self) {
+    pub(super) fn deliver(&mut self) {
         if self.halted {
             return;
         }
@@ -228,7 +228,7 @@ impl Replica {
                 let fetched = Fetched { first, values: loaded.values, committed, trimmed };
                 self.outbox.send(Recipients::One(peer), fetched);
             }
-            Some(Purpose::Learn(first)) => self.take_back(first, loaded.values),
+            Some(Purpose::Learn(first)) => self.on_reloaded(first, loaded.values),
             Some(Purpose::Apply(first)) => {
                 if loaded.values.is_empty() {
                     self.halt(Halt::LogLost { slot: first });
@@ -236,12 +236,12 @@ impl Replica {
                 }
                 let mut slot = first;
                 for value in loaded.values {
-                    if self.log.hand(slot, &value) {
+                    if self.log.mark_delivered(slot, &value) {
                         self.outbox.apply(slot, value);
                     }
                     slot = slot.next();
                 }
-                self.hand_out();
+                self.deliver();
             }
         }
     }
@@ -260,7 +260,7 @@ impl Replica {
             return;
         }
         let lag = committed.distance_from(own);
-        if lag > self.roster.window() {
+        if lag > self.history.window() {
             // Too much to be in flight.
             if !self.catchup.is_asked() {
                 self.fetch();
@@ -278,7 +278,7 @@ impl Replica {
             self.catchup.settle();
             return;
         }
-        let near = target.distance_from(own) <= self.roster.window();
+        let near = target.distance_from(own) <= self.history.window();
         if self.catchup.notice(own) && near && !self.catchup.is_asked() {
             // The prefix grows by itself.
             self.pacemaker.arm_fetch_soon(self.now);
@@ -319,7 +319,7 @@ impl Replica {
     /// The disk has caught up: so may the log.
     pub(super) fn continue_fetch(&mut self) {
         let lag = self.catchup.target().distance_from(self.learner.committed());
-        if lag > self.roster.window()
+        if lag > self.history.window()
             && !self.catchup.is_asked()
             && self.outbox.writes_pending() <= FETCH_WRITES_MAX
         {

@@ -11,42 +11,42 @@ use super::Replica;
 use crate::ballot::Ballot;
 use crate::durable::{Write, WriteSequence};
 use crate::ids::{Epoch, ReplicaId, Slot};
-use crate::membership::{Former, Joining, Member, Membership};
+use crate::membership::{FormerMember, Joining, Member, Membership};
 use crate::message::{Connectivity, Message, Origin, Removed};
 use crate::output::{Halt, JoiningStatus, Recipients};
 use crate::proposer::Proposer;
-use crate::snapshot::Governs;
+use crate::snapshot::EffectiveMembership;
 
 impl Replica {
     /// Who governs the slots above this one, which is applied: what a snapshot of it says. Nothing if
     /// this replica does not know, so that it can make no snapshot of that slot: a joiner before it has
     /// committed the membership that made it known, and nobody else for a slot above its newest
     /// durable snapshot.
-    pub fn governs_above(&self, slot: Slot) -> Option<Vec<Governs>> {
-        self.roster.above(slot)
+    pub fn memberships_above(&self, slot: Slot) -> Option<Vec<EffectiveMembership>> {
+        self.history.above(slot)
     }
 
     /// The memberships that are needed, oldest first, each with the first slot that it governs: one, and
     /// more from when a change is committed until the newest is all that is needed. A replica that joins
     /// does not know that slot yet.
     pub fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
-        self.roster.memberships()
+        self.history.memberships()
     }
 
     /// The numbers of the oldest and the newest of them.
     pub fn epochs(&self) -> (Epoch, Epoch) {
-        self.roster.epochs()
+        self.history.epochs()
     }
 
     /// Whom this replica has to do with, itself included: the members of [`Replica::memberships`], at the
     /// addresses and with the keys of all of them, the newest's first.
     pub fn members(&self) -> Vec<Member> {
-        self.roster.members()
+        self.history.members()
     }
 
     /// Who left, and what each of them is to be told that still calls (M6): that it is a member no longer.
     /// Nothing as long as they may be needed, as far as this replica knows.
-    pub fn farewell(&self) -> Option<(&[Former], Message)> {
+    pub fn removal_notice(&self) -> Option<(&[FormerMember], Message)> {
         let (from, membership) = self.settled()?;
         let removed = Removed { epoch: membership.epoch(), from };
         let message = Message { origin: self.outbox.origin(), body: removed.into() };
@@ -55,11 +55,12 @@ impl Replica {
 
     /// Those that are to vote once they have caught up, and how far their disks are as far as was heard.
     pub(super) fn joining(&self) -> Vec<JoiningStatus> {
-        let joining = self.roster.newest().joining().iter();
+        let joining = self.history.newest().joining().iter();
         let status = |joining: &Joining| {
             let Joining { id, replaces } = *joining;
             let own = id == self.outbox.replica();
-            let held = if own { self.held } else { self.pacemaker.held(id) };
+            let held =
+                if own { self.durable_committed } else { self.pacemaker.durable_committed(id) };
             JoiningStatus { id, replaces, held }
         };
         joining.map(status).collect()
@@ -67,7 +68,7 @@ impl Replica {
 
     /// Rule E2.
     pub(crate) fn connectivity(&self) -> Connectivity {
-        let mut open = self.roster.open(self.learner.committed());
+        let mut open = self.history.open(self.learner.committed());
         if open.all(|membership| self.pacemaker.reaches(membership, self.now)) {
             Connectivity::Quorum
         } else {
@@ -77,7 +78,7 @@ impl Replica {
 
     /// Whether this replica votes in any membership that is kept.
     pub(super) fn is_voter(&self) -> bool {
-        debug_assert_eq!(self.is_voter, self.roster.is_voter(self.outbox.replica()));
+        debug_assert_eq!(self.is_voter, self.history.is_voter(self.outbox.replica()));
         self.is_voter
     }
 
@@ -85,8 +86,8 @@ impl Replica {
     pub(super) fn may_campaign(&self) -> bool {
         let own = self.outbox.replica();
         let committed = self.learner.committed();
-        let mut open = self.roster.open(committed);
-        self.roster.is_exact(committed)
+        let mut open = self.history.open(committed);
+        self.history.is_exact(committed)
             && !self.is_incomplete()
             && open.any(|membership| membership.voter_index(own).is_some())
     }
@@ -94,7 +95,7 @@ impl Replica {
     /// The voters of the memberships that govern the open slots, each once.
     pub(super) fn open_voters(&self) -> Vec<ReplicaId> {
         let mut voters = Vec::new();
-        for membership in self.roster.open(self.learner.committed()) {
+        for membership in self.history.open(self.learner.committed()) {
             for member in membership.voters() {
                 if !voters.contains(&member.id) {
                     voters.push(member.id);
@@ -117,11 +118,11 @@ impl Replica {
         if theirs.epoch > newest {
             return true;
         }
-        if self.roster.is_exact(self.learner.committed())
+        if self.history.is_exact(self.learner.committed())
             && newest > Epoch::FIRST
             && self.settled().is_some_and(|(_, membership)| !membership.contains(from))
         {
-            let (from_slot, epoch) = (self.roster.newest_from(), newest);
+            let (from_slot, epoch) = (self.history.newest_from(), newest);
             let removed = Removed { epoch, from: from_slot };
             self.outbox.send(Recipients::One(from), removed);
         }
@@ -130,32 +131,34 @@ impl Replica {
 
     /// The only membership that is kept, if no earlier one is needed any more. Rule M6.
     pub(super) fn settled(&self) -> Option<(Slot, &Arc<Membership>)> {
-        let (from, membership) = self.roster.oldest()?;
-        let alone = membership.epoch() == self.roster.newest().epoch();
-        (alone && self.is_held(from, membership)).then_some((from, membership))
+        let (from, membership) = self.history.oldest()?;
+        let alone = membership.epoch() == self.history.newest().epoch();
+        (alone && self.is_durable_at_quorum(from, membership)).then_some((from, membership))
     }
 
     /// Whether an accept quorum of this membership will know, after any restart, of every slot before
     /// the first that it governs. Rule M6.
-    fn is_held(&self, from: Slot, membership: &Membership) -> bool {
+    fn is_durable_at_quorum(&self, from: Slot, membership: &Membership) -> bool {
         let own = self.outbox.replica();
-        let held = |id| if id == own { self.held } else { self.pacemaker.held(id) };
+        let held = |id| {
+            if id == own { self.durable_committed } else { self.pacemaker.durable_committed(id) }
+        };
         let holding = membership.voters_where(|id| held(id) >= from.previous());
         membership.quorums().is_accept_quorum(holding)
     }
 
     /// A membership is committed. Returns the write that records from where it governs, if it does.
     /// Rules M1 and M7.
-    pub(super) fn govern(
+    pub(super) fn on_membership_committed(
         &mut self,
         slot: Slot,
         membership: &Arc<Membership>,
     ) -> Option<WriteSequence> {
-        let joined = self.roster.is_joining();
-        let from = self.roster.on_committed(slot, membership)?;
+        let joined = self.history.is_joining();
+        let from = self.history.on_committed(slot, membership)?;
         self.counters.memberships += 1;
         self.outbox.write(Write::Governs { from, membership: membership.clone() });
-        self.follow_roster();
+        self.refresh_peers();
         self.note_joined(joined);
         self.ask_promises();
         Some(self.outbox.open_batch())
@@ -164,28 +167,28 @@ impl Replica {
     /// Whether this replica joined before it took in a membership. Whom it asked for read points until then
     /// was a guess: another membership may have come in that epoch. Rule R10.
     pub(super) fn note_joined(&mut self, joined: bool) {
-        if joined && !self.roster.is_joining() && self.surveys.is_busy() {
-            self.surveys.ask_again();
+        if joined && !self.history.is_joining() && self.quorum_reads.is_busy() {
+            self.quorum_reads.ask_again();
         }
     }
 
     /// Peers are the members of the memberships that are kept.
-    pub(super) fn follow_roster(&mut self) {
+    pub(super) fn refresh_peers(&mut self) {
         let own = self.outbox.replica();
-        let peers = self.roster.peers(own);
-        self.pacemaker.set_peers(&peers, &self.roster);
+        let peers = self.history.peers(own);
+        self.pacemaker.set_peers(&peers, &self.history);
         self.flows.set_peers(&peers);
         self.catchup.set_peers(&peers);
-        self.outbox.set_membership(self.roster.newest());
-        (self.peers, self.is_voter) = (peers, self.roster.is_voter(own));
+        self.outbox.set_membership(self.history.newest());
+        (self.peers, self.is_voter) = (peers, self.history.is_voter(own));
     }
 
     /// What the log's record says of the committed prefix has become durable.
-    pub(super) fn note_held(&mut self) {
+    pub(super) fn note_durable_committed(&mut self) {
         while let Some((written, slot)) = self.recording.front().copied()
             && self.outbox.is_durable(written)
         {
-            self.held = slot;
+            self.durable_committed = slot;
             self.recording.pop_front();
         }
     }
@@ -194,28 +197,28 @@ impl Replica {
     /// one alone. Rules M6 and M10.
     pub(super) fn review_members(&mut self) {
         let committed = self.learner.committed();
-        if self.roster.is_long_gone(committed) {
+        if self.history.has_obsolete(committed) {
             // This replica was away. Those who could say that they hold its slots may be gone, too.
-            while self.roster.is_long_gone(committed) {
-                self.roster.give_up_oldest();
+            while self.history.has_obsolete(committed) {
+                self.history.retire_oldest();
             }
-            self.follow_roster();
+            self.refresh_peers();
         }
-        let outgoing = self.roster.outgoing(committed).filter(|_| !self.follows_one_that_leaves());
-        if outgoing.is_some_and(|(from, membership)| self.is_held(from, membership)) {
+        let outgoing = self.history.outgoing(committed).filter(|_| !self.follows_removed_leader());
+        if outgoing.is_some_and(|(from, membership)| self.is_durable_at_quorum(from, membership)) {
             let own = self.outbox.replica();
-            let leaves = !self.roster.newest().contains(own);
-            if leaves && (self.transferring().is_some() || self.makes_way()) {
+            let leaves = !self.history.newest().contains(own);
+            if leaves && (self.transferring().is_some() || self.transfer_to_best()) {
                 // The one that takes over has the time of the transfer to do so.
                 return;
             }
             // One that joins may pass memberships of before it was named.
-            let was_member = self.roster.oldest().is_some_and(|(_, oldest)| oldest.contains(own));
-            self.roster.give_up_oldest();
+            let was_member = self.history.oldest().is_some_and(|(_, oldest)| oldest.contains(own));
+            self.history.retire_oldest();
             self.reads.ask_others();
-            self.follow_roster();
-            if was_member && !self.roster.contains(own) {
-                let (epoch, from) = (self.roster.newest().epoch(), self.roster.newest_from());
+            self.refresh_peers();
+            if was_member && !self.history.contains(own) {
+                let (epoch, from) = (self.history.newest().epoch(), self.history.newest_from());
                 self.step_down();
                 self.halt(Halt::Removed { epoch, from });
                 return;
@@ -226,15 +229,15 @@ impl Replica {
 
     /// Whether the leader that this replica hears and follows is a member no longer: it is listened to
     /// until it has made way (M10).
-    fn follows_one_that_leaves(&self) -> bool {
+    fn follows_removed_leader(&self) -> bool {
         let own = self.outbox.replica();
         let leader = self.leader().map(Ballot::leader).filter(|leader| *leader != own);
-        leader.is_some_and(|leader| !self.roster.newest().contains(leader))
+        leader.is_some_and(|leader| !self.history.newest().contains(leader))
     }
 
     /// Rule M6: others go on without this replica.
     pub(super) fn on_removed(&mut self, removed: Removed) {
-        let newest = self.roster.newest();
+        let newest = self.history.newest();
         let of_now = removed.epoch == newest.epoch();
         if removed.epoch < newest.epoch() || of_now && newest.contains(self.outbox.replica()) {
             // Said of an absence that is over, or late.

@@ -31,7 +31,7 @@ impl Replica {
     /// A page of the log from this slot on, up to another at most and to what was handed out to be
     /// applied: as many values as [`crate::config::Config::page_bytes_max`] allows.
     pub fn read_log(&mut self, from: Slot, through: Slot) -> LogPage {
-        let through = through.min(self.log.handed());
+        let through = through.min(self.log.delivered());
         if from <= self.log.trimmed() {
             return LogPage::Trimmed { first: self.log.trimmed().next() };
         }

@@ -31,66 +31,66 @@ impl Replica {
             return Err(ReadError::Halted);
         }
         self.counters.quorum_reads_asked += 1;
-        Ok(self.surveys.ask())
+        Ok(self.quorum_reads.ask())
     }
 
     /// Answers what is settled, and begins a round for the rest if none is under way.
     pub(super) fn serve_quorum_reads(&mut self) {
-        if self.surveys.is_idle() {
+        if self.quorum_reads.is_idle() {
             return;
         }
         self.settle_quorum_reads();
-        if self.surveys.wants_round() {
+        if self.quorum_reads.wants_round() {
             self.begin_survey();
         }
     }
 
     fn settle_quorum_reads(&mut self) {
         let committed = self.learner.committed();
-        if let Some((point, epoch)) = self.surveys.named()
+        if let Some((point, epoch)) = self.quorum_reads.named()
             && point <= committed
         {
-            if !self.roster.is_exact(committed) {
+            if !self.history.is_exact(committed) {
                 // One that joins does not know whom it would have had to ask.
                 return;
             }
-            let governs = self.roster.governing(point.next());
-            if !self.roster.is_exact(point) || governs.epoch() != epoch {
+            let governs = self.history.effective_at(point.next());
+            if !self.history.is_exact(point) || governs.epoch() != epoch {
                 // Others govern from there on, and may have accepted more.
-                self.surveys.ask_again();
+                self.quorum_reads.ask_again();
                 return;
             }
         }
-        if let Some((through, point)) = self.surveys.settle(self.learner.committed()) {
+        if let Some((through, point)) = self.quorum_reads.settle(self.learner.committed()) {
             self.outbox.quorum_reads_ready(through, point);
         }
     }
 
     fn begin_survey(&mut self) {
         let committed = self.learner.committed();
-        let asked = self.roster.governing(committed.next()).clone();
-        let round = self.surveys.begin(self.now, asked.epoch(), committed);
+        let asked = self.history.effective_at(committed.next()).clone();
+        let round = self.quorum_reads.begin(self.now, asked.epoch(), committed);
         self.counters.surveys += 1;
         if let Some(own) = asked.voter_index(self.outbox.replica()) {
             let highest = self.highest_known();
-            self.surveys.answer(own, round, highest, asked.quorums());
+            self.quorum_reads.answer(own, round, highest, asked.quorums());
             self.settle_quorum_reads();
         }
-        self.repeat_survey();
+        self.retransmit_survey();
         self.arm_survey();
     }
 
     /// Asks those voters that have not answered the open round.
-    fn repeat_survey(&mut self) {
-        let Some(round) = self.surveys.open_round() else {
+    fn retransmit_survey(&mut self) {
+        let Some(round) = self.quorum_reads.open_round() else {
             return;
         };
         let Some(asked) = self.surveyed().cloned() else {
-            self.surveys.ask_again();
+            self.quorum_reads.ask_again();
             return;
         };
         for (voter, member) in asked.voters().iter().enumerate() {
-            if member.id != self.outbox.replica() && self.surveys.awaits(voter) {
+            if member.id != self.outbox.replica() && self.quorum_reads.awaits(voter) {
                 self.outbox.send(Recipients::One(member.id), Survey { round });
             }
         }
@@ -98,27 +98,27 @@ impl Replica {
 
     /// Whose voters the open round asks, if they are needed yet.
     fn surveyed(&self) -> Option<&Arc<Membership>> {
-        self.surveys.open_epoch().and_then(|epoch| self.roster.find(epoch))
+        self.quorum_reads.open_epoch().and_then(|epoch| self.history.find(epoch))
     }
 
     fn arm_survey(&mut self) {
-        if let Some(due) = self.surveys.due(self.config.quorum_read_timeout) {
+        if let Some(due) = self.quorum_reads.due(self.config.quorum_read_timeout) {
             self.pacemaker.arm_survey(due, self.now);
         }
     }
 
     /// Time to ask again, or to give up.
     pub(super) fn on_survey_due(&mut self) {
-        let waiting = self.surveys.waiting();
+        let waiting = self.quorum_reads.waiting();
         while let Some((through, reason)) =
-            self.surveys.expire(self.config.quorum_read_timeout, self.now)
+            self.quorum_reads.expire(self.config.quorum_read_timeout, self.now)
         {
             self.outbox.quorum_reads_lost(through, reason);
         }
-        self.counters.quorum_reads_lost += waiting - self.surveys.waiting();
-        if self.surveys.open_round().is_some() {
-            self.repeat_survey();
-        } else if self.surveys.is_busy() {
+        self.counters.quorum_reads_lost += waiting - self.quorum_reads.waiting();
+        if self.quorum_reads.open_round().is_some() {
+            self.retransmit_survey();
+        } else if self.quorum_reads.is_busy() {
             // What was named may have been forgotten in a crash before it was durable.
             self.begin_survey();
         }
@@ -143,7 +143,7 @@ impl Replica {
 
     pub(super) fn on_surveyed(&mut self, from: ReplicaId, surveyed: Surveyed) {
         let Surveyed { asker, round, committed, highest } = surveyed;
-        if !self.roster.is_voter(from) {
+        if !self.history.is_voter(from) {
             self.counters.dropped_absurd += 1;
             return;
         }
@@ -152,7 +152,7 @@ impl Replica {
         // Another life numbered its rounds as this one does.
         let counts = asker == self.incarnation()
             && voter.is_some_and(|(voter, asked)| {
-                self.surveys.answer(voter, round, highest, asked.quorums())
+                self.quorum_reads.answer(voter, round, highest, asked.quorums())
             });
         if !counts {
             self.counters.dropped_stale += 1;

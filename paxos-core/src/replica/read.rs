@@ -18,25 +18,26 @@ impl Replica {
     /// Serves the reads that wait by the lease, or begins a round for them, if none is open. Rules R1,
     /// R2 and R7.
     pub(super) fn serve_reads(&mut self) {
-        let Proposer::Leading(reign) = &self.proposer else {
+        let Proposer::Leading(leadership) = &self.proposer else {
             return;
         };
         if self.reads.waiting() == 0 && !self.pacemaker.has_leases() {
             return;
         }
-        let (ballot, committed) = (reign.ballot(), self.learner.committed());
-        let here = self.roster.governing(committed.next());
+        let (ballot, committed) = (leadership.ballot(), self.learner.committed());
+        let here = self.history.effective_at(committed.next());
         let may_renew = here.lease().is_some() && self.reads.is_idle();
         let renews = may_renew && self.pacemaker.wants_renewal(self.now);
         if !renews && self.reads.waiting() == 0 {
             return;
         }
-        if !reign.knows_the_past(&self.roster, committed) {
+        if !leadership.can_serve_reads(&self.history, committed) {
             return;
         }
         // A round would be granted another lease, which the heir would have to sit out.
-        let handed_over = reign.heir().is_some() && reign.untold_heir().is_none();
-        if handed_over && self.roster.longest_lease().is_some() {
+        let transfer_sent =
+            leadership.transfer_target().is_some() && leadership.unnotified_target().is_none();
+        if transfer_sent && self.history.longest_lease().is_some() {
             return;
         }
         if self.lease_until().is_some_and(|until| self.now < until) {
@@ -53,7 +54,7 @@ impl Replica {
     /// Before when this leader may rely on its lease, if it has one of those who govern the slot after its
     /// committed prefix. Rule R7.
     pub(crate) fn lease_until(&self) -> Option<Time> {
-        let here = self.roster.governing(self.learner.committed().next());
+        let here = self.history.effective_at(self.learner.committed().next());
         let leads = matches!(self.proposer, Proposer::Leading(_));
         self.pacemaker.lease_until(here.epoch()).filter(|_| leads)
     }
@@ -64,12 +65,12 @@ impl Replica {
         if asked.lease().is_none() {
             return VoterSet::EMPTY;
         }
-        let (own, told_in) = (self.outbox.replica(), self.roster.told_in(asked.epoch()));
-        asked.voters_where(|id| id == own || self.pacemaker.held(id) >= told_in)
+        let (own, chosen_in) = (self.outbox.replica(), self.history.chosen_in(asked.epoch()));
+        asked.voters_where(|id| id == own || self.pacemaker.durable_committed(id) >= chosen_in)
     }
 
     fn begin_round(&mut self, ballot: Ballot, committed: Slot) {
-        let asked = self.roster.governing(committed.next()).clone();
+        let asked = self.history.effective_at(committed.next()).clone();
         let grantors = self.grantors(&asked);
         let round = self.reads.begin(committed, asked, grantors);
         self.pacemaker.on_round_asked(round, self.now);
@@ -131,7 +132,7 @@ impl Replica {
     }
 
     /// Asks again those voters that have not confirmed the open round.
-    pub(super) fn repeat_confirm(&mut self, ballot: Ballot) {
+    pub(super) fn retransmit_confirm(&mut self, ballot: Ballot) {
         let Some(round) = self.reads.open_round() else {
             return;
         };

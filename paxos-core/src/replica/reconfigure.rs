@@ -37,7 +37,7 @@ impl Replica {
             let hint = self.leader().map(Ballot::leader);
             return Err(ReconfigureError::NotLeader { hint });
         }
-        let next = self.roster.newest().changed(change)?;
+        let next = self.history.newest().changed(change)?;
         let proposed = self.propose_membership(next)?;
         self.settle();
         Ok(proposed)
@@ -45,14 +45,14 @@ impl Replica {
 
     /// Rule M4.
     fn propose_membership(&mut self, next: Membership) -> Result<Proposed, ReconfigureError> {
-        let Proposer::Leading(reign) = &self.proposer else {
+        let Proposer::Leading(leadership) = &self.proposer else {
             unreachable!("only a leader changes the membership");
         };
-        if let Some(to) = reign.heir() {
+        if let Some(to) = leadership.transfer_target() {
             return Err(ReconfigureError::Transferring { to });
         }
-        let (ballot, committed) = (reign.ballot(), self.learner.committed());
-        let Some(slot) = reign.peek_next(&self.roster, committed) else {
+        let (ballot, committed) = (leadership.ballot(), self.learner.committed());
+        let Some(slot) = leadership.peek_next(&self.history, committed) else {
             return Err(ReconfigureError::Busy);
         };
         let is_change = |value: &Value| matches!(value, Value::Membership(_));
@@ -60,10 +60,10 @@ impl Replica {
         let ahead = self.learner.ahead_from(committed.next()).map(|(_, value)| value);
         let proposed = self.learner.tallies().map(|(_, tally)| &tally.value);
         let is_open = ahead.chain(proposed).any(is_change);
-        if is_open || slot < self.roster.newest_from() || self.settled().is_none() {
-            return Err(ReconfigureError::UnderWay { epoch: self.roster.newest().epoch() });
+        if is_open || slot < self.history.newest_from() || self.settled().is_none() {
+            return Err(ReconfigureError::UnderWay { epoch: self.history.newest().epoch() });
         }
-        let old = self.roster.newest();
+        let old = self.history.newest();
         let new = next.voters().iter().map(|member| member.id);
         if let Some(id) = new.filter(|id| old.voter_index(*id).is_none()).find(|id| self.lags(*id))
         {
@@ -83,24 +83,25 @@ impl Replica {
     /// Whether a replica that is to vote lacks more than a window of this leader's prefix on its disk.
     /// Rule M9.
     fn lags(&self, id: ReplicaId) -> bool {
-        let lag = self.held.distance_from(self.pacemaker.held(id));
+        let lag = self.durable_committed.distance_from(self.pacemaker.durable_committed(id));
         id != self.outbox.replica()
-            && (lag > self.roster.window() || !self.pacemaker.is_connected(id, self.now))
+            && (lag > self.history.window() || !self.pacemaker.is_connected(id, self.now))
     }
 
     /// What a leader sees to by itself: that whoever joins votes once it has caught up, and that it
     /// makes way itself once it votes no more. Rules M9 and M10.
     pub(super) fn lead_change(&mut self) {
-        if !matches!(&self.proposer, Proposer::Leading(reign) if reign.heir().is_none()) {
+        if !matches!(&self.proposer, Proposer::Leading(leadership) if leadership.transfer_target().is_none())
+        {
             return;
         }
         let own = self.outbox.replica();
-        let here = self.roster.governing(self.learner.committed().next());
+        let here = self.history.effective_at(self.learner.committed().next());
         if here.voter_index(own).is_none() {
-            self.makes_way();
+            self.transfer_to_best();
             return;
         }
-        let newest = self.roster.newest();
+        let newest = self.history.newest();
         let ready = |joining: &&Joining| !self.lags(joining.id);
         let ready = newest.joining().iter().find(ready).copied();
         // Whether a change may be proposed at all is looked at where one is.
@@ -113,30 +114,31 @@ impl Replica {
     }
 
     /// Makes way, if this replica leads and somebody could take over.
-    pub(super) fn makes_way(&mut self) -> bool {
-        let heir = self.heirs().first().copied();
-        if let Some(heir) = heir {
-            self.make_way(heir);
+    pub(super) fn transfer_to_best(&mut self) -> bool {
+        let target = self.transfer_candidates().first().copied();
+        if let Some(target) = target {
+            self.begin_transfer(target);
         }
-        heir.is_some()
+        target.is_some()
     }
 
     /// Fills the slots before a new membership with no-ops, so that it governs soon: in one message.
     /// Returns whether there was anything to fill. Rule M5.
     pub(super) fn fill_window(&mut self) -> bool {
         let committed = self.learner.committed();
-        let end = self.roster.newest_from().previous();
-        let Proposer::Leading(reign) = &mut self.proposer else {
+        let end = self.history.newest_from().previous();
+        let Proposer::Leading(leadership) = &mut self.proposer else {
             return false;
         };
-        if reign.next() > end || reign.heir().is_some() {
+        if leadership.next() > end || leadership.transfer_target().is_some() {
             return false;
         }
-        let ballot = reign.ballot();
+        let ballot = leadership.ballot();
         let mut slots: Vec<Slot> = Vec::new();
-        while let Some(slot) = reign.peek_next(&self.roster, committed).filter(|slot| *slot <= end)
+        while let Some(slot) =
+            leadership.peek_next(&self.history, committed).filter(|slot| *slot <= end)
         {
-            slots.push(reign.take_next());
+            slots.push(leadership.take_next());
             assert!(slots.last() == Some(&slot), "the slot is the one that was looked up");
         }
         let Some(first) = slots.first().copied() else {
@@ -162,16 +164,16 @@ impl Replica {
                 }
                 (campaign.promises(), campaign.from(), false)
             }
-            Proposer::Leading(reign) => (reign.promises(), committed.next(), true),
+            Proposer::Leading(leadership) => (leadership.promises(), committed.next(), true),
         };
-        let has_heard = |membership: &Membership| match &self.proposer {
-            Proposer::Leading(reign) => reign.has_heard(membership, &self.roster),
+        let has_promises_of = |membership: &Membership| match &self.proposer {
+            Proposer::Leading(leadership) => leadership.has_promises_of(membership, &self.history),
             Proposer::Idle | Proposer::Preparing(_) => false,
         };
         let ballot = promises.ballot();
         let mut asked: Vec<(ReplicaId, Slot)> = Vec::new();
-        for membership in self.roster.open(committed) {
-            if has_heard(membership) {
+        for membership in self.history.open(committed) {
+            if has_promises_of(membership) {
                 continue;
             }
             for id in membership.voters().iter().map(|member| member.id) {
@@ -204,11 +206,12 @@ impl Replica {
             }
             SlotState::Accepted(..) | SlotState::Unknown(_) => false,
         });
-        let Proposer::Leading(reign) = &mut self.proposer else {
+        let Proposer::Leading(leadership) = &mut self.proposer else {
             return Step::Stale;
         };
-        let wanted = self.roster.open(committed).any(|membership| {
-            membership.voter_index(from).is_some() && !reign.has_heard(membership, &self.roster)
+        let wanted = self.history.open(committed).any(|membership| {
+            membership.voter_index(from).is_some()
+                && !leadership.has_promises_of(membership, &self.history)
         });
         if !wanted {
             return Step::Stale;
@@ -217,14 +220,14 @@ impl Replica {
             self.step_down();
             return Step::Stale;
         }
-        let behind = reign.is_behind(committed);
-        let page = reign.on_promise(from, committed.next(), promise);
-        if !behind && reign.is_behind(committed) {
+        let behind = leadership.is_behind(committed);
+        let page = leadership.on_promise(from, committed.next(), promise);
+        if !behind && leadership.is_behind(committed) {
             self.watch_progress();
         }
         match page {
             Page::Stale => Step::Stale,
-            Page::Absurd => Step::Absurd,
+            Page::Invalid => Step::Invalid,
             Page::Next(slot) => Step::NextPage(slot),
             Page::Last => Step::Waiting,
         }

@@ -9,7 +9,7 @@
 use core::mem::take;
 
 use super::Replica;
-use super::snapshot::Reached;
+use super::snapshot::StartState;
 use crate::acceptor::{Acceptor, Vote};
 use crate::durable::WriteSequence;
 use crate::ids::Slot;
@@ -18,7 +18,7 @@ use crate::output::Halt;
 use crate::stored::{Recovered, RecoveredVote};
 use crate::value::Value;
 
-impl Reached {
+impl StartState {
     /// What acceptor and learner remember of the slots above the prefix. Takes it out of `recovered`.
     pub(super) fn roles(&self, recovered: &mut Recovered) -> (Acceptor, Learner) {
         let known = self.committed.max(recovered.committed);
@@ -28,13 +28,13 @@ impl Reached {
             (slot, Vote { ballot, value, written: WriteSequence::default() })
         });
         let mut chosen = take(&mut recovered.chosen);
-        let mut doubts = take(&mut recovered.lost);
+        let mut lost_votes = take(&mut recovered.lost);
         if self.committed < recovered.committed {
             // So far above a prefix that ends early there is no room for values.
-            doubts.extend(take(&mut chosen).into_iter().map(|(slot, _)| slot));
+            lost_votes.extend(take(&mut chosen).into_iter().map(|(slot, _)| slot));
         }
-        let doubts = doubts.into_iter().filter(|slot| *slot > known);
-        let acceptor = Acceptor::recovered(recovered.promised, votes, doubts);
+        let lost_votes = lost_votes.into_iter().filter(|slot| *slot > known);
+        let acceptor = Acceptor::recovered(recovered.promised, votes, lost_votes);
         (acceptor, Learner::recovered(self.committed, chosen.into_iter()))
     }
 }
@@ -73,7 +73,7 @@ impl Replica {
     }
 
     /// Values of the recorded prefix, read from this replica's own log.
-    pub(super) fn take_back(&mut self, first: Slot, values: Vec<Value>) {
+    pub(super) fn on_reloaded(&mut self, first: Slot, values: Vec<Value>) {
         if values.is_empty() && self.is_incomplete() && first > self.learner.committed() {
             // The log knows better by now.
             self.missing.insert(first);
@@ -97,17 +97,17 @@ impl Replica {
 
     /// Slots of the record that were lost are committed again: they are held once what was written of
     /// them is durable. Rule M6.
-    pub(super) fn regain(&mut self, committed: Slot) {
+    pub(super) fn note_repaired(&mut self, committed: Slot) {
         let regained = committed.min(self.recorded);
         self.recording.push_back((self.outbox.after_writes(), regained));
-        self.note_held();
+        self.note_durable_committed();
     }
 
     /// The first and the last slot of which something is lost.
     pub(super) fn repairing(&self) -> Option<(Slot, Slot)> {
-        let doubts = || self.acceptor.doubts_from(Slot::ZERO).map(|(slot, _)| slot);
-        let first = self.missing.first().copied().or_else(|| doubts().next())?;
-        let last = doubts().last().or_else(|| self.missing.last().copied())?;
+        let lost_votes = || self.acceptor.lost_votes_from(Slot::ZERO).map(|(slot, _)| slot);
+        let first = self.missing.first().copied().or_else(|| lost_votes().next())?;
+        let last = lost_votes().last().or_else(|| self.missing.last().copied())?;
         Some((first, last))
     }
 }

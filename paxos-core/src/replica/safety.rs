@@ -13,21 +13,21 @@ use crate::acceptor::Acceptor;
 use crate::ballot::Ballot;
 use crate::catchup::{Catchup, Loads};
 use crate::ids::{LogClock, ReplicaId, Slot};
-use crate::incarnations::LivesState;
+use crate::incarnations::IncarnationsState;
 use crate::learner::Learner;
 use crate::log::Log;
-use crate::membership_history::Roster;
+use crate::membership_history::MembershipHistory;
 use crate::outbox::OutboxState;
 use crate::pacemaker::{Leases, TIMERS};
 use crate::proposer::Proposer;
-use crate::quorum_read::Surveys;
+use crate::quorum_read::QuorumReads;
 use crate::read::Reads;
-use crate::retransmit::Repeats;
+use crate::retransmit::Retransmits;
 
 /// What may still happen to the replicas that are compared. They need not differ in what would matter
 /// only to something that will not happen.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub struct Prospect {
+pub struct ModelScope {
     /// The membership may change. If not, a leader that has its prepare quorum asks nobody else (M2), and
     /// it is left out who that was.
     pub changes: bool,
@@ -47,12 +47,12 @@ pub struct Prospect {
 /// model whose clocks go on by whole seconds, but for moments that do not add up to half of one.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct SafetyState<'a> {
-    prospect: Prospect,
+    scope: ModelScope,
     acceptor: Acceptor,
     learner: Learner,
     proposer: Proposer,
     log: Log,
-    lives: LivesState<'a>,
+    incarnations: IncarnationsState<'a>,
     catchup: Catchup,
     loads: &'a Loads,
     outbox: OutboxState<'a>,
@@ -61,37 +61,37 @@ pub struct SafetyState<'a> {
     recorded: Slot,
     missing: &'a BTreeSet<Slot>,
     snapshot: Slot,
-    told: Slot,
-    repeats: &'a Repeats,
+    announced: Slot,
+    retransmits: &'a Retransmits,
     reads: &'a Reads,
-    surveys: Surveys,
+    quorum_reads: QuorumReads,
     leases: Leases,
     probed: Vec<bool>,
     outbid: Option<Ballot>,
-    roster: &'a Roster,
-    held: Slot,
-    held_by_peers: Vec<(ReplicaId, Slot)>,
+    history: &'a MembershipHistory,
+    durable_committed: Slot,
+    peers_durable_committed: Vec<(ReplicaId, Slot)>,
     armed: [bool; TIMERS.len()],
     halted: bool,
 }
 
 impl Replica {
     /// What to compare replicas by when time does not matter, and no more than this is to come.
-    pub fn safety_state(&self, prospect: Prospect) -> SafetyState<'_> {
-        let Prospect { changes, starts } = prospect;
+    pub fn safety_state(&self, scope: ModelScope) -> SafetyState<'_> {
+        let ModelScope { changes, starts } = scope;
         let (proved, committed) = (self.outbox.proved(), self.learner.committed());
         // What it says of committed slots is needed no more.
         let watermark = self
             .watermark
             .map(|(ballot, slot)| (ballot, if slot > committed { slot } else { Slot::ZERO }));
         SafetyState {
-            prospect,
-            acceptor: self.acceptor.since(proved),
-            learner: self.learner.since(proved),
-            proposer: self.proposer.since(proved, changes),
-            log: self.log.since(proved),
-            lives: self.lives.since(proved, starts),
-            catchup: self.catchup.beyond(committed),
+            scope,
+            acceptor: self.acceptor.normalized(proved),
+            learner: self.learner.normalized(proved),
+            proposer: self.proposer.normalized(proved, changes),
+            log: self.log.normalized(proved),
+            incarnations: self.incarnations.normalized(proved, starts),
+            catchup: self.catchup.normalized(committed),
             loads: &self.loads,
             outbox: self.outbox.state(),
             clock: self.clock,
@@ -99,16 +99,16 @@ impl Replica {
             recorded: self.recorded,
             missing: &self.missing,
             snapshot: self.snapshot,
-            told: self.told,
-            repeats: &self.repeats,
+            announced: self.announced,
+            retransmits: &self.retransmits,
             reads: &self.reads,
-            surveys: self.surveys.timeless(),
+            quorum_reads: self.quorum_reads.normalized(),
             leases: self.pacemaker.leases(self.now),
             probed: self.flows.probed(),
             outbid: self.acceptor.promised().max(self.pacemaker.seen()),
-            roster: &self.roster,
-            held: self.held,
-            held_by_peers: self.pacemaker.holdings(),
+            history: &self.history,
+            durable_committed: self.durable_committed,
+            peers_durable_committed: self.pacemaker.peers_durable_committed(),
             armed: TIMERS.map(|timer| self.pacemaker.is_armed(timer)),
             halted: self.halted,
         }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use super::Replica;
 use crate::durable::Write;
 use crate::ids::{LogClock, ReplicaId, Slot, Time};
-use crate::membership_history::{Roster, Span};
+use crate::membership_history::{MembershipHistory, Span};
 use crate::output::{InstallError, RecoverError, TrimError};
 use crate::proposer::Proposer;
 use crate::snapshot::SnapshotMeta;
@@ -19,7 +19,7 @@ use crate::stored::Recovered;
 
 /// How far a replica is that starts. Rule N3.
 #[derive(Debug)]
-pub(super) struct Reached {
+pub(super) struct StartState {
     pub(super) committed: Slot,
     pub(super) applied: Slot,
     pub(super) trimmed: Slot,
@@ -31,32 +31,33 @@ pub(super) struct Reached {
     pub(super) reach: Slot,
     pub(super) clock: LogClock,
     /// The log lacks slots that the snapshot includes, or may hold others' values there.
-    pub(super) jumps: bool,
+    pub(super) skips: bool,
     /// Who governs, as far as log and snapshot tell.
-    pub(super) roster: Roster,
+    pub(super) history: MembershipHistory,
     /// What the snapshot alone tells of that.
     pub(super) learned: Vec<Span>,
 }
 
-impl Reached {
+impl StartState {
     /// What storage remembers, and what the state machine's own durable state includes.
     pub(super) fn after(recovered: &Recovered, applied: Slot) -> Result<Self, RecoverError> {
         let (mut snapshot, mut clock) = (Slot::ZERO, recovered.clock);
-        let mut roster = Roster::recovered(&recovered.format.membership, &recovered.governs);
+        let mut history =
+            MembershipHistory::recovered(&recovered.format.membership, &recovered.governs);
         let mut learned = Vec::new();
         if let Some(meta) = &recovered.snapshot {
             (snapshot, clock) = (meta.slot, clock.max(meta.clock));
-            if !roster.admits(meta) {
+            if !history.admits(meta) {
                 return Err(RecoverError::SnapshotMembership { slot: snapshot });
             }
-            learned = roster.install(&meta.governs);
+            learned = history.install(&meta.governs);
         }
         let applied = applied.max(snapshot);
         let trimmed = recovered.trimmed;
         if applied < trimmed {
             return Err(RecoverError::AppliedBelowTrim { applied, trimmed });
         }
-        let jumps = recovered.committed < snapshot;
+        let skips = recovered.committed < snapshot;
         let voted = recovered.votes.last().map_or(Slot::ZERO, |vote| vote.slot);
         let chosen = recovered.chosen.last().map_or(Slot::ZERO, |(slot, _)| *slot);
         let lost = recovered.lost.last().copied().unwrap_or_default();
@@ -68,18 +69,18 @@ impl Reached {
             // Rule X3.
             committed = first.previous();
         }
-        roster.start_at(committed);
-        roster.forget(snapshot);
+        history.start_at(committed);
+        history.forget(snapshot);
         Ok(Self {
             committed,
             applied,
-            trimmed: if jumps { trimmed.max(snapshot) } else { trimmed },
+            trimmed: if skips { trimmed.max(snapshot) } else { trimmed },
             snapshot,
             missing,
             reach: recovered.committed.max(snapshot).max(voted).max(chosen).max(lost),
             clock,
-            jumps,
-            roster,
+            skips,
+            history,
             learned,
         })
     }
@@ -91,7 +92,7 @@ impl Replica {
     pub fn handle_snapshot(&mut self, meta: &SnapshotMeta) {
         if meta.group == self.outbox.origin().group {
             self.snapshot = self.snapshot.max(meta.slot);
-            self.roster.forget(self.snapshot);
+            self.history.forget(self.snapshot);
         }
     }
 
@@ -120,7 +121,7 @@ impl Replica {
         if meta.group != self.outbox.origin().group {
             return Err(InstallError::Foreign { group: meta.group });
         }
-        if !self.roster.admits(meta) {
+        if !self.history.admits(meta) {
             return Err(InstallError::Membership);
         }
         let committed = self.learner.committed();
@@ -144,7 +145,7 @@ impl Replica {
             self.handle_snapshot(meta);
         }
         accepted?;
-        self.jump(meta);
+        self.skip_to(meta);
         // What was accepted or learned above it may follow at once, also where no leader was heard.
         self.extend_committed();
         self.apply_watermark();
@@ -155,28 +156,28 @@ impl Replica {
         Ok(())
     }
 
-    fn jump(&mut self, meta: &SnapshotMeta) {
+    fn skip_to(&mut self, meta: &SnapshotMeta) {
         let through = meta.slot;
         // Rule N5: which of its proposals the snapshot includes, nobody can say here.
         if self.learner.tallies().next().is_some_and(|(slot, _)| slot <= through) {
             self.step_down();
         }
-        self.learner.jump(through);
+        self.learner.skip_to(through);
         self.acceptor.forget_through(through);
-        self.log.jump(through);
+        self.log.skip_to(through);
         self.loads.forget_apply();
         self.outbox.drop_applies();
         self.catchup.settle();
         self.clock = self.clock.max(meta.clock);
         self.counters.snapshots_installed += 1;
-        let joined = self.roster.is_joining();
-        let learned = self.roster.install(&meta.governs);
-        self.record_governs(learned);
-        self.record_jump(through);
-        self.follow_roster();
+        let joined = self.history.is_joining();
+        let learned = self.history.install(&meta.governs);
+        self.record_memberships(learned);
+        self.record_skip(through);
+        self.refresh_peers();
         self.note_joined(joined);
-        if let Proposer::Leading(reign) = &self.proposer
-            && reign.is_overtaken(through)
+        if let Proposer::Leading(leadership) = &self.proposer
+            && leadership.is_overtaken(through)
         {
             self.step_down();
         }
@@ -184,7 +185,7 @@ impl Replica {
     }
 
     /// The log has no record of these memberships, of which a snapshot tells. Rule M7.
-    pub(super) fn record_governs(&mut self, learned: Vec<Span>) {
+    pub(super) fn record_memberships(&mut self, learned: Vec<Span>) {
         for Span { from, membership } in learned {
             self.outbox.write(Write::Governs { from, membership });
         }
@@ -193,7 +194,7 @@ impl Replica {
     /// The log lacks slots up to this one, which a snapshot includes. That they are gone is written
     /// before that they are committed: of a write that is torn, nothing may say that the log holds
     /// them. Rule N3.
-    pub(super) fn record_jump(&mut self, through: Slot) {
+    pub(super) fn record_skip(&mut self, through: Slot) {
         self.outbox.write(Write::Trimmed(through));
         // A replica that lost a slot may have more on record.
         if through > self.recorded {
@@ -201,7 +202,7 @@ impl Replica {
             self.recording.push_back((self.outbox.open_batch(), through));
             self.outbox.write(Write::Committed(through));
         } else {
-            self.regain(through);
+            self.note_repaired(through);
         }
     }
 

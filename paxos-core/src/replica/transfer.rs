@@ -26,14 +26,14 @@ impl Replica {
         if self.halted {
             return Err(TransferError::Halted);
         }
-        let Proposer::Leading(reign) = &self.proposer else {
+        let Proposer::Leading(leadership) = &self.proposer else {
             return Err(TransferError::NotLeader { hint: self.leader().map(Ballot::leader) });
         };
-        if let Some(to) = reign.heir() {
+        if let Some(to) = leadership.transfer_target() {
             return Err(TransferError::UnderWay { to });
         }
-        self.may_inherit(to)?;
-        self.make_way(to);
+        self.check_transfer_target(to)?;
+        self.begin_transfer(to);
         self.settle();
         Ok(())
     }
@@ -41,37 +41,37 @@ impl Replica {
     /// For whom this leader makes way.
     pub fn transferring(&self) -> Option<ReplicaId> {
         match &self.proposer {
-            Proposer::Leading(reign) => reign.heir(),
+            Proposer::Leading(leadership) => leadership.transfer_target(),
             Proposer::Idle | Proposer::Preparing(_) => None,
         }
     }
 
     /// Whom this leader could make way for, the best first: those of higher priority before others,
     /// and of these the one that has committed most.
-    pub fn heirs(&self) -> Vec<ReplicaId> {
+    pub fn transfer_candidates(&self) -> Vec<ReplicaId> {
         if !matches!(self.proposer, Proposer::Leading(_)) {
             return Vec::new();
         }
-        let fit = self.pacemaker.heirs(self.now);
-        let fit = fit.filter(|(_, id)| self.may_inherit(*id).is_ok());
+        let fit = self.pacemaker.transfer_candidates(self.now);
+        let fit = fit.filter(|(_, id)| self.check_transfer_target(*id).is_ok());
         let mut fit: Vec<_> = fit.map(|(priority, id)| (priority, self.progress(id), id)).collect();
         fit.sort_by(|one, other| other.cmp(one));
         fit.into_iter().map(|(_, _, id)| id).collect()
     }
 
     /// Rule E8.
-    fn may_inherit(&self, to: ReplicaId) -> Result<(), TransferError> {
+    fn check_transfer_target(&self, to: ReplicaId) -> Result<(), TransferError> {
         if to == self.outbox.replica() {
             return Err(TransferError::AlreadyLeads);
         }
         if !self.votes_next(to) {
             return Err(TransferError::NotAVoter(to));
         }
-        if !self.pacemaker.is_fit(to, self.now) {
+        if !self.pacemaker.can_lead(to, self.now) {
             return Err(TransferError::NotConnected(to));
         }
         let (own, theirs) = (self.learner.committed(), self.progress(to));
-        let window = self.roster.window();
+        let window = self.history.window();
         if own.distance_from(theirs) > window {
             let wanted = Slot::new(own.number() - window);
             return Err(TransferError::Behind { committed: theirs, wanted });
@@ -81,7 +81,7 @@ impl Replica {
 
     fn votes_next(&self, to: ReplicaId) -> bool {
         let next = self.learner.committed().next();
-        self.roster.governing(next).voter_index(to).is_some()
+        self.history.effective_at(next).voter_index(to).is_some()
     }
 
     /// How far a voter is at least: what it said of its prefix, or a slot that it accepted under this
@@ -93,66 +93,66 @@ impl Replica {
         voted.map_or(reported, |(_, slot)| slot.max(reported))
     }
 
-    pub(super) fn make_way(&mut self, to: ReplicaId) {
-        let Proposer::Leading(reign) = &mut self.proposer else {
+    pub(super) fn begin_transfer(&mut self, to: ReplicaId) {
+        let Proposer::Leading(leadership) = &mut self.proposer else {
             unreachable!("only a leader makes way");
         };
-        reign.make_way(to);
+        leadership.begin_transfer(to);
         self.counters.transfers_begun += 1;
         self.pacemaker.arm_transfer(self.now);
     }
 
     /// Tells the heir as soon as nothing is in flight, or when half of the time is over.
-    pub(super) fn tell_heir(&mut self) {
-        let Proposer::Leading(reign) = &self.proposer else {
+    pub(super) fn notify_transfer_target(&mut self) {
+        let Proposer::Leading(leadership) = &self.proposer else {
             return;
         };
-        let Some(heir) = reign.untold_heir() else {
+        let Some(target) = leadership.unnotified_target() else {
             return;
         };
         let committed = self.learner.committed();
-        let settled = self.learner.slots_in_flight() == 0 && reign.has_adopted(committed);
+        let settled = self.learner.slots_in_flight() == 0 && leadership.has_adopted(committed);
         if settled || self.pacemaker.transfer_is_urgent(self.now) {
-            self.hand_over(heir);
+            self.send_transfer(target);
         }
     }
 
     /// From here on the heir may lead at any moment. Whatever this leader could answer without asking
     /// a quorum has ended before this leaves.
-    fn hand_over(&mut self, heir: ReplicaId) {
-        if !self.votes_next(heir) {
+    fn send_transfer(&mut self, target: ReplicaId) {
+        if !self.votes_next(target) {
             // What was in flight included the last slot that it votes in.
             return self.on_transfer_due();
         }
-        let Proposer::Leading(reign) = &mut self.proposer else {
+        let Proposer::Leading(leadership) = &mut self.proposer else {
             unreachable!("only a leader hands over");
         };
-        reign.note_told();
-        let (ballot, committed) = (reign.ballot(), self.learner.committed());
+        leadership.note_notified();
+        let (ballot, committed) = (leadership.ballot(), self.learner.committed());
         self.pacemaker.release_lease();
-        if self.roster.longest_lease().is_some() {
+        if self.history.longest_lease().is_some() {
             // The heir's Prepare has to wait for nobody's grant.
             self.send_heartbeat();
         }
         let released = self.pacemaker.released();
-        self.outbox.send(Recipients::One(heir), Transfer { ballot, committed, released });
+        self.outbox.send(Recipients::One(target), Transfer { ballot, committed, released });
     }
 
     /// What was said may be lost, and saying it twice does no harm.
-    pub(super) fn repeat_transfer(&mut self) {
-        if let Some(heir) = self.transferring()
-            && matches!(&self.proposer, Proposer::Leading(reign) if reign.untold_heir().is_none())
+    pub(super) fn retransmit_transfer(&mut self) {
+        if let Some(target) = self.transferring()
+            && matches!(&self.proposer, Proposer::Leading(leadership) if leadership.unnotified_target().is_none())
         {
-            self.hand_over(heir);
+            self.send_transfer(target);
         }
     }
 
     /// The heir has not taken over in time, or could not lead any more. Rule E7.
     pub(super) fn on_transfer_due(&mut self) {
-        if let Proposer::Leading(reign) = &mut self.proposer
-            && reign.heir().is_some()
+        if let Proposer::Leading(leadership) = &mut self.proposer
+            && leadership.transfer_target().is_some()
         {
-            reign.lead_on();
+            leadership.cancel_transfer();
             self.counters.transfers_given_up += 1;
         }
     }
@@ -195,19 +195,20 @@ impl Replica {
     }
 
     /// Rule E11: a leader makes way by itself for a voter that is preferred.
-    pub(super) fn prefer(&mut self) {
+    pub(super) fn transfer_to_preferred(&mut self) {
         let now = self.now;
-        if !matches!(&self.proposer, Proposer::Leading(reign) if reign.heir().is_none())
+        if !matches!(&self.proposer, Proposer::Leading(leadership) if leadership.transfer_target().is_none())
             || !self.pacemaker.may_yield(now)
         {
             return;
         }
         let own = self.pacemaker.priority();
-        let preferred = self.pacemaker.heirs(now).filter(|(priority, _)| *priority > own);
-        let preferred = preferred.filter(|(_, id)| self.may_inherit(*id).is_ok());
-        if let Some((_, heir)) = preferred.max() {
+        let preferred =
+            self.pacemaker.transfer_candidates(now).filter(|(priority, _)| *priority > own);
+        let preferred = preferred.filter(|(_, id)| self.check_transfer_target(*id).is_ok());
+        if let Some((_, target)) = preferred.max() {
             self.pacemaker.note_yield(now);
-            self.make_way(heir);
+            self.begin_transfer(target);
         }
     }
 }

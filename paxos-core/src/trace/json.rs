@@ -47,10 +47,10 @@ impl Json<'_> {
 
     fn slot(&mut self, key: &str, slot: Slot) {
         // The end of a page that covers everything is no number that a reader could hold.
-        if slot == Slot::MAX { self.nothing(key) } else { self.number(key, slot.number()) }
+        if slot == Slot::MAX { self.null(key) } else { self.number(key, slot.number()) }
     }
 
-    fn nothing(&mut self, key: &str) {
+    fn null(&mut self, key: &str) {
         self.key(key);
         self.out.push_str("null");
     }
@@ -58,12 +58,12 @@ impl Json<'_> {
     fn ballot(&mut self, key: &str, ballot: impl Into<Option<Ballot>>) {
         match ballot.into() {
             Some(ballot) => self.text(key, &ballot.to_string()),
-            None => self.nothing(key),
+            None => self.null(key),
         }
     }
 
-    fn life(&mut self, key: &str, life: Incarnation) {
-        self.text(key, &life.to_string());
+    fn incarnation(&mut self, key: &str, incarnation: Incarnation) {
+        self.text(key, &incarnation.to_string());
     }
 
     fn replica(&mut self, key: &str, replica: ReplicaId) {
@@ -120,7 +120,7 @@ impl Event {
             json.number("at", at.nanos());
             match replica {
                 Some(replica) => json.replica("replica", replica),
-                None => json.nothing("replica"),
+                None => json.null("replica"),
             }
             json.text("event", self.name());
             fields(json, self);
@@ -132,7 +132,7 @@ impl Event {
 fn fields(json: &mut Json<'_>, event: &Event) {
     match event {
         Event::Started { incarnation, applied } => {
-            json.life("life", *incarnation);
+            json.incarnation("life", *incarnation);
             json.slot("applied", *applied);
         }
         Event::Crashed { unproved } => json.number("unproved", *unproved as u64),
@@ -140,21 +140,21 @@ fn fields(json: &mut Json<'_>, event: &Event) {
         Event::Sent { to, delivery, packet } => {
             json.replica("to", *to);
             json.text("delivery", delivery.name());
-            json.object("message", |json| carried(json, packet));
+            json.object("message", |json| write_packet(json, packet));
         }
         Event::Received { from, packet } => {
             json.replica("from", *from);
-            json.object("message", |json| carried(json, packet));
+            json.object("message", |json| write_packet(json, packet));
         }
         Event::Persist { sequence, writes } => {
             json.number("sequence", sequence.number());
-            json.array("writes", writes, written);
+            json.array("writes", writes, write_record);
         }
         Event::Durable { through } => json.number("through", through.number()),
         Event::Timeout => {}
         Event::Apply { slot, value } => {
             json.slot("slot", *slot);
-            json.object("value", |json| valued(json, value));
+            json.object("value", |json| write_value(json, value));
         }
         Event::Applied { through } | Event::Committed { through } => json.slot("through", *through),
         Event::Proposed { slot, ballot } => {
@@ -169,7 +169,7 @@ fn fields(json: &mut Json<'_>, event: &Event) {
         Event::Chosen { slot, ballot, value } => {
             json.slot("slot", *slot);
             json.ballot("ballot", *ballot);
-            json.object("value", |json| valued(json, value));
+            json.object("value", |json| write_value(json, value));
         }
         Event::Load { from, through } => {
             json.slot("from", *from);
@@ -229,7 +229,7 @@ const fn halt(reason: &Halt) -> &'static str {
     }
 }
 
-fn valued(json: &mut Json<'_>, value: &Value) {
+fn write_value(json: &mut Json<'_>, value: &Value) {
     match value {
         Value::Noop => json.text("is", "noop"),
         Value::Membership(membership) => {
@@ -283,7 +283,7 @@ fn command(json: &mut Json<'_>, command: &Command) {
     json.text("digest", &format!("{:016x}", digest.finish()));
 }
 
-fn written(json: &mut Json<'_>, write: &Write) {
+fn write_record(json: &mut Json<'_>, write: &Write) {
     match write {
         Write::Promised(ballot) => {
             json.text("fact", "promised");
@@ -293,12 +293,12 @@ fn written(json: &mut Json<'_>, write: &Write) {
             json.text("fact", "accepted");
             json.slot("slot", *slot);
             json.ballot("ballot", *ballot);
-            json.object("value", |json| valued(json, value));
+            json.object("value", |json| write_value(json, value));
         }
         Write::Chosen { slot, value } => {
             json.text("fact", "chosen");
             json.slot("slot", *slot);
-            json.object("value", |json| valued(json, value));
+            json.object("value", |json| write_value(json, value));
         }
         Write::Committed(slot) => {
             json.text("fact", "committed");
@@ -316,17 +316,17 @@ fn written(json: &mut Json<'_>, write: &Write) {
         Write::Refused { by, remembered } => {
             json.text("fact", "refused");
             json.replica("by", *by);
-            json.life("life", *remembered);
+            json.incarnation("life", *remembered);
         }
         Write::Peer { peer, incarnation } => {
             json.text("fact", "peer");
             json.replica("peer", *peer);
-            json.life("life", *incarnation);
+            json.incarnation("life", *incarnation);
         }
     }
 }
 
-fn carried(json: &mut Json<'_>, packet: &Packet) {
+fn write_packet(json: &mut Json<'_>, packet: &Packet) {
     match (packet, packet.message()) {
         (_, Some(opened)) => message(json, opened),
         (Packet::Host(sealed) | Packet::Snapshot(sealed) | Packet::Encoded(sealed), None) => {
@@ -339,7 +339,7 @@ fn carried(json: &mut Json<'_>, packet: &Packet) {
 
 fn message(json: &mut Json<'_>, message: &Message) {
     json.text("kind", message.body.name());
-    json.life("life", message.origin.incarnation);
+    json.incarnation("life", message.origin.incarnation);
     json.number("epoch", u64::from(message.origin.epoch.number()));
     match &message.body {
         Body::Prepare(prepare) => {
@@ -351,7 +351,7 @@ fn message(json: &mut Json<'_>, message: &Message) {
             json.ballot("ballot", accept.ballot);
             json.slot("committed", accept.committed);
             json.slot("first", accept.first);
-            json.array("values", &accept.values, valued);
+            json.array("values", &accept.values, write_value);
         }
         Body::Accepted(accepted) => {
             json.ballot("ballot", accepted.ballot);
@@ -366,20 +366,20 @@ fn message(json: &mut Json<'_>, message: &Message) {
             json.ballot("ballot", commit.ballot);
             json.slot("committed", commit.committed);
         }
-        Body::Heartbeat(said) => heartbeat(json, said),
+        Body::Heartbeat(body) => heartbeat(json, body),
         Body::Fetch(fetch) => {
             json.slot("from", fetch.from);
             json.slot("through", fetch.through);
         }
         Body::Fetched(fetched) => {
             json.slot("first", fetched.first);
-            json.array("values", &fetched.values, valued);
+            json.array("values", &fetched.values, write_value);
             json.slot("committed", fetched.committed);
             json.slot("trimmed", fetched.trimmed);
         }
         Body::Refused(refused) => {
-            json.life("refused", refused.refused);
-            json.life("remembered", refused.remembered);
+            json.incarnation("refused", refused.refused);
+            json.incarnation("remembered", refused.remembered);
         }
         Body::Confirm(confirm) => {
             json.ballot("ballot", confirm.ballot);
@@ -396,7 +396,7 @@ fn message(json: &mut Json<'_>, message: &Message) {
         }
         Body::Survey(survey) => json.number("round", survey.round),
         Body::Surveyed(surveyed) => {
-            json.life("asker", surveyed.asker);
+            json.incarnation("asker", surveyed.asker);
             json.number("round", surveyed.round);
             json.slot("committed", surveyed.committed);
             json.slot("highest", surveyed.highest);
@@ -412,7 +412,7 @@ fn heartbeat(json: &mut Json<'_>, heartbeat: &Heartbeat) {
     json.number("sequence", heartbeat.sequence);
     json.array("echoes", &heartbeat.echoes, |json, echo| {
         json.replica("peer", echo.peer);
-        json.life("life", echo.incarnation);
+        json.incarnation("life", echo.incarnation);
         json.number("sequence", echo.sequence);
     });
     json.ballot("promised", heartbeat.promised);
@@ -440,11 +440,11 @@ fn promise(json: &mut Json<'_>, page: &Promise) {
             SlotState::Accepted(ballot, value) => {
                 json.text("state", "accepted");
                 json.ballot("ballot", *ballot);
-                json.object("value", |json| valued(json, value));
+                json.object("value", |json| write_value(json, value));
             }
             SlotState::Chosen(value) => {
                 json.text("state", "chosen");
-                json.object("value", |json| valued(json, value));
+                json.object("value", |json| write_value(json, value));
             }
             SlotState::Unknown(ballot) => {
                 json.text("state", "unknown");

@@ -20,25 +20,25 @@ use crate::value::{Command, CommandKind, Value};
 /// A payload longer than this is not shown.
 const WORD_MAX: usize = 24;
 /// So many values of a message, facts of a batch, or commands of a value are told one by one.
-const TOLD_MAX: usize = 6;
+const LIST_MAX: usize = 6;
 
 /// A message in words.
 #[derive(Debug)]
-pub struct Said<'a>(pub &'a Body);
+pub struct DisplayBody<'a>(pub &'a Body);
 
 /// A replica, shortly.
-struct At(ReplicaId);
+struct ShortId(ReplicaId);
 
-impl fmt::Display for At {
+impl fmt::Display for ShortId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "r{}", self.0.number())
     }
 }
 
 /// A ballot, or that there is none.
-struct Perhaps(Option<Ballot>);
+struct OptionalBallot(Option<Ballot>);
 
-impl fmt::Display for Perhaps {
+impl fmt::Display for OptionalBallot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(ballot) => ballot.fmt(f),
@@ -63,17 +63,17 @@ impl fmt::Display for Range {
 /// Several things with commas between them, and a word if there are too many to tell.
 fn list<T>(
     f: &mut fmt::Formatter<'_>,
-    things: impl ExactSizeIterator<Item = T>,
-    tell: impl Fn(&mut fmt::Formatter<'_>, T) -> fmt::Result,
+    items: impl ExactSizeIterator<Item = T>,
+    write_item: impl Fn(&mut fmt::Formatter<'_>, T) -> fmt::Result,
 ) -> fmt::Result {
-    let count = things.len();
-    for (place, thing) in things.take(TOLD_MAX).enumerate() {
+    let count = items.len();
+    for (place, item) in items.take(LIST_MAX).enumerate() {
         if place > 0 {
             f.write_str(", ")?;
         }
-        tell(f, thing)?;
+        write_item(f, item)?;
     }
-    if count > TOLD_MAX { write!(f, " and {} more", count - TOLD_MAX) } else { Ok(()) }
+    if count > LIST_MAX { write!(f, " and {} more", count - LIST_MAX) } else { Ok(()) }
 }
 
 fn command(f: &mut fmt::Formatter<'_>, command: &Command) -> fmt::Result {
@@ -113,13 +113,13 @@ fn values(f: &mut fmt::Formatter<'_>, first: Slot, values: &[Value]) -> fmt::Res
     })
 }
 
-impl fmt::Display for Said<'_> {
+impl fmt::Display for DisplayBody<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Body::Prepare(prepare) => {
                 write!(f, "Prepare {} from slot {}", prepare.ballot, prepare.from.number())
             }
-            Body::Promise(promise) => said_promise(f, promise),
+            Body::Promise(promise) => write_promise(f, promise),
             Body::Accept(Accept { ballot, committed, first, values: proposed }) => {
                 write!(f, "Accept {ballot}: ")?;
                 values(f, *first, proposed)?;
@@ -135,7 +135,7 @@ impl fmt::Display for Said<'_> {
             Body::Commit(commit) => {
                 write!(f, "Commit {}: committed {}", commit.ballot, commit.committed.number())
             }
-            Body::Heartbeat(heartbeat) => said_heartbeat(f, heartbeat),
+            Body::Heartbeat(heartbeat) => write_heartbeat(f, heartbeat),
             Body::Fetch(fetch) => write!(f, "Fetch {}", Range(fetch.from, fetch.through)),
             Body::Fetched(Fetched { first, values: fetched, committed, trimmed }) => {
                 f.write_str("Fetched ")?;
@@ -172,7 +172,7 @@ impl fmt::Display for Said<'_> {
     }
 }
 
-fn said_promise(f: &mut fmt::Formatter<'_>, promise: &Promise) -> fmt::Result {
+fn write_promise(f: &mut fmt::Formatter<'_>, promise: &Promise) -> fmt::Result {
     let range = Range(promise.from, promise.through);
     write!(f, "Promise {} for {range}: ", promise.ballot)?;
     if promise.entries.is_empty() {
@@ -189,7 +189,7 @@ fn said_promise(f: &mut fmt::Formatter<'_>, promise: &Promise) -> fmt::Result {
     write!(f, "; committed {}", promise.committed.number())
 }
 
-fn said_heartbeat(f: &mut fmt::Formatter<'_>, heartbeat: &Heartbeat) -> fmt::Result {
+fn write_heartbeat(f: &mut fmt::Formatter<'_>, heartbeat: &Heartbeat) -> fmt::Result {
     let reach = match heartbeat.connectivity {
         Connectivity::Quorum => "a quorum",
         Connectivity::Partial => "too few",
@@ -198,8 +198,8 @@ fn said_heartbeat(f: &mut fmt::Formatter<'_>, heartbeat: &Heartbeat) -> fmt::Res
         f,
         "Heartbeat {}: leader {}, promised {}, reaches {reach}, committed {}, durable {},",
         heartbeat.sequence,
-        Perhaps(heartbeat.leader),
-        Perhaps(heartbeat.promised),
+        OptionalBallot(heartbeat.leader),
+        OptionalBallot(heartbeat.promised),
         heartbeat.committed.number(),
         heartbeat.durable.number(),
     )?;
@@ -213,7 +213,7 @@ fn said_heartbeat(f: &mut fmt::Formatter<'_>, heartbeat: &Heartbeat) -> fmt::Res
     if heartbeat.echoes.is_empty() {
         return f.write_str(" nobody");
     }
-    heartbeat.echoes.iter().try_for_each(|echo| write!(f, " {}", At(echo.peer)))
+    heartbeat.echoes.iter().try_for_each(|echo| write!(f, " {}", ShortId(echo.peer)))
 }
 
 impl fmt::Display for Write {
@@ -230,10 +230,10 @@ impl fmt::Display for Write {
             }
             Self::Trimmed(slot) => write!(f, "trimmed {}", slot.number()),
             Self::Refused { by, remembered } => {
-                write!(f, "refused by {}, who remembers life {}", At(*by), remembered.boot())
+                write!(f, "refused by {}, who remembers life {}", ShortId(*by), remembered.boot())
             }
             Self::Peer { peer, incarnation } => {
-                write!(f, "{} has life {}", At(*peer), incarnation.boot())
+                write!(f, "{} has life {}", ShortId(*peer), incarnation.boot())
             }
         }
     }
@@ -242,7 +242,7 @@ impl fmt::Display for Write {
 impl fmt::Display for Packet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self, self.message()) {
-            (_, Some(message)) => Said(&message.body).fmt(f),
+            (_, Some(message)) => DisplayBody(&message.body).fmt(f),
             (Self::Host(sealed) | Self::Encoded(sealed), None) => {
                 write!(f, "a host's frame of {} bytes", sealed.bytes().len())
             }
@@ -266,14 +266,14 @@ impl fmt::Display for Event {
                 write!(f, "stands still until {until:.6}")
             }
             Self::Sent { to, delivery, packet } => {
-                write!(f, "-> {}", At(*to))?;
+                write!(f, "-> {}", ShortId(*to))?;
                 if *delivery != Delivery::Sent {
                     write!(f, " ({})", delivery.name())?;
                 }
                 write!(f, "  {packet}")
             }
             Self::Received { from, packet } => {
-                write!(f, "<- {}  {packet}", At(*from))
+                write!(f, "<- {}  {packet}", ShortId(*from))
             }
             Self::Persist { sequence, writes } => {
                 write!(f, "writes {}: ", sequence.number())?;
@@ -287,7 +287,7 @@ impl fmt::Display for Event {
                 write!(f, "proposes commands in {} at {ballot}", slot.number())
             }
             Self::NotProposed { reason } => f.write_str(refusal(reason)),
-            Self::Role { role, leader } => write!(f, "{role}, leader {}", Perhaps(*leader)),
+            Self::Role { role, leader } => write!(f, "{role}, leader {}", OptionalBallot(*leader)),
             Self::Committed { through } => write!(f, "committed {}", through.number()),
             Self::Chosen { slot, ballot, value } => {
                 write!(f, "chosen: {} = {value} at {ballot}", slot.number())
@@ -307,7 +307,7 @@ impl fmt::Display for Event {
                 write!(f, "gives up quorum reads up to {through}: {reason}")
             }
             Self::SnapshotWanted { from, above } => {
-                write!(f, "wants a snapshot above {} of {}", above.number(), At(*from))
+                write!(f, "wants a snapshot above {} of {}", above.number(), ShortId(*from))
             }
             Self::SnapshotKept { slot } => write!(f, "keeps a snapshot of {}", slot.number()),
             Self::Installed { slot } => write!(f, "installs a snapshot of {}", slot.number()),
@@ -334,7 +334,7 @@ fn halted(halt: &Halt) -> String {
         Halt::Refused { by, remembered, own } => {
             let other = if own.boot() == remembered.boot() { "another " } else { "" };
             let (own, known) = (own.boot(), remembered.boot());
-            format!("{} remembers {other}life {known}, this is life {own}", At(*by))
+            format!("{} remembers {other}life {known}, this is life {own}", ShortId(*by))
         }
         Halt::AgreementBroken { slot } => format!("two values are chosen in {}", slot.number()),
         Halt::OtherFoundation { slot } => {

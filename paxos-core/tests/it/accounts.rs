@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use paxos_core::bootstrap::Bootstrap;
 use paxos_core::config::Config;
 use paxos_core::durable::{Write, WriteBatch};
-use paxos_core::founding::Founding;
 use paxos_core::ids::{Incarnation, Slot};
 use paxos_core::membership::{Change, Member, Membership};
 use paxos_core::message::{Accept, Confirmed, Heartbeat, Message, Origin, Prepare, SlotState};
@@ -210,7 +210,7 @@ fn no_past_changes_who_governs_a_founded_cluster() {
     let first = members(3, 1);
     let values = [Value::Noop, value("a"), Value::Membership(Arc::new(grown(&first)))];
     for past in 0..27 {
-        let mut founding = Founding::begin(blank(2, &first), None).unwrap();
+        let mut founding = Bootstrap::begin(blank(2, &first), None).unwrap();
         for place in [1, 3, 9] {
             founding.fill(values[past / place % 3].clone());
         }

@@ -12,7 +12,7 @@ use paxos_core::membership::{Change, LeaseTerms, Member, Membership, WINDOW_MAX}
 use paxos_core::message::{Accept, Body, Confirmed, Connectivity, Fetch, Message, Origin, Prepare};
 use paxos_core::output::Role;
 use paxos_core::quorum::{QuorumRule, VoterSet};
-use paxos_core::snapshot::Governs;
+use paxos_core::snapshot::EffectiveMembership;
 use paxos_core::value::Value;
 
 use crate::bed::{Bed, accepted, ballot, blank, id, promise, slot, snapshot, value};
@@ -28,7 +28,7 @@ fn three() -> Membership {
 
 /// Delivers `body` from a peer whose newest membership is `theirs`.
 fn say(bed: &mut Bed, from: u16, theirs: &Membership, body: impl Into<Body>) {
-    let (epoch, membership) = (theirs.epoch(), theirs.foundation());
+    let (epoch, membership) = (theirs.epoch(), theirs.initial_digest());
     let origin = Origin { epoch, membership, ..bed.origin_of(id(from)) };
     bed.replica.handle_message(id(from), Message { origin, body: body.into() }, bed.now);
     bed.drain();
@@ -135,8 +135,8 @@ fn who_joins_with_a_membership_that_came_otherwise_is_heard() {
     let mut bed = Bed::start(blank(4, &second), Config::default());
     let mut meta = snapshot(9, &other);
     meta.governs = vec![
-        Governs { from: slot(9), membership: other },
-        Governs { from: slot(17), membership: third },
+        EffectiveMembership { from: slot(9), membership: other },
+        EffectiveMembership { from: slot(17), membership: third },
     ];
     assert_eq!(bed.replica.install(&meta, bed.now), Ok(()));
     assert_eq!(bed.replica.status().epoch, Epoch::new(3));
@@ -208,7 +208,7 @@ fn strangers_that_believe_they_are_members_are_named_up_to_a_bound() {
     // A message from another cluster counts as foreign, not as a mismatch.
     let origin = Origin {
         cluster: paxos_core::ids::ClusterId::new(0xC2),
-        membership: theirs.foundation(),
+        membership: theirs.initial_digest(),
         ..bed.origin_of(id(2))
     };
     let body = Body::from(Prepare { ballot: ballot(1, 2), from: slot(1) });
@@ -260,7 +260,7 @@ fn a_digest_tells_members_quorums_and_windows_apart() {
 /// Replicas of different releases compare these six-byte digests, so they must never change.
 #[test]
 fn digests_are_the_same_in_every_release() {
-    let digest = |membership: &Membership| membership.foundation().to_bytes();
+    let digest = |membership: &Membership| membership.initial_digest().to_bytes();
     let uneven = formatted(&[1, 2, 300], &[7], QuorumRule::Counts { prepare: 3, accept: 1 }, 9);
     assert_eq!(digest(&three()), [96, 111, 31, 16, 170, 23]);
     assert_eq!(digest(&uneven), [96, 4, 222, 36, 58, 73]);

@@ -21,7 +21,7 @@ use paxos_core::output::{
 use paxos_core::port::{Format, LoadRange, Recovered, RecoveredVote, Start};
 use paxos_core::quorum::QuorumRule;
 use paxos_core::replica::Replica;
-use paxos_core::snapshot::{Governs, ImageDigest, SnapshotMeta};
+use paxos_core::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 use paxos_core::value::{Batch, Command, Value};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::new(0xC1);
@@ -104,7 +104,7 @@ pub(crate) fn remembered(own: u16, membership: &Membership, writes: &[Write]) ->
             Write::Committed(slot) => recovered.committed = *slot,
             Write::Governs { from, membership } => {
                 let membership = (**membership).clone();
-                recovered.governs.push(Governs { from: *from, membership });
+                recovered.governs.push(EffectiveMembership { from: *from, membership });
             }
             Write::Trimmed(slot) => recovered.trimmed = *slot,
             Write::Refused { .. } => panic!("a refused directory is not started again"),
@@ -127,7 +127,7 @@ pub(crate) fn snapshot(at: u64, membership: &Membership) -> SnapshotMeta {
         group: GroupId::default(),
         slot: slot(at),
         clock: LogClock::default(),
-        governs: vec![Governs { from: Slot::FIRST, membership: membership.clone() }],
+        governs: vec![EffectiveMembership { from: Slot::FIRST, membership: membership.clone() }],
         bytes: 8,
         digest: ImageDigest(u128::from(at)),
     }
@@ -218,7 +218,7 @@ impl Bed {
             cluster: CLUSTER,
             group: GroupId::default(),
             epoch: self.replica.membership().epoch(),
-            membership: self.replica.membership().foundation(),
+            membership: self.replica.membership().initial_digest(),
             replica: peer,
             incarnation: Incarnation::new(1, 0),
         }

@@ -205,16 +205,20 @@ fn x3_lost_value_is_fetched_before_anything_is_promised() {
 #[test]
 fn m6_regained_value_is_held_once_it_is_durable() {
     let mut bed = Bed::start(damaged(4, 4, &[2]), Config::default());
-    assert_eq!(bed.replica.held(), slot(1));
+    assert_eq!(bed.replica.durable_committed(), slot(1));
     let values = vec![value("b")];
     bed.receive(id(2), Fetched { first: slot(2), values, committed: slot(4), trimmed: Slot::ZERO });
-    assert_eq!((bed.committed(), bed.replica.held()), (slot(2), slot(1)));
+    assert_eq!((bed.committed(), bed.replica.durable_committed()), (slot(2), slot(1)));
     bed.sync();
-    assert_eq!(bed.replica.held(), slot(2));
+    assert_eq!(bed.replica.durable_committed(), slot(2));
     let (ticket, _) = bed.loads.pop().expect("the rest is in the log");
     let values = vec![value("old"), value("old")];
     bed.replica.handle_loaded(ticket, Loaded { values, trimmed: Slot::ZERO }, bed.now);
-    assert_eq!((bed.committed(), bed.replica.held()), (slot(4), slot(4)), "it was never lost");
+    assert_eq!(
+        (bed.committed(), bed.replica.durable_committed()),
+        (slot(4), slot(4)),
+        "it was never lost"
+    );
 }
 
 /// A lost value is not needed if the state machine has already applied its slot.

@@ -1,9 +1,9 @@
 //! Bootstrapping a cluster from another cluster's log: the rules of docs/protocol.md §17.
 
 use bytes::Bytes;
+use paxos_core::bootstrap::{Bootstrap, BootstrapError, SalvageReason, rebase_snapshot, salvage};
 use paxos_core::config::Config;
 use paxos_core::durable::{Write, WriteBatch};
-use paxos_core::founding::{Founding, FoundingError, Grounds, founded, salvage};
 use paxos_core::ids::{
     ClientId, ClusterId, GroupId, Incarnation, LogClock, RequestNumber, SessionId, SessionTtl, Slot,
 };
@@ -60,9 +60,9 @@ fn meta(at: u64, clock: u64, membership: &Membership) -> SnapshotMeta {
 /// slot 4 followed by `values`.
 fn writes(own: u16, values: &[Value]) -> (Slot, Vec<Write>) {
     let membership = members(3, 8);
-    let facts = founded(&meta(4, 50, &members(5, 8)), GroupId::default(), &membership);
+    let facts = rebase_snapshot(&meta(4, 50, &members(5, 8)), GroupId::default(), &membership);
     let mut founding =
-        Founding::begin(blank(own, &membership), Some((&facts, &table(50)))).unwrap();
+        Bootstrap::begin(blank(own, &membership), Some((&facts, &table(50)))).unwrap();
     for value in values {
         founding.fill(value.clone());
     }
@@ -81,7 +81,7 @@ fn chosen(writes: &[Write]) -> impl Iterator<Item = (u64, &Value)> {
 fn started(own: u16, values: &[Value]) -> Recovered {
     let membership = members(3, 8);
     let (_, writes) = writes(own, values);
-    let facts = founded(&meta(4, 50, &members(5, 8)), GroupId::default(), &membership);
+    let facts = rebase_snapshot(&meta(4, 50, &members(5, 8)), GroupId::default(), &membership);
     Recovered { snapshot: Some(facts), ..remembered(own, &membership, &writes) }
 }
 
@@ -100,7 +100,7 @@ fn b1_of_the_other_cluster_there_are_slots_and_nothing_else() {
         Recovered { chosen: vec![(slot(1), value("x"))], ..blank(1, &membership) },
     ];
     for used in used {
-        assert_eq!(Founding::begin(used, None).unwrap_err(), FoundingError::NotEmpty);
+        assert_eq!(Bootstrap::begin(used, None).unwrap_err(), BootstrapError::NotEmpty);
     }
 
     // A member of the old cluster gets no reply, however high its ballot.
@@ -153,16 +153,16 @@ fn b3_the_first_membership_governs_from_the_first_slot_on() {
 
     let (old, new) = (members(5, 8), members(3, 8));
     let before = meta(4, 50, &old);
-    let after = founded(&before, GroupId::new(9), &new);
+    let after = rebase_snapshot(&before, GroupId::new(9), &new);
     let [governs] = after.governs.as_slice() else { panic!("one membership governs") };
     assert_eq!((governs.from, &governs.membership), (Slot::FIRST, &new));
     assert_eq!((after.bytes, after.digest), (before.bytes, before.digest));
     // Snapshot metadata that does not match the membership or the session table is rejected.
-    let begun = Founding::begin(blank(1, &new), Some((&before, &table(50))));
-    assert_eq!(begun.unwrap_err(), FoundingError::Foreign);
-    let facts = founded(&before, GroupId::default(), &new);
-    let begun = Founding::begin(blank(1, &new), Some((&facts, &table(49))));
-    assert_eq!(begun.unwrap_err(), FoundingError::Table);
+    let begun = Bootstrap::begin(blank(1, &new), Some((&before, &table(50))));
+    assert_eq!(begun.unwrap_err(), BootstrapError::Foreign);
+    let facts = rebase_snapshot(&before, GroupId::default(), &new);
+    let begun = Bootstrap::begin(blank(1, &new), Some((&facts, &table(49))));
+    assert_eq!(begun.unwrap_err(), BootstrapError::Table);
 }
 
 /// **B4** The last of these slots close every session that is known in the slots before them.
@@ -209,7 +209,7 @@ fn b4_the_last_slots_close_every_session() {
     let (last, _) = self::writes(1, &[batch(60, many)]);
     assert_eq!(last, slot(4 + 1 + 3));
     // An empty log has no sessions to close.
-    let founding = Founding::begin(blank(1, &members(3, 8)), None).unwrap();
+    let founding = Bootstrap::begin(blank(1, &members(3, 8)), None).unwrap();
     let (last, batch) = founding.finish();
     assert_eq!((last, batch.is_none()), (Slot::ZERO, true));
 }
@@ -229,7 +229,7 @@ fn b5_the_writes_say_what_is_trimmed_then_what_is_chosen_then_what_is_committed(
 
     // Batches are numbered consecutively and belong to an incarnation that never runs.
     let membership = members(3, 8);
-    let mut founding = Founding::begin(blank(1, &membership), None).unwrap();
+    let mut founding = Bootstrap::begin(blank(1, &membership), None).unwrap();
     assert!(founding.take_batch().is_none());
     founding.fill(value("a"));
     assert_eq!((founding.next(), founding.gathered_bytes() > 0), (slot(2), true));
@@ -270,13 +270,13 @@ fn b6_what_may_have_been_told_is_kept() {
         .map(|kept| (kept.slot.number(), text(&kept.value), kept.grounds))
         .collect();
     let expected = [
-        (4, "four", Grounds::Accepted(ballot(1, 2))),
-        (5, "five", Grounds::Accepted(ballot(2, 2))),
-        (6, "six", Grounds::Chosen),
-        (7, "no-op", Grounds::Unknown),
-        (8, "no-op", Grounds::Lost),
-        (9, "nine", Grounds::Accepted(ballot(2, 2))),
-        (10, "no-op", Grounds::Lost),
+        (4, "four", SalvageReason::Accepted(ballot(1, 2))),
+        (5, "five", SalvageReason::Accepted(ballot(2, 2))),
+        (6, "six", SalvageReason::Chosen),
+        (7, "no-op", SalvageReason::Unknown),
+        (8, "no-op", SalvageReason::Lost),
+        (9, "nine", SalvageReason::Accepted(ballot(2, 2))),
+        (10, "no-op", SalvageReason::Lost),
     ];
     let expected = expected.map(|(slot, text, grounds)| (slot, text.to_owned(), grounds));
     assert_eq!(kept, expected);
@@ -310,7 +310,7 @@ fn what_is_salvaged_is_what_a_leader_would_have_adopted() {
 
 #[test]
 fn commands_that_close_many_sessions_have_a_number_each() {
-    let mut founding = Founding::begin(blank(1, &members(3, 8)), None).unwrap();
+    let mut founding = Bootstrap::begin(blank(1, &members(3, 8)), None).unwrap();
     let openings = (1..=3000).map(|session| in_kind(opening(SessionId::new(session)), ""));
     founding.fill(batch(1, openings.collect()));
     let writes = founding.finish().1.unwrap();
@@ -325,5 +325,5 @@ fn commands_that_close_many_sessions_have_a_number_each() {
 #[test]
 fn a_snapshot_is_of_the_group_that_is_founded_on_it() {
     let (first, group) = (members(3, 8), GroupId::new(9));
-    assert_eq!(founded(&snapshot(4, &first), group, &first).group, group);
+    assert_eq!(rebase_snapshot(&snapshot(4, &first), group, &first).group, group);
 }

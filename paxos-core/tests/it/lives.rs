@@ -89,8 +89,14 @@ fn a_committed_prefix_is_put_on_record_when_it_is_asked_for() {
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
     bed.sync();
     bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(2) });
-    assert_eq!((bed.replica.held(), bed.replica.record()), (Slot::ZERO, slot(2)));
+    assert_eq!(
+        (bed.replica.durable_committed(), bed.replica.persist_committed()),
+        (Slot::ZERO, slot(2))
+    );
     bed.drain();
     bed.sync();
-    assert_eq!((bed.replica.held(), bed.disk.last()), (slot(2), Some(&Write::Committed(slot(2)))));
+    assert_eq!(
+        (bed.replica.durable_committed(), bed.disk.last()),
+        (slot(2), Some(&Write::Committed(slot(2))))
+    );
 }

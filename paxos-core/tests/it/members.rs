@@ -6,14 +6,14 @@ use paxos_core::ballot::Ballot;
 use paxos_core::config::Config;
 use paxos_core::durable::Write;
 use paxos_core::ids::{Epoch, GroupId, Incarnation, LogClock, ReplicaId, Slot};
-use paxos_core::membership::{Change, ChangeError, FORMER_MAX, Former, Member, Membership};
+use paxos_core::membership::{Change, ChangeError, FORMER_MAX, FormerMember, Member, Membership};
 use paxos_core::message::{
     Accept, Body, Commit, Confirm, Confirmed, Connectivity, Fetched, Message, Prepare,
     PromiseEntry, Removed, SlotState,
 };
 use paxos_core::output::{Halt, InstallError, NotProposed, Recipients, ReconfigureError, Role};
 use paxos_core::quorum::QuorumRule;
-use paxos_core::snapshot::{Governs, ImageDigest, SnapshotMeta};
+use paxos_core::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 use paxos_core::value::Value;
 
 use crate::bed::{Bed, accepted, ballot, blank, command, id, promise, remembered, slot, value};
@@ -148,7 +148,7 @@ fn m1_a_snapshot_says_who_governs_above_it() {
     accept_from(&mut bed, own, &[2], 1, 1);
     accept_from(&mut bed, own, &[2], 2, 8);
     let above = |bed: &Bed, at: u64| {
-        let governs = bed.replica.governs_above(slot(at)).unwrap().into_iter();
+        let governs = bed.replica.memberships_above(slot(at)).unwrap().into_iter();
         governs.map(|g| (g.from.number(), g.membership.epoch().number())).collect::<Vec<_>>()
     };
     assert_eq!(above(&bed, 0), [(1, 1)]);
@@ -161,7 +161,7 @@ fn m1_a_snapshot_says_who_governs_above_it() {
         group: GroupId::default(),
         slot: slot(1),
         clock: LogClock::default(),
-        governs: bed.replica.governs_above(slot(1)).unwrap(),
+        governs: bed.replica.memberships_above(slot(1)).unwrap(),
         bytes: 0,
         digest: ImageDigest::default(),
     });
@@ -173,7 +173,7 @@ fn m1_a_snapshot_says_who_governs_above_it() {
 fn meta(at: u64, governs: &[(u64, &Membership)]) -> SnapshotMeta {
     let says = |(from, membership): &(u64, &Membership)| {
         let membership = (*membership).clone();
-        Governs { from: slot(*from), membership }
+        EffectiveMembership { from: slot(*from), membership }
     };
     SnapshotMeta {
         group: GroupId::default(),
@@ -213,7 +213,7 @@ fn m7_p17_a_snapshot_brings_its_memberships_and_they_go_on_record_first() {
     // The peers are the members of these two memberships only.
     assert_eq!(bed.replica.peers(), [id(1), id(4), id(7)]);
     assert_eq!(bed.replica.membership(), &fourth);
-    assert_eq!(bed.replica.governs_above(slot(40)), Some(snapshot.governs.clone()));
+    assert_eq!(bed.replica.memberships_above(slot(40)), Some(snapshot.governs.clone()));
     // Recovery gives the same state wherever the write is torn.
     for torn in 0..=jump.len() {
         let mut recovered = remembered(2, &base, &jump[..torn]);
@@ -221,7 +221,7 @@ fn m7_p17_a_snapshot_brings_its_memberships_and_they_go_on_record_first() {
         let again = Bed::start(recovered, Config::default());
         assert_eq!(again.committed(), slot(40), "after {torn}");
         assert_eq!(again.replica.peers(), [id(1), id(4), id(7)], "after {torn}");
-        assert_eq!(again.replica.governs_above(slot(40)), Some(snapshot.governs.clone()));
+        assert_eq!(again.replica.memberships_above(slot(40)), Some(snapshot.governs.clone()));
         let known = again.disk.iter().filter(|w| matches!(w, Write::Governs { .. })).count();
         assert_eq!(known, 2_usize.saturating_sub(torn), "it records what the log lacks");
     }
@@ -235,7 +235,7 @@ fn m8_whoever_joins_may_begin_with_a_snapshot() {
     let second = base.changed(Change::AddObserver(member(4))).unwrap();
     let third = second.changed(set(&[1, 2, 3, 4], &[])).unwrap();
     let mut bed = Bed::start(blank(4, &second), Config::default());
-    assert_eq!(bed.replica.governs_above(slot(0)), None, "it makes no snapshot");
+    assert_eq!(bed.replica.memberships_above(slot(0)), None, "it makes no snapshot");
     // After a snapshot that predates its addition, the replica is still joining.
     assert_eq!(bed.replica.install(&meta(20, &[(1, &base)]), bed.now), Ok(()));
     bed.drain();
@@ -247,7 +247,7 @@ fn m8_whoever_joins_may_begin_with_a_snapshot() {
     bed.drain();
     bed.sync();
     assert_eq!(bed.replica.membership(), &third);
-    assert!(bed.replica.governs_above(slot(30)).is_some());
+    assert!(bed.replica.memberships_above(slot(30)).is_some());
     bed.campaign(&[1, 2, 3]);
 }
 

@@ -193,7 +193,7 @@ fn a_first_membership_is_majorities_with_the_default_window() {
 fn a_lease_is_held_for_as_long_as_clocks_within_the_bound_allow() {
     let terms = LeaseTerms::new(Duration::from_secs(1), 1000).unwrap();
     assert_eq!((terms.duration(), terms.drift_ppm()), (Duration::from_secs(1), 1000));
-    assert_eq!(terms.held(), Duration::from_nanos(998_001_998));
+    assert_eq!(terms.leader_duration(), Duration::from_nanos(998_001_998));
 }
 
 #[test]

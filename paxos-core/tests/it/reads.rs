@@ -486,8 +486,8 @@ fn an_election_timeout_below_the_lease_is_refused() {
     assert_eq!(LeaseTerms::new(ms(400), 0), Err(LeaseError), "no clock is perfect");
     assert_eq!(LeaseTerms::new(Duration::ZERO, 1), Err(LeaseError));
     assert_eq!(LeaseTerms::new(ms(60_001), 1), Err(LeaseError));
-    assert!(LeaseTerms::new(ms(1000), 1).unwrap().held() < ms(1000));
-    assert_eq!(LeaseTerms::new(ms(1000), 600_000).unwrap().held(), ms(250));
+    assert!(LeaseTerms::new(ms(1000), 1).unwrap().leader_duration() < ms(1000));
+    assert_eq!(LeaseTerms::new(ms(1000), 600_000).unwrap().leader_duration(), ms(250));
 }
 
 /// The transfer target may be elected before the last confirmation arrives, so that round's grants

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use paxos_core::ballot::Ballot;
+use paxos_core::bootstrap::{SalvageReason, known_prefix, salvage};
 use paxos_core::durable::{Durable, Write, WriteBatch};
-use paxos_core::founding::{Grounds, known_prefix, salvage};
 use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::membership::Membership;
 use paxos_core::port::{
-    Blocking, Format, LoadRange, Loaded, Recovered, RecoveredVote, Room, SnapshotStore, Storage,
-    StorageError,
+    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, RecoveredVote, SnapshotStore,
+    Storage, StorageError,
 };
 use paxos_core::quorum::VoterSet;
 use paxos_core::sim::{CrashStorage, DiskFault, Harm, Limits, Rng, SimDisk, run_seed_on};
@@ -85,7 +85,7 @@ impl Ledger {
             self.chosen += 1;
             let kept = kept.get(slot).unwrap_or_else(|| panic!("{slot} of {ballot} is lost"));
             assert_eq!(kept.value, *value, "{slot} was chosen at {ballot}: {:?}", kept.grounds);
-            assert_ne!(kept.grounds, Grounds::Unknown);
+            assert_ne!(kept.grounds, SalvageReason::Unknown);
         }
     }
 }
@@ -132,7 +132,7 @@ impl Storage for Watched {
         self.disk.load(range)
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> DiskSpace {
         self.disk.room()
     }
 

@@ -11,7 +11,7 @@ use paxos_core::ids::{
     ClientId, ClusterId, Epoch, GroupId, Incarnation, LogClock, Priority, ReplicaId, RequestNumber,
     SessionId, SessionTtl, Slot,
 };
-use paxos_core::membership::{Change, Former, Joining, LeaseTerms, Member, Membership};
+use paxos_core::membership::{Change, FormerMember, Joining, LeaseTerms, Member, Membership};
 use paxos_core::message::{
     Accept, Accepted, Body, Commit, Confirm, Confirmed, Connectivity, Echo, Fetch, Fetched,
     Heartbeat, Message, Origin, Prepare, Promise, PromiseEntry, Refused, Reject, Removed,
@@ -72,7 +72,7 @@ pub(crate) fn memberships() -> Vec<(&'static str, Membership)> {
         ]);
     let left = |id, keys: &[u8]| {
         let Member { id, keys, .. } = member(id, &[], keys);
-        Former { id, keys }
+        FormerMember { id, keys }
     };
     let former =
         of(QuorumRule::Majority, Vec::new()).with_former([left(7, &[0x77]), left(5, &[1, 2])]);

@@ -95,8 +95,8 @@ fn n2_all_replicas_say_the_same_of_a_slot() {
     });
     let [one, other] = beds;
     assert_eq!(one.applied, other.applied);
-    let governs = one.replica.governs_above(slot(2)).unwrap();
-    assert_eq!(Some(&governs), other.replica.governs_above(slot(2)).as_ref());
+    let governs = one.replica.memberships_above(slot(2)).unwrap();
+    assert_eq!(Some(&governs), other.replica.memberships_above(slot(2)).as_ref());
     assert_eq!(governs, meta(2).governs);
 }
 
@@ -494,8 +494,8 @@ fn a_replica_goes_on_from_a_snapshot_at_once() {
     assert_eq!(install(&mut bed, &meta(5)), Ok(()));
     let asked = bed.sent_of(|body| if let Body::Fetch(f) = body { Some(f.from) } else { None });
     assert_eq!(asked, [slot(6)]);
-    assert_eq!(bed.replica.held(), Slot::ZERO);
+    assert_eq!(bed.replica.durable_committed(), Slot::ZERO);
     bed.sync();
-    assert_eq!(bed.replica.held(), slot(5));
+    assert_eq!(bed.replica.durable_committed(), slot(5));
     assert!(bed.disk.ends_with(&[Write::Trimmed(slot(5)), Write::Committed(slot(5))]));
 }

@@ -172,10 +172,18 @@ fn e8_who_may_take_over() {
     let behind = TransferError::Behind { committed: slot(0), wanted: slot(2) };
     assert_eq!(transfer(&mut bed, 2), Err(behind), "a window of 8 behind 10");
     bed.hear(&[2], prefix(2));
-    assert_eq!(bed.replica.heirs(), [id(3), id(2)], "who votes is near, whatever it said before");
+    assert_eq!(
+        bed.replica.transfer_candidates(),
+        [id(3), id(2)],
+        "who votes is near, whatever it said before"
+    );
     bed.hear(&[2], prefix(0));
     bed.receive(id(2), accepted(ballot(own.round() + 7, 1), 9, 9));
-    assert_eq!(bed.replica.heirs(), [id(3)], "a vote under another ballot says nothing");
+    assert_eq!(
+        bed.replica.transfer_candidates(),
+        [id(3)],
+        "a vote under another ballot says nothing"
+    );
     bed.receive(id(2), accepted(own, 2, 2));
     assert_eq!(transfer(&mut bed, 2), Ok(()));
     bed.hear(&[3], prefix(10));
@@ -184,7 +192,7 @@ fn e8_who_may_take_over() {
         bed.pass(HEARTBEAT);
     }
     assert_eq!(transfer(&mut bed, 2), Err(TransferError::NotLeader { hint: None }));
-    assert_eq!(bed.replica.heirs(), []);
+    assert_eq!(bed.replica.transfer_candidates(), []);
 }
 
 /// Candidates are ordered by priority, then by committed prefix.
@@ -200,9 +208,9 @@ fn heirs_are_named_in_order() {
     };
     let (mut bed, _) = leader();
     bed.hear(&[2, 3], tell((0, 4), (0, 5)));
-    assert_eq!(bed.replica.heirs(), [id(3), id(2)]);
+    assert_eq!(bed.replica.transfer_candidates(), [id(3), id(2)]);
     bed.hear(&[2, 3], tell((1, 4), (0, 5)));
-    assert_eq!(bed.replica.heirs(), [id(2), id(3)]);
+    assert_eq!(bed.replica.transfer_candidates(), [id(2), id(3)]);
 }
 
 /// An observer is connected but does not vote.
@@ -216,7 +224,7 @@ fn an_observer_is_no_heir() {
     bed.lead(&[2]);
     bed.hear(&[4], well);
     assert_eq!(transfer(&mut bed, 4), Err(TransferError::NotAVoter(id(4))));
-    assert_eq!(bed.replica.heirs(), []);
+    assert_eq!(bed.replica.transfer_candidates(), []);
 }
 
 /// **E9** A replica that hears a Transfer under the ballot of the leader that it hears and follows

@@ -4,7 +4,7 @@ use core::hash::{Hash, Hasher};
 
 use super::{Check, Invariant};
 use crate::ids::{ClientId, ReplicaId, RequestNumber, Slot};
-use crate::output::{Glance, Proposed, Status};
+use crate::output::{Proposed, Status, StatusSummary};
 use crate::sim::env::rng::mix;
 use crate::value::{Command, Value};
 
@@ -149,7 +149,7 @@ impl Check {
     }
 
     /// Checks the status that a replica reports after an event.
-    pub fn observed(&mut self, by: ReplicaId, glance: &Glance) {
+    pub fn observed(&mut self, by: ReplicaId, glance: &StatusSummary) {
         let window = self.window() as usize;
         let replica = self.replica(by);
         let (before, durable) = (replica.committed, replica.durable_promised);

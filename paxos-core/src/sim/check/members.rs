@@ -9,7 +9,7 @@ use super::{Check, Invariant, index_of};
 use crate::ids::{Epoch, ReplicaId, Slot};
 use crate::membership::Membership;
 use crate::quorum::VoterSet;
-use crate::snapshot::Governs;
+use crate::snapshot::EffectiveMembership;
 use crate::value::Value;
 
 impl Check {
@@ -34,12 +34,12 @@ impl Check {
     }
 
     /// Returns the memberships in effect above `slot`, as determined by the log up to `slot`.
-    pub(super) fn governs_above(&self, slot: Slot) -> Vec<Governs> {
+    pub(super) fn governs_above(&self, slot: Slot) -> Vec<EffectiveMembership> {
         let here = self.governs.iter().rposition(|(from, _)| *from <= slot.next());
         let end = slot.plus(self.window());
         let above = self.governs[here.unwrap_or_default()..].iter();
         let above = above.filter(|(from, _)| *from <= end);
-        let says = |(from, membership): &(Slot, Arc<Membership>)| Governs {
+        let says = |(from, membership): &(Slot, Arc<Membership>)| EffectiveMembership {
             from: *from,
             membership: (**membership).clone(),
         };

@@ -22,7 +22,7 @@ use crate::sim::monitor::{
     self, Acceptor, Ballot, Entry, Event, Incarnation, Kind, Message, Monitor, Quorums, Recovered,
     Report, Value, Verdict,
 };
-use crate::snapshot::{Governs, SnapshotMeta};
+use crate::snapshot::{EffectiveMembership, SnapshotMeta};
 use crate::trace::Digest;
 use crate::value::{Command, Value as CoreValue};
 
@@ -306,7 +306,7 @@ impl Observer {
                 epoch: u64::from(recovered.format.membership.epoch().number()),
             },
         });
-        for Governs { from, membership } in &recovered.governs {
+        for EffectiveMembership { from, membership } in &recovered.governs {
             let (from, membership) = (from.number(), fingerprint(membership));
             self.tell(&Event::GovernsDurable { at, from, membership });
         }

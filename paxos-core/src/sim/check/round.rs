@@ -174,7 +174,9 @@ impl Check {
             let granted =
                 |id| informed.contains(index_of(id)) && rounds.confirms.has_answered(id, round);
             renewal.epoch == epoch
-                && membership.lease().is_some_and(|terms| until <= at.after(terms.held()))
+                && membership
+                    .lease()
+                    .is_some_and(|terms| until <= at.after(terms.leader_duration()))
                 && is_quorum(&granted)
         };
         let stands = is_quorum(&|_| false) || rounds.renewals.iter().flatten().any(grants);

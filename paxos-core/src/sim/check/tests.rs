@@ -11,7 +11,7 @@ use crate::message::{
     Accept, Accepted, Body, Commit, Connectivity, Fetched, Heartbeat, Message, Origin, Prepare,
     Promise, PromiseEntry, SlotState,
 };
-use crate::output::{Glance, Proposed, ReadTicket, Role, Status};
+use crate::output::{Proposed, ReadTicket, Role, Status, StatusSummary};
 use crate::port::{Format, Recovered, RecoveredVote, Start};
 use crate::sim::Batches;
 use crate::value::{Batch, Command};
@@ -166,8 +166,8 @@ impl World {
         assert_eq!(self.check.chosen(at), Some(value));
     }
 
-    fn glance() -> Glance {
-        Glance {
+    fn glance() -> StatusSummary {
+        StatusSummary {
             incarnation: Incarnation::new(1, 0),
             role: Role::Follower,
             promised: Some(ballot(9, 3)),
@@ -474,7 +474,7 @@ fn a_committed_prefix_that_is_not_chosen_is_seen() {
 fn a_committed_prefix_that_shrinks_is_seen() {
     let mut world = World::new();
     world.choose(1, slot(1));
-    world.check.observed(id(1), &Glance { committed: slot(1), ..World::glance() });
+    world.check.observed(id(1), &StatusSummary { committed: slot(1), ..World::glance() });
     world.assert_no_violation();
     world.check.observed(id(1), &World::glance());
     world.assert_broken(Invariant::CommittedPrefix);
@@ -514,15 +514,15 @@ fn states_that_differ_at_one_slot_are_seen() {
 #[test]
 fn more_in_flight_than_the_window_is_seen() {
     let mut world = World::new();
-    world.check.observed(id(1), &Glance { slots_in_flight: 257, ..World::glance() });
+    world.check.observed(id(1), &StatusSummary { slots_in_flight: 257, ..World::glance() });
     world.assert_broken(Invariant::WindowBound);
 
     let mut world = World::new();
-    world.check.observed(id(1), &Glance { votes_held: 513, ..World::glance() });
+    world.check.observed(id(1), &StatusSummary { votes_held: 513, ..World::glance() });
     world.assert_broken(Invariant::WindowBound);
 
     let mut world = World::new();
-    world.check.observed(id(1), &Glance { messages_waiting: 2049, ..World::glance() });
+    world.check.observed(id(1), &StatusSummary { messages_waiting: 2049, ..World::glance() });
     world.assert_broken(Invariant::WindowBound);
 
     let mut world = World::new();
@@ -604,7 +604,7 @@ fn a_read_point_below_what_was_known_is_seen() {
     for kind in [ReadKind::Led, ReadKind::Quorum] {
         let mut world = World::new();
         world.choose(1, slot(1));
-        world.check.observed(id(2), &Glance { committed: slot(1), ..World::glance() });
+        world.check.observed(id(2), &StatusSummary { committed: slot(1), ..World::glance() });
         let first = ReadTicket::new(1);
         world.check.read_asked(id(1), kind, first);
         assert_eq!(world.check.reads_waiting(id(1), kind, first), 1);

@@ -6,7 +6,7 @@ use crate::codec;
 use crate::durable::{WriteBatch, WriteSequence};
 use crate::ids::{ReplicaId, Slot, Time};
 use crate::message::{Body, Message};
-use crate::output::{Glance, Halt, LoadTicket, Output, Recipients, Role};
+use crate::output::{Halt, LoadTicket, Output, Recipients, Role, StatusSummary};
 use crate::port::LoadRange;
 use crate::replica::Replica;
 use crate::sim::check::Invariant;
@@ -168,17 +168,17 @@ impl Cluster {
     fn notice_leadership(&mut self, id: ReplicaId) {
         let process = self.node_mut(id).process.as_mut();
         if let Some(replica) = process.and_then(Process::replica) {
-            let (reign, committed) = (replica.reign(), replica.committed());
+            let (reign, committed) = (replica.leader_ballot(), replica.committed());
             self.observe(|observer| observer.became(id, reign, committed));
         }
     }
 
     /// Reports a replica's status change to the coverage marks and the trace.
-    fn notice(&mut self, id: ReplicaId, glance: &Glance) {
+    fn notice(&mut self, id: ReplicaId, glance: &StatusSummary) {
         let node = self.node_mut(id);
         let (before, apply_max) = (node.seen.replace(*glance), node.config.apply_slots_max);
         self.coverage.observed(id, glance, self.options.window, apply_max);
-        let Glance { role, leader, committed, .. } = *glance;
+        let StatusSummary { role, leader, committed, .. } = *glance;
         if before.is_none_or(|before| (before.role, before.leader) != (role, leader)) {
             self.log_with(id, || Event::Role { role, leader });
         }
@@ -312,7 +312,7 @@ impl Cluster {
                 "re-encoding must give the same bytes"
             );
             if self.trace.is_kept() {
-                return Packet::saying(Bytes::copy_from_slice(&self.buffer), message);
+                return Packet::from_parts(Bytes::copy_from_slice(&self.buffer), message);
             }
         }
         let Some(mut envelope) = self.envelopes.pop() else {

@@ -19,9 +19,9 @@ use crate::config::Config;
 use crate::durable::{Durable, WriteBatch};
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
 use crate::message::Connectivity;
-use crate::output::{Counters, Glance, Halt, LoadTicket, Status};
+use crate::output::{Counters, Halt, LoadTicket, Status, StatusSummary};
 use crate::port::{
-    Channel, Frame, LoadRange, Loaded, Recovered, Room, SnapshotStore, StorageError,
+    Channel, DiskSpace, Frame, LoadRange, Loaded, Recovered, SnapshotStore, StorageError,
 };
 use crate::replica::Replica;
 use crate::sim::env::rng::Rng;
@@ -59,7 +59,7 @@ pub enum HostInput {
     /// The link to a peer is down.
     Down(ReplicaId),
     /// Writes are durable. Also carries the state of the disk space.
-    Durable(Vec<Durable>, Room),
+    Durable(Vec<Durable>, DiskSpace),
     /// A log read completed.
     Loaded(LoadTicket, Loaded),
     /// The storage failed and cannot be used any more.
@@ -136,7 +136,7 @@ pub trait Host: Debug {
     fn status(&self) -> Status;
 
     /// Returns the part of the status that any turn may change.
-    fn glance(&self) -> Glance;
+    fn glance(&self) -> StatusSummary;
 
     /// Returns its replica's counters.
     fn counters(&self) -> Counters;
@@ -262,9 +262,9 @@ impl Process {
     }
 
     #[inline]
-    pub(crate) fn glance(&self) -> Glance {
+    pub(crate) fn glance(&self) -> StatusSummary {
         match self {
-            Self::Replica(replica) => replica.glance(),
+            Self::Replica(replica) => replica.summary(),
             Self::Host(host) => host.glance(),
         }
     }
@@ -272,7 +272,7 @@ impl Process {
     /// Returns the ballot and expiry time of its lease.
     pub(crate) fn lease(&self) -> Option<(Ballot, Time)> {
         match self {
-            Self::Replica(replica) => replica.reign().zip(replica.lease_until()),
+            Self::Replica(replica) => replica.leader_ballot().zip(replica.lease_until()),
             Self::Host(host) => {
                 let status = host.status();
                 status.leader.zip(status.lease_until)
@@ -291,8 +291,8 @@ impl Process {
     /// Returns its ballot if it is the leader.
     pub(crate) fn reign(&self) -> Option<Ballot> {
         match self {
-            Self::Replica(replica) => replica.reign(),
-            Self::Host(host) => host.glance().reign(),
+            Self::Replica(replica) => replica.leader_ballot(),
+            Self::Host(host) => host.glance().leader_ballot(),
         }
     }
 

@@ -19,7 +19,7 @@ use crate::sim::check::Invariant;
 use crate::sim::cluster::{Cluster, Due};
 use crate::sim::env::kind::Kind;
 use crate::sim::fault::Trigger;
-use crate::trace::{Event, Packet, Sealed};
+use crate::trace::{Event, Packet, PacketBytes};
 use crate::value::Value;
 use core::time::Duration;
 
@@ -79,7 +79,7 @@ impl Cluster {
         for effect in effects.drain(..jumps) {
             self.carry(id, effect, &mut leaving);
         }
-        self.observe(|observer| observer.became(id, glance.reign(), glance.committed));
+        self.observe(|observer| observer.became(id, glance.leader_ballot(), glance.committed));
         // A full transport may drop an Accept. The proposal then shows only in the leader's own
         // vote, which comes after the Accepts of later slots, so report votes first.
         for effect in &effects {
@@ -195,7 +195,7 @@ impl Cluster {
             chunks => chunks.concat().into(),
         };
         if frame.channel != Channel::Core {
-            let sealed = Sealed::new(bytes);
+            let sealed = PacketBytes::new(bytes);
             let packet = match frame.channel {
                 Channel::Snapshot => Packet::Snapshot(sealed),
                 Channel::Core | Channel::Host => Packet::Host(sealed),

@@ -35,8 +35,8 @@ use crate::ballot::Ballot;
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId, Time};
 use crate::membership::{Member, Membership};
 use crate::message::Message;
-use crate::output::{Glance, Halt, NotProposed, ProposeError, Proposed, Status};
-use crate::port::{Format, Room};
+use crate::output::{Halt, NotProposed, ProposeError, Proposed, Status, StatusSummary};
+use crate::port::{DiskSpace, Format};
 use crate::quorum::VoterSet;
 use crate::sim::check::observe::Observer;
 use crate::sim::check::{Check, Invariant, Violation};
@@ -306,7 +306,7 @@ impl Cluster {
 
     /// Returns the part of the status that any step may change.
     #[inline]
-    pub(crate) fn glance(&self, id: ReplicaId) -> Option<Glance> {
+    pub(crate) fn glance(&self, id: ReplicaId) -> Option<StatusSummary> {
         self.process(id).map(Process::glance)
     }
 
@@ -445,7 +445,7 @@ impl Cluster {
         let room = node.storage.room();
         let replica = node.process.as_mut()?.replica()?;
         // Like the host, refuse new commands while the disk is full.
-        if room == Room::Full {
+        if room == DiskSpace::Full {
             let (commands, reason) = (commands.to_vec(), NotProposed::Busy);
             self.log(id, &Event::NotProposed { reason });
             return Some(Err(ProposeError { commands, reason }));

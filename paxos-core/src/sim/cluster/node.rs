@@ -13,7 +13,7 @@ use super::snapshots::SnapshotState;
 use crate::config::Config;
 use crate::durable::WriteBatch;
 use crate::ids::{LogClock, ReplicaId, Slot, Time};
-use crate::output::{Glance, Halt, LoadTicket};
+use crate::output::{Halt, LoadTicket, StatusSummary};
 use crate::port::LoadRange;
 use crate::sim::env::disk::CrashStorage;
 use crate::sim::fault::WriteKind;
@@ -129,7 +129,7 @@ pub(crate) struct Node {
     pub(crate) snapshot_state: SnapshotState,
     pub(crate) directory: Directory,
     /// The last status seen in this incarnation, for detecting changes.
-    pub(crate) seen: Option<Glance>,
+    pub(crate) seen: Option<StatusSummary>,
     /// Whether a script has stalled the disk.
     pub(crate) disk_held: bool,
     /// The pending writes that will survive the next crash.

@@ -105,7 +105,7 @@ impl Cluster {
     /// M11).
     pub(crate) fn check_removal_notice(&mut self, id: ReplicaId) {
         let Some(Process::Replica(replica)) = &self.nodes[index_of(id)].process else { return };
-        if let Some(([.., last], message)) = replica.farewell() {
+        if let Some(([.., last], message)) = replica.removal_notice() {
             self.check.removed(last.id, message.origin.epoch);
         }
     }

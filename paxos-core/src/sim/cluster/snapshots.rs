@@ -222,7 +222,7 @@ impl Cluster {
         let scale = self.options.image_scale;
         let node = self.node_mut(id);
         let Some(replica) = node.process.as_mut().and_then(Process::replica) else { return };
-        let Some(governs) = replica.governs_above(slot) else { return };
+        let Some(governs) = replica.memberships_above(slot) else { return };
         let SnapshotState { store: Some(store), newest, creating: None, .. } =
             &mut node.snapshot_state
         else {
@@ -581,7 +581,7 @@ impl Cluster {
         let local = node.clock.local(now);
         let Some(replica) = node.process.as_mut().and_then(Process::replica) else { return };
         let led = replica.role();
-        let joined = replica.governs_above(replica.committed()).is_none();
+        let joined = replica.memberships_above(replica.committed()).is_none();
         if node.applying && replica.accepts_snapshot(meta).is_ok() {
             // A host handles all ready inputs before draining outputs, so values that this unblocks
             // wait in the outbox.
@@ -590,7 +590,7 @@ impl Cluster {
         match replica.install(meta, local) {
             Ok(()) => {
                 let slot = meta.slot;
-                let knows = replica.governs_above(slot).is_some();
+                let knows = replica.memberships_above(slot).is_some();
                 node.applied = slot;
                 node.applied_said = slot;
                 // The image is durable, so the state machine is too.

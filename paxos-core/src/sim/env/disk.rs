@@ -20,10 +20,10 @@ use crate::ballot::Ballot;
 use crate::durable::{Durable, Write, WriteBatch};
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot};
 use crate::port::{
-    Blocking, Format, LoadRange, Loaded, Recovered, RecoveredVote, Room, SnapshotStore, Start,
+    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, RecoveredVote, SnapshotStore, Start,
     Storage, StorageError,
 };
-use crate::snapshot::Governs;
+use crate::snapshot::EffectiveMembership;
 use crate::value::Value;
 
 /// A disk fault to inject, or the end of one.
@@ -165,7 +165,7 @@ pub struct SimDisk {
     trimmed: Slot,
     clock: LogClock,
     peers: BTreeMap<ReplicaId, Incarnation>,
-    governs: Vec<Governs>,
+    governs: Vec<EffectiveMembership>,
     snapshot_store: SimSnapshotStore,
     faults: ActiveFaults,
 }
@@ -214,7 +214,8 @@ impl SimDisk {
             }
             Write::Committed(slot) => self.committed = self.committed.max(*slot),
             Write::Governs { from, membership } => {
-                self.governs.push(Governs { from: *from, membership: (**membership).clone() });
+                self.governs
+                    .push(EffectiveMembership { from: *from, membership: (**membership).clone() });
             }
             Write::Trimmed(slot) => {
                 self.trimmed = self.trimmed.max(*slot);
@@ -326,8 +327,8 @@ impl Storage for SimDisk {
         Ok(Loaded { values, trimmed })
     }
 
-    fn room(&self) -> Room {
-        Room::Ample
+    fn room(&self) -> DiskSpace {
+        DiskSpace::Ample
     }
 
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {

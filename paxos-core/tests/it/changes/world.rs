@@ -517,7 +517,7 @@ impl World {
 
     pub(super) fn transfer(&mut self, at: ReplicaId) {
         let now = self.local(at);
-        if let Some(heir) = self.replica(at).heirs().first().copied() {
+        if let Some(heir) = self.replica(at).transfer_candidates().first().copied() {
             self.met.handed_over += u64::from(self.replica(at).transfer(heir, now).is_ok());
         }
         self.drain(at);
@@ -536,7 +536,7 @@ impl World {
             cluster: CLUSTER,
             group: GROUP,
             epoch: membership.epoch(),
-            membership: membership.foundation(),
+            membership: membership.initial_digest(),
             replica: from,
             incarnation: leader.incarnation(),
         };

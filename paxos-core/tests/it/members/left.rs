@@ -6,8 +6,8 @@ fn keyed(number: u16) -> Member {
     Member { keys: vec![[number as u8; 32]], ..member(number) }
 }
 
-fn left(number: u16) -> Former {
-    Former { id: id(number), keys: keyed(number).keys }
+fn left(number: u16) -> FormerMember {
+    FormerMember { id: id(number), keys: keyed(number).keys }
 }
 
 /// **M11** Whoever proves to have a key of a replica that left, and of no member, is told that it is removed,
@@ -27,11 +27,11 @@ fn m11_whoever_left_is_told_so_once_nobody_needs_it() {
     accept_from(&mut bed, own, &[2, 3], 1, 1);
     assert_eq!(bed.replica.membership().former(), [left(4)]);
     accept_from(&mut bed, own, &[2, 3], 2, 8);
-    assert!(bed.replica.farewell().is_none(), "its slots may not be held");
+    assert!(bed.replica.removal_notice().is_none(), "its slots may not be held");
     for _ in 0..2 {
         hold(&mut bed, &[2, 3], 8);
     }
-    let (former, message) = bed.replica.farewell().unwrap();
+    let (former, message) = bed.replica.removal_notice().unwrap();
     assert_eq!(former, [left(4)]);
     let removed = Removed { epoch: Epoch::new(2), from: slot(9) };
     assert_eq!(message.body, Body::Removed(removed));

@@ -56,9 +56,11 @@ fn a_point_before_whole_promises_is_seen() {
 #[test]
 fn a_lease_that_is_too_long_or_was_not_granted_is_seen() {
     let terms = LeaseTerms::new(Duration::from_millis(400), 1000).unwrap();
-    for (round, lasts, stands) in
-        [(2, terms.held(), true), (1, terms.held(), false), (2, terms.duration(), false)]
-    {
+    for (round, lasts, stands) in [
+        (2, terms.leader_duration(), true),
+        (1, terms.leader_duration(), false),
+        (2, terms.duration(), false),
+    ] {
         let mut world =
             World::by(Membership::voters_only((1..=3).map(id)).unwrap().with_lease(terms));
         world.check.sent_confirm(id(1), 2, Slot::ZERO, Time::ZERO);

@@ -1,14 +1,14 @@
 //! Tests of the checks on snapshots.
 
 use super::*;
-use crate::snapshot::{Governs, ImageDigest, SnapshotMeta};
+use crate::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 
 fn meta(at: u64) -> SnapshotMeta {
     SnapshotMeta {
         group: GroupId::new(1),
         slot: slot(at),
         clock: LogClock::default(),
-        governs: vec![Governs {
+        governs: vec![EffectiveMembership {
             from: Slot::FIRST,
             membership: Membership::voters_only((1..=3).map(id)).unwrap(),
         }],

@@ -12,7 +12,7 @@ use crate::ballot::Ballot;
 use crate::durable::{Write, WriteBatch, WriteSequence};
 use crate::ids::{ReplicaId, Slot};
 use crate::message::{Accept, Body, Message, Promise, SlotState};
-use crate::output::{Counters, Glance, Halt, NotProposed, Role};
+use crate::output::{Counters, Halt, NotProposed, Role, StatusSummary};
 use crate::stored::Recovered;
 use crate::trace::Event;
 use crate::value::Value;
@@ -169,7 +169,13 @@ impl MarkDetector {
     }
 
     /// Observes a replica's status after a step. `apply_max` is its limit on slots being applied.
-    pub(crate) fn observed(&mut self, id: ReplicaId, glance: &Glance, window: u32, apply_max: u32) {
+    pub(crate) fn observed(
+        &mut self,
+        id: ReplicaId,
+        glance: &StatusSummary,
+        window: u32,
+        apply_max: u32,
+    ) {
         let (role, in_flight) = (glance.role, glance.slots_in_flight);
         let seen = self.seen(id);
         let (before, flew) = (seen.role.replace(role), seen.in_flight);

@@ -7,7 +7,7 @@ use super::harness::{
 };
 use crate::durable::Write;
 use crate::ids::{Incarnation, ReplicaId, Slot};
-use crate::port::{Loaded, Room, Start, StorageError};
+use crate::port::{DiskSpace, Loaded, Start, StorageError};
 
 /// Number of power cut points to try per call: enough for a write, an fsync and a new file.
 const CUTS: u64 = 14;
@@ -327,7 +327,7 @@ pub(super) fn space(make_testbed: MakeTestbed<'_>) -> Outcome {
         return Ok(Checked::No);
     }
     let (mut writes, mut slot, large) = (Vec::new(), 0, value(1, 8192));
-    while opened.storage.room() == Room::Ample {
+    while opened.storage.room() == DiskSpace::Ample {
         slot += 1;
         if slot > VOTES_MAX {
             return Err("the device is full, but the storage never reported it".to_owned());
@@ -347,7 +347,7 @@ pub(super) fn space(make_testbed: MakeTestbed<'_>) -> Outcome {
     testbed.make_space();
     let looked = (0..100).any(|_| {
         let looked = opened.storage.persist(Vec::new()).is_ok();
-        looked && opened.storage.room() == Room::Ample
+        looked && opened.storage.room() == DiskSpace::Ample
     });
     if !looked {
         return Err("space was freed, but an empty call of persist does not notice".to_owned());

@@ -16,7 +16,7 @@ use crate::membership::{Change, Member, Membership};
 use crate::message::Origin;
 use crate::port::{Format, LoadRange, Loaded, Recovered, Storage, StorageError};
 use crate::sim::{Batches, SimDisk};
-use crate::snapshot::Governs;
+use crate::snapshot::EffectiveMembership;
 use crate::value::{Batch, Command, Value};
 
 pub(super) type MakeTestbed<'a> = &'a mut dyn FnMut() -> Box<dyn Testbed>;
@@ -152,7 +152,7 @@ pub(super) fn range(from: u64, through: u64, bytes_max: usize) -> LoadRange {
 
 /// Returns the memberships that must be recovered: those not superseded by the first slot after the
 /// trim.
-fn in_force(recovered: &Recovered) -> Vec<&Governs> {
+fn in_force(recovered: &Recovered) -> Vec<&EffectiveMembership> {
     let next = recovered.trimmed.next();
     let newest = recovered.governs.iter().rposition(|governs| governs.from <= next);
     recovered.governs.iter().skip(newest.unwrap_or(0)).collect()

@@ -4,7 +4,7 @@ use super::Checked;
 use super::harness::{GROUP, MakeTestbed, OpenStorage, format};
 use crate::ids::{LogClock, Slot};
 use crate::port::{SnapshotStore, StorageError};
-use crate::snapshot::{Governs, ImageHasher, SnapshotMeta};
+use crate::snapshot::{EffectiveMembership, ImageHasher, SnapshotMeta};
 
 type Store = Box<dyn SnapshotStore>;
 
@@ -22,7 +22,10 @@ fn meta(slot: u64, image: &[u8]) -> SnapshotMeta {
         group: GROUP,
         slot: Slot::new(slot),
         clock: LogClock::from_millis(slot),
-        governs: vec![Governs { from: Slot::new(slot + 1), membership: format().membership }],
+        governs: vec![EffectiveMembership {
+            from: Slot::new(slot + 1),
+            membership: format().membership,
+        }],
         bytes: image.len() as u64,
         digest: hasher.finish(),
     }

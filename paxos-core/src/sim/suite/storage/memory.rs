@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::Testbed;
 use crate::durable::{Durable, WriteBatch};
 use crate::port::{
-    Blocking, Format, LoadRange, Loaded, Recovered, Room, SnapshotStore, Storage, StorageError,
+    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
 };
 use crate::sim::{CrashStorage as _, DiskFault, Rng, SimDisk};
 
@@ -26,7 +26,7 @@ struct Shared {
     power: Option<u64>,
     is_full: bool,
     /// The disk space state that the storage reports.
-    told: Option<Room>,
+    told: Option<DiskSpace>,
 }
 
 impl MemoryTestbed {
@@ -128,7 +128,7 @@ impl Storage for Handle {
             None => disk.persist(batches),
         })?;
         let mut shared = self.testbed.shared();
-        shared.told = shared.is_full.then_some(Room::Full);
+        shared.told = shared.is_full.then_some(DiskSpace::Full);
         Ok(proofs)
     }
 
@@ -136,8 +136,8 @@ impl Storage for Handle {
         self.with(|disk, _| disk.load(range))
     }
 
-    fn room(&self) -> Room {
-        self.testbed.shared().told.unwrap_or(Room::Ample)
+    fn room(&self) -> DiskSpace {
+        self.testbed.shared().told.unwrap_or(DiskSpace::Ample)
     }
 
     fn blocking(&self) -> Blocking {

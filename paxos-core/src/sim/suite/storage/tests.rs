@@ -8,7 +8,7 @@ use super::{MemoryTestbed, Rule, Testbed, run, run_one};
 use crate::durable::{Durable, Write, WriteBatch};
 use crate::ids::{GroupId, Incarnation, Slot};
 use crate::port::{
-    Blocking, Format, LoadRange, Loaded, Recovered, Room, SnapshotReader, SnapshotStore,
+    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, SnapshotReader, SnapshotStore,
     SnapshotWriter, Start, Storage, StorageError,
 };
 use crate::snapshot::{ImageDigest, SnapshotMeta};
@@ -148,7 +148,7 @@ impl Storage for FaultyStorage {
             Fault::GoesOnAfterError if matches!(written, Err(StorageError::Poisoned)) => {}
             _ => written?,
         }
-        self.was_full |= self.inner.room() == Room::Full;
+        self.was_full |= self.inner.room() == DiskSpace::Full;
         let mut proofs: Vec<_> = batches.into_iter().map(WriteBatch::into_durable).collect();
         match self.fault {
             Fault::ProofsReversed => proofs.reverse(),
@@ -179,10 +179,10 @@ impl Storage for FaultyStorage {
         Ok(loaded)
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> DiskSpace {
         match self.fault {
-            Fault::NeverFull => Room::Ample,
-            Fault::FullForEver if self.was_full => Room::Full,
+            Fault::NeverFull => DiskSpace::Ample,
+            Fault::FullForEver if self.was_full => DiskSpace::Full,
             _ => self.inner.room(),
         }
     }

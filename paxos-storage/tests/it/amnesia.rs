@@ -1,4 +1,5 @@
-//! Lives follow one another on a directory, and one that a peer refused has none any more.
+//! Each start of a directory gets the next incarnation, and a directory that a peer refused never
+//! starts again.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::durable::Write;
@@ -25,7 +26,7 @@ fn assert_refused<T>(result: Result<T, StorageError>) {
     }
 }
 
-/// Recovers a storage with these nonces, a new handle for each life.
+/// Recovers a storage three times, each with a new handle and nonce, and checks the incarnations.
 fn assert_lives<S: Storage>(mut next: impl FnMut() -> S) {
     let mut recover = |nonce| next().recover(nonce).unwrap().remove(0);
     let first = recover(0xaaaa_1111);
@@ -40,7 +41,7 @@ fn assert_lives<S: Storage>(mut next: impl FnMut() -> S) {
     assert!(second.incarnation.succeeds(first.incarnation));
 }
 
-/// The directory's half of the nonce stays with it for ever, the life's is drawn anew.
+/// The directory's half of the nonce never changes. The other half is new for each incarnation.
 #[test]
 fn n07_lives_follow_one_another_and_keep_the_mark_of_their_directory() {
     let fs = SimFs::new();
@@ -49,8 +50,8 @@ fn n07_lives_follow_one_another_and_keep_the_mark_of_their_directory() {
     assert_lives(|| memory.clone());
 }
 
-/// A wiped directory that is formatted anew begins with a mark of its own, so that its lives
-/// follow none of the old ones, however often it is started.
+/// A reformatted directory gets a new directory nonce, so its incarnations never succeed the old
+/// ones, however often it starts.
 #[test]
 fn n07_a_wiped_directory_follows_none_of_its_earlier_lives() {
     let lives = |nonce| {
@@ -67,7 +68,7 @@ fn n07_a_wiped_directory_follows_none_of_its_earlier_lives() {
     assert!(lives(0x0001_0000).succeeds(old));
 }
 
-/// A start that is cut short anywhere never gives a life that an earlier start gave.
+/// Wherever a start is interrupted, the next one does not reuse an incarnation.
 #[test]
 fn n07_no_life_is_given_twice_whatever_is_cut_short() {
     for changes in 0..40 {
@@ -102,7 +103,7 @@ fn n07_a_refused_directory_is_never_started_again() {
     assert_eq!(fs.contents("/data/META").unwrap(), meta);
 }
 
-/// The refusal outlives the segment that it was written to.
+/// The refusal outlives the segment to which it was written.
 #[test]
 fn n07_a_refusal_is_never_trimmed_away() {
     let fs = SimFs::new();

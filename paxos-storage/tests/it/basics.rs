@@ -1,4 +1,4 @@
-//! Formatting, opening, writing, reading back, on both file systems.
+//! Formatting, opening, writing and reading back, on the simulated and the real file system.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::durable::Write;
@@ -161,7 +161,7 @@ fn formatting_cut_short_anywhere_can_be_repeated() {
     }
 }
 
-/// A batch of another life, or another replica, is refused, and the log is over.
+/// A batch from another incarnation or replica is refused and poisons the log.
 #[test]
 fn a_batch_of_another_life_is_refused() {
     let fs = SimFs::new();

@@ -1,5 +1,5 @@
-//! Damage to a log of several groups: to records that were written again, to what they were copied from, and to
-//! what stands between the records of two groups.
+//! Damage to a log shared by several groups: to rewritten records, to their originals, and to the
+//! Watermark records between two groups' writes.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::path::PathBuf;
@@ -15,31 +15,32 @@ use crate::crashes::{Random, expected};
 use crate::groups::{BUSY, QUIET, Several, busy};
 use crate::support::{accepted, ballot, hidden_loss, newest_segment, small, value};
 
-/// Where the payload that was made from this seed stands, in the order of the log.
+/// Returns the file and offset of each copy of the payload made from `seed`, in log order.
 fn places(fs: &SimFs, seed: u8) -> Vec<(PathBuf, usize)> {
     let segments =
         fs.files().into_iter().filter(|path| path.extension().is_some_and(|e| e == "wal"));
     let place = segments.filter_map(|path| {
         let bytes = fs.contents(&path)?;
-        // A segment holds one copy at most, and the busy group writes longer values.
+        // A segment holds at most one copy, and the busy group writes longer values.
         let at = bytes.windows(200).position(|window| window.iter().all(|byte| *byte == seed))?;
         Some((path, at))
     });
     place.collect()
 }
 
-/// The busy group makes so many calls, from this slot on.
+/// Writes `calls` batches for the busy group, starting at slot `from`.
 fn write_busy(log: &mut Several, from: u64, calls: u64) {
     for slot in from..from + calls {
         let mut writes = busy(slot);
-        // Its values are no others.
+        // Use a payload that differs from all those that the tests search for.
         writes[0] = accepted(slot, 1, value(1, 9_000));
         log.write(vec![(BUSY, writes)]).unwrap();
     }
 }
 
-/// A vote, and much later another value that is chosen there; it is committed after the log has written what it
-/// needed of them again. Whichever copies are damaged then, the vote is not taken for what was chosen.
+/// A slot has a vote and, much later, a different chosen value. It is committed after the log has
+/// rewritten the live records. Whichever copies are then damaged, the vote is never returned as the
+/// chosen value.
 #[test]
 fn an_old_vote_is_never_taken_for_the_chosen_value() {
     let (vote, chosen) = (value(0x71, 700), value(0x72, 700));
@@ -58,7 +59,7 @@ fn an_old_vote_is_never_taken_for_the_chosen_value() {
         drop(log);
         let standing = places(&fs, 0x72);
         copied += usize::from(standing != begun);
-        // One after the other, and all at once.
+        // Damage each copy separately, and then all of them.
         let single = standing.iter().map(std::slice::from_ref);
         for damaged in single.chain([&standing[..]]) {
             let copy = fs.fork();
@@ -77,14 +78,14 @@ fn an_old_vote_is_never_taken_for_the_chosen_value() {
     assert!(copied > 5 && lost >= 45, "{copied} {lost}");
 }
 
-/// What the quiet group holds in these tests: some of it committed, some not.
+/// Returns the quiet group's writes: votes in `slots` slots, half of them committed.
 fn held(slots: u64) -> Vec<Write> {
     let votes = (1..=slots).map(|slot| accepted(slot, 3, value(slot + 100, 300)));
     votes.chain([Write::Committed(Slot::new(slots / 2))]).collect()
 }
 
-/// While the segment is there that records were copied from, it costs nothing to lose copies: neither one nor
-/// several side by side, in this start or the next.
+/// While the original segment exists, damage to one or several adjacent copies loses nothing, at
+/// this start or the next.
 #[test]
 fn a_damaged_copy_takes_nothing_from_what_it_was_copied_from() {
     const SLOTS: u64 = 100;
@@ -121,8 +122,8 @@ fn a_damaged_copy_takes_nothing_from_what_it_was_copied_from() {
     assert!(tried > 20, "{tried}");
 }
 
-/// Once nothing but the copies is left, those that are damaged are lost; and of the votes that are not committed,
-/// perhaps the one before them.
+/// Once only the copies remain, the damaged ones are lost. An uncommitted vote just before them may
+/// be reported as lost too.
 #[test]
 fn a_lost_block_of_copies_costs_what_it_held() {
     const SLOTS: u64 = 24;
@@ -154,15 +155,16 @@ fn a_lost_block_of_copies_costs_what_it_held() {
     }
 }
 
-/// Writes over the end of what was written before the last call, and the beginning of that.
+/// Overwrites the bytes on both sides of the start of the last write.
 fn damage_before_the_last_call(fs: &SimFs) {
     let newest = newest_segment(fs);
     let (start, _) = fs.last_write(&newest).unwrap();
     fs.overwrite(&newest, start - 8, &[0xee; 24]);
 }
 
-/// A group is silent since the log turned from it to another. A bad sector takes the copy of a fact that it wrote,
-/// or of the checkpoint, and the Watermark behind that: neither said anything new.
+/// A group has not written since the log switched to another group. A bad sector destroys the
+/// second copy of its last record (or of the checkpoint) and the Watermark after it. Both are
+/// redundant, so nothing is lost.
 #[test]
 fn a_damaged_copy_and_a_watermark_stop_nothing() {
     let peer = Write::Peer { peer: ReplicaId::new(1), incarnation: Incarnation::new(4, 4) };
@@ -193,12 +195,13 @@ fn a_damaged_copy_and_a_watermark_stop_nothing() {
     }
 }
 
-/// A bad sector takes the Watermark of a group that is silent since, and the first record of the next group behind it.
-/// That one counts its own loss, so what is left is known to be the Watermark.
+/// A bad sector destroys the Watermark of a now idle group and the next group's first record. That
+/// group accounts for its own loss, so the remaining lost record must be the Watermark.
 ///
-/// Where the process is killed then, nothing vouches for the record behind the bad sector, and the start moves it. The
-/// segment ends with the loss from then on, so that the next start did not see that the log had turned: it took the
-/// Watermark for a lost vote, and with it all votes of a group that the start before had called whole.
+/// Regression: after a kill, no later record proves that the record after the bad sector was
+/// durable, so the next start moves it and the segment ends with the loss. The start after that
+/// missed the switch of groups, treated the Watermark as a lost vote, and reported all votes of an
+/// intact group as lost.
 #[test]
 fn a_watermark_that_is_lost_with_a_vote_stops_nothing() {
     for (restarted, killed) in [(false, false), (true, false), (false, true), (true, true)] {
@@ -208,7 +211,7 @@ fn a_watermark_that_is_lost_with_a_vote_stops_nothing() {
         log.write(vec![(BUSY, vote(1))]).unwrap();
         log.write(vec![(QUIET, vote(1))]).unwrap();
         if restarted {
-            // What was written last is moved, and behind it the log comes back to the first group.
+            // The start moves the last write, and the log then switches back to the first group.
             fs.kill();
             drop(log);
             log = Several::open(&fs, 3).unwrap();
@@ -235,10 +238,11 @@ fn a_watermark_that_is_lost_with_a_vote_stops_nothing() {
     }
 }
 
-/// A bit rots in a log, perhaps where that takes nothing away, as in the second copy of the checkpoint. Later the power
-/// goes while a call of all groups is written: its first sectors are missing, and some of the others survive. Because of
-/// the bit, what was never acknowledged was taken for lost. One group of two seemed to have lost its last words, so that the
-/// log was refused for ever; and in a log of one group votes were called lost that are there.
+/// A bit flips, possibly in redundant data such as the second copy of the checkpoint. Power later
+/// fails during a write of all groups, whose first sectors are lost while some others survive.
+///
+/// Regression: the flipped bit made recovery treat the unacknowledged write as lost data. With two
+/// groups the log was refused permanently, and with one group intact votes were reported as lost.
 #[test]
 fn a_torn_call_is_no_loss_though_something_else_is_damaged() {
     for groups in 1..=2 {
@@ -255,7 +259,7 @@ fn a_torn_call_is_no_loss_though_something_else_is_damaged() {
         fs.cut_power_after(1);
         log.write(call(5)).unwrap_err();
         let votes: Vec<_> = (1..7).map(|slot| accepted(slot, 1, value(slot, 700))).collect();
-        // What else was not synced counts as well: of that the torn call may be whole.
+        // Other unsynced data also counts as pieces, so the torn write may survive completely.
         let whole = [4, 6].map(|count| expected(&votes[..count], 6));
         let (pieces, mut harmless) = (fs.unsynced(), 0);
         for byte in (4_096..last_call).step_by(47) {
@@ -281,9 +285,9 @@ fn a_torn_call_is_no_loss_though_something_else_is_damaged() {
     }
 }
 
-/// Between the last words of one group, which a start moved, and those of another one stand two Watermarks, of two
-/// groups. The second is damaged. Were it counted for the first group, the next vote that this one loses would be
-/// taken for it, and nobody would miss that.
+/// Two Watermarks of different groups lie between one group's last records, which a start moved,
+/// and another group's. The second Watermark is damaged. If that loss were charged to the first
+/// group, it would mask the next vote that this group loses.
 #[test]
 fn a_damaged_watermark_hides_no_later_loss() {
     let fs = SimFs::new();
@@ -311,7 +315,8 @@ fn a_damaged_watermark_hides_no_later_loss() {
     }
 }
 
-/// A group loses two records, and counts them. Whoever was silent meanwhile answers for its own later loss alone.
+/// One group loses two records and accounts for them. A group that was idle meanwhile reports only
+/// its own later loss.
 #[test]
 fn a_loss_that_was_counted_is_held_against_nobody_else() {
     let fs = SimFs::new();
@@ -332,8 +337,8 @@ fn a_loss_that_was_counted_is_held_against_nobody_else() {
     assert_eq!(log.recovered[QUIET].lost, [Slot::new(5)]);
 }
 
-/// Ends a log of so many groups, lets a start move its end into a segment of its own, and damages the last record there.
-/// Gives the segment.
+/// Kills the log, lets a start move its tail into a new segment, and damages the last record there.
+/// Returns that segment.
 fn damage_the_last_that_is_moved(fs: &SimFs, log: Several, groups: usize) -> PathBuf {
     fs.kill();
     drop(log);
@@ -346,8 +351,8 @@ fn damage_the_last_that_is_moved(fs: &SimFs, log: Several, groups: usize) -> Pat
     moved
 }
 
-/// The last record that a start moved is damaged, and the next start notes that. Then both copies of the checkpoint
-/// before it are damaged, too: the vote is still missed.
+/// The last record that a start moved is damaged, and the next start records the loss. The vote is
+/// still reported as lost after both copies of the preceding checkpoint are damaged too.
 #[test]
 fn a_loss_at_the_end_is_missed_without_the_checkpoint_before_it() {
     let fs = SimFs::new();
@@ -368,7 +373,8 @@ fn a_loss_at_the_end_is_missed_without_the_checkpoint_before_it() {
     }
 }
 
-/// Two records are damaged, of two groups, the second of which was silent when the first was written.
+/// One record of each of two groups is damaged. The second group was idle when the first record was
+/// written.
 #[test]
 fn each_group_answers_for_its_own_losses() {
     let fs = SimFs::new();
@@ -389,7 +395,7 @@ fn each_group_answers_for_its_own_losses() {
     assert_eq!(lost, [[Slot::new(12)], [Slot::new(11)]]);
 }
 
-/// A start moves what the last call wrote into a segment of its own. The last record there is damaged, and nothing
+/// A start moves the last write into a new segment. The last record there is damaged, and nothing
 /// follows it.
 #[test]
 fn the_last_record_that_was_moved_costs_one_group_at_most() {
@@ -406,14 +412,14 @@ fn the_last_record_that_was_moved_costs_one_group_at_most() {
         for group in [BUSY, QUIET] {
             let (found, whole) = (log.contents(group, 6).unwrap(), expected(&all[group], 6));
             assert_eq!(hidden_loss(&found, &whole, &whole), None, "{last}, group {group}");
-            // Where the other group wrote last, a Watermark is the last record.
+            // If the other group wrote last, the last record is a Watermark.
             assert!(found == whole || (group, last) == (BUSY, BUSY), "{last}, group {group}");
         }
     }
 }
 
-/// What is needed of the oldest segment rots while the log is used. Without a word every roll would leave it where
-/// it is, and the disk would fill up.
+/// A live record in the oldest segment is corrupted while the log is open. Without an error, the
+/// segment could never be freed and the disk would fill up.
 #[test]
 fn a_record_that_rots_before_it_is_written_again_is_reported() {
     let fs = SimFs::new();
@@ -429,14 +435,15 @@ fn a_record_that_rots_before_it_is_written_again_is_reported() {
     drop(log);
     let mut log = Several::open(&fs, 2).unwrap();
     assert_eq!(log.recovered[QUIET].lost, [Slot::new(2)]);
-    // It is got from the others, and the log shrinks again.
+    // Once the value is refetched from a peer, the log shrinks again.
     let again = Write::Chosen { slot: Slot::new(2), value: value(102, 300) };
     log.write(vec![(QUIET, vec![again])]).unwrap();
     write_busy(&mut log, 200, 200);
     assert!(fs.used() < 9 * small().segment_bytes, "{}", fs.used());
 }
 
-/// A value that fits no usual segment holds nobody back, and waits while the disk has no room for it.
+/// A value longer than a normal segment does not pin old segments. Its rewrite waits while the disk
+/// has no space for it.
 #[test]
 fn a_value_longer_than_a_segment_is_written_again() {
     let fs = SimFs::new();
@@ -459,8 +466,8 @@ fn a_value_longer_than_a_segment_is_written_again() {
     assert_eq!(log.contents(QUIET, 3).unwrap(), expected(&writes, 3));
 }
 
-/// Each call of the busy group takes a segment, or all but a few bytes of one. Of what the quiet group holds, one slot
-/// went along with each, so that in the end every slot kept a long segment of its own.
+/// Regression: when each write of the busy group filled a segment, only one slot of the quiet group
+/// was rewritten with it. Eventually every such slot pinned its own large segment.
 #[test]
 fn long_calls_take_along_as_much_as_others() {
     for len in [59_000, 100_000] {
@@ -480,7 +487,7 @@ fn long_calls_take_along_as_much_as_others() {
     }
 }
 
-/// A group alone holds back nobody but itself.
+/// A single group pins only its own data, so rewriting is never needed.
 #[test]
 fn a_log_of_one_group_writes_nothing_again() {
     let written = |percent| {
@@ -495,12 +502,14 @@ fn a_log_of_one_group_writes_nothing_again() {
     assert_eq!(written(40), written(0));
 }
 
-/// What a group wrote, as a replica may: one value is chosen in a slot, and votes may be for others.
+/// A generated write history that a replica could produce. Each slot has one chosen value, and
+/// votes may be for others.
 #[derive(Default)]
 struct Past {
     writes: Vec<Write>,
     round: u64,
-    /// Of each slot, whether what is read back for it is what is chosen, and whether that is on record as chosen.
+    /// For each slot: whether a load returns the chosen value, and whether it is recorded as
+    /// chosen.
     slots: Vec<(bool, bool)>,
     committed: usize,
 }
@@ -511,7 +520,8 @@ impl Past {
     }
 
     fn vote(&mut self, slot: u64, is_chosen: bool) -> Write {
-        // No replica votes against what it has on record as chosen (A7): that may be lost, and then the vote counts.
+        // A replica never votes against a value recorded as chosen (A7), because the vote would
+        // count if that record were lost.
         let (agrees, chosen) = &mut self.slots[slot as usize - 1];
         let is_chosen = is_chosen || *chosen;
         *agrees = is_chosen;
@@ -561,7 +571,8 @@ impl Past {
     }
 }
 
-/// What three groups wrote: the first trims as it goes, the others are as [`Past`] has it.
+/// The histories of three groups. The first trims as it goes, and the others are generated by
+/// [`Past`].
 #[derive(Default)]
 struct Pasts {
     busy: Vec<Write>,
@@ -579,7 +590,7 @@ impl Pasts {
         (group, busy(self.slot))
     }
 
-    /// What a group wrote, and its last slot.
+    /// Returns a group's writes and its last slot.
     fn of(&self, group: usize) -> (&[Write], u64) {
         if group == BUSY {
             return (&self.busy, self.slot);
@@ -591,7 +602,8 @@ impl Pasts {
         [0, 1, 2].map(|group| self.of(group).0.len())
     }
 
-    /// Whether a group has all that was `proved`, or knows what it lost of that. Of the rest it may have the beginning.
+    /// Asserts that the group recovers or reports as lost each of its first `proved` writes, plus
+    /// any prefix of the rest. Returns whether it recovered everything.
     fn is_whole(&self, group: usize, proved: usize, log: &mut Several, case: &str) -> bool {
         let (writes, last) = self.of(group);
         let (found, most) = (log.contents(group, last).unwrap(), expected(writes, last));
@@ -602,8 +614,9 @@ impl Pasts {
     }
 }
 
-/// Writes over a part of a segment, but not over the last call: nothing vouches for that. Returns how many records of
-/// the newest segment are damaged: none, one, or 2 if it may be more than one.
+/// Overwrites part of a segment, sparing the last write because damage to it looks like a torn
+/// write. Returns the number of damaged records in the newest segment: 0, 1, or 2 for possibly more
+/// than one.
 fn damage_somewhere(fs: &SimFs, random: &mut Random) -> usize {
     let newest = newest_segment(fs);
     let mut segments = fs.files();
@@ -612,17 +625,19 @@ fn damage_somewhere(fs: &SimFs, random: &mut Random) -> usize {
     let path = if random.below(3) == 0 { older } else { &newest };
     let used = fs.contents(path).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
     let last_call = fs.last_write(path).map_or(0, |(start, _)| start);
-    // What a segment is born with was written at once, and its header vouches for it.
+    // A segment's initial records are written at once, and its header proves that they were
+    // durable.
     let end = if *path == newest && last_call > 0 { last_call } else { used };
     let len = [1, 8, 120, 512, 1_024][random.below(5) as usize];
-    // Eight bytes are those of one record, as each begins at a multiple of eight.
+    // Records are 8-byte aligned, so eight aligned bytes belong to one record.
     let at = 4_096 + random.below(end.saturating_sub(4_096) as u64 + 1) as usize / 8 * 8;
     fs.overwrite(path, at, &vec![0xee; len.min(end.saturating_sub(at))]);
     if *path == newest { len.div_ceil(8).min(2) } else { 0 }
 }
 
-/// Whatever is damaged, and however often: each group has what it wrote, or knows what it lost, or the log refuses. It
-/// refuses nothing for a single record, nor for damage that an earlier start has seen, nor because the power went too.
+/// Under any repeated damage, each group recovers its writes or reports them as lost, or the log
+/// refuses to open. It never refuses because of a single record, damage that an earlier start has
+/// seen, or an additional power failure.
 #[test]
 fn random_damage_hides_no_loss_of_any_group() {
     let (mut whole, mut lost, mut refused, mut torn) = (0, 0, 0, 0);
@@ -656,7 +671,8 @@ fn random_damage_hides_no_loss_of_any_group() {
                 log.write(vec![call]).unwrap();
             }
             proved = pasts.counts();
-            // The call that is torn follows a whole one. Damage that reaches into it is a loss of what it held.
+            // The torn write follows a complete one. Damage that reaches into it counts as a loss
+            // of its contents.
             is_torn = calls > 0 && random.below(4) == 0;
             if !is_torn {
                 if random.below(2) == 0 {

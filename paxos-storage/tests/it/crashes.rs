@@ -1,4 +1,5 @@
-//! Random histories with power loss at random moments, compared with the log in memory.
+//! Random write histories with power failures at random points, compared with the in-memory
+//! storage.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::durable::Write;
@@ -10,7 +11,7 @@ use paxos_storage::sim::SimFs;
 
 use crate::support::{Open, accepted, ballot, facts, format, open, value};
 
-/// `xorshift64*`: enough for a test, and the same everywhere.
+/// `xorshift64*`: a small generator that gives the same numbers on every platform.
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
@@ -22,14 +23,14 @@ impl Random {
     }
 }
 
-/// Makes up what a replica might write. Not a protocol: slots and ballots move forward somehow.
+/// Generates plausible writes with advancing slots and ballots. It does not follow the protocol.
 #[derive(Default)]
 pub(crate) struct Story {
     pub(crate) slot: u64,
     committed: u64,
     trimmed: u64,
     round: u64,
-    /// It never trims.
+    /// Disables trims.
     pub(crate) keeps: bool,
 }
 
@@ -68,7 +69,7 @@ impl Story {
     }
 }
 
-/// No two are equal, so that a fact that is lost cannot hide behind another.
+/// Returns a unique value, so that a lost write cannot be mistaken for another.
 fn some_value(random: &mut Random) -> Value {
     let seed = random.below(u64::MAX >> 33);
     match random.below(12) {
@@ -77,7 +78,7 @@ fn some_value(random: &mut Random) -> Value {
     }
 }
 
-/// Every value that can be loaded, holes or not.
+/// Returns every value that can be loaded, skipping holes.
 fn load_all(log: &mut Open<impl Storage>, last: u64) -> Result<Vec<(u64, Value)>, StorageError> {
     let first = log.recovered.trimmed.next().number();
     let mut all = Vec::new();
@@ -88,7 +89,7 @@ fn load_all(log: &mut Open<impl Storage>, last: u64) -> Result<Vec<(u64, Value)>
     Ok(all)
 }
 
-/// What the log in memory says after these facts: its recovery, and all that can be loaded.
+/// Returns the recovered state and the loadable values of the in-memory storage after these writes.
 pub(crate) fn expected(facts_so_far: &[Write], last: u64) -> (Recovered, Vec<(u64, Value)>) {
     let mut model = Open::recover(MemoryStorage::formatted(format())).unwrap();
     model.write(facts_so_far.to_vec()).unwrap();
@@ -97,14 +98,15 @@ pub(crate) fn expected(facts_so_far: &[Write], last: u64) -> (Recovered, Vec<(u6
     let mut model = Open::recover(kept).unwrap();
     let loaded = load_all(&mut model, last).unwrap();
     let mut recovered = facts(&model.recovered);
-    // The story commits slots without a value, as only a damaged log does.
+    // The generator commits slots that have no value, which recovery reports as lost.
     let committed = recovered.trimmed.next().number()..=recovered.committed.number();
     let bare = committed.filter(|slot| loaded.iter().all(|(held, _)| held != slot));
     recovered.lost = bare.map(Slot::new).collect();
     (recovered, loaded)
 }
 
-/// One story of several lives; returns how many facts were lost, and how many torn ends were seen.
+/// Runs one history over several restarts. Returns the number of unacknowledged writes lost and of
+/// torn tails seen.
 fn run(seed: u64) -> (usize, usize) {
     let mut random = Random(seed.wrapping_mul(0x9e37_79b9) | 1);
     let fs = SimFs::new();
@@ -117,7 +119,7 @@ fn run(seed: u64) -> (usize, usize) {
     let (mut lost, mut torn) = (0, 0);
     for _ in 0..6 {
         if random.below(4) == 0 {
-            // The power may go during the recovery as well.
+            // Power may also fail during recovery.
             fs.cut_power_after(random.below(25));
         }
         let mut log = match open(&fs) {

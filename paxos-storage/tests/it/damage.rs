@@ -1,4 +1,5 @@
-//! Truncation at every byte and a flip of every bit: a prefix, or slots that are called lost, or corrupt.
+//! Truncates a log at every byte and flips every bit. Recovery must return a prefix, report slots
+//! as lost, or fail as corrupt.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::durable::Write;
@@ -12,7 +13,7 @@ use crate::support::{
     Open, accepted, ballot, facts, format, hidden_loss, newest_segment, open, value,
 };
 
-/// What a small log says after each of its facts, from none to all.
+/// Returns the expected recovery result for each prefix of `writes`, from empty to complete.
 fn prefixes(writes: &[Write]) -> Vec<(Recovered, Vec<Value>)> {
     (0..=writes.len())
         .map(|count| {
@@ -38,7 +39,7 @@ fn small_writes() -> Vec<Write> {
     ]
 }
 
-/// A log with one call for each fact, as a process that was killed leaves it.
+/// Writes each record in a separate call and then kills the process.
 fn small_log(writes: &[Write]) -> SimFs {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
@@ -49,17 +50,17 @@ fn small_log(writes: &[Write]) -> SimFs {
     fs
 }
 
-/// What came of damage.
+/// The outcome of recovering a damaged log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Found {
-    /// So many facts are there.
+    /// This many writes survive.
     Prefix(usize),
-    /// All is there but so many slots that are called lost.
+    /// Everything survives except this many slots, which are reported as lost.
     Lost(usize),
     Corrupt,
 }
 
-/// What is there after damage to the newest segment.
+/// Recovers a copy of the log whose newest segment is replaced by `damaged`.
 fn survivors(
     fs: &SimFs,
     damaged: Vec<u8>,
@@ -102,8 +103,8 @@ fn survivors(
     }
 }
 
-/// The teaching WAL had no checksum: a torn payload was read back zero-padded as a valid entry,
-/// and a torn header threw at start-up. (research/patterns.md N13; transport-and-storage.md 14)
+/// The teaching WAL in <https://github.com/unmeshjoshi/replicate> has no checksum: it reads a torn
+/// payload back as a valid zero-padded entry, and throws at startup on a torn header.
 #[test]
 fn t14_n13_a_log_cut_at_any_byte_is_a_prefix_or_corrupt() {
     let writes = small_writes();
@@ -112,7 +113,7 @@ fn t14_n13_a_log_cut_at_any_byte_is_a_prefix_or_corrupt() {
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let mut last = 0;
     let mut corrupt = 0;
-    // A record may end with zeros of its own.
+    // A record may itself end in zeros.
     for len in 0..=used + 24 {
         let found = survivors(&fs, bytes[..len].to_vec(), &prefixes, &format!("cut at {len}"));
         match found {
@@ -131,15 +132,20 @@ fn t14_n13_a_log_cut_at_any_byte_is_a_prefix_or_corrupt() {
     assert!(corrupt > 4096, "a segment without its head is corrupt: {corrupt}");
 }
 
-/// One flipped bit in the middle of a log of acknowledged records must never be read as its end:
-/// etcd's zero-sector heuristic did. (transport-and-storage.md 14; etcd#5230, #6515, #11488)
+/// A flipped bit among acknowledged records must never be treated as the end of the log, as etcd's
+/// zero-sector heuristic did.
+///
+/// - <https://github.com/etcd-io/etcd/issues/5230>
+/// - <https://github.com/etcd-io/etcd/issues/6515>
+/// - <https://github.com/etcd-io/etcd/issues/11488>
 #[test]
 fn t14_a_log_with_any_bit_flipped_is_a_prefix_or_says_what_is_lost() {
     let writes = small_writes();
     let (fs, prefixes) = (small_log(&writes), prefixes(&writes));
     let bytes = fs.contents(newest_segment(&fs)).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-    // The header's padding is covered by the same checksum as its fields: a part of it will do.
+    // One checksum covers the header's fields and padding, so testing part of the padding is
+    // enough.
     let places = (0..128).chain(4000..used + 16);
     let (mut lost, mut whole, mut prefix) = (0, 0, 0);
     for (byte, bit) in places.flat_map(|byte| (0..8).map(move |bit| (byte, bit))) {
@@ -148,7 +154,7 @@ fn t14_a_log_with_any_bit_flipped_is_a_prefix_or_says_what_is_lost() {
         match survivors(&fs, damaged, &prefixes, &format!("byte {byte} bit {bit}")) {
             Found::Prefix(count) if count == writes.len() => whole += 1,
             Found::Prefix(count) => {
-                // Only the last record has none after it that vouches for it.
+                // Only the last record has no later record that proves it was durable.
                 assert!(count + 1 == writes.len(), "{count} survive byte {byte}");
                 prefix += 1;
             }
@@ -162,7 +168,7 @@ fn t14_a_log_with_any_bit_flipped_is_a_prefix_or_says_what_is_lost() {
     assert!(lost > 1000 && prefix > 100 && whole > 1000, "{lost} {prefix} {whole}");
 }
 
-/// After a clean close even the last record has one after it that vouches for it.
+/// After a clean close, a later record proves that even the last write was durable.
 #[test]
 fn t14_after_a_clean_close_no_flip_in_a_record_goes_unnoticed() {
     let writes = small_writes();
@@ -186,7 +192,7 @@ fn t14_after_a_clean_close_no_flip_in_a_record_goes_unnoticed() {
     assert!(lost > 300, "{lost}");
 }
 
-/// Damages the payload that was made from this seed, wherever it stands.
+/// Damages every copy of the payload made from `seed`.
 fn damage_value(fs: &SimFs, seed: u8) {
     let segments =
         fs.files().into_iter().filter(|path| path.extension().is_some_and(|e| e == "wal"));
@@ -228,8 +234,9 @@ fn x1_what_stood_before_a_lost_record_is_not_given_back() {
     assert_eq!(log.load(2, 2).values, [value(0x72, 20)]);
 }
 
-/// The search for what vouches for a lost record ended too early in a full segment: a second damaged place in its
-/// last third was taken for the end of the log, and every vote after it was forgotten.
+/// Regression: the search for a record that proves a damaged one was durable stopped too early in a
+/// full segment. Damage in the segment's last third was treated as the end of the log, and every
+/// later vote was dropped.
 #[test]
 fn two_places_far_apart_lose_a_slot_each() {
     let fs = SimFs::new();
@@ -247,7 +254,8 @@ fn two_places_far_apart_lose_a_slot_each() {
     assert_eq!(log.recovered.votes.len() as u64, last - 2);
 }
 
-/// What vouches for a record may stand a whole call behind it: the search goes on to the end of the segment.
+/// The record that proves durability may come after a long write, so the search continues to the
+/// end of the segment.
 #[test]
 fn x1_a_long_call_is_vouched_for_by_what_follows_it() {
     let fs = SimFs::new();
@@ -262,8 +270,9 @@ fn x1_a_long_call_is_vouched_for_by_what_follows_it() {
     assert_eq!(log.recovered.votes.len(), 400);
 }
 
-/// Damage to the last record of one call and to the first of the next left whole records after them that nothing
-/// vouched for: they were taken for a torn write, and acknowledged votes and a promise went with them.
+/// Regression: damage to the last record of one write and the first of the next left intact records
+/// with no later proof of durability. They were discarded as a torn write, along with acknowledged
+/// votes and a promise.
 #[test]
 fn x1_what_is_whole_beyond_damage_counts() {
     let fs = SimFs::new();
@@ -282,16 +291,16 @@ fn x1_what_is_whole_beyond_damage_counts() {
     damage_value(&fs, 0x73);
     fs.crash_keeping(|_| true);
     let mut log = open(&fs).unwrap();
-    // Nobody knows which slots two records in a row were about: one of them may have replaced the vote in slot 1
-    // (format.md, "Damage"). Slot 4 was recorded after them.
+    // The slots of two adjacent damaged records are unknown, so one of them may have replaced the
+    // vote in slot 1 (format.md, "Damage"). Slot 4 was recorded after them.
     assert_eq!(log.recovered.lost, [1, 2, 3].map(Slot::new));
     assert_eq!(log.recovered.promised, Some(ballot(9)));
     assert_eq!(log.load(4, 4).values, [value(0x74, 20)]);
 }
 
-/// The newest record said that older segments may be missing, and stood there twice. A bit of its first copy
-/// flipped, nothing later vouched for that, and both were taken for a torn write: the log missed the segments
-/// that it had given up, and never started again (seed 702226 at depth log).
+/// Regression: the newest record, stored twice, said that older segments were freed. A bit flipped
+/// in its first copy and both copies were discarded as a torn write. The log then reported the
+/// freed segments as missing and never started again (seed 702226 at depth `log`).
 #[test]
 fn x1_a_flip_in_the_newest_records_of_a_start_stops_nothing() {
     let fs = SimFs::new();
@@ -326,7 +335,7 @@ fn x4_a_loss_is_found_again_until_it_is_made_good() {
         for start in 0..4 {
             let mut log = open(&fs).unwrap();
             assert_eq!(log.recovered.lost, [Slot::FIRST], "start {start}, {last}");
-            // Segments come and go, and the damaged one stays.
+            // Other segments are created and freed, while the damaged one stays.
             log.write((2..80).map(|slot| accepted(slot, 5, value(slot, 1000))).collect()).unwrap();
         }
         let mut log = open(&fs).unwrap();
@@ -338,14 +347,14 @@ fn x4_a_loss_is_found_again_until_it_is_made_good() {
     }
 }
 
-/// Segment files, oldest first.
+/// Returns the segment files, oldest first.
 fn segments(fs: &SimFs) -> Vec<std::path::PathBuf> {
     let files = fs.files().into_iter();
     files.filter(|path| path.extension().is_some_and(|e| e == "wal")).collect()
 }
 
-/// A value that was fetched again stood below the committed prefix, and was lost with the record beside it: nothing
-/// said so, and the slot was neither there nor lost.
+/// Regression: a refetched value below the committed prefix was destroyed along with the adjacent
+/// record. The slot was neither present nor reported as lost.
 #[test]
 fn x1_committed_slots_without_a_value_are_lost() {
     let fs = SimFs::new();
@@ -367,8 +376,8 @@ fn x1_committed_slots_without_a_value_are_lost() {
     assert_eq!(log.load(2, 2).trimmed, Slot::new(2), "whoever asks for it is told that it is gone");
 }
 
-/// What the oldest segment begins with told how much of the log is trimmed. Without it every slot since the first one
-/// was noted as lost, which took more memory than there is.
+/// Regression: the trim position was stored at the start of the oldest segment. When that was
+/// damaged, every slot from the first was listed as lost, which exhausted memory.
 #[test]
 fn a_lost_beginning_does_not_bring_back_what_is_trimmed() {
     const MANY: u64 = 1 << 40;
@@ -389,15 +398,16 @@ fn a_lost_beginning_does_not_bring_back_what_is_trimmed() {
     );
 }
 
-/// On a full disk a start takes room from the end of the log, where the only sign of a loss may stand: cut short
-/// between that and its own segment, it left a log that had forgotten a vote and did not know.
+/// Regression: on a full disk, a start reclaims space from the end of the log, which may hold the
+/// only evidence of a loss. A crash before the start wrote its own segment left a log that had
+/// silently lost a vote.
 #[test]
 fn x4_a_loss_at_the_end_outlives_a_start_on_a_full_disk() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     log.write(vec![accepted(1, 1, value(0x71, 20))]).unwrap();
     log.write(vec![accepted(2, 1, value(0x72, 20))]).unwrap();
-    // A call that was never answered: its first record did not reach the disk, its last one did.
+    // An unacknowledged write whose last record reached the disk but whose first did not.
     log.write(vec![accepted(3, 1, value(0x73, 20)), accepted(4, 1, value(0x74, 20))]).unwrap();
     fs.kill();
     drop(log);
@@ -421,8 +431,8 @@ fn x4_a_loss_at_the_end_outlives_a_start_on_a_full_disk() {
     }
 }
 
-/// A sector that cannot be read kept the whole replica down. What stands around it is read by itself; but where
-/// the log would end with it, nobody knows what stood there.
+/// An unreadable sector must not prevent a start: the data around it is read separately. If the
+/// sector is at the end of the log, its contents are unknown and the start fails.
 #[test]
 fn x1_an_unreadable_sector_loses_the_slots_in_it_and_no_more() {
     let fs = SimFs::new();
@@ -450,14 +460,14 @@ fn x1_an_unreadable_sector_loses_the_slots_in_it_and_no_more() {
     assert!(matches!(error, StorageError::Io { .. }), "{error}");
 }
 
-/// `RocksDB` could not recycle its log for years, as stale records could not be told from damage.
-/// (transport-and-storage.md 15; rocksdb#6351)
+/// `RocksDB` could not recycle its log for years, because stale records looked like damage
+/// (<https://github.com/facebook/rocksdb/issues/6351>).
 #[test]
 fn t15_a_recycled_segment_full_of_valid_old_records_gives_none_of_them() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let mut slot = 0;
-    // Enough rounds that every file was used several times.
+    // Write until every file has been reused several times.
     while !newest_segment(&fs).to_string_lossy().contains("00a.wal") {
         slot += 1;
         log.write(vec![accepted(slot, slot, value(slot, 900))]).unwrap();
@@ -475,17 +485,17 @@ fn t15_a_recycled_segment_full_of_valid_old_records_gives_none_of_them() {
     assert_eq!(log.load(slot, 99_999).values, [value(slot, 900)]);
 }
 
-/// A start that was cut short leaves its records in a spare, for a sequence that the next start uses
-/// again with fewer of them: what it left must not be read as what follows them.
+/// An interrupted start leaves its records in a spare. The next start reuses that sequence number
+/// with fewer records, and the leftovers must not be read as their continuation.
 #[test]
 fn t15_what_a_start_that_was_cut_short_left_in_a_spare_is_never_read() {
     let mut reused = 0;
     for (changes, seed) in (0..12).flat_map(|changes| (0..16).map(move |seed| (changes, seed))) {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
-        // Killed between the write and the sync: this is in the page cache alone.
+        // Killed between the write and the fsync, so the records are only in the page cache.
         fs.cut_power_after(1);
-        // The vote's record is as long as the two that the next start writes in its place.
+        // The vote's record is as long as the two records that the next start writes in its place.
         let vote = accepted(1, 5, value(1, 20));
         let rest = [6, 7].map(|round| Write::Promised(ballot(round)));
         assert!(log.write([vec![vote], rest.into()].concat()).is_err());
@@ -496,7 +506,7 @@ fn t15_what_a_start_that_was_cut_short_left_in_a_spare_is_never_read() {
         let next = open(&fs).unwrap();
         let told = next.recovered.promised;
         reused += u64::from(told < Some(ballot(7)));
-        // The power goes before it writes anything.
+        // Power fails before this incarnation writes anything.
         fs.crash(seed);
         drop(next);
         let again = open(&fs).unwrap().recovered.promised;
@@ -505,8 +515,8 @@ fn t15_what_a_start_that_was_cut_short_left_in_a_spare_is_never_read() {
     assert!(reused > 20, "the next start found fewer records: {reused}");
 }
 
-/// Pebble's watermark silently stayed at zero, and with it the detection it was made for.
-/// (transport-and-storage.md 16; pebble#6031)
+/// Pebble's watermark silently stayed at zero, which disabled its corruption detection
+/// (<https://github.com/cockroachdb/pebble/issues/6031>).
 #[test]
 fn t16_the_watermark_advances_with_every_call() {
     let fs = small_log(&small_writes());
@@ -518,14 +528,15 @@ fn t16_the_watermark_advances_with_every_call() {
         seen.push(word(at + 24));
         at += (104 + word(at + 4) as usize).next_multiple_of(8);
     }
-    // A checkpoint and the record that frees the first segment, both with their copies, and one for
-    // each call: so many records before each were not known to be synced.
+    // The log holds a checkpoint and the record that frees the first segment, each with a copy, and
+    // then one record per write. Each number is the distance back to the last record known to be
+    // fsynced.
     assert_eq!(seen[..4], [1, 2, 1, 2]);
     assert_eq!(seen[4..], [1].repeat(small_writes().len()), "each call was synced before the next");
 }
 
-/// A segment that is missing in the middle, or at either end, is noticed, and the one that the log
-/// ends with is called by its name.
+/// A missing segment is detected in the middle or at either end. If it is the newest, the error
+/// names it.
 #[test]
 fn a_missing_segment_is_corruption() {
     let fs = SimFs::new();
@@ -557,8 +568,8 @@ fn a_missing_segment_is_corruption() {
     }
 }
 
-/// The first segment of a life may be the only one: whoever removes it is told its name, and what
-/// was acknowledged in it is not taken for a log that ended earlier.
+/// An incarnation may have written only one segment. If that is removed, the error names it, and
+/// the log is not treated as having ended earlier.
 #[test]
 fn the_only_segment_of_a_life_is_missed_by_its_name() {
     for lives in 1..4 {
@@ -577,14 +588,15 @@ fn the_only_segment_of_a_life_is_missed_by_its_name() {
     }
 }
 
-/// A full disk puts off the note of the newest segment, and stops nothing.
+/// A full disk delays recording the newest segment in META, but writes continue.
 #[test]
 fn a_full_disk_puts_off_what_meta_counts_on() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let before = fs.contents("/data/META").unwrap();
     let first = newest_segment(&fs);
-    // A directory of an earlier release, or one whose disk was full for long, keeps no room for it.
+    // A directory from an earlier release, or one whose disk has long been full, has no space
+    // reserved for this update.
     paxos_storage::fs::FileSystem::remove(&fs, "/data/META.tmp".as_ref()).unwrap();
     fs.set_capacity(Some(fs.used()));
     let mut slot = 0;
@@ -598,7 +610,7 @@ fn a_full_disk_puts_off_what_meta_counts_on() {
     assert_ne!(fs.contents("/data/META").unwrap(), before, "the next call notes it");
 }
 
-/// META alone is lost: the log beside it is damaged, not new, and nothing is written over.
+/// If only META is missing, the log is reported as damaged instead of being reformatted.
 #[test]
 fn a_log_without_its_meta_is_damaged_and_not_new() {
     use paxos_storage::Wal;

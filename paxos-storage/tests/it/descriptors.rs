@@ -19,7 +19,7 @@ use crate::support::{GROUP, Open, format, small, value};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Runs the calling test again in a child process that may open 128 files. True in the child.
+/// Reruns the calling test in a child process limited to 128 open files. Returns true in the child.
 fn is_limited_child(test: &str) -> bool {
     const MARK: &str = "PAXOS_TEST_LIMITED";
     if std::env::var_os(MARK).is_some() {

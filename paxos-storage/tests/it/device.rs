@@ -1,4 +1,4 @@
-//! The simulated disk itself: every fault does what it says, and nothing it does not.
+//! Tests of the simulated disk: each fault has exactly its documented effect.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::io::ErrorKind;
@@ -10,7 +10,7 @@ use paxos_storage::sim::{SECTOR_LEN, SimFile, SimFs, SimOp};
 
 const FILE: &str = "/d/file";
 
-/// A file whose sectors hold 1, 2, 3 and so on, durable with its name.
+/// Creates a durable file whose sectors hold 1, 2, 3 and so on.
 fn disk(sectors: u8) -> (SimFs, SimFile) {
     let fs = SimFs::new();
     fs.create_dir(Path::new("/d")).unwrap();
@@ -34,7 +34,7 @@ fn a_crash_leaves_of_what_was_not_synced_what_it_is_told() {
     let kept = |keep: fn(usize) -> bool| {
         let (fs, mut file) = disk(2);
         file.write_at(&[9; 3 * SECTOR_LEN], 0).unwrap();
-        // Three sectors and the size.
+        // Three sectors and the file size.
         assert_eq!(fs.unsynced(), 4);
         fs.crash_keeping(keep);
         assert_eq!(fs.unsynced(), 0);
@@ -64,7 +64,7 @@ fn a_name_that_was_not_synced_is_lost_or_kept_by_itself() {
     assert_eq!(names(|_| true), paths(&["/d/moved", "/d/new"]));
 }
 
-/// A directory is a name in another one.
+/// A new directory is durable only once its parent is fsynced.
 #[test]
 fn a_directory_that_was_not_synced_is_lost_with_all_that_is_in_it() {
     for (at, left) in [(0, false), (1, true)] {

@@ -13,7 +13,7 @@ use paxos_storage::{StagedDir, Wal, private};
 use crate::shelf::{image, make, store_of};
 use crate::support::{Open, format, small, value};
 
-/// Every entry below `dir`, sorted.
+/// Returns every entry below `dir`, sorted.
 fn tree(dir: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     let below: Vec<_> =

@@ -1,4 +1,4 @@
-//! What an operator reads when something is wrong: one line, where, why, and what to do.
+//! Error messages for operators: one line that says where, why, and what to do.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::io::ErrorKind;
@@ -13,7 +13,7 @@ use paxos_storage::sim::{SimFs, SimOp};
 
 use crate::support::{DIR, accepted, format, newest_segment, open, small, value};
 
-/// The text is one line and holds all of these.
+/// Asserts that the message is one line and contains all `parts`.
 fn assert_says(error: &StorageError, parts: &[&str]) {
     let text = error.to_string();
     assert!(!text.contains('\n'), "one line: {text}");
@@ -71,7 +71,8 @@ fn corruption_says_where_it_is_and_that_the_replica_must_stay_down() {
     drop(log);
     let path = newest_segment(&fs);
     let mut bytes = fs.contents(&path).unwrap();
-    // After the checkpoint and its copy, which segments are gone, and the copy of that.
+    // Skip the checkpoint and its copy, and zero both copies of the record that lists the freed
+    // segments.
     bytes[4096 + 2 * 192..][..2 * 104].fill(0);
     fs.replace(&path, bytes);
     let error = open(&fs).map(|log| log.recovered).unwrap_err();
@@ -121,7 +122,7 @@ fn other_voters_or_observers_than_the_log_was_made_for_are_refused() {
             assert_says(&error, &[DIR, made, names, "give the list back as it was"]);
         }
     }
-    // Addresses are for the transport, and may differ.
+    // Addresses matter only to the transport and may differ.
     open_as(&with(&[1, 2, 3], &[])).unwrap();
 }
 

@@ -1,4 +1,4 @@
-//! Failing devices, full disks, killed processes, second holders.
+//! Failing devices, full disks, killed processes and concurrent opens.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::io::ErrorKind;
@@ -13,8 +13,8 @@ use crate::support::{
     DIR, OPS, Open, accepted, ballot, format, newest_segment, open, open_wal, small, value,
 };
 
-/// `PostgreSQL` retried a failed fsync, the kernel had marked the pages clean, and the second call
-/// succeeded over lost data. (transport-and-storage.md 17; the "fsyncgate" of 2018)
+/// `PostgreSQL` retried a failed fsync. The kernel had marked the pages clean, so the retry
+/// succeeded although the data was lost (<https://wiki.postgresql.org/wiki/Fsync_Errors>).
 #[test]
 fn t17_wal_3_a_failed_sync_or_write_poisons_for_ever() {
     for op in [SimOp::Sync, SimOp::Write] {
@@ -41,8 +41,8 @@ fn t17_wal_3_a_failed_sync_or_write_poisons_for_ever() {
     }
 }
 
-/// The next life must not trust the page cache that a failed sync left: it shows what the disk
-/// lacks. (transport-and-storage.md 2.5; "Can Applications Recover from fsync Failures?", 2020)
+/// After a failed fsync the page cache holds data that the disk lacks, so the next incarnation must
+/// not trust it ("Can Applications Recover from fsync Failures?", 2020).
 #[test]
 fn t17_what_a_failed_sync_left_in_the_cache_is_written_anew() {
     for seed in 0..50 {
@@ -53,8 +53,8 @@ fn t17_what_a_failed_sync_left_in_the_cache_is_written_anew() {
         let write = vec![Write::Promised(ballot(9)), accepted(2, 9, value(2, 2000))];
         assert!(log.write(write).is_err());
         drop(log);
-        // The process is started again on the same page cache, says what it found, and then the
-        // power goes.
+        // The process restarts on the same page cache and reports what it found. Then the power
+        // fails.
         let told = open(&fs).unwrap().recovered;
         assert_eq!(told.promised, Some(ballot(9)));
         fs.crash(seed);
@@ -64,14 +64,14 @@ fn t17_what_a_failed_sync_left_in_the_cache_is_written_anew() {
     }
 }
 
-/// A killed process leaves its last writes in the page cache; one that answers from them and then
-/// loses power has forgotten a promise. (transport-and-storage.md 18)
+/// A killed process leaves its last writes in the page cache. A successor that replies from them
+/// and then loses power would forget a promise.
 #[test]
 fn t18_the_tail_is_durable_again_before_the_first_answer() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     log.write(vec![accepted(1, 1, value(1, 100))]).unwrap();
-    // Killed between the write and the sync.
+    // Killed between the write and the fsync.
     let old = newest_segment(&fs);
     fs.cut_power_after(1);
     assert!(log.write(vec![Write::Promised(ballot(5))]).is_err());
@@ -89,7 +89,7 @@ fn t18_the_tail_is_durable_again_before_the_first_answer() {
     let before = &calls[..named];
     assert_eq!(before.last().unwrap().0, SimOp::Sync, "synced, then named");
     assert_eq!(calls[named + 1].0, SimOp::SyncDir, "and the name as well");
-    // The boot counter comes before all of it.
+    // The boot counter in META is updated first.
     let meta = before.iter().position(|(op, path)| {
         *op == SimOp::Rename && path.file_name().is_some_and(|name| name == "META")
     });
@@ -98,8 +98,8 @@ fn t18_the_tail_is_durable_again_before_the_first_answer() {
     assert_eq!(open(&fs).unwrap().recovered.promised, Some(ballot(5)));
 }
 
-/// A start that is killed leaves names in the cache alone; the next one must not count on them in
-/// META before they are durable, or a power cut right then loses what META names.
+/// A killed start leaves directory entries only in the cache. The next start must make them durable
+/// before META refers to them, or a power failure would lose files that META lists.
 #[test]
 fn t18_names_that_a_killed_start_left_are_durable_before_they_are_counted_on() {
     for killed in 0..30 {
@@ -122,15 +122,18 @@ fn t18_names_that_a_killed_start_left_are_durable_before_they_are_counted_on() {
     }
 }
 
-/// etcd clusters were stuck, or could not be repaired, once a disk was full.
-/// (transport-and-storage.md 19; etcd#3068, #4744, #2819)
+/// etcd clusters got stuck, or could not be repaired, once a disk was full.
+///
+/// - <https://github.com/etcd-io/etcd/issues/3068>
+/// - <https://github.com/etcd-io/etcd/issues/4744>
+/// - <https://github.com/etcd-io/etcd/issues/2819>
 #[test]
 fn t19_a_full_disk_refuses_commands_and_takes_promises_and_recovers_after_a_trim() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     log.write(vec![accepted(1, 1, value(1, 100))]).unwrap();
     assert_eq!(log.storage.room(), Room::Ample);
-    // The rest is less than a segment, and enough for META.
+    // The free space is less than a segment, but enough for META.
     fs.set_capacity(Some(fs.used() + 4096));
     let mut slot = 1;
     while log.storage.room() == Room::Ample {
@@ -138,7 +141,7 @@ fn t19_a_full_disk_refuses_commands_and_takes_promises_and_recovers_after_a_trim
         log.write(vec![accepted(slot, 1, value(slot, 1000))]).unwrap();
         assert!(slot < 200, "a full disk is noticed when a spare is made");
     }
-    // What must be written still fits.
+    // Promises and votes still fit.
     log.write(vec![Write::Promised(ballot(8))]).unwrap();
     for _ in 0..10 {
         slot += 1;
@@ -154,8 +157,8 @@ fn t19_a_full_disk_refuses_commands_and_takes_promises_and_recovers_after_a_trim
     assert_eq!(log.recovered.trimmed, through);
 }
 
-/// p31: A replica whose disk was full could not be started again, and with it went its vote: the disk of
-/// one that runs has room for promises, and that of one that starts had none for its new life.
+/// p31: a replica with a full disk could not restart, which cost the cluster its vote. A running
+/// log had space reserved for promises, but a starting one had none for its new incarnation.
 #[test]
 fn t19_p31_a_life_begins_on_a_full_disk_and_takes_promises() {
     for spares in 0..3 {
@@ -169,12 +172,13 @@ fn t19_p31_a_life_begins_on_a_full_disk_and_takes_promises() {
         }
         log.write(vec![Write::Promised(ballot(8))]).unwrap();
         drop(log);
-        // Others took all that there was.
+        // Other programs use up all remaining space.
         fs.set_capacity(Some(fs.used()));
-        // Each start leaves a small segment behind, so they do not go on for ever: these are 65.
+        // Each start leaves a small segment behind, so the number of starts is limited. This loop
+        // makes 65.
         for life in 0..5 {
             for changes in 0..12 {
-                // The power fails in the middle of a start: nothing is lost.
+                // A power failure in the middle of a start loses nothing.
                 let copy = fs.fork();
                 copy.cut_power_after(changes);
                 let _died = open(&copy).map(drop);
@@ -183,7 +187,7 @@ fn t19_p31_a_life_begins_on_a_full_disk_and_takes_promises() {
                 let log = open(&copy).unwrap();
                 assert_eq!(log.recovered.votes.len() as u64, slot);
                 assert_eq!(log.recovered.promised, Some(ballot(8 + life)));
-                // The process alone dies: the next start still has room.
+                // If only the process is killed, the next start still has space.
                 fs.cut_power_after(changes);
                 let _died = open(&fs).map(drop);
                 fs.kill();
@@ -206,8 +210,8 @@ fn t19_p31_a_life_begins_on_a_full_disk_and_takes_promises() {
     }
 }
 
-/// What many callers brought at once was written as one, and longer than any segment that was made ahead: on a full
-/// disk that was the end of the log.
+/// Regression: batches from many callers were merged into one write longer than any preallocated
+/// segment, which was fatal on a full disk.
 #[test]
 fn t19_what_many_bring_at_once_fits_the_spares_of_a_full_disk() {
     let fs = SimFs::new();
@@ -223,8 +227,8 @@ fn t19_what_many_bring_at_once_fits_the_spares_of_a_full_disk() {
     assert_eq!(open(&fs).unwrap().recovered.votes.len(), 60);
 }
 
-/// With its spares used up, a log goes on in small segments while there is room for them, and in usual ones once there is
-/// for those.
+/// Once its spares are used up, the log continues in small segments, and returns to normal ones
+/// when there is space.
 #[test]
 fn t19_a_nearly_full_disk_has_room_for_small_segments() {
     let fs = SimFs::new();
@@ -251,7 +255,7 @@ fn t19_a_nearly_full_disk_has_room_for_small_segments() {
     assert_eq!(open(&fs).unwrap().recovered.votes.len() as u64, slot);
 }
 
-/// Space that somebody else freed is noticed by a call without batches.
+/// A `persist` call without batches detects space freed by other programs.
 #[test]
 fn t19_space_freed_by_others_is_noticed() {
     let fs = SimFs::new();
@@ -269,7 +273,7 @@ fn t19_space_freed_by_others_is_noticed() {
     assert_eq!(log.storage.room(), Room::Ample);
 }
 
-/// When the reserve is used up as well, the write fails and is final; nothing written is lost.
+/// When the reserve is used up too, the write fails permanently, but no acknowledged write is lost.
 #[test]
 fn t19_out_of_space_for_good_is_an_error_and_loses_nothing() {
     let fs = SimFs::new();
@@ -293,8 +297,7 @@ fn t19_out_of_space_for_good_is_an_error_and_loses_nothing() {
     assert_eq!(open(&fs).unwrap().recovered.votes.len() as u64, slot - 1);
 }
 
-/// Two processes on one directory, or two parts of one, would both vote.
-/// (transport-and-storage.md 20)
+/// Two openers of one directory would both vote, whether or not they are in the same process.
 #[test]
 fn t20_a_directory_has_one_holder() {
     let scratch = tempfile::tempdir().unwrap();
@@ -311,7 +314,7 @@ fn t20_a_directory_has_one_holder() {
     drop(again);
 }
 
-/// Interrupted and short calls of a disturbed system change nothing.
+/// Interrupted and short system calls do not affect the result.
 #[test]
 fn interrupted_and_short_writes_go_on() {
     let fs = SimFs::new();
@@ -341,7 +344,8 @@ fn a_record_damaged_while_the_log_runs_is_corrupt_when_it_is_read() {
     assert!(error.to_string().contains("slot 1"), "{error}");
 }
 
-/// Without prewriting the log works the same, and a full disk is met by a record.
+/// The log works the same without prewriting, except that a full disk is first noticed when writing
+/// a record.
 #[test]
 fn without_prewriting_everything_is_kept_as_well() {
     let fs = SimFs::new();
@@ -357,8 +361,8 @@ fn without_prewriting_everything_is_kept_as_well() {
     assert_eq!(open().unwrap().load(1, 999).values.len(), 199);
 }
 
-/// Starts, and votes through several segments with a trim now and then, until something fails. Returns the last slot
-/// that was acknowledged.
+/// Starts the log and votes through several segments, with occasional trims, until something fails.
+/// Returns the last acknowledged slot.
 fn vote_until_it_fails(fs: &SimFs) -> u64 {
     const SLOTS: u64 = 60;
     let Ok(mut log) = open(fs) else { return 1 };
@@ -380,7 +384,7 @@ fn vote_until_it_fails(fs: &SimFs) -> u64 {
     SLOTS
 }
 
-/// Each call of each kind fails in turn, and then the power goes, with all that was not synced.
+/// Fails each file system call in turn, and then cuts the power, dropping all unsynced data.
 #[test]
 fn t17_whichever_call_fails_what_was_acknowledged_is_durable() {
     for op in OPS {

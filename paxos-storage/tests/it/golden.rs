@@ -1,4 +1,4 @@
-//! The bytes on disk do not change by accident: docs/format.md draws them, these files hold them.
+//! Detects accidental changes to the on-disk format, which docs/format.md specifies.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fmt::Write as _;
@@ -14,7 +14,7 @@ use crate::support::{accepted, ballot, newest_segment, open, second, value};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/");
 
-/// Sixteen bytes a line; lines of zeros are left out.
+/// Returns a hex dump with sixteen bytes per line, omitting lines of zeros.
 fn dump(name: &str, bytes: &[u8]) -> String {
     let mut out = format!("{name} {} bytes\n", bytes.len());
     for (line, chunk) in bytes.chunks(16).enumerate() {
@@ -29,8 +29,8 @@ fn dump(name: &str, bytes: &[u8]) -> String {
     out
 }
 
-/// A difference means that logs of the last release cannot be read: a new format version is
-/// needed. Set `PAXOS_GOLDEN=write` to write the file anew.
+/// A difference means that logs of the last release cannot be read, and requires a new format
+/// version. `PAXOS_GOLDEN=write` regenerates the file.
 #[test]
 fn the_bytes_of_a_small_log_are_pinned() {
     let fs = SimFs::new();
@@ -48,14 +48,14 @@ fn the_bytes_of_a_small_log_are_pinned() {
     log.write(vec![Write::Trimmed(Slot::FIRST)]).unwrap();
     drop(log);
     let first = fs.files().into_iter().find(|path| path.ends_with("0000000000000001.wal"));
-    // The first segment holds nothing that lives after the trim, and the trim freed it.
+    // The first segment holds no live records after the trim, so the trim freed it.
     assert_eq!(first, None);
     let mut found = dump("META", &fs.contents("/data/META").unwrap());
     found += &dump("segment", &fs.contents(newest_segment(&fs)).unwrap());
     pin("log.hex", &found);
 }
 
-/// A header with a byte changed, and a checksum that agrees.
+/// Increments the byte at `at` and recomputes the header's checksum.
 fn resealed(mut bytes: Vec<u8>, at: usize, checksum: usize) -> Vec<u8> {
     bytes[at] += 1;
     let crc = crc32c::crc32c(&bytes[..checksum]);
@@ -63,8 +63,8 @@ fn resealed(mut bytes: Vec<u8>, at: usize, checksum: usize) -> Vec<u8> {
     bytes
 }
 
-/// A release refuses what a later one wrote, whichever file it meets first, and says which version that is.
-/// Manifests of snapshots have a test of their own.
+/// A file from a later format version is refused, and the error names that version. Snapshot
+/// manifests have a separate test.
 #[test]
 fn a_newer_version_in_any_header_is_refused() {
     let fs = SimFs::new();
@@ -88,14 +88,15 @@ fn a_newer_version_in_any_header_is_refused() {
 
     let path = newest_segment(&fs);
     let segment = fs.contents(&path).unwrap();
-    // Its header stands there twice.
+    // A segment stores its header twice.
     let copy = resealed(segment[..2048].to_vec(), 8, 2044);
     let newer = [&copy, &copy, &segment[4096..]].concat();
     let error = refusal(&path, newer);
     assert!(matches!(error, StorageError::Mismatch { .. }), "{error}");
     assert!(error.to_string().contains(&said), "{error}");
 
-    // The first vote: a record's checksum stands in front, and is salted with cluster, replica, sequence, boot and nonce.
+    // Find the first vote. A record starts with its checksum, which is salted with the cluster,
+    // replica, sequence, boot and nonce.
     let parts = [&segment[16..32], &segment[12..14], &segment[32..44], &segment[104..108]];
     let salt = crc32c::crc32c(&parts.concat());
     let len_at = |at: usize| u32::from_le_bytes(segment[at + 4..at + 8].try_into().unwrap());
@@ -125,7 +126,7 @@ fn pin(file: &str, found: &str) {
     assert!(found == expected, "the format changed:\n{found}");
 }
 
-/// As above: a finished snapshot of two blocks, and one that is being received.
+/// Pins a finished snapshot of two blocks and a partly received one.
 #[test]
 fn the_bytes_of_a_small_snapshot_are_pinned() {
     let fs = SimFs::new();

@@ -1,4 +1,5 @@
-//! Several groups in one log: each recovers as if it were alone, and none keeps the disk from the others.
+//! Several groups in one log. Each recovers independently, and none prevents the others from
+//! freeing disk space.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::io::ErrorKind;
@@ -29,7 +30,7 @@ fn format_of(group: usize) -> Format {
     Format { group: GroupId::new(group as u64), ..format() }
 }
 
-/// A log with all its groups, each with what was recovered of it and the numbering of its writes.
+/// A log with the recovered state and the batch numbering of each of its groups.
 pub(crate) struct Several {
     pub(crate) wal: Wal<SimFs>,
     pub(crate) recovered: Vec<Recovered>,
@@ -56,7 +57,7 @@ impl Several {
         Self::open_with(fs, groups, small())
     }
 
-    /// One call with facts of any groups.
+    /// Persists writes of any groups in one call.
     pub(crate) fn write(&mut self, writes: Vec<(usize, Vec<Write>)>) -> Result<(), StorageError> {
         let batches = writes.into_iter().map(|(group, writes)| self.batches[group].batch(writes));
         let batches: Vec<_> = batches.collect();
@@ -66,7 +67,7 @@ impl Several {
         Ok(())
     }
 
-    /// Every value of a group that can be loaded, holes or not.
+    /// Returns every value of a group that can be loaded, skipping holes.
     pub(crate) fn values(
         &mut self,
         group: usize,
@@ -83,14 +84,15 @@ impl Several {
         Ok(all)
     }
 
-    /// All that the log gives back of a group, as if it were the only one.
+    /// Returns a group's recovered state and values, in the form of a single-group log.
     pub(crate) fn contents(&mut self, group: usize, last: u64) -> Result<Contents, StorageError> {
         let found = Recovered { format: format(), ..facts(&self.recovered[group]) };
         Ok((found, self.values(group, last)?))
     }
 }
 
-/// What a group writes that will lag: a fact of every kind, votes, and a chosen value beside a vote.
+/// Returns the writes of a lagging group: several kinds of record, including a chosen value in a
+/// slot with a vote.
 fn kept() -> Vec<Write> {
     vec![
         Write::Promised(ballot(3)),
@@ -105,7 +107,7 @@ fn kept() -> Vec<Write> {
     ]
 }
 
-/// A call of the busy group, which trims as it goes.
+/// Returns one batch of the busy group, which trims as it goes.
 pub(crate) fn busy(slot: u64) -> Vec<Write> {
     let mut writes = vec![accepted(slot, 1, value(slot, 9_000))];
     if slot.is_multiple_of(5) {
@@ -136,7 +138,7 @@ fn groups_recover_apart_and_one_can_be_added_later() {
     assert_eq!(log.recovered[2].start, Start::Again);
 }
 
-/// Whoever names another membership, or another replica, means another directory.
+/// A format with another membership or replica id belongs to another directory.
 #[test]
 fn a_group_of_somebody_else_is_not_added() {
     let fs = SimFs::new();
@@ -153,7 +155,8 @@ fn a_group_of_somebody_else_is_not_added() {
     assert!(matches!(missing, Err(StorageError::Mismatch { .. })), "opening founds nothing");
 }
 
-/// A group that lags needs a little of the oldest segment, and all that a busy one wrote since was kept for it.
+/// A lagging group needs a few records in the oldest segment. Without rewriting, everything that a
+/// busy group wrote since would be kept.
 #[test]
 fn a_lagging_group_does_not_keep_the_disk_from_another() {
     let most_used = |percent| {
@@ -176,8 +179,8 @@ fn a_lagging_group_does_not_keep_the_disk_from_another() {
     assert!(most_used(0) > 100 * segment, "without it the log grows as the busy group writes");
 }
 
-/// What a lagging group holds may be much; then it is written again and again, and the log stays within a few times
-/// of it.
+/// A lagging group with much live data is rewritten repeatedly, and the log stays within a small
+/// multiple of that data.
 #[test]
 fn a_group_that_holds_much_is_written_again_piece_by_piece() {
     let fs = SimFs::new();
@@ -196,7 +199,7 @@ fn a_group_that_holds_much_is_written_again_piece_by_piece() {
     assert_eq!(Several::open(&fs, 2).unwrap().contents(QUIET, 71).unwrap(), expected(&held, 71));
 }
 
-/// The power goes at any change of the disk while a group is added, and during the life that begins then.
+/// Power fails at each disk operation while a group is added and the log starts.
 #[test]
 fn a_group_that_is_added_takes_nothing_from_the_others() {
     for changes in 0..40 {
@@ -224,7 +227,7 @@ fn groups_have_snapshots_of_their_own() {
         SnapshotMeta { group: GroupId::new(group), ..meta(slot, image) }
     });
     let metas = [of(0, 5, &images[0]), of(1, 7, &images[1]), of(0, 9, &images[2])];
-    // Two are being made at the same time, and neither gives way to the other.
+    // Two groups write snapshots concurrently, and neither cancels the other.
     let writers = [0, 1].map(|at: usize| store.create(metas[at].group).unwrap());
     for (at, writer) in writers.into_iter().enumerate() {
         fill(writer, &metas[at], &images[at]).unwrap();
@@ -260,7 +263,8 @@ fn every_group_of_a_stopped_directory_can_be_looked_at() {
     assert_eq!((&fields["group"], &fields["others"][0]["group"]), (&0.into(), &1.into()));
 }
 
-/// The power goes at every change of the disk while segments are rewritten and freed, and during the start after it.
+/// Power fails at each disk operation while segments are rewritten and freed, and again during the
+/// next start.
 #[test]
 fn whatever_was_proved_of_each_group_survives_a_crash_at_any_write() {
     const CALLS: u64 = 70;
@@ -282,7 +286,7 @@ fn whatever_was_proved_of_each_group_survives_a_crash_at_any_write() {
         for again in 0..3 {
             fs.crash(changes * 3 + again);
             if again < 2 {
-                // The next start is cut short, too.
+                // The next start is interrupted too.
                 fs.cut_power_after((changes + again) % 19);
                 let _ = Several::open(&fs, 2);
             }
@@ -298,7 +302,7 @@ fn whatever_was_proved_of_each_group_survives_a_crash_at_any_write() {
         assert!(count.is_some(), "after {changes} changes: {found:?}");
         drop(log);
         let first = Inspection::open_on(fs, DIR).unwrap().segments()[0];
-        // What the quiet group wrote stood in the second segment.
+        // The quiet group's original records were in the second segment.
         rewritten += u64::from(first.sequence > 2);
         if ended {
             break;
@@ -307,8 +311,8 @@ fn whatever_was_proved_of_each_group_survives_a_crash_at_any_write() {
     assert!(rewritten > 50, "the oldest segments were freed: {rewritten}");
 }
 
-/// The disk is full when any name is changed, or made durable, while segments roll and are rewritten. Whatever is
-/// acknowledged after that is there at the next start.
+/// Each rename or directory fsync in turn fails with a full disk, while segments roll and are
+/// rewritten. Every acknowledged write must survive the next start.
 #[test]
 fn a_disk_that_is_full_when_a_segment_gets_its_name_spoils_no_start() {
     const CALLS: u64 = 70;
@@ -327,7 +331,7 @@ fn a_disk_that_is_full_when_a_segment_gets_its_name_spoils_no_start() {
                     break;
                 }
                 proved = all.len();
-                // Later segments would hide it, once this one is freed.
+                // Stop here: once this segment is freed, later ones would hide the problem.
                 if fs.faults_left() == 0 {
                     break;
                 }
@@ -395,14 +399,14 @@ fn random_histories_of_several_groups_survive_crashes() {
                 proved = [0, 1, 2].map(|group: usize| attempted[group].len());
             }
             fs.crash(random.below(1 << 30));
-            // A start may be cut short, too.
+            // A start may be interrupted too.
             fs.cut_power_after(random.below(40));
         }
     }
 }
 
-/// Two groups that take turns, call by call, and one that was silent since; closed as it should be. What each of
-/// them holds, and where the records of the silent one end.
+/// Builds a cleanly closed log in which two groups write in turns after a third has gone idle.
+/// Returns the disk, each group's contents, and the end offset of the idle group's records.
 fn damageable() -> (SimFs, [Contents; 3], usize) {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 3).unwrap();
@@ -447,8 +451,9 @@ fn a_flipped_bit_leaves_every_other_group_whole() {
     assert!(lost[0] > 500 && lost[1] > 500 && lost[2] > 100, "{lost:?}");
 }
 
-/// A block takes records of several groups. Of those that wrote since it is known which lost something; where
-/// another one may have lost its last words, nobody knows what it promised, and the log says so.
+/// A lost block holds records of several groups. Groups that wrote afterwards know whether they
+/// lost anything. If an idle group may have lost its last records, its promise is unknown and the
+/// log refuses to open.
 #[test]
 fn a_lost_block_is_held_against_the_groups_that_were_in_it() {
     let (fs, whole, silent_since) = damageable();
@@ -480,7 +485,7 @@ fn a_lost_block_is_held_against_the_groups_that_were_in_it() {
     assert!(repaired > 10 && (1..8).contains(&refused), "{repaired} {refused}");
 }
 
-/// What META cannot hold would be lost with all groups at the next start.
+/// A group that did not fit in META would make all groups unrecoverable at the next start.
 #[test]
 fn a_directory_takes_no_more_groups_than_its_meta_can_name() {
     let members: Vec<_> = (1..=31)
@@ -500,8 +505,8 @@ fn a_directory_takes_no_more_groups_than_its_meta_can_name() {
     assert!(Wal::open_on(fs, DIR, &wide(0), small()).is_ok());
 }
 
-/// What stands at the head of a segment grows with the groups: with hundreds, and the smallest segments, each call
-/// began a new one.
+/// Regression: a segment's initial records grow with the number of groups. With hundreds of groups
+/// and the smallest segments, every write started a new segment.
 #[test]
 fn many_groups_do_not_take_a_segment_for_each_call() {
     let fs = SimFs::new();

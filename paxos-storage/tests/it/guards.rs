@@ -1,5 +1,5 @@
-//! Guards of the log that a mutant showed to be tested by nothing. Each test breaks with the mutant
-//! that its comment names.
+//! Tests for checks in the log that mutation testing showed to be uncovered. Each test fails under
+//! the mutant named in its comment.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::durable::Write;
@@ -13,15 +13,15 @@ use crate::support::{
     DIR, Open, accepted, ballot, facts, format, newest_segment, open, small, value,
 };
 
-/// Mutant `successor-that-disagrees-followed`: files of two copies of a directory are mixed, which went different
-/// ways. Each is whole by itself.
+/// Mutant `successor-that-disagrees-followed`: files from two diverged copies of a directory are
+/// mixed. Each file is valid by itself.
 #[test]
 fn a_segment_of_another_history_is_refused() {
     let history = |round| {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
         log.write(vec![accepted(1, round, value(round, 9))]).unwrap();
-        // The start that follows leaves in place what a later write vouches for.
+        // The next start does not move records that a later write proves durable.
         log.write(vec![accepted(2, round, value(round, 9))]).unwrap();
         let voted_in = newest_segment(&fs);
         fs.kill();
@@ -34,8 +34,8 @@ fn a_segment_of_another_history_is_refused() {
     assert!(error.to_string().contains("names another end"), "{error}");
 }
 
-/// The last records of a segment that a later life took
-/// over are vouched for by nothing in it; the next segment's header alone says where they end.
+/// When a later incarnation takes over a segment, nothing in it proves that its last records were
+/// durable. Only the next segment's header says where they end.
 #[test]
 fn no_flip_in_a_segment_that_was_taken_over_goes_unnoticed() {
     let fs = SimFs::new();
@@ -74,8 +74,8 @@ fn no_flip_in_a_segment_that_was_taken_over_goes_unnoticed() {
     assert!(noticed > 300, "{noticed}");
 }
 
-/// Mutant `new-directory-not-synced`: after a loss of power the replica would find no directory, and begin again
-/// without its votes.
+/// Mutant `new-directory-not-synced`: after a power failure, the replica would find no directory
+/// and start again without its votes.
 #[test]
 fn a_directory_that_was_formatted_survives_whatever_was_not_synced() {
     let fs = SimFs::new();
@@ -86,7 +86,7 @@ fn a_directory_that_was_formatted_survives_whatever_was_not_synced() {
     assert_eq!(Open::recover(wal).unwrap().recovered.promised, Some(ballot(3)));
 }
 
-/// Mutant `foreign-segment-read`: META is the replica's own, one segment is another's.
+/// Mutant `foreign-segment-read`: META belongs to this replica, but one segment belongs to another.
 #[test]
 fn a_segment_of_another_replica_or_cluster_is_refused() {
     let mut replica = format();
@@ -114,7 +114,7 @@ fn a_segment_of_another_replica_or_cluster_is_refused() {
     }
 }
 
-/// Mutant `value-of-another-slot-read`: a record that is whole, and stands where another is due.
+/// Mutant `value-of-another-slot-read`: a valid record is found at another record's offset.
 #[test]
 fn a_record_read_back_is_the_one_that_was_asked_for() {
     let fs = SimFs::new();
@@ -125,7 +125,7 @@ fn a_record_read_back_is_the_one_that_was_asked_for() {
     let mut bytes = fs.contents(&path).unwrap();
     let payload_of = |seed: u8| bytes.windows(200).position(|window| window == [seed; 200]);
     let (first, second) = (payload_of(0x71).unwrap(), payload_of(0x72).unwrap());
-    // Both records are equally long, and nothing stands between them.
+    // The two records are adjacent and have the same length.
     let len = second - first;
     bytes.copy_within(first + 200..second + 200, first + 200 - len);
     fs.replace(&path, bytes);

@@ -1,4 +1,4 @@
-//! A stopped replica's directory is shown as a start would find it, and left as it was.
+//! Inspection shows a stopped replica's directory as a start would find it, and does not modify it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn range(from: u64, through: u64, bytes_max: usize) -> LoadRange {
     LoadRange { group: GROUP, from: Slot::new(from), through: Slot::new(through), bytes_max }
 }
 
-/// Some history, with a snapshot in it: the writes of two lives.
+/// Writes a history of two incarnations, including snapshots and a trim.
 fn history(fs: &SimFs) {
     let mut log = open(fs).unwrap();
     let peer = Write::Peer { peer: ReplicaId::new(1), incarnation: Incarnation::new(4, 4) };
@@ -134,7 +134,7 @@ fn a_refused_directory_can_be_looked_at_and_a_damaged_one_says_what_is_damaged()
     assert!(matches!(open(&fs), Err(StorageError::Refused { .. })));
 
     let newest = newest_segment(&fs);
-    // Both copies of its header.
+    // Damage both copies of the segment header.
     for at in [20, 2048 + 20] {
         fs.overwrite(&newest, at, &[0xff; 8]);
     }

@@ -1,4 +1,4 @@
-//! A simulated disk whose work in the background waits until it is asked for.
+//! A simulated disk whose background jobs can be deferred.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fmt;
@@ -12,7 +12,7 @@ use paxos_storage::sim::SimFs;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// [`SimFs`], but for [`FileSystem::background`], whose jobs wait between [`Later::hold`] and
+/// A [`SimFs`] whose [`FileSystem::background`] jobs are queued between [`Later::hold`] and
 /// [`Later::go_on`].
 #[derive(Clone)]
 pub(crate) struct Later {
@@ -29,7 +29,7 @@ impl Later {
         *self.held.lock().unwrap() = Some(Vec::new());
     }
 
-    /// Does what was held, and says how many jobs that were.
+    /// Runs the queued jobs and returns their number.
     pub(crate) fn go_on(&self) -> usize {
         let held = self.held.lock().unwrap().take().unwrap_or_default();
         let jobs = held.len();

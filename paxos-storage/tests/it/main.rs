@@ -1,4 +1,4 @@
-//! The storages through their public surface, on the simulated and on the real file system.
+//! Tests of the storages' public API, on the simulated and the real file system.
 
 mod repair;
 mod shelf;

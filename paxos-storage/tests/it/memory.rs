@@ -1,4 +1,4 @@
-//! The log in memory.
+//! The in-memory storage.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::durable::Write;
@@ -28,7 +28,7 @@ fn a_crash_keeps_what_was_proved_and_silences_the_old_life() {
     assert!(matches!(dead, Err(StorageError::Poisoned)));
 }
 
-/// A storage that can lose what was not proved. (patterns.md WAL-5)
+/// The storage can simulate losing writes that were not acknowledged.
 #[test]
 fn wal_5_a_write_cut_short_leaves_its_first_facts_and_no_proof() {
     let kept = MemoryStorage::formatted(format());

@@ -1,4 +1,4 @@
-//! `paxos-wal` as an operator runs it: what it prints, and the exit codes that scripts rely on.
+//! Runs the `paxos-wal` binary and checks its output and exit codes.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fs;
@@ -23,7 +23,7 @@ fn text(output: &Output, code: i32) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// The one line on standard error.
+/// Returns the single error line on standard error.
 fn complaint(output: &Output, code: i32) -> String {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     let line = String::from_utf8(output.stderr.clone()).unwrap();
@@ -72,7 +72,7 @@ fn a_stopped_replica_is_looked_at_and_a_running_one_left_alone() {
     assert!(table.lines().count() > 50 && table.contains("accepted"), "{table}");
     assert_eq!(fs::read_dir(data.join("wal")).unwrap().count(), before);
 
-    // One bit of an old vote.
+    // Flip one bit of an old vote.
     let line = lines.lines().next().unwrap();
     let entry: Value = serde_json::from_str(line).unwrap();
     let path = entry["file"].as_str().unwrap();

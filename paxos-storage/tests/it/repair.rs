@@ -1,9 +1,8 @@
-//! A damaged log among peers: whatever bit is flipped, the replica has everything again, from them.
+//! A replica repairs any single flipped bit in its log from its peers.
 //!
-//! Three replicas fill their logs; then, for each bit of the first one's, that replica starts on a copy of
-//! its disk with this bit flipped, while the others go on from where they were. Before that, an operator who
-//! asks `paxos-wal verify` is told which bit it is. No clock and no network:
-//! messages arrive at once, and time passes in steps.
+//! Three replicas fill their logs. For each bit of the first replica's log, the test flips that bit
+//! in a copy of its disk, checks that `paxos-wal verify` locates it, and restarts the replica next
+//! to the other two. Messages arrive instantly, and time advances in fixed steps.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stdout, reason = "the whole run says how many cases it took")]
 
@@ -33,14 +32,14 @@ fn format_of(replica: ReplicaId) -> Format {
     Format { replica, membership, ..format() }
 }
 
-/// A replica, its state machine, which lists what it applied, and its log, unless it needs none.
+/// A replica, the values that it applied, and its log if it needs one.
 struct Node {
     replica: Replica,
     applied: Vec<Value>,
     log: Option<Wal<SimFs>>,
 }
 
-/// Replicas that hear each other at once.
+/// A cluster with instant message delivery.
 struct World {
     nodes: BTreeMap<ReplicaId, Node>,
     now: Time,
@@ -61,7 +60,7 @@ impl World {
         self.begin(recovered, Some(log));
     }
 
-    /// Does all that can be done without time.
+    /// Delivers messages until none is left, without advancing time.
     fn settle(&mut self) {
         let mut mail: VecDeque<(ReplicaId, ReplicaId, Message)> = VecDeque::new();
         let ids: Vec<_> = self.nodes.keys().copied().collect();
@@ -146,14 +145,14 @@ impl Node {
     }
 }
 
-/// What the disk of replica 1 holds, and the others.
+/// The disk of replica 1 and the state of the other replicas, before the damage.
 struct Before {
     fs: SimFs,
     others: Vec<(ReplicaId, Replica, Vec<Value>)>,
     now: Time,
 }
 
-/// Fills a log with 200 records and more.
+/// Fills a log with more than 200 records.
 fn history() -> Before {
     let fs = SimFs::new();
     let mut world = World { nodes: BTreeMap::new(), now: Time::ZERO };
@@ -171,13 +170,13 @@ fn history() -> Before {
     }
     let own = world.nodes.remove(&DAMAGED).unwrap();
     drop(own);
-    // As the device has it.
+    // Flush the page cache to the device.
     fs.crash_keeping(|_| true);
     let others = world.nodes.into_iter().map(|(id, node)| (id, node.replica, node.applied));
     Before { fs, others: others.collect(), now: world.now }
 }
 
-/// Starts replica 1 with a flipped bit; returns whether it said that it had lost something.
+/// Starts replica 1 on a damaged disk and waits for the repair. Returns whether it reported a loss.
 fn repaired(before: &Before, fs: &SimFs, case: &str) -> bool {
     let mut world = World { nodes: BTreeMap::new(), now: before.now };
     for (id, replica, applied) in &before.others {
@@ -199,7 +198,7 @@ fn repaired(before: &Before, fs: &SimFs, case: &str) -> bool {
         }
         assert!(round < 100, "{case}: {:?}", world.nodes[&DAMAGED].replica.status());
     }
-    // It leads as well as the others, and knows all that was chosen.
+    // The cluster still commits, and the repaired replica keeps up.
     world.propose(99);
     let states: Vec<_> = world.nodes.values().map(|node| node.applied.len()).collect();
     assert!(states.iter().all(|len| *len + 1 >= states[1]), "{case}: {states:?}");

@@ -20,7 +20,7 @@ fn vote(slot: u64, ballot: Ballot) -> Write {
     Write::Accepted { slot: Slot::new(slot), ballot, value: value(slot, 8) }
 }
 
-/// The promise that a storage recovers after these writes; `restart` opens it again.
+/// Returns the promise that a storage recovers after `writes`. `restart` reopens the storage.
 fn promised<S: Storage>(
     storage: S,
     writes: &[Write],

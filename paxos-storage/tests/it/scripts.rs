@@ -1,6 +1,8 @@
-//! Scripts on the real log: those of the core tell the same, to the letter; those of tests/scripts tell of disks.
+//! Runs scenario scripts on the real log. The core's scripts must give the same transcripts, and
+//! those in tests/scripts cover disk faults.
 //!
-//! `SCRIPTS=write cargo test -p paxos-storage --test it scripts` writes the transcripts of the latter anew.
+//! `SCRIPTS=write cargo test -p paxos-storage --test it scripts` regenerates the transcripts of the
+//! latter.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -10,8 +12,7 @@ use std::path::{Path, PathBuf};
 use paxos_core::sim::play_on;
 use paxos_storage::sim::SimWal;
 
-/// The text without the numbers of lives: on the log the power may fail during a start, and then a
-/// life is skipped.
+/// Removes incarnation numbers. On the real log, a power failure during a start can skip one.
 fn without_lives(text: &str) -> String {
     let mut parts = text.split("life ");
     let mut rest = parts.next().unwrap_or_default().to_owned();
@@ -22,7 +23,7 @@ fn without_lives(text: &str) -> String {
     rest
 }
 
-/// A script, and the same with what happened on the log.
+/// Returns a script's text and the transcript of running it on the log.
 fn played(path: &Path) -> (String, String) {
     let script = fs::read_to_string(path).unwrap();
     let told = play_on(&script, &mut |format| Box::new(SimWal::new(format)));

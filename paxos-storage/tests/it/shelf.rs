@@ -1,4 +1,4 @@
-//! What the tests of snapshots share: images, their facts, and ways to write and read them.
+//! Helpers for the snapshot tests: images, their metadata, and writing and reading them.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::path::PathBuf;
@@ -11,10 +11,10 @@ use paxos_storage::sim::SimFs;
 
 use crate::support::{GROUP, Open, format};
 
-/// What a block of the smallest length holds of an image.
+/// Image bytes in a block of the minimum size.
 pub(crate) const CAPACITY: usize = SNAPSHOT_BLOCK_BYTES_MIN as usize - 16;
 
-/// Bytes of which no two pieces are equal.
+/// Returns `len` bytes with no repeated parts.
 pub(crate) fn image(seed: u64, len: usize) -> Vec<u8> {
     let words = (0..len.div_ceil(8) as u64).flat_map(|at| {
         let word = (seed << 32 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -43,7 +43,7 @@ pub(crate) fn store_of(log: &mut Open<impl Storage>) -> Store {
     log.storage.snapshots().unwrap()
 }
 
-/// Writes what is missing of an image, in pieces, and finishes it.
+/// Writes the rest of an image in pieces and finishes it.
 pub(crate) fn fill(
     mut writer: Box<dyn SnapshotWriter>,
     meta: &SnapshotMeta,
@@ -74,7 +74,7 @@ pub(crate) fn list(store: &mut Store) -> Vec<u64> {
     store.list(GROUP).unwrap().iter().map(|meta| meta.slot.number()).collect()
 }
 
-/// The whole image; `None` if it was removed.
+/// Reads a whole image. Returns `None` if it was removed.
 pub(crate) fn read(
     store: &mut Store,
     meta: &SnapshotMeta,
@@ -90,7 +90,7 @@ pub(crate) fn read(
     }
 }
 
-/// The names in the directory of snapshots.
+/// Returns the file names in the snapshot directory.
 pub(crate) fn files(fs: &SimFs) -> Vec<String> {
     let paths = fs.files().into_iter().filter(|path| path.starts_with("/data/snapshots"));
     paths.map(|path| path.file_name().unwrap().to_string_lossy().into_owned()).collect()

@@ -1,18 +1,18 @@
-//! Whole clusters under the simulator of the core, on the real log over simulated disks.
+//! Whole clusters in the core's simulator, using the real log on simulated disks.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::sim::{Limits, Outcome, Plan, Spot, Totals, run_plan_on, run_seed_on};
 use paxos_storage::sim::SimWal;
 
 const SEEDS: u64 = 300;
-/// Seeds of one spot.
+/// Number of seeds for the old-copy scenario.
 const COPIES: u64 = 100;
 
 fn run(seed: u64) -> Outcome {
     run_seed_on(seed, &Limits::default(), |format| Box::new(SimWal::new(format)))
 }
 
-/// No seed breaks an invariant on the real log. The environment's SEEDS gives another count.
+/// `SEEDS` overrides the number of seeds.
 #[test]
 fn no_seed_breaks_an_invariant_on_the_real_log() {
     let seeds = std::env::var("SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
@@ -34,8 +34,8 @@ fn no_seed_breaks_an_invariant_on_the_real_log() {
     }
 }
 
-/// D7: the others refuse a replica that starts from an old copy before it elects a leader who does not know what it
-/// voted for.
+/// D7: peers refuse a replica restored from an old copy before it can help elect a leader that does
+/// not know its votes.
 #[test]
 fn an_old_copy_elects_nobody() {
     let limits =
@@ -57,14 +57,15 @@ fn the_same_seed_gives_the_same_run_on_the_real_log() {
     }
 }
 
-/// A replica that could not read again what it had just received took it for a snapshot of its own: it asked for the same
-/// one for ever, and threw away what came.
+/// Regression: a replica failed to read back a snapshot that it had just received, but still
+/// counted it as present. It requested the same snapshot forever and discarded it each time.
 #[test]
 fn a_received_snapshot_that_could_not_be_read_is_received_anew() {
     assert_eq!(run(7_002_216).violation, None);
 }
 
-/// A write that never reached the disk held a trim. The log came back whole, and longer than the checker expected.
+/// A write that never reached the disk contained a trim. The log recovered intact, but longer than
+/// the checker expected.
 #[test]
 fn a_lost_trim_loses_nothing() {
     for seed in [31_017_106, 31_103_520] {
@@ -72,28 +73,29 @@ fn a_lost_trim_loses_nothing() {
     }
 }
 
-/// The only voter of a slot lost its value after others had joined and learned it. The checker looked for a copy among
-/// the voters of that slot alone.
+/// A slot's only voter lost the value after other replicas had joined and learned it. The checker
+/// looked for a copy only among that slot's voters.
 #[test]
 fn who_joined_later_holds_a_copy() {
     assert_eq!(run(31_051_106).violation, None);
 }
 
-/// A deposed leader stamped a batch below one of its successor's, whose messages it had dropped unread (D5). The monitor held it
-/// to that one's clock.
+/// A deposed leader gave a batch a lower clock than its successor had, after dropping the
+/// successor's messages (D5). The monitor wrongly compared the two clocks.
 #[test]
 fn what_was_dropped_unread_sets_no_clock() {
     assert_eq!(run(41_017_102).violation, None);
 }
 
-/// A leader had the promise of one that was far ahead, and then gone for good. It waited for that prefix for two election
-/// timeouts, where protocol.md §8 says one.
+/// A leader had a promise from a replica that was far ahead and then failed permanently. It waited
+/// two election timeouts for that prefix, where protocol.md §8 allows one.
 #[test]
 fn a_leader_that_is_stuck_makes_way_in_time() {
     assert_eq!(run(41_143_066).violation, None);
 }
 
-/// The simulator put back a copy from when its replica was a quorum alone: nobody is asked who could refuse it.
+/// The simulator restored a copy from a time when its replica was a quorum by itself, so no peer
+/// could refuse it.
 #[test]
 fn no_copy_is_put_back_that_needs_nobody() {
     assert_eq!(run(41_108_131).violation, None);

@@ -1,9 +1,11 @@
-//! Snapshots and power loss: a story of making, receiving, trimming and removing is cut after each
-//! of its changes of the disk, with every way in which a device may tear what was not synced; each
-//! recovery from that is cut again after each of its own changes.
+//! Snapshots under power failure.
 //!
-//! The plain test takes every n-th case of the second kind; `cargo test --release -p paxos-storage
-//! --test it snapshot_crashes -- --ignored --nocapture` takes all, and prints how many.
+//! A workload that creates, receives, trims and removes snapshots is interrupted after each disk
+//! operation, with every possible tearing of the unsynced data. Each recovery is then interrupted
+//! after each of its own operations.
+//!
+//! The default test samples the interrupted recoveries. To run and count all cases: `cargo test
+//! --release -p paxos-storage --test it snapshot_crashes -- --ignored --nocapture`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stdout, reason = "the whole sweep says how many cases it took")]
 
@@ -18,18 +20,18 @@ use crate::support::{GROUP, Open, accepted, open, value};
 
 type Log = Open<Wal<SimFs>>;
 
-/// So many unsynced pieces are tried in every combination.
+/// Up to this many unsynced pieces are tried in every combination.
 const ALL_SUBSETS_OF: usize = 7;
 
-/// The image of each slot: of one block or of several.
+/// Returns a slot's image, which spans one or several blocks.
 fn image_of(slot: u64) -> Vec<u8> {
     image(slot, CAPACITY * (slot as usize % 5) + 300)
 }
 
-/// The snapshots that there may be after each step, by the slot of the newest; 0 is none.
+/// Slot of the newest snapshot after each step, or 0 for none.
 const STEPS: [u64; 9] = [0, 5, 5, 5, 9, 9, 12, 12, 12];
 
-/// One step of the story. After it, the snapshot of the slot in `STEPS` is durable.
+/// Runs one step of the workload. Afterwards the snapshot given in `STEPS` is durable.
 fn step(at: usize, log: &mut Log, store: &mut Store) -> Result<(), StorageError> {
     match at {
         0 => {
@@ -38,7 +40,8 @@ fn step(at: usize, log: &mut Log, store: &mut Store) -> Result<(), StorageError>
         }
         1 => make(store, 5, &image_of(5)).map(drop),
         2 => log.write(vec![Write::Trimmed(Slot::new(5))]),
-        // A peer's, in two attempts, and one of one's own that comes to nothing meanwhile.
+        // Receive half of a peer's snapshot, and abandon a local one. The next step finishes the
+        // first.
         3 => {
             let bytes = image_of(9);
             store.receive(&meta(9, &bytes))?.write(&bytes[..bytes.len() / 2])?;
@@ -52,14 +55,14 @@ fn step(at: usize, log: &mut Log, store: &mut Store) -> Result<(), StorageError>
     }
 }
 
-/// A disk in the middle of the story.
+/// A disk on which the workload was interrupted.
 struct Point {
     fs: SimFs,
-    /// The step that was cut.
+    /// The interrupted step.
     at: usize,
 }
 
-/// The story up to so many changes; `None` if it has fewer.
+/// Runs the workload for `changes` disk operations. Returns `None` if it finishes earlier.
 fn run(changes: Option<u64>) -> Option<Point> {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
@@ -78,15 +81,15 @@ fn run(changes: Option<u64>) -> Option<Point> {
 #[derive(Debug, Default)]
 struct Tally {
     cases: u64,
-    /// The step that was cut left its snapshot.
+    /// Cases in which the interrupted step's snapshot survived.
     ahead: u64,
-    /// It did not.
+    /// Cases in which it did not.
     behind: u64,
 }
 
 impl Tally {
-    /// Recovers: the newest snapshot that was finished is there, or the one that was being finished;
-    /// whatever is listed is whole; and the log begins no later than after it.
+    /// Recovers and checks that the newest snapshot is the last finished or the interrupted one,
+    /// that every listed snapshot is intact, and that the log is not trimmed beyond the newest.
     fn check(&mut self, fs: &SimFs, at: usize, case: &dyn Fn() -> String) {
         self.cases += 1;
         let mut log = open(fs).unwrap_or_else(|error| panic!("{}: {error}", case()));
@@ -108,7 +111,7 @@ impl Tally {
             let found = read(&mut store, facts).unwrap_or_else(|e| panic!("{}: {e}", case()));
             assert_eq!(found.unwrap(), bytes, "{}", case());
         }
-        // And the story goes on from there.
+        // The store is still usable afterwards.
         let bytes = image_of(20);
         let facts = meta(20, &bytes);
         fill(store.receive(&facts).unwrap(), &facts, &bytes).unwrap();
@@ -163,8 +166,8 @@ impl Tally {
                     }
                     let case =
                         || format!("cut after {changes}, seed {seed}; start after {cut}, {how}");
-                    // What a start told is not forgotten by the next, nor more found. One that was
-                    // cut told nothing, and what it saw may have been in the page cache alone.
+                    // The next start finds exactly what this one reported. An interrupted start
+                    // reported nothing, and may have seen data that was only in the page cache.
                     let next = open(&again.fork()).unwrap().recovered.snapshot;
                     assert!(next == found || seed == 3 && !started, "{}: {next:?}", case());
                     self.check(&again, point.at, &case);
@@ -205,8 +208,8 @@ fn whole_sweep_of_snapshots() {
     println!("{} cases: {} before the commit, {} after", tally.cases, tally.behind, tally.ahead);
 }
 
-/// A crash after a snapshot's rename and before the trim that it allows: there is both the snapshot
-/// and the log below it, and neither is taken for damage. (transport-and-storage.md 22)
+/// A crash between a snapshot's rename and the following trim leaves both the snapshot and the log
+/// below it. Neither is treated as damage.
 #[test]
 fn t22_a_crash_between_the_rename_and_the_trim_leaves_both() {
     let mut seen = 0;
@@ -246,8 +249,8 @@ fn t22_a_crash_between_the_rename_and_the_trim_leaves_both() {
     assert!(seen >= 2, "the crash fell between the two: {seen}");
 }
 
-/// The next life must not trust the page cache that a failed sync left: it shows what the disk lacks.
-/// (transport-and-storage.md 17)
+/// After a failed fsync the page cache holds data that the disk lacks, so the next incarnation must
+/// not trust it.
 #[test]
 fn t17_what_a_failed_sync_left_of_an_image_is_written_anew() {
     for seed in 0..30 {
@@ -258,11 +261,11 @@ fn t17_what_a_failed_sync_left_of_an_image_is_written_anew() {
         let facts = meta(9, &bytes);
         let mut writer = store.receive(&facts).unwrap();
         fs.fail(SimOp::Sync, 0, std::io::ErrorKind::Other);
-        // Nor can what is suspect be removed: the device fails everything for a while.
+        // Removing the suspect file fails too.
         fs.fail(SimOp::Remove, 0, std::io::ErrorKind::Other);
         assert!(writer.write(&bytes).is_err());
         drop((writer, store, log));
-        // The process is started again on the same page cache.
+        // The process restarts on the same page cache.
         fs.kill();
         let mut log = open(&fs).unwrap();
         let mut store = store_of(&mut log);
@@ -276,8 +279,8 @@ fn t17_what_a_failed_sync_left_of_an_image_is_written_anew() {
     }
 }
 
-/// A life that died after it made the directory may have left a name that is not durable; what the
-/// next one finishes in it must not go with it.
+/// An incarnation may crash after creating the snapshot directory but before making it durable. The
+/// next one must fsync the parent, or its snapshots could be lost with the directory.
 #[test]
 fn the_name_of_the_directory_is_durable_before_anything_is_in_it() {
     for begin in [

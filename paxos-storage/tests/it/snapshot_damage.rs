@@ -1,5 +1,5 @@
-//! Every damage to the files of a small snapshot: it is named, or an older snapshot serves; never
-//! are wrong bytes given out.
+//! Damage to the files of a small snapshot. Either the error names it or an older snapshot is used,
+//! and wrong bytes are never returned.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use paxos_storage::sim::SimFs;
 use crate::shelf::{CAPACITY, files, image, list, make, paths, read, store_of};
 use crate::support::{GROUP, accepted, open, value};
 
-/// A log with the snapshots of slots 5 and 9, trimmed up to a slot.
+/// A trimmed log with snapshots of slots 5 and 9.
 struct Kept {
     fs: SimFs,
     metas: [SnapshotMeta; 2],
@@ -34,7 +34,7 @@ fn keep(trimmed: u64) -> Kept {
     Kept { fs, metas, images }
 }
 
-/// The same disk with one file changed; `None` takes it away.
+/// Returns a copy of the disk with one file replaced, or removed if `contents` is `None`.
 fn with(fs: &SimFs, path: &Path, contents: Option<Vec<u8>>) -> SimFs {
     let copy = SimFs::new();
     for dir in ["/data/wal", "/data/snapshots"] {
@@ -49,21 +49,21 @@ fn with(fs: &SimFs, path: &Path, contents: Option<Vec<u8>>) -> SimFs {
     copy
 }
 
-/// What a start makes of the damage.
+/// The outcome of starting on a damaged disk.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Outcome {
     /// Both snapshots are listed.
     Both,
-    /// The newer one is left, and the log goes on from it.
+    /// Only the newer snapshot is listed, and the log continues from it.
     Newer,
-    /// The older one took its place.
+    /// The older snapshot is used instead.
     Older,
-    /// Refused, by name.
+    /// The start fails with an error that names the snapshot.
     Named,
 }
 
 impl Kept {
-    /// Starts on a damaged copy. Whatever is given out of an image is right.
+    /// Starts on a damaged copy, and checks that every image byte returned is correct.
     fn start(&self, fs: &SimFs, trimmed: u64, case: &dyn Fn() -> String) -> Outcome {
         let mut log = match open(fs) {
             Ok(log) => log,
@@ -83,7 +83,7 @@ impl Kept {
             let at = self.metas.iter().position(|meta| meta == facts).unwrap();
             match read(&mut store, facts) {
                 Ok(found) => assert_eq!(found.unwrap(), self.images[at], "{}", case()),
-                // Of the older one the image is looked at when it is read.
+                // The older snapshot's image is verified only when it is read.
                 Err(StorageError::Corrupt { what }) if at == 0 && listed.len() == 2 => {
                     assert!(what.contains("snapshot of slot 5, block 0"), "{}: {what}", case());
                 }
@@ -101,7 +101,7 @@ impl Kept {
         }
     }
 
-    /// What is due where a file of the older or of the newer snapshot is damaged.
+    /// Returns the expected outcome of damage to `path`.
     fn due(&self, path: &Path, trimmed: u64) -> Outcome {
         let is = |meta: &SnapshotMeta| {
             let slot = format!("-{:016x}-", meta.slot.number());
@@ -159,7 +159,7 @@ fn a_file_that_is_cut_or_missing_is_named_or_an_older_one_serves() {
     }
 }
 
-/// Blocks that are whole, and stand where others are due: of another place, or of another image.
+/// Valid blocks from another offset or another image are rejected.
 #[test]
 fn a_block_from_elsewhere_is_not_taken() {
     let fs = SimFs::new();
@@ -183,8 +183,8 @@ fn a_block_from_elsewhere_is_not_taken() {
     assert_eq!(read(&mut store, &newer).unwrap().unwrap(), bytes);
 }
 
-/// What is damaged is kept under another name, one at most, and goes when it is older than what is
-/// kept. What replaces it is of the same slot, or above it.
+/// A damaged snapshot is renamed. At most one is kept, until it is older than the retained
+/// snapshots. Its replacement may be of the same slot or a later one.
 #[test]
 fn a_damaged_snapshot_is_set_aside() {
     let kept = keep(4);
@@ -220,8 +220,8 @@ fn a_damaged_snapshot_is_set_aside() {
     assert_eq!(list(&mut store), [11]);
 }
 
-/// A block that the device does not give is as good as a damaged one where an older snapshot serves. Where none does, the
-/// next attempt may read it, and nothing is set aside.
+/// An unreadable block is treated as damage if an older snapshot is usable. Otherwise the start
+/// fails and renames nothing, because a retry may succeed.
 #[test]
 fn an_unreadable_snapshot_is_done_without_or_named() {
     for (trimmed, is_needed) in [(4, false), (7, true)] {
@@ -247,7 +247,7 @@ fn an_unreadable_snapshot_is_done_without_or_named() {
     }
 }
 
-/// A release that writes another version is named, not damage.
+/// A manifest with another format version is reported as a mismatch, not as damage.
 #[test]
 fn another_version_of_a_manifest_is_refused() {
     let kept = keep(4);
@@ -265,7 +265,7 @@ fn another_version_of_a_manifest_is_refused() {
     assert!(text.contains("version 9") && text.contains(path.to_str().unwrap()), "{text}");
 }
 
-/// Damage to what is being received costs what follows it, and nothing else.
+/// Damage to a partly received image discards only the data from that block on.
 #[test]
 fn what_is_held_of_a_damaged_image_is_what_stands_before_the_damage() {
     let bytes = image(1, 4 * CAPACITY);

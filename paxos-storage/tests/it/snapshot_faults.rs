@@ -1,5 +1,5 @@
-//! Failing devices and full disks while snapshots are written: an error of one image, that leaves
-//! nothing behind, and of which the log knows nothing.
+//! Failing devices and full disks while a snapshot is written. Only that snapshot fails: it leaves
+//! no files behind and does not affect the log.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use crate::support::{GROUP, OPS, accepted, open, value};
 
 type Act = fn(&mut Store, &SnapshotMeta, &[u8]) -> Result<(), StorageError>;
 
-/// Each way to come by a snapshot: made, received at once, received on.
+/// The ways to get a snapshot: create it, receive it in one go, or resume receiving it.
 const ACTS: [(&str, Act); 3] = [
     ("make", |store, meta, bytes| fill(store.create(GROUP)?, meta, bytes)),
     ("receive", |store, meta, bytes| fill(store.receive(meta)?, meta, bytes)),
@@ -24,7 +24,7 @@ const ACTS: [(&str, Act); 3] = [
     }),
 ];
 
-/// Each call of each kind fails in turn, with each of these errors.
+/// Fails each file system call in turn, with each error kind.
 #[test]
 fn a_failure_while_a_snapshot_is_written_is_of_that_snapshot_alone() {
     let bytes = image(2, 20 * CAPACITY + 9);
@@ -55,7 +55,7 @@ fn a_failure_while_a_snapshot_is_written_is_of_that_snapshot_alone() {
                         Err(error) => panic!("{case}: {error}"),
                     }
                     assert_eq!(read(&mut store, &older).unwrap().unwrap(), image(1, 600));
-                    // The log goes on, and so do snapshots.
+                    // The log and later snapshots still work.
                     log.write(vec![accepted(1, 1, value(1, 10))]).unwrap();
                     fill(store.receive(&facts).unwrap(), &facts, &bytes).unwrap();
                     assert_eq!(list(&mut store), [5, 9], "{case}");
@@ -78,7 +78,7 @@ fn a_failure_while_a_snapshot_is_written_is_of_that_snapshot_alone() {
     assert!(failures > 60, "{failures}");
 }
 
-/// A disk without room for an image: all that it took is given back, and the log does not notice.
+/// If an image does not fit, its disk space is freed and the log is unaffected.
 #[test]
 fn t19_a_disk_too_full_for_a_snapshot_leaves_the_log_alone() {
     let bytes = image(2, 40 * CAPACITY);
@@ -114,7 +114,7 @@ fn t19_a_disk_too_full_for_a_snapshot_leaves_the_log_alone() {
     assert!(full > 100, "{full}");
 }
 
-/// A removal that fails is tried again by the next call, and what was to go is not listed meanwhile.
+/// The next call retries a failed removal, and the snapshot is not listed in the meantime.
 #[test]
 fn a_removal_that_fails_is_tried_again() {
     for op in [SimOp::Remove, SimOp::SyncDir] {
@@ -144,7 +144,8 @@ fn a_removal_that_fails_is_tried_again() {
     }
 }
 
-/// The life of the log is over; what was received may still be kept for the next.
+/// The snapshot store still works after the log is poisoned, so the next incarnation can use its
+/// snapshots.
 #[test]
 fn a_poisoned_log_leaves_its_snapshots_alone() {
     let fs = SimFs::new();

@@ -1,4 +1,4 @@
-//! Snapshots while nothing breaks: what is written is read, by this life and by later ones.
+//! Writing, receiving and reading snapshots, within one incarnation and across restarts.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stdout, reason = "the measurement says what it measured")]
 
@@ -12,7 +12,7 @@ use paxos_storage::{MemoryStorage, Wal, WalOptions};
 use crate::shelf::{CAPACITY, files, fill, image, list, make, meta, read, store_of};
 use crate::support::{DIR, GROUP, Open, accepted, format, open, small, value};
 
-/// Lengths on both sides of every border of blocks and of syncs.
+/// Returns lengths on both sides of every block and fsync boundary.
 fn lengths() -> Vec<usize> {
     let near = |at: usize| [at - 1, at, at + 1];
     let mut lengths = vec![0, 1, 7, 8, 9];
@@ -20,7 +20,7 @@ fn lengths() -> Vec<usize> {
     lengths
 }
 
-/// Makes snapshots of many lengths and reads them back, wherever the pieces are cut.
+/// Writes snapshots of many lengths and reads them back at various offsets and sizes.
 fn come_back<S: Storage>(open: impl Fn() -> Open<S>) {
     let mut slot = 0;
     for length in lengths() {
@@ -81,7 +81,8 @@ fn a_log_without_snapshots_has_none_and_makes_no_directory() {
     assert_eq!(files(&fs), Vec::<String>::new());
 }
 
-/// Whatever order they are finished in, the newest is that of the highest slot, and it stays.
+/// Checks that the newest snapshot is the one with the highest slot, regardless of finishing order,
+/// and that it is never removed.
 fn oldest_first(log: &mut Open<impl Storage>) {
     let mut store = store_of(log);
     let bytes = image(1, 3 * CAPACITY);
@@ -93,10 +94,10 @@ fn oldest_first(log: &mut Open<impl Storage>) {
     let mut reader = store.open(&metas[2]).unwrap().unwrap();
     store.remove_below(GROUP, Slot::new(1000)).unwrap();
     assert_eq!(list(&mut store), [30]);
-    // Who reads one that is removed reads it to its end.
+    // An open reader can finish reading a removed snapshot.
     assert_eq!(reader.read_at(5, usize::MAX).unwrap(), bytes[5..]);
     assert!(store.open(&metas[2]).unwrap().is_none());
-    // One of a slot that has one takes its place.
+    // A new snapshot of the same slot replaces the old one.
     let other = image(2, 40);
     let again = make(&mut store, 30, &other).unwrap();
     assert_eq!(store.list(GROUP).unwrap(), std::slice::from_ref(&again));
@@ -125,8 +126,8 @@ fn snapshots_are_listed_oldest_first_and_the_newest_is_never_removed() {
     oldest_first(&mut Open::recover(MemoryStorage::formatted(format())).unwrap());
 }
 
-/// After any number of bytes of an image the receiver is gone. What is whole in the file is held by
-/// the next one, in this life or in another, and no byte of another image.
+/// The receiver stops after any number of bytes. The next receiver resumes from the complete
+/// blocks, with or without a restart, and never uses bytes of another image.
 #[test]
 fn p27_an_image_is_received_on_from_any_byte() {
     let bytes = image(5, 3 * CAPACITY + 100);
@@ -177,7 +178,7 @@ fn p27_an_image_is_received_on_from_any_byte() {
     }
 }
 
-/// A large image is synced as it grows, and what was synced is held after the power went.
+/// A large image is fsynced as it grows, and the fsynced part survives a power failure.
 #[test]
 fn an_image_is_synced_as_it_grows() {
     let fs = SimFs::new();
@@ -199,7 +200,7 @@ fn an_image_is_synced_as_it_grows() {
     assert_eq!(store.receive(&facts).unwrap().held(), 32 * CAPACITY as u64);
 }
 
-/// What is held of one image is of no use to another, and only one is held.
+/// Only one partial image is kept, and it cannot be resumed as a different image.
 #[test]
 fn another_image_is_received_from_its_beginning() {
     let memory = MemoryStorage::formatted(format());
@@ -229,7 +230,7 @@ fn another_image_is_received_from_its_beginning() {
     check(&mut store_of(&mut Open::recover(memory).unwrap()));
 }
 
-/// An image that is not what was said of it is no snapshot, and is forgotten.
+/// Checks that an image that does not match its metadata is rejected and discarded.
 fn lies_are_refused(log: &mut Open<impl Storage>) {
     let mut store = store_of(log);
     let bytes = image(5, 2 * CAPACITY + 5);
@@ -278,7 +279,8 @@ fn an_image_that_is_not_what_was_said_is_forgotten() {
     lies_are_refused(&mut Open::recover(MemoryStorage::formatted(format())).unwrap());
 }
 
-/// Two writers of one kind would write over each other: the earlier one is told that it is too late.
+/// Checks that a second writer of the same kind invalidates the first, since they would overwrite
+/// each other.
 fn latest_writer(log: &mut Open<impl Storage>) {
     let mut store = store_of(log);
     let bytes = image(5, 2 * CAPACITY);
@@ -294,11 +296,11 @@ fn latest_writer(log: &mut Open<impl Storage>) {
     let second = store.receive(&newer).unwrap();
     assert!(first.write(&bytes[CAPACITY..]).and_then(|()| first.finish(&newer)).is_err());
     assert_eq!(second.held(), CAPACITY as u64);
-    // An image of one's own that includes as much makes a peer's useless.
+    // A local snapshot of the same slot cancels the one being received.
     make(&mut store, 10, &bytes).unwrap();
     assert!(fill(second, &newer, &bytes).is_err());
     assert_eq!(list(&mut store), [9, 10]);
-    // One that includes less does not.
+    // A local snapshot of a lower slot does not.
     let newest = meta(12, &bytes);
     let second = store.receive(&newest).unwrap();
     make(&mut store, 11, &bytes).unwrap();
@@ -314,7 +316,7 @@ fn only_the_latest_writer_of_a_kind_writes() {
     latest_writer(&mut Open::recover(MemoryStorage::formatted(format())).unwrap());
 }
 
-/// A start keeps what was received, and what is unfinished of this replica's own is gone.
+/// A start keeps a partly received image and removes an unfinished local one.
 #[test]
 fn a_start_removes_an_unfinished_image_of_ones_own_and_keeps_a_received_one() {
     let fs = SimFs::new();
@@ -334,13 +336,14 @@ fn a_start_removes_an_unfinished_image_of_ones_own_and_keeps_a_received_one() {
     assert_eq!(kept.len(), 2, "{kept:?}");
     assert!(kept[1].ends_with(".receiving"), "{kept:?}");
     let mut store = store_of(&mut log);
-    // One that is finished meanwhile, and includes as much, makes it useless.
+    // Finishing a snapshot of the same or a later slot discards the partial image.
     make(&mut store, 30, &bytes).unwrap();
     assert_eq!(files(&fs).len(), 2, "{:?}", files(&fs));
     assert_eq!(store.receive(&facts).unwrap().held(), 0);
 }
 
-/// The log and its snapshots can be used by two threads; the directory is given up by the last one.
+/// The log and its snapshots can be used from two threads. The last handle releases the directory
+/// lock.
 #[test]
 fn t20_the_directory_is_locked_until_the_last_handle_is_gone() {
     let scratch = tempfile::tempdir().unwrap();
@@ -371,7 +374,7 @@ fn t20_the_directory_is_locked_until_the_last_handle_is_gone() {
     assert_eq!(log.recovered.snapshot.unwrap().slot, Slot::new(5));
 }
 
-/// The length of blocks may change: images of another length are read, and gone on with.
+/// After a change of block size, existing images can still be read and resumed.
 #[test]
 fn images_in_blocks_of_another_length_are_read_and_gone_on_with() {
     let fs = SimFs::new();
@@ -400,7 +403,8 @@ fn images_in_blocks_of_another_length_are_read_and_gone_on_with() {
     }
 }
 
-/// What is compressed has holes, is read from any byte, and is checked like the rest.
+/// A compressed image is a sparse file. It can be read at any offset and is checksummed like any
+/// other.
 #[test]
 fn a_compressed_image_takes_less_and_comes_back_the_same() {
     let scratch = tempfile::tempdir().unwrap();
@@ -422,7 +426,7 @@ fn a_compressed_image_takes_less_and_comes_back_the_same() {
         };
         images.map(blocks).sum::<u64>() * 512
     };
-    // Every second block is of what nobody can compress.
+    // Every second block is incompressible.
     let random = image(7, 64 << 10);
     let bytes: Vec<u8> = (0..20)
         .flat_map(|at| if at % 2 == 0 { vec![at; 64 << 10] } else { random.clone() })
@@ -448,7 +452,7 @@ fn a_compressed_image_takes_less_and_comes_back_the_same() {
     }
 }
 
-/// A snapshot is another replica's, or of another version of the format: it is refused by name.
+/// Another replica's snapshot is refused, and the error names the file.
 #[test]
 fn a_snapshot_from_elsewhere_is_refused() {
     let elsewhere = Format { replica: ReplicaId::new(3), ..format() };
@@ -469,7 +473,8 @@ fn a_snapshot_from_elsewhere_is_refused() {
     assert!(what.contains(".manifest belongs to") && what.contains("replica 3"), "{what}");
 }
 
-/// The newest snapshot is reported by a log that was trimmed below it, at it, and not at all.
+/// Recovery reports the newest snapshot whether the log is untrimmed, trimmed below it, or trimmed
+/// at it.
 #[test]
 fn a_trimmed_log_reports_the_snapshot_that_it_begins_after() {
     let fs = SimFs::new();
@@ -488,8 +493,10 @@ fn a_trimmed_log_reports_the_snapshot_that_it_begins_after() {
     }
 }
 
-/// How fast a large image is written, verified at a start, and read, on the disk of the temporary
-/// directory. `cargo test --release -p paxos-storage --test it gibibyte -- --ignored --nocapture`
+/// Measures how fast a large image is written, verified at startup, and read, in the temporary
+/// directory.
+///
+/// Run with `cargo test --release -p paxos-storage --test it gibibyte -- --ignored --nocapture`.
 #[test]
 #[ignore = "writes a gibibyte"]
 fn a_gibibyte_is_written_verified_and_read() {

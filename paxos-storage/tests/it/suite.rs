@@ -1,4 +1,4 @@
-//! Both storages against the suite that every adapter runs.
+//! Runs the storage conformance suite on each storage.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::io::ErrorKind;
@@ -50,7 +50,7 @@ fn the_log_keeps_every_rule() {
     assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
 }
 
-/// The same log, shared: the suite is one group, and another one is in it.
+/// A shared log in which the suite uses one of two groups.
 #[derive(Default)]
 struct Shared(Device);
 
@@ -89,7 +89,7 @@ fn a_group_of_a_shared_log_keeps_every_rule() {
     assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
 }
 
-/// Memory is as stable as it gets: it can fail, and not be full.
+/// The in-memory storage, which can fail but cannot run out of space.
 #[derive(Default)]
 struct Memory(Option<MemoryStorage>);
 

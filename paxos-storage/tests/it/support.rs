@@ -1,4 +1,4 @@
-//! What the tests share: a replica's directory on a simulated disk, and values to put there.
+//! Shared test helpers: a replica's directory on a simulated disk, and values to write to it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub(crate) fn format() -> Format {
     }
 }
 
-/// The membership after the first: replica 4 observes.
+/// Returns the second membership, which adds replica 4 as an observer.
 pub(crate) fn second() -> Membership {
     let observer = Member::new(ReplicaId::new(4));
     format().membership.changed(Change::AddObserver(observer)).unwrap()
@@ -45,7 +45,7 @@ pub(crate) fn small() -> WalOptions {
     }
 }
 
-/// The numbering of what a life writes in one group.
+/// Returns the batch numbering for a recovered incarnation of one group.
 pub(crate) fn batches_of(recovered: &Recovered) -> Batches {
     Batches::new(Origin {
         cluster: recovered.format.cluster,
@@ -57,7 +57,7 @@ pub(crate) fn batches_of(recovered: &Recovered) -> Batches {
     })
 }
 
-/// A storage with what its recovery gave and the numbering of its writes.
+/// A storage with its recovered state and batch numbering.
 pub(crate) struct Open<S> {
     pub(crate) storage: S,
     pub(crate) recovered: Recovered,
@@ -116,7 +116,7 @@ pub(crate) fn accepted(slot: u64, round: u64, value: Value) -> Write {
     Write::Accepted { slot: Slot::new(slot), ballot: ballot(round), value }
 }
 
-/// The path of the newest segment.
+/// Returns the path of the newest segment.
 pub(crate) fn newest_segment(fs: &SimFs) -> std::path::PathBuf {
     let segments = fs.files().into_iter();
     segments
@@ -125,7 +125,7 @@ pub(crate) fn newest_segment(fs: &SimFs) -> std::path::PathBuf {
         .unwrap()
 }
 
-/// What was recovered, without the life that it was recovered for.
+/// Returns the recovered state with the start kind and incarnation normalized, for comparisons.
 pub(crate) fn facts(recovered: &Recovered) -> Recovered {
     let mut facts = recovered.clone();
     facts.start = paxos_core::port::Start::Again;
@@ -133,11 +133,14 @@ pub(crate) fn facts(recovered: &Recovered) -> Recovered {
     facts
 }
 
-/// All that a log gives back: facts, and the value of each slot.
+/// A log's recovered state and the value of each slot.
 pub(crate) type Contents = (Recovered, Vec<(u64, Value)>);
 
-/// What a log that says which slots are lost says falsely, or leaves out of what `whole` says. What it had
-/// come to it may have from a record that was never acknowledged; that is no more than `most` says.
+/// Describes anything in `found` that is wrong, or that is missing from it compared with `whole`
+/// without being reported as lost.
+///
+/// The promise, committed prefix and clock may come from an unacknowledged record, so they may be
+/// as high as in `most`.
 pub(crate) fn hidden_loss(found: &Contents, whole: &Contents, most: &Contents) -> Option<String> {
     let (log, values) = (&found.0, &found.1);
     let lost = |slot: Slot| log.lost.contains(&slot);

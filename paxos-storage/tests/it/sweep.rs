@@ -1,17 +1,17 @@
-//! Every crash, and every damage, that a recorded log can meet.
+//! Exhaustive crash and damage sweeps over a recorded workload.
 //!
-//! A workload of 200 calls is cut after each of its changes of the disk, with every way in which a
-//! device may tear what was not synced; each recovery from that is cut again after each of its own.
-//! Then each bit of what the workload leaves is flipped, and each block zeroed, put over another
-//! one, and replaced by what it held earlier. In each case everything acknowledged is there, or the
-//! storage refuses with the error that names the damage.
+//! A workload of 200 writes is interrupted after each disk operation, with every possible tearing
+//! of the unsynced data. Each recovery is then interrupted after each of its own operations. In the
+//! final log, each bit is flipped, and each block is zeroed, replaced by another block, and
+//! reverted to older contents. In every case all acknowledged data is recovered or reported as
+//! lost, or the storage fails with an error that names the damage.
 //!
-//! What nothing later vouches for has no witness: damage that reaches the last write of a log that
-//! was not continued is taken for a write cut short, and what was written before the first damaged
-//! byte is all that must be there. Those cases are counted apart.
+//! Damage to the last write of a log looks like a torn write, because no later record proves that
+//! it was durable. Only the data before the first damaged byte must then survive. These cases are
+//! counted separately.
 //!
-//! The plain tests take every n-th case; `cargo test --release -p paxos-storage --test it sweep --
-//! --ignored --nocapture` takes all, and prints how many.
+//! The default tests sample the cases. To run and count all of them: `cargo test --release -p
+//! paxos-storage --test it sweep -- --ignored --nocapture`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stdout, reason = "the whole sweep says how many cases it took")]
 
@@ -31,14 +31,14 @@ use crate::support::{
 
 const CALLS: usize = 200;
 const BLOCK: usize = 4096;
-/// So many unsynced pieces are tried in every combination.
+/// Up to this many unsynced pieces are tried in every combination.
 const ALL_SUBSETS_OF: usize = 10;
-/// Of the second and third image one bit in so many is flipped.
+/// Stride of the bit flips in the second and third disk images.
 const OTHER_BITS: usize = 2;
 
 type Log = Open<Wal<SimFs>>;
 
-/// How much of the sweep is done: every n-th of each kind of case.
+/// Sampling stride for each kind of case.
 #[derive(Clone, Copy)]
 struct Effort {
     points: usize,
@@ -51,21 +51,21 @@ struct Effort {
 const WHOLE: Effort = Effort { points: 1, tears: 1, starts: 1, bits: 1, blocks: 1 };
 const SAMPLE: Effort = Effort { points: 23, tears: 37, starts: 9, bits: 701, blocks: 97 };
 
-/// What came of the cases of a sweep.
+/// Outcome counts of a sweep.
 #[derive(Debug, Default)]
 struct Tally {
     cases: u64,
-    /// Everything was there.
+    /// Everything was recovered.
     whole: u64,
-    /// Everything was there but slots that the log calls lost.
+    /// Everything was recovered except slots reported as lost.
     doubtful: u64,
-    /// Refused, by name.
+    /// The start failed with an error that names the damage.
     named: u64,
-    /// Damage to what nothing vouches for was taken for a write cut short.
+    /// Damage to the last write was treated as a torn write.
     unvouched: u64,
 }
 
-/// The calls of the workload, each with its facts.
+/// Returns the records of each `persist` call in the workload.
 fn workload() -> Vec<Vec<Write>> {
     let mut rng = Rng::new(0x5eed_1097);
     let (mut slot, mut committed, mut trimmed, mut round) = (0, 0, 0, 1);
@@ -103,14 +103,14 @@ fn workload() -> Vec<Vec<Write>> {
     };
     (0..CALLS)
         .map(|call| {
-            // Large ones cross sectors and segments.
+            // Large calls cross sector and segment boundaries.
             let count = if call % 40 == 20 { 30 } else { 1 + rng.below(3) };
             (0..count).map(|_| fact(&mut rng)).collect()
         })
         .collect()
 }
 
-/// What the log in memory says after each number of facts.
+/// Returns the contents of the in-memory storage after each prefix of the records.
 fn expectations(calls: &[Vec<Write>]) -> Vec<Contents> {
     let all: Vec<Write> = calls.iter().flatten().cloned().collect();
     (0..=all.len())
@@ -124,7 +124,7 @@ fn expectations(calls: &[Vec<Write>]) -> Vec<Contents> {
         .collect()
 }
 
-/// All that a log gives back.
+/// Returns a log's recovered state and all its values.
 fn contents<S: paxos_core::port::Storage>(log: &mut Open<S>) -> Result<Contents, StorageError> {
     const LAST: u64 = 2 * CALLS as u64;
     let mut slot = log.recovered.trimmed.next().number();
@@ -138,14 +138,15 @@ fn contents<S: paxos_core::port::Storage>(log: &mut Open<S>) -> Result<Contents,
     Ok((facts(&log.recovered), values))
 }
 
-/// A workload with what is known of it beforehand.
+/// A workload and its expected results.
 struct Sweep {
     calls: Vec<Vec<Write>>,
     expected: Vec<Contents>,
     tally: Tally,
 }
 
-/// A disk in the middle of something, with how many facts were proved and begun.
+/// An interrupted disk, with the numbers of records acknowledged (`proved`) and submitted
+/// (`begun`).
 struct Point {
     fs: SimFs,
     proved: usize,
@@ -159,7 +160,8 @@ impl Sweep {
         Self { calls, expected, tally: Tally::default() }
     }
 
-    /// A disk after the workload, or after so many changes of it; `None` if it has fewer.
+    /// Runs the workload to the end, or for `changes` disk operations. Returns `None` if it
+    /// finishes before that many.
     fn run(&self, changes: Option<u64>) -> Option<(Point, Log)> {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
@@ -177,8 +179,8 @@ impl Sweep {
         changes.is_none().then_some((Point { fs, proved, begun }, log))
     }
 
-    /// Recovers, and returns how many facts are there; at least `least` of them, at most `most`. Where some
-    /// slots are called lost, nothing else is missing, and the answer is no number.
+    /// Recovers and returns the number of surviving records, which must be in `least..=most`. If
+    /// slots are reported as lost, asserts that nothing else is missing and returns `usize::MAX`.
     fn survivors(
         &self,
         fs: &SimFs,
@@ -201,7 +203,7 @@ impl Sweep {
         }))
     }
 
-    /// A crash refuses nothing: what was proved is there.
+    /// Asserts that recovery after a crash succeeds and keeps every acknowledged record.
     fn crash_case(&mut self, fs: &SimFs, point: &Point, case: &dyn Fn() -> String) -> usize {
         self.tally.cases += 1;
         self.tally.whole += 1;
@@ -209,7 +211,7 @@ impl Sweep {
         found.unwrap_or_else(|error| panic!("{}: {error}", case()))
     }
 
-    /// Every way in which what was not synced may be torn.
+    /// Tries every way of tearing the unsynced data.
     fn tear(&mut self, point: &Point, changes: u64, effort: Effort) {
         let pieces = point.fs.unsynced();
         let mut rng = Rng::new(changes);
@@ -224,7 +226,7 @@ impl Sweep {
         }
         let last = masks.len() - 1;
         for (at, mask) in masks.iter().enumerate() {
-            // Nothing, everything, and every n-th.
+            // Keep the cases with no piece and all pieces, and sample the rest.
             if at != 0 && at != pieces && at != last && at % effort.tears != 0 {
                 continue;
             }
@@ -234,7 +236,7 @@ impl Sweep {
         }
     }
 
-    /// Cuts each recovery after each of its changes, and recovers from that.
+    /// Interrupts recovery after each of its disk operations, and recovers again.
     fn cut_starts(&mut self, point: &Point, changes: u64, effort: Effort) {
         for seed in 0..4 {
             let left = point.fs.fork();
@@ -242,7 +244,7 @@ impl Sweep {
                 0 => left.crash_keeping(|_| true),
                 1 => left.crash_keeping(|_| false),
                 2 => left.crash(changes),
-                // The process dies, and leaves its last writes in the page cache.
+                // The process is killed and leaves its last writes in the page cache.
                 _ => left.kill(),
             }
             let found = {
@@ -260,7 +262,7 @@ impl Sweep {
                         1 => again.crash_keeping(|_| false),
                         _ => again.crash(cut),
                     }
-                    // What a start may have told is not forgotten by the next, nor more found.
+                    // The next start must find exactly what a completed start reported.
                     let told = Point { fs: again.fork(), proved: found, begun: found };
                     let case = || {
                         format!(
@@ -292,11 +294,11 @@ impl Sweep {
     }
 }
 
-/// What a log left, to be damaged.
+/// A disk image left by the workload, to be damaged.
 struct Image {
     name: &'static str,
     fs: SimFs,
-    /// The newest segment, and where in it the last write began.
+    /// The newest segment. `last_write` is the offset of the last write in it.
     newest: PathBuf,
     last_write: usize,
     /// For each call, the segment and the offset at which its records end.
@@ -327,7 +329,7 @@ impl Image {
         }
         let newest = newest_segment(&fs);
         let (last_write, _) = fs.last_write(&newest).unwrap();
-        // The file as the device has it; a start leaves nothing unsynced but cut ends.
+        // Flush to the device. The only unsynced changes after a start are truncations.
         fs.crash_keeping(|_| true);
         Self { name, fs, newest, last_write, ends }
     }
@@ -339,7 +341,8 @@ impl Image {
         self.fs.files().into_iter().filter(counts).collect()
     }
 
-    /// How many calls must be there when the bytes from `start` to `end` of a file are damaged.
+    /// Returns how many calls must survive damage to bytes `start..end` of a file, or `None` for
+    /// all.
     fn calls_kept(&self, path: &Path, start: usize, end: usize) -> Option<usize> {
         if path != self.newest || end <= self.last_write {
             return None;
@@ -350,7 +353,7 @@ impl Image {
 }
 
 impl Sweep {
-    /// One case of damage: the bytes of a file are others from `start` to `end`.
+    /// Checks one case in which bytes `start..end` of a file are damaged.
     fn damage_case(
         &mut self,
         image: &Image,
@@ -374,7 +377,7 @@ impl Sweep {
         }
     }
 
-    /// Every single bit.
+    /// Flips each bit.
     fn flips(&mut self, image: &Image, effort: Effort) {
         for path in image.files() {
             let len = image.fs.contents(&path).unwrap().len();
@@ -386,7 +389,7 @@ impl Sweep {
         }
     }
 
-    /// Every block zeroed, and every block in the place of every other one.
+    /// Zeroes each block, and replaces it with each other block.
     fn blocks(&mut self, image: &Image, unit: usize, effort: Effort) {
         let mut blocks = Vec::new();
         for path in image.files() {
@@ -410,7 +413,7 @@ impl Sweep {
         }
     }
 
-    /// Every file taken away.
+    /// Removes each file.
     fn losses(&mut self, image: &Image) {
         for path in image.files() {
             let fs = image.fs.fork();
@@ -419,7 +422,7 @@ impl Sweep {
         }
     }
 
-    /// Every block as it was after each earlier call, and every file.
+    /// Reverts each block, and each file, to its contents after each earlier call.
     fn stale(&mut self, image: &Image, unit: usize, effort: Effort) {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
@@ -461,7 +464,7 @@ impl Sweep {
             Image::new(self, "started again", false, true),
         ];
         for (turn, image) in images.iter().enumerate() {
-            // What differs between the images is their end; the first is flipped bit by bit.
+            // The images differ only at the end, so only the first gets every bit flipped.
             let bits = if turn == 0 { effort.bits } else { effort.bits * OTHER_BITS };
             self.flips(image, Effort { bits, ..effort });
             self.losses(image);

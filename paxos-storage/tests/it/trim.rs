@@ -1,4 +1,4 @@
-//! Trimming gives space back, and takes nothing that is needed.
+//! Trimming frees disk space and keeps everything that is still needed.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::durable::Write;
@@ -12,8 +12,7 @@ use paxos_storage::{MemoryStorage, Wal};
 use crate::later::Later;
 use crate::support::{DIR, GROUP, Open, accepted, ballot, format, open, second, small, value};
 
-/// A log that frees segments by slots alone deletes the segment that held the promise.
-/// (transport-and-storage.md 21; patterns.md SEG-3)
+/// A log that freed segments based only on their slots would delete the one that holds the promise.
 #[test]
 fn t21_seg_3_a_trim_never_loses_a_promise() {
     for seed in 0..20 {
@@ -49,8 +48,8 @@ fn t21_seg_3_a_trim_never_loses_a_promise() {
     }
 }
 
-/// Who governs stands in every checkpoint, whatever is trimmed; what later memberships replaced long ago
-/// does not. (protocol.md M7)
+/// Every checkpoint includes the memberships that are still needed, regardless of trims.
+/// Long-replaced ones are dropped (protocol.md M7).
 #[test]
 fn who_governs_survives_every_trim_and_crash() {
     for seed in 0..20 {
@@ -88,7 +87,7 @@ fn who_governs_survives_every_trim_and_crash() {
     }
 }
 
-/// Writes without end, trimmed as they go, take a bounded part of the disk. (patterns.md LWM-1)
+/// Continuous writes with regular trims use a limited amount of disk space.
 #[test]
 fn lwm_1_the_disk_is_bounded_under_endless_writes() {
     let fs = SimFs::new();
@@ -105,8 +104,8 @@ fn lwm_1_the_disk_is_bounded_under_endless_writes() {
     }
 }
 
-/// A file system takes seconds to give up the gibibyte that a snapshot made superfluous. A leader whose log
-/// waited for that stepped down. (found by r36 at its full size)
+/// Regression (r36 at full size): deleting a gibibyte of trimmed segments takes seconds, and a
+/// leader whose log waited for that stepped down.
 #[test]
 fn r36_no_write_waits_for_the_files_that_a_trim_gives_up() {
     let later = Later::new();
@@ -145,7 +144,8 @@ fn an_undecided_vote_pins_its_segment() {
     assert_eq!(log.recovered.votes[0].value, value(7, 10));
 }
 
-/// How much a log holds is known when a life begins, for whoever keeps so much of it and no more.
+/// After a restart the log reports its size by slot, for hosts that limit the retained log by
+/// bytes.
 #[test]
 fn lwm_1_a_life_begins_with_what_the_log_holds() {
     let len = 1000;
@@ -175,7 +175,7 @@ fn lwm_1_a_life_begins_with_what_the_log_holds() {
         assert!(all.windows(2).all(|pair| pair[1].1 >= pair[0].1 + step), "{all:?}");
         for (slot, bytes) in &marks {
             let exact = (slot.number() - 100) * len as u64;
-            // Beside a value stand its head, and what the segment begins and ends with.
+            // Allow for record headers and per-segment overhead.
             let range = exact.saturating_sub(2 * len as u64)..=exact + exact / 4 + 20_000;
             assert!(range.contains(bytes), "{slot}: {bytes}, not about {exact}");
         }

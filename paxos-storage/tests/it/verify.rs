@@ -1,4 +1,4 @@
-//! Every damaged place of a stopped replica's directory is named, and nothing else is.
+//! Verification reports every damaged location in a stopped replica's directory, and nothing else.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::ops::{ControlFlow, RangeInclusive};
@@ -18,7 +18,7 @@ fn verify(fs: &SimFs) -> Verification {
     verify_on(fs.clone(), DIR).unwrap()
 }
 
-/// A log of a few records in two segments, with two snapshots beside it, as a process that was killed leaves it.
+/// Returns the disk of a killed process, with a few records in two segments and two snapshots.
 fn small() -> SimFs {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
@@ -35,15 +35,15 @@ fn small() -> SimFs {
     fs
 }
 
-/// How much of a file counts: what follows the last record of a segment does not.
+/// Returns the length of a file, excluding anything after a segment's last record.
 fn used(path: &Path, bytes: &[u8]) -> usize {
     let is_segment = path.extension().is_some_and(|extension| extension == "wal");
     let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     if is_segment { (last + 1).next_multiple_of(8) } else { bytes.len() }
 }
 
-/// A start goes on over most of these, and says which slots are lost; the last record's it takes for a write that
-/// was cut short. An operator is told of all, by file, byte and bit.
+/// A start tolerates most flips and reports the lost slots, and it treats a flip in the last record
+/// as a torn write. Verification reports every flip, with its file, byte and bit.
 #[test]
 fn p20_every_flipped_bit_is_named_by_its_place() {
     let fs = small();
@@ -55,7 +55,8 @@ fn p20_every_flipped_bit_is_named_by_its_place() {
     for path in fs.files().iter().filter(counts) {
         let bytes = fs.contents(path).unwrap();
         let end = used(path, &bytes);
-        // Most of a segment's header is padding under one checksum, and an image is all alike: a part will do.
+        // Sample the segment header's padding, which is under one checksum, and the uniform image
+        // data.
         let padding = if end > 4096 { 100..4080 } else { 0..0 };
         let step = if path.to_string_lossy().ends_with("image") { 13 } else { 1 };
         for byte in (0..end).step_by(step).filter(|byte| !padding.contains(byte)) {
@@ -84,7 +85,7 @@ fn p20_every_flipped_bit_is_named_by_its_place() {
     assert!(flips > 1000 && lost > 50, "{flips} flips, {lost} slots lost");
 }
 
-/// What a loss of power leaves behind is not called damage.
+/// A torn write after a power failure is not reported as damage.
 #[test]
 fn p20_a_write_that_was_cut_short_is_no_damage() {
     let mut torn = 0;
@@ -111,7 +112,7 @@ fn p20_a_write_that_was_cut_short_is_no_damage() {
     assert!(torn > 10, "{torn} writes were cut short");
 }
 
-/// A sector of zeros, other bytes, a file that is too short, a file that is missing.
+/// Covers a zeroed sector, a truncated file and missing files.
 #[test]
 fn more_than_one_bit_is_told_by_what_was_there() {
     let fs = SimFs::new();
@@ -183,7 +184,7 @@ fn every_record_is_listed_and_damage_among_them() {
     assert_eq!(json["content"]["commands"][0]["payload"], "02".repeat(70));
     assert!(text.contains("1 command: \"\\x02"), "{text}");
     let (path, offset) = (json["file"].as_str().unwrap(), json["offset"].as_u64().unwrap());
-    // The record is still read as it was, and marked.
+    // The record is still listed with its original content, and marked as damaged.
     fs.rot(path, offset as usize + 100, 3);
     let again = list(&fs, Some(Slot::new(2)..=Slot::new(2)));
     assert_eq!(again[0].1["content"], json["content"]);
@@ -191,7 +192,7 @@ fn every_record_is_listed_and_damage_among_them() {
     assert!(again[0].0.starts_with('!'), "{}", again[0].0);
 }
 
-/// Damage to what only an older snapshot needs does not stop a replica, and is told all the same.
+/// Snapshot damage that does not prevent a start is still reported.
 #[test]
 fn a_damaged_snapshot_is_no_reason_to_give_up_a_replica() {
     let fs = small();

@@ -1,5 +1,5 @@
-//! A member in the hands of a program that breaks the rules: connections made by hand from the pages of
-//! the formats, with whatever keys and bytes.
+//! A misbehaving peer for tests. It builds connections directly from the format specifications,
+//! with arbitrary keys and bytes.
 #![allow(dead_code, reason = "where there are no keys, nobody shows a wrong one")]
 
 use std::io::Write as _;
@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use super::CARRIER;
 use super::support::{self, Host, PATIENCE, Seat, life, membership};
 
-/// Replica 2 in hostile hands, and replica 1, which is ours.
+/// A real transport (replica 1) and the key of a misbehaving peer (replica 2).
 pub(crate) struct Attack {
     pub(crate) host: Host,
     pub(crate) members: Vec<Member>,
@@ -29,7 +29,7 @@ pub(crate) struct Attack {
     pub(crate) key: rcgen::KeyPair,
 }
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Aim {
     Link,
@@ -41,7 +41,7 @@ impl Attack {
         Self::on(limits, |options| options)
     }
 
-    /// The same on a replica with other options.
+    /// Like `new`, but lets `change` modify the transport's options.
     pub(crate) fn on(limits: &Limits, change: impl FnOnce(QuicOptions) -> QuicOptions) -> Self {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut seats = [Seat::new(1), Seat::new(2)];
@@ -54,7 +54,7 @@ impl Attack {
         Self { host, members, target, key }
     }
 
-    /// Goes on with a new key.
+    /// Switches to a new key.
     pub(crate) fn rekey(&mut self) {
         self.key = rcgen::KeyPair::generate().unwrap();
     }
@@ -63,7 +63,7 @@ impl Attack {
         pin_of(&self.key)
     }
 
-    /// What a member shows to have a connection for this.
+    /// Returns the TLS configuration with which the peer opens a connection for `aim`.
     pub(crate) fn crypto(&self, aim: Aim) -> ClientConfig {
         showing(&self.key, aim)
     }
@@ -76,12 +76,12 @@ impl Attack {
         Raw::connect(self.target, crypto, Aim::Link).await.unwrap()
     }
 
-    /// Tries to connect with this, and waits until it is refused in the handshake already.
+    /// Connects with `crypto` and asserts that the TLS handshake is refused.
     pub(crate) async fn refused_by_tls(&self, crypto: ClientConfig) {
         refused_by_tls(self.target, crypto).await;
     }
 
-    /// A connection with a link over it.
+    /// Opens a connection and establishes a link over it.
     pub(crate) async fn link(&mut self) -> Raw {
         let mut connection = self.connect().await;
         connection.say(&opening(0, &hello())).await;
@@ -90,7 +90,7 @@ impl Attack {
     }
 }
 
-/// What somebody shows who has this key, in a certificate that nobody issued.
+/// Returns a TLS configuration that presents `key` in a self-signed certificate.
 pub(crate) fn showing(key: &rcgen::KeyPair, aim: Aim) -> ClientConfig {
     let params = rcgen::CertificateParams::new(vec!["x.internal".into()]).unwrap();
     let certificate = params.self_signed(key).unwrap().der().clone();
@@ -112,10 +112,10 @@ pub(crate) fn showing(key: &rcgen::KeyPair, aim: Aim) -> ClientConfig {
     config
 }
 
-/// Tries to connect with this, and waits until it is refused in the handshake already.
+/// Connects with `crypto` and asserts that the TLS handshake is refused.
 pub(crate) async fn refused_by_tls(target: SocketAddr, crypto: ClientConfig) {
     match Raw::connect(target, crypto, Aim::Link).await {
-        // The dialling side of TLS 1.3 has its connection before its key was looked at.
+        // In TLS 1.3, the client's handshake completes before the server has checked its key.
         Ok(Raw::Quic { connection, .. }) => {
             let closed = tokio::time::timeout(PATIENCE, connection.closed()).await.unwrap();
             let by_tls = matches!(closed, ConnectionError::ConnectionClosed(_));
@@ -126,7 +126,7 @@ pub(crate) async fn refused_by_tls(target: SocketAddr, crypto: ClientConfig) {
     }
 }
 
-/// The pin of a key, as the library knows it from its file.
+/// Returns the pin that the library computes when it loads `key` from a file.
 fn pin_of(key: &rcgen::KeyPair) -> KeyPin {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("key.pem");
@@ -147,7 +147,7 @@ pub(crate) fn hello() -> HelloFields {
     HelloFields { version: 1, oldest: 0, replica: 2, cluster: support::CLUSTER.bits() }
 }
 
-/// A prelude and a Hello, written by hand from docs/format-quic.md.
+/// Encodes a prelude and a Hello as specified in docs/format-quic.md, without using the library.
 pub(crate) fn opening(lane: u8, hello: &HelloFields) -> Vec<u8> {
     let mut bytes = b"PXQ".to_vec();
     bytes.push(lane);
@@ -169,14 +169,14 @@ pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
 
-/// A connection, and the stream of its first lane.
+/// A connection and the stream of its first lane.
 pub(crate) enum Raw {
     Quic {
         _endpoint: Endpoint,
         connection: quinn::Connection,
         stream: Option<quinn::SendStream>,
     },
-    /// Written by hand from docs/format-tcp.md.
+    /// Follows docs/format-tcp.md, without using the library.
     Tcp {
         sockets: Vec<Box<dyn Duplex>>,
         heard: Vec<u8>,
@@ -230,7 +230,7 @@ impl Raw {
         }
     }
 
-    /// The next record of the first lane that is not a sign of life: its kind and its body.
+    /// Reads the first lane's next record, skipping keep-alives. Returns its kind and body.
     async fn record(socket: &mut Box<dyn Duplex>) -> (u8, Vec<u8>) {
         loop {
             let mut header = [0; 8];
@@ -245,7 +245,7 @@ impl Raw {
         }
     }
 
-    /// The first bytes of the other side's first stream.
+    /// Reads the first `len` bytes of the peer's first stream.
     pub(crate) async fn hear(&mut self, len: usize) -> Vec<u8> {
         match self {
             Self::Quic { connection, .. } => {
@@ -265,7 +265,7 @@ impl Raw {
         }
     }
 
-    /// Waits until the other side closes it, and returns the reason that it gives.
+    /// Waits until the peer closes the connection, and returns the reason.
     pub(crate) async fn closed(&mut self) -> String {
         let closed = async {
             match self {
@@ -286,7 +286,7 @@ impl Raw {
         tokio::time::timeout(PATIENCE, closed).await.expect("the connection is closed in time")
     }
 
-    /// Ends it without a reason.
+    /// Closes the connection without a reason.
     pub(crate) fn hang_up(self) {
         if let Self::Quic { connection, .. } = self {
             connection.close(0_u32.into(), b"");
@@ -294,7 +294,7 @@ impl Raw {
     }
 }
 
-/// One socket over TCP that was answered, or why it was not.
+/// Opens one TCP socket and completes its opening exchange.
 pub(crate) async fn socket(
     target: SocketAddr,
     crypto: &ClientConfig,
@@ -309,10 +309,10 @@ pub(crate) async fn socket(
         let name = "replica.paxos.internal".try_into().unwrap();
         Box::new(tls.connect(name, stream).await.map_err(|error| error.to_string())?)
     };
-    // Replica 1 is looked for.
+    // The opening asks for replica 1.
     let mut opening = vec![b'P', b'X', b'T', lane, 1, 0, 0, 0];
     opening.extend(token.to_le_bytes());
-    // A refusal may have come first; it is there to be read.
+    // The write may fail if the peer has already refused. The refusal is read below.
     let _ = socket.write_all(&opening).await;
     let _ = socket.flush().await;
     let mut welcome = [0; 4];
@@ -327,10 +327,10 @@ pub(crate) async fn write(socket: &mut Box<dyn Duplex>, bytes: &[u8]) {
     socket.flush().await.unwrap();
 }
 
-/// Believes every server.
+/// A certificate verifier that accepts every server.
 #[derive(Debug, Default)]
 pub(crate) struct Credulous {
-    /// Whether it is to show a raw public key.
+    /// Whether the server must present a raw public key.
     pub(crate) raw: bool,
 }
 

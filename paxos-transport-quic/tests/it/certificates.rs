@@ -58,7 +58,7 @@ async fn own_certificate_is_refused_with_the_reason() {
     assert!(error.contains("wrong name"), "{error}");
 }
 
-/// Replica 1 at 127.0.0.1 and replica 2 at localhost; `two` is the identity of the latter.
+/// Starts replica 1 at 127.0.0.1, and replica 2 at localhost with identity `two`.
 fn start_pair(ca: &Ca, two: Identity, dialler: u16) -> (Host, Host, Vec<Member>) {
     let pin = two.pin();
     let mut seats = [Seat::new(1), Seat::new(2)];
@@ -67,7 +67,7 @@ fn start_pair(ca: &Ca, two: Identity, dialler: u16) -> (Host, Host, Vec<Member>)
         unpinned(1, &[&seats[0].member.addresses[0]]),
         unpinned(2, &[&seats[1].member.addresses[0].replace("127.0.0.1", "localhost")]),
     ];
-    // Quinn refuses to dial port 0, and TCP finds nobody there.
+    // Make the dialler unreachable: Quinn refuses to dial port 0, and no TCP socket listens there.
     members[usize::from(dialler) - 1].addresses[0] =
         if dialler == 1 { "127.0.0.1:0" } else { "localhost:0" }.into();
     // Replica 2 pins its own key, so that it starts whatever its certificate.

@@ -79,7 +79,7 @@ impl Node {
     }
 }
 
-/// The error that ends a link, or that prevented it.
+/// Returns the error that ended the link or prevented it.
 async fn failure(link: Result<Box<dyn ClientLink>, String>) -> String {
     match link {
         Ok(mut link) => {
@@ -144,7 +144,8 @@ async fn expiry_is_announced(log: &Log) {
     eventually("the warning", || log.contains("expires soon; renew it owner=\"replica 1\"")).await;
 }
 
-/// One test, because `tracing` caches per call site whether any thread listens.
+/// This is a single test because `tracing` caches, per call site, whether any thread has a
+/// subscriber.
 #[tokio::test]
 async fn certificate_problems_are_logged() {
     let log = Log::default();

@@ -1,4 +1,4 @@
-//! Clients that are not replicas: who is let in, by which port, and how links end.
+//! Client connections: which keys are admitted, on which port, and how links end.
 
 use std::future::poll_fn;
 use std::io;
@@ -13,7 +13,7 @@ use paxos_transport_quic::{
 
 use super::support::{self, Host, PATIENCE, Seat, eventually, id, life, membership};
 
-/// What clients come over.
+/// The carrier that clients use.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Over {
     Quic,
@@ -42,7 +42,7 @@ struct Port {
     over: Over,
     listener: QuicListener,
     handle: ListenerHandle,
-    /// The node as its clients know it.
+    /// The node's address and key, as given to clients.
     node: Member,
     members: Membership,
 }
@@ -73,7 +73,7 @@ impl Port {
         Self { over, handle: listener.handle(), listener, node, members }
     }
 
-    /// Connects a client with this key, and has it say something.
+    /// Connects a client with this identity and sends a greeting.
     async fn dial(&self, identity: &Identity) -> io::Result<Box<dyn ClientLink>> {
         let nodes = std::slice::from_ref(&self.node);
         let connector = self.over.connector(nodes, identity.clone()).unwrap();
@@ -87,7 +87,7 @@ impl Port {
         soon(accepted).await.expect("the listener goes on")
     }
 
-    /// A link: the client's end, and the node's.
+    /// Establishes a link and returns the client's end and the node's end.
     async fn link(&mut self, identity: &Identity) -> (Box<dyn ClientLink>, Box<dyn ClientLink>) {
         let ours = soon(self.dial(identity)).await.unwrap();
         (ours, self.accept().await)
@@ -104,7 +104,7 @@ async fn read(link: &mut dyn ClientLink) -> io::Result<Vec<u8>> {
     Ok(buffer[..count].to_vec())
 }
 
-/// Reads to the end, and says why it ended.
+/// Reads until the link ends, and returns the reason.
 async fn ended(link: &mut dyn ClientLink) -> String {
     loop {
         match read(link).await {
@@ -124,7 +124,7 @@ async fn a_client_that_is_let_in_has_a_stream_both_ways_and_both_ends_know_each_
         assert_eq!(read(&mut *theirs).await.unwrap(), b"hello");
         assert_eq!(theirs.key(), Some(client.pin()));
         assert_eq!(ours.key(), Some(port.node.keys[0]));
-        // More than the windows hold.
+        // Send more than the flow control windows hold.
         let sent: Vec<u8> = (0..3_000_000_u32).map(|number| number as u8).collect();
         let expected = sent.clone();
         let writing = tokio::spawn(async move {
@@ -142,7 +142,7 @@ async fn a_client_that_is_let_in_has_a_stream_both_ways_and_both_ends_know_each_
                 Err(error) => break error.to_string(),
             }
         };
-        // What was sent before the close arrived, and so did its words.
+        // The data sent before the close arrives, and so does the close reason.
         assert!(received == expected, "{} bytes of {}", received.len(), expected.len());
         assert_eq!(end, "that was all");
         soon(writing).await.unwrap();
@@ -155,7 +155,7 @@ async fn c1_a_key_that_is_not_let_in_gets_no_link_and_its_client_is_told() {
         let (welcome, stranger) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let mut port = Port::open(over, ClientKeys::Pinned(vec![welcome.pin()]));
         let refused = async {
-            // In TLS 1.3 the client may hear of it only when it reads.
+            // In TLS 1.3, the client may see the refusal only when it reads.
             match port.dial(&stranger).await {
                 Ok(mut link) => ended(&mut *link).await,
                 Err(error) => error.to_string(),
@@ -169,7 +169,7 @@ async fn c1_a_key_that_is_not_let_in_gets_no_link_and_its_client_is_told() {
             Some(welcome.pin()),
             "the first link is that of the client let in"
         );
-        // Nor is the replica's own key a client's.
+        // A port that is open to anyone admits the same key.
         let mut anyone = Port::open(over, ClientKeys::Anyone);
         let (_ours, theirs) = anyone.link(&stranger).await;
         assert_eq!(theirs.key(), Some(stranger.pin()));
@@ -191,11 +191,11 @@ async fn c1_a_members_key_is_no_clients_key() {
     let listener = QuicListener::new(open.listen("127.0.0.1:0")).unwrap();
     let changed = listener.handle().set_clients(ClientKeys::Pinned(vec![identity.pin()]));
     assert!(matches!(changed, Err(QuicError::ClientIsMember(replica)) if replica == id(1)));
-    // And the node proves its replica's key, no other.
+    // The listener must use its replica's key.
     let stranger = || ListenOptions::new(&format, other.clone(), ClientKeys::Anyone);
     let error = QuicListener::new(stranger().listen("127.0.0.1:0")).unwrap_err();
     assert!(matches!(error, QuicError::OwnKey { .. }), "{error}");
-    // Which may have changed since the directory was formatted.
+    // That key may have changed since the directory was formatted.
     seats[0].member.keys = vec![other.pin()];
     let changed = membership(vec![seats[0].member.clone()]);
     drop(QuicListener::new(stranger().membership(changed).listen("127.0.0.1:0")).unwrap());
@@ -203,11 +203,11 @@ async fn c1_a_members_key_is_no_clients_key() {
     assert!(matches!(QuicListener::new(options).unwrap_err(), QuicError::NoAddress));
 }
 
-/// A client's key opens no port of replicas, a replica's none of clients, and neither port speaks
-/// the other's protocol, whatever key is shown.
+/// Clients cannot connect to a replica port, nor replicas to a client port, whatever key they
+/// present.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c1_no_port_serves_both_replicas_and_clients() {
-    // A client with a member's own key at a replica's port.
+    // A client with a member's key dials a replica port.
     let mut seats = [Seat::new(1), Seat::new(2)];
     let members = membership(seats.iter().map(|seat| seat.member.clone()).collect());
     let member_key = seats[1].identity.clone().unwrap();
@@ -215,14 +215,14 @@ async fn c1_no_port_serves_both_replicas_and_clients() {
     let connector = QuicConnector::new(std::slice::from_ref(&seats[0].member), member_key).unwrap();
     let error = soon(connector.connect(id(1))).await.map(drop).unwrap_err();
     assert!(error.to_string().contains("port is one for clients"), "{error}");
-    // A replica that dials the port of clients, where anyone is let in.
+    // A replica dials a client port that admits anyone.
     let mut port = Port::open(Over::Quic, ClientKeys::Anyone);
     let mut astray = Seat::new(2);
     let view = membership(vec![port.node.clone(), astray.member.clone()]);
     let mut replica = Host::start(astray.options(&view), life(1));
     let (peer, reason) = replica.refused("port is one for clients").await;
     assert_eq!(peer, Some(id(1)), "{reason}");
-    // Nobody became anything.
+    // Neither attempt created a link.
     let (_ours, theirs) = port.link(&Identity::generate().unwrap()).await;
     assert_ne!(theirs.key(), Some(astray.member.keys[0]));
     for host in [&mut host, &mut replica] {
@@ -298,7 +298,7 @@ async fn a_connection_that_opens_no_stream_is_closed() {
     let mut silent = soon(connector.connect(id(1))).await.unwrap();
     let words = ended(&mut *silent).await;
     assert!(words.contains("no stream within"), "{words}");
-    // Its place is free at once.
+    // Its connection slot is freed immediately.
     let (_ours, _theirs) = port.link(&client).await;
     drop(silent);
 }

@@ -1,4 +1,4 @@
-//! A member that breaks the rules, whatever it shows to get in.
+//! Handling of a peer that violates the protocol, on every carrier.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ pub(crate) fn frame_header(len: u32, channel: u8, flags: u8, version: u16) -> Ve
     bytes
 }
 
-/// p42: a later release that still speaks this one's version is linked, and spoken to in that.
+/// p42: a later release that still supports this version is linked using this version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p42_a_later_release_that_speaks_this_version_too_is_linked() {
     let mut attack = Attack::new(&Limits::default());
@@ -25,8 +25,8 @@ async fn p42_a_later_release_that_speaks_this_version_too_is_linked() {
     attack.host.up(2).await;
 }
 
-/// A peer that had lost its link and dialled again was taken for one that had dialled twice at once: what was on its way
-/// to it was gone, and nobody was told.
+/// Regression: a peer that redialled after losing its link was treated as a duplicate dial. Frames
+/// in flight to it were lost without a `Down` event.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_dials_again_has_lost_its_link() {
     let mut attack = Attack::new(&Limits::default());
@@ -35,8 +35,8 @@ async fn who_dials_again_has_lost_its_link() {
     assert!(attack.host.down(2).await.contains("had lost it"));
 }
 
-/// t08: A frame announced 4 GiB and the receiver allocated them; half a frame, or a Hello that never
-/// ended, held a task for ever. Source: research, transport and storage, part 4, 8.
+/// t08: a frame header that claims 4 GiB must not cause an allocation, and a partial frame or Hello
+/// must not hold a task forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t08_broken_frames_end_the_link_with_a_reason() {
     let mut attack = Attack::new(&Limits::default());
@@ -54,7 +54,7 @@ async fn t08_broken_frames_end_the_link_with_a_reason() {
         let reason = attack.host.down(2).await;
         assert!(reason.contains(text), "this side's own operator is told too: {reason}");
     }
-    // Half a frame, then silence and the end: no frame, no harm.
+    // Half a frame followed by a close delivers nothing.
     let mut connection = attack.link().await;
     let mut bytes = frame_header(100, 1, 0, 1);
     bytes.extend([1; 50]);
@@ -75,11 +75,11 @@ async fn frames_in_any_pieces_are_put_together_and_ignorable_ones_skipped() {
     for (fill, size) in (1_u8..).zip(sizes) {
         bytes.extend(frame_header(size, 3, 0, 1));
         bytes.extend(vec![fill; size as usize]);
-        // A channel of a later version, which says that it may be skipped.
+        // A frame on a channel of a later version, flagged as ignorable.
         bytes.extend(frame_header(5, 200, 1, 1));
         bytes.extend([0xee; 5]);
     }
-    // Pieces of every length up to 40, some of them within headers.
+    // Send pieces of every length up to 40, some of which split headers.
     let mut rest = &bytes[..];
     let mut piece = 1;
     while !rest.is_empty() {
@@ -103,7 +103,7 @@ async fn frames_in_any_pieces_are_put_together_and_ignorable_ones_skipped() {
 async fn t08_a_slow_hello_is_cut_off_and_delays_nobody() {
     let limits = Limits {
         handshake_timeout: Duration::from_secs(3),
-        // The honest one says nothing either, once it is linked.
+        // The valid peer also stays silent once it is linked.
         idle_timeout: PATIENCE,
         ..Limits::default()
     };
@@ -112,7 +112,7 @@ async fn t08_a_slow_hello_is_cut_off_and_delays_nobody() {
     let silent = attack.connect().await;
     let mut slow = attack.connect().await;
     slow.say(&opening(0, &hello())[..20]).await;
-    // An honest connection is served meanwhile.
+    // A valid connection is served in the meantime.
     let _linked = attack.link().await;
     assert!(began.elapsed() < limits.handshake_timeout, "nobody waited");
     for mut connection in [silent, slow] {
@@ -125,8 +125,7 @@ async fn t08_a_slow_hello_is_cut_off_and_delays_nobody() {
     assert_eq!(attack.host.handle.links().len(), 1, "the honest one is linked");
 }
 
-/// A length beyond what any version's Hello takes is refused as it is read, and nothing is allocated
-/// or waited for.
+/// A length that no version's Hello can have is refused immediately, without allocating or waiting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t08_a_hello_has_a_bound() {
     let attack = Attack::new(&Limits::default());
@@ -172,7 +171,7 @@ async fn a_flood_of_handshakes_is_bounded_and_passes() {
     })
     .await;
     assert!(attack.host.transport.counters().handshakes_refused > 0, "who was turned away counts");
-    // Those whose close was not yet acknowledged linger beside those in progress.
+    // Connections whose close is not yet acknowledged count in addition to those in progress.
     assert!(most <= 3 * limits.handshakes_max, "{most} connections at once");
     for connecting in flood {
         connecting.abort();

@@ -1,4 +1,4 @@
-//! The key file and the options: clear errors before anything runs.
+//! Key files and options: mistakes give clear errors before the transport starts.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,5 @@
-//! What keys prove: who is linked, who is not, and what becomes of a key that is changed or lost.
+//! Authentication by key: which peers are linked, and what happens when a key is rotated or
+//! removed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,17 +19,17 @@ use super::attack::{self, Aim, Attack, HelloFields, Raw, hello, opening, refused
 use super::hostile::frame_header;
 use super::support::{self, Host, Seat, frame, id, life, membership};
 
-/// t01: In TLS 1.3 the dialling side's connect succeeded although its key was refused, so it
-/// reported a link and hammered on. Source: research, transport and storage, part 4, 1.
+/// t01: in TLS 1.3 the dialler's connect succeeds even if its key is then refused, so a naive
+/// dialler reports a link and retries in a tight loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t01_an_unpinned_key_gets_no_link_and_both_sides_say_why() {
     let mut seats = [Seat::new(1), Seat::new(2)];
     let members = membership(seats.iter().map(|seat| seat.member.clone()).collect());
-    // Replica 2 starts with another key than the one that replica 1 knows.
+    // Replica 2 starts with a key that replica 1 has not pinned.
     let stranger = Identity::generate().unwrap();
     let mut own = seats[1].member.clone();
     own.keys = vec![stranger.pin()];
-    // Replica 1 has no address in replica 1's own view, so that the two directions are apart.
+    // Replica 1 has no address for replica 2, so only replica 2 dials.
     let mut unreachable = seats[1].member.clone();
     unreachable.addresses.clear();
     let view_one = membership(vec![seats[0].member.clone(), unreachable]);
@@ -71,7 +72,7 @@ async fn a_dialled_peer_with_another_key_is_refused_on_both_sides() {
     two.no_up().await;
 }
 
-/// So many replicas, each linked to all others.
+/// Starts `count` replicas and waits until all are linked to each other.
 async fn linked(count: u16) -> (Vec<Host>, Membership) {
     let (seats, members) = support::seats(count);
     let start = |mut seat: Seat| Host::start(seat.options(&members), life(1));
@@ -84,8 +85,7 @@ async fn linked(count: u16) -> (Vec<Host>, Membership) {
     (hosts, members)
 }
 
-/// t02: A key was removed from the configuration, and the connection that it had opened stayed.
-/// Source: research, transport and storage, part 4, 2.
+/// t02: removing a key from the configuration must also close the connections that it opened.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t02_a_removed_key_ends_its_link_and_stays_out() {
     let (mut hosts, members) = linked(3).await;
@@ -100,7 +100,7 @@ async fn t02_a_removed_key_ends_its_link_and_stays_out() {
     assert!(reason.starts_with("wrong key: refused by the peer"), "{reason}");
     assert!(hosts[0].refused("not pinned").await.1.starts_with("wrong key"));
     assert_eq!(hosts[0].send(3, frame(Lane::Log, &b"gone"[..])), Sent::Down);
-    // The others are untouched, and the member can come back.
+    // The other link is unaffected, and the member can be added again.
     assert_eq!(hosts[0].handle.links().len(), 1);
     hosts[0].handle.set_membership(&members).unwrap();
     hosts[0].up(3).await;
@@ -147,7 +147,7 @@ async fn a_replica_changes_its_key_without_a_restart() {
     assert_eq!(hosts[0].up(2).await, life(1), "it is the same life, by the new key");
 }
 
-/// Counts the tickets that a server gives.
+/// Counts the session tickets that a server issues.
 #[derive(Debug, Default)]
 struct Tickets(AtomicUsize);
 
@@ -180,8 +180,8 @@ impl ClientSessionStore for Tickets {
     }
 }
 
-/// t03: A ticket carries the old handshake's certificates past the verifier, so that a revoked peer
-/// comes back by resumption (rustls server/tls13.rs). Source: research, transport and storage, part 4, 3.
+/// t03: a session ticket carries the old handshake's certificates past the verifier, so a revoked
+/// peer could return by resumption (see `server/tls13.rs` in rustls).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t03_no_ticket_is_given_and_no_early_data_taken() {
     let mut attack = Attack::new(&Limits::default());
@@ -190,10 +190,10 @@ async fn t03_no_ticket_is_given_and_no_early_data_taken() {
     crypto.resumption = Resumption::store(Arc::clone(&tickets) as _);
     crypto.enable_early_data = true;
     for _ in 0..2 {
-        // This would notice if early data was possible.
+        // `Raw::connect` panics if early data is possible.
         let connecting = Raw::connect(attack.target, crypto.clone(), Aim::Link);
         let mut connection = connecting.await.unwrap();
-        // Tickets come with the end of the handshake: a whole link later they would be here.
+        // Tickets are sent at the end of the handshake, so they would arrive before the link is up.
         connection.say(&opening(0, &hello())).await;
         attack.host.up(2).await;
         let ack = connection.hear(4 + 8 + 48).await;
@@ -225,7 +225,8 @@ async fn a_hello_that_lies_is_refused_with_its_reason() {
         assert_eq!(peer, Some(id(2)));
         assert!(reason.contains(text), "{reason}");
     }
-    // Nor is it a third, whoever that is; the same kind of refusal is not reported so soon again.
+    // Claiming a third id is refused too, but the same kind of refusal is not reported again so
+    // soon.
     let mut connection = attack.connect().await;
     connection.say(&opening(0, &HelloFields { replica: 3, ..hello() })).await;
     assert!(connection.closed().await.contains("it says it is replica 3"));
@@ -233,8 +234,8 @@ async fn a_hello_that_lies_is_refused_with_its_reason() {
     assert_eq!(attack.host.transport.counters().handshakes_refused, 4);
 }
 
-/// The keys are looked at in the handshake already, and once more when a Hello is read: a stranger
-/// gets no connection to say anything on.
+/// Keys are checked during the TLS handshake as well as at the Hello, so an unknown peer never gets
+/// a connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_is_not_pinned_does_not_survive_the_handshake() {
     let mut attack = Attack::new(&Limits::default());
@@ -244,7 +245,7 @@ async fn a_key_that_is_not_pinned_does_not_survive_the_handshake() {
     assert_eq!(peer, None, "nobody knows whose key it is: {reason}");
 }
 
-/// Shows the certificate of one key, and signs with another.
+/// Presents the certificate of one key and signs with another.
 #[derive(Debug)]
 struct Impostor(Arc<CertifiedKey>);
 
@@ -281,14 +282,14 @@ async fn another_major_version_is_told_apart_by_its_alpn() {
     assert!(reason.contains("no common version"), "{reason}");
 }
 
-/// Its key was looked at when it came, and is looked at again when it is to have a link.
+/// The key is checked when the connection opens, and again before the link is established.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_is_replaced_during_the_greeting_gets_no_link() {
     let mut attack = Attack::new(&Limits::default());
     let mut slow = attack.connect().await;
     let opening = opening(0, &hello());
     slow.say(&opening[..20]).await;
-    // When this one is linked, the other has long been waited for.
+    // By the time this connection is linked, the transport is waiting for the slow one's Hello.
     let _linked = attack.link().await;
     let mut members = attack.members.clone();
     members[1].keys = vec![Identity::generate().unwrap().pin()];
@@ -299,7 +300,8 @@ async fn a_key_that_is_replaced_during_the_greeting_gets_no_link() {
     assert!(attack.host.handle.links().is_empty());
 }
 
-/// A key that leaked kept its connection for bulk when it was removed, and spoke as the replica over it.
+/// Regression: a leaked key kept its bulk connection after it was removed, and could still send
+/// frames as the replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t02_a_removed_key_loses_its_bulk_connection_too() {
     let mut attack = Attack::new(&Limits::default());
@@ -318,7 +320,8 @@ async fn t02_a_removed_key_loses_its_bulk_connection_too() {
     assert_eq!(attack.host.handle.links().len(), 1, "the link has the other key");
 }
 
-/// A key that was revoked, or stolen from one who left, gets its holder one frame: nothing that it says is heard.
+/// The holder of a former member's key receives only the removal notice, and its own frames are
+/// ignored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_left_is_told_one_thing_and_is_not_listened_to() {
     let (mut seats, members) = support::seats(2);
@@ -338,13 +341,13 @@ async fn who_left_is_told_one_thing_and_is_not_listened_to() {
     let refused = |event: &TransportEvent| matches!(event, TransportEvent::Refused { .. });
     assert!(events.iter().all(refused), "{events:?}");
     assert_eq!(one.transport.counters().links_up, 0);
-    // A member's key is a member's, whoever had it before.
+    // Once the key belongs to a member again, it is linked normally.
     let all: Vec<_> = members.members().cloned().collect();
     one.transport.set_members(&all);
     one.up(2).await;
 }
 
-/// An authority, and what it issues.
+/// A certificate authority that issues replica identities.
 struct Office {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -359,7 +362,7 @@ impl Office {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    /// A new key, certified as that of this replica of this cluster until then.
+    /// Returns a new key, certified for this cluster and replica until the year `until`.
     fn identity(&self, cluster: ClusterId, replica: ReplicaId, until: i32) -> Identity {
         self.certify(&KeyPair::generate().unwrap(), cluster, replica, until)
     }
@@ -380,7 +383,7 @@ impl Office {
     }
 }
 
-/// Members whose keys nobody pinned are linked by what their authority says, and others are not.
+/// Members without pinned keys are linked if the authority certifies them, and refused otherwise.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authority_vouches_for_members_in_place_of_pins() {
     let office = Office::open();
@@ -401,12 +404,12 @@ async fn an_authority_vouches_for_members_in_place_of_pins() {
     let mut two = Host::start(start(next(), office.certify(&key, cluster, id(2), 4000)), life(1));
     one.up(2).await;
     two.up(1).await;
-    // Whoever shows a member's key in a certificate of nobody took it from the member.
+    // A member's key in a self-signed certificate is refused, since it must have been stolen.
     let target = one.transport.local_addr().unwrap();
     refused_by_tls(target, attack::showing(&key, Aim::Link)).await;
     one.handle.set_membership(&members).unwrap();
     assert_eq!(one.handle.links().len(), 1);
-    // Its own authority does not take it for replica 3 either.
+    // A replica does not start with a certificate that is invalid for it.
     let third = next();
     for (identity, why) in [
         (office.identity(elsewhere, id(3), 4000), "of another cluster"),
@@ -418,7 +421,7 @@ async fn an_authority_vouches_for_members_in_place_of_pins() {
         let refused = QuicTransport::new(start(seat, identity)).map(drop);
         assert!(matches!(refused, Err(QuicError::OwnCertificate { .. })), "{why}: {refused:?}");
     }
-    // Nor do its peers, when it does not ask first.
+    // If it trusts a different authority and so passes its own check, its peers refuse it.
     let stranger = Office::open();
     let mut seat = third;
     seat.identity = Some(stranger.identity(cluster, id(3), 4000));

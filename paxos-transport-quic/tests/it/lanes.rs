@@ -1,4 +1,4 @@
-//! Queues, bounds and delivery on a link that is up.
+//! Queues, limits and delivery on an established link.
 
 use std::time::{Duration, Instant};
 
@@ -8,15 +8,15 @@ use paxos_transport_quic::Limits;
 
 use super::support::{self, Host, PATIENCE, eventually, frame, keyed};
 
-/// Two linked hosts, the second of which reads nothing until it is asked, so that flow control
-/// closes and the first one's queues fill.
+/// Returns two linked hosts. The second reads only when the test asks it to, so backpressure fills
+/// the first one's queues.
 async fn pair(limits: &Limits) -> (Host, Host) {
     let mut hosts = support::cluster(2, limits);
     let mut other = hosts.pop().unwrap();
     let mut one = hosts.pop().unwrap();
     one.up(2).await;
     other.up(1).await;
-    // Where both dialled at once, frames may move to the connection that stays.
+    // If both sides dialled at once, frames may move to the surviving connection.
     eventually("one connection", || {
         [&one, &other].iter().all(|host| host.handle.connections() == 1)
     })
@@ -51,7 +51,7 @@ async fn a_full_log_lane_refuses_the_newest_and_says_when_there_is_room() {
     let (mut one, mut other) = pair(&tight()).await;
     let deadline = Instant::now() + PATIENCE;
     let mut queued = 0;
-    // The peer does not read; the lane ends up full and stays so.
+    // The peer does not read, so the lane fills up and stays full.
     let mut full_since = None;
     while full_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(200)) {
         assert!(Instant::now() < deadline, "a lane has a bound");
@@ -67,7 +67,7 @@ async fn a_full_log_lane_refuses_the_newest_and_says_when_there_is_room() {
             sent => panic!("the link is up: {sent:?}"),
         }
     }
-    // What is queued, in flight and received is bounded: windows and queues add up to this.
+    // The windows and queues limit the total of queued, in-flight and received frames.
     assert!(queued < 1000, "{queued} frames of 1000 bytes were taken");
     assert!(one.transport.counters().refused_full > 0);
     for expected in 0..queued {
@@ -104,7 +104,7 @@ async fn a_full_control_lane_drops_the_oldest_and_counts_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queued_frame_gives_way_to_a_newer_one_of_its_key() {
     let (mut one, mut other) = pair(&tight()).await;
-    // Fill the way to the peer, so that what follows stays queued.
+    // Fill the path to the peer, so that later frames stay queued.
     let mut filled = 0;
     let mut full_since = None;
     while full_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(100)) {
@@ -115,7 +115,7 @@ async fn a_queued_frame_gives_way_to_a_newer_one_of_its_key() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
-    // A frame or two fit again by now; make place for three small ones.
+    // Read a frame to make space for the small keyed ones.
     assert_eq!(number(&other.frame().await), 0);
     let deadline = Instant::now() + PATIENCE;
     while one.send(2, keyed(Lane::Log, 1, &b"key 1: old!"[..])) == Sent::Full {
@@ -147,7 +147,7 @@ async fn a_frame_beyond_the_limit_is_refused_and_the_largest_passes() {
         assert_eq!(one.send(2, frame(lane, vec![7; max])), Sent::Queued);
         assert_eq!(other.frame().await.len(), max);
     }
-    // The last one may be counted when it has arrived.
+    // The last frame may be counted only after it has arrived.
     eventually("three frames", || one.transport.counters().frames_sent == 3).await;
     assert_eq!(other.transport.counters().bytes_received, 3 * max as u64);
 }
@@ -163,12 +163,13 @@ async fn what_was_queued_before_the_link_is_not_sent() {
     assert_eq!(&other.frame().await[..], b"in time");
 }
 
-/// t04: A snapshot shared a connection with heartbeats, which then waited 5 ms and more, whatever
-/// the priorities (quinn#1131). Source: research, transport and storage, part 4, 4.
+/// t04: heartbeats that share a connection with a snapshot transfer wait 5 ms or more, regardless
+/// of stream priorities (<https://github.com/quinn-rs/quinn/issues/1131>).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t04_a_bulk_transfer_does_not_delay_control() {
     let (mut one, mut other) = pair(&Limits::default()).await;
-    // A machine that is busy may be slow for a while; what stands behind the transfer is late each time.
+    // Retry, because a busy machine can be slow for a while. Real head-of-line blocking fails every
+    // time.
     let mut medians = Vec::new();
     while medians.len() < 4 {
         let median = wait_beside_bulk(&mut one, &mut other).await;
@@ -180,7 +181,7 @@ async fn t04_a_bulk_transfer_does_not_delay_control() {
     panic!("half of the beats took more than {medians:?}");
 }
 
-/// How long a small frame takes at the median while as much bulk leaves as can.
+/// Returns the median latency of a small control frame while the bulk lane is saturated.
 async fn wait_beside_bulk(one: &mut Host, other: &mut Host) -> Duration {
     let chunk = Bytes::from(vec![1; 256 << 10]);
     let mut waits = Vec::new();
@@ -204,12 +205,12 @@ async fn wait_beside_bulk(one: &mut Host, other: &mut Host) -> Duration {
     waits[waits.len() / 2]
 }
 
-/// t11: A small payload kept a whole 64 KiB receive buffer of the QUIC library alive (its chunks are
-/// slices of it). Source: research, transport and storage, part 4, 11.
+/// t11: the QUIC library's chunks are slices of a 64 KiB receive buffer, so a small payload could
+/// keep the whole buffer alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t11_a_kept_frame_pins_a_bounded_buffer() {
     let (mut one, mut other) = pair(&Limits::default()).await;
-    // One large frame, then a small one: the small one must not keep the large one's packets.
+    // A small frame that follows a large one must not keep the large one's packets alive.
     let mut kept = Vec::new();
     for _ in 0..64 {
         assert_eq!(one.send(2, frame(Lane::Log, vec![1; 60_000])), Sent::Queued);
@@ -219,7 +220,7 @@ async fn t11_a_kept_frame_pins_a_bounded_buffer() {
     }
     for bytes in kept {
         assert_eq!(bytes.len(), 100);
-        // A buffer that is not shared is turned back without a copy, and shows its size.
+        // An unshared buffer converts without a copy, which reveals its capacity.
         let buffer = bytes.try_into_mut().expect("the small frame has its own buffer");
         assert_eq!(buffer.capacity(), 100);
     }
@@ -238,7 +239,7 @@ async fn a_slow_host_stops_the_sender_and_not_its_own_memory() {
         }
     }
     let waiting = other.transport.counters().bytes_received;
-    // The credit, and one batch of at most a stream's window.
+    // The limit is the receive credit plus one batch of at most a stream window.
     assert!(waiting <= (16 << 10) + (64 << 10), "{waiting} bytes wait for the host");
     assert!(queued < 1000, "{queued} frames");
     for _ in 0..queued {
@@ -251,7 +252,8 @@ async fn a_slow_host_stops_the_sender_and_not_its_own_memory() {
     );
 }
 
-/// What waits in the log lane could be megabytes, and a leader whose heartbeats wait behind them is replaced.
+/// The log lane can hold megabytes, and a leader whose heartbeats waited behind them would be
+/// deposed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_log_lane_does_not_delay_control() {
     let (mut one, mut other) = pair(&tight()).await;

@@ -1,4 +1,4 @@
-//! Links: one per peer, whoever dials; new lives, restarts, membership.
+//! Links: one per peer regardless of which side dials, across restarts and membership changes.
 
 use std::time::{Duration, Instant};
 
@@ -20,8 +20,8 @@ async fn five_replicas_link_up_with_each_other() {
     assert!(hosts.iter().all(|host| host.handle.links().len() == 4));
 }
 
-/// t09: Both sides dialled at once, each closed the other's connection, and they never met (anemo's
-/// and aranya's tie-breaks tell of it). Source: research, transport and storage, part 4, 9.
+/// t09: if both sides dial at once and each closes the other's connection, they never link. anemo
+/// and aranya use tie-breaks for the same reason.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t09_dialling_at_once_leaves_exactly_one_link() {
     for round in 0..30 {
@@ -42,8 +42,8 @@ async fn t09_dialling_at_once_leaves_exactly_one_link() {
     }
 }
 
-/// t10: A peer restarted under its id, and the old connection counted as alive until its idle
-/// timeout. Source: research, transport and storage, part 4, 10.
+/// t10: when a peer restarts with the same id, the old connection must not count as alive until its
+/// idle timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t10_a_new_life_replaces_the_old_link_at_once() {
     let (mut seats, members) = support::seats(2);
@@ -57,7 +57,7 @@ async fn t10_a_new_life_replaces_the_old_link_at_once() {
     let mut old = Host::start(seats[0].options(&members), life(1));
     assert_eq!(two.up(1).await, life(1));
     old.up(2).await;
-    // The old life hangs: it is neither dropped nor does it say goodbye.
+    // The old incarnation hangs: it is not dropped and does not close its connection.
     let began = Instant::now();
     let format = support::format(id(1), &members);
     let options = support::options(&format, Identity::load(&path).unwrap()).listen("127.0.0.1:0");
@@ -68,7 +68,7 @@ async fn t10_a_new_life_replaces_the_old_link_at_once() {
     new.up(2).await;
     assert_eq!(new.send(2, frame(Lane::Log, &b"new life"[..])), Sent::Queued);
     assert_eq!(&two.frame().await[..], b"new life");
-    // The old life is told that it is one, on both sides.
+    // Both sides report that the old incarnation is outdated.
     assert!(old.refused("wrong incarnation").await.1.contains("earlier life"));
     assert!(two.refused("wrong incarnation").await.1.contains("earlier life"));
     assert_eq!(two.handle.links().len(), 1);
@@ -100,11 +100,12 @@ async fn a_peer_that_restarts_on_its_port_is_linked_again_soon() {
         .await;
         let began = Instant::now();
         one = Host::wrap(transport, life(boot));
-        // A connection that the old life finished as it went may be a link for a moment.
+        // A connection that the old incarnation completed while stopping may briefly become a link.
         while two.up(1).await != life(boot) {}
         fastest = fastest.min(began.elapsed());
     }
-    // A busy machine may be slow once; a dialler that waits for its turn is slow each time.
+    // Use the best time: a busy machine may be slow once, but a dialler that waits for its backoff
+    // is slow every time.
     assert!(fastest < Duration::from_secs(1), "linked after {fastest:?} at best");
 }
 
@@ -125,7 +126,7 @@ async fn who_stops_says_so() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_dialling_side_is_enough() {
     let mut seats = [Seat::new(1), Seat::new(2)];
-    // Nobody can reach replica 1, and the first address of replica 2 has no name.
+    // Replica 1 has no address, and the first address of replica 2 does not resolve.
     seats[0].member.addresses.clear();
     let name = "no-such-host.invalid:7101".to_owned();
     seats[1].member.addresses.insert(0, name);
@@ -178,7 +179,7 @@ async fn nothing_of_a_link_comes_after_its_end() {
     assert!(after.is_empty(), "{after:?}");
 }
 
-/// The one who said so panicked while it held what every link needs.
+/// Regression: a caller outside the runtime panicked while holding a lock that every link needs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_put_in_force_from_any_thread() {
     let mut seats = [Seat::new(1), Seat::new(2)];

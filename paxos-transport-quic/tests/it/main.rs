@@ -1,14 +1,14 @@
-//! The transport over real sockets on the loopback interface, through its public surface.
+//! Tests of the transport's public API, over real loopback sockets.
 //!
-//! Nothing here sleeps in hope: everything waits for an event or a condition, with a deadline. What a
-//! transport promises does not depend on what carries its links, so the same files are run over each carrier.
+//! Tests wait for an event or a condition with a deadline, not for a fixed time. The transport's
+//! guarantees do not depend on the carrier, so the same files run once for each carrier.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "a test picks the events that it waits for")]
 #![allow(clippy::duplicate_mod, reason = "each carrier has the tests of its own")]
 
 #[path = "."]
 mod quic {
-    /// What the links of these tests go over.
+    /// The carrier that these tests use.
     const CARRIER: paxos_transport_quic::Carrier = paxos_transport_quic::Carrier::Quic;
 
     mod attack;
@@ -50,7 +50,7 @@ mod tcp {
     mod support;
 }
 
-/// Nobody proves a key here, so that what `keys` promises does not hold.
+/// Plain TCP does not authenticate peers, so the `keys` tests do not apply.
 #[path = "."]
 mod tcp_plain {
     const CARRIER: paxos_transport_quic::Carrier = paxos_transport_quic::Carrier::TcpPlain;

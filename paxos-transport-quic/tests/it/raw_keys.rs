@@ -1,4 +1,4 @@
-//! Raw public keys in place of certificates: the same pins, and the same refusals.
+//! Raw public keys instead of certificates, with the same pins and the same refusals.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::support::{self, Host, Seat, frame, id, life, membership};
 async fn raw_public_keys_link_members_by_the_same_pins() {
     let mut seats = [Seat::new(1), Seat::new(2), Seat::new(3)];
     let members = membership(seats.iter().map(|seat| seat.member.clone()).collect());
-    // Replica 3 has another key than the one that the others know.
+    // Replica 3 has a key that the others have not pinned.
     let stranger = Identity::generate().unwrap();
     let mut own = seats[2].member.clone();
     own.keys = vec![stranger.pin()];
@@ -47,7 +47,7 @@ async fn a_side_with_certificates_and_one_with_raw_keys_name_both() {
     let mut one = Host::start(seats[0].options(&members), life(1));
     let mut two = Host::start(seats[1].options(&members).raw_public_keys(), life(1));
     for host in [&mut one, &mut two] {
-        // As the side that dialled, and as the one that was dialled.
+        // Each host reports the mismatch both as dialler and as listener.
         for who in ["refused by the peer", "wrong key: TLS finds"] {
             let (_, reason) = host.refused(who).await;
             assert!(
@@ -59,7 +59,7 @@ async fn a_side_with_certificates_and_one_with_raw_keys_name_both() {
     }
 }
 
-/// What a member shows who has this key, and signs with that one.
+/// Returns a TLS configuration that presents the peer's raw key and signs with `signer`.
 fn raw(attack: &Attack, signer: &KeyPair) -> ClientConfig {
     let private = PrivatePkcs8KeyDer::from(signer.serialize_der());
     let signer = rustls::crypto::ring::sign::any_supported_type(&private.into()).unwrap();

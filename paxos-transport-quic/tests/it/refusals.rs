@@ -1,4 +1,4 @@
-//! Peers that do not fit: both sides say what is wrong.
+//! Misconfigured peers: both sides report the problem.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::support::{self, Host, KEYS, Seat, id, life, membership};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn addresses_that_lead_to_another_replica_are_noticed() {
     let mut seats = [Seat::new(1), Seat::new(2), Seat::new(3)];
-    // Replica 1 believes that replica 3 lives where replica 2 does.
+    // Replica 1 has replica 2's address configured for replica 3.
     let swapped =
         Member { addresses: seats[1].member.addresses.clone(), ..seats[2].member.clone() };
     let view = membership(vec![seats[0].member.clone(), seats[1].member.clone(), swapped]);
@@ -57,6 +57,6 @@ async fn a_repeated_refusal_is_counted_each_time_and_told_once() {
     })
     .await;
     let events = one.all_within(Duration::from_millis(20)).await;
-    // Refused by this side as the one that was dialled and as the one that dialled, at most.
+    // At most one event as listener and one as dialler.
     assert!((1..=2).contains(&events.len()), "{events:?}");
 }

@@ -1,4 +1,4 @@
-//! Sockets that are brought along: these lose packets, as a bad network does.
+//! A custom runtime whose sockets drop packets.
 
 use std::future::Future;
 use std::io::{self, IoSliceMut};
@@ -16,22 +16,22 @@ use paxos_transport_quic::runtime::{
 
 use super::support::{self, Host, PATIENCE, Seat, frame, life};
 
-/// Of so many datagrams one is lost.
+/// One datagram in this many is dropped.
 const ONE_IN: u64 = 10;
-/// What is sent in each datagram, where one is aimed at: acknowledgements and signs of life are shorter, and
-/// probes for the largest datagram longer.
+/// Payload size that identifies a datagram with a frame. Acknowledgements and keep-alives are
+/// shorter, and MTU probes are longer.
 const FRAME_BYTES: usize = 500;
 
 #[derive(Debug, Default)]
 struct Counts {
     sent: AtomicU64,
     lost: AtomicU64,
-    /// Loses the next one with a frame in it, and no other.
+    /// When set, only the next datagram with a frame is dropped.
     aims: AtomicBool,
     is_aimed: bool,
 }
 
-/// Tokio, with sockets around its own.
+/// The Tokio runtime with lossy sockets.
 #[derive(Debug, Default)]
 struct Lossy(Arc<Counts>);
 
@@ -67,7 +67,7 @@ impl AsyncUdpSocket for LossySocket {
             let has_frame = (FRAME_BYTES..2 * FRAME_BYTES).contains(&datagram.contents.len());
             has_frame && self.counts.aims.swap(false, Ordering::Relaxed)
         } else {
-            // Without a beat that the protocol could keep.
+            // Scatter the losses, so that the protocol cannot fall into step with them.
             let scattered = (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
             scattered.is_multiple_of(ONE_IN)
         };
@@ -91,7 +91,8 @@ impl AsyncUdpSocket for LossySocket {
         self.socket.local_addr()
     }
 
-    // One datagram at a time, which is the trait's own default, so that one is lost at a time.
+    // `max_transmit_segments` keeps its default of one, so that datagrams are dropped one at a
+    // time.
 
     fn max_receive_segments(&self) -> usize {
         self.socket.max_receive_segments()
@@ -134,8 +135,8 @@ async fn links_live_on_while_every_tenth_datagram_is_lost() {
     assert!(sent > 1000 && lost > sent / 20, "{lost} of {sent} were lost");
 }
 
-/// t06: One packet in a hundred was lost, and the heartbeat in it came 27 ms late, for the other side was free to wait 25 ms
-/// with each acknowledgement. Source: research, transport and storage, part 4, 6.
+/// t06: with 1% packet loss, a lost heartbeat arrived 27 ms late, because the peer could delay each
+/// acknowledgement by 25 ms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t06_a_lost_heartbeat_is_repeated_within_milliseconds() {
     let (seats, members) = support::seats(2);
@@ -154,7 +155,7 @@ async fn t06_a_lost_heartbeat_is_repeated_within_milliseconds() {
     hosts[1].up(1).await;
     let mut fastest = Duration::MAX;
     for round in 0..40 {
-        // The first ones tell both sides how long the way is.
+        // The first rounds let both sides measure the round-trip time.
         let lost = counts.lost.load(Ordering::Relaxed);
         counts.aims.store(round >= 20, Ordering::Relaxed);
         let began = Instant::now();
@@ -165,6 +166,7 @@ async fn t06_a_lost_heartbeat_is_repeated_within_milliseconds() {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // A busy machine may be slow often; who waits for a timer is slow each time.
+    // Use the best time: a busy machine is often slow, but waiting for the timer is slow every
+    // time.
     assert!(fastest < Duration::from_millis(25), "repeated after {fastest:?} at best");
 }

@@ -1,4 +1,4 @@
-//! What is of TCP alone: sockets that hang, sides that do not agree on TLS, and a change of the carrier.
+//! TCP-specific behaviour: hung sockets, TLS mismatches, and changing the carrier.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use super::CARRIER;
 use super::attack::{self, Aim, Attack, Raw};
 use super::support::{self, Host, PATIENCE, Seat, eventually, frame, life, membership};
 
-/// Passes bytes on, until it is told to swallow them: those of the first socket, of the second, and so on in turns.
+/// Starts a TCP proxy to `target`. Accepted sockets take the `blocked` flags in turn, and discard
+/// data while their flag is set.
 async fn hose<const N: usize>(target: SocketAddr, blocked: [Arc<AtomicBool>; N]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -29,7 +30,7 @@ async fn hose<const N: usize>(target: SocketAddr, blocked: [Arc<AtomicBool>; N])
                 tokio::spawn(async move {
                     let mut buffer = [0; 4096];
                     while let Ok(count @ 1..) = from.read(&mut buffer).await {
-                        // An end that is not passed on either is that of a cable.
+                        // A blocked socket does not forward the close either, like a pulled cable.
                         if !blocked.load(Ordering::SeqCst)
                             && to.write_all(&buffer[..count]).await.is_err()
                         {
@@ -46,7 +47,7 @@ async fn hose<const N: usize>(target: SocketAddr, blocked: [Arc<AtomicBool>; N])
     address
 }
 
-/// Two replicas with a link through a hose, and what blocks its sockets.
+/// Returns two replicas linked through the proxy, and the flags that block its sockets.
 async fn piped<const N: usize>(limits: &Limits) -> ([Host; 2], [Arc<AtomicBool>; N]) {
     let mut seats = [Seat::new(1), Seat::new(2)];
     let blocked: [Arc<AtomicBool>; N] = core::array::from_fn(|_| Arc::default());
@@ -61,8 +62,8 @@ async fn piped<const N: usize>(limits: &Limits) -> ([Host; 2], [Arc<AtomicBool>;
     (hosts, blocked)
 }
 
-/// A cable that is pulled says nothing, and TCP would wait for minutes. Nor does a firewall that forgets one of the two
-/// sockets: the log's, on which nothing comes while nobody writes.
+/// A pulled cable gives no signal, and TCP would wait for minutes. The same happens if a firewall
+/// drops one of the two sockets, such as the log's, which is idle when there are no writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_link_is_given_up_and_an_idle_one_is_not() {
     let limits = Limits {
@@ -74,13 +75,13 @@ async fn a_silent_link_is_given_up_and_an_idle_one_is_not() {
     let idle = one.all_within(limits.idle_timeout * 3 / 2).await;
     assert!(idle.is_empty(), "signs of life keep it: {idle:?}");
     for silent in [&blocked[..], &blocked[..1], &blocked[1..]] {
-        // A socket is watched once a sign of life came there.
+        // A socket is monitored only after its first keep-alive.
         let more = one.all_within(limits.keep_alive * 10).await;
         assert!(more.is_empty(), "{more:?}");
         for socket in silent {
             socket.store(true, Ordering::SeqCst);
         }
-        // The other side may be told by the one that noticed it.
+        // One side may learn of the failure from the other.
         let reasons = [one.down(2).await, two.down(1).await];
         assert!(reasons.iter().any(|reason| reason.contains("nothing heard")), "{reasons:?}");
         for socket in silent {
@@ -91,7 +92,7 @@ async fn a_silent_link_is_given_up_and_an_idle_one_is_not() {
     }
 }
 
-/// A firewall that forgot the socket of a transfer left its sender waiting for a quarter of an hour.
+/// Regression: when a firewall dropped the bulk socket, the sender waited for a quarter of an hour.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_bulk_connection_is_made_anew() {
     let limits = Limits {
@@ -102,7 +103,7 @@ async fn a_silent_bulk_connection_is_made_anew() {
     let ([mut one, mut two], blocked) = piped::<3>(&limits).await;
     one.send(2, frame(Lane::Bulk, "first"));
     assert_eq!(two.frame().await, "first");
-    // The third socket is that of bulk. It is watched once a sign of life came there.
+    // The third socket carries the bulk lane. It is monitored only after its first keep-alive.
     assert!(two.all_within(limits.keep_alive * 20).await.is_empty());
     blocked[2].store(true, Ordering::SeqCst);
     let deadline = Instant::now() + PATIENCE;
@@ -129,10 +130,11 @@ async fn two_sides_that_do_not_agree_on_tls_say_so() {
     }
 }
 
-/// Replica by replica, each is restarted to listen on the new carrier too, then to dial it.
+/// In a rolling change, each replica is restarted first to also listen on the new carrier, and then
+/// to dial it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_carrier_is_changed_replica_by_replica() {
-    // One port for both carriers, as where an operator chose the numbers.
+    // Use the same port number for both carriers, as an operator would.
     let mut seats = [Seat::new(1), Seat::new(2)];
     let udp = seats.each_ref().map(|seat| {
         let address: SocketAddr = seat.member.addresses[0].parse().unwrap();
@@ -143,7 +145,7 @@ async fn a_carrier_is_changed_replica_by_replica() {
     };
     let members: Vec<Member> = seats.iter().map(|seat| seat.member.clone()).collect();
     let members = membership(members);
-    // The first dials by QUIC already, the second still by TCP, and both listen on both.
+    // Replica 1 already dials QUIC and replica 2 still dials TCP. Both listen on both carriers.
     let mut udp = udp.into_iter();
     let mut next = |seat: &mut Seat| seat.options(&members).socket(udp.next().unwrap());
     let options = next(&mut seats[0]).carrier(Carrier::Quic).also_listen(CARRIER);
@@ -165,7 +167,7 @@ async fn a_carrier_is_changed_replica_by_replica() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bytes_that_are_no_record_end_the_link_with_a_reason() {
     let mut attack = Attack::new(&Limits::default());
-    // An unknown kind, a length beyond any, and a frame whose checksum is not its own.
+    // An unknown kind, an excessive length, and a wrong checksum.
     let cases = [
         (vec![0, 0, 9, 0, 0, 0, 0, 0], "no known kind"),
         (vec![255, 255, 0, 0, 0, 0, 0, 0], "no known kind"),
@@ -182,7 +184,8 @@ async fn bytes_that_are_no_record_end_the_link_with_a_reason() {
     }
 }
 
-/// Whoever has seen a token, in a log for one, has not the key that it was shown with.
+/// A token by itself, for example one leaked in a log, is not enough: the second socket must use
+/// the same key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_socket_joins_by_its_token_and_its_key() {
     let mut attack = Attack::new(&Limits::default());
@@ -191,7 +194,7 @@ async fn a_second_socket_joins_by_its_token_and_its_key() {
     let refused = attack::socket(attack.target, &first, 1, 8).await;
     assert!(refused.is_err(), "another token");
     if CARRIER == Carrier::Tcp {
-        // Another key of the same member, which is as good for a connection of its own.
+        // Another key of the same member, which would be valid for a separate connection.
         attack.rekey();
         let mut members = attack.members.clone();
         members[1].keys.push(attack.pin());
@@ -203,7 +206,7 @@ async fn a_second_socket_joins_by_its_token_and_its_key() {
     attack::socket(attack.target, &first, 1, 7).await.unwrap();
 }
 
-/// Both would have the same port.
+/// Both listeners would need the same port.
 #[tokio::test]
 async fn tcp_is_listened_on_with_tls_or_without() {
     let mut seat = Seat::new(1);

@@ -1,4 +1,4 @@
-//! What is of QUIC alone: a peer that allows no streams.
+//! QUIC-specific behaviour: a peer that allows no streams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use quinn::{ClientConfig, Endpoint, TransportConfig};
 
 use super::attack::{Aim, Attack, hello, opening};
 
-/// Its link was up for ever, as nobody watched it yet when its greeting was given up.
+/// Regression: the link stayed up forever, because it was not yet monitored when its greeting timed
+/// out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_that_is_never_given_its_streams_ends() {
     let limits = Limits { handshake_timeout: Duration::from_secs(2), ..Limits::default() };

@@ -1,4 +1,4 @@
-//! Clusters of transports on ports that the system chose, and waiting with a deadline.
+//! Test helpers: clusters of transports on system-assigned ports, and waiting with a deadline.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -18,10 +18,10 @@ use paxos_transport_quic::{
 
 use super::CARRIER;
 
-/// Whether replicas prove to each other who they are.
+/// Whether the carrier authenticates replicas.
 pub(crate) const KEYS: bool = !matches!(CARRIER, Carrier::TcpPlain);
 
-/// Longer than anything takes; short enough to fail in time.
+/// Timeout for every wait, far longer than any operation should take.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::new(0x00c1_0c1d);
@@ -51,12 +51,12 @@ pub(crate) fn format(replica: ReplicaId, membership: &Membership) -> Format {
     Format { cluster: CLUSTER, group: GroupId::new(0), replica, membership: membership.clone() }
 }
 
-/// Options for this carrier.
+/// Returns options for the carrier under test.
 pub(crate) fn options(format: &Format, identity: Identity) -> QuicOptions {
     QuicOptions::new(format, identity).carrier(CARRIER)
 }
 
-/// A socket that is bound already.
+/// An already bound socket.
 #[derive(Debug)]
 pub(crate) enum Bound {
     Udp(UdpSocket),
@@ -84,7 +84,7 @@ impl Bound {
     }
 }
 
-/// A replica's part of a cluster before its transport is made.
+/// A replica's identity, socket and member entry, before its transport is created.
 pub(crate) struct Seat {
     pub(crate) id: ReplicaId,
     pub(crate) identity: Option<Identity>,
@@ -118,7 +118,7 @@ pub(crate) fn seats(count: u16) -> (Vec<Seat>, Membership) {
     (seats, membership(members))
 }
 
-/// Started transports of replicas 1 to `count`, each in life 1.
+/// Starts the transports of replicas 1 to `count`, each in incarnation 1.
 pub(crate) fn cluster(count: u16, limits: &Limits) -> Vec<Host> {
     let (seats, membership) = seats(count);
     let start = |mut seat: Seat| {
@@ -128,7 +128,7 @@ pub(crate) fn cluster(count: u16, limits: &Limits) -> Vec<Host> {
     seats.into_iter().map(start).collect()
 }
 
-/// A transport and the events that a test did not look at yet.
+/// A transport and the events that the test has not consumed yet.
 pub(crate) struct Host {
     pub(crate) transport: QuicTransport,
     pub(crate) handle: QuicHandle,
@@ -149,7 +149,7 @@ impl Host {
         self.transport.send(id(to), frame)
     }
 
-    /// The next event, or nothing if there is none within `time`.
+    /// Returns the next event, or `None` if there is none within `time`.
     pub(crate) async fn next_within(&mut self, time: Duration) -> Option<TransportEvent> {
         if let Some(event) = self.seen.pop_front() {
             return Some(event);
@@ -158,7 +158,7 @@ impl Host {
         tokio::time::timeout(time, next).await.ok().flatten()
     }
 
-    /// The first event that `wanted` accepts. Those before it stay for later calls.
+    /// Waits for the first event that `wanted` accepts. Earlier events are kept for later calls.
     pub(crate) async fn wait<T>(
         &mut self,
         what: &str,
@@ -199,7 +199,7 @@ impl Host {
         .await
     }
 
-    /// Makes sure that no link comes up.
+    /// Asserts that no link comes up.
     pub(crate) async fn no_up(&mut self) {
         let events = self.all_within(Duration::from_millis(100)).await;
         let up = events.iter().find(|event| matches!(event, TransportEvent::Up { .. }));
@@ -232,7 +232,7 @@ impl Host {
         .await;
     }
 
-    /// Everything that happens within `time`.
+    /// Collects all events for `time`.
     pub(crate) async fn all_within(&mut self, time: Duration) -> Vec<TransportEvent> {
         let deadline = Instant::now() + time;
         let mut events = Vec::new();
@@ -245,7 +245,7 @@ impl Host {
     }
 }
 
-/// Polls until `holds`, or fails.
+/// Polls until `holds` returns true, and panics at the deadline.
 pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !holds() {
@@ -254,7 +254,7 @@ pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// A transport on an address that an earlier one may still be leaving.
+/// Creates a transport, retrying while a previous one still holds the address.
 pub(crate) async fn rebind(mut options: impl FnMut() -> QuicOptions) -> QuicTransport {
     let deadline = Instant::now() + PATIENCE;
     loop {

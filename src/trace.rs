@@ -1,7 +1,7 @@
 //! What a node's replica does, event by event, for whoever asks to see it.
 //!
 //! Owns: [`TraceSink`], which a node's options name, and [`TraceFile`], which writes the events as
-//! JSON, one object a line (docs/traces.md). Off unless asked for, and then one comparison an event.
+//! JSON, one object a line (docs/formats/traces.md). Off unless asked for, and then one comparison an event.
 //! Invariants: a sink sees events and changes none; the node never waits for it.
 
 use core::fmt::Debug;

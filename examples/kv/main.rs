@@ -56,7 +56,7 @@ use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::replica::{Prepared, Replica};
 use crate::setup::Plan;
 
-/// Threads give up each other's memory here: docs/adr/0015-the-allocator-of-kv.md.
+/// Threads give up each other's memory here: docs/adr/0015-kv-allocator.md.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,6 +1,6 @@
 //! Encodes and decodes messages and values.
 //!
-//! The format is little-endian and versioned, and is specified in docs/format.md. A [`Value`] has
+//! The format is little-endian and versioned, and is specified in docs/formats/log.md. A [`Value`] has
 //! the same encoding in messages and in the log.
 //!
 //! # Invariants

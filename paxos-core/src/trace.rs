@@ -1,7 +1,7 @@
 //! What happens at a replica, in one vocabulary: for people, as JSON, and to compare two runs.
 //!
 //! Owns: [`Event`], its words (`Display`) and its line of JSON ([`Event::write_json`]; the schema is
-//! docs/traces.md). The simulator and the host fill it in from what goes through their hands; no
+//! docs/formats/traces.md). The simulator and the host fill it in from what goes through their hands; no
 //! protocol module knows of it.
 //! Invariants: an event is a copy and changes nothing; a message is kept as the bytes that
 //! travelled, and is put into words only when somebody reads it; no payload of a command stands in
@@ -347,7 +347,7 @@ impl Event {
         }
     }
 
-    /// Its name, as in docs/traces.md.
+    /// Its name, as in docs/formats/traces.md.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Started { .. } => "started",

@@ -4,7 +4,7 @@
 //! would judge them. Holds the directory's lock, begins no life and writes no record.
 //! Invariants: nothing in the directory is changed, but that LOCK is made where it is missing; what a start
 //! would call corrupt is not shown as if it were whole.
-//! Source: docs/format.md, section "Disk"; etcd's and `TiKV`'s tools that read a stopped member's log.
+//! Source: docs/formats/log.md, section "Disk"; etcd's and `TiKV`'s tools that read a stopped member's log.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,10 @@
-//! The bytes of the log: segment headers, records and checkpoints, as drawn in docs/format.md.
+//! The bytes of the log: segment headers, records and checkpoints, as drawn in docs/formats/log.md.
 //!
 //! Owns: offsets, sizes, checksums. Opens no file and keeps no state.
 //! Invariants: everything is little-endian; records begin at multiples of 8; a record's checksum
 //! covers all of it but the checksum, and is salted with the segment it was written for, so that
 //! what an earlier use left in a recycled file is never taken for a record.
-//! Source: docs/format.md; the salt is raft-engine's idea, the watermark in each record Pebble's.
+//! Source: docs/formats/log.md; the salt is raft-engine's idea, the watermark in each record Pebble's.
 
 use bytes::Buf;
 use paxos_core::ballot::Ballot;

@@ -30,7 +30,7 @@
 //! ```
 //!
 //! Patterns of Distributed Systems: Write-Ahead Log, Segmented Log, Low-Water Mark. The bytes are
-//! drawn in docs/format.md, section "Disk".
+//! drawn in docs/formats/log.md, section "Disk".
 
 #[cfg(not(unix))]
 compile_error!(

@@ -5,7 +5,7 @@
 //! Invariants: records are numbered without gaps; a segment gets its name only when its header,
 //! its checkpoint and what a recovery moved into it are durable; a segment is given up only after
 //! a durable record says that it is not needed; after any error nothing more is written.
-//! Source: docs/format.md. Write-Ahead Log, Segmented Log, Low-Water Mark.
+//! Source: docs/formats/log.md. Write-Ahead Log, Segmented Log, Low-Water Mark.
 
 mod rewrite;
 

@@ -3,7 +3,7 @@
 //! Owns: the file's bytes and its atomic replacement. Touches no segment.
 //! Invariants: META is replaced as a whole or not at all; its existence is what "formatted" means, and for a
 //! group that it is named there; a life is durable in it before anything of that life is written.
-//! Source: docs/format.md; Generation Clock, for the counter of lives.
+//! Source: docs/formats/log.md; Generation Clock, for the counter of lives.
 
 use std::io;
 use std::path::Path;

@@ -5,7 +5,7 @@
 //! Invariants: the records taken are a prefix of those written; whatever was acknowledged is among
 //! them, or the log is called corrupt; when a life begins, all that it was given is durable again,
 //! in a segment of its own, because what a process that died left in the page cache may not be.
-//! Source: docs/format.md, section "Disk"; Write-Ahead Log.
+//! Source: docs/formats/log.md, section "Disk"; Write-Ahead Log.
 
 use std::collections::BTreeMap;
 use std::io;

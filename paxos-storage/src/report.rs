@@ -2,7 +2,7 @@
 //!
 //! Owns: the texts that `paxos-wal` and `paxosctl log inspect` print, and the search for every damaged place.
 //! Changes nothing in a directory. Behind the feature `ctl`, as no replica needs it.
-//! Source: docs/format.md, section "Disk"; fsck and etcd-dump-logs, for what is asked at night.
+//! Source: docs/formats/log.md, section "Disk"; fsck and etcd-dump-logs, for what is asked at night.
 
 pub mod directory;
 mod flip;

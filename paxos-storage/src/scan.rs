@@ -6,7 +6,7 @@
 //! slot in which a lost record may have left something, and no later record did, it is noted that it is
 //! lost; the promise, the committed prefix and the highest clock come from the record of the same group after
 //! the loss; what one group lost is not held against another.
-//! Source: docs/format.md, section "Damage"; protocol.md §19; Protocol-Aware Recovery (FAST '18).
+//! Source: docs/formats/log.md, section "Damage"; protocol.md §19; Protocol-Aware Recovery (FAST '18).
 
 use core::ops::RangeInclusive;
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@
 //! call; nobody waits for a write that began after theirs was proved; once a call failed, or a caller
 //! panicked, nothing is proved to anybody.
 //! Source: Write-Ahead Log; group commit, as in "Implementation Techniques for Main Memory Database Systems"
-//! (SIGMOD 1984); docs/adr/0014-callers-share-the-log.md.
+//! (SIGMOD 1984); docs/adr/0014-shared-log.md.
 
 use std::collections::BTreeMap;
 use std::fmt;

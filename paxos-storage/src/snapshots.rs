@@ -6,7 +6,7 @@
 //! and both their names are durable; a manifest's removal is durable before its image is removed;
 //! what is reported as finished was durable in this life or read and verified at its start; a
 //! writer that is not the latest of its kind writes nothing.
-//! Source: docs/format-snapshot-store.md; Low-Water Mark; etcd and hashicorp/raft, for renaming
+//! Source: docs/formats/snapshot-store.md; Low-Water Mark; etcd and hashicorp/raft, for renaming
 //! what is complete.
 
 mod block;

@@ -4,7 +4,7 @@
 //! the log proves a write.
 //! Invariants: one holder per directory; nothing is formatted twice; after an error nothing is
 //! proved and nothing is read.
-//! Source: Write-Ahead Log; docs/format.md, section "Disk".
+//! Source: Write-Ahead Log; docs/formats/log.md, section "Disk".
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 //! Invariants: records are numbered without gaps, in the log and within their group; each tells what the log
 //! of its group had come to; between the records of two groups stands a Watermark of the first, so that the
 //! record after any other one is of the same group.
-//! Source: docs/format.md, sections "Record" and "Several groups".
+//! Source: docs/formats/log.md, sections "Record" and "Several groups".
 
 use std::collections::BTreeMap;
 

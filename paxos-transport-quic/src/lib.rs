@@ -11,8 +11,8 @@
 //! a [`QuicConnector`]: the client ports of `paxos-core`.
 //!
 //! Owns: sockets, TLS, framing, queues towards peers. Touches neither the protocol nor any message's
-//! content. The layout of its bytes stands in docs/format-quic.md
-//! and docs/format-tcp.md.
+//! content. The layout of its bytes stands in docs/formats/quic.md
+//! and docs/formats/tcp.md.
 //!
 //! ```no_run
 //! use paxos_core::port::{Format, Transport as _};

@@ -1,6 +1,6 @@
 //! The bytes on the wire: stream prelude, frame header, Hello, and the codes of a close.
 //!
-//! Owns: the layout drawn in docs/format-quic.md, and nothing that moves it.
+//! Owns: the layout drawn in docs/formats/quic.md, and nothing that moves it.
 //! Invariants: little-endian; a length is checked against its bound before anything is allocated.
 //! Pattern: Single-Socket Channel (one long-lived connection per peer, order within each lane).
 

@@ -1,6 +1,6 @@
 //! The bytes of a backup.
 //!
-//! Owns: the layout, drawn in docs/format-backup.md; [`Writer`], which makes a file, and [`read`].
+//! Owns: the layout, drawn in docs/formats/backup.md; [`Writer`], which makes a file, and [`read`].
 //! Invariants: each piece's check covers the check of the piece before, so that what is missing, doubled or
 //! displaced shows as what is altered does; nothing is allocated by a claimed length; a file has its name
 //! only when it is whole and durable, and may be read by its owner alone.

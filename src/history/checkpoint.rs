@@ -1,7 +1,7 @@
 //! The history digests of recent snapshots, which the snapshot store keeps as its note.
 //!
 //! They are stored beside the images because the image format has no room for them, and older
-//! releases must still be able to read images. The layout is in docs/format-snapshot.md.
+//! releases must still be able to read images. The layout is in docs/formats/snapshot.md.
 
 use bytes::{Buf, BufMut, Bytes};
 use paxos_core::ids::{GroupId, LogClock, Slot};

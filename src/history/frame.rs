@@ -1,4 +1,4 @@
-//! The host frames that compare histories. The layout is in docs/format-snapshot.md.
+//! The host frames that compare histories. The layout is in docs/formats/snapshot.md.
 
 use bytes::{Buf, BufMut};
 use paxos_core::ids::Slot;

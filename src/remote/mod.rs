@@ -4,7 +4,7 @@
 //! ([`desk`], [`calls`], [`session`]), and the tasks that drive them ([`serve`], [`hall`], [`keeper`]). Knows links as
 //! [`paxos_core::port::ClientLink`] alone, and the node as its own clients know it: a remote client
 //! can ask for what a client in the node's process can ask for, and for nothing else.
-//! The rules, with ids, stand in docs/format-client.md.
+//! The rules, with ids, stand in docs/formats/client.md.
 
 pub(crate) mod client;
 pub(crate) mod server;

@@ -118,7 +118,7 @@ fn frames() -> Vec<Frame> {
     frames
 }
 
-/// The bytes of docs/format-client.md: a client of one release talks to nodes of another. They end
+/// The bytes of docs/formats/client.md: a client of one release talks to nodes of another. They end
 /// with an error with numbers; of the others the code alone.
 #[test]
 fn golden_frames() {

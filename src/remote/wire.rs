@@ -1,6 +1,6 @@
 //! The bytes between a client that is not a replica and the node that serves it.
 //!
-//! Owns: the frames drawn in docs/format-client.md, and [`Assembler`], which cuts a stream into
+//! Owns: the frames drawn in docs/formats/client.md, and [`Assembler`], which cuts a stream into
 //! frames. Knows no network, no client and no node.
 //! Invariants: a length is refused before anything is allocated for it, and a buffer grows with what
 //! was received, not with what was announced; decoding never panics; what decodes encodes to the

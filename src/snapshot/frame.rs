@@ -1,6 +1,6 @@
 //! What nodes say to each other about snapshots: questions, offers and chunks.
 //!
-//! Owns: [`SnapshotFrame`] and its bytes. Little-endian, versioned; drawn in docs/format-snapshot.md.
+//! Owns: [`SnapshotFrame`] and its bytes. Little-endian, versioned; drawn in docs/formats/snapshot.md.
 //! Invariants: decoding never panics and never allocates by a claimed length; chunks stay slices of
 //! the received buffer; whatever a chunk claims, its bytes are those that its sender read.
 

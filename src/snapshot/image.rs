@@ -1,6 +1,6 @@
 //! The bytes of a snapshot: a head, then what the state machine wrote.
 //!
-//! Owns: the layout, drawn in docs/format-snapshot.md; [`Head`]; [`stream`], an image read back piece by
+//! Owns: the layout, drawn in docs/formats/snapshot.md; [`Head`]; [`stream`], an image read back piece by
 //! piece. Knows no files and no peers.
 //! Invariants: equal states at one slot have equal images on all replicas, so replies that are kept take
 //! no part (S5); nothing is allocated by a claimed length; a stream that ends without an error gave

@@ -177,7 +177,7 @@ pub(crate) enum HostFrame {
 /// kind 9 Tunables: election timeout u64 · largest frame u64 · largest message u64 · largest batch u64 ·
 ///                  window in bytes u64 · slots between digests u64; the sequence is the heartbeat interval;
 ///                  both times are nanoseconds
-/// kind 10 History: see docs/format-snapshot.md; the sequence is zero
+/// kind 10 History: see docs/formats/snapshot.md; the sequence is zero
 /// kind 11 Clock:  log time u64 · highest stamp u64 · leads u8 (0 or 1); the sequence is the wall clock;
 ///                  all three are milliseconds since 1970
 /// ```

@@ -2,7 +2,7 @@
 //!
 //! Owns: [`Payload`], what a client's command gives the state machine, and the bytes between the commands of a group.
 //! Knows neither log nor sessions.
-//! Source: protocol.md §13, rule S9; format.md, section "Sessions".
+//! Source: protocol.md §13, rule S9; formats/log.md, section "Sessions".
 
 use bytes::{BufMut, Bytes};
 use paxos_core::codec::COMMAND_HEADER_LEN;

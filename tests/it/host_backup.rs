@@ -397,7 +397,7 @@ async fn b6_what_the_disk_of_a_survivor_lost_is_told_first() {
     for entry in std::fs::read_dir(lost.home().join("wal")).unwrap() {
         let path = entry.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
-        // The records with its value, as docs/format.md draws them.
+        // The records with its value, as docs/formats/log.md draws them.
         let accepts = |at: &usize| {
             // Its kind, its group and its slot.
             matches!(bytes[at + 8], 2 | 3)

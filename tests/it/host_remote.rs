@@ -1,4 +1,4 @@
-//! Clients that are not replicas: the rules of docs/format-client.md, over pipes in memory.
+//! Clients that are not replicas: the rules of docs/formats/client.md, over pipes in memory.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -726,7 +726,7 @@ const RULES: [&str; 6] = [
 
 #[test]
 fn the_rules_are_those_of_the_document() {
-    let document = include_str!("../../docs/format-client.md");
+    let document = include_str!("../../docs/formats/client.md");
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let document = words(document);
     for (number, rule) in (1..).zip(RULES) {

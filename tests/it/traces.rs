@@ -1,4 +1,4 @@
-//! Every line of a trace is as docs/traces.md says: from the simulator, and from a node.
+//! Every line of a trace is as docs/formats/traces.md says: from the simulator, and from a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -46,7 +46,7 @@ fn fields(cell: &str) -> Fields {
 
 impl Schema {
     fn read() -> Self {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/traces.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/formats/traces.md");
         let mut schema = Self::default();
         let mut table = String::new();
         for line in std::fs::read_to_string(path).unwrap().lines() {

@@ -137,7 +137,7 @@ impl Source {
         timeout(ACT_MAX, connecting).await.ok()?.ok()
     }
 
-    /// A prelude and a Hello of docs/format-quic.md.
+    /// A prelude and a Hello of docs/formats/quic.md.
     fn hello(&self, lane: u8) -> Vec<u8> {
         let mut bytes = vec![b'P', b'X', b'Q', lane];
         bytes.extend(frame_header(48, 0x10));

@@ -37,7 +37,7 @@ simulate --seed N [--preset NAME] [--trace] [--print-hash] [--trace-out FILE] [-
 
 --trace           prints every event
 --print-hash      prints the hash of all events and nothing else
---trace-out FILE  writes the events as JSON, one object a line: docs/traces.md
+--trace-out FILE  writes the events as JSON, one object a line: docs/formats/traces.md
 --diagram FILE    draws them as a space-time diagram: FILE.svg or FILE.html
 --last N          draws only the last N events, not counting heartbeats and timers";
 

@@ -1,6 +1,6 @@
 //! Encodes and decodes memberships.
 //!
-//! Messages, the log and a directory's first record share this layout, which docs/format.md
+//! Messages, the log and a directory's first record share this layout, which docs/formats/log.md
 //! specifies. Decoding validates the whole membership.
 
 use core::time::Duration;

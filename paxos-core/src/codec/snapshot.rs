@@ -1,6 +1,6 @@
 //! Encodes and decodes snapshot metadata.
 //!
-//! Offers to peers and stored snapshots share this layout, which docs/format-snapshot.md specifies.
+//! Offers to peers and stored snapshots share this layout, which docs/formats/snapshot.md specifies.
 //! Decoding validates the whole record.
 
 use bytes::{BufMut, Bytes, BytesMut};

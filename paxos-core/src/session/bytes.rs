@@ -1,4 +1,4 @@
-//! The table of sessions as bytes, for snapshots. Little-endian, versioned, drawn in docs/format.md.
+//! The table of sessions as bytes, for snapshots. Little-endian, versioned, drawn in docs/formats/log.md.
 //!
 //! Owns: [`SessionTable::encode`] and [`SessionTable::decode`].
 //! Invariants: equal tables have equal bytes; decoding never panics, never allocates by a claimed

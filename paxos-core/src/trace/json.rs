@@ -1,6 +1,6 @@
 //! An event as one JSON object on one line.
 //!
-//! Owns: [`Event::write_json`]. The schema, field by field, is docs/traces.md; a test holds the two
+//! Owns: [`Event::write_json`]. The schema, field by field, is docs/formats/traces.md; a test holds the two
 //! together. Numbers that may exceed 2^53 are strings, as most readers would round them.
 
 use core::fmt::Write as _;

@@ -6,7 +6,7 @@
 //! right behind a checkpoint, so that an old vote is never the first to tell of the promise after a loss; a vote
 //! and the chosen value that hides it stand side by side, the vote first; no older vote that remains says another
 //! value than a copy; the index points at the new copy only once that is durable.
-//! Source: docs/format.md, section "Several groups"; "The Design and Implementation of a Log-Structured File
+//! Source: docs/formats/log.md, section "Several groups"; "The Design and Implementation of a Log-Structured File
 //! System" (SOSP 1991).
 
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //!
 //! Owns: [`list`] and [`Entry`], which is a line of text or of JSON. Goes on past damage, which is an entry too.
 //! Invariant: a record is shown as it was written or called damaged, and never shown as something else.
-//! Source: docs/format.md, section "Record".
+//! Source: docs/formats/log.md, section "Record".
 
 use std::fmt;
 use std::ops::{ControlFlow, RangeInclusive};

@@ -4,7 +4,7 @@
 //! asked.
 //! Invariants: where a start would refuse because of damage, this says so; a bit that is wrong is called by its
 //! place wherever it can be told.
-//! Source: docs/format.md, section "Recovery".
+//! Source: docs/formats/log.md, section "Recovery".
 
 use std::collections::BTreeSet;
 use std::fmt;

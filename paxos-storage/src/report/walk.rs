@@ -3,7 +3,7 @@
 //! Owns: [`Walk`]. What damage means for a replica is decided in `verdict`, not here.
 //! Invariants: what a recovery reads as the end of the log is no damage here; a record that is called whole
 //! matches its checksum and has the next number.
-//! Source: docs/format.md, section "Recovery".
+//! Source: docs/formats/log.md, section "Recovery".
 
 use bytes::Buf;
 

@@ -5,7 +5,7 @@
 //! Invariants: block n stands at n times the length of a block, compressed or not, so that any byte of an
 //! image is found without an index; all but the last are full; a block that was written for another
 //! image, or for another place in this one, is not valid here.
-//! Source: docs/format-snapshot-store.md; "End-to-End Arguments in System Design", for checksums
+//! Source: docs/formats/snapshot-store.md; "End-to-End Arguments in System Design", for checksums
 //! that are computed where the bytes are made and checked where they are used.
 
 use std::io;

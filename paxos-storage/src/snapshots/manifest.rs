@@ -5,7 +5,7 @@
 //! Invariants: a manifest is written once and never changed; its file's name says the same slot and
 //! the same number as its bytes; the number is the salt of the image's blocks, and no two images of
 //! a directory have the same one.
-//! Source: docs/format-snapshot-store.md; Low-Water Mark.
+//! Source: docs/formats/snapshot-store.md; Low-Water Mark.
 
 use std::fmt;
 

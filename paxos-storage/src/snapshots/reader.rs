@@ -2,7 +2,7 @@
 //!
 //! Owns: [`Reader`], an open file that is there until it is closed, whatever becomes of its name.
 //! Invariants: bytes are given out only of a block whose checksum was found right.
-//! Source: docs/format-snapshot-store.md.
+//! Source: docs/formats/snapshot-store.md.
 
 use std::path::PathBuf;
 

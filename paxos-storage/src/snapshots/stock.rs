@@ -4,7 +4,7 @@
 //! Invariants: every block of the newest snapshot was read and is valid before it is reported; an
 //! older one takes the place of a damaged one only where the log holds everything above it; names
 //! are durable before they are counted on.
-//! Source: docs/format-snapshot-store.md; protocol.md, the section on snapshots; Low-Water Mark.
+//! Source: docs/formats/snapshot-store.md; protocol.md, the section on snapshots; Low-Water Mark.
 
 use std::collections::BTreeMap;
 use std::io;

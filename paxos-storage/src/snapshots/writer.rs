@@ -4,7 +4,7 @@
 //! itself.
 //! Invariants: what `held` counts is in the file or in the buffer; after an error nothing more is
 //! written; the image is synced as it grows, so that no sync waits for all of it.
-//! Source: docs/format-snapshot-store.md.
+//! Source: docs/formats/snapshot-store.md.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};

@@ -292,7 +292,7 @@ fn x1_what_is_whole_beyond_damage_counts() {
     fs.crash_keeping(|_| true);
     let mut log = open(&fs).unwrap();
     // The slots of two adjacent damaged records are unknown, so one of them may have replaced the
-    // vote in slot 1 (format.md, "Damage"). Slot 4 was recorded after them.
+    // vote in slot 1 (formats/log.md, "Damage"). Slot 4 was recorded after them.
     assert_eq!(log.recovered.lost, [1, 2, 3].map(Slot::new));
     assert_eq!(log.recovered.promised, Some(ballot(9)));
     assert_eq!(log.load(4, 4).values, [value(0x74, 20)]);

@@ -1,6 +1,6 @@
 //! Records: what a socket's bytes come in.
 //!
-//! Owns: the layout drawn in docs/format-tcp.md. Knows no network.
+//! Owns: the layout drawn in docs/formats/tcp.md. Knows no network.
 //! Invariants:
 //! 1. A record is believed only when all of it is here and its checksum fits: TCP's own misses a damaged
 //!    packet in some ten thousand, and without TLS nothing else would notice.

@@ -147,7 +147,7 @@ pub(crate) fn hello() -> HelloFields {
     HelloFields { version: 1, oldest: 0, replica: 2, cluster: support::CLUSTER.bits() }
 }
 
-/// Encodes a prelude and a Hello as specified in docs/format-quic.md, without using the library.
+/// Encodes a prelude and a Hello as specified in docs/formats/quic.md, without using the library.
 pub(crate) fn opening(lane: u8, hello: &HelloFields) -> Vec<u8> {
     let mut bytes = b"PXQ".to_vec();
     bytes.push(lane);
@@ -176,7 +176,7 @@ pub(crate) enum Raw {
         connection: quinn::Connection,
         stream: Option<quinn::SendStream>,
     },
-    /// Follows docs/format-tcp.md, without using the library.
+    /// Follows docs/formats/tcp.md, without using the library.
     Tcp {
         sockets: Vec<Box<dyn Duplex>>,
         heard: Vec<u8>,

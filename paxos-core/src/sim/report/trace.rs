@@ -105,7 +105,7 @@ impl Trace {
         self.ring.iter()
     }
 
-    /// Returns the retained events as JSON, one object per line. docs/traces.md has the schema.
+    /// Returns the retained events as JSON, one object per line. docs/formats/traces.md has the schema.
     pub fn json(&self) -> String {
         let mut lines = String::new();
         for Record { at, replica, event } in &self.ring {

@@ -711,17 +711,21 @@ async fn serving_ends_with_the_node_and_when_it_is_dropped() {
 /// The rules, word for word, each with what tests it: the rest of this file, `clients` of the QUIC
 /// transport's tests, and the units of src/remote.
 const RULES: [&str; 6] = [
-    "**C1** A client can ask for what a client in the node's own process can ask for, in sessions of \
-     its own, and for nothing else. Its key opens no port of replicas, and no port serves both.",
-    "**C2** A node proposes a command of a remote client only after its codec has read it.",
-    "**C3** A remote client sends a command that may have been proposed again in its session alone, \
-     under the number that it has there. Reads, and what certainly was not proposed, it may send again.",
-    "**C4** A remote client says that a command is rejected only if no attempt may have been proposed: \
-     it was not sent, or each node that it was sent to said so.",
-    "**C5** Links are bounded, altogether and for each key, and so are a link's unanswered requests, \
-     by number and by bytes, the answers that its client does not take, and the sessions that a key \
-     opens within a minute. Beyond the bounds of a link it is not read, and the others are.",
-    "**C6** Bytes that this page does not allow end their link, with a reason, and nothing else.",
+    "**C1** A remote client can request only what a client in the node's process can, and only in \
+     its own sessions. Its key gives no access to a replica port, and no port serves both clients \
+     and replicas.",
+    "**C2** A node proposes a remote client's command only after its codec has decoded it.",
+    "**C3** A remote client retries a command that may have been proposed only in the same \
+     session and with the same number. It may freely retry reads, and commands that certainly \
+     were not proposed.",
+    "**C4** A remote client reports a command as rejected only if no attempt can have been \
+     proposed: the command was never sent, or every node that it was sent to said so.",
+    "**C5** The number of links is limited, in total and per key. So are a link's unanswered \
+     requests, in number and in bytes, the responses that its client has not read, and the \
+     sessions that a key opens per minute. A link that is over its limits is not read; other \
+     links still are.",
+    "**C6** Bytes that this page does not allow close their link, with a reason, and affect \
+     nothing else.",
 ];
 
 #[test]

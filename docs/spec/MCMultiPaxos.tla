@@ -1,5 +1,5 @@
 ---------------------------- MODULE MCMultiPaxos ----------------------------
-(* Three named replicas and two commands, so that TLC can count. *)
+(* A finite model for TLC: three named replicas and two commands. *)
 EXTENDS MultiPaxos, TLC
 
 CONSTANTS r1, r2, r3

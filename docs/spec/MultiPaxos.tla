@@ -1,31 +1,30 @@
 ----------------------------- MODULE MultiPaxos -----------------------------
 (***************************************************************************)
-(* The rules of docs/protocol.md about safety, as a specification: what    *)
-(* acceptors promise and accept, what is durable when, pages of promises,  *)
-(* what a new leader proposes, watermarks, fetched values, and crashes.    *)
-(* Time, elections and membership changes stay out: who campaigns, and     *)
-(* when, is any choice.                                                    *)
+(* The safety rules of docs/protocol.md: promises and votes, durability,   *)
+(* paged promises, a new leader's proposals, watermarks, fetched values    *)
+(* and crashes. Time, elections and membership changes are not modelled:   *)
+(* any candidate may campaign at any time.                                 *)
 (*                                                                         *)
-(* The network is the set of all messages ever sent.  A message may be     *)
-(* taken any number of times, at any time, or never.                       *)
+(* The network is the set of all messages ever sent. A message may be      *)
+(* received at any time, any number of times, or never.                    *)
 (*                                                                         *)
-(* A replica writes to its disk in order.  "dur" is what survives a crash, *)
-(* "mem" what the replica acts on; Flush makes memory durable.  A message  *)
-(* that says "I will remember" is sent by a step of its own, once the disk *)
-(* covers it (D1, D2, D3).                                                 *)
+(* A replica writes to its disk in order. "dur" is the state that survives *)
+(* a crash, "mem" is the state that the replica acts on, and Flush makes   *)
+(* "mem" durable. A message that asserts durable state is sent in a        *)
+(* separate step, once that state is on disk (D1, D2, D3).                 *)
 (***************************************************************************)
 EXTENDS Naturals, FiniteSets
 
 CONSTANTS
     Replica,        \* the voters
-    Command,        \* what clients ask for
+    Command,        \* client commands
     NoValue,        \* a slot without a vote
-    Noop,           \* what fills a hole
+    Noop,           \* the value that fills a hole
     Slots,          \* slots are 1 .. Slots
     Rounds,         \* ballots have rounds 1 .. Rounds
-    Crashes,        \* how many crashes there are at most
-    PageSize,       \* how many slots one page of a promise covers
-    Rank,           \* orders the replicas: who wins between equal rounds
+    Crashes,        \* the maximum number of crashes
+    PageSize,       \* the number of slots in one page of a promise
+    Rank,           \* an order on replicas, to break ties between equal rounds
     Candidates      \* the replicas that may campaign
 
 Slot == 1 .. Slots
@@ -38,7 +37,8 @@ AcceptQuorum == Quorum
 ASSUME \A P \in PrepareQuorum, A \in AcceptQuorum : P \cap A # {}
 
 (***************************************************************************)
-(* A ballot is (round, leader), compared in this order, here as a number.  *)
+(* A ballot is (round, leader), compared in that order and encoded here as *)
+(* one number.                                                             *)
 (***************************************************************************)
 Width == Cardinality(Replica)
 Ballot == 1 .. Rounds * Width
@@ -51,8 +51,8 @@ NoVote == [ballot |-> 0, value |-> NoValue]
 
 VARIABLES
     mem,        \* mem[r]: promised, votes, and the chosen values that r knows
-    dur,        \* dur[r]: the same, as it is on the disk of r
-    lead,       \* lead[r]: what r does about leading
+    dur,        \* dur[r]: the same, as stored on r's disk
+    lead,       \* lead[r]: r's campaign or leader state
     msgs,       \* every message ever sent
     ever,       \* every vote that was ever durable: [replica, slot, ballot, value]
     crashes     \* crashes so far
@@ -100,8 +100,8 @@ Crash(r) ==
     /\ UNCHANGED <<dur, msgs, ever>>
 
 (***************************************************************************)
-(* Campaign (section 8).  The ballot is above every ballot promised, and   *)
-(* its own promise is durable before anybody hears of it (D3).             *)
+(* Campaign (section 8). The new ballot is above every ballot promised,    *)
+(* and the candidate's own promise is durable before it is sent (D3).      *)
 (***************************************************************************)
 Campaign(r) ==
     \E round \in 1 .. Rounds :
@@ -112,7 +112,7 @@ Campaign(r) ==
                       [Idle EXCEPT !.ballot = b, !.from = Committed(mem[r]) + 1]]
         /\ UNCHANGED <<dur, msgs, ever, crashes>>
 
-(* The slots that replica a has covered without a gap, from the first asked for. *)
+(* The last slot that a's pages cover without a gap, from the first one requested. *)
 Covered(r, a) ==
     LET mine == {p \in lead[r].pages : p.replica = a}
     IN  Max({lead[r].from - 1} \cup
@@ -129,8 +129,8 @@ Prepare(r) ==
     /\ UNCHANGED <<mem, dur, lead, ever, crashes>>
 
 (***************************************************************************)
-(* The acceptor (section 7).  P7: whoever promises a ballot above its own  *)
-(* stops leading and campaigning.                                          *)
+(* The acceptor (section 7). P7: a replica that promises a ballot above    *)
+(* its own stops leading and campaigning.                                  *)
 (***************************************************************************)
 Obey(r, b) ==
     IF lead[r].ballot # 0 /\ lead[r].ballot < b
@@ -145,7 +145,7 @@ OnPrepare(r) ==
         /\ Obey(r, m.ballot)
         /\ UNCHANGED <<dur, msgs, ever, crashes>>
 
-(* What a promiser says of a slot above its prefix: chosen says more than a vote (A4). *)
+(* An acceptor's entry for a slot above its prefix: a chosen value overrides a vote (A4). *)
 Report(m, s) ==
     IF m.chosen[s] # NoValue
     THEN [kind |-> "chosen", ballot |-> 0, value |-> m.chosen[s]]
@@ -158,7 +158,7 @@ Page(a, b, from) ==
          from |-> from, through |-> through,
          entries |-> [s \in {t \in from .. through : t > prefix} |-> Report(dur[a], s)]]
 
-(* One page, of the promise to the highest ballot promised, once it and all it names are durable. *)
+(* Sends one page for the highest ballot promised, once the promise and its votes are durable. *)
 Promise(r) ==
     \E m \in msgs :
         /\ m.type = "Prepare"
@@ -200,7 +200,7 @@ TakePage(r, page) ==
 
 OnPromise(r) == \E m \in msgs : m.type = "Promise" /\ TakePage(r, m)
 
-(* The candidate's own promise counts when it is durable (D4), all of it in one page. *)
+(* The candidate's own promise counts once it is durable (D4), and is a single page. *)
 OwnPromise(r) ==
     LET b == lead[r].ballot
         first == lead[r].from
@@ -215,7 +215,7 @@ OwnPromise(r) ==
                         entries |-> [s \in {t \in first .. Slots : t > prefix} |->
                                         Report(mem[r], s)]])
 
-(* All that the pages say of a slot. *)
+(* All entries for a slot in the pages received. *)
 Reports(r, s) == {p.entries[s] : p \in {q \in lead[r].pages : s \in DOMAIN q.entries}}
 
 Best(r, s) ==
@@ -242,7 +242,7 @@ Win(r) ==
                                 ![r].first = last + 1]             \* P4
         /\ UNCHANGED <<mem, dur, msgs, ever, crashes>>
 
-(* A value in a slot, once under a ballot (P6): its own vote in memory is the memory of it. *)
+(* At most one proposal per ballot and slot (P6), tracked by the leader's own vote in memory. *)
 ProposeIn(r, s, v) ==
     /\ mem[r].promised = lead[r].ballot
     /\ mem[r].vote[s].ballot < lead[r].ballot
@@ -271,7 +271,7 @@ Propose(r) ==
 (***************************************************************************)
 (* The learner (section 9).                                                *)
 (***************************************************************************)
-(* L1: the exact slot and ballot, each voter once.  A leader's own Accepted goes through its disk. *)
+(* L1: exact slot and ballot, each voter once. The leader's own vote counts once it is durable. *)
 Learn(r) ==
     \E s \in Slot :
         LET b == lead[r].ballot
@@ -290,7 +290,7 @@ Commit(r) ==
     /\ Send([type |-> "Commit", ballot |-> lead[r].ballot, committed |-> Committed(mem[r])])
     /\ UNCHANGED <<mem, dur, lead, ever, crashes>>
 
-(* L3: only what was accepted at exactly the watermark's ballot, and in order. *)
+(* L3: commits, in slot order, only values accepted at exactly the watermark's ballot. *)
 OnCommit(r) ==
     \E m \in msgs :
         LET s == Committed(mem[r]) + 1 IN
@@ -305,7 +305,7 @@ Serve(r) ==
         /\ Send([type |-> "Fetched", slot |-> s, value |-> mem[r].chosen[s]])
         /\ UNCHANGED <<mem, dur, lead, ever, crashes>>
 
-(* L4.  P8: a leader that proposed another value there stops; so does one that was overtaken. *)
+(* L4, P8: a leader steps down if it proposed another value in the slot or was overtaken. *)
 OnFetched(r) ==
     \E m \in msgs :
         /\ m.type = "Fetched"
@@ -330,7 +330,7 @@ Next ==
 Spec == Init /\ [][Next]_vars
 
 (***************************************************************************)
-(* What holds always (section 12).                                         *)
+(* Invariants (section 15).                                                *)
 (***************************************************************************)
 ChosenAt(s, b, v) ==
     {e.replica : e \in {x \in ever : x.slot = s /\ x.ballot = b /\ x.value = v}} \in AcceptQuorum
@@ -365,7 +365,8 @@ PromisesNeverGoBack ==
     [][\A r \in Replica : dur'[r].promised >= dur[r].promised]_vars
 
 (***************************************************************************)
-(* What must be reachable: check it as an invariant and see it fail.       *)
+(* Reachability checks: add one as an invariant, and TLC must report a     *)
+(* violation.                                                              *)
 (***************************************************************************)
 NothingIsChosen == \A s \in Slot : Chosen(s) = {}
 NoHoleIsFilled == \A m \in msgs : m.type = "Accept" => m.value # Noop

@@ -41,25 +41,13 @@ use paxos::{Consistency, Delivery};
 
 use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
-use crate::options::{HELP, Options, Scenario, parse};
+use crate::options::{Options, Scenario, parse};
 use crate::report::{Report, Row};
 use crate::site::{Seating, Site};
 use crate::trial::Pace;
 
-const EXIT_USAGE: u8 = 2;
-
 fn main() -> ExitCode {
-    let options = match parse(std::env::args().skip(1)) {
-        Ok(Some(options)) => options,
-        Ok(None) => {
-            println!("{}", HELP.trim_end());
-            return ExitCode::SUCCESS;
-        }
-        Err(mistake) => {
-            eprintln!("{mistake}");
-            return ExitCode::from(EXIT_USAGE);
-        }
-    };
+    let options = parse(std::env::args().skip(1)).unwrap_or_else(|error| error.exit());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(options.threads)
         .enable_all()

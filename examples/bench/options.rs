@@ -8,7 +8,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use bytes::Bytes;
+use clap::error::ErrorKind;
+use clap::{ArgAction, CommandFactory, Parser, ValueEnum};
+use paxos::quic::Carrier;
 use paxos::{Consistency, Delivery};
 
 use crate::client::Mix;
@@ -17,35 +19,157 @@ use crate::fault::Fault;
 use crate::site::{LINKS_MAX, Seating};
 use crate::trial::{Pace, Trial};
 
-/// What `bench --help` prints.
-pub(crate) const HELP: &str = include_str!("help.txt");
+const EXAMPLES: &str = "\
+Examples:
+  bench --clients 1,16,64,256,1024 --storage wal --transport quic --payload 256 --html bench.html
+  bench --rate 10000,50000,100000 --storage wal --transport quic
+  bench --reads 100 --clients 256 --lease 300
+  bench --fault kill-leader --transport quic --html fault.html
+  bench --kv 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --payload 256 --clients 256";
 
-/// The most that are worth a task each.
-const CLIENTS: RangeInclusive<usize> = 1..=65_536;
-const RATES: RangeInclusive<usize> = 1..=10_000_000;
-/// How many clients there are unless it is said: those of an open loop send its requests in turn.
+/// Default client counts for closed and open loops.
 const CLIENTS_CLOSED: usize = 1024;
 const CLIENTS_OPEN: usize = 64;
-const SECONDS: RangeInclusive<f64> = 0.1..=86_400.0;
-/// Options that speak of nodes in this process.
-const OF_NODES: [&str; 16] = [
-    "--replicas",
-    "--transport",
-    "--storage",
-    "--dir",
-    "--lease",
-    "--remote",
-    "--consistency",
-    "--single",
-    "--together",
-    "--spread",
-    "--at",
-    "--fault",
-    "--flood",
-    "--flood-at",
-    "--slow-follower",
-    "--metrics",
+
+/// Options that apply only to in-process nodes, and so conflict with `--kv`.
+const IN_PROCESS: [&str; 16] = [
+    "replicas",
+    "transport",
+    "storage",
+    "dir",
+    "lease",
+    "remote",
+    "consistency",
+    "single",
+    "together",
+    "spread",
+    "at",
+    "fault",
+    "flood",
+    "flood_at",
+    "slow_follower",
+    "metrics",
 ];
+
+/// Measures a cluster's throughput and latency, and compares them with the machine's limits.
+#[derive(Parser)]
+#[command(name = "bench", no_binary_name = true, args_override_self = true, after_help = EXAMPLES)]
+#[expect(clippy::struct_excessive_bools, reason = "one field per flag")]
+struct Cli {
+    /// Number of in-process nodes
+    #[arg(long, value_name = "N", default_value = "3", value_parser = within(1..=9_u16))]
+    replicas: u16,
+    /// Transport between nodes: memory, quic, tcp (both with mutual TLS) or tcp-plain
+    #[arg(long, value_name = "NAME", default_value = "memory", value_parser = transport)]
+    transport: Transport,
+    /// Log storage
+    #[arg(long, value_name = "NAME", default_value = "memory")]
+    storage: Storage,
+    /// Parent directory of the log files [default: the system's temporary directory]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Serve reads from leader leases of this many milliseconds, up to 500
+    #[arg(long, value_name = "MS", value_parser = within(1..=500_u64))]
+    lease: Option<u64>,
+    /// Connect clients over QUIC, as if they ran in another process
+    #[arg(long, conflicts_with_all = ["spread", "at", "flood_at"])]
+    remote: bool,
+    /// Measure running `kv` servers instead of in-process nodes
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', action = ArgAction::Set)]
+    #[arg(conflicts_with_all = IN_PROCESS)]
+    kv: Vec<String>,
+
+    /// Concurrent clients, each with one request in flight; a list is run in turn [default: 1024]
+    #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
+    #[arg(value_parser = within(1..=65_536_usize), help_heading = "Load")]
+    clients: Vec<usize>,
+    /// Open loop: requests per second, sent by 64 clients or --clients. Latency counts from the
+    /// scheduled send time
+    #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
+    #[arg(value_parser = within(1..=10_000_000_usize), help_heading = "Load")]
+    rate: Vec<usize>,
+    /// Size of each command
+    #[arg(long, value_name = "BYTES", default_value = "0", help_heading = "Load")]
+    #[arg(value_parser = within(0..=1_usize << 19))]
+    payload: usize,
+    /// Percentage of requests that are reads
+    #[arg(long, value_name = "PERCENT", default_value = "0", help_heading = "Load")]
+    #[arg(value_parser = within(0..=100_u64))]
+    reads: u64,
+    /// Read consistency: linearizable, quorum or stale:MS [default: linearizable]
+    #[arg(long, value_name = "LEVEL", value_parser = consistency, help_heading = "Load")]
+    consistency: Option<Consistency>,
+    /// Send commands at most once, outside the node's session
+    #[arg(long, conflicts_with = "together", help_heading = "Load")]
+    single: bool,
+    /// Commands per call, submitted as one group; each counts as an answer
+    #[arg(long, value_name = "N", default_value = "1", help_heading = "Load")]
+    #[arg(value_parser = within(1..=4096_usize))]
+    together: usize,
+    /// Connections that clients share, with --remote or --kv [default: one per 64 clients]
+    #[arg(long, value_name = "N", value_parser = within(1..=LINKS_MAX), help_heading = "Load")]
+    links: Option<usize>,
+    /// Put clients on all nodes instead of only the leader
+    #[arg(long, overrides_with = "at", help_heading = "Load")]
+    spread: bool,
+    /// Put clients on the Nth node after the leader
+    #[arg(long, value_name = "N", default_value = "0", help_heading = "Load")]
+    #[arg(value_parser = within(0..=8_usize))]
+    at: usize,
+    /// Measurement time for each load [default: 5]
+    #[arg(long, value_name = "S", value_parser = within(0.1..=86_400_f64), help_heading = "Load")]
+    seconds: Option<f64>,
+    /// Warm-up time for each load
+    #[arg(long, value_name = "S", default_value = "0.5", help_heading = "Load")]
+    #[arg(value_parser = within(0.1..=86_400_f64))]
+    warm_up: f64,
+    /// Worker threads
+    #[arg(long, value_name = "N", default_value = "2", help_heading = "Load")]
+    #[arg(value_parser = within(1..=256_usize))]
+    threads: usize,
+    /// Run for a second or less, with 64 clients
+    #[arg(long, help_heading = "Load")]
+    smoke: bool,
+
+    /// Inject a fault after a third of the run: kill-leader (clients use the followers), slow-disk
+    /// (the leader's, at 1 % of its speed) or loss (1 % of frames). The last two end after another
+    /// third
+    #[arg(long, value_name = "NAME", group = "scenario", help_heading = "Scenarios")]
+    fault: Option<Fault>,
+    /// Measure with and without an extra client that keeps N commands in flight
+    #[arg(long, value_name = "N", group = "scenario", help_heading = "Scenarios")]
+    #[arg(value_parser = within(1..=58_000_usize), conflicts_with_all = ["json", "html"])]
+    flood: Option<usize>,
+    /// Put the extra client on the Nth node after the leader
+    #[arg(long, value_name = "N", default_value = "0", help_heading = "Scenarios")]
+    #[arg(value_parser = within(0..=8_usize))]
+    flood_at: usize,
+    /// Alternate five normal windows with five in which one follower has a slow disk
+    #[arg(long, group = "scenario", help_heading = "Scenarios")]
+    #[arg(conflicts_with_all = ["json", "html"])]
+    slow_follower: bool,
+
+    /// Write all results as JSON
+    #[arg(long, value_name = "FILE", help_heading = "Output")]
+    json: Option<PathBuf>,
+    /// Write a page with tables and plots
+    #[arg(long, value_name = "FILE", help_heading = "Output")]
+    html: Option<PathBuf>,
+    /// Also print the leader's metrics
+    #[arg(long, help_heading = "Output")]
+    metrics: bool,
+}
+
+/// A network carrier, or `None` for the in-memory transport.
+type Transport = Option<Carrier>;
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Storage {
+    /// In memory
+    Memory,
+    /// The write-ahead log, with fsync
+    Wal,
+}
 
 /// What happens while it is measured.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -77,241 +201,111 @@ pub(crate) struct Options {
     pub(crate) arguments: String,
 }
 
-/// Understands the arguments after the program's name; `None` asks for help.
-pub(crate) fn parse(
-    arguments: impl IntoIterator<Item = String>,
-) -> Result<Option<Options>, String> {
+/// Parses the arguments that follow the program name.
+pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Options, clap::Error> {
     let arguments: Vec<String> = arguments.into_iter().collect();
-    let mut given = Given::new(arguments.join(" "));
-    let mut words = arguments.into_iter();
-    while let Some(word) = words.next() {
-        let (name, inline) = match word.split_once('=') {
-            Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-            None => (word, None),
-        };
-        if name == "--help" || name == "-h" {
-            return Ok(None);
-        }
-        if given.switch(&name) {
-            if inline.is_some() {
-                return Err(format!("{name} takes no value"));
-            }
-        } else {
-            let value = || inline.or_else(|| words.next()).ok_or(format!("{name} needs a value"));
-            given.set(&name, value)?;
-        }
-        given.names.push(name);
-    }
-    given.finish().map(Some)
+    let options = Cli::try_parse_from(&arguments)?.into_options(arguments.join(" "));
+    options.map_err(|why| Cli::command().error(ErrorKind::ArgumentConflict, why))
 }
 
-/// What was said so far.
-struct Given {
-    options: Options,
-    names: Vec<String>,
-    clients: Vec<usize>,
-    rates: Vec<usize>,
-    flood: Option<usize>,
-    flood_at: usize,
-}
-
-impl Given {
-    fn new(arguments: String) -> Self {
-        let mix = Mix {
-            payload: Bytes::new(),
-            reads: 0,
-            consistency: Consistency::default(),
-            delivery: Delivery::default(),
-            together: 1,
+impl Cli {
+    fn into_options(self, arguments: String) -> Result<Options, &'static str> {
+        let (scenario, paces) = (self.scenario()?, self.paces()?);
+        if scenario != Scenario::Nothing && paces.len() > 1 {
+            return Err("a scenario needs a single load: give one value for --clients and --rate");
+        }
+        if self.consistency.is_some() && self.reads == 0 {
+            return Err("--consistency applies only to reads: add --reads PERCENT");
+        }
+        let plan = Plan {
+            replicas: self.replicas,
+            carrier: self.transport,
+            disk: None,
+            lease: self.lease.map(Duration::from_millis),
+            brakes: self.slow_follower || self.fault == Some(Fault::SlowDisk),
         };
-        let trial = Trial {
-            mix,
-            seating: Seating::After(0),
-            links: None,
-            warm_up: Duration::from_millis(500),
-            lasts: Duration::from_secs(5),
-        };
-        let options = Options {
-            plan: Plan::default(),
-            is_durable: false,
-            dir: std::env::temp_dir(),
-            is_remote: false,
-            kv: Vec::new(),
-            trial,
-            paces: Vec::new(),
-            scenario: Scenario::Nothing,
-            threads: 2,
-            json: None,
-            html: None,
-            has_metrics: false,
+        Ok(Options {
+            plan,
+            trial: self.trial(),
+            is_durable: self.storage == Storage::Wal,
+            dir: self.dir.unwrap_or_else(std::env::temp_dir),
+            is_remote: self.remote,
+            kv: self.kv,
+            paces,
+            scenario,
+            threads: self.threads,
+            json: self.json,
+            html: self.html,
+            has_metrics: self.metrics,
             arguments,
+        })
+    }
+
+    fn trial(&self) -> Trial {
+        let mix = Mix {
+            payload: vec![7; self.payload].into(),
+            reads: self.reads,
+            consistency: self.consistency.unwrap_or_default(),
+            delivery: if self.single { Delivery::AtMostOnce } else { Delivery::default() },
+            together: self.together,
         };
-        let (names, clients, rates) = (Vec::new(), Vec::new(), Vec::new());
-        Self { options, names, clients, rates, flood: None, flood_at: 0 }
+        let seating = match self.fault {
+            Some(Fault::KillLeader) => Seating::Followers,
+            _ if self.spread => Seating::Spread,
+            _ => Seating::After(self.at),
+        };
+        let seconds = self.seconds.unwrap_or(if self.smoke { 0.2 } else { 5.0 });
+        let [warm_up, lasts] = [self.warm_up, seconds].map(Duration::from_secs_f64);
+        Trial { mix, seating, links: self.links, warm_up, lasts }
     }
 
-    /// Takes an option without a value; whether it is one.
-    fn switch(&mut self, name: &str) -> bool {
-        let options = &mut self.options;
-        match name {
-            "--remote" => options.is_remote = true,
-            "--spread" => options.trial.seating = Seating::Spread,
-            "--single" => options.trial.mix.delivery = Delivery::AtMostOnce,
-            "--slow-follower" => options.scenario = Scenario::SlowFollower,
-            "--metrics" => options.has_metrics = true,
-            "--smoke" => {
-                options.trial.lasts = Duration::from_millis(200);
-                self.clients = vec![64];
+    fn scenario(&self) -> Result<Scenario, &'static str> {
+        match (self.fault, self.flood, self.slow_follower) {
+            (Some(Fault::Loss), ..) if self.transport.is_some() => {
+                Err("--fault loss needs --transport memory")
             }
-            _ => return false,
+            (Some(Fault::KillLeader), ..) if self.replicas < 3 => {
+                Err("--fault kill-leader needs three replicas, so that a quorum survives")
+            }
+            (.., true) if self.replicas < 3 => {
+                Err("--slow-follower needs three replicas, so that a quorum stays fast")
+            }
+            (Some(fault), ..) => Ok(Scenario::Fault(fault)),
+            (_, Some(flood), _) => Ok(Scenario::Flood(flood, self.flood_at)),
+            (.., true) => Ok(Scenario::SlowFollower),
+            (None, None, false) => Ok(Scenario::Nothing),
         }
-        true
     }
 
-    /// Takes an option with a value.
-    fn set(
-        &mut self,
-        name: &str,
-        value: impl FnOnce() -> Result<String, String>,
-    ) -> Result<(), String> {
-        let options = &mut self.options;
-        let whole = |range| move |text: String| number(name, &text, range);
-        let seconds = |text: String| number(name, &text, SECONDS).map(Duration::from_secs_f64);
-        match name {
-            "--replicas" => options.plan.replicas = number(name, &value()?, 1..=9)?,
-            "--transport" => {
-                options.plan.carrier = match value()?.as_str() {
-                    "memory" => None,
-                    other => Some(other.parse().map_err(|error| format!("{error}"))?),
-                };
-            }
-            "--storage" => {
-                options.is_durable = match value()?.as_str() {
-                    "memory" => false,
-                    "wal" => true,
-                    other => return Err(format!("no storage is called {other}: memory or wal")),
-                };
-            }
-            "--dir" => options.dir = value()?.into(),
-            "--lease" => {
-                let millis = number(name, &value()?, 1..=500)?;
-                options.plan.lease = Some(Duration::from_millis(millis));
-            }
-            "--kv" => options.kv = value()?.split(',').map(str::to_owned).collect(),
-            "--clients" => self.clients = list(name, &value()?, CLIENTS)?,
-            "--rate" => self.rates = list(name, &value()?, RATES)?,
-            "--payload" => {
-                options.trial.mix.payload = vec![7; whole(0..=1 << 19)(value()?)?].into();
-            }
-            "--together" => options.trial.mix.together = whole(1..=4096)(value()?)?,
-            "--reads" => options.trial.mix.reads = number(name, &value()?, 0..=100)?,
-            "--consistency" => options.trial.mix.consistency = consistency(&value()?)?,
-            "--links" => options.trial.links = Some(whole(1..=LINKS_MAX)(value()?)?),
-            "--at" => options.trial.seating = Seating::After(whole(0..=8)(value()?)?),
-            "--seconds" => options.trial.lasts = seconds(value()?)?,
-            "--warm-up" => options.trial.warm_up = seconds(value()?)?,
-            "--threads" => options.threads = whole(1..=256)(value()?)?,
-            "--fault" => options.scenario = Scenario::Fault(value()?.parse()?),
-            "--flood" => self.flood = Some(whole(1..=58_000)(value()?)?),
-            "--flood-at" => self.flood_at = whole(0..=8)(value()?)?,
-            "--json" => options.json = Some(value()?.into()),
-            "--html" => options.html = Some(value()?.into()),
-            _ => return Err(format!("unknown option {name}; see bench --help")),
-        }
-        Ok(())
-    }
-
-    /// Sees that all goes together.
-    fn finish(mut self) -> Result<Options, String> {
-        let has = |name: &str| self.names.iter().any(|given| given == name);
-        if let (Some(name), false) =
-            (OF_NODES.into_iter().find(|name| has(name)), self.options.kv.is_empty())
-        {
-            return Err(format!("{name} and --kv do not go together: those servers run already"));
-        }
-        let scenarios = ["--fault", "--flood", "--slow-follower"];
-        let scenarios: Vec<_> = scenarios.into_iter().filter(|name| has(name)).collect();
-        if let [one, other, ..] = scenarios[..] {
-            return Err(format!("{one} and {other} do not go together"));
-        }
-        let seats = ["--spread", "--at", "--flood-at"];
-        if let (Some(name), true) = (seats.into_iter().find(|name| has(name)), has("--remote")) {
-            return Err(format!(
-                "{name} and --remote do not go together: those clients find the leader"
-            ));
-        }
-        let pages = ["--json", "--html"];
-        if let (Some(name), [scenario @ ("--flood" | "--slow-follower")]) =
-            (pages.into_iter().find(|name| has(name)), &scenarios[..])
-        {
-            return Err(format!("{scenario} prints what it finds, and has nothing for {name}"));
-        }
-        if has("--consistency") && self.options.trial.mix.reads == 0 {
-            return Err("--consistency is of reads: say how many, by --reads PERCENT".to_owned());
-        }
-        if has("--together") && has("--single") {
-            return Err("--together is of the node's session: not with --single".to_owned());
-        }
-        if let Some(flood) = self.flood {
-            self.options.scenario = Scenario::Flood(flood, self.flood_at);
-        }
-        self.paces()?;
-        let Options { plan, scenario, trial, .. } = &mut self.options;
-        match scenario {
-            Scenario::Fault(Fault::Loss) if plan.carrier.is_some() => {
-                return Err("--fault loss is of the transport in memory".to_owned());
-            }
-            Scenario::Fault(Fault::KillLeader) if plan.replicas < 3 => {
-                return Err("--fault kill-leader needs three replicas: two must stay".to_owned());
-            }
-            Scenario::Fault(Fault::KillLeader) => trial.seating = Seating::Followers,
-            Scenario::SlowFollower if plan.replicas < 3 => {
-                return Err("--slow-follower needs three replicas: two must be quick".to_owned());
-            }
-            Scenario::Nothing
-            | Scenario::Fault(_)
-            | Scenario::Flood(..)
-            | Scenario::SlowFollower => {}
-        }
-        plan.brakes = matches!(scenario, Scenario::SlowFollower | Scenario::Fault(Fault::SlowDisk));
-        Ok(self.options)
-    }
-
-    /// The loads that are tried.
-    fn paces(&mut self) -> Result<(), String> {
+    /// Returns the loads to measure, in order.
+    fn paces(&self) -> Result<Vec<Pace>, &'static str> {
         let closed = |clients: &usize| Pace { clients: *clients, rate: None };
         let open = |clients: usize| {
-            let pace = move |rate: &usize| Pace { clients, rate: Some(*rate as f64) };
-            self.rates.iter().map(pace).collect()
+            self.rate.iter().map(|rate| Pace { clients, rate: Some(*rate as f64) }).collect()
         };
-        self.options.paces = match (&self.clients[..], &self.rates[..]) {
-            ([], []) => vec![closed(&CLIENTS_CLOSED)],
+        Ok(match (&self.clients[..], &self.rate[..]) {
+            ([], []) => vec![closed(if self.smoke { &64 } else { &CLIENTS_CLOSED })],
             (clients, []) => clients.iter().map(closed).collect(),
             ([], _) => open(CLIENTS_OPEN),
             ([clients], _) => open(*clients),
-            _ => return Err("--rate takes one number of --clients".to_owned()),
-        };
-        if self.options.scenario != Scenario::Nothing && self.options.paces.len() > 1 {
-            return Err("one load at a time, where something happens meanwhile".to_owned());
-        }
-        Ok(())
+            _ => return Err("--rate needs a single value for --clients"),
+        })
     }
 }
 
-fn number<T: FromStr + Display + PartialOrd>(
-    name: &str,
-    text: &str,
+/// Returns a parser for numbers in `range`.
+fn within<T: Clone + Display + FromStr + PartialOrd>(
     range: RangeInclusive<T>,
-) -> Result<T, String> {
-    let number = text.parse().ok().filter(|number| range.contains(number));
-    number.ok_or_else(|| {
-        format!("{name} is a number from {} to {}, not {text:?}", range.start(), range.end())
-    })
+) -> impl Clone + Fn(&str) -> Result<T, String> {
+    move |text| {
+        let number = text.parse().ok().filter(|number| range.contains(number));
+        number.ok_or_else(|| format!("expected a number from {} to {}", range.start(), range.end()))
+    }
 }
 
-/// Several numbers, with commas between them.
-fn list(name: &str, text: &str, range: RangeInclusive<usize>) -> Result<Vec<usize>, String> {
-    text.split(',').map(|text| number(name, text, range.clone())).collect()
+fn transport(name: &str) -> Result<Transport, &'static str> {
+    let carrier = (name != "memory").then(|| name.parse()).transpose();
+    carrier.map_err(|_| "expected memory, quic, tcp or tcp-plain")
 }
 
 fn consistency(text: &str) -> Result<Consistency, String> {
@@ -319,10 +313,10 @@ fn consistency(text: &str) -> Result<Consistency, String> {
         None if text == "linearizable" => Ok(Consistency::Linearizable),
         None if text == "quorum" => Ok(Consistency::Quorum),
         Some(("stale", millis)) => {
-            let millis = number("stale", millis, 0..=3_600_000)?;
-            Ok(Consistency::Stale { lag_max: Duration::from_millis(millis) })
+            let lag_max = Duration::from_millis(within(0..=3_600_000)(millis)?);
+            Ok(Consistency::Stale { lag_max })
         }
-        _ => Err(format!("--consistency is linearizable, quorum or stale:MS, not {text:?}")),
+        _ => Err("expected linearizable, quorum or stale:MS".to_owned()),
     }
 }
 
@@ -330,56 +324,57 @@ fn consistency(text: &str) -> Result<Consistency, String> {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Option<Options>, String> {
-        parse(line.split_whitespace().map(str::to_owned))
+    fn parsed(line: &str) -> Result<Options, String> {
+        parse(line.split_whitespace().map(str::to_owned)).map_err(|error| error.to_string())
     }
 
     #[test]
     fn every_example_of_the_help_is_understood() {
-        let (_, examples) = HELP.split_once("examples:\n").expect("there are some");
+        let (_, examples) = EXAMPLES.split_once('\n').expect("examples follow the heading");
         assert!(examples.lines().count() >= 5);
         for line in examples.lines() {
             let line = line.trim().strip_prefix("bench ").expect("it begins with the program");
-            assert!(matches!(parsed(line), Ok(Some(_))), "{line}: {:?}", parsed(line).err());
+            assert!(parsed(line).is_ok(), "{line}: {:?}", parsed(line).err());
         }
-        assert!(matches!(parsed("--help"), Ok(None)));
+        assert!(parse(["--help".to_owned()]).is_err_and(|help| help.exit_code() == 0));
     }
 
     #[test]
     fn every_option_of_the_help_is_taken() {
-        let lines = HELP.lines().filter_map(|line| line.strip_prefix("  --"));
+        let help = Cli::command().render_help().to_string();
+        let lines = help.lines().filter_map(|line| line.trim_start().strip_prefix("--"));
         let names: Vec<String> = lines
             .map(|line| format!("--{}", line.split([' ', ';']).next().unwrap_or_default()))
             .collect();
         assert!(names.len() > 25, "{names:?}");
         for name in names.iter().filter(|name| *name != "--help") {
             let refused = parsed(name).err().unwrap_or_default();
-            assert!(!refused.contains("unknown"), "{name}: {refused}");
+            assert!(!refused.contains("unexpected"), "{name}: {refused}");
         }
     }
 
     #[test]
     fn a_mistake_is_named() {
         for (line, named) in [
-            ("--clients 0", "--clients is a number from 1 to 65536, not \"0\""),
-            ("--clients 1,x", "not \"x\""),
-            ("--clients", "--clients needs a value"),
-            ("--spread=1", "--spread takes no value"),
-            ("--colour red", "unknown option --colour"),
-            ("--transport pigeon", "no transport here is called \"pigeon\""),
-            ("--storage tape", "no storage is called tape"),
-            ("--fault rain", "no fault is called rain"),
-            ("--fault loss --transport quic", "of the transport in memory"),
+            ("--clients 0", "'0' for '--clients <N,...>': expected a number from 1 to 65536"),
+            ("--clients 1,x", "invalid value 'x'"),
+            ("--clients", "a value is required for '--clients"),
+            ("--spread=1", "unexpected value '1' for '--spread'"),
+            ("--colour red", "unexpected argument '--colour'"),
+            ("--transport pigeon", "invalid value 'pigeon' for '--transport"),
+            ("--storage tape", "invalid value 'tape' for '--storage"),
+            ("--fault rain", "invalid value 'rain' for '--fault"),
+            ("--fault loss --transport quic", "needs --transport memory"),
             ("--fault kill-leader --replicas 2", "needs three replicas"),
-            ("--fault loss --flood 3", "--fault and --flood do not go together"),
-            ("--remote --spread", "--spread and --remote do not go together"),
-            ("--flood 3 --json f", "--flood prints what it finds, and has nothing for --json"),
-            ("--fault loss --clients 1,2", "one load at a time"),
-            ("--rate 10 --clients 1,2", "--rate takes one number of --clients"),
-            ("--consistency quorum", "say how many, by --reads"),
-            ("--together 4 --single", "not with --single"),
-            ("--reads 5 --consistency none", "--consistency is linearizable"),
-            ("--kv a:1 --storage wal", "--storage and --kv do not go together"),
+            ("--fault loss --flood 3", "'--fault <NAME>' cannot be used with '--flood"),
+            ("--remote --spread", "'--remote' cannot be used with '--spread'"),
+            ("--flood 3 --json f", "'--flood <N>' cannot be used with '--json"),
+            ("--fault loss --clients 1,2", "needs a single load"),
+            ("--rate 10 --clients 1,2", "--rate needs a single value for --clients"),
+            ("--consistency quorum", "add --reads"),
+            ("--together 4 --single", "cannot be used with '--single'"),
+            ("--reads 5 --consistency none", "expected linearizable"),
+            ("--kv a:1 --storage wal", "cannot be used with '--storage"),
         ] {
             let refused = parsed(line).map(|_| ()).expect_err(line);
             assert!(refused.contains(named), "{line}: {refused}");
@@ -388,7 +383,7 @@ mod tests {
 
     #[test]
     fn several_loads_are_tried_in_turn() {
-        let paces = |line: &str| parsed(line).ok().flatten().map(|options| options.paces);
+        let paces = |line: &str| parsed(line).ok().map(|options| options.paces);
         let pace = |clients, rate| Pace { clients, rate };
         assert_eq!(paces(""), Some(vec![pace(1024, None)]));
         assert_eq!(paces("--clients=1,8"), Some(vec![pace(1, None), pace(8, None)]));

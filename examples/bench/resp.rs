@@ -2,11 +2,11 @@
 //!
 //! Owns: [`Connection`]. Requests that are ready together leave by one write; replies come in their order.
 
-use std::fmt::Write as _;
 use std::io;
 
-use bytes::Bytes;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use bytes::{Buf as _, Bytes, BytesMut};
+use resp_client::{encode_into, frame_len};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
@@ -41,7 +41,7 @@ impl Connection {
         let (requests, asked) = mpsc::unbounded_channel();
         let (waiters, waiting) = mpsc::unbounded_channel();
         tokio::spawn(send(write, payload, asked, waiters));
-        tokio::spawn(receive(BufReader::with_capacity(1 << 16, read), waiting));
+        tokio::spawn(receive(read, waiting));
         Ok(Self { requests })
     }
 
@@ -75,59 +75,39 @@ async fn send(
 }
 
 fn put(out: &mut Vec<u8>, request: Request, payload: &[u8]) {
-    let mut head = String::with_capacity(64);
-    let (words, name, number) = match request {
-        Request::Set(number) => (3, "SET", number),
-        Request::Get(number) => (2, "GET", number),
-    };
-    let key = number % KEYS;
-    let written = write!(head, "*{words}\r\n$3\r\n{name}\r\n$10\r\nbench:{key:04}\r\n");
-    written.expect("writing to a string does not fail");
-    if words == 3 {
-        write!(head, "${}\r\n", payload.len()).expect("writing to a string does not fail");
-    }
-    out.extend_from_slice(head.as_bytes());
-    if words == 3 {
-        out.extend_from_slice(payload);
-        out.extend_from_slice(b"\r\n");
+    let key = |number: u64| format!("bench:{:04}", number % KEYS);
+    match request {
+        Request::Set(number) => encode_into(out, &[b"SET", key(number).as_bytes(), payload]),
+        Request::Get(number) => encode_into(out, &["GET", &key(number)]),
     }
 }
 
-/// Whoever still waits when this ends is told so by the end of its channel.
-async fn receive(mut from: BufReader<OwnedReadHalf>, mut waiting: mpsc::UnboundedReceiver<Waiter>) {
-    let mut bytes = Vec::new();
+/// Passes each reply to its waiter. On exit, the remaining waiters see their channels close.
+async fn receive(mut from: OwnedReadHalf, mut waiting: mpsc::UnboundedReceiver<Waiter>) {
+    let mut buffer = BytesMut::with_capacity(1 << 16);
     while let Some(waiter) = waiting.recv().await {
-        match reply(&mut from, &mut bytes).await {
-            // Whoever asked may be gone.
+        match reply(&mut from, &mut buffer).await {
+            // The caller may have stopped waiting.
             Ok(outcome) => drop(waiter.send(outcome)),
             Err(error) => {
-                let _ = waiter.send(Err(format!("the connection ended: {error}")));
+                let _ = waiter.send(Err(format!("the connection failed: {error}")));
                 return;
             }
         }
     }
 }
 
-/// Reads one reply: nothing of it is looked at but whether it is an error.
-async fn reply(
-    from: &mut BufReader<OwnedReadHalf>,
-    bytes: &mut Vec<u8>,
-) -> io::Result<Result<(), String>> {
-    bytes.clear();
-    if from.read_until(b'\n', bytes).await? == 0 {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    let line = String::from_utf8_lossy(bytes);
-    let line = line.trim_end();
-    match line.split_at_checked(1) {
-        Some(("+" | ":", _) | ("$", "-1")) => Ok(Ok(())),
-        Some(("-", error)) => Ok(Err(error.to_owned())),
-        Some(("$", len)) => {
-            let len: usize = len.parse().map_err(|_| io::ErrorKind::InvalidData)?;
-            bytes.resize(len + 2, 0);
-            from.read_exact(bytes).await?;
-            Ok(Ok(()))
+/// Reads one reply and checks only whether it is an error.
+async fn reply(from: &mut OwnedReadHalf, buffer: &mut BytesMut) -> io::Result<Result<(), String>> {
+    loop {
+        if let Some(len) = frame_len(buffer)? {
+            let error = buffer[..len].strip_prefix(b"-").map(String::from_utf8_lossy);
+            let outcome = error.map_or(Ok(()), |text| Err(text.trim_end().to_owned()));
+            buffer.advance(len);
+            return Ok(outcome);
         }
-        _ => Err(io::ErrorKind::InvalidData.into()),
+        if from.read_buf(buffer).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
     }
 }

@@ -5,43 +5,70 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::Parser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use paxos::core::sim::Preset;
 
 use crate::fault::{self, Fault};
 use crate::preset::{self, OnProcesses};
 
-/// What `chaos --help` prints.
-pub(crate) const HELP: &str = "\
-chaos - real `kv serve` processes, under faults, with clients whose history is judged
+const AFTER_HELP: &str = "\
+A run continues for up to five times its duration, until 1,000 operations have succeeded during
+faults.
 
-usage:
-  chaos --minutes M [options]    run for M minutes (0.1 to 1440; fractions are allowed)
-  chaos --smoke [options]        run for 20 seconds, without root's means
-  chaos --preset NAME [options]  how long no new command is committed in a partial partition; all for
-                                 each of them
-  chaos --check FILE             judge a history that an earlier run has saved
+Exit codes: 0 passed, 1 violation, 2 invalid arguments, 3 inconclusive (too few operations),
+4 the run failed to execute, 130 interrupted";
 
-options:
-  --nodes N        3 or 5 replicas (default 3)
-  --seed S         what the schedule of faults is drawn from (default: from the clock, and printed)
-  --faults LIST    only these, separated by commas; a name or one of network, process, disk, all:
-                   kill kill-many pause isolate split bridge quorum-loss chain one-way swizzle loss
-                   delay duplicate reorder filter-cut filter-loss sync-error sync-lie sync-slow
-                   sync-hang write-error disk-full
-  --lease MS       the leader reads by leases of so long, as `kv init --lease` lays them out
-  --preset NAME    quorum-loss constrained chained row howard bridge leader-mute leader-deaf
-                   follower-mute follower-deaf to-follower from-follower flapping-link
-                   flapping-follower; some of five replicas alone; 78 s each
-  --rootless       do without root's means: namespaces, packet filter, small file systems
-  --kv PATH        the `kv` program (default: built by cargo, or beside this program)
-  --history FILE   save the history here, whatever the verdict
-  --keep           leave the directories and the logs of the replicas
-
-A run goes on for up to five times as long as asked until 1,000 operations succeeded during faults.
-
-exit: 0 all is well, 1 a violation, 2 the arguments make no sense, 3 void (fewer operations than
-that), 4 the run could not be carried out, 130 interrupted
-";
+/// Injects faults into real `kv serve` processes and checks the client history for
+/// linearizability.
+// The lists are spelled `std::vec::Vec` so that clap parses each from a single value.
+#[derive(Parser)]
+#[command(name = "chaos", args_override_self = true, after_help = AFTER_HELP)]
+#[allow(unused_qualifications, reason = "see above")]
+struct Cli {
+    /// Run for M minutes (0.1 to 1440)
+    #[arg(long, value_name = "M", value_parser = minutes)]
+    minutes: Option<Duration>,
+    /// Run for 20 seconds; implies --rootless
+    #[arg(long)]
+    smoke: bool,
+    /// Measure downtime in a partial partition, for 78 s each: all, quorum-loss, constrained,
+    /// chained, row, howard, bridge, leader-mute, leader-deaf, follower-mute, follower-deaf,
+    /// to-follower, from-follower, flapping-link, flapping-follower. Some need --nodes 5
+    #[arg(long, value_name = "NAME", value_parser = preset::parse)]
+    preset: Option<std::vec::Vec<Preset>>,
+    /// Check a history saved by an earlier run
+    #[arg(long, value_name = "FILE")]
+    check: Option<PathBuf>,
+    /// Number of replicas
+    #[arg(long, value_name = "N", default_value = "3")]
+    #[arg(value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|n| n.parse::<usize>()))]
+    nodes: usize,
+    /// Seed of the fault schedule [default: taken from the clock, and printed]
+    #[arg(long, value_name = "S")]
+    seed: Option<u64>,
+    /// Comma-separated groups (network, process, disk, all) or faults: kill, kill-many, pause,
+    /// isolate, split, bridge, quorum-loss, chain, one-way, swizzle, loss, delay, duplicate,
+    /// reorder, filter-cut, filter-loss, sync-error, sync-lie, sync-slow, sync-hang, write-error,
+    /// disk-full
+    #[arg(long, value_name = "LIST", default_value = "all", value_parser = fault::parse)]
+    faults: std::vec::Vec<Fault>,
+    /// Lease duration in milliseconds, passed to `kv init --lease`
+    #[arg(long, value_name = "MS")]
+    lease: Option<String>,
+    /// Skip the features that need root: namespaces, the packet filter and small file systems
+    #[arg(long)]
+    rootless: bool,
+    /// The `kv` binary [default: built by cargo, or found next to this program]
+    #[arg(long, value_name = "PATH")]
+    kv: Option<PathBuf>,
+    /// Save the history to FILE, whatever the verdict
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
+    /// Keep the replicas' directories and logs
+    #[arg(long)]
+    keep: bool,
+}
 
 const MINUTES: (f64, f64) = (0.1, 1440.0);
 const SMOKE: Duration = Duration::from_secs(20);
@@ -49,7 +76,7 @@ const SMOKE: Duration = Duration::from_secs(20);
 /// What the command line asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Invocation {
-    Help,
+    Help(String),
     Run(Options),
     Check(PathBuf),
 }
@@ -71,64 +98,40 @@ pub(crate) struct Options {
     pub(crate) keep: bool,
 }
 
-/// Understands the arguments after the program's name.
+/// Parses a command line, including the program name. An error is a single line.
 pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invocation, String> {
-    let mut options = Options {
-        duration: Duration::ZERO,
-        nodes: 3,
-        seed: None,
-        faults: Fault::ALL.to_vec(),
-        lease: None,
-        presets: Vec::new(),
-        rootless: false,
-        kv: None,
-        history: None,
-        keep: false,
+    let cli = match Cli::try_parse_from(arguments) {
+        Ok(cli) => cli,
+        Err(help) if !help.use_stderr() => return Ok(Invocation::Help(help.to_string())),
+        Err(error) => {
+            let text = error.to_string();
+            let lines = text.trim_start_matches("error: ").lines().map(str::trim);
+            return Err(lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join(" "));
+        }
     };
-    let mut check = None;
-    let mut arguments = arguments.into_iter();
-    while let Some(argument) = arguments.next() {
-        let mut value = || arguments.next().ok_or_else(|| format!("{argument} needs a value"));
-        match argument.as_str() {
-            "--help" | "-h" => return Ok(Invocation::Help),
-            "--smoke" => {
-                options.duration = SMOKE;
-                options.rootless = true;
-            }
-            "--minutes" => options.duration = minutes(&value()?)?,
-            "--nodes" => {
-                options.nodes = match value()?.as_str() {
-                    "3" => 3,
-                    "5" => 5,
-                    other => return Err(format!("--nodes is 3 or 5, not {other}")),
-                }
-            }
-            "--seed" => {
-                let text = value()?;
-                let seed = text.parse().map_err(|_| format!("--seed is a number, not {text}"))?;
-                options.seed = Some(seed);
-            }
-            "--faults" => options.faults = fault::parse(&value()?)?,
-            "--lease" => options.lease = Some(value()?),
-            "--preset" => options.presets = preset::parse(&value()?)?,
-            "--rootless" => options.rootless = true,
-            "--kv" => options.kv = Some(value()?.into()),
-            "--history" => options.history = Some(value()?.into()),
-            "--keep" => options.keep = true,
-            "--check" => check = Some(PathBuf::from(value()?)),
-            other => return Err(format!("unknown argument {other}; see --help")),
-        }
+    if let Some(file) = cli.check {
+        return Ok(Invocation::Check(file));
     }
-    match check {
-        Some(file) => Ok(Invocation::Check(file)),
-        None if options.presets.iter().any(|preset| preset.fits(options.nodes)) => {
-            Ok(Invocation::Run(options))
+    let duration = cli.minutes.or(cli.smoke.then_some(SMOKE));
+    match &cli.preset {
+        Some(presets) if !presets.iter().any(|preset| preset.fits(cli.nodes)) => {
+            Err("this preset needs --nodes 5".into())
         }
-        None if !options.presets.is_empty() => Err("that preset needs --nodes 5".into()),
-        None if options.duration.is_zero() => {
-            Err("--minutes M, --smoke or --preset is needed".into())
+        None if duration.is_none() => {
+            Err("one of --minutes, --smoke, --preset or --check is required".into())
         }
-        None => Ok(Invocation::Run(options)),
+        Some(_) | None => Ok(Invocation::Run(Options {
+            duration: duration.unwrap_or_default(),
+            nodes: cli.nodes,
+            seed: cli.seed,
+            faults: cli.faults,
+            lease: cli.lease,
+            presets: cli.preset.unwrap_or_default(),
+            rootless: cli.rootless || cli.smoke,
+            kv: cli.kv,
+            history: cli.history,
+            keep: cli.keep,
+        })),
     }
 }
 
@@ -137,6 +140,6 @@ fn minutes(text: &str) -> Result<Duration, String> {
         Ok(minutes) if (MINUTES.0..=MINUTES.1).contains(&minutes) => {
             Ok(Duration::from_secs_f64(minutes * 60.0))
         }
-        _ => Err(format!("--minutes is {} to {}, not {text}", MINUTES.0, MINUTES.1)),
+        _ => Err(format!("expected a number from {} to {}", MINUTES.0, MINUTES.1)),
     }
 }

@@ -218,7 +218,7 @@ impl Cluster {
     /// How often the replicas have campaigned, by their own word. The error says who does not tell.
     pub(crate) fn campaigns(&self) -> Result<u64, String> {
         let count = |(at, node): (usize, &Node)| {
-            let asked = || Info::ask_for("stats", node.home.clients, INFO_PATIENCE);
+            let asked = || Info::fetch("stats", node.home.clients, INFO_PATIENCE);
             let told = |info: Info| info.line("campaigns")?.parse::<u64>().ok();
             let mut tries = (0..INFO_TRIES).filter_map(|_| asked().and_then(told));
             tries.next().ok_or_else(|| format!("replica {} does not tell of campaigns", at + 1))
@@ -275,7 +275,7 @@ impl Cluster {
 
 fn info(node: &Node) -> Option<Info> {
     let awake = node.running.as_ref().is_some_and(|running| !running.paused);
-    awake.then(|| Info::ask(node.home.clients, INFO_PATIENCE)).flatten()
+    awake.then(|| Info::fetch("paxos", node.home.clients, INFO_PATIENCE)).flatten()
 }
 
 /// The last applied slot and the hash of the state after it.

@@ -13,10 +13,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use paxos::core::sim::Preset;
+use resp_client::{Client, Reply};
 
 use crate::cluster::Cluster;
 use crate::preset::OnProcesses;
-use crate::resp::{Client, Reply};
 use crate::rng::Rng;
 use crate::say;
 

@@ -12,8 +12,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use resp_client::{Client, Reply};
+
 use crate::history::{Call, Operation, Outcome};
-use crate::resp::{Client, Reply};
 use crate::rng::Rng;
 
 /// Clients that ask at the same time.
@@ -228,15 +229,22 @@ fn ask(client: &mut Client, key: &str, call: &Call) -> (Outcome, bool) {
     match reply {
         Ok(Reply::Simple(_)) => (Outcome::Done, true),
         Ok(Reply::Nil) => (Outcome::Value(None), true),
-        Ok(Reply::Bulk(value)) => (Outcome::Value(Some(value)), true),
+        Ok(Reply::Bulk(value)) => (bulk_outcome(&value), true),
         Ok(Reply::Integer(number)) => (Outcome::Integer(number), true),
         Ok(Reply::Error(text)) => match text.split(' ').next() {
             // The server says of every other word that nothing was carried out.
             Some("UNKNOWN") | None => (Outcome::Unknown, true),
             Some(word) => (Outcome::Rejected(word.to_owned()), true),
         },
-        Ok(Reply::Array(_)) | Err(_) => (Outcome::Unknown, false),
+        Ok(Reply::Array(_) | Reply::Null | Reply::Map(_) | Reply::Verbatim(_)) | Err(_) => {
+            (Outcome::Unknown, false)
+        }
     }
+}
+
+/// Clients write only ASCII, so the checker rejects a value that the conversion alters.
+fn bulk_outcome(value: &[u8]) -> Outcome {
+    Outcome::Value(Some(String::from_utf8_lossy(value).into_owned()))
 }
 
 /// Reads every key at every replica, after the last fault. The error says what could not be read.
@@ -282,10 +290,15 @@ fn read_at(shared: &Shared, node: usize, keys: &[String]) -> Result<Vec<Operatio
         };
         for (key, value) in some.iter().zip(values) {
             let outcome = match value {
-                Reply::Bulk(value) => Outcome::Value(Some(value)),
+                Reply::Bulk(value) => bulk_outcome(&value),
                 Reply::Nil => Outcome::Value(None),
-                odd
-                @ (Reply::Simple(_) | Reply::Error(_) | Reply::Integer(_) | Reply::Array(_)) => {
+                odd @ (Reply::Simple(_)
+                | Reply::Error(_)
+                | Reply::Integer(_)
+                | Reply::Array(_)
+                | Reply::Null
+                | Reply::Map(_)
+                | Reply::Verbatim(_)) => {
                     return Err(format!("MGET has {odd:?} for {key}"));
                 }
             };

@@ -68,7 +68,6 @@ const ORDERLY_END: Duration = Duration::from_secs(3);
 const SMALL_DISK_BYTES: (u64, u64) = (256 << 20, 64 << 20);
 
 fn main() -> ExitCode {
-    let mut arguments = std::env::args().skip(1);
     if std::env::args().nth(1).as_deref() == Some(guard::ARGUMENT) {
         return match outlive_signals() {
             Ok(()) => {
@@ -78,9 +77,9 @@ fn main() -> ExitCode {
             Err(error) => complain(&error),
         };
     }
-    match cli::parse(&mut arguments) {
-        Ok(Invocation::Help) => {
-            say(cli::HELP.trim_end());
+    match cli::parse(std::env::args()) {
+        Ok(Invocation::Help(text)) => {
+            say(text.trim_end());
             ExitCode::SUCCESS
         }
         Ok(Invocation::Check(file)) => check(&file).unwrap_or_else(|error| complain(&error)),

@@ -29,13 +29,15 @@ mod timing;
 mod wander;
 mod world;
 
-use std::env;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, ValueEnum};
 use stateright::{Checker, Model};
 
 use crate::marks::{Mark, Marks};
@@ -44,75 +46,78 @@ use crate::scope::{End, Part};
 use crate::wander::wander;
 use crate::world::Worlds;
 
-const USAGE: &str =
-    "model --world s|s1|s2|s3|r|l|w [--part N] [--threads T] [--states-max N] [--rounds N] [--round N]
-      [--judge all|agreement]
-
---world s     one slot, two candidates, a crash
---world s1    three ballots
---world s2    two slots, with a gap
---world s3    changes of the membership, with a stale candidate
---world r     reads, and a leader that hands over
---world l     leases, and clocks that drift
---world w     all of that in worlds too large to visit whole: random walks, in rounds of 500
---part N      only the Nth part of the world; nothing is said then of what it must show
---states-max  cuts each part short after so many states; nothing is pinned then
---rounds      so many rounds of walks through each part
---round N     that round alone, as it was
---judge       agreement: looks only for two replicas that apply different values";
-
-/// How often a long walk says how far it is.
+/// The interval between progress lines.
 const PROGRESS: Duration = Duration::from_secs(20);
 
+const WORLDS_HELP: &str = "\
+Worlds:
+  s   one slot, two candidates, a crash
+  s1  three ballots
+  s2  two slots, with a gap
+  s3  membership changes, with a stale candidate
+  r   reads and leadership transfer
+  l   leases and clock drift
+  w   all of these, too large to exhaust: random walks, in rounds of 500";
+
+/// Explores every state of a three-replica cluster and checks the safety invariants.
+#[derive(Parser)]
+#[command(name = "model", args_override_self = true, after_help = WORLDS_HELP)]
 struct Arguments {
+    /// The world to explore, from the list below
+    #[arg(long, value_name = "NAME", value_parser = find_world)]
     world: &'static scope::World,
-    part: Option<usize>,
-    threads: usize,
-    states_max: Option<usize>,
-    /// Of random walks.
-    rounds: Option<Range<u64>>,
-    only_agreement: bool,
+    /// Explore only the Nth part of the world, and skip the rule coverage check
+    #[arg(long, value_name = "N")]
+    part: Option<NonZeroUsize>,
+    /// Worker threads
+    #[arg(long, value_name = "T", default_value = "2")]
+    threads: NonZeroUsize,
+    /// Stop each part after N states, without checking its pinned state count
+    #[arg(long, value_name = "N")]
+    states_max: Option<NonZeroUsize>,
+    /// Run N rounds of random walks in each part
+    #[arg(long, value_name = "N")]
+    rounds: Option<NonZeroU32>,
+    /// Replay only round N
+    #[arg(long, value_name = "N", overrides_with = "rounds")]
+    round: Option<NonZeroU32>,
+    /// The invariants to check
+    #[arg(long, value_enum, default_value = "all")]
+    judge: Checks,
 }
 
-fn parse() -> Result<Arguments, String> {
-    let mut world = None;
-    let (mut part, mut threads, mut states_max, mut rounds) = (None, 2, None, None);
-    let mut only_agreement = false;
-    let mut arguments = env::args().skip(1);
-    while let Some(name) = arguments.next() {
-        let value = arguments.next().ok_or_else(|| format!("{name} needs a value"))?;
-        let number = || value.parse::<usize>().ok().filter(|number| *number > 0);
-        let number = || number().ok_or_else(|| format!("{name} needs a number above 0"));
-        match name.as_str() {
-            "--world" => {
-                let known = WORLDS.iter().find(|known| known.name == value);
-                world = Some(known.ok_or_else(|| format!("there is no world {value}"))?);
-            }
-            "--part" => part = Some(number()?),
-            "--threads" => threads = number()?,
-            "--states-max" => states_max = Some(number()?),
-            "--rounds" => rounds = Some(1..number()? as u64 + 1),
-            "--round" => rounds = Some(number()? as u64..number()? as u64 + 1),
-            "--judge" if value == "all" => only_agreement = false,
-            "--judge" if value == "agreement" => only_agreement = true,
-            _ => return Err(format!("unknown argument {name} {value}")),
-        }
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Checks {
+    /// Every invariant
+    All,
+    /// Only that no two replicas apply different values
+    Agreement,
+}
+
+impl Arguments {
+    fn only_agreement(&self) -> bool {
+        self.judge == Checks::Agreement
     }
-    let world = world.ok_or("which world?")?;
-    if part.is_some_and(|part| part > world.parts.len()) {
-        return Err(format!("world {} has {} parts", world.name, world.parts.len()));
+
+    /// Returns the rounds that `--round` or `--rounds` selects.
+    fn rounds(&self) -> Option<Range<u64>> {
+        let last = u64::from(self.round.or(self.rounds)?.get());
+        Some(if self.round.is_some() { last } else { 1 }..last + 1)
     }
-    Ok(Arguments { world, part, threads, states_max, rounds, only_agreement })
+}
+
+fn find_world(name: &str) -> Result<&'static scope::World, &'static str> {
+    WORLDS.iter().find(|world| world.name == name).ok_or("unknown world")
 }
 
 fn main() -> ExitCode {
-    match parse() {
-        Ok(arguments) => run(&arguments),
-        Err(error) => {
-            eprintln!("{error}\n{USAGE}");
-            ExitCode::from(2)
-        }
+    let arguments = Arguments::parse();
+    let (name, parts) = (arguments.world.name, arguments.world.parts.len());
+    if arguments.part.is_some_and(|part| part.get() > parts) {
+        let message = format!("--part is out of range: world {name} has {parts} parts");
+        Arguments::command().error(ErrorKind::ValueValidation, message).exit();
     }
+    run(&arguments)
 }
 
 fn run(arguments: &Arguments) -> ExitCode {
@@ -120,7 +125,7 @@ fn run(arguments: &Arguments) -> ExitCode {
     let mut seen = Marks::default();
     let mut whole = true;
     for (index, part) in arguments.world.parts.iter().enumerate() {
-        if arguments.part.is_some_and(|only| only != index + 1) {
+        if arguments.part.is_some_and(|only| only.get() != index + 1) {
             continue;
         }
         println!("world {}, part {}: {}", arguments.world.name, index + 1, part.name);
@@ -163,10 +168,10 @@ struct Walked {
 /// Makes random walks through a part: so many rounds, unless others are asked for.
 fn go_astray(part: &Part, rounds: u64, arguments: &Arguments) -> Result<Walked, String> {
     let start = Instant::now();
-    let (chosen, threads) = (arguments.rounds.clone(), arguments.threads);
+    let (chosen, threads) = (arguments.rounds(), arguments.threads.get());
     let rounds = chosen.clone().unwrap_or(1..rounds + 1);
     let count = rounds.end - rounds.start;
-    let wandered = wander(part, arguments.only_agreement, rounds, threads)?;
+    let wandered = wander(part, arguments.only_agreement(), rounds, threads)?;
     let (steps, seconds) = (wandered.steps, start.elapsed().as_secs_f64());
     println!("  {count} rounds of random walks, {steps} steps, in {seconds:.1} s");
     Ok(Walked { marks: wandered.marks, exhausted: chosen.is_none() })
@@ -175,12 +180,12 @@ fn go_astray(part: &Part, rounds: u64, arguments: &Arguments) -> Result<Walked, 
 /// Visits every state of a part, or as many as are allowed.
 fn walk(part: &Part, arguments: &Arguments) -> Result<Walked, String> {
     let cut = if let End::Cut(states) = part.end { states } else { usize::MAX };
-    let states_max = arguments.states_max.unwrap_or(cut).min(cut);
+    let states_max = arguments.states_max.map_or(cut, NonZeroUsize::get).min(cut);
     let start = Instant::now();
     let mut told = start;
-    let checker = Worlds::new(part, arguments.only_agreement)
+    let checker = Worlds::new(part, arguments.only_agreement())
         .checker()
-        .threads(arguments.threads)
+        .threads(arguments.threads.get())
         .spawn_dfs();
     let worlds = checker.model();
     while !checker.is_done() {

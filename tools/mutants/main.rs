@@ -32,11 +32,12 @@ mod workshop;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Mutex, mpsc};
+use std::thread;
 use std::time::Instant;
-use std::{env, thread};
 
 use blind::Book;
 use catalogue::Mutant;
+use clap::Parser;
 use layer::{Layer, SEEDS, Seen};
 use row::Row;
 use scratch::Scratch;
@@ -44,104 +45,61 @@ use source::Sources;
 use together::Together;
 use workshop::{Run, Workshop};
 
-const USAGE: &str =
-    "mutants [--only WORD]... [--from NAME] [--within LAYER]... [--sample N --salt TEXT]
-        [--layer NAME] [--seeds N] [--pending | --blind FILE] [--no-baseline] [--lane NAME]
-        [--jobs N] [--record] [--check]
-
---only WORD     run the mutants whose name contains WORD; may be repeated
---from NAME     skip the mutants whose name sorts before NAME
---within LAYER  run the mutants that need only these layers; may be repeated
---sample N      run N mutants, chosen by --salt (a commit hash, for example)
---layer NAME    run this layer on every mutant, instead of the mutant's own layers
---seeds N       the most seeds per layer (default: 2000, or the entry's `seeds`)
---pending       run the entries marked `pending`
---blind FILE    run the mutants that cargo-mutants lists in FILE: see mutants/README.md
---no-baseline   do not run the layers on the unmutated copy first
---lane NAME     use a separate scratch copy; concurrent runs need one each
---jobs N        the number of mutants tested at once (default: the number of cores)
---record        store the killing tests of caught mutants in the catalogue, and clear `pending`
---write-table   the same as --record
---check         validate the catalogues and list every stale entry; builds nothing";
-
-/// The set of mutants to choose from.
-#[derive(Default)]
-enum Which {
-    #[default]
-    Counted,
-    Pending,
-    /// A list written by cargo-mutants.
-    Blind(PathBuf),
-}
-
-#[derive(Default)]
+/// Breaks one rule at a time and checks that the tests fail.
+#[derive(Parser)]
+#[command(name = "mutants", args_override_self = true)]
+#[expect(clippy::struct_excessive_bools, reason = "one field per flag")]
 struct Arguments {
+    /// Run the mutants whose name contains WORD; may be repeated
+    #[arg(long, value_name = "WORD", allow_hyphen_values = true)]
     only: Vec<String>,
+    /// Skip the mutants whose name sorts before NAME
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     from: String,
+    /// Run the mutants that need only these layers; may be repeated
+    #[arg(long, value_name = "LAYER", value_parser = parse_layer)]
     within: Vec<Layer>,
-    sample: Option<(usize, String)>,
+    /// Run N mutants, chosen by --salt
+    #[arg(long, value_name = "N", requires = "salt")]
+    sample: Option<usize>,
+    /// Text that determines the sample, such as a commit hash
+    #[arg(long, value_name = "TEXT", requires = "sample", allow_hyphen_values = true)]
+    salt: Option<String>,
+    /// Run this layer on every mutant, instead of the mutant's own layers
+    #[arg(long, value_name = "NAME", value_parser = parse_layer)]
     layer: Option<Layer>,
+    /// Maximum seeds per layer [default: 2000, or the entry's `seeds`]
+    #[arg(long, value_name = "N")]
     seeds: Option<u64>,
-    which: Which,
+    /// Run the entries marked `pending`
+    #[arg(long, overrides_with = "blind")]
+    pending: bool,
+    /// Run the mutants that cargo-mutants lists in FILE; see mutants/README.md
+    #[arg(long, value_name = "FILE")]
+    blind: Option<PathBuf>,
+    /// Do not run the layers on the unmutated copy first
+    #[arg(long)]
     no_baseline: bool,
+    /// Use a separate scratch copy; concurrent runs need one each
+    #[arg(long, value_name = "NAME")]
     lane: Option<String>,
+    /// Number of mutants tested at once [default: one per core]
+    #[arg(long, value_name = "N")]
     jobs: Option<usize>,
+    /// Store the killing tests of caught mutants in the catalogue, and clear `pending`
+    #[arg(long, visible_alias = "write-table", conflicts_with_all = ["layer", "blind"])]
     record: bool,
+    /// Validate the catalogues and list every stale entry, without building anything
+    #[arg(long)]
     check: bool,
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, String> {
-    let mut arguments = Arguments::default();
-    let (mut count, mut salt) = (None, None);
-    while let Some(word) = words.next() {
-        let mut next = || words.next().ok_or(format!("{word} needs a value"));
-        match word.as_str() {
-            "--only" => arguments.only.push(next()?),
-            "--from" => arguments.from = next()?,
-            "--within" => arguments.within.push(Layer::try_from(next()?)?),
-            "--sample" => count = Some(number(&next()?)?),
-            "--salt" => salt = Some(next()?),
-            "--layer" => arguments.layer = Some(Layer::try_from(next()?)?),
-            "--seeds" => arguments.seeds = Some(number(&next()?)?),
-            "--pending" => arguments.which = Which::Pending,
-            "--blind" => arguments.which = Which::Blind(next()?.into()),
-            "--no-baseline" => arguments.no_baseline = true,
-            "--lane" => arguments.lane = Some(next()?),
-            "--jobs" => arguments.jobs = Some(number(&next()?)? as usize),
-            "--record" | "--write-table" => arguments.record = true,
-            "--check" => arguments.check = true,
-            "--help" | "-h" => return Ok(None),
-            _ => return Err(format!("unknown argument {word}")),
-        }
-    }
-    arguments.sample = match (count, salt) {
-        (None, None) => None,
-        (Some(count), Some(salt)) => Some((count as usize, salt)),
-        _ => return Err("--sample and --salt go together".to_owned()),
-    };
-    let is_counted = arguments.layer.is_none() && !matches!(arguments.which, Which::Blind(_));
-    if arguments.record && !is_counted {
-        return Err("--record cannot be combined with --layer or --blind".to_owned());
-    }
-    Ok(Some(arguments))
-}
-
-fn number(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("{text} is not a number"))
+fn parse_layer(name: &str) -> Result<Layer, String> {
+    Layer::try_from(name.to_owned())
 }
 
 fn main() -> ExitCode {
-    let arguments = match parse(env::args().skip(1)) {
-        Ok(Some(arguments)) => arguments,
-        Ok(None) => {
-            println!("{USAGE}");
-            return ExitCode::SUCCESS;
-        }
-        Err(error) => {
-            eprintln!("{error}\n{USAGE}");
-            return ExitCode::from(2);
-        }
-    };
+    let arguments = Arguments::parse();
     match run(&arguments) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -161,17 +119,16 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
     if arguments.check {
         return Ok(check::run(root, &files, &all));
     }
-    match &arguments.which {
-        Which::Counted => all.retain(|mutant| !mutant.pending),
-        Which::Pending => all.retain(|mutant| mutant.pending),
-        Which::Blind(list) => all = blind::read(list, &sources)?,
+    match &arguments.blind {
+        None => all.retain(|mutant| mutant.pending == arguments.pending),
+        Some(list) => all = blind::read(list, &sources)?,
     }
     let mut chosen = choose(&all, arguments);
     if chosen.is_empty() {
         return Err("no mutant matches the arguments".to_owned());
     }
     let mut book = None;
-    if let Which::Blind(list) = &arguments.which {
+    if let Some(list) = &arguments.blind {
         chosen = blind::open(chosen, book.insert(Book::open(list)));
     }
     let mut scratch = Scratch::open(root, &files, arguments.lane.as_deref())?;
@@ -284,7 +241,7 @@ fn choose<'a>(all: &'a [Mutant], arguments: &Arguments) -> Vec<&'a Mutant> {
         named && cheap && mutant.name >= arguments.from
     };
     let mut chosen: Vec<_> = all.iter().filter(wanted).collect();
-    if let Some((count, salt)) = &arguments.sample {
+    if let (Some(count), Some(salt)) = (&arguments.sample, &arguments.salt) {
         chosen.sort_by_key(|mutant| scratch::hash(&[salt.as_bytes(), mutant.name.as_bytes()]));
         chosen.truncate(*count);
     }

@@ -1,198 +1,177 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::path::PathBuf;
 use std::thread;
 
-use paxos_core::sim::{Case, Limits, Preset, Profile, UnknownPreset, UnknownProfile};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, value_parser};
+use paxos_core::sim::{Case, Limits, Preset, Profile};
 
 use crate::depth::Depth;
 
-pub(crate) const USAGE: &str = "\
-simulate [--seeds N] [--first-seed S] [--threads T] [--replicas-max R] [--commands C] [--no-codec]
-         [--leases L]
-         [--depth core|log|node] [--profile uniform|swarm|directed|storm|mixed]
-         [--speed] [--ledger FILE [--block N]]
-simulate --presets | --preset NAME [--seeds N] [--first-seed S] [--threads T] [--depth core|log|node]
-                  how long clusters of 3 and 5 do not serve when some of their links break
-simulate --seed N [--preset NAME] [--trace] [--print-hash] [--trace-out FILE] [--diagram FILE [--last N]]
-                  replays one seed
+/// Runs simulated clusters under random faults and prints every seed that violates an invariant.
+#[derive(Parser)]
+#[command(name = "simulate", args_override_self = true)]
+#[expect(clippy::struct_excessive_bools, reason = "one field per flag")]
+struct Cli {
+    /// Number of seeds to run [default: 1000]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    seeds: Option<u64>,
+    /// First seed to run
+    #[arg(long, value_name = "S", default_value_t = 0)]
+    first_seed: u64,
+    /// Worker threads [default: one per core]
+    #[arg(long, value_name = "T", value_parser = value_parser!(u16).range(1..=1024))]
+    threads: Option<u16>,
+    /// Largest cluster size, from 1 to 9
+    #[arg(long, value_name = "R", value_parser = value_parser!(u16).range(1..=9))]
+    replicas_max: Option<u16>,
+    /// Commands per run
+    #[arg(long, value_name = "C", value_parser = value_parser!(u64).range(1..=1_000_000))]
+    commands: Option<u64>,
+    /// Clusters per thousand that use leases [default: 300]
+    #[arg(long, value_name = "L", value_parser = value_parser!(u32).range(0..=1000))]
+    leases: Option<u32>,
+    /// Deliver messages without encoding and decoding them
+    #[arg(long)]
+    no_codec: bool,
+    /// How much of each replica is production code
+    #[arg(long, value_enum, default_value_t = Depth::Core)]
+    depth: Depth,
+    /// Fault mix: uniform (every kind), swarm (a random subset), directed (scripts for hard
+    /// cases), storm (a short fault every few round trips), mixed (each in turn) [default: mixed]
+    #[arg(long, value_name = "P")]
+    profile: Option<Profile>,
+    /// Run the standard speed benchmark: 200 seeds, 5 replicas, 200 commands, uniform, one thread
+    #[arg(long)]
+    speed: bool,
+    /// Run seeds in blocks, record each block in FILE, and skip those recorded for this commit
+    #[arg(long, value_name = "FILE")]
+    ledger: Option<PathBuf>,
+    /// Seeds per ledger block
+    #[arg(long, value_name = "N", default_value_t = 10_000)]
+    #[arg(value_parser = value_parser!(u64).range(1..=1_000_000_000))]
+    block: u64,
 
---depth core    on disks that lose any suffix of what was not proved (the default)
---depth log     on the write-ahead log, over disks that lose any sector that was not synced
---depth node    whole nodes with clients and a state machine, on such logs
---profile P     how faults are drawn: every kind (uniform), a random few (swarm), scripts aimed at
-                hard places (directed), a short one every few round trips (storm), or each of
-                them in turn (mixed, the default)
+    /// Measure downtime in one partial partition: quorum-loss, constrained, chained, row, howard,
+    /// bridge, leader-mute, leader-deaf, follower-mute, follower-deaf, to-follower, from-follower,
+    /// flapping-link, flapping-follower
+    #[arg(long, value_name = "NAME", help_heading = "Partial partitions")]
+    preset: Option<Preset>,
+    /// Measure every preset, print a table in election timeouts, and fail if a limit is exceeded
+    #[arg(long, overrides_with = "preset", help_heading = "Partial partitions")]
+    presets: bool,
 
---leases L      how many clusters of a thousand have leases (300)
---speed         the standard seeds: 5 replicas, 200 commands, every kind of fault, one thread
---ledger FILE   runs blocks of seeds, writes a line for each, and goes on after those of this commit
---block N       how many seeds are a block (10000)
+    /// Replay one seed
+    #[arg(long, value_name = "N", help_heading = "Replay")]
+    seed: Option<u64>,
+    /// Print every event
+    #[arg(long, requires = "seed", help_heading = "Replay")]
+    trace: bool,
+    /// Print only the hash of all events
+    #[arg(long, requires = "seed", help_heading = "Replay")]
+    print_hash: bool,
+    /// Write the events as JSON, one object per line; see docs/formats/traces.md
+    #[arg(long, value_name = "FILE", requires = "seed", help_heading = "Replay")]
+    trace_out: Option<PathBuf>,
+    /// Draw the events as a space-time diagram, in FILE.svg or FILE.html
+    #[arg(long, value_name = "FILE", requires = "seed", help_heading = "Replay")]
+    diagram: Option<PathBuf>,
+    /// Draw only the last N events, not counting heartbeats and timers
+    #[arg(long, value_name = "N", help_heading = "Replay")]
+    #[arg(value_parser = value_parser!(u64).range(1..))]
+    last: Option<u64>,
+}
 
---preset NAME   breaks links in this way: quorum-loss, constrained, chained, row, howard, bridge,
-                leader-mute, leader-deaf, follower-mute, follower-deaf, to-follower,
-                from-follower, flapping-link, flapping-follower
---presets       each of them; prints a table, in election timeouts, and fails if a bound is missed
---replicas-max R  with a preset: clusters of at most R
+impl Cli {
+    fn limits(&self) -> Limits {
+        let mut base = Limits::default();
+        if self.speed {
+            let profile = Profile::Uniform;
+            base = Limits { profile, replicas_min: 5, replicas_max: 5, commands: 200, ..base };
+        }
+        Limits {
+            profile: self.profile.unwrap_or(base.profile),
+            replicas_max: self.replicas_max.unwrap_or(base.replicas_max),
+            commands: self.commands.unwrap_or(base.commands),
+            leases: self.leases.unwrap_or(base.leases),
+            codec: base.codec && !self.no_codec,
+            trace_capacity: None,
+            ..base
+        }
+    }
+}
 
---trace           prints every event
---print-hash      prints the hash of all events and nothing else
---trace-out FILE  writes the events as JSON, one object a line: docs/formats/traces.md
---diagram FILE    draws them as a space-time diagram: FILE.svg or FILE.html
---last N          draws only the last N events, not counting heartbeats and timers";
-
-/// What the user asked for.
+/// The validated arguments, with defaults filled in.
 pub(crate) struct Arguments {
-    /// The first seed, or the only one.
+    /// The first seed, or the seed to replay.
     pub(crate) first: u64,
-    /// How many seeds.
     pub(crate) seeds: u64,
-    /// How many at a time.
     pub(crate) threads: usize,
-    /// Whether a replay prints its events.
     pub(crate) trace: bool,
-    /// Whether a replay prints the hash of its events alone.
     pub(crate) print_hash: bool,
-    /// Where a replay writes its events as JSON.
     pub(crate) trace_out: Option<PathBuf>,
-    /// Where the blocks that are done are written down.
     pub(crate) ledger: Option<PathBuf>,
-    /// How many seeds a block has.
+    /// Seeds per ledger block.
     pub(crate) block: u64,
-    /// Where a replay draws its events.
     pub(crate) diagram: Option<PathBuf>,
-    /// How many of them.
+    /// The number of trailing events to draw.
     pub(crate) last: usize,
-    /// Whether one seed is run again.
     pub(crate) replay: bool,
-    /// How much of a replica is real.
     pub(crate) depth: Depth,
-    /// How large the runs are.
     pub(crate) limits: Limits,
-    /// Which partial partitions are measured; none for random faults.
+    /// The partial partitions to measure. Empty means random faults.
     pub(crate) presets: Vec<Preset>,
 }
 
 impl Arguments {
-    fn usual() -> Self {
-        Self {
-            first: 0,
-            seeds: 1000,
-            threads: thread::available_parallelism().map_or(1, usize::from),
-            trace: false,
-            print_hash: false,
-            trace_out: None,
-            ledger: None,
-            block: 10_000,
-            diagram: None,
-            last: usize::MAX,
-            replay: false,
-            depth: Depth::Core,
-            limits: Limits { trace_capacity: None, ..Limits::default() },
-            presets: Vec::new(),
-        }
-    }
-
-    /// The partial partitions to measure, in each size that was asked for.
+    /// Returns each selected preset at each allowed cluster size.
     pub(crate) fn cases(&self) -> Vec<Case> {
         let all = self.presets.iter().copied().flat_map(Case::of);
         all.filter(|case| case.replicas <= self.limits.replicas_max).collect()
     }
 
-    /// The seeds by which speeds are compared.
-    fn compare_speed(&mut self) {
-        let Limits { codec, trace_capacity, .. } = self.limits;
-        let usual = Limits { codec, trace_capacity, ..Limits::default() };
-        let (replicas_min, replicas_max, commands) = (5, 5, 200);
-        let profile = Profile::Uniform;
-        self.limits = Limits { profile, replicas_min, replicas_max, commands, ..usual };
-        self.seeds = 200;
-        self.threads = 1;
-    }
-
-    /// What no single word can say.
-    fn check(self) -> Result<Self, String> {
-        let files = self.trace_out.is_some() || self.diagram.is_some();
-        let tells = self.trace || self.print_hash || files;
-        if tells && !self.replay {
-            let those = "--trace, --print-hash, --trace-out and --diagram go with --seed";
-            return Err(those.to_owned());
-        }
+    /// Checks the constraints between arguments that clap cannot express.
+    fn check(&self) -> Result<(), &'static str> {
         if !self.presets.is_empty() {
             if self.cases().is_empty() {
-                return Err("the preset needs more replicas".to_owned());
+                return Err("the preset needs more replicas; raise --replicas-max");
             }
-            if self.ledger.is_some() || self.replay && self.presets.len() > 1 {
-                return Err("--seed takes one --preset, and --ledger none".to_owned());
+            if self.ledger.is_some() {
+                return Err("--ledger cannot be used with --preset or --presets");
+            }
+            if self.replay && self.presets.len() > 1 {
+                return Err("--seed cannot be used with --presets; choose one with --preset");
             }
         }
-        if self.first.checked_add(self.seeds).is_none() {
-            return Err("there are no seeds that high".to_owned());
+        match self.first.checked_add(self.seeds) {
+            Some(_) => Ok(()),
+            None => Err("the seed range overflows 64 bits; lower --first-seed or --seeds"),
         }
-        Ok(self)
     }
 }
 
-/// What the words mean; nothing if they ask for help.
-pub(crate) fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, String> {
-    let mut arguments = Arguments::usual();
-    while let Some(word) = words.next() {
-        let mut number = |low: u64, high: u64| {
-            let text = words.next().ok_or(format!("{word} needs a number"))?;
-            let number = text.parse().ok().filter(|n| (low..=high).contains(n));
-            number.ok_or(format!("{word} takes {low} to {high}, not {text}"))
-        };
-        match word.as_str() {
-            "--seeds" => arguments.seeds = number(1, u64::MAX)?,
-            "--first-seed" => arguments.first = number(0, u64::MAX)?,
-            "--seed" => {
-                arguments.first = number(0, u64::MAX)?;
-                arguments.replay = true;
-            }
-            "--threads" => arguments.threads = number(1, 1024)? as usize,
-            "--replicas-max" => arguments.limits.replicas_max = number(1, 9)? as u16,
-            "--commands" => arguments.limits.commands = number(1, 1_000_000)?,
-            "--leases" => arguments.limits.leases = number(0, 1000)? as u32,
-            "--no-codec" => arguments.limits.codec = false,
-            "--depth" => {
-                arguments.depth = match words.next().as_deref() {
-                    Some("core") => Depth::Core,
-                    Some("log") => Depth::Log,
-                    Some("node") => Depth::Node,
-                    _ => return Err("--depth takes core, log or node".to_owned()),
-                }
-            }
-            "--profile" => {
-                let name = words.next().ok_or("--profile needs a name")?;
-                let profile = name.parse().map_err(|error: UnknownProfile| error.to_string());
-                arguments.limits.profile = profile?;
-            }
-            "--presets" => arguments.presets = Preset::ALL.to_vec(),
-            "--preset" => {
-                let name = words.next().ok_or("--preset needs a name")?;
-                let preset = name.parse().map_err(|error: UnknownPreset| error.to_string());
-                arguments.presets = vec![preset?];
-            }
-            "--speed" => arguments.compare_speed(),
-            "--ledger" => {
-                let path = words.next().ok_or("--ledger needs a file")?;
-                arguments.ledger = Some(path.into());
-            }
-            "--block" => arguments.block = number(1, 1_000_000_000)?,
-            "--trace" => arguments.trace = true,
-            "--print-hash" => arguments.print_hash = true,
-            "--diagram" => {
-                let path = words.next().ok_or("--diagram needs a file")?;
-                arguments.diagram = Some(path.into());
-            }
-            "--last" => arguments.last = number(1, u64::MAX)? as usize,
-            "--trace-out" => {
-                let path = words.next().ok_or("--trace-out needs a file")?;
-                arguments.trace_out = Some(path.into());
-            }
-            "--help" | "-h" => return Ok(None),
-            _ => return Err(format!("what is {word}?")),
-        }
-    }
-    arguments.check().map(Some)
+/// Parses a command line, including the program name.
+pub(crate) fn parse(words: impl Iterator<Item = String>) -> Result<Arguments, clap::Error> {
+    let cli = Cli::try_parse_from(words)?;
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let (seeds, threads) = if cli.speed { (200, 1) } else { (1000, cores) };
+    let arguments = Arguments {
+        limits: cli.limits(),
+        first: cli.seed.unwrap_or(cli.first_seed),
+        seeds: cli.seeds.unwrap_or(seeds),
+        threads: cli.threads.map_or(threads, usize::from),
+        trace: cli.trace,
+        print_hash: cli.print_hash,
+        trace_out: cli.trace_out,
+        ledger: cli.ledger,
+        block: cli.block,
+        diagram: cli.diagram,
+        last: cli.last.map_or(usize::MAX, |last| last as usize),
+        replay: cli.seed.is_some(),
+        depth: cli.depth,
+        presets: if cli.presets { Preset::ALL.to_vec() } else { Vec::from_iter(cli.preset) },
+    };
+    arguments.check().map_err(|why| Cli::command().error(ErrorKind::ArgumentConflict, why))?;
+    Ok(arguments)
 }

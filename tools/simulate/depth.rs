@@ -10,7 +10,7 @@ use paxos_storage::sim::SimWal;
 use crate::store;
 
 /// How much of a replica is real.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, clap::ValueEnum)]
 pub(crate) enum Depth {
     /// The protocol.
     Core,

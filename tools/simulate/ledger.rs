@@ -253,9 +253,9 @@ mod tests {
         let path = dir.path().join("ledger");
         let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let run = |seeds: &str| {
-            let text = format!("--commands 10 --replicas-max 3 --block 2 --seeds {seeds}");
+            let text = format!("simulate --commands 10 --replicas-max 3 --block 2 --seeds {seeds}");
             let arguments = crate::arguments::parse(words(&text).into_iter());
-            let arguments = arguments.expect("the words make sense").expect("no help is asked for");
+            let arguments = arguments.expect("the arguments are valid");
             run_blocks(&path, &arguments).expect("the ledger can be written");
             fs::read_to_string(&path).expect("the ledger is there")
         };

@@ -22,7 +22,7 @@ mod store;
 use std::env;
 use std::process::ExitCode;
 
-use arguments::{USAGE, parse};
+use arguments::parse;
 use ledger::run_blocks;
 use many::run_many;
 use presets::run_presets;
@@ -33,23 +33,14 @@ use replay::replay;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    match parse(env::args().skip(1)) {
-        Ok(Some(arguments)) if arguments.replay => replay(&arguments),
-        Ok(Some(arguments)) if !arguments.presets.is_empty() => run_presets(&arguments),
-        Ok(Some(arguments)) => match &arguments.ledger {
-            None => run_many(&arguments),
-            Some(path) => run_blocks(path, &arguments).unwrap_or_else(|error| {
-                eprintln!("the ledger {}: {error}", path.display());
-                ExitCode::FAILURE
-            }),
-        },
-        Ok(None) => {
-            println!("{USAGE}");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("{error}\n{USAGE}");
-            ExitCode::from(2)
-        }
+    let arguments = parse(env::args()).unwrap_or_else(|error| error.exit());
+    match &arguments.ledger {
+        _ if arguments.replay => replay(&arguments),
+        _ if !arguments.presets.is_empty() => run_presets(&arguments),
+        None => run_many(&arguments),
+        Some(path) => run_blocks(path, &arguments).unwrap_or_else(|error| {
+            eprintln!("cannot update the ledger {}: {error}", path.display());
+            ExitCode::FAILURE
+        }),
     }
 }

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use clap::{ArgAction, Args, ValueEnum};
 use futures::future::try_join_all;
 
 mod etcd;
@@ -14,73 +15,52 @@ pub(crate) mod resp;
 const KEYS: usize = 10_000;
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// What is spoken with the servers.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 enum Protocol {
-    /// gRPC, as etcd and the consistent core do.
+    /// gRPC, for etcd and consistent-core
     Etcd,
-    /// As Redis and `kv` do.
+    /// The Redis protocol, for `kv`
     Resp,
 }
 
-/// Which of the servers has all connections.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 enum Role {
     Leader,
     Follower,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Args, Debug)]
 pub(crate) struct Options {
+    /// The protocol that the servers speak
     protocol: Protocol,
+    /// The servers, which share the connections equally
+    #[arg(long, value_name = "HOST:PORT,...", default_value = "127.0.0.1:2379")]
+    #[arg(value_delimiter = ',', action = ArgAction::Set)]
     endpoints: Vec<String>,
-    /// Without one, the servers share the connections.
+    /// Send all connections to one server with this role
+    #[arg(long, value_name = "ROLE")]
     at: Option<Role>,
+    /// Number of connections
+    #[arg(long, value_name = "N", default_value = "16", value_parser = at_least_one)]
     connections: usize,
+    /// Requests in flight, over all connections
+    #[arg(long, value_name = "M", default_value = "256", value_parser = at_least_one)]
     outstanding: usize,
+    /// Measurement time, in whole seconds
+    #[arg(long, value_name = "S", default_value = "5")]
+    #[arg(value_parser = |text: &str| at_least_one(text).map(|seconds| seconds as f64))]
     seconds: f64,
+    /// Size of each value
+    #[arg(long, value_name = "B", default_value = "256")]
     bytes: usize,
+    /// Send gets instead of puts
+    #[arg(long)]
     reads: bool,
 }
 
-/// Understands what follows `load` on the command line.
-pub(crate) fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String> {
-    let protocol = match arguments.next().as_deref() {
-        Some("etcd") => Protocol::Etcd,
-        Some("resp") => Protocol::Resp,
-        _ => return Err("load needs a protocol: etcd or resp".to_owned()),
-    };
-    let mut options = Options {
-        protocol,
-        endpoints: vec!["127.0.0.1:2379".into()],
-        at: None,
-        connections: 16,
-        outstanding: 256,
-        seconds: 5.0,
-        bytes: 256,
-        reads: false,
-    };
-    while let Some(name) = arguments.next() {
-        if name == "--reads" {
-            options.reads = true;
-            continue;
-        }
-        let value = arguments.next().ok_or_else(|| format!("{name} is unknown or has no value"))?;
-        let number =
-            || value.parse::<usize>().map_err(|_| format!("{name} is a number, not {value}"));
-        match name.as_str() {
-            "--endpoints" => options.endpoints = value.split(',').map(str::to_owned).collect(),
-            "--at" if value == "leader" => options.at = Some(Role::Leader),
-            "--at" if value == "follower" => options.at = Some(Role::Follower),
-            "--at" => return Err(format!("--at is leader or follower, not {value}")),
-            "--connections" => options.connections = number()?.max(1),
-            "--outstanding" => options.outstanding = number()?.max(1),
-            "--seconds" => options.seconds = number()?.max(1) as f64,
-            "--bytes" => options.bytes = number()?,
-            other => return Err(format!("{other} is unknown")),
-        }
-    }
-    Ok(options)
+/// Parses a count, and treats 0 as 1.
+fn at_least_one(text: &str) -> Result<usize, std::num::ParseIntError> {
+    Ok(text.parse::<usize>()?.max(1))
 }
 
 /// What one connection does.

@@ -1,6 +1,6 @@
 //! This library beside others that do the same, in turns on the same machine. See `--help`, and docs/performance.md.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,77 +22,78 @@ mod preset;
 #[path = "../../sync_time.rs"]
 mod sync_time;
 
-const HELP: &str = "\
-peers core [--quick]     protocols alone, beside the crates omnipaxos and raft
-peers host [--quick]     whole libraries in one process, beside openraft
-                         Both print a table of medians; --quick has one short round, to see that all works.
-peers partitions         how long openraft does not serve in partial partitions, in election timeouts
-
-For benches/partitions, which has etcd in the same:
-peers partitions MILLIS SPACE=ADDRESS...
-                         the election timeout that the nodes were given, and where they are
-
-For benches/durable, which compares servers:
-peers load etcd|resp [--endpoints A,B,C] [--at ROLE] [--connections N] [--outstanding M] [--seconds S] [--bytes B] [--reads]
-                         puts or linearizable gets a second, after a second to warm up
-    --endpoints          HOST:PORT of each server, which share the connections (default 127.0.0.1:2379)
-    --at                 leader or follower: one such server has all connections
-    --connections        default 16
-    --outstanding        how many commands wait for their answers at any time, over all connections (default 256)
-    --seconds            how long it is measured (default 5)
-    --bytes              of each value (default 256)
-    --reads              gets instead of puts
-peers null HOST:PORT     a server of the Redis protocol that answers without doing anything
-peers sync DIR           the median time of an fdatasync of 4 KiB in that directory, in milliseconds";
+/// Benchmarks this library against other consensus libraries and stores.
+#[derive(clap::Parser)]
+#[command(name = "peers", args_override_self = true)]
+enum Command {
+    /// Compare the protocol core with the omnipaxos and raft crates, and print medians
+    Core {
+        /// Run one short round, as a smoke test
+        #[arg(long)]
+        quick: bool,
+    },
+    /// Compare in-process nodes with openraft, and print medians
+    Host {
+        /// Run one short round, as a smoke test
+        #[arg(long)]
+        quick: bool,
+    },
+    /// Measure downtime in partial partitions: of openraft, or of etcd if nodes are given
+    Partitions {
+        /// The election timeout of the etcd nodes, in milliseconds
+        millis: Option<u64>,
+        /// Network namespace and address of each etcd node, as benches/partitions sets them up
+        #[arg(value_name = "SPACE=ADDRESS")]
+        nodes: Vec<String>,
+    },
+    /// Measure puts or linearizable gets per second on running servers, after a 1 s warm-up
+    Load(load::Options),
+    /// Run a Redis protocol server that replies without doing any work
+    Null {
+        /// The address to listen on
+        #[arg(value_name = "HOST:PORT")]
+        address: String,
+    },
+    /// Print the median time of a 4 KiB write and fdatasync, in milliseconds
+    Sync {
+        /// A directory on the disk to measure
+        dir: PathBuf,
+    },
+}
 
 fn main() -> ExitCode {
-    match run(std::env::args().skip(1)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("peers: {error}");
-            ExitCode::FAILURE
-        }
+    let outcome = match <Command as clap::Parser>::try_parse() {
+        Ok(command) => run(command).map_err(|error| format!("peers: {error}")),
+        Err(help) if !help.use_stderr() => help.exit(),
+        Err(error) => Err(error.to_string()),
+    };
+    if let Err(message) = outcome {
+        eprintln!("{}", message.trim_end());
+        return ExitCode::FAILURE;
     }
+    ExitCode::SUCCESS
 }
 
-fn run(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
-    let command = arguments.next().unwrap_or_default();
-    match command.as_str() {
-        "core" => cores::measure(quick(arguments)?),
-        "host" => hosts::measure(quick(arguments)?),
-        "partitions" => partitions(&arguments.collect::<Vec<_>>())?,
-        "load" => println!("{}", wait_for(load::measure(&load::parse(arguments)?))?),
-        "null" => {
-            let address = arguments.next().ok_or("null needs HOST:PORT")?;
-            let served = wait_for(load::resp::serve_nothing(&address));
-            return served.map_err(|error| format!("{address}: {error}"));
+fn run(command: Command) -> Result<(), String> {
+    match command {
+        Command::Core { quick } => cores::measure(quick),
+        Command::Host { quick } => hosts::measure(quick),
+        Command::Partitions { millis: None, .. } => partitions::openraft_links::measure()?,
+        Command::Partitions { millis: Some(millis), nodes } => {
+            wait_for(partitions::etcd::measure(&nodes, Duration::from_millis(millis)))?;
         }
-        "sync" => {
-            let dir = arguments.next().ok_or("sync needs a directory")?;
-            let times = sync_time::sync_times(Path::new(&dir));
-            let times = times.map_err(|error| format!("{dir}: {error}"))?;
+        Command::Load(options) => println!("{}", wait_for(load::measure(&options))?),
+        Command::Null { address } => {
+            let served = wait_for(load::resp::serve_nothing(&address));
+            served.map_err(|error| format!("cannot serve on {address}: {error}"))?;
+        }
+        Command::Sync { dir } => {
+            let times = sync_time::sync_times(&dir);
+            let times = times.map_err(|error| format!("{}: {error}", dir.display()))?;
             println!("{:.3}", times[times.len() / 2].as_secs_f64() * 1e3);
         }
-        "--help" | "-h" => println!("{HELP}"),
-        _ => return Err(format!("what is to be measured?\n\n{HELP}")),
     }
     Ok(())
-}
-
-fn partitions(arguments: &[String]) -> Result<(), String> {
-    let Some((millis, nodes)) = arguments.split_first() else {
-        return partitions::openraft_links::measure();
-    };
-    let millis = millis.parse().map_err(|_| format!("{millis} is no number of milliseconds"))?;
-    wait_for(partitions::etcd::measure(nodes, Duration::from_millis(millis)))
-}
-
-fn quick(mut arguments: impl Iterator<Item = String>) -> Result<bool, String> {
-    match arguments.next().as_deref() {
-        None => Ok(false),
-        Some("--quick") => Ok(true),
-        Some(other) => Err(format!("{other} is unknown")),
-    }
 }
 
 #[tokio::main]

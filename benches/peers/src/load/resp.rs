@@ -2,10 +2,11 @@
 //! answers without doing anything, which shows what clients and sockets cost on a machine.
 
 use std::collections::VecDeque;
-use std::io::{self, Write as _};
+use std::io;
 use std::time::Instant;
 
 use bytes::{Buf as _, BytesMut};
+use resp_client::{encode, encode_into, frame_len};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -13,23 +14,21 @@ use super::{Share, Tally};
 
 const ROOM: usize = 64 << 10;
 
-fn write(out: &mut Vec<u8>, share: &Share, value: &[u8], number: usize) -> io::Result<()> {
+fn write(out: &mut Vec<u8>, share: &Share, value: &[u8], number: usize) {
     let key = share.key(number);
     if share.reads {
-        return write!(out, "*2\r\n$3\r\nGET\r\n${}\r\n{key}\r\n", key.len());
+        encode_into(out, &["GET", &key]);
+    } else {
+        encode_into(out, &[b"SET", key.as_bytes(), value]);
     }
-    write!(out, "*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n", key.len(), value.len())?;
-    out.extend_from_slice(value);
-    out.extend_from_slice(b"\r\n");
-    Ok(())
 }
 
 /// Whether a server says that it leads.
 pub(super) async fn leads(endpoint: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect(endpoint).await?;
-    stream.write_all(b"*2\r\n$4\r\nINFO\r\n$5\r\npaxos\r\n").await?;
+    stream.write_all(&encode(&["INFO", "paxos"])).await?;
     let mut incoming = BytesMut::new();
-    while reply(&incoming).is_none() {
+    while frame_len(&incoming)?.is_none() {
         if stream.read_buf(&mut incoming).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -47,7 +46,7 @@ pub(super) async fn keep_asking(share: &Share) -> io::Result<Tally> {
     loop {
         let now = Instant::now();
         while now < share.end && outstanding.len() < share.outstanding {
-            write(&mut outgoing, share, &value, number)?;
+            write(&mut outgoing, share, &value, number);
             outstanding.push_back(now);
             number += 1;
         }
@@ -60,7 +59,7 @@ pub(super) async fn keep_asking(share: &Share) -> io::Result<Tally> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let now = Instant::now();
-        while let Some((bytes, good)) = reply(&incoming) {
+        while let Some((bytes, good)) = reply(&incoming)? {
             incoming.advance(bytes);
             let asked = outstanding.pop_front().ok_or(io::ErrorKind::InvalidData)?;
             tally.count(share, asked, now, good);
@@ -68,36 +67,14 @@ pub(super) async fn keep_asking(share: &Share) -> io::Result<Tally> {
     }
 }
 
-/// The number in a line that begins here, behind one character; and where the next line begins.
-fn number(given: &[u8], at: usize) -> Option<(i64, usize)> {
-    let length = given.get(at..)?.iter().position(|byte| *byte == b'\n')?;
-    let line = given.get(at + 1..at + length)?;
-    let number = str::from_utf8(line).ok()?.trim_end().parse().ok()?;
-    Some((number, at + length + 1))
+/// Returns the length of the first complete reply, and whether it is a status or a value.
+fn reply(bytes: &[u8]) -> io::Result<Option<(usize, bool)>> {
+    Ok(frame_len(bytes)?.map(|len| (len, matches!(bytes, [b'+', ..] | [b'$', b'0'..=b'9', ..]))))
 }
 
-/// The length of the first reply, once it is whole, and whether it is what was asked for.
-fn reply(given: &[u8]) -> Option<(usize, bool)> {
-    if given.first()? == &b'$' {
-        let (length, next) = number(given, 0)?;
-        let Ok(length) = usize::try_from(length) else {
-            return Some((next, false));
-        };
-        let whole = next + length + 2;
-        return (given.len() >= whole).then_some((whole, true));
-    }
-    let end = given.iter().position(|byte| *byte == b'\n')?;
-    Some((end + 1, given[0] == b'+'))
-}
-
-/// The length of the first command, once it is whole, and the number of its parts.
-fn command(given: &[u8]) -> Option<(usize, i64)> {
-    let (parts, mut next) = number(given, 0)?;
-    for _ in 0..parts {
-        let (length, begin) = number(given, next)?;
-        next = begin + usize::try_from(length).ok()? + 2;
-    }
-    (given.len() >= next).then_some((next, parts))
+/// Returns the length of the first complete command, and whether it has two parts, as `GET` does.
+fn command(bytes: &[u8]) -> io::Result<Option<(usize, bool)>> {
+    Ok(frame_len(bytes)?.map(|len| (len, bytes.starts_with(b"*2\r"))))
 }
 
 /// Answers every command with success, and one of two parts with a value of 256 bytes, until the process ends.
@@ -114,9 +91,9 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
     let value = [b"$256\r\n", vec![b'v'; 256].as_slice(), b"\r\n"].concat();
     let (mut incoming, mut outgoing) = (BytesMut::with_capacity(ROOM), Vec::new());
     while stream.read_buf(&mut incoming).await? > 0 {
-        while let Some((bytes, parts)) = command(&incoming) {
+        while let Some((bytes, is_get)) = command(&incoming)? {
             incoming.advance(bytes);
-            outgoing.extend_from_slice(if parts == 2 { &value } else { b"+OK\r\n" });
+            outgoing.extend_from_slice(if is_get { &value } else { b"+OK\r\n" });
         }
         stream.write_all(&outgoing).await?;
         outgoing.clear();
@@ -126,7 +103,13 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{command, reply};
+    fn reply(bytes: &[u8]) -> Option<(usize, bool)> {
+        super::reply(bytes).expect("the reply is well-formed")
+    }
+
+    fn command(bytes: &[u8]) -> Option<(usize, bool)> {
+        super::command(bytes).expect("the command is well-formed")
+    }
 
     #[test]
     fn a_reply_counts_once_it_is_whole() {
@@ -142,7 +125,7 @@ mod tests {
     #[test]
     fn a_command_counts_once_it_is_whole() {
         let set = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\nvv\r\n";
-        assert_eq!(command(set), Some((set.len(), 3)));
+        assert_eq!(command(set), Some((set.len(), false)));
         for end in 0..set.len() {
             assert_eq!(command(&set[..end]), None, "{end} bytes of it");
         }

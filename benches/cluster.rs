@@ -1,12 +1,11 @@
-//! Three nodes in one process, over memory and with logs in memory: what the library costs where neither
-//! network nor disk does.
+//! Measures library overhead with three in-process nodes, in-memory transport and in-memory logs.
 //!
-//! Clients make one call after the other, each with a number of commands at once. The last line of each row
-//! says what bounded it. `bench --clients ...` has latencies, disks and networks.
+//! Clients run in a closed loop, with one or more commands per call. The last line of each row
+//! names the bottleneck. The `bench` example covers latency, disks and networks.
 
-#![allow(missing_docs, reason = "the macros of the harness make undocumented items")]
+#![allow(missing_docs, reason = "Criterion's macros generate undocumented items")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
-#![allow(clippy::print_stdout, reason = "what bounded a row is printed below it")]
+#![allow(clippy::print_stdout, reason = "the bottleneck is printed below each row")]
 #![allow(dead_code, unused_imports, reason = "the example's modules are included whole")]
 #![allow(clippy::cast_precision_loss, reason = "figures are shown rounded")]
 
@@ -22,7 +21,7 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use crate::cluster::{Cluster, Plan};
 use crate::rows::{Row, Rows};
 
-/// Clients, and commands in each of their calls.
+/// Pairs of client count and commands per call.
 const LOADS: [(usize, usize); 6] = [(1, 1), (64, 1), (1024, 1), (4096, 1), (4096, 4), (1024, 64)];
 
 fn cluster(criterion: &mut Criterion) {

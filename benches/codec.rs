@@ -1,10 +1,9 @@
-//! Messages and records as bytes, and back: bytes a second.
+//! Measures the throughput of encoding and decoding messages and log records.
 //!
-//! What bounds them stands in the same table: copying the same bytes, and their checksum. A message shares
-//! its payloads with whoever made it or received it, so that large ones cost less than a copy; a record is
-//! copied into the log's buffer and summed.
+//! A plain copy and a checksum of the same bytes serve as baselines. Messages share their payloads,
+//! so large ones cost less than a copy. Records are copied into the log's buffer and checksummed.
 
-#![allow(missing_docs, reason = "the macros of the harness make undocumented items")]
+#![allow(missing_docs, reason = "Criterion's macros generate undocumented items")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
 
 use std::hint::black_box;
@@ -24,9 +23,9 @@ use paxos::{
 };
 use paxos_storage::fuzzing::{put_record, record_payload};
 
-/// Commands in a batch, and bytes in each.
+/// Pairs of commands per batch and bytes per command.
 const BATCHES: [(usize, usize); 4] = [(1, 16), (64, 16), (64, 1024), (1024, 128)];
-/// What a segment salts its records with.
+/// The segment's checksum salt.
 const SALT: u32 = 7;
 
 fn batch(commands: usize, bytes: usize) -> Batch {
@@ -69,12 +68,12 @@ fn codec(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// An Accept with one batch: the leader encodes it once, for its log and all peers.
+/// Measures an Accept with one batch, which the leader encodes once for its log and all peers.
 fn messages(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, of: (usize, usize)) {
     let chunks = encode(&accept(batch(of.0, of.1)));
     let whole = Bytes::from(chunks.concat());
     group.throughput(Throughput::Bytes(whole.len() as u64));
-    // A batch remembers its bytes, so each is new.
+    // A batch caches its encoding, so each iteration needs a new one.
     group.bench_function(BenchmarkId::new("message to bytes", name), |bencher| {
         let message = || accept(batch(of.0, of.1));
         bencher.iter_batched(message, |message| encode(&message), BatchSize::SmallInput);

@@ -1,11 +1,11 @@
-//! Linearizable reads of three nodes in one process, over memory: by a round of the leader's with a quorum,
-//! which serves all reads that wait together; and by a lease, which needs none.
+//! Measures linearizable reads on three in-process nodes: by read index, where one quorum round
+//! serves all waiting reads, and by lease, which needs no round.
 //!
-//! The last line of each row says what bounded it.
+//! The last line of each row names the bottleneck.
 
-#![allow(missing_docs, reason = "the macros of the harness make undocumented items")]
+#![allow(missing_docs, reason = "Criterion's macros generate undocumented items")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
-#![allow(clippy::print_stdout, reason = "what bounded a row is printed below it")]
+#![allow(clippy::print_stdout, reason = "the bottleneck is printed below each row")]
 #![allow(dead_code, unused_imports, reason = "the example's modules are included whole")]
 #![allow(clippy::cast_precision_loss, reason = "figures are shown rounded")]
 

@@ -1,4 +1,4 @@
-//! How long the machine takes to sync a small write: what figures of a log have to stand beside.
+//! Measures the machine's fdatasync time, the baseline for all log benchmarks.
 
 use std::fs::File;
 use std::io;
@@ -6,7 +6,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// So many times, in their order: a write of 4 KiB into blocks that a file in `dir` has already, and an fdatasync.
+/// Times 256 writes of 4 KiB to allocated blocks in `dir`, each with an fdatasync. Returns the
+/// times sorted.
 pub(crate) fn sync_times(dir: &Path) -> io::Result<Vec<Duration>> {
     let path = dir.join("sync-time");
     let file = File::create(&path)?;

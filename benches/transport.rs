@@ -1,10 +1,11 @@
-//! Links over QUIC and TCP beside bare quinn and a bare socket: small frames in batches, and bulk, in one direction on
-//! loopback.
+//! Compares the QUIC and TCP transports with bare quinn and a bare socket, one way on loopback.
 //!
-//! `cargo bench --bench transport`. Criterion measures each alone. Then each has its turn in each of some rounds, with the same
-//! bytes; what counts is the ratio of a round, of which the median is printed. Bare quinn is set up as its documentation does
-//! it: one stream, written to in batches of the same size, with its own defaults. The bare socket has no TLS. Neither knows
-//! where a frame ends or who is at the other end: they are what bounds the links.
+//! Run with `cargo bench --bench transport`. Criterion first measures each separately. They then
+//! take turns sending the same bytes, and the median ratio per round is printed.
+//!
+//! Bare quinn uses its defaults and one stream, with writes of the same batch size. The bare socket
+//! has no TLS. Neither does framing or identifies its peer, so they are upper limits for the
+//! transports.
 
 #![allow(
     clippy::unwrap_used,
@@ -33,13 +34,13 @@ use tokio::runtime::{Builder, Runtime};
 
 const ROUNDS: usize = 7;
 
-/// What is sent in a round.
+/// The traffic of one round.
 #[derive(Clone, Copy, Debug)]
 struct Load {
     name: &'static str,
     lane: Lane,
     frame_bytes: usize,
-    /// Handed over before anybody waits.
+    /// Frames sent without waiting.
     batch: usize,
     batches: usize,
 }
@@ -71,16 +72,16 @@ impl Load {
     }
 }
 
-/// Two replicas of one cluster, linked.
+/// Two connected transports.
 struct Adapter {
-    /// Lent to the tasks of a round.
+    /// Moved into the tasks during a round.
     ends: Option<(QuicTransport, QuicTransport)>,
 }
 
 impl Adapter {
     async fn start(carrier: Carrier) -> Self {
         let ids = [1, 2].map(ReplicaId::new);
-        let mut seats = Vec::new();
+        let mut setups = Vec::new();
         let mut members = Vec::new();
         for id in ids {
             let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -92,11 +93,11 @@ impl Adapter {
             member.addresses.push(address.unwrap().to_string());
             member.keys.push(identity.pin());
             members.push(member);
-            seats.push((id, identity, socket, listener));
+            setups.push((id, identity, socket, listener));
         }
         let (rule, epoch) = (QuorumRule::Majority, Epoch::FIRST);
         let membership = Membership::new(epoch, members, Vec::new(), rule, WINDOW_DEFAULT).unwrap();
-        let mut transports = seats.into_iter().map(|(replica, identity, socket, listener)| {
+        let mut transports = setups.into_iter().map(|(replica, identity, socket, listener)| {
             let format = Format {
                 cluster: ClusterId::new(1),
                 group: GroupId::default(),
@@ -160,10 +161,10 @@ impl Adapter {
 }
 
 async fn next(transport: &mut QuicTransport) -> TransportEvent {
-    poll_fn(|cx| transport.poll_event(cx)).await.expect("it runs")
+    poll_fn(|cx| transport.poll_event(cx)).await.expect("the transport is running")
 }
 
-/// A connection of quinn, with a certificate of its own making.
+/// A quinn connection with a self-signed certificate.
 struct Quinn {
     from: quinn::Connection,
     to: quinn::Connection,
@@ -240,15 +241,15 @@ async fn send_bare(load: Load) -> Duration {
     begin.elapsed()
 }
 
-/// One of those that are compared.
-enum Way {
+/// A transport under comparison.
+enum Contender {
     Links(Box<Adapter>),
     Quinn(Quinn),
     Socket,
 }
 
-impl Way {
-    /// How long it takes until the other end has all.
+impl Contender {
+    /// Returns the time until the receiver has the whole load.
     fn time(&mut self, runtime: &Runtime, load: Load) -> Duration {
         match self {
             Self::Links(adapter) => runtime.block_on(adapter.send(load)),
@@ -264,19 +265,24 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Prints what each reaches in turns with the others, and its share of the first, which bounds them.
-fn print_shares(runtime: &Runtime, ways: &mut [(&str, Way)], load: Load) {
-    let round = |_| ways.iter_mut().map(|(_, way)| way.time(runtime, load).as_secs_f64()).collect();
+/// Prints each transport's rate and its ratio to the first, which is the baseline.
+fn print_shares(runtime: &Runtime, contenders: &mut [(&str, Contender)], load: Load) {
+    let round = |_| {
+        contenders
+            .iter_mut()
+            .map(|(_, contender)| contender.time(runtime, load).as_secs_f64())
+            .collect()
+    };
     let rounds: Vec<Vec<f64>> = (0..ROUNDS).map(round).collect();
-    println!("{}: medians of {ROUNDS} rounds in turns", load.name);
-    for (at, (name, _)) in ways.iter().enumerate() {
+    println!("{}: medians of {ROUNDS} interleaved rounds", load.name);
+    for (at, (name, _)) in contenders.iter().enumerate() {
         let micros = median(rounds.iter().map(|round| round[at])) * 1e6;
         println!(
             "  {name:<22} {:6.2} M frames/s {:6.0} MB/s {:5.2} of {}",
             load.frames() as f64 / micros,
             load.bytes() as f64 / micros,
             median(rounds.iter().map(|round| round[0] / round[at])),
-            ways[0].0,
+            contenders[0].0,
         );
     }
 }
@@ -284,13 +290,13 @@ fn print_shares(runtime: &Runtime, ways: &mut [(&str, Way)], load: Load) {
 fn transport(criterion: &mut Criterion) {
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let _within = runtime.enter();
-    let links = |carrier| Way::Links(Box::new(runtime.block_on(Adapter::start(carrier))));
+    let links = |carrier| Contender::Links(Box::new(runtime.block_on(Adapter::start(carrier))));
     let mut quic = [
-        ("bare quinn", Way::Quinn(runtime.block_on(Quinn::start()))),
+        ("bare quinn", Contender::Quinn(runtime.block_on(Quinn::start()))),
         ("links over QUIC", links(Carrier::Quic)),
     ];
     let mut tcp = [
-        ("a bare socket", Way::Socket),
+        ("a bare socket", Contender::Socket),
         ("links over plain TCP", links(Carrier::TcpPlain)),
         ("links over TLS", links(Carrier::Tcp)),
     ];
@@ -298,14 +304,14 @@ fn transport(criterion: &mut Criterion) {
         let mut group = criterion.benchmark_group(load.name);
         group.sample_size(10).throughput(Throughput::Bytes((load.batch * load.frame_bytes) as u64));
         group.warm_up_time(Duration::from_millis(300)).measurement_time(Duration::from_secs(1));
-        for (name, way) in quic.iter_mut().chain(&mut tcp) {
+        for (name, contender) in quic.iter_mut().chain(&mut tcp) {
             group.bench_function(*name, |bencher| {
                 let of = |batches| Load { batches: usize::try_from(batches).unwrap(), ..load };
-                bencher.iter_custom(|batches| way.time(&runtime, of(batches)));
+                bencher.iter_custom(|batches| contender.time(&runtime, of(batches)));
             });
         }
         group.finish();
-        // As a test each sends one batch, and nothing is measured.
+        // Under `cargo test`, each sends one batch and nothing is measured.
         if std::env::args().any(|argument| argument == "--bench") {
             print_shares(&runtime, &mut quic, load);
             print_shares(&runtime, &mut tcp, load);

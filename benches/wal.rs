@@ -1,9 +1,9 @@
-//! Group commit of the write-ahead log alone: one call of `persist` for all that is outstanding.
+//! Measures group commit in the write-ahead log: one `persist` call for all outstanding appends.
 //!
-//! Owns: nothing but a scratch directory under the target directory, on the disk under test.
-//! Every append is a batch of one command in a record of its own, encoded before the clock starts,
-//! as it is in a replica, which sends the same bytes to its peers. The log is trimmed as it grows.
-//! The sync time of the machine stands beside each group of figures: without it they mean nothing.
+//! The log lives under the target directory and is trimmed as it grows. Each append is a
+//! one-command batch in its own record. It is encoded before timing starts, since a replica also
+//! reuses that encoding for its peers. The machine's fdatasync time is printed next to each group,
+//! as the figures depend on it.
 #![allow(
     clippy::unwrap_used,
     clippy::cast_precision_loss,
@@ -37,22 +37,22 @@ use paxos_storage::{Wal, WalOptions};
 
 use crate::sync_time::sync_times;
 
-/// As in `kv`: a call gives back what a thousand callers have allocated.
+/// The allocator of `kv`. One call frees the allocations of a thousand callers.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The log is trimmed to this many slots, so that freed segments are used again.
+/// The log is trimmed to this many slots, so that segments are recycled.
 const SLOTS_KEPT: u64 = 65_536;
 
-/// Appends in a call, where the log is compared with the bare loop.
+/// Appends per call in the comparison with the bare loop.
 const OUTSTANDING: u64 = 1024;
-/// After so many calls a log of either payload has begun to use its segments again.
+/// The number of calls after which the log recycles segments, for either payload size.
 const CALLS_AROUND: u64 = 1500;
-/// Calls in a round, and rounds.
+/// Calls per round, and the number of rounds.
 const CALLS: u64 = 48;
 const ROUNDS: usize = 11;
-/// The file of the bare loop is about as long as the segments that the log goes round in: a device may take longer
-/// for blocks that it has not seen for a while.
+/// The bare loop's file size. It matches the log's recycled segments, because a device may be
+/// slower on blocks not written recently.
 const BARE_BYTES: usize = 256 << 20;
 /// About 600 MB.
 const SCANNED_SLOTS: u64 = 512 << 10;
@@ -96,7 +96,7 @@ impl Journal {
         }
     }
 
-    /// As many appends as are outstanding.
+    /// Builds `outstanding` appends.
     fn call_untrimmed(&mut self, outstanding: u64) -> Vec<WriteBatch> {
         let mut call = Vec::with_capacity(outstanding as usize + 1);
         for _ in 0..outstanding {
@@ -110,7 +110,7 @@ impl Journal {
         call
     }
 
-    /// As many appends as are outstanding, and what keeps the log short.
+    /// Builds `outstanding` appends, plus a trim if one is due.
     fn call(&mut self, outstanding: u64) -> Vec<WriteBatch> {
         let mut call = self.call_untrimmed(outstanding);
         let trim = self.slot.saturating_sub(SLOTS_KEPT);
@@ -136,7 +136,7 @@ impl Journal {
     }
 }
 
-/// Prints how long the machine takes to write 4 KiB into a file with blocks and to sync it.
+/// Prints the time of a 4 KiB write and fdatasync to allocated blocks.
 fn print_sync_time(dir: &Path) {
     let times = sync_times(dir).unwrap();
     eprintln!(
@@ -146,14 +146,13 @@ fn print_sync_time(dir: &Path) {
     );
 }
 
-/// The least that a group commit can do: it gathers the records of 1,024 appends, each with its checksum and as long
-/// as in the log, writes them at once, and syncs. Into a file that has its blocks already, from its beginning to its
-/// end and again.
+/// The minimal group commit: gathers 1,024 checksummed records of the log's size, writes them at
+/// once, and fsyncs. It cycles through a preallocated file.
 struct Bare {
     file: File,
     record: Vec<u8>,
     call: Vec<u8>,
-    /// How many calls the file has room for.
+    /// The number of calls that fit in the file.
     calls: u64,
     at: u64,
 }
@@ -185,7 +184,7 @@ impl Bare {
         self.at = (self.at + 1) % self.calls;
     }
 
-    /// How long so many calls take, and how much of it they write and sync.
+    /// Returns the total time of `calls` calls, and the part spent in write and fsync.
     fn time(&mut self, calls: u64) -> (Duration, Duration) {
         let (mut whole, mut disk) = (Duration::ZERO, Duration::ZERO);
         for _ in 0..calls {
@@ -200,7 +199,7 @@ impl Bare {
     }
 }
 
-/// How much a log grows by a call of 1,024 appends.
+/// Returns the bytes that a call of 1,024 appends adds to a log.
 fn bytes_of_a_call(dir: &Path, payload: usize) -> usize {
     let used_after = |calls: u64| {
         let dir = dir.join(format!("probe-{payload}-{calls}"));
@@ -213,10 +212,11 @@ fn bytes_of_a_call(dir: &Path, payload: usize) -> usize {
     (used_after(2) - used_after(1)) as usize
 }
 
-/// Prints the log's rate beside that of the bare loop. They take turns, so that both meet the same disk.
+/// Prints the log's rate relative to the bare loop. They alternate, so both see the same disk
+/// conditions.
 fn print_share(dir: &Path, journal: &mut Journal, payload: usize) {
     let mut bare = Bare::open(dir, payload);
-    // Until it goes round, in files that were written to and not only made.
+    // Warm up until the log recycles segments that it has already written.
     journal.time(OUTSTANDING, CALLS_AROUND);
     let (mut shares, mut of_disk, mut rates) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
@@ -230,8 +230,9 @@ fn print_share(dir: &Path, journal: &mut Journal, payload: usize) {
     }
     let median = ROUNDS / 2;
     eprintln!(
-        "{payload} B, {OUTSTANDING} outstanding: {:.0} appends/s, {:.0} % of a bare group commit of records as long \
-         ({:.0} to {:.0} in {ROUNDS} rounds), {:.0} % of its write and fdatasync alone",
+        "{payload} B, {OUTSTANDING} outstanding: {:.0} appends/s, {:.0} % of a bare group \
+         commit of equal records ({:.0} to {:.0} in {ROUNDS} rounds), {:.0} % of only its write \
+         and fdatasync",
         rates[median],
         shares[median],
         shares[0],
@@ -240,7 +241,7 @@ fn print_share(dir: &Path, journal: &mut Journal, payload: usize) {
     );
 }
 
-/// Prints how fast a start reads and judges a log that is in the page cache: the disk's own rate is not asked.
+/// Prints the rate at which recovery scans and validates a log in the page cache.
 fn print_recovery_scan(dir: &Path) {
     let dir = dir.join("scan");
     let mut journal = Journal::open(&dir, 1024);

@@ -1,13 +1,14 @@
-//! How many instructions the protocol takes for a command: a figure that depends neither on the clock nor on who else uses the machine.
+//! Counts the protocol's instructions per command, a figure independent of clock speed and load.
 //!
 //! ```text
 //! cargo run --release --example instructions
 //! ```
 //!
-//! Three replicas commit and apply commands of 16 bytes on one thread, as in `cargo bench --bench core`, and valgrind counts.
-//! Exits with 1 if a command takes more than it may; without valgrind it says so, and counts nothing.
+//! Valgrind counts while three replicas commit and apply 16-byte commands on one thread, as in
+//! `cargo bench --bench core`. Exits with 1 if a limit is exceeded. Without valgrind, prints a
+//! notice and succeeds.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program talks to its user")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
 
 use std::env;
@@ -20,9 +21,9 @@ use crate::cluster::Cluster;
 #[path = "../benches/core/cluster.rs"]
 mod cluster;
 
-/// The commands in a batch, how many batches are counted, and the most instructions that a command may take on all
-/// three replicas together: a tenth more than it took when this was written, on x86-64, as the gate builds it. Whoever
-/// makes it faster lowers the bound.
+/// Commands per batch, batches to count, and the instruction limit per command over all three
+/// replicas. Each limit is 10 % above the count on x86-64 in the gate's build. Lower it after an
+/// optimisation.
 const WORKS: [(u64, u64, u64); 4] =
     [(1, 2000, 23_400), (16, 2000, 1710), (64, 1000, 640), (1024, 100, 285)];
 
@@ -34,28 +35,27 @@ fn main() -> ExitCode {
     }
     let mut is_within = true;
     for (per_batch, batches, bound) in WORKS {
-        // The difference is without the program's start.
+        // Subtracting two runs cancels the start-up cost.
         let counts = [batches, 2 * batches].map(|batches| count(batches, per_batch));
         let [Some(once), Some(twice)] = counts else {
             println!("valgrind is not installed: nothing was counted");
             return ExitCode::SUCCESS;
         };
         let each = (twice - once) / (batches * per_batch);
-        println!(
-            "{per_batch:>5} in a batch: {each:>6} instructions for each command, {bound} allowed"
-        );
+        println!("{per_batch:>5} per batch: {each:>6} instructions per command, limit {bound}");
         is_within &= each <= bound;
     }
     if is_within {
         return ExitCode::SUCCESS;
     }
     eprintln!(
-        "the protocol takes more instructions than before: docs/performance.md says how to find where"
+        "the protocol exceeds its instruction limit; docs/performance.md explains how to \
+         profile it"
     );
     ExitCode::FAILURE
 }
 
-/// Has so many batches committed and applied.
+/// Commits and applies `batches` batches.
 fn work(batches: u64, per_batch: u64) {
     let mut cluster = Cluster::elected();
     let payload = Bytes::from(vec![1; 16]);
@@ -68,7 +68,7 @@ fn work(batches: u64, per_batch: u64) {
     assert_eq!(cluster.applied(), [batches * per_batch; 3]);
 }
 
-/// The instructions of that work and of the program's start; nothing without valgrind.
+/// Counts the instructions of `work` plus start-up. Returns `None` without valgrind.
 fn count(batches: u64, per_batch: u64) -> Option<u64> {
     let program = env::current_exe().expect("this program has a path");
     let mut valgrind = Command::new("valgrind");

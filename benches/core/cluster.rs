@@ -1,7 +1,7 @@
-//! Three replicas on one thread: messages handed over by function call, an in-memory log that keeps every value until it
-//! is trimmed, and commands handed singly to be applied on all three.
+//! Three replicas on one thread, with messages passed by function call and logs in memory.
 //!
-//! Owns: [`Cluster`]. The peers package measures the same one (benches/peers).
+//! Every replica applies each command individually. `benches/peers` and `tools/instructions.rs`
+//! also include this file.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -20,22 +20,22 @@ use paxos::core::replica::Replica;
 use paxos::core::snapshot::{Governs, ImageDigest, SnapshotMeta};
 use paxos::core::value::{Command, Value};
 
-/// So many commands are kept, on each replica.
+/// Each replica trims its log after this many commands.
 pub(crate) const TRIM_EACH: u64 = 100_000;
 
-/// A replica with its log and its state machine: the sum of the payloads' first bytes.
+/// A replica, its log and its state machine, which sums the first byte of each payload.
 struct Node {
     id: ReplicaId,
     replica: Replica,
     log: Vec<Value>,
     applied: u64,
-    /// What had been applied when the log was trimmed.
+    /// The value of `applied` at the last trim.
     trimmed: u64,
     sum: u64,
     inbox: VecDeque<(ReplicaId, Message)>,
 }
 
-/// A snapshot that includes this slot.
+/// Returns the metadata of an empty snapshot at `slot`.
 fn snapshot(replica: &Replica, slot: Slot) -> SnapshotMeta {
     SnapshotMeta {
         group: GroupId::default(),
@@ -47,18 +47,18 @@ fn snapshot(replica: &Replica, slot: Slot) -> SnapshotMeta {
     }
 }
 
-/// The replicas, one of which leads.
+/// Three replicas with an elected leader.
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     leader: usize,
     now: Time,
     request: u64,
-    /// What the next batch is made of.
+    /// The commands of the next batch.
     entered: Vec<Command>,
 }
 
 impl Cluster {
-    /// A new cluster that has elected its leader.
+    /// Creates a cluster and elects a leader.
     pub(crate) fn elected() -> Self {
         let ids = [1, 2, 3].map(ReplicaId::new);
         let membership = Membership::voters_only(ids).unwrap();
@@ -71,7 +71,7 @@ impl Cluster {
             };
             let recovered = Recovered::formatted(format, Incarnation::first(0));
             let seed = u64::from(id.number());
-            // A drain of 1,024 commands of 1 KiB is one batch.
+            // Let 1,024 commands of 1 KiB fit in one batch.
             let config = Config { batch_bytes_max: 2 << 20, ..Config::default() };
             let replica =
                 Replica::recover(config, recovered, Slot::ZERO, seed, Time::ZERO).unwrap();
@@ -94,14 +94,14 @@ impl Cluster {
         }
     }
 
-    /// A command comes in, by itself.
+    /// Queues one command.
     pub(crate) fn enter(&mut self, payload: Bytes) {
         self.request += 1;
         let request = RequestNumber::new(self.request);
         self.entered.push(Command::apply(ClientId::new(1), request, payload));
     }
 
-    /// Has what came in chosen, and applied on all replicas.
+    /// Commits the queued commands and applies them on all replicas.
     pub(crate) fn drain(&mut self) {
         let room = Vec::with_capacity(self.entered.len());
         let batch = std::mem::replace(&mut self.entered, room);
@@ -110,17 +110,17 @@ impl Cluster {
         self.settle();
     }
 
-    /// How many commands each replica has applied.
+    /// Returns how many commands each replica has applied.
     pub(crate) fn applied(&self) -> [u64; 3] {
         [0, 1, 2].map(|at| self.nodes[at].applied)
     }
 
-    /// Hands outputs over until nobody has any.
+    /// Processes outputs until every replica is idle.
     fn settle(&mut self) {
         loop {
             let mut quiet = true;
             for index in 0..self.nodes.len() {
-                quiet &= !self.hand_over(index);
+                quiet &= !self.process_outputs(index);
             }
             if quiet {
                 return;
@@ -128,7 +128,7 @@ impl Cluster {
         }
     }
 
-    fn hand_over(&mut self, index: usize) -> bool {
+    fn process_outputs(&mut self, index: usize) -> bool {
         let mut busy = false;
         let now = self.now;
         while let Some((from, message)) = self.nodes[index].inbox.pop_front() {
@@ -173,7 +173,9 @@ impl Cluster {
                 | Output::QuorumReadsReady { .. }
                 | Output::QuorumReadsLost { .. }
                 | Output::SnapshotWanted { .. }
-                | Output::Halt(_) => unreachable!("nothing is old, read or broken"),
+                | Output::Halt(_) => {
+                    unreachable!("the benchmark has no lagging replicas, reads or faults")
+                }
                 Output::Idle { .. } => break,
             }
             busy = true;
@@ -184,7 +186,7 @@ impl Cluster {
             if node.applied - node.trimmed >= TRIM_EACH {
                 node.trimmed = node.applied;
                 node.log.clear();
-                // What is forgotten is in a snapshot, in hosts.
+                // A real host also takes a snapshot before it trims.
                 node.replica.handle_snapshot(&snapshot(&node.replica, applied));
                 node.replica.trim(applied).unwrap();
             }

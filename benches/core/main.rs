@@ -1,11 +1,11 @@
-//! W-core: the protocol alone, on the three replicas of [`cluster`].
+//! W-core: measures the protocol core on the three replicas of [`cluster`].
 //!
-//! Each command enters as its own `Bytes` by its own call; `per_drain` of them form a batch. The
-//! wire codec and the checksum are outside, as nothing crosses a wire.
+//! Each command is submitted separately as its own `Bytes`, and `per_drain` commands form a batch.
+//! There is no wire, so codec and checksum costs are excluded.
 
-#![allow(missing_docs, reason = "the macros of the harness make undocumented items")]
+#![allow(missing_docs, reason = "Criterion's macros generate undocumented items")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
-#![allow(clippy::print_stdout, reason = "a measurement talks to its user")]
+#![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
 
 mod cluster;
 
@@ -26,7 +26,7 @@ fn run(cluster: &mut Cluster, count: u64, per_drain: u64, payload: &Bytes) {
         cluster.drain();
         sent += batch;
     }
-    assert_eq!(cluster.applied(), target, "all three applied it all");
+    assert_eq!(cluster.applied(), target, "every replica applied every command");
 }
 
 fn core(criterion: &mut Criterion) {
@@ -43,8 +43,9 @@ fn core(criterion: &mut Criterion) {
     }
     group.finish();
     println!(
-        "bounded by one core: a batch takes as many inputs on the three replicas whatever is in it, and no payload \
-         is copied.\n`cargo run --release --example instructions` counts their instructions."
+        "limited by one core: a batch costs the same number of inputs whatever its size, and no \
+         payload is copied.\n\
+         `cargo run --release --example instructions` counts the instructions."
     );
 }
 

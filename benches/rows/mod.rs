@@ -1,6 +1,4 @@
-//! Rows of a bench whose clients call at once: each with its throughput, and what bounded it.
-//!
-//! Owns: [`Row`], and [`Rows`], the runtime in which they are measured.
+//! Runs Criterion benchmarks with concurrent clients, and prints the bottleneck of each.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +8,10 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::usage::Usage;
 
-/// Calls that each client makes between two readings of the clock, at least: the first and the last of them
-/// have less beside them than the others.
+/// Calls per client in one iteration. This amortizes the lower concurrency at its start and end.
 const CALLS: u64 = 16;
 
-/// So many clients, and how many answers a call of one has.
+/// One benchmark: the number of clients, and the answers per call.
 pub(crate) struct Row {
     pub(crate) name: String,
     pub(crate) clients: usize,
@@ -32,7 +29,7 @@ impl Rows {
         self.0.block_on(future)
     }
 
-    /// Measures a row. `client` makes a client, which is told how many calls to make.
+    /// Measures a row. `client` creates a client, which takes the number of calls to make.
     pub(crate) fn measure<C, F>(
         &self,
         group: &mut BenchmarkGroup<'_, WallTime>,

@@ -1,6 +1,4 @@
-//! Who asks: a client in a node's process, one that reaches it over QUIC, or one of a `kv` server.
-//!
-//! Owns: [`Client`], and [`Mix`], what all of them ask.
+//! The three kinds of client (in-process, remote over QUIC, and `kv`) and the request mix.
 
 use std::fmt::Display;
 
@@ -8,24 +6,24 @@ use bytes::Bytes;
 use paxos::{Consistency, Delivery, RemoteClient};
 
 use crate::cluster::Sink;
-use crate::resp::{Connection, Request};
+use crate::kv::{Connection, Request};
 use crate::tally::Kind;
 
-/// What is asked.
+/// The requests that clients send.
 #[derive(Clone, Debug)]
 pub(crate) struct Mix {
-    /// What each command holds.
+    /// The content of each command.
     pub(crate) payload: Bytes,
-    /// Of a hundred requests so many read.
+    /// The percentage of requests that are reads.
     pub(crate) reads: u64,
     pub(crate) consistency: Consistency,
     pub(crate) delivery: Delivery,
-    /// How many commands are asked for at once.
+    /// The number of commands per call.
     pub(crate) together: usize,
 }
 
 impl Mix {
-    /// What the request with this number is: reads are spread evenly.
+    /// Returns the kind of request `number`. Reads are spread evenly.
     pub(crate) fn kind(&self, number: u64) -> Kind {
         if number % 100 * self.reads % 100 < self.reads { Kind::Read } else { Kind::Write }
     }
@@ -39,7 +37,7 @@ pub(crate) enum Client {
 }
 
 impl Client {
-    /// Asks, and waits for the answer. Returns how many commands or reads that were.
+    /// Sends a request and waits for the answer. Returns the number of commands or reads completed.
     pub(crate) async fn ask(&self, mix: &Mix, number: u64) -> (Kind, Result<u64, String>) {
         let kind = mix.kind(number);
         let (consistency, delivery) = (mix.consistency, mix.delivery);
@@ -48,7 +46,7 @@ impl Client {
             let replies = match self {
                 Self::Node(client) => client.execute_all(commands).await,
                 Self::Remote(client) => client.execute_all(commands).await,
-                Self::Kv(_) => return (kind, Err("kv has no groups".to_owned())),
+                Self::Kv(_) => return (kind, Err("kv does not support --together".to_owned())),
             };
             return (kind, ended(replies).map(|()| mix.together as u64));
         }

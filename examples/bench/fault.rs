@@ -1,6 +1,4 @@
-//! What happens to whoever asks while something breaks.
-//!
-//! Owns: [`Fault`], how it is caused and mended, and [`Dip`], what it did to the answers.
+//! Injects a fault during a measurement and summarizes its effect on throughput.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,11 +7,11 @@ use std::time::{Duration, Instant};
 use paxos::MemoryFaults;
 
 use crate::cluster::Cluster;
-use crate::watch::Sample;
+use crate::sampler::Sample;
 
-/// Rates are taken over so long; within it some answers are always due.
+/// The window for computing rates. A healthy cluster always answers within it.
 const SPAN: Duration = Duration::from_millis(100);
-/// A fault that has no effect within this time has none.
+/// A drop that starts later than this is not attributed to the fault.
 const EFFECT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -41,19 +39,19 @@ impl FromStr for Fault {
             "kill-leader" => Ok(Self::KillLeader),
             "slow-disk" => Ok(Self::SlowDisk),
             "loss" => Ok(Self::Loss),
-            _ => Err(format!("no fault is called {name}: there are kill-leader, slow-disk, loss")),
+            _ => Err(format!("unknown fault {name}: expected kill-leader, slow-disk or loss")),
         }
     }
 }
 
 impl Fault {
-    /// Causes it.
-    pub(crate) async fn strike(self, cluster: &mut Cluster) -> Result<(), String> {
+    /// Starts the fault.
+    pub(crate) async fn inject(self, cluster: &mut Cluster) -> Result<(), String> {
         let leader = cluster.leader().await?;
         match self {
-            // Dropped, it stops where it stands, as a crash would have it.
+            // Dropping a node stops it immediately, like a crash.
             Self::KillLeader => drop(cluster.nodes.remove(leader)),
-            Self::SlowDisk => cluster.seats[leader].1.set(true),
+            Self::SlowDisk => cluster.setups[leader].1.set(true),
             Self::Loss => {
                 let (loss, seed) = (1, 7);
                 cluster.network.set_faults(MemoryFaults { loss, seed, ..MemoryFaults::default() });
@@ -62,34 +60,34 @@ impl Fault {
         Ok(())
     }
 
-    /// Ends it; whether that can be done. Who was killed stays so.
-    pub(crate) fn mend(self, cluster: &Cluster) -> bool {
+    /// Ends the fault. Returns `false` for a killed leader, which stays down.
+    pub(crate) fn heal(self, cluster: &Cluster) -> bool {
         match self {
             Self::KillLeader => return false,
-            Self::SlowDisk => cluster.seats.iter().for_each(|(_, brake)| brake.set(false)),
+            Self::SlowDisk => cluster.setups.iter().for_each(|(_, throttle)| throttle.set(false)),
             Self::Loss => cluster.network.set_faults(MemoryFaults::default()),
         }
         true
     }
 }
 
-/// Answers around a fault.
+/// The throughput around a fault.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub(crate) struct Dip {
     pub(crate) fault: String,
-    /// When it struck and when it was mended, in seconds of the window.
+    /// The start and end of the fault, in seconds since the window opened.
     pub(crate) struck: f64,
     pub(crate) mended: Option<f64>,
-    /// Answers a second in the middle of the time before, and the fewest after.
+    /// Answers per second: the median before the fault, and the minimum after it.
     pub(crate) usual: f64,
     pub(crate) least: f64,
     /// The longest time without any answer, in milliseconds.
     pub(crate) silence_ms: f64,
-    /// Whether there were fewer than half as many answers as usual within a second.
+    /// Whether throughput fell below half of `usual` within a second.
     pub(crate) had_effect: bool,
-    /// How long after the fault there were as many again; none if that did not happen.
+    /// The time from the fault until throughput was back at half of `usual`, if it recovered.
     pub(crate) recovered_ms: Option<f64>,
-    /// Seconds, and answers a second around them.
+    /// Pairs of time in seconds and answers per second.
     pub(crate) timeline: Vec<(f64, f64)>,
 }
 
@@ -132,7 +130,7 @@ impl Dip {
     }
 }
 
-/// From when to when, and answers a second in between.
+/// Returns the start, end and answer rate of each sliding window.
 fn rates(samples: &[Sample]) -> Vec<(Instant, Instant, f64)> {
     let mut rates = Vec::new();
     let mut start = 0;
@@ -150,7 +148,7 @@ fn rates(samples: &[Sample]) -> Vec<(Instant, Instant, f64)> {
     rates
 }
 
-/// The longest time after this one in which no answer came, as fine as the samples are.
+/// Returns the longest time without an answer from `after` on, at sample resolution.
 fn silence(samples: &[Sample], after: Instant) -> Duration {
     let (mut longest, mut since) = (Duration::ZERO, None::<Sample>);
     for sample in samples.iter().filter(|sample| sample.at >= after) {
@@ -168,7 +166,7 @@ fn silence(samples: &[Sample], after: Instant) -> Duration {
 mod tests {
     use super::*;
 
-    /// A thousand answers a second, none for 600 ms after the first second, then 800.
+    /// The input has 1,000 answers per second for 1 s, none for 600 ms, then 800 per second.
     #[test]
     fn a_dip_is_as_deep_and_as_long_as_it_was() {
         let begin = Instant::now();
@@ -180,19 +178,22 @@ mod tests {
         };
         let sample = |millis| Sample { at: at(millis), answered: answered(millis) };
         let samples: Vec<Sample> = (0..150).map(|number| sample(number * 20)).collect();
-        let dip = Dip::of(Fault::KillLeader, &samples, at(1000), None).expect("it was measured");
+        let dip = Dip::of(Fault::KillLeader, &samples, at(1000), None)
+            .expect("there are samples before the fault");
         assert!((dip.usual - 1000.0).abs() < 1.0, "{}", dip.usual);
         assert!(dip.least < 1.0, "{}", dip.least);
         assert!((dip.silence_ms - 600.0).abs() <= 20.0, "{}", dip.silence_ms);
-        let recovered = dip.recovered_ms.expect("it had an effect");
+        let recovered = dip.recovered_ms.expect("throughput recovered");
         assert!((560.0..=640.0).contains(&recovered), "{recovered}");
 
         let steady: Vec<Sample> =
             (0..150).map(|number| Sample { at: at(number * 20), answered: number }).collect();
-        let dip = Dip::of(Fault::Loss, &steady, at(1000), Some(at(2000))).expect("it was measured");
+        let dip = Dip::of(Fault::Loss, &steady, at(1000), Some(at(2000)))
+            .expect("there are samples before the fault");
         assert_eq!((dip.had_effect, dip.recovered_ms), (false, None));
         let stopped: Vec<Sample> = samples.iter().copied().take(70).collect();
-        let dip = Dip::of(Fault::Loss, &stopped, at(1000), None).expect("it was measured");
+        let dip = Dip::of(Fault::Loss, &stopped, at(1000), None)
+            .expect("there are samples before the fault");
         assert_eq!((dip.had_effect, dip.recovered_ms), (true, None));
     }
 }

@@ -1,7 +1,4 @@
-//! What no replicated log on this machine can go below: a round trip and a sync; and the most that one log
-//! can take.
-//!
-//! Owns: the measurements of [`Floor`], each of them without a replica.
+//! Measures the machine's own limits: round-trip time, fsync time and the maximum rate of one log.
 
 use std::fs::File;
 use std::future::poll_fn;
@@ -15,32 +12,32 @@ use paxos::core::port::{Channel, Frame, Lane, Sent, Transport, TransportEvent};
 use paxos::quic::Carrier;
 use paxos::{Incarnation, MemoryNetwork, ReplicaId};
 
-use crate::cluster::Seat;
+use crate::cluster::NodeSetup;
 use crate::sync_time::sync_times;
 
-/// Of so many round trips and syncs the one in the middle counts.
+/// The number of round trips whose median is reported.
 const TIMES: usize = 100;
-/// What links may take to come up, and each frame to come back.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// What the log writes beside a command's own bytes: its envelope and its place in a session.
+/// The timeout of the round-trip measurement.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The log's overhead per command in bytes: the envelope and the session position.
 const COMMAND_AROUND: usize = 58;
-/// As many writes as are timed for the limit of one log.
+/// The number of writes timed by `commit_limit`.
 const WRITES: u64 = 24;
 
-/// More than this in one write makes no log faster.
+/// The maximum write size. Larger writes do not increase throughput.
 const TOGETHER_MAX: usize = 16 << 20;
 
-/// What the machine takes without us.
+/// The latencies of the machine without any replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
 pub(crate) struct Floor {
-    /// Microseconds of a frame there and back, over the same transport.
+    /// The round-trip time of a frame over the same transport.
     pub(crate) round_trip_us: f64,
-    /// Microseconds of an fdatasync, before and after; none without a disk.
+    /// The fdatasync time before and after the run. `None` without a disk.
     pub(crate) sync_us: Option<(f64, f64)>,
 }
 
 impl Floor {
-    /// The least that a write can take.
+    /// Returns the lowest possible write latency.
     pub(crate) fn write_us(&self) -> f64 {
         self.round_trip_us
             + self.sync_us.map_or(0.0, |(before, after)| f64::midpoint(before, after))
@@ -52,14 +49,14 @@ fn median_us(mut times: Vec<Duration>) -> f64 {
     times.get(times.len() / 2).map_or(0.0, |time| time.as_secs_f64() * 1e6)
 }
 
-/// Microseconds of a sync, at the median.
+/// Returns the median fdatasync time in microseconds.
 pub(crate) fn sync_us(dir: &Path) -> io::Result<f64> {
     std::fs::create_dir_all(dir)?;
     sync_times(dir).map(median_us)
 }
 
-/// How many commands a second one log can take, if so many are always ready: one write of all, or of as many as
-/// make sense, and one sync.
+/// Returns the commands per second that one log can persist with `outstanding` always ready, using
+/// one write and one fsync per group.
 pub(crate) fn commit_limit(dir: &Path, outstanding: usize, payload: usize) -> io::Result<f64> {
     let path = dir.join("commit-probe");
     let file = File::create(&path)?;
@@ -80,13 +77,13 @@ pub(crate) fn commit_limit(dir: &Path, outstanding: usize, payload: usize) -> io
     Ok(WRITES as f64 * together as f64 / took)
 }
 
-/// How long a frame takes to a peer and back.
+/// Returns the median round-trip time of a frame in microseconds.
 pub(crate) async fn round_trip_us(carrier: Option<Carrier>) -> Result<f64, String> {
-    let seats = Seat::all(2, carrier, None).map_err(|error| error.to_string())?;
+    let setups = NodeSetup::all(2, carrier, None).map_err(|error| error.to_string())?;
     let network = MemoryNetwork::new();
     let mut ends = Vec::new();
-    for mut seat in seats {
-        ends.push(seat.transport().map_err(|error| error.to_string())?);
+    for mut setup in setups {
+        ends.push(setup.transport().map_err(|error| error.to_string())?);
     }
     let times = if let (Some(one), Some(other)) = (ends.pop().flatten(), ends.pop().flatten()) {
         bounce(one, other).await
@@ -94,7 +91,9 @@ pub(crate) async fn round_trip_us(carrier: Option<Carrier>) -> Result<f64, Strin
         let end = |number| network.transport(ReplicaId::new(number));
         bounce(end(1), end(2)).await
     };
-    times.map(median_us).ok_or_else(|| "two ends of a link do not reach each other".to_owned())
+    times.map(median_us).ok_or_else(|| {
+        "cannot measure the round trip: the two transports did not exchange frames".to_owned()
+    })
 }
 
 async fn bounce(
@@ -111,7 +110,7 @@ async fn bounce(
             }
         }
     });
-    // A task of its own, as a node is.
+    // Run in a spawned task, as a node does.
     let mut thrown = tokio::spawn(async move {
         while !matches!(poll_fn(|cx| near.poll_event(cx)).await?, TransportEvent::Up { .. }) {}
         let mut times = Vec::new();
@@ -128,7 +127,7 @@ async fn bounce(
         }
         Some(times)
     });
-    let times = tokio::time::timeout(PATIENCE, &mut thrown).await;
+    let times = tokio::time::timeout(TIMEOUT, &mut thrown).await;
     thrown.abort();
     echo.abort();
     times.ok()?.ok()?

@@ -1,6 +1,6 @@
-//! A connection to a server that speaks the Redis protocol, with any number of requests under way.
+//! A pipelined connection to a `kv` server.
 //!
-//! Owns: [`Connection`]. Requests that are ready together leave by one write; replies come in their order.
+//! Requests that are ready together share one write. Replies arrive in request order.
 
 use std::io;
 
@@ -11,12 +11,12 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 
-/// So many keys are written and read in turn.
+/// The number of keys, which are used round-robin.
 const KEYS: u64 = 10_000;
-/// Requests that leave together at most.
+/// The maximum requests per write.
 const TOGETHER_MAX: usize = 1024;
 
-/// Told what came of a request.
+/// Receives the result of a request.
 type Waiter = oneshot::Sender<Result<(), String>>;
 
 #[derive(Clone, Copy, Debug)]
@@ -25,14 +25,14 @@ pub(crate) enum Request {
     Get(u64),
 }
 
-/// Clones share one connection.
+/// A handle to a connection, which its clones share.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     requests: mpsc::UnboundedSender<(Request, Waiter)>,
 }
 
 impl Connection {
-    /// Connects to `host:port`. Every value that is written is `payload`.
+    /// Connects to `host:port`. Every `SET` writes `payload`.
     pub(crate) async fn open(address: &str, payload: Bytes) -> Result<Self, String> {
         let stream = TcpStream::connect(address).await;
         let stream = stream.map_err(|error| format!("cannot connect to {address}: {error}"))?;
@@ -46,7 +46,7 @@ impl Connection {
     }
 
     pub(crate) async fn ask(&self, request: Request) -> Result<(), String> {
-        let ended = || "the connection ended".to_owned();
+        let ended = || "the connection closed".to_owned();
         let (waiter, reply) = oneshot::channel();
         self.requests.send((request, waiter)).map_err(|_| ended())?;
         reply.await.unwrap_or_else(|_| Err(ended()))

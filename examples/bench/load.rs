@@ -1,9 +1,9 @@
-//! Requests, one after the other or at a given rate, until they are told to end.
+//! Closed-loop and open-loop load generators.
 //!
-//! Owns: [`Load`]. In a closed loop each client asks when it was answered. In an open one requests come
-//! as they do from many people who know nothing of each other, whatever became of those before: the time
-//! of each is counted from when it was meant to be sent, so that what waits in a queue is not left out.
-//! Invariant: requests of an open loop without an answer are bounded; those beyond are counted.
+//! In a closed loop, each client sends its next request when the previous one is answered. In an
+//! open loop, requests arrive as a Poisson process, regardless of answers. Their latency counts
+//! from the scheduled send time, so it includes queueing. Open-loop requests beyond the in-flight
+//! limit are counted but not sent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,12 +17,12 @@ use tokio::task::JoinHandle;
 use crate::client::{Client, Mix};
 use crate::tally::{Latencies, Tally, no_latencies};
 
-/// Requests of an open loop without an answer: below what a node takes from one client.
+/// The open loop's in-flight limit, which is below a node's limit per client.
 const UNANSWERED_MAX: u32 = 50_000;
-/// A client that was refused does not ask again at once.
+/// The pause before a client retries after an error.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Requests that are under way.
+/// A running load.
 pub(crate) struct Load {
     pub(crate) tally: Arc<Tally>,
     ended: Arc<AtomicBool>,
@@ -32,12 +32,12 @@ pub(crate) struct Load {
 enum Source {
     /// A task for each client.
     Closed(Vec<JoinHandle<()>>),
-    /// A thread that sends each request when its time has come, and what is left of its places.
+    /// A thread that sends requests on schedule, and the remaining in-flight permits.
     Open(thread::JoinHandle<Latencies>, Arc<Semaphore>),
 }
 
 impl Load {
-    /// Each client asks as soon as it was answered.
+    /// Starts a closed loop.
     pub(crate) fn closed(clients: Vec<Client>, mix: &Mix) -> Self {
         let (tally, ended) = (Arc::new(Tally::new()), Arc::new(AtomicBool::new(false)));
         let task = |(place, client)| {
@@ -48,7 +48,7 @@ impl Load {
         Self { tally, ended, source: Source::Closed(tasks) }
     }
 
-    /// So many requests a second, by the clients in turn.
+    /// Starts an open loop of `rate` requests per second, rotating through the clients.
     pub(crate) fn open(clients: Vec<Client>, mix: &Mix, rate: f64) -> Self {
         let (tally, ended) = (Arc::new(Tally::new()), Arc::new(AtomicBool::new(false)));
         let places = Arc::new(Semaphore::new(UNANSWERED_MAX as usize));
@@ -64,20 +64,20 @@ impl Load {
         Self { tally, ended, source: Source::Open(thread, places) }
     }
 
-    /// Sends nothing more, and waits for all answers. Returns by how much requests of an open loop left too
-    /// late, which is this program's doing and a part of their latencies.
+    /// Stops sending and waits for all answers. For an open loop, returns how late requests were
+    /// sent. That delay comes from this program, but is included in the latencies.
     pub(crate) async fn end(self) -> Result<Option<Latencies>, String> {
         self.ended.store(true, Ordering::Relaxed);
         match self.source {
             Source::Closed(tasks) => {
                 for task in tasks {
-                    task.await.map_err(|error| format!("a client ended: {error}"))?;
+                    task.await.map_err(|error| format!("a client task failed: {error}"))?;
                 }
                 Ok(None)
             }
             Source::Open(thread, places) => {
                 let late = tokio::task::spawn_blocking(|| thread.join()).await;
-                let late = late.ok().and_then(Result::ok).ok_or("the source of requests ended")?;
+                let late = late.ok().and_then(Result::ok).ok_or("the open-loop thread panicked")?;
                 let all = places.acquire_many(UNANSWERED_MAX).await;
                 all.map(drop).map_err(|error| error.to_string())?;
                 Ok(Some(late))
@@ -86,7 +86,7 @@ impl Load {
     }
 }
 
-/// Asks one request after the other.
+/// Runs one closed-loop client.
 async fn repeat(place: usize, client: Client, mix: Mix, tally: Arc<Tally>, ended: Arc<AtomicBool>) {
     let mut begin = Instant::now();
     for number in place as u64.. {
@@ -104,7 +104,7 @@ async fn repeat(place: usize, client: Client, mix: Mix, tally: Arc<Tally>, ended
     }
 }
 
-/// What the thread of an open loop needs.
+/// The state of the open loop's thread.
 struct Arrivals {
     clients: Vec<Client>,
     mix: Arc<Mix>,
@@ -119,7 +119,7 @@ impl Arrivals {
         let mut intended = Instant::now();
         for number in 0.. {
             intended += gaps.next();
-            // The timers of the runtime know milliseconds alone.
+            // Tokio's timers have only millisecond resolution.
             thread::sleep(intended.saturating_duration_since(Instant::now()));
             if ended.load(Ordering::Relaxed) {
                 break;
@@ -146,8 +146,7 @@ impl Arrivals {
     }
 }
 
-/// Times between requests that know nothing of each other: their mean is given, and short ones are the most
-/// frequent.
+/// Exponentially distributed times between requests.
 struct Gaps {
     mean: f64,
     seed: u64,
@@ -162,7 +161,7 @@ impl Gaps {
         self.seed ^= self.seed << 13;
         self.seed ^= self.seed >> 7;
         self.seed ^= self.seed << 17;
-        // Above zero and at most one.
+        // Uniform in (0, 1].
         let drawn = ((self.seed >> 11) + 1) as f64 / (1_u64 << 53) as f64;
         Duration::from_secs_f64(-drawn.ln() * self.mean)
     }
@@ -176,7 +175,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::resp::Connection;
+    use crate::kv::Connection;
 
     #[test]
     fn gaps_have_the_mean_that_was_asked_for_and_no_rhythm() {
@@ -184,17 +183,17 @@ mod tests {
         let drawn: Vec<f64> = (0..100_000).map(|_| gaps.next().as_secs_f64()).collect();
         let mean = drawn.iter().sum::<f64>() / drawn.len() as f64;
         assert!((mean - 0.001).abs() < 0.00002, "{mean}");
-        // Of an exponential distribution, as many are above the mean as 1 in e.
+        // In an exponential distribution, a fraction of 1/e lies above the mean.
         let above = drawn.iter().filter(|gap| **gap > mean).count() as f64 / drawn.len() as f64;
         assert!((above - 0.3679).abs() < 0.01, "{above}");
     }
-    /// A server that answers everything that came, once at the end of each stretch.
+    /// Runs a server that answers all pending requests once per `stretch`.
     async fn stall(listener: TcpListener, stretch: Duration) {
-        let (mut stream, _) = listener.accept().await.expect("a client comes");
+        let (mut stream, _) = listener.accept().await.expect("the client connects");
         let mut bytes = vec![0; 1 << 20];
         loop {
             tokio::time::sleep(stretch).await;
-            let read = stream.read(&mut bytes).await.expect("the client is there");
+            let read = stream.read(&mut bytes).await.expect("the connection is readable");
             let asked = String::from_utf8_lossy(&bytes[..read]).matches('*').count();
             if read == 0 || stream.write_all("+OK\r\n".repeat(asked).as_bytes()).await.is_err() {
                 return;
@@ -202,7 +201,7 @@ mod tests {
         }
     }
 
-    /// A client of such a server, and what it asks.
+    /// Returns a client of a stalling server, and its request mix.
     async fn stalled() -> (Vec<Client>, Mix) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let address = listener.local_addr().expect("it is bound").to_string();
@@ -213,7 +212,7 @@ mod tests {
         (vec![Client::Kv(connection)], mix)
     }
 
-    /// A client that waits for its answer sees one slow request where a hundred people waited.
+    /// A closed loop would record one slow request here, although a hundred were delayed.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_open_loop_asks_on_while_nobody_is_answered() {
         let (clients, mix) = stalled().await;
@@ -224,7 +223,7 @@ mod tests {
         load.end().await.expect("all are answered");
         let counted = tally.take();
         assert_eq!((counted.errors, counted.unsent), (0, 0), "{:?}", counted.error);
-        // One in each millisecond, as long apart from the next answer as they came before it.
+        // About one request per millisecond, each waiting until the server's next round.
         let (count, most) = (counted.writes.len(), lasted.as_millis() as u64 + 300);
         assert!((500..most).contains(&count), "{count} in {lasted:?}");
         let half = counted.writes.value_at_quantile(0.5) / 1_000_000;
@@ -243,7 +242,7 @@ mod tests {
             runtime: Handle::current(),
         };
         let late = Duration::from_secs(30);
-        arrivals.send(0, Instant::now().checked_sub(late).expect("the machine runs for longer"));
+        arrivals.send(0, Instant::now().checked_sub(late).expect("the uptime exceeds 30 s"));
         drop(places.acquire().await);
         assert!(tally.take().writes.max() >= late.as_nanos() as u64);
     }

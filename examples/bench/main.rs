@@ -1,14 +1,14 @@
-//! How fast a cluster answers, and how far that is from what the machine can do.
+//! Measures a cluster's throughput and latency, and compares them with the machine's limits.
 //!
 //! ```text
 //! cargo run --release --example bench -- --clients 1,64,1024 --storage wal --transport quic --html bench.html
 //! ```
 //!
-//! Owns: the program's course from its arguments to its results. `bench --help` says the rest.
-//! Source: closed and open loops as Schroeder et al. tell them apart; latencies from when a request was meant
-//! to be sent are Gil Tene's remedy for what he calls coordinated omission.
+//! `bench --help` lists the options. Closed and open loops follow Schroeder et al. Open-loop
+//! latency counts from the scheduled send time, which avoids what Gil Tene calls coordinated
+//! omission.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program talks to its user")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss, reason = "figures are shown rounded")]
 
 mod client;
@@ -16,20 +16,20 @@ mod cluster;
 mod contrast;
 mod fault;
 mod floor;
+mod kv;
 mod load;
 mod options;
 mod page;
 mod plot;
 mod report;
-mod resp;
-mod site;
+mod sampler;
 #[path = "../../benches/sync_time.rs"]
 mod sync_time;
 mod table;
 mod tally;
+mod target;
 mod trial;
 mod usage;
-mod watch;
 mod window;
 
 use std::fs;
@@ -43,8 +43,8 @@ use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
 use crate::options::{Options, Scenario, parse};
 use crate::report::{Report, Row};
-use crate::site::{Seating, Site};
-use crate::trial::Pace;
+use crate::target::{Placement, Target};
+use crate::trial::LoadLevel;
 
 fn main() -> ExitCode {
     let options = parse(std::env::args().skip(1)).unwrap_or_else(|error| error.exit());
@@ -63,40 +63,40 @@ fn main() -> ExitCode {
 }
 
 async fn run(mut options: Options) -> Result<(), String> {
-    // Of its own, and gone with this run: keys are new in each.
+    // Use a fresh temporary directory, since each run generates new keys.
     let scratch = tempfile::Builder::new().prefix("bench-").tempdir_in(&options.dir);
     let scratch = scratch.map_err(|error| {
-        format!("no directory can be made in {}: {error}", options.dir.display())
+        format!("cannot create a directory in {}: {error}", options.dir.display())
     })?;
     options.plan.disk = options.is_durable.then(|| scratch.path().to_owned());
     let disk = options.plan.disk.as_deref();
-    let (mut floor, mut site) = if options.kv.is_empty() {
-        // Where no request needs a round trip there is nothing to compare with.
+    let (mut floor, mut target) = if options.kv.is_empty() {
+        // A load that needs no round trip has no floor to compare with.
         let floor = if is_local(&options) { None } else { Some(floor(&options, disk).await?) };
-        (floor, Site::start(&options.plan, options.is_remote).await?)
+        (floor, Target::start(&options.plan, options.is_remote).await?)
     } else {
-        (None, Site::Kv(options.kv.clone()))
+        (None, Target::Kv(options.kv.clone()))
     };
     let (rows, dip) = match options.scenario {
-        Scenario::Nothing => (rows(&options, &site).await?, None),
+        Scenario::Nothing => (rows(&options, &target).await?, None),
         Scenario::Fault(fault) => {
-            let (row, dip) = break_meanwhile(&options, &mut site, fault).await?;
+            let (row, dip) = measure_with_fault(&options, &mut target, fault).await?;
             (vec![row], dip)
         }
         Scenario::Flood(outstanding, after) => {
-            let (pace, other) = (options.paces[0], (outstanding, after));
-            contrast::beside_a_flood(&options.trial, &site, pace, other).await?;
+            let (level, other) = (options.levels[0], (outstanding, after));
+            contrast::beside_a_flood(&options.trial, &target, level, other).await?;
             (Vec::new(), None)
         }
         Scenario::SlowFollower => {
-            contrast::with_a_slow_follower(&options.trial, &site, options.paces[0]).await?;
+            contrast::with_a_slow_follower(&options.trial, &target, options.levels[0]).await?;
             (Vec::new(), None)
         }
     };
-    if let (true, Some(cluster)) = (options.has_metrics, site.cluster()) {
+    if let (true, Some(cluster)) = (options.has_metrics, target.cluster()) {
         println!("{}", cluster.nodes[cluster.leader().await?].metrics());
     }
-    if let Site::Nodes(cluster) | Site::Doors(cluster, _) = site {
+    if let Target::Nodes(cluster) | Target::ClientPorts(cluster, _) = target {
         cluster.stop().await?;
     }
     if let (Some(Floor { sync_us: Some((_, after)), .. }), Some(disk)) = (&mut floor, disk) {
@@ -106,17 +106,17 @@ async fn run(mut options: Options) -> Result<(), String> {
     if rows.is_empty() {
         return Ok(());
     }
-    tell(&options, &Report { setting, arguments, floor, rows, dip })
+    publish(&options, &Report { setting, arguments, floor, rows, dip })
 }
 
-/// Measures one load after the other.
-async fn rows(options: &Options, site: &Site) -> Result<Vec<Row>, String> {
+/// Measures each load in turn.
+async fn rows(options: &Options, target: &Target) -> Result<Vec<Row>, String> {
     let mut rows = Vec::new();
-    for pace in &options.paces {
-        let measured = options.trial.measure(site, *pace).await?;
-        let mut row = Row::of(&measured, pace.clients, pace.rate);
-        if let (Some(disk), None, true) = (&options.plan.disk, pace.rate, row.writes.is_some()) {
-            let limit = floor::commit_limit(disk, pace.clients, options.trial.mix.payload.len());
+    for level in &options.levels {
+        let measured = options.trial.measure(target, *level).await?;
+        let mut row = Row::of(&measured, level.clients, level.rate);
+        if let (Some(disk), None, true) = (&options.plan.disk, level.rate, row.writes.is_some()) {
+            let limit = floor::commit_limit(disk, level.clients, options.trial.mix.payload.len());
             row.commit_limit = Some(limit.map_err(|error| error.to_string())?);
         }
         rows.push(row);
@@ -124,29 +124,29 @@ async fn rows(options: &Options, site: &Site) -> Result<Vec<Row>, String> {
     Ok(rows)
 }
 
-/// Measures a load while something breaks after a third of the time, and is mended after another.
-async fn break_meanwhile(
+/// Measures a load with a fault active during the middle third.
+async fn measure_with_fault(
     options: &Options,
-    site: &mut Site,
+    target: &mut Target,
     fault: Fault,
 ) -> Result<(Row, Option<Dip>), String> {
-    let (trial, Pace { clients, rate }) = (&options.trial, options.paces[0]);
+    let (trial, LoadLevel { clients, rate }) = (&options.trial, options.levels[0]);
     let third = trial.lasts / 3;
-    let load = trial.warm(site, options.paces[0]).await?;
-    let window = trial.open(&load, site, options.paces[0]);
+    let load = trial.warm(target, options.levels[0]).await?;
+    let window = trial.open(&load, target, options.levels[0]);
     tokio::time::sleep(third).await;
     let struck = Instant::now();
-    let cluster = site.cluster_mut().ok_or("the nodes are elsewhere")?;
-    fault.strike(cluster).await?;
+    let cluster = target.cluster_mut().ok_or("--fault needs in-process nodes")?;
+    fault.inject(cluster).await?;
     tokio::time::sleep(third).await;
-    let mended = fault.mend(cluster).then(Instant::now);
+    let mended = fault.heal(cluster).then(Instant::now);
     tokio::time::sleep(third).await;
-    let measured = window.close(load, site.cluster()).await?;
+    let measured = window.close(load, target.cluster()).await?;
     let dip = Dip::of(fault, &measured.samples, struck, mended);
     Ok((Row::of(&measured, clients, rate), dip))
 }
 
-/// Whether one node answers every request from what it has.
+/// Returns whether a node answers every request from its local state.
 fn is_local(Options { plan, trial, .. }: &Options) -> bool {
     let is_stale = matches!(trial.mix.consistency, Consistency::Stale { .. });
     let is_leased = trial.mix.consistency == Consistency::Linearizable && plan.lease.is_some();
@@ -163,20 +163,20 @@ fn sync_us(disk: &Path) -> Result<f64, String> {
     floor::sync_us(disk).map_err(|error| format!("{}: {error}", disk.display()))
 }
 
-/// What was measured, in words.
+/// Describes the configuration, as the report's title.
 fn setting(options: &Options) -> String {
     let Options { plan, trial, kv, .. } = options;
     let mix = &trial.mix;
     let mut words = if kv.is_empty() {
         let transport = plan.carrier.map_or("memory".to_owned(), |carrier| carrier.to_string());
-        let storage = if options.is_durable { "synced logs" } else { "logs in memory" };
+        let storage = if options.is_durable { "fsynced logs" } else { "logs in memory" };
         vec![format!("{} replicas over {transport}, {storage}", plan.replicas)]
     } else {
         vec![format!("kv at {}", kv.join(", "))]
     };
-    words.push(format!("{} bytes a command", mix.payload.len()));
+    words.push(format!("{} bytes per command", mix.payload.len()));
     if mix.reads > 0 {
-        // A `kv` server has its own.
+        // A `kv` server has its own consistency setting.
         let consistency = kv.is_empty().then(|| format!(", {:?}", mix.consistency).to_lowercase());
         let consistency = consistency.unwrap_or_default();
         words.push(format!("{} % reads{consistency}", mix.reads));
@@ -184,15 +184,15 @@ fn setting(options: &Options) -> String {
     words.extend(plan.lease.map(|lease| format!("leases of {lease:?}")));
     let choices = [
         (options.is_remote, "clients over QUIC"),
-        (trial.seating == Seating::Spread, "clients on all nodes"),
+        (trial.placement == Placement::Spread, "clients on all nodes"),
         (mix.delivery == Delivery::AtMostOnce, "without sessions"),
     ];
     words.extend(choices.into_iter().filter(|(is, _)| *is).map(|(_, words)| words.to_owned()));
     words.join(", ")
 }
 
-/// Prints the report, and writes it wherever it is wanted.
-fn tell(options: &Options, report: &Report) -> Result<(), String> {
+/// Prints the report and writes the requested files.
+fn publish(options: &Options, report: &Report) -> Result<(), String> {
     print!("{}", table::text(report));
     let write = |path: &Path, text: Result<String, String>| {
         fs::write(path, text?).map_err(|error| format!("cannot write {}: {error}", path.display()))

@@ -1,6 +1,4 @@
-//! The command line.
-//!
-//! Owns: [`Options`], their texts, and which of them go together. Every mistake is one line.
+//! Command-line arguments.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -16,8 +14,8 @@ use paxos::{Consistency, Delivery};
 use crate::client::Mix;
 use crate::cluster::Plan;
 use crate::fault::Fault;
-use crate::site::{LINKS_MAX, Seating};
-use crate::trial::{Pace, Trial};
+use crate::target::{LINKS_MAX, Placement};
+use crate::trial::{LoadLevel, Trial};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -171,12 +169,12 @@ enum Storage {
     Wal,
 }
 
-/// What happens while it is measured.
+/// The disturbance applied during a measurement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Scenario {
     Nothing,
     Fault(Fault),
-    /// So many commands outstanding, of a client on the node that is so many after the leader.
+    /// An extra client: its commands in flight, and its node's offset from the leader.
     Flood(usize, usize),
     SlowFollower,
 }
@@ -184,20 +182,20 @@ pub(crate) enum Scenario {
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) plan: Plan,
-    /// Whether logs are on a disk: `plan` is told where when the run begins.
+    /// Whether logs are on disk. `plan.disk` is set when the run begins.
     pub(crate) is_durable: bool,
     pub(crate) dir: PathBuf,
     pub(crate) is_remote: bool,
-    /// Servers that run already.
+    /// The addresses of running `kv` servers.
     pub(crate) kv: Vec<String>,
     pub(crate) trial: Trial,
-    pub(crate) paces: Vec<Pace>,
+    pub(crate) levels: Vec<LoadLevel>,
     pub(crate) scenario: Scenario,
     pub(crate) threads: usize,
     pub(crate) json: Option<PathBuf>,
     pub(crate) html: Option<PathBuf>,
     pub(crate) has_metrics: bool,
-    /// All of them as they were given.
+    /// The original command line.
     pub(crate) arguments: String,
 }
 
@@ -210,8 +208,8 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Optio
 
 impl Cli {
     fn into_options(self, arguments: String) -> Result<Options, &'static str> {
-        let (scenario, paces) = (self.scenario()?, self.paces()?);
-        if scenario != Scenario::Nothing && paces.len() > 1 {
+        let (scenario, levels) = (self.scenario()?, self.levels()?);
+        if scenario != Scenario::Nothing && levels.len() > 1 {
             return Err("a scenario needs a single load: give one value for --clients and --rate");
         }
         if self.consistency.is_some() && self.reads == 0 {
@@ -222,7 +220,7 @@ impl Cli {
             carrier: self.transport,
             disk: None,
             lease: self.lease.map(Duration::from_millis),
-            brakes: self.slow_follower || self.fault == Some(Fault::SlowDisk),
+            throttled: self.slow_follower || self.fault == Some(Fault::SlowDisk),
         };
         Ok(Options {
             plan,
@@ -231,7 +229,7 @@ impl Cli {
             dir: self.dir.unwrap_or_else(std::env::temp_dir),
             is_remote: self.remote,
             kv: self.kv,
-            paces,
+            levels,
             scenario,
             threads: self.threads,
             json: self.json,
@@ -249,14 +247,14 @@ impl Cli {
             delivery: if self.single { Delivery::AtMostOnce } else { Delivery::default() },
             together: self.together,
         };
-        let seating = match self.fault {
-            Some(Fault::KillLeader) => Seating::Followers,
-            _ if self.spread => Seating::Spread,
-            _ => Seating::After(self.at),
+        let placement = match self.fault {
+            Some(Fault::KillLeader) => Placement::Followers,
+            _ if self.spread => Placement::Spread,
+            _ => Placement::After(self.at),
         };
         let seconds = self.seconds.unwrap_or(if self.smoke { 0.2 } else { 5.0 });
         let [warm_up, lasts] = [self.warm_up, seconds].map(Duration::from_secs_f64);
-        Trial { mix, seating, links: self.links, warm_up, lasts }
+        Trial { mix, placement, links: self.links, warm_up, lasts }
     }
 
     fn scenario(&self) -> Result<Scenario, &'static str> {
@@ -278,10 +276,10 @@ impl Cli {
     }
 
     /// Returns the loads to measure, in order.
-    fn paces(&self) -> Result<Vec<Pace>, &'static str> {
-        let closed = |clients: &usize| Pace { clients: *clients, rate: None };
+    fn levels(&self) -> Result<Vec<LoadLevel>, &'static str> {
+        let closed = |clients: &usize| LoadLevel { clients: *clients, rate: None };
         let open = |clients: usize| {
-            self.rate.iter().map(|rate| Pace { clients, rate: Some(*rate as f64) }).collect()
+            self.rate.iter().map(|rate| LoadLevel { clients, rate: Some(*rate as f64) }).collect()
         };
         Ok(match (&self.clients[..], &self.rate[..]) {
             ([], []) => vec![closed(if self.smoke { &64 } else { &CLIENTS_CLOSED })],
@@ -329,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn every_example_of_the_help_is_understood() {
+    fn every_help_example_parses() {
         let (_, examples) = EXAMPLES.split_once('\n').expect("examples follow the heading");
         assert!(examples.lines().count() >= 5);
         for line in examples.lines() {
@@ -383,12 +381,12 @@ mod tests {
 
     #[test]
     fn several_loads_are_tried_in_turn() {
-        let paces = |line: &str| parsed(line).ok().map(|options| options.paces);
-        let pace = |clients, rate| Pace { clients, rate };
-        assert_eq!(paces(""), Some(vec![pace(1024, None)]));
-        assert_eq!(paces("--clients=1,8"), Some(vec![pace(1, None), pace(8, None)]));
-        let open = vec![pace(64, Some(10.0)), pace(64, Some(20.0))];
-        assert_eq!(paces("--rate 10,20"), Some(open));
-        assert_eq!(paces("--rate 10 --clients 3"), Some(vec![pace(3, Some(10.0))]));
+        let levels = |line: &str| parsed(line).ok().map(|options| options.levels);
+        let level = |clients, rate| LoadLevel { clients, rate };
+        assert_eq!(levels(""), Some(vec![level(1024, None)]));
+        assert_eq!(levels("--clients=1,8"), Some(vec![level(1, None), level(8, None)]));
+        let open = vec![level(64, Some(10.0)), level(64, Some(20.0))];
+        assert_eq!(levels("--rate 10,20"), Some(open));
+        assert_eq!(levels("--rate 10 --clients 3"), Some(vec![level(3, Some(10.0))]));
     }
 }

@@ -1,6 +1,4 @@
-//! A report as a page that needs nothing else: no script, no font, no picture from elsewhere.
-//!
-//! Owns: what is plotted, and the text around it.
+//! Renders a report as a self-contained HTML page.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -30,7 +28,6 @@ dl { display: grid; grid-template-columns: max-content 1fr; gap: .1rem 1rem; fon
 dt { font-weight: 600 } dd { margin: 0 }
 ";
 
-/// The page.
 pub(crate) fn html(report: &Report) -> Result<String, Box<dyn Error>> {
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
@@ -74,11 +71,11 @@ fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// What there are figures for.
+/// Returns the plots for which the report has data.
 fn plots(report: &Report) -> Vec<Plot> {
     let rows = &report.rows;
     let is_open = rows.iter().any(|row| row.rate.is_some());
-    let load = if is_open { "requests a second that were meant" } else { "clients" };
+    let load = if is_open { "target requests per second" } else { "clients" };
     let over_load = |of: &dyn Fn(&Row) -> Option<f64>| {
         let point = |row: &Row| Some((row.rate.unwrap_or(row.clients as f64), of(row)?));
         rows.iter().filter_map(point).collect::<Vec<_>>()
@@ -99,9 +96,9 @@ fn plots(report: &Report) -> Vec<Plot> {
             marks: [Some(dip.struck), dip.mended].into_iter().flatten().collect(),
             has_dots: false,
             ..plot(
-                "Answers around the fault",
+                "Throughput around the fault",
                 ("seconds", Scale::Linear),
-                ("answers a second", Scale::Linear),
+                ("answers per second", Scale::Linear),
                 vec![series(&dip.fault, dip.timeline.clone())],
             )
         });
@@ -110,26 +107,26 @@ fn plots(report: &Report) -> Vec<Plot> {
         plots.push(plot(
             "Throughput",
             (load, Scale::Logarithmic),
-            ("answers a second", Scale::Linear),
+            ("answers per second", Scale::Linear),
             vec![series("answered", over_load(&|row| Some(row.answers_per_second)))],
         ));
     }
-    let curve = |row: &Row| series(&row.pace().to_string(), row.curve.clone());
+    let curve = |row: &Row| series(&row.level().to_string(), row.curve.clone());
     plots.push(Plot {
         has_dots: false,
         ..plot(
             "Latency",
-            ("share of requests", Scale::Nines),
+            ("percentile", Scale::Nines),
             ("microseconds", Scale::Logarithmic),
             rows.iter().map(curve).collect(),
         )
     });
     let floor = report.floor.as_ref();
     let above = over_load(&|row| row.above_floor(floor?));
-    let mut ratios = vec![series("p50 over a round trip and a sync (at best about 1)", above)];
+    let mut ratios = vec![series("p50 / (round trip + fsync); about 1 is ideal", above)];
     let of_limit = over_load(&Row::of_limit);
     if !of_limit.is_empty() {
-        ratios.push(series("answers over what one log could take (at best about 1)", of_limit));
+        ratios.push(series("throughput / limit of one log; about 1 is ideal", of_limit));
     }
     if rows.len() > 1 && floor.is_some() {
         plots.push(Plot {
@@ -183,7 +180,7 @@ mod tests {
             rows: vec![row(1), row(8)],
             dip: None,
         };
-        let page = html(&report).expect("it can be drawn");
+        let page = html(&report).expect("the page renders");
         assert_eq!(page.matches("<svg").count(), 3);
         assert!(page.contains("&lt;nobody&gt; leads"));
         for from_elsewhere in ["src=", "href=", "<script", "@import", "url("] {
@@ -201,7 +198,7 @@ mod tests {
             timeline: vec![(0.1, 9.0), (1.1, 0.0)],
         });
         report.rows.truncate(1);
-        let page = html(&report).expect("it can be drawn");
+        let page = html(&report).expect("the page renders");
         assert_eq!(page.matches("<svg").count(), 2);
     }
 }

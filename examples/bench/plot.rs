@@ -1,6 +1,4 @@
-//! Lines over two axes, as SVG.
-//!
-//! Owns: [`Plot`] and [`Scale`]. Knows nothing of what is plotted.
+//! Renders line charts as SVG.
 
 use std::error::Error;
 use std::ops::Range;
@@ -11,7 +9,7 @@ use plotters::prelude::{
     SVGBackend, ShapeStyle,
 };
 
-/// Told apart by people who see few colours, too.
+/// A colour-blind-safe palette.
 const COLOURS: [RGBColor; 6] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
@@ -23,16 +21,16 @@ const COLOURS: [RGBColor; 6] = [
 const INK: RGBColor = RGBColor(68, 68, 68);
 const GRID: RGBColor = RGBColor(228, 228, 228);
 const SIZE: (u32, u32) = (620, 340);
-/// The height of text.
+/// The font size.
 const TEXT: u32 = 15;
 
-/// How values stand along an axis.
+/// The mapping from values to positions on an axis.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Scale {
-    /// From zero.
+    /// Linear, starting at zero.
     Linear,
     Logarithmic,
-    /// Shares below one: each nine takes as much room as the one before.
+    /// Quantiles, with equal space for each nine (90 %, 99 %, 99.9 %).
     Nines,
 }
 
@@ -45,7 +43,7 @@ impl Scale {
         }
     }
 
-    /// An axis that shows all these places.
+    /// Returns an axis that covers all `places`.
     fn axis(self, places: impl Iterator<Item = f64>) -> Axis {
         let (low, high) = places
             .fold((f64::MAX, f64::MIN), |(low, high), place| (low.min(place), high.max(place)));
@@ -89,7 +87,7 @@ impl Scale {
     }
 }
 
-/// An axis, and where it is labelled.
+/// An axis range and the positions of its labels.
 struct Axis {
     ends: Range<f64>,
     labels: Vec<f64>,
@@ -104,7 +102,7 @@ impl Ranged for Axis {
         from + (share * f64::from(to - from)).round() as i32
     }
 
-    /// There are no lines between those that are labelled.
+    /// Draws grid lines only at the labels.
     fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {
         if hint.weight().allow_light_points() { Vec::new() } else { self.labels.clone() }
     }
@@ -118,14 +116,14 @@ fn whole(low: f64, high: f64) -> Vec<f64> {
     (low.ceil() as i32..=high.floor() as i32).map(f64::from).collect()
 }
 
-/// One, two or five times a power of ten.
+/// Rounds up to 1, 2 or 5 times a power of ten.
 fn round_step(least: f64) -> f64 {
     let power = 10_f64.powf(least.log10().floor());
     let factor = [1.0, 2.0, 5.0, 10.0].into_iter().find(|factor| factor * power >= least);
     factor.unwrap_or(10.0) * power
 }
 
-/// A number as people write it: 1.2 M, 300 k.
+/// Formats a number compactly, such as `1.2 M` or `300 k`.
 fn short(number: f64) -> String {
     let (scaled, unit) = match number {
         1e6.. => (number / 1e6, " M"),
@@ -137,7 +135,7 @@ fn short(number: f64) -> String {
     format!("{}{unit}", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
-/// A line and its name.
+/// A named line.
 pub(crate) struct Series {
     pub(crate) name: String,
     pub(crate) points: Vec<(f64, f64)>,
@@ -145,26 +143,25 @@ pub(crate) struct Series {
 
 pub(crate) struct Plot {
     pub(crate) title: &'static str,
-    /// What stands along the axes, and how.
+    /// The label and scale of each axis.
     pub(crate) x: (&'static str, Scale),
     pub(crate) y: (&'static str, Scale),
     pub(crate) series: Vec<Series>,
-    /// Where something happened, as a line from top to bottom.
+    /// The positions of vertical event markers.
     pub(crate) marks: Vec<f64>,
-    /// A height that means something, as a line from side to side.
+    /// The position of a horizontal reference line.
     pub(crate) level: Option<f64>,
-    /// Whether each point is shown, or the line alone.
+    /// Whether to draw a dot at each point.
     pub(crate) has_dots: bool,
 }
 
 impl Plot {
-    /// The colour of a series, for its legend.
+    /// Returns the CSS colour of a series, for the legend.
     pub(crate) fn colour(place: usize) -> String {
         let RGBColor(red, green, blue) = COLOURS[place % COLOURS.len()];
         format!("#{red:02x}{green:02x}{blue:02x}")
     }
 
-    /// The picture.
     pub(crate) fn svg(&self) -> Result<String, Box<dyn Error>> {
         let ((x_name, x), (y_name, y)) = (self.x, self.y);
         let points = || self.series.iter().flat_map(|series| &series.points);

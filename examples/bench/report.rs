@@ -1,6 +1,4 @@
-//! What a run came to, in figures: the same for the table, the JSON file and the page.
-//!
-//! Owns: [`Report`], and [`Row`], one for each load that was tried.
+//! The results of a run, shared by the table, the JSON file and the HTML page.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
@@ -9,50 +7,49 @@ use crate::cluster::Counts;
 use crate::fault::Dip;
 use crate::floor::Floor;
 use crate::tally::Latencies;
-use crate::trial::Pace;
+use crate::trial::LoadLevel;
 use crate::usage::Shares;
 use crate::window::Measured;
 
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
-    /// What was measured, in words.
+    /// A description of the configuration.
     pub(crate) setting: String,
-    /// The arguments that measure it again.
+    /// The arguments that reproduce the run.
     pub(crate) arguments: String,
-    /// None where the nodes are elsewhere, or no request needs a round trip.
+    /// `None` for external servers, or if no request needs a round trip.
     pub(crate) floor: Option<Floor>,
     pub(crate) rows: Vec<Row>,
     pub(crate) dip: Option<Dip>,
 }
 
-/// One load.
+/// The results of one load.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Row {
     pub(crate) clients: usize,
-    /// Requests a second that were meant to be sent; none in a closed loop.
+    /// The target requests per second. `None` in a closed loop.
     pub(crate) rate: Option<f64>,
     pub(crate) seconds: f64,
     pub(crate) answers_per_second: f64,
     pub(crate) writes: Option<Latency>,
     pub(crate) reads: Option<Latency>,
-    /// Of all requests: a share, and the microseconds within which so many were answered.
+    /// The latency distribution of all requests, as pairs of quantile and microseconds.
     pub(crate) curve: Vec<(f64, f64)>,
     pub(crate) errors: u64,
     pub(crate) error: Option<String>,
-    /// Requests of an open loop that were never sent, as too many were unanswered.
+    /// Open-loop requests skipped because too many were in flight.
     pub(crate) unsent: u64,
-    /// By how much those of an open loop left too late at the median and at p99: a part of their latency that is
-    /// this program's own.
+    /// The median and p99 of the open loop's own send delay, which is included in the latencies.
     pub(crate) late_us: Option<(f64, f64)>,
     pub(crate) costs: Option<Costs>,
     pub(crate) processor: Option<Shares>,
-    /// Of this process, for each answer.
+    /// This process's CPU time per answer.
     pub(crate) processor_us: Option<f64>,
-    /// The most that one log could take of what was outstanding.
+    /// The maximum commands per second of one log at this concurrency.
     pub(crate) commit_limit: Option<f64>,
 }
 
-/// Microseconds.
+/// Latency statistics in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Latency {
     pub(crate) count: u64,
@@ -65,7 +62,7 @@ pub(crate) struct Latency {
 }
 
 impl Latency {
-    /// None of nothing.
+    /// Returns `None` for an empty histogram.
     fn of(latencies: &Latencies) -> Option<Self> {
         let micros = |at| latencies.value_at_quantile(at) as f64 / 1e3;
         (!latencies.is_empty()).then(|| Self {
@@ -80,20 +77,19 @@ impl Latency {
     }
 }
 
-/// What commands cost the nodes of this process, altogether.
+/// The cost of commands, summed over the in-process nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Costs {
     pub(crate) commands_per_batch: f64,
-    /// Of all nodes.
     pub(crate) syncs_per_command: f64,
-    /// Of a write to the log with its sync, at the mean.
+    /// The mean time of a log write with its fsync.
     pub(crate) sync_us: f64,
-    /// Between the nodes.
+    /// Counts traffic between nodes only.
     pub(crate) wire_bytes_per_command: f64,
 }
 
 impl Costs {
-    /// None where nothing was proposed.
+    /// Returns `None` if nothing was proposed.
     fn of(counts: Counts) -> Option<Self> {
         let (commands, batches) = (counts.commands as f64, counts.batches as f64);
         (counts.batches > 0).then(|| Self {
@@ -129,11 +125,12 @@ impl Row {
         }
     }
 
-    pub(crate) fn pace(&self) -> Pace {
-        Pace { clients: self.clients, rate: self.rate }
+    pub(crate) fn level(&self) -> LoadLevel {
+        LoadLevel { clients: self.clients, rate: self.rate }
     }
 
-    /// How many times the least that it could take a write took; or a read, where there are no writes.
+    /// Returns the median latency as a multiple of the floor. Uses reads only if there are no
+    /// writes.
     pub(crate) fn above_floor(&self, floor: &Floor) -> Option<f64> {
         match (self.writes, self.reads) {
             (Some(writes), _) => Some(writes.p50 / floor.write_us()),
@@ -141,7 +138,7 @@ impl Row {
         }
     }
 
-    /// How much of what one log could take was reached, by the writes.
+    /// Returns the write rate as a fraction of `commit_limit`.
     pub(crate) fn of_limit(&self) -> Option<f64> {
         let count = |latency: Option<Latency>| latency.map_or(0.0, |latency| latency.count as f64);
         let (writes, reads) = (count(self.writes), count(self.reads));
@@ -150,7 +147,7 @@ impl Row {
     }
 }
 
-/// Ten points for each nine of the share, as far as there are requests to tell.
+/// Samples ten quantiles per nine, as far as the number of requests allows.
 fn curve(latencies: &Latencies) -> Vec<(f64, f64)> {
     let nines = (latencies.len() as f64).log10().clamp(0.0, 5.0);
     let points = (nines * 10.0) as u32;
@@ -173,7 +170,7 @@ mod tests {
         for millis in 1..=1000 {
             latencies.saturating_record(millis * 1_000_000);
         }
-        let latency = Latency::of(&latencies).expect("there are some");
+        let latency = Latency::of(&latencies).expect("the histogram is not empty");
         let near = |told: f64, millis: f64| (told / 1e3 / millis - 1.0).abs() < 0.002;
         assert!(near(latency.p50, 500.0) && near(latency.p99, 990.0), "{latency:?}");
         assert!(near(latency.p999, 999.0) && near(latency.max, 1000.0), "{latency:?}");

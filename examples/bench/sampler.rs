@@ -1,6 +1,4 @@
-//! Looks at a run while it runs: a line of progress, and how many requests were answered when.
-//!
-//! Owns: [`Watch`] and [`Sample`]. A thread of its own, which busy tasks cannot keep from looking.
+//! Samples the answer count and prints progress, on a thread that busy tasks cannot starve.
 
 use std::io::{IsTerminal as _, Write as _, stderr};
 use std::sync::Arc;
@@ -10,27 +8,28 @@ use std::time::{Duration, Instant};
 
 use crate::tally::Tally;
 
-/// Between two looks.
-const GLANCE: Duration = Duration::from_millis(20);
-/// Between two lines on a terminal, where each takes the place of the one before, and elsewhere.
+/// The sampling interval.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval between progress lines: on a terminal, where each overwrites the last, and
+/// otherwise.
 const LINES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
-/// Half an hour of them.
+/// Half an hour of samples.
 const SAMPLES_MAX: usize = 90_000;
 
-/// So many requests were answered until this moment.
+/// The total number of answers at one instant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
     pub(crate) at: Instant,
     pub(crate) answered: u64,
 }
 
-pub(crate) struct Watch {
+pub(crate) struct Sampler {
     ended: Arc<AtomicBool>,
     thread: JoinHandle<Vec<Sample>>,
 }
 
-impl Watch {
-    /// Looks from now on. `what` names the run.
+impl Sampler {
+    /// Starts sampling. `what` labels the progress lines.
     pub(crate) fn start(tally: &Arc<Tally>, what: String, lasts: Duration) -> Self {
         let (tally, ended) = (Arc::clone(tally), Arc::new(AtomicBool::new(false)));
         let until = Arc::clone(&ended);
@@ -38,7 +37,7 @@ impl Watch {
         Self { ended, thread }
     }
 
-    /// What was seen, the newest last.
+    /// Stops sampling and returns the samples, oldest first.
     pub(crate) fn end(self) -> Vec<Sample> {
         self.ended.store(true, Ordering::Relaxed);
         self.thread.join().unwrap_or_default()
@@ -52,7 +51,7 @@ fn look(tally: &Tally, what: &str, lasts: Duration, ended: &AtomicBool) -> Vec<S
     let is_terminal = stderr().is_terminal();
     let each = if is_terminal { LINES.0 } else { LINES.1 };
     while !ended.load(Ordering::Relaxed) {
-        thread::sleep(GLANCE);
+        thread::sleep(SAMPLE_INTERVAL);
         let now = sample();
         if samples.len() < SAMPLES_MAX {
             samples.push(now);
@@ -61,7 +60,7 @@ fn look(tally: &Tally, what: &str, lasts: Duration, ended: &AtomicBool) -> Vec<S
         if since >= each {
             let rate = (now.answered - shown.answered) as f64 / since.as_secs_f64();
             let (at, lasts) = ((now.at - first.at).as_secs_f64(), lasts.as_secs_f64());
-            let line = format!("{what}: {at:.0} of {lasts:.0} s, {rate:.0} answers a second");
+            let line = format!("{what}: {at:.0} of {lasts:.0} s, {rate:.0} answers/s");
             show(&line, is_terminal);
             shown = now;
         }
@@ -72,7 +71,7 @@ fn look(tally: &Tally, what: &str, lasts: Duration, ended: &AtomicBool) -> Vec<S
     samples
 }
 
-/// Progress is for whoever looks: that nobody can see it is no failure.
+/// Prints a progress line, ignoring write errors.
 fn show(line: &str, is_terminal: bool) {
     let _ =
         if is_terminal { write!(stderr(), "\r\x1b[K{line}") } else { writeln!(stderr(), "{line}") };

@@ -1,35 +1,33 @@
-//! A report as text, for a terminal.
-//!
-//! Owns: the table and the lines below it.
+//! Renders a report as text.
 
 use std::fmt::Write as _;
 
 use crate::fault::Dip;
 use crate::report::{Latency, Report, Row};
 
-/// What stands in a table where there is nothing to say.
+/// The placeholder for a missing value.
 const NOTHING: &str = "-";
 
-/// The heads of the columns; the page has the same.
+/// The name and description of each column. The HTML page uses the same.
 pub(crate) const COLUMNS: [(&str, &str); 15] = [
-    ("clients", "clients at once"),
-    ("asked/s", "requests a second that an open loop meant to send"),
-    ("answers/s", "requests answered in a second"),
+    ("clients", "concurrent clients"),
+    ("asked/s", "target requests per second of an open loop"),
+    ("answers/s", "requests answered per second"),
     ("kind", "writes go through the log, reads do not"),
-    ("p50 us", "half of the requests took at most so long, from when they were meant to be sent"),
-    ("p90 us", "nine in ten"),
-    ("p99 us", "all but one in a hundred"),
-    ("p99.9 us", "all but one in a thousand"),
-    ("max us", "the slowest"),
-    ("batch", "commands that shared a slot of the log, at the mean"),
-    ("syncs/cmd", "syncs of all nodes' logs for each command"),
-    ("bytes/cmd", "bytes between the nodes for each command"),
-    ("cpu us", "processor time of this process for each answer"),
-    ("x floor", "p50 over the least it could be: a round trip, and for writes an fdatasync"),
-    ("of limit", "answers over what one log could take of so many commands at once"),
+    ("p50 us", "median latency, from the scheduled send time"),
+    ("p90 us", "90th percentile latency"),
+    ("p99 us", "99th percentile latency"),
+    ("p99.9 us", "99.9th percentile latency"),
+    ("max us", "maximum latency"),
+    ("batch", "mean commands per log slot"),
+    ("syncs/cmd", "fsyncs per command, over all nodes"),
+    ("bytes/cmd", "bytes sent between nodes per command"),
+    ("cpu us", "CPU time of this process per answer"),
+    ("x floor", "p50 as a multiple of the minimum: a round trip, plus an fdatasync for writes"),
+    ("of limit", "throughput as a fraction of one log's limit at this concurrency"),
 ];
 
-/// The cells of a load: a line for its writes, and one for its reads, without what is of both.
+/// Returns the lines of a load: one for writes and one for reads. Shared costs appear only once.
 pub(crate) fn cells(report: &Report, row: &Row) -> Vec<[String; COLUMNS.len()]> {
     let number = |number: Option<f64>, digits: usize| {
         number.map_or(NOTHING.to_owned(), |number| format!("{number:.digits$}"))
@@ -70,7 +68,7 @@ pub(crate) fn cells(report: &Report, row: &Row) -> Vec<[String; COLUMNS.len()]> 
     }
 }
 
-/// The table and what else there is to say.
+/// Formats the table and its notes.
 pub(crate) fn text(report: &Report) -> String {
     let mut lines = vec![COLUMNS.map(|(name, _)| name.to_owned())];
     lines.extend(report.rows.iter().flat_map(|row| cells(report, row)));
@@ -88,33 +86,36 @@ pub(crate) fn text(report: &Report) -> String {
     text
 }
 
-/// What the table does not say.
+/// Returns the notes printed below the table.
 pub(crate) fn notes(report: &Report) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(floor) = &report.floor {
-        let mut note = format!("without replicas: a round trip {:.1} us", floor.round_trip_us);
+        let mut note = format!("machine baseline: round trip {:.1} us", floor.round_trip_us);
         if let Some((before, after)) = floor.sync_us {
             write!(note, ", fdatasync p50 {before:.0} us before and {after:.0} us after")
                 .expect("writing to a string does not fail");
             if before.max(after) > 1.5 * before.min(after) {
-                note.push_str(": the device changed its pace, measure again");
+                note.push_str(": the disk's speed changed, measure again");
             }
         }
         notes.push(note);
     }
     for row in &report.rows {
-        let load = row.pace();
+        let load = row.level();
         if let Some(shares) = &row.processor {
             notes.push(format!("{load}: {shares}"));
         }
         if let Some((middle, most)) = row.late_us {
             notes.push(format!(
-                "{load}: requests left late by {middle:.0} us at the median and {most:.0} us at p99, which \
-                 is in their latencies"
+                "{load}: requests were sent {middle:.0} us late at the median and {most:.0} us \
+                 at p99, which is included in their latencies"
             ));
         }
         if row.unsent > 0 {
-            notes.push(format!("{load}: {} were never sent: too many had no answer", row.unsent));
+            notes.push(format!(
+                "{load}: {} requests were not sent because too many were in flight",
+                row.unsent
+            ));
         }
         if row.errors > 0 {
             let error = row.error.as_deref().unwrap_or_default();
@@ -129,11 +130,11 @@ fn dip(dip: &Dip) -> String {
     let Dip { fault, struck, usual, least, silence_ms, .. } = dip;
     let effect = match (dip.had_effect, dip.recovered_ms) {
         (false, _) => "never below half of that".to_owned(),
-        (true, Some(recovered)) => format!("half of that again after {recovered:.0} ms"),
-        (true, None) => "never half of that again".to_owned(),
+        (true, Some(recovered)) => format!("back to half of that after {recovered:.0} ms"),
+        (true, None) => "never back to half of that".to_owned(),
     };
     format!(
-        "after {struck:.1} s {fault}: {usual:.0} answers a second before, {effect}; {least:.0} at least, and none \
-         for {silence_ms:.0} ms at most"
+        "after {struck:.1} s {fault}: {usual:.0} answers/s before, {effect}; minimum \
+         {least:.0}, longest gap {silence_ms:.0} ms"
     )
 }

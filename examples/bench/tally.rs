@@ -1,7 +1,4 @@
-//! What became of requests: how many, and how long each took.
-//!
-//! Owns: [`Tally`], counted into by all clients at once, and [`Counted`], what is taken out of it.
-//! Invariant: counting a request takes no lock that another task is likely to hold.
+//! Counts requests and their latencies, sharded so that clients rarely contend for a lock.
 
 use std::mem;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,14 +6,14 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// Clients share this many parts, each its own.
+/// The number of shards.
 const PARTS: usize = 16;
-/// Longer ones count as this.
+/// Longer latencies are clamped to this.
 const LATENCY_MAX: Duration = Duration::from_secs(300);
-/// A latency is off by at most one in a thousand.
+/// Significant digits, for an error of at most 0.1 %.
 const DIGITS: u8 = 3;
 
-/// What is asked.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Kind {
     Write,
@@ -31,16 +28,16 @@ pub(crate) fn no_latencies() -> Latencies {
     Histogram::new_with_bounds(100, max, DIGITS).expect("the bounds are in order")
 }
 
-/// What was counted since it was taken out last.
+/// The results since the last [`Tally::take`].
 #[derive(Clone, Debug)]
 pub(crate) struct Counted {
     pub(crate) writes: Latencies,
     pub(crate) reads: Latencies,
-    /// Requests that failed.
+    /// The number of failed requests.
     pub(crate) errors: u64,
-    /// Why the first of them did.
+    /// The first error.
     pub(crate) error: Option<String>,
-    /// Requests of an open loop that were never sent, as too many were unanswered.
+    /// Open-loop requests skipped because too many were in flight.
     pub(crate) unsent: u64,
 }
 
@@ -56,7 +53,7 @@ impl Counted {
         self.writes.len() + self.reads.len()
     }
 
-    /// All requests, whatever they asked.
+    /// Returns the latencies of reads and writes together.
     pub(crate) fn all(&self) -> Latencies {
         let mut all = self.writes.clone();
         all += &self.reads;
@@ -75,7 +72,7 @@ impl Counted {
 #[derive(Default)]
 struct Part {
     counted: Counted,
-    /// Answers since the beginning.
+    /// The total number of answers, which is never reset.
     answered: u64,
 }
 
@@ -88,7 +85,7 @@ impl Tally {
         Self { parts: std::array::from_fn(|_| Mutex::default()) }
     }
 
-    /// Counts a request of the client with this number, which may have asked for several things.
+    /// Records one call of `client`. `outcome` holds the number of commands in the call.
     pub(crate) fn count(
         &self,
         client: usize,
@@ -117,12 +114,12 @@ impl Tally {
         lock(&self.parts[0]).counted.unsent += 1;
     }
 
-    /// How many requests were answered since the beginning.
+    /// Returns the total number of answers.
     pub(crate) fn answered(&self) -> u64 {
         self.parts.iter().map(|part| lock(part).answered).sum()
     }
 
-    /// What was counted since the last call.
+    /// Returns the results since the last call, and resets them.
     pub(crate) fn take(&self) -> Counted {
         let mut taken = Counted::default();
         for part in &self.parts {

@@ -1,7 +1,4 @@
-//! Where the load goes: to nodes of this process, to the same from outside over QUIC, or to `kv` servers that
-//! run already.
-//!
-//! Owns: [`Site`], and how clients come to it.
+//! The system under load: in-process nodes, the same nodes over QUIC, or running `kv` servers.
 
 use bytes::Bytes;
 use paxos::quic::{ClientKeys, Identity, ListenOptions, QuicConnector, QuicListener};
@@ -9,65 +6,65 @@ use paxos::{Member, Node, RemoteClient, RemoteOptions, ServeOptions, Serving};
 
 use crate::client::Client;
 use crate::cluster::{CLUSTER, Cluster, Plan, Sink};
-use crate::resp::Connection;
+use crate::kv::Connection;
 
-/// So many clients share a link, unless it is said otherwise.
+/// The default number of clients per connection.
 const CLIENTS_PER_LINK: usize = 64;
-/// Links from this process at most: a node lets one key have so many.
+/// The maximum number of connections, which is a node's limit per client key.
 pub(crate) const LINKS_MAX: usize = 64;
-/// A link of this program may have all its clients waiting.
+/// High enough for all clients to have a request in flight on one connection.
 const UNANSWERED_MAX: usize = 65_536;
 
-/// Where clients are put.
+/// The assignment of clients to nodes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Seating {
-    /// On the node that is so many after the leader.
+pub(crate) enum Placement {
+    /// On the node at this offset from the leader.
     After(usize),
-    /// On all nodes in turn.
+    /// On all nodes, round-robin.
     Spread,
     /// On all but the leader.
     Followers,
 }
 
-pub(crate) enum Site {
+pub(crate) enum Target {
     Nodes(Cluster),
-    /// With the ports for clients.
-    Doors(Cluster, Doors),
+    /// In-process nodes, reached through their client ports.
+    ClientPorts(Cluster, ClientPorts),
     /// Addresses of `kv` servers.
     Kv(Vec<String>),
 }
 
-impl Site {
-    /// Starts nodes; `is_remote`: with clients that reach them over QUIC.
+impl Target {
+    /// Starts the nodes and waits for a leader. With `is_remote`, also opens their client ports.
     pub(crate) async fn start(plan: &Plan, is_remote: bool) -> Result<Self, String> {
         let cluster = Cluster::start(plan).await?;
         cluster.leader().await?;
         if !is_remote {
             return Ok(Self::Nodes(cluster));
         }
-        let doors = Doors::open(&cluster).map_err(|error| error.to_string())?;
-        Ok(Self::Doors(cluster, doors))
+        let ports = ClientPorts::open(&cluster).map_err(|error| error.to_string())?;
+        Ok(Self::ClientPorts(cluster, ports))
     }
 
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match self {
-            Self::Nodes(cluster) | Self::Doors(cluster, _) => Some(cluster),
+            Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
             Self::Kv(_) => None,
         }
     }
 
     pub(crate) fn cluster_mut(&mut self) -> Option<&mut Cluster> {
         match self {
-            Self::Nodes(cluster) | Self::Doors(cluster, _) => Some(cluster),
+            Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
             Self::Kv(_) => None,
         }
     }
 
-    /// So many clients, over so many links where there are any.
+    /// Creates `count` clients. Network clients share `links` connections.
     pub(crate) async fn clients(
         &self,
         count: usize,
-        seating: Seating,
+        placement: Placement,
         links: Option<usize>,
         payload: &Bytes,
     ) -> Result<Vec<Client>, String> {
@@ -75,14 +72,14 @@ impl Site {
         let mut distinct = Vec::new();
         match self {
             Self::Nodes(cluster) => {
-                let nodes = seated(cluster, seating).await?;
-                // Each is another client to its node, which takes turns among them.
+                let nodes = client_nodes(cluster, placement).await?;
+                // The node sees these as distinct clients and schedules them fairly.
                 let client = |place: usize| Client::Node(nodes[place % nodes.len()].client());
                 return Ok((0..count).map(client).collect());
             }
-            Self::Doors(_, doors) => {
+            Self::ClientPorts(_, ports) => {
                 for _ in 0..links {
-                    distinct.push(Client::Remote(doors.enter().await?));
+                    distinct.push(Client::Remote(ports.connect().await?));
                 }
             }
             Self::Kv(addresses) => {
@@ -96,37 +93,37 @@ impl Site {
     }
 }
 
-async fn seated(cluster: &Cluster, seating: Seating) -> Result<Vec<&Node<Sink>>, String> {
+async fn client_nodes(cluster: &Cluster, placement: Placement) -> Result<Vec<&Node<Sink>>, String> {
     let leader = cluster.leader().await?;
     let nodes = cluster.nodes.iter().enumerate();
     let count = cluster.nodes.len();
-    let seats = nodes.filter(|(place, _)| match seating {
-        Seating::After(after) => *place == (leader + after) % count,
-        Seating::Spread => true,
-        Seating::Followers => *place != leader,
+    let setups = nodes.filter(|(place, _)| match placement {
+        Placement::After(after) => *place == (leader + after) % count,
+        Placement::Spread => true,
+        Placement::Followers => *place != leader,
     });
-    Ok(seats.map(|(_, node)| node).collect())
+    Ok(setups.map(|(_, node)| node).collect())
 }
 
-/// The nodes' ports for clients, and the key that opens them.
-pub(crate) struct Doors {
+/// The nodes' client ports, and the identity that they accept.
+pub(crate) struct ClientPorts {
     members: Vec<Member>,
     key: Identity,
     _serving: Vec<Serving>,
 }
 
-impl Doors {
+impl ClientPorts {
     fn open(cluster: &Cluster) -> Result<Self, Box<dyn std::error::Error>> {
         let key = Identity::generate()?;
         let (mut members, mut serving) = (Vec::new(), Vec::new());
-        for (node, (seat, _)) in cluster.nodes.iter().zip(&cluster.seats) {
+        for (node, (setup, _)) in cluster.nodes.iter().zip(&cluster.setups) {
             let allowed = ClientKeys::Pinned(vec![key.pin()]);
-            let options = ListenOptions::new(&seat.format, seat.identity.clone(), allowed);
+            let options = ListenOptions::new(&setup.format, setup.identity.clone(), allowed);
             let listener = QuicListener::new(options.listen("127.0.0.1:0"))?;
             members.push(Member {
-                id: seat.format.replica,
+                id: setup.format.replica,
                 addresses: vec![listener.local_addr()?.to_string()],
-                keys: vec![seat.identity.pin()],
+                keys: vec![setup.identity.pin()],
             });
             let options = ServeOptions {
                 requests_max: UNANSWERED_MAX,
@@ -140,8 +137,8 @@ impl Doors {
         Ok(Self { members, key, _serving: serving })
     }
 
-    /// A client with a link of its own.
-    async fn enter(&self) -> Result<RemoteClient<Sink>, String> {
+    /// Connects a client over a new connection.
+    async fn connect(&self) -> Result<RemoteClient<Sink>, String> {
         let connector = QuicConnector::new(&self.members, self.key.clone());
         let connector = connector.map_err(|error| error.to_string())?;
         let mut options = RemoteOptions::new(CLUSTER);

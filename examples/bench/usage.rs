@@ -1,16 +1,13 @@
-//! Who had the processor: this process, others, or nobody.
-//!
-//! Owns: [`Usage`], a reading of the system's counters, and [`Shares`], what two of them say. Linux alone
-//! has them where this looks; elsewhere nothing is said.
+//! Measures how CPU time divides between this process, other processes and idle. Linux only.
 
 use std::fmt;
 use std::fs;
 use std::time::Instant;
 
-/// The system counts in hundredths of a second, on every Linux there is.
+/// The unit of the `/proc` counters.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The counters at one moment.
+/// A reading of the CPU counters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
     at: Instant,
@@ -19,15 +16,15 @@ pub(crate) struct Usage {
     idle: u64,
 }
 
-/// Of how many cores who had the time.
+/// CPU usage over an interval, in cores.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
 pub(crate) struct Shares {
-    /// This process: nodes and clients, where both are in it.
+    /// This process, including any in-process nodes.
     pub(crate) own: f64,
-    /// All others, and what a virtual machine's host took.
+    /// Other processes, plus steal time.
     pub(crate) others: f64,
     pub(crate) idle: f64,
-    /// Seconds of processor time of this process.
+    /// The CPU seconds of this process.
     pub(crate) own_seconds: f64,
 }
 
@@ -39,9 +36,9 @@ impl Usage {
     }
 
     fn read(own: &str, all: &str) -> Option<Self> {
-        // The name of the program stands in parentheses, and may hold anything.
+        // The program name is in parentheses and may contain any character.
         let own = own.rsplit_once(") ")?.1;
-        // The words begin with the state; these are the times in user and in system mode.
+        // The remaining fields start with the state. Fields 11 and 12 are user and system time.
         let ticks = |word: usize| own.split(' ').nth(word)?.parse::<u64>().ok();
         let own = ticks(11)? + ticks(12)?;
         let all = all.lines().next()?.strip_prefix("cpu")?;
@@ -53,7 +50,7 @@ impl Usage {
         Some(Self { at: Instant::now(), own, busy, idle: idle + waits })
     }
 
-    /// What was used from this reading to a later one.
+    /// Returns the usage between this reading and `later`.
     pub(crate) fn until(self, later: Self) -> Shares {
         let seconds = later.at.duration_since(self.at).as_secs_f64().max(1e-9);
         let cores = |ticks: u64| ticks as f64 / TICKS_PER_SECOND / seconds;
@@ -67,27 +64,28 @@ impl Usage {
         }
     }
 
-    /// Until now.
+    /// Returns the usage since this reading.
     pub(crate) fn so_far(self) -> Option<Shares> {
         Self::now().map(|now| self.until(now))
     }
 }
 
-/// What bounds whatever ran meanwhile, as far as the processor's time tells.
+/// Names the likely bottleneck, judging by CPU time.
 impl fmt::Display for Shares {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { own, others, idle, .. } = self;
         let cores = own + others + idle;
         let bound = if *idle > 0.15 * cores {
-            "waiting, for wake-ups, timers or a device"
+            "waiting for wake-ups, timers or a device"
         } else if *others > 0.15 * cores {
-            "the processor, which others used too"
+            "CPU, shared with other processes"
         } else {
-            "the processor"
+            "CPU"
         };
         write!(
             f,
-            "bounded by {bound}: of {cores:.0} cores {own:.2} here, {others:.2} elsewhere, {idle:.2} idle"
+            "limited by {bound}: of {cores:.0} cores, {own:.2} this process, {others:.2} \
+             others, {idle:.2} idle"
         )
     }
 }
@@ -102,8 +100,9 @@ mod tests {
             format!("7 (a ) b) S 1 7 7 0 -1 4194304 100 0 0 0 {user} {system} 0 0 20 0 3 0 99")
         };
         let all = |user, idle| format!("cpu  {user} 0 10 {idle} 5 0 0 0 0 0\ncpu0 1 2 3 4");
-        let first = Usage::read(&own(100, 20), &all(1000, 500)).expect("it is whole");
-        let mut last = Usage::read(&own(200, 70), &all(1300, 600)).expect("it is whole");
+        let first = Usage::read(&own(100, 20), &all(1000, 500)).expect("the counters are complete");
+        let mut last =
+            Usage::read(&own(200, 70), &all(1300, 600)).expect("the counters are complete");
         last.at = first.at + std::time::Duration::from_secs(2);
         let shares = first.until(last);
         assert_eq!((shares.own, shares.others, shares.idle), (0.75, 0.75, 0.5));

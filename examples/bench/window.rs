@@ -1,35 +1,33 @@
-//! The time in which is measured, after everything is warm.
-//!
-//! Owns: [`Window`], and [`Measured`], what was seen through it.
+//! The measurement window, which opens after the warm-up.
 
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, Counts};
 use crate::load::Load;
+use crate::sampler::{Sample, Sampler};
 use crate::tally::{Counted, Latencies};
 use crate::usage::{Shares, Usage};
-use crate::watch::{Sample, Watch};
 
 pub(crate) struct Window {
     begin: Instant,
     nodes: usize,
     counts: Counts,
     usage: Option<Usage>,
-    watch: Watch,
+    watch: Sampler,
 }
 
-/// What was counted while it was open.
+/// The results of one window.
 pub(crate) struct Measured {
     pub(crate) elapsed: Duration,
-    /// Answers that came in this time. The latencies are also of those that were under way at its end, which may
-    /// have taken the longest.
+    /// The answers received within the window. The latencies also include requests still in flight
+    /// at its end, which may be the slowest.
     pub(crate) answered: u64,
     pub(crate) counted: Counted,
-    /// What the nodes of this process did, if they all lived through it.
+    /// The counters of the in-process nodes, if all of them survived the window.
     pub(crate) counts: Option<Counts>,
     pub(crate) shares: Option<Shares>,
     pub(crate) samples: Vec<Sample>,
-    /// By how much requests of an open loop left too late.
+    /// How late open-loop requests were sent.
     pub(crate) late: Option<Latencies>,
 }
 
@@ -40,21 +38,21 @@ impl Measured {
 }
 
 impl Window {
-    /// Opens after the load has run for a while. `what` names it to whoever looks on.
+    /// Starts measuring. `what` labels the progress lines.
     pub(crate) fn open(
         load: &Load,
         cluster: Option<&Cluster>,
         what: String,
         lasts: Duration,
     ) -> Self {
-        let watch = Watch::start(&load.tally, what, lasts);
+        let watch = Sampler::start(&load.tally, what, lasts);
         let (nodes, counts) = seen(cluster);
         let usage = Usage::now();
         drop(load.tally.take());
         Self { begin: Instant::now(), nodes, counts, usage, watch }
     }
 
-    /// Ends the load, and says what was counted.
+    /// Stops the load and returns the results.
     pub(crate) async fn close(
         self,
         load: Load,

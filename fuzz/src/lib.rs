@@ -1,5 +1,5 @@
-//! The fuzz targets of Multi-Paxos as functions: `./run` has the fuzzer call them, and tests/corpora
-//! of the workspace calls them over the committed corpora without one.
+//! The fuzz targets as functions. `./run` calls them through the fuzzer, and `tests/corpora` calls
+//! them directly on the committed corpora.
 
 #[path = "../../examples/kv/limits.rs"]
 #[allow(dead_code, reason = "only the parser is fuzzed")]
@@ -9,8 +9,8 @@ mod limits;
 mod resp;
 mod targets;
 
-/// Runs a target on these bytes. Panics if it fails, or if there is none of this name.
+/// Runs a target on `data`. Panics if the target fails or does not exist.
 pub fn run(name: &str, data: &[u8]) {
-    let target = targets::named(name).unwrap_or_else(|| panic!("no target is called {name}"));
+    let target = targets::named(name).unwrap_or_else(|| panic!("unknown fuzz target {name}"));
     target(data);
 }

@@ -1,47 +1,50 @@
-//! What can be done on this machine.
+//! Detects which faults this machine supports.
 //!
-//! Owns: the trials that find out, and the words that say so at the start of a run. A trial does
-//! the thing itself, small and at once undone, for a program that is there may still be forbidden.
+//! Each probe performs the operation and undoes it, since an installed program may lack permission.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::guard::{Guard, Remains};
-use crate::space::{self, Filter};
+use crate::guard::{Guard, Resource};
+use crate::namespace::{self, Filter};
 
-/// What can be done.
+/// The features available on this machine.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Abilities {
+pub(crate) struct Capabilities {
     /// Network namespaces, one for each replica.
     pub(crate) namespaces: bool,
-    /// A packet filter in them.
+    /// The packet filter that works inside the namespaces.
     pub(crate) filter: Option<Filter>,
-    /// Results of system calls can be replaced.
+    /// Whether strace can inject system call results.
     pub(crate) strace: bool,
-    /// File systems of a given size can be mounted.
+    /// Whether size-limited file systems can be mounted.
     pub(crate) small_disks: bool,
-    /// What is said about all this, a line each.
+    /// The report printed at the start of a run.
     pub(crate) lines: Vec<String>,
 }
 
-impl Abilities {
-    /// Tries everything. `dir` is a directory of this run.
+impl Capabilities {
+    /// Probes every feature. `dir` is the run's directory.
     pub(crate) fn find(rootless: bool, dir: &Path, guard: &Guard) -> Result<Self, String> {
         let mut found = Self::default();
-        found.say(true, "kill -9, pauses; partitions, one-way cuts, loss, delay, duplication and");
-        found.say(true, "reorder by a UDP router of this program: need nothing");
+        found.say(true, "kill and pause processes");
+        found.say(
+            true,
+            "partition, drop, delay, duplicate and reorder packets (built-in UDP proxy)",
+        );
         let rule = "inject=fdatasync:error=EIO:when=1";
         found.strace = succeeds("strace", &[&STRACE[..], &["-e", rule, "true"]].concat());
         found.say(
             found.strace,
-            "failing, lying, slow and hung syncs, failing writes: by strace --inject",
+            "inject failing, lying, slow and hung fsyncs and failing writes (needs strace \
+             --inject)",
         );
         let root = !rootless && output("id", &["-u"]).is_some_and(|id| id.trim() == "0");
         if root {
             found.try_namespaces(guard)?;
             let place = dir.join("trial");
             std::fs::create_dir(&place).map_err(|error| format!("{}: {error}", place.display()))?;
-            guard.announce(&Remains::Mount(place.clone()))?;
+            guard.announce(&Resource::Mount(place.clone()))?;
             let place = place.display().to_string();
             found.small_disks =
                 succeeds("mount", &["-t", "tmpfs", "-o", "size=64k", "tmpfs", &place])
@@ -49,33 +52,30 @@ impl Abilities {
         }
         found.say(
             found.namespaces,
-            "each replica in a network namespace of its own: by ip, as root",
+            "run each replica in its own network namespace (needs ip and root)",
         );
         let filter = match found.filter {
             Some(filter) => {
-                format!("partitions and loss by the kernel's packet filter: by {filter:?}")
+                format!("partition and drop packets in the kernel (with {filter:?})")
             }
             None => {
-                "partitions and loss by the kernel's packet filter: nft or iptables, as root".into()
+                "partition and drop packets in the kernel (needs nft or iptables, and root)".into()
             }
         };
         found.say(found.filter.is_some(), &filter);
-        found.say(found.small_disks, "a full disk: a small tmpfs, as root");
-        found.say(
-            false,
-            "loss of power: kill -9 keeps the page cache; the simulated disk covers it",
-        );
+        found.say(found.small_disks, "fill a disk (needs root, for a small tmpfs)");
+        found.say(false, "cut power (kill -9 keeps the page cache; the simulator covers this)");
         Ok(found)
     }
 
     fn try_namespaces(&mut self, guard: &Guard) -> Result<(), String> {
         let name = format!("{}{}-trial", crate::guard::DIR_PREFIX, std::process::id());
-        guard.announce(&Remains::Namespace(name.clone()))?;
+        guard.announce(&Resource::Namespace(name.clone()))?;
         self.namespaces = succeeds("ip", &["netns", "add", &name]);
         if self.namespaces {
             self.filter = [Filter::Nft, Filter::Iptables]
                 .into_iter()
-                .find(|filter| space::prepare_filter(*filter, &name).is_ok());
+                .find(|filter| namespace::prepare_filter(*filter, &name).is_ok());
             succeeds("ip", &["netns", "delete", &name]);
         }
         Ok(())
@@ -86,16 +86,16 @@ impl Abilities {
     }
 }
 
-/// How strace is begun: as a grandchild, so that the process is this program's own child, and
-/// without stopping at any call but those of interest.
+/// Runs strace as a grandchild, so the replica stays our direct child, and stops only at traced
+/// calls.
 pub(crate) const STRACE: [&str; 6] = ["-D", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null"];
 
-/// Runs a command; whether it ended well.
+/// Runs a command and returns whether it succeeded.
 pub(crate) fn succeeds(program: &str, arguments: &[&str]) -> bool {
     output(program, arguments).is_some()
 }
 
-/// What a command prints, if it ends well.
+/// Returns a command's output if it succeeds.
 pub(crate) fn output(program: &str, arguments: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
     let output =
@@ -103,7 +103,7 @@ pub(crate) fn output(program: &str, arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Runs a command that has to succeed. The error is one line.
+/// Runs a command that must succeed. The error is a single line.
 pub(crate) fn must(program: &str, arguments: &[&str]) -> Result<String, String> {
     let line = || format!("{program} {}", arguments.join(" "));
     let output = Command::new(program)

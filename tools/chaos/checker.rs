@@ -1,10 +1,13 @@
-//! Whether a history can be explained.
+//! Checks a history for linearizability.
 //!
-//! Owns: the verdict on a history: checks that look for one kind of mistake and name it, and the
-//! search for a linearization of each key, which misses none. The two are independent of one
-//! another. Knows no processes.
-//! Invariants: what was certainly not carried out must never be seen; what may have been is allowed
-//! either way; a search that gave up counts as a failure.
+//! Targeted checks name common anomalies. An independent, complete search then looks for a
+//! linearization of each key.
+//!
+//! # Invariants
+//!
+//! - A rejected write must never be observed.
+//! - A write with an unknown outcome may or may not be observed.
+//! - A search that exhausts its budget counts as a violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,40 +15,40 @@ use paxos_core::sim::linear::{Budget, Failure, History, Specification, check};
 
 use crate::history::{Call, Operation, Outcome};
 
-/// How far the search goes for one key.
+/// The search budget per key.
 const BUDGET: Budget = Budget { steps: 5_000_000, configurations: 1_000_000 };
-/// So many violations are told.
-const TOLD_MAX: usize = 10;
-/// So many operations of a key are shown with its violation.
+/// The maximum number of violations reported.
+const REPORTED_MAX: usize = 10;
+/// The maximum number of operations printed with a violation.
 const SHOWN_MAX: usize = 40;
 
 const SHOWN_CHARS_MAX: usize = 200;
 
-/// What was found.
+/// The results of checking a history.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Judgement {
+pub(crate) struct Findings {
     pub(crate) violations: Vec<String>,
     pub(crate) keys: usize,
-    /// Keys with a violation, of which the first few are told.
+    /// The number of keys with a violation, including those not reported.
     pub(crate) wrong: usize,
-    /// Keys whose search gave up; each is a violation too.
+    /// The number of keys whose search ran out of budget. Each is also a violation.
     pub(crate) undecided: usize,
-    /// Operations of the largest key.
+    /// The most operations on any one key.
     pub(crate) largest: usize,
 }
 
-/// Judges a history.
-pub(crate) fn judge(history: &[Operation]) -> Judgement {
+/// Checks every key of a history.
+pub(crate) fn judge(history: &[Operation]) -> Findings {
     let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for operation in history {
         keys.entry(&operation.key).or_default().push(operation);
     }
-    let mut judgement = Judgement { keys: keys.len(), ..Judgement::default() };
+    let mut findings = Findings { keys: keys.len(), ..Findings::default() };
     for (key, mut operations) in keys {
         operations.sort_by_key(|operation| operation.start);
-        judgement.largest = judgement.largest.max(operations.len());
+        findings.largest = findings.largest.max(operations.len());
         let mut found = Vec::new();
-        found.extend(check_words(&operations));
+        found.extend(check_reply_types(&operations));
         found.extend(check_origins(&operations));
         found.extend(check_list(&operations));
         found.extend(check_counter(&operations));
@@ -53,32 +56,32 @@ pub(crate) fn judge(history: &[Operation]) -> Judgement {
             Ok(()) => {}
             Err(Failure::Violation(witness)) => found.push(witness.to_string()),
             Err(failure @ Failure::Undecided { .. }) => {
-                judgement.undecided += 1;
+                findings.undecided += 1;
                 found.push(failure.to_string());
             }
         }
         if found.is_empty() {
             continue;
         }
-        judgement.wrong += 1;
-        if judgement.violations.len() < TOLD_MAX {
+        findings.wrong += 1;
+        if findings.violations.len() < REPORTED_MAX {
             let last = operations.iter().rev().take(SHOWN_MAX).rev();
             let shown: Vec<_> = last.map(|operation| shortened(&operation.to_string())).collect();
             let text = format!("key {key}: {}\n{}", found.join("\n  "), shown.join("\n"));
-            judgement.violations.push(text);
+            findings.violations.push(text);
         }
     }
-    judgement
+    findings
 }
 
-/// A line of an operation as it is shown: lists are long.
+/// Indents an operation's line and truncates it, since list values are long.
 fn shortened(line: &str) -> String {
     let end = line.char_indices().nth(SHOWN_CHARS_MAX).map_or(line.len(), |(end, _)| end);
     format!("    {}{}", &line[..end], if end < line.len() { "..." } else { "" })
 }
 
-/// A reply is of the kind that its request has.
-fn check_words(operations: &[&Operation]) -> Option<String> {
+/// Checks that each reply has a type that its request allows.
+fn check_reply_types(operations: &[&Operation]) -> Option<String> {
     let odd = operations.iter().find(|operation| match (&operation.call, &operation.outcome) {
         (_, Outcome::Unknown)
         | (Call::Get | Call::Take | Call::Swap(_), Outcome::Value(_))
@@ -88,10 +91,10 @@ fn check_words(operations: &[&Operation]) -> Option<String> {
         (_, Outcome::Rejected(word)) => !["BUSY", "NOLEADER"].contains(&word.as_str()),
         (_, Outcome::Done | Outcome::Value(_) | Outcome::Integer(_)) => true,
     })?;
-    Some(format!("a reply that this request cannot have: {odd}"))
+    Some(format!("wrong reply type: {odd}"))
 }
 
-/// The values that an operation was shown.
+/// Returns the written values that an operation observed.
 fn seen(operation: &Operation) -> Vec<&str> {
     match &operation.outcome {
         Outcome::Value(Some(text)) if text.contains(';') => text.split_inclusive(';').collect(),
@@ -104,7 +107,7 @@ fn seen(operation: &Operation) -> Vec<&str> {
     }
 }
 
-/// What is seen was written before, and was not refused.
+/// Checks that every observed value comes from an earlier write that was not rejected.
 fn check_origins(operations: &[&Operation]) -> Option<String> {
     let mut writers = BTreeMap::new();
     for operation in operations {
@@ -115,20 +118,20 @@ fn check_origins(operations: &[&Operation]) -> Option<String> {
     for reader in operations {
         for value in seen(reader) {
             let Some(writer) = writers.get(value) else {
-                return Some(format!("nobody wrote {value}: {reader}"));
+                return Some(format!("{value} was never written: {reader}"));
             };
             if matches!(writer.outcome, Outcome::Rejected(_)) {
-                return Some(format!("a refused write is seen: {writer}, by {reader}"));
+                return Some(format!("a rejected write was observed: {writer}, by {reader}"));
             }
             if writer.start > reader.end {
-                return Some(format!("a later write is seen: {writer}, by {reader}"));
+                return Some(format!("a future write was observed: {writer}, by {reader}"));
             }
         }
     }
     None
 }
 
-/// Every acknowledged part of a list is in every later reading of it, and no part is there twice.
+/// Checks that each acknowledged append is in every later read, and that none appears twice.
 fn check_list(operations: &[&Operation]) -> Option<String> {
     let is_part = |call: &Call| matches!(call, Call::Append(_));
     if !operations.iter().any(|operation| is_part(&operation.call)) {
@@ -141,7 +144,7 @@ fn check_list(operations: &[&Operation]) -> Option<String> {
         let parts = seen(reading);
         let distinct: BTreeSet<_> = parts.iter().collect();
         if distinct.len() != parts.len() {
-            return Some(format!("a write was carried out twice: {reading}"));
+            return Some(format!("a write was applied twice: {reading}"));
         }
         let missing = operations.iter().find(|writer| {
             let value = writer.call.value().unwrap_or_default();
@@ -155,7 +158,7 @@ fn check_list(operations: &[&Operation]) -> Option<String> {
     None
 }
 
-/// No two increments say the same, and one that began after another had ended says more.
+/// Checks that increments return distinct values that respect real-time order.
 fn check_counter(operations: &[&Operation]) -> Option<String> {
     let mut told: Vec<(i64, &Operation)> = operations
         .iter()
@@ -168,7 +171,7 @@ fn check_counter(operations: &[&Operation]) -> Option<String> {
     for pair in told.windows(2) {
         let ((low, first), (high, second)) = (pair[0], pair[1]);
         if low == high {
-            return Some(format!("two increments say {low}: {first}, and {second}"));
+            return Some(format!("two increments returned {low}: {first}, and {second}"));
         }
         if second.end < first.start {
             return Some(format!("a counter went back: {second}, then {first}"));
@@ -177,7 +180,7 @@ fn check_counter(operations: &[&Operation]) -> Option<String> {
     None
 }
 
-/// A key of the store, one request at a time.
+/// The sequential specification of one key.
 #[derive(Clone, Copy, Debug)]
 struct Key;
 

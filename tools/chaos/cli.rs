@@ -1,6 +1,4 @@
-//! The command line.
-//!
-//! Owns: the options and their texts. Starts nothing. Every mistake is one line.
+//! Command-line arguments.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -73,7 +71,7 @@ struct Cli {
 const MINUTES: (f64, f64) = (0.1, 1440.0);
 const SMOKE: Duration = Duration::from_secs(20);
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Invocation {
     Help(String),
@@ -81,16 +79,16 @@ pub(crate) enum Invocation {
     Check(PathBuf),
 }
 
-/// How to run.
+/// The settings of a run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Options {
     pub(crate) duration: Duration,
     pub(crate) nodes: usize,
     pub(crate) seed: Option<u64>,
     pub(crate) faults: Vec<Fault>,
-    /// In milliseconds, as given to `kv init`, which knows the bounds.
+    /// Milliseconds, passed unparsed to `kv init`, which validates them.
     pub(crate) lease: Option<String>,
-    /// What is measured; nothing for random faults.
+    /// The partial partitions to measure. Empty means random faults.
     pub(crate) presets: Vec<Preset>,
     pub(crate) rootless: bool,
     pub(crate) kv: Option<PathBuf>,

@@ -1,8 +1,10 @@
-//! The replicas as processes.
+//! Starts, signals and inspects the replica processes.
 //!
-//! Owns: their processes and what they printed. Decides no fault.
-//! Invariants: a process that ended is waited for; one that ended by itself, where no fault makes it
-//! do so, is a finding; nothing outlives the guard.
+//! # Invariants
+//!
+//! - Every process that exits is reaped.
+//! - An exit that no injected fault explains is a violation.
+//! - No process outlives the guard.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -12,54 +14,52 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::ability::{Abilities, STRACE, must};
-use crate::layout::{Home, Layout, SmallDisk};
+use crate::capabilities::{Capabilities, STRACE, must};
+use crate::info::Info;
+use crate::layout::{Layout, NodePaths, SmallDisk};
+use crate::namespace;
 use crate::proxy::Proxy;
-use crate::resp::Info;
-use crate::space;
 
-/// How long a replica may take to say what it is.
-const INFO_PATIENCE: Duration = Duration::from_millis(500);
-/// How often it is asked before it counts as silent.
+/// The timeout of an `INFO` request.
+const INFO_TIMEOUT: Duration = Duration::from_millis(500);
+/// Attempts before a replica counts as unresponsive.
 const INFO_TRIES: u32 = 10;
-/// How the last words end of a replica that found no room to start.
-const NO_ROOM: &str = "No space left on device (os error 28)";
-/// The last part of an output that is shown.
+/// The end of the output of a replica that could not start on a full disk.
+const NO_SPACE: &str = "No space left on device (os error 28)";
+/// The amount of output shown for a replica that exited.
 const TAIL_BYTES: u64 = 2_000;
-/// An output is read in whole up to this size.
+/// The maximum amount of output searched for panics.
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 
-/// What is done to a replica's system calls.
+/// A system call fault injected with strace.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Injection {
-    /// In the words of strace's `-e inject=`.
+    /// The argument of strace's `-e inject=`.
     pub(crate) rule: String,
-    /// Whether the replica stops by itself, as it has to.
+    /// Whether the replica is expected to exit.
     pub(crate) fatal: bool,
 }
 
-/// A process.
 #[derive(Debug)]
 struct Running {
     child: Child,
     injection: Option<Injection>,
     paused: bool,
-    /// It was started on a disk without room, where it cannot even write down that it lives.
-    without_room: bool,
+    /// Started on a full disk, where it cannot even persist its new incarnation.
+    disk_full: bool,
 }
 
-/// A replica.
 #[derive(Debug)]
 struct Node {
-    home: Home,
+    home: NodePaths,
     running: Option<Running>,
 }
 
-/// A replica that ended without being told to.
+/// A replica that exited without being killed.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct End {
+pub(crate) struct Exit {
     pub(crate) node: usize,
-    /// Whether a fault that was injected makes it do so.
+    /// Whether an injected fault explains the exit.
     pub(crate) expected: bool,
     pub(crate) text: String,
 }
@@ -70,35 +70,35 @@ pub(crate) struct Cluster {
     kv: PathBuf,
     nodes: Vec<Node>,
     pub(crate) proxy: Proxy,
-    abilities: Abilities,
+    capabilities: Capabilities,
     small_disk: Option<SmallDisk>,
     /// Packets that the kernel's filter dropped.
     pub(crate) filtered: u64,
 }
 
 impl Cluster {
-    /// Replicas that are laid out and do not run yet.
-    pub(crate) fn new(layout: Layout, kv: &Path, abilities: &Abilities) -> Self {
+    /// Creates the cluster without starting any replica.
+    pub(crate) fn new(layout: Layout, kv: &Path, capabilities: &Capabilities) -> Self {
         let nodes = layout.homes.into_iter().map(|home| Node { home, running: None }).collect();
         Self {
             kv: kv.to_owned(),
             nodes,
             proxy: layout.proxy,
-            abilities: abilities.clone(),
+            capabilities: capabilities.clone(),
             small_disk: layout.small_disk,
             filtered: 0,
         }
     }
 
-    /// Where clients reach each replica.
+    /// Returns each replica's client address.
     pub(crate) fn clients(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.home.clients).collect()
     }
 
-    /// Starts a replica that does not run.
+    /// Starts a replica, unless it is already running.
     pub(crate) fn start(&mut self, at: usize, injection: Option<Injection>) -> Result<(), String> {
         let full = |disk: &SmallDisk| disk.node == at && disk.is_filled();
-        let without_room = self.small_disk.as_ref().is_some_and(full);
+        let disk_full = self.small_disk.as_ref().is_some_and(full);
         let node = &mut self.nodes[at];
         if node.running.is_some() {
             return Ok(());
@@ -127,25 +127,25 @@ impl Cluster {
             .stderr(errors)
             .spawn()
             .map_err(failed)?;
-        node.running = Some(Running { child, injection, paused: false, without_room });
+        node.running = Some(Running { child, injection, paused: false, disk_full });
         Ok(())
     }
 
-    /// `kill -9`, and waits for the end.
+    /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self, at: usize) {
         if let Some(mut running) = self.nodes[at].running.take() {
-            // It may have ended by itself this moment.
+            // The process may already have exited.
             let _killed = running.child.kill();
             let _ended = running.child.wait();
         }
     }
 
-    /// SIGSTOP.
+    /// Sends SIGSTOP.
     pub(crate) fn pause(&mut self, at: usize) -> Result<(), String> {
         self.signal(at, "-STOP", true)
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub(crate) fn resume(&mut self, at: usize) -> Result<(), String> {
         self.signal(at, "-CONT", false)
     }
@@ -155,27 +155,27 @@ impl Cluster {
             return Ok(());
         };
         running.paused = paused;
-        // It was not waited for, so the number is still its own.
+        // The child has not been reaped, so its pid cannot have been reused.
         must("kill", &[signal, &running.child.id().to_string()]).map(drop)
     }
 
-    /// Drops packets of one direction in the kernel, so many in a thousand.
+    /// Makes the kernel drop `permille` of the packets in one direction.
     pub(crate) fn filter(&mut self, from: usize, to: usize, permille: u64) -> Result<(), String> {
-        let (Some(filter), Some(space)) = (self.abilities.filter, &self.nodes[from].home.space)
+        let (Some(filter), Some(space)) = (self.capabilities.filter, &self.nodes[from].home.space)
         else {
             return Ok(());
         };
         let ports = [self.proxy.pair(from, to).front.port(), self.proxy.pair(to, from).back.port()];
-        space::drop_packets(filter, &space.name, &ports, permille)
+        namespace::drop_packets(filter, &space.name, &ports, permille)
     }
 
-    /// Ends every fault: whatever does not run as it should is started anew.
+    /// Ends every fault, and restarts the replicas that are stopped or run under strace.
     pub(crate) fn heal(&mut self) -> Result<(), String> {
         self.proxy.heal();
         for at in 0..self.nodes.len() {
             let node = &self.nodes[at];
-            if let (Some(filter), Some(space)) = (self.abilities.filter, &node.home.space) {
-                self.filtered += space::clear(filter, &space.name)?;
+            if let (Some(filter), Some(space)) = (self.capabilities.filter, &node.home.space) {
+                self.filtered += namespace::clear(filter, &space.name)?;
             }
             let running = self.nodes[at].running.as_ref();
             if running.is_some_and(|running| running.injection.is_some()) {
@@ -188,25 +188,25 @@ impl Cluster {
         (0..self.nodes.len()).try_for_each(|at| self.start(at, None))
     }
 
-    /// The replicas that ended without being told to since the last look.
-    pub(crate) fn ends(&mut self) -> Vec<End> {
+    /// Returns the replicas that exited by themselves since the last call.
+    pub(crate) fn ends(&mut self) -> Vec<Exit> {
         let mut ends = Vec::new();
         for (at, node) in self.nodes.iter_mut().enumerate() {
             let Some(running) = &mut node.running else { continue };
             if let Ok(Some(status)) = running.child.try_wait() {
                 let injection = running.injection.as_ref();
-                let text = end_text(at, status, &node.home.output);
-                let refused = running.without_room && text.ends_with(NO_ROOM);
+                let text = exit_text(at, status, &node.home.output);
+                let refused = running.disk_full && text.ends_with(NO_SPACE);
                 let struck = injection.is_some_and(|injection| injection.fatal);
                 let expected = (struck || refused) && status.code() == Some(1);
                 node.running = None;
-                ends.push(End { node: at, expected, text });
+                ends.push(Exit { node: at, expected, text });
             }
         }
         ends
     }
 
-    /// The replica that leads by its own word, or by another's.
+    /// Returns the first replica that reports itself as leader.
     pub(crate) fn leader(&self) -> Option<usize> {
         let infos: Vec<_> = self.nodes.iter().map(info).collect();
         let leads = |info: &Option<Info>| {
@@ -215,19 +215,21 @@ impl Cluster {
         infos.iter().position(leads)
     }
 
-    /// How often the replicas have campaigned, by their own word. The error says who does not tell.
+    /// Returns the total number of campaigns that the replicas report.
     pub(crate) fn campaigns(&self) -> Result<u64, String> {
         let count = |(at, node): (usize, &Node)| {
-            let asked = || Info::fetch("stats", node.home.clients, INFO_PATIENCE);
+            let asked = || Info::fetch("stats", node.home.clients, INFO_TIMEOUT);
             let told = |info: Info| info.line("campaigns")?.parse::<u64>().ok();
             let mut tries = (0..INFO_TRIES).filter_map(|_| asked().and_then(told));
-            tries.next().ok_or_else(|| format!("replica {} does not tell of campaigns", at + 1))
+            tries
+                .next()
+                .ok_or_else(|| format!("replica {} does not report its campaign count", at + 1))
         };
         self.nodes.iter().enumerate().map(count).sum()
     }
 
-    /// Waits until all replicas hold the same at the same slot.
-    pub(crate) fn wait_until_equal(&self, patience: Duration) -> Result<String, String> {
+    /// Waits until all replicas report the same applied slot and state hash.
+    pub(crate) fn wait_until_equal(&self, timeout: Duration) -> Result<String, String> {
         let start = Instant::now();
         loop {
             let images: Vec<_> = self.nodes.iter().map(image).collect();
@@ -235,22 +237,22 @@ impl Cluster {
             if let (true, Some((applied, hash))) = (equal, &images[0]) {
                 return Ok(format!("applied {applied}, state {hash}"));
             }
-            if start.elapsed() > patience {
+            if start.elapsed() > timeout {
                 return Err(format!(
-                    "the replicas do not agree {patience:?} after the last fault: {images:?}"
+                    "the replicas still differ {timeout:?} after the last fault: {images:?}"
                 ));
             }
             thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// Lines of the replicas' outputs that tell of a bug.
+    /// Returns the panic lines in the replicas' output.
     pub(crate) fn panics(&self) -> Vec<String> {
         let mut found = Vec::new();
         for (at, node) in self.nodes.iter().enumerate() {
             let mut text = Vec::new();
             if let Ok(file) = File::open(&node.home.output) {
-                // What could not be read in whole is looked at as far as it was.
+                // After a read error, search the part that was read.
                 let _read = file.take(OUTPUT_BYTES_MAX).read_to_end(&mut text);
             }
             let text = String::from_utf8_lossy(&text);
@@ -260,12 +262,12 @@ impl Cluster {
         found
     }
 
-    /// Leaves no room on the small file system.
+    /// Fills the small file system.
     pub(crate) fn fill(&self) -> Result<(), String> {
         self.small_disk.as_ref().map_or(Ok(()), SmallDisk::fill)
     }
 
-    /// Whether the replica on the small file system says that it is full.
+    /// Returns whether the replica on the small file system reports a full disk.
     pub(crate) fn says_full(&self) -> bool {
         let node = self.small_disk.as_ref().map(|disk| &self.nodes[disk.node]);
         let info = node.and_then(info);
@@ -275,29 +277,25 @@ impl Cluster {
 
 fn info(node: &Node) -> Option<Info> {
     let awake = node.running.as_ref().is_some_and(|running| !running.paused);
-    awake.then(|| Info::fetch("paxos", node.home.clients, INFO_PATIENCE)).flatten()
+    awake.then(|| Info::fetch("paxos", node.home.clients, INFO_TIMEOUT)).flatten()
 }
 
-/// The last applied slot and the hash of the state after it.
+/// Returns the last applied slot and the state hash.
 fn image(node: &Node) -> Option<(String, String)> {
     let info = info(node)?;
     Some((info.line("applied")?.to_owned(), info.line("state_hash")?.to_owned()))
 }
 
-fn end_text(at: usize, status: ExitStatus, output: &Path) -> String {
+fn exit_text(at: usize, status: ExitStatus, output: &Path) -> String {
     let mut tail = Vec::new();
     if let Ok(mut file) = File::open(output) {
         let length = file.metadata().map_or(0, |metadata| metadata.len());
         let from = file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)));
-        // Without its last words the end is told all the same.
+        // Report the exit even if the output is unreadable.
         let _read = from.and_then(|_| file.read_to_end(&mut tail));
     }
     let tail = String::from_utf8_lossy(&tail).into_owned();
     let last: Vec<_> = tail.lines().rev().take(5).collect();
     let last: Vec<_> = last.into_iter().rev().collect();
-    format!(
-        "replica {} ended by itself ({status}); its last words:\n    {}",
-        at + 1,
-        last.join("\n    ")
-    )
+    format!("replica {} exited ({status}); its last output:\n    {}", at + 1, last.join("\n    "))
 }

@@ -1,9 +1,7 @@
-//! How long real processes do not serve in a partial partition, and whether the leader stays.
+//! Measures the downtime of real processes in a partial partition, and leader stability afterwards.
 //!
-//! Owns: the measure and its bounds.
-//! Invariants: a request counts only if it was sent after the cut; all else is well meanwhile, and
-//! every link is mended at the end.
-//! Source: the Omni-Paxos paper measures down-time in election timeouts.
+//! Downtime is given in election timeouts, as in the Omni-Paxos paper. Only requests sent after the
+//! cut count. No other fault is active, and all links are restored at the end.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -20,40 +18,44 @@ use crate::preset::OnProcesses;
 use crate::rng::Rng;
 use crate::say;
 
-/// The longest time from the loss of a leader to the start of a campaign: `kv` keeps the defaults.
+/// The longest time from losing a leader to starting a campaign, with `kv`'s default settings.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(750);
-/// Bounds in election timeouts: until a new command is committed, and without a campaign then.
+/// Limits in election timeouts: the time to commit a new command, and the campaign-free time after
+/// that.
 const SERVE_WITHIN: u32 = 4;
 const STAY: u32 = 100;
-/// A request that takes longer is given up, and another sent.
-const PATIENCE: Duration = Duration::from_millis(300);
+/// The request timeout.
+const TIMEOUT: Duration = Duration::from_millis(300);
 const PAUSE: Duration = Duration::from_millis(5);
-/// How often campaigns are counted.
-const GLANCE: Duration = Duration::from_millis(50);
-/// A flapping link is cut and joined for so long.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The down time and up time of a flapping link.
 const FLAP: [Duration; 2] = [Duration::from_millis(600), Duration::from_millis(400)];
 const SETTLE: Duration = Duration::from_secs(60);
 
-/// What was measured.
+/// The results of one preset.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Measured {
     pub(crate) preset: Preset,
-    /// From the cut to the first command committed that was sent after it.
+    /// The time from the cut until a command sent after it commits.
     pub(crate) down: Option<Duration>,
-    /// Campaigns after the cut, within the bound and later.
+    /// Campaigns after the cut: within `SERVE_WITHIN`, and later.
     pub(crate) campaigns: [u64; 2],
-    /// The longest time without a command committed while the leader was to stay.
+    /// The longest time without a commit during the `STAY` period.
     pub(crate) gap: Duration,
 }
 
 impl Measured {
-    /// What bound was missed.
+    /// Describes the limit that was exceeded, if any.
     pub(crate) fn failure(&self) -> Option<&'static str> {
         match self.down {
             None => Some("no new command was committed in time"),
-            Some(_) if self.campaigns[1] > 0 => Some("the leader did not stay"),
-            // Or the links were not cut.
-            Some(_) if self.preset.deposes() && self.campaigns[0] == 0 => Some("nobody campaigned"),
+            Some(_) if self.campaigns[1] > 0 => {
+                Some("a campaign started after the cluster had recovered")
+            }
+            // Without a campaign, the links cannot have been cut.
+            Some(_) if self.preset.deposes() && self.campaigns[0] == 0 => {
+                Some("no replica campaigned")
+            }
             Some(_) => None,
         }
     }
@@ -69,7 +71,7 @@ impl fmt::Display for Measured {
     }
 }
 
-/// Measures presets one after the other on processes that are laid out. False if a bound was missed.
+/// Starts the replicas and measures each preset in turn. Returns `false` if any check fails.
 pub(crate) fn run(
     cluster: &mut Cluster,
     presets: &[Preset],
@@ -80,8 +82,10 @@ pub(crate) fn run(
     (0..nodes).try_for_each(|node| cluster.start(node, None))?;
     let mut rng = Rng::new(seed, 0);
     say(format_args!(
-        "down-time in election timeouts of {ELECTION_TIMEOUT:?}; bounds: {SERVE_WITHIN} to serve, then \
-         {STAY} without a campaign\n\n| preset | down | campaigns | later | longest gap |\n|---|---|---|---|---|"
+        "downtime in election timeouts of {ELECTION_TIMEOUT:?}; limits: {SERVE_WITHIN} to \
+         serve, then {STAY} without a campaign\n\n\
+         | preset | down | campaigns | later | longest gap |\n\
+         |---|---|---|---|---|"
     ));
     let mut all = true;
     for preset in presets.iter().filter(|preset| preset.fits(nodes)) {
@@ -106,7 +110,7 @@ pub(crate) fn run(
     Ok(all && ends.is_empty() && panics.is_empty())
 }
 
-/// When the newest request was sent of those that were answered, and when the last answer came.
+/// The latest send time among answered requests, the time of the last answer, and the longest gap.
 #[derive(Debug, Default)]
 struct Answers {
     newest: Option<Instant>,
@@ -126,9 +130,9 @@ fn measure(
             break leader;
         }
         if start.elapsed() > SETTLE {
-            return Err("nobody leads".to_owned());
+            return Err("no leader was elected".to_owned());
         }
-        thread::sleep(GLANCE);
+        thread::sleep(POLL_INTERVAL);
     };
     let addresses = cluster.clients();
     let followers: Vec<_> = (0..addresses.len()).filter(|node| *node != leader).collect();
@@ -145,19 +149,19 @@ fn measure(
     })
 }
 
-/// Asks a replica for one command after the other.
+/// Sends commands to one replica, one at a time, until `ended` is set.
 fn ask_on(address: SocketAddr, answers: &Mutex<Answers>, ended: &AtomicBool) {
     let mut connection = None;
     while !ended.load(Ordering::Relaxed) {
         let sent = Instant::now();
-        let ready = connection.take().or_else(|| Client::connect(address, PATIENCE).ok());
+        let ready = connection.take().or_else(|| Client::connect(address, TIMEOUT).ok());
         if let Some(mut client) = ready
             && let Ok(reply) = client.call(&["INCR", "preset"])
         {
             connection = Some(client);
             if matches!(reply, Reply::Integer(_)) {
                 let now = Instant::now();
-                let mut answers = answers.lock().expect("nobody panics while holding it");
+                let mut answers = answers.lock().expect("the lock is not poisoned");
                 answers.newest = answers.newest.max(Some(sent));
                 let since = answers.last.map_or(Duration::ZERO, |last| now - last);
                 answers.gap = answers.gap.max(since);
@@ -175,18 +179,18 @@ fn watch(
     answers: &Mutex<Answers>,
     interrupted: &AtomicBool,
 ) -> Result<Measured, String> {
-    let locked = || answers.lock().expect("nobody panics while holding it");
+    let locked = || answers.lock().expect("the lock is not poisoned");
     thread::sleep(ELECTION_TIMEOUT * 2);
-    let ways = preset.ways(row);
+    let edges = preset.edges(row);
     let set = |is_cut: bool| {
-        for way in &ways {
-            cluster.proxy.change(*way, |rule| rule.cut = is_cut);
+        for edge in &edges {
+            cluster.proxy.change(*edge, |rule| rule.cut = is_cut);
         }
     };
     if preset == Preset::Constrained {
-        // The one that will reach a quorum misses the newest part of the log.
-        for way in [(row[0], row[1]), (row[1], row[0])] {
-            cluster.proxy.change(way, |rule| rule.cut = true);
+        // Make the only replica that will reach a quorum miss the end of the log.
+        for edge in [(row[0], row[1]), (row[1], row[0])] {
+            cluster.proxy.change(edge, |rule| rule.cut = true);
         }
         thread::sleep(ELECTION_TIMEOUT / 3);
     }
@@ -209,7 +213,7 @@ fn watch(
             soon = Some(cluster.campaigns()?);
             locked().gap = Duration::ZERO;
         }
-        thread::sleep(if down.is_none() { PAUSE } else { GLANCE });
+        thread::sleep(if down.is_none() { PAUSE } else { POLL_INTERVAL });
     }
     let after = cluster.campaigns()?;
     let soon = soon.unwrap_or(after);

@@ -1,85 +1,82 @@
-//! Carries episodes out while clients work.
+//! Runs fault episodes under client load, from cluster start to the final reads.
 //!
-//! Owns: the course of a run from the first process to the last reading, and what it counts.
-//! Invariants: faults are healed between episodes and at the end, however the run ends; every fault
-//! of a replica that no episode explains is a violation.
+//! Faults are healed between episodes and at the end, however the run ends. A replica failure that
+//! no episode explains is a violation.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::cluster::Cluster;
-use crate::episode::{self, Episode, Scene, Step};
+use crate::episode::{self, DrawInput, Episode, Step};
 use crate::fault::Fault;
 use crate::history::Operation;
 use crate::load::{self, Load, Shared};
 use crate::rng::Rng;
 use crate::say;
 
-/// How often the clock, the processes and the wish to stop are looked at.
-const GLANCE: Duration = Duration::from_millis(10);
-/// How long the replicas may take to serve at the beginning, and to agree at the end.
+/// The interval for checking the clock, the processes and the interrupt flag.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The time allowed for the replicas to start serving, and to converge at the end.
 const SETTLE: Duration = Duration::from_secs(60);
-/// The longest that each client waits between two requests.
+/// The longest pause between two requests of a client.
 const PACE: Duration = Duration::from_millis(20);
-/// With fewer operations during faults, a run says nothing.
+/// A run with fewer successful operations during faults is inconclusive.
 pub(crate) const SUCCEEDED_LEAST: u64 = 1_000;
-/// How many times as long as asked a run may take to reach them where the machine is slow.
+/// The factor by which a slow machine may extend the run to reach that count.
 const LONGEST: u32 = 5;
-/// How long nothing is wrong between two episodes, in milliseconds.
+/// The range of the fault-free time between episodes, in milliseconds.
 const CALM_MS: (u64, u64) = (200, 1_200);
 
-/// An episode that was carried out.
+/// A completed episode.
 #[derive(Clone, Debug)]
-pub(crate) struct Past {
+pub(crate) struct EpisodeRecord {
     pub(crate) faults: Vec<Fault>,
     /// Nanoseconds since the run began.
     pub(crate) start: u64,
     pub(crate) end: u64,
 }
 
-/// What a run left.
+/// The results of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Run {
-    pub(crate) episodes: Vec<Past>,
+    pub(crate) episodes: Vec<EpisodeRecord>,
     pub(crate) history: Vec<Operation>,
     pub(crate) succeeded_stressed: u64,
-    /// What replicas or their agreement got wrong.
+    /// Replica failures, and failures to converge.
     pub(crate) violations: Vec<String>,
-    /// Replicas that stopped by themselves because a fault made them.
-    pub(crate) expected_ends: u64,
+    /// The number of replica exits that an injected fault explains.
+    pub(crate) expected_exits: u64,
     pub(crate) kills: u64,
     pub(crate) pauses: u64,
-    /// Those of them that struck the leader.
     pub(crate) leader_pauses: u64,
-    /// How often a replica said at the end of an episode that its disk is full.
+    /// The number of episodes that ended with a replica reporting a full disk.
     pub(crate) full_disks: u64,
-    /// On what the replicas agreed.
+    /// The final applied slot and state hash.
     pub(crate) agreement: Option<String>,
     /// When the last fault was healed, in nanoseconds since the run began.
     pub(crate) healed: u64,
 }
 
-/// What a run is given.
 #[derive(Debug)]
-pub(crate) struct Orders<'run> {
+pub(crate) struct RunConfig<'run> {
     pub(crate) menu: &'run [Fault],
     pub(crate) duration: Duration,
     pub(crate) seed: u64,
-    /// Set when somebody wants the run to end.
+    /// Set by SIGINT or SIGTERM.
     pub(crate) interrupted: &'run AtomicBool,
 }
 
-/// Runs a cluster that is laid out. The error says why the run could not be carried out.
-pub(crate) fn run(cluster: &mut Cluster, orders: &Orders<'_>) -> Result<Run, String> {
+/// Starts the replicas and runs the test. An error means that the run itself could not proceed.
+pub(crate) fn run(cluster: &mut Cluster, config: &RunConfig<'_>) -> Result<Run, String> {
     let nodes = cluster.clients().len();
     (0..nodes).try_for_each(|node| cluster.start(node, None))?;
     cluster.wait_until_equal(SETTLE)?;
-    let load = Load::start(cluster.clients(), orders.seed, PACE);
-    let mut driver = Driver { cluster, orders, shared: &load.shared, run: Run::default() };
+    let load = Load::start(cluster.clients(), config.seed, PACE);
+    let mut driver = Driver { cluster, config, shared: &load.shared, run: Run::default() };
     let result = driver.drive();
     let mut run = driver.run;
-    if result.is_ok() && !orders.interrupted.load(Ordering::Relaxed) {
+    if result.is_ok() && !config.interrupted.load(Ordering::Relaxed) {
         wait_for_service(&load.shared, &mut run);
     }
     run.healed = load.shared.now();
@@ -87,7 +84,7 @@ pub(crate) fn run(cluster: &mut Cluster, orders: &Orders<'_>) -> Result<Run, Str
     run.history = history;
     run.succeeded_stressed = shared.succeeded_stressed.load(Ordering::Relaxed);
     result?;
-    if !orders.interrupted.load(Ordering::Relaxed) {
+    if !config.interrupted.load(Ordering::Relaxed) {
         settle(cluster, &shared, &mut run);
     }
     run.violations.extend(cluster.panics());
@@ -103,11 +100,11 @@ fn wait_for_service(shared: &Shared, run: &mut Run) {
             run.violations.push(format!("no service {SETTLE:?} after the last fault"));
             return;
         }
-        thread::sleep(GLANCE);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Waits for agreement and reads everything at every replica.
+/// Waits for the replicas to converge, then reads every key at every replica.
 fn settle(cluster: &mut Cluster, shared: &Shared, run: &mut Run) {
     let mut keys: Vec<_> = run.history.iter().map(|operation| operation.key.clone()).collect();
     keys.sort_unstable();
@@ -126,7 +123,7 @@ fn settle(cluster: &mut Cluster, shared: &Shared, run: &mut Run) {
 
 struct Driver<'run> {
     cluster: &'run mut Cluster,
-    orders: &'run Orders<'run>,
+    config: &'run RunConfig<'run>,
     shared: &'run Shared,
     run: Run,
 }
@@ -134,32 +131,32 @@ struct Driver<'run> {
 impl Driver<'_> {
     fn drive(&mut self) -> Result<(), String> {
         let start = Instant::now();
-        let mut rng = Rng::new(self.orders.seed, 0);
+        let mut rng = Rng::new(self.config.seed, 0);
         let mut calm = Duration::from_secs(1);
         let mut result = Ok(());
         while self.wait_until(Instant::now() + calm) && !self.is_over(start.elapsed()) {
             let leader = self.cluster.leader();
             let nodes = self.cluster.clients().len();
-            let scene = Scene { menu: self.orders.menu, nodes, leader };
-            let episode = episode::draw(&scene, &mut rng);
-            result = self.carry_out(&episode, leader);
+            let input = DrawInput { menu: self.config.menu, nodes, leader };
+            let episode = episode::draw(&input, &mut rng);
+            result = self.run_episode(&episode, leader);
             if result.is_err() {
                 break;
             }
             calm = Duration::from_millis(rng.within(CALM_MS.0, CALM_MS.1));
         }
-        // Healed even where an episode could not be carried out.
+        // Heal even if an episode failed.
         result.and(self.heal())
     }
 
-    /// Whether what was asked for is done, or cannot be done in any bearable time.
+    /// Returns whether the run has met its goals or reached its time limit.
     fn is_over(&self, elapsed: Duration) -> bool {
-        let duration = self.orders.duration;
+        let duration = self.config.duration;
         let succeeded = self.shared.succeeded_stressed.load(Ordering::Relaxed);
         elapsed >= duration && (succeeded >= SUCCEEDED_LEAST || elapsed >= duration * LONGEST)
     }
 
-    fn carry_out(&mut self, episode: &Episode, leader: Option<usize>) -> Result<(), String> {
+    fn run_episode(&mut self, episode: &Episode, leader: Option<usize>) -> Result<(), String> {
         let begun = Instant::now();
         let start = self.shared.now();
         let before = self.shared.succeeded.load(Ordering::Relaxed);
@@ -188,35 +185,35 @@ impl Driver<'_> {
             after - before,
             names.join(" + ")
         ));
-        self.run.episodes.push(Past { faults: episode.faults.clone(), start, end });
+        self.run.episodes.push(EpisodeRecord { faults: episode.faults.clone(), start, end });
         Ok(())
     }
 
     fn heal(&mut self) -> Result<(), String> {
-        self.look_for_ends();
+        self.check_exits();
         self.cluster.heal()
     }
 
     fn take(&mut self, step: &Step) -> Result<(), String> {
         let cluster = &mut *self.cluster;
         match step {
-            Step::Cut(ways) => {
-                for way in ways {
-                    cluster.proxy.change(*way, |rule| rule.cut = true);
+            Step::Cut(edges) => {
+                for edge in edges {
+                    cluster.proxy.change(*edge, |rule| rule.cut = true);
                 }
             }
-            Step::Mend(ways) => {
-                for way in ways {
-                    cluster.proxy.change(*way, |rule| rule.cut = false);
+            Step::Restore(edges) => {
+                for edge in edges {
+                    cluster.proxy.change(*edge, |rule| rule.cut = false);
                 }
             }
-            Step::Worsen(ways, worse) => {
-                for way in ways {
-                    cluster.proxy.change(*way, |rule| *rule = rule.and(*worse));
+            Step::Worsen(edges, worse) => {
+                for edge in edges {
+                    cluster.proxy.change(*edge, |rule| *rule = rule.and(*worse));
                 }
             }
-            Step::Filter(ways, permille) => {
-                for (from, to) in ways {
+            Step::Filter(edges, permille) => {
+                for (from, to) in edges {
                     cluster.filter(*from, *to, *permille)?;
                 }
             }
@@ -241,25 +238,25 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// Waits, and looks after the processes meanwhile. False if the run is to end.
+    /// Waits until `moment` while watching for replica exits. Returns `false` if interrupted.
     fn wait_until(&mut self, moment: Instant) -> bool {
         loop {
-            self.look_for_ends();
-            if self.orders.interrupted.load(Ordering::Relaxed) {
+            self.check_exits();
+            if self.config.interrupted.load(Ordering::Relaxed) {
                 return false;
             }
             let left = moment.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return true;
             }
-            thread::sleep(left.min(GLANCE));
+            thread::sleep(left.min(POLL_INTERVAL));
         }
     }
 
-    fn look_for_ends(&mut self) {
+    fn check_exits(&mut self) {
         for end in self.cluster.ends() {
             if end.expected {
-                self.run.expected_ends += 1;
+                self.run.expected_exits += 1;
             } else {
                 say(format_args!("{}", end.text));
                 self.run.violations.push(end.text);

@@ -1,61 +1,62 @@
-//! What happens to the cluster, and when.
+//! Generates episodes: random combinations of faults, as timed steps.
 //!
-//! Owns: [`Episode`]: some faults, their steps in order of time, and how they are drawn. Carries
-//! nothing out.
-//! Invariants: an episode strikes each class of things at most once, but for the quality of links; every pause in it is between
-//! 0.1 and 10 s; when it ends, whoever carries it out heals everything.
+//! # Invariants
+//!
+//! - An episode has at most one fault per class, except for link quality.
+//! - Every process pause lasts between 0.1 and 10 s.
+//! - The driver heals all faults when the episode ends.
 
 use std::time::Duration;
 
 use crate::cluster::Injection;
 use crate::fault::{Class, Fault};
-use crate::preset::Way;
-use crate::proxy::{Rule, ways};
+use crate::preset::Edge;
+use crate::proxy::{Rule, edges};
 use crate::rng::Rng;
 use crate::shape::{Shape, cuts};
 
-/// How long a pause may be, in milliseconds.
+/// The range of a process pause, in milliseconds.
 const PAUSE_MS: (u64, u64) = (100, 10_000);
-/// How long an episode lasts at least, in milliseconds.
+/// The range of an episode's minimum length, in milliseconds.
 const LENGTH_MS: (u64, u64) = (2_000, 7_000);
 
-/// One thing to do.
+/// One action of an episode.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Step {
-    Cut(Vec<Way>),
-    Mend(Vec<Way>),
-    /// Adds to what is done to packets.
-    Worsen(Vec<Way>, Rule),
-    /// The same by the kernel, in a thousand.
-    Filter(Vec<Way>, u64),
+    Cut(Vec<Edge>),
+    Restore(Vec<Edge>),
+    /// Adds packet faults to these links.
+    Worsen(Vec<Edge>, Rule),
+    /// Makes the kernel drop this many packets per thousand.
+    Filter(Vec<Edge>, u64),
     Kill(Vec<usize>),
     Start(usize, Option<Injection>),
     Pause(usize),
     Resume(usize),
-    /// Leaves no room on the small file system.
+    /// Fills the small file system.
     Fill,
 }
 
-/// Some faults together.
+/// A set of overlapping faults.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Episode {
     pub(crate) faults: Vec<Fault>,
-    /// In order of time since its beginning.
+    /// Sorted by offset from the start of the episode.
     pub(crate) steps: Vec<(Duration, Step)>,
     pub(crate) length: Duration,
 }
 
-/// What the draw depends on.
+/// The inputs for drawing an episode.
 #[derive(Clone, Debug)]
-pub(crate) struct Scene<'run> {
-    /// The faults to choose from; there is at least one.
+pub(crate) struct DrawInput<'run> {
+    /// The faults to choose from. Never empty.
     pub(crate) menu: &'run [Fault],
     pub(crate) nodes: usize,
     pub(crate) leader: Option<usize>,
 }
 
 /// Draws an episode.
-pub(crate) fn draw(scene: &Scene<'_>, rng: &mut Rng) -> Episode {
+pub(crate) fn draw(input: &DrawInput<'_>, rng: &mut Rng) -> Episode {
     let classes = match rng.below(20) {
         0..=10 => 1,
         11..=16 => 2,
@@ -63,7 +64,7 @@ pub(crate) fn draw(scene: &Scene<'_>, rng: &mut Rng) -> Episode {
     };
     let mut faults: Vec<Fault> = Vec::new();
     for _ in 0..classes {
-        let fault = rng.pick(scene.menu);
+        let fault = rng.pick(input.menu);
         let together = |other: &Fault| {
             other.class() != fault.class() || (*other != fault && fault.class() == Class::Quality)
         };
@@ -74,10 +75,10 @@ pub(crate) fn draw(scene: &Scene<'_>, rng: &mut Rng) -> Episode {
     let mut length = rng.within(LENGTH_MS.0, LENGTH_MS.1);
     let mut steps = Vec::new();
     for fault in &faults {
-        let mut act = Act { scene, rng, length, steps: Vec::new() };
-        act.plan(*fault);
-        length = length.max(act.length);
-        steps.extend(act.steps);
+        let mut planner = Planner { input, rng, length, steps: Vec::new() };
+        planner.plan(*fault);
+        length = length.max(planner.length);
+        steps.extend(planner.steps);
     }
     steps.sort_by_key(|(at, _)| *at);
     length = length.max(steps.last().map_or(0, |(at, _)| at + 300));
@@ -88,16 +89,16 @@ pub(crate) fn draw(scene: &Scene<'_>, rng: &mut Rng) -> Episode {
     }
 }
 
-/// The part of one fault.
-struct Act<'draw, 'run> {
-    scene: &'draw Scene<'run>,
+/// Plans the steps of one fault.
+struct Planner<'draw, 'run> {
+    input: &'draw DrawInput<'run>,
     rng: &'draw mut Rng,
     length: u64,
-    /// With their times in milliseconds.
+    /// Steps with their offsets in milliseconds.
     steps: Vec<(u64, Step)>,
 }
 
-impl Act<'_, '_> {
+impl Planner<'_, '_> {
     fn plan(&mut self, fault: Fault) {
         let focus = self.focus();
         match fault {
@@ -126,8 +127,8 @@ impl Act<'_, '_> {
             Fault::FilterCut => self.filter_cut(focus),
             Fault::FilterLoss => {
                 let permille = self.rng.within(50, 300);
-                let ways = self.some_ways(focus);
-                self.steps.push((0, Step::Filter(ways, permille)));
+                let edges = self.some_edges(focus);
+                self.steps.push((0, Step::Filter(edges, permille)));
             }
             Fault::SyncError => {
                 let when = self.call_number();
@@ -153,18 +154,18 @@ impl Act<'_, '_> {
                 self.inject(focus, rule, false);
             }
             Fault::DiskFull => {
-                // The room in spare segments has to be used up before anybody notices.
+                // The replica notices only after using up its spare segments.
                 self.length = self.length.max(6_000);
                 self.steps.push((0, Step::Fill));
             }
         }
     }
 
-    /// The leader half of the time, else anybody.
+    /// Picks the leader half of the time, and otherwise a random replica.
     fn focus(&mut self) -> usize {
-        let anybody = self.rng.below(self.scene.nodes as u64) as usize;
+        let anybody = self.rng.below(self.input.nodes as u64) as usize;
         let leads = self.rng.permille(500);
-        self.scene.leader.filter(|_| leads).unwrap_or(anybody)
+        self.input.leader.filter(|_| leads).unwrap_or(anybody)
     }
 
     fn kill(&mut self, focus: usize) {
@@ -179,7 +180,7 @@ impl Act<'_, '_> {
     }
 
     fn kill_many(&mut self, focus: usize) {
-        let nodes = self.scene.nodes;
+        let nodes = self.input.nodes;
         let count = if self.rng.permille(500) { nodes } else { nodes / 2 + 1 };
         let all: Vec<_> = (0..nodes).filter(|node| *node != focus).collect();
         let mut victims = vec![focus];
@@ -206,13 +207,13 @@ impl Act<'_, '_> {
     }
 
     fn partition(&mut self, shape: Shape, focus: usize) {
-        let links = cuts(shape, self.scene.nodes, focus, self.rng);
+        let links = cuts(shape, self.input.nodes, focus, self.rng);
         self.steps.push((0, Step::Cut(links.clone())));
         if self.rng.permille(300) {
-            // It flaps.
+            // Make the partition flap.
             let mut at = self.rng.within(200, 1_500);
             while at + 1_500 < self.length {
-                self.steps.push((at, Step::Mend(links.clone())));
+                self.steps.push((at, Step::Restore(links.clone())));
                 at += self.rng.within(50, 800);
                 self.steps.push((at, Step::Cut(links.clone())));
                 at += self.rng.within(200, 1_500);
@@ -230,16 +231,17 @@ impl Act<'_, '_> {
             Shape::OneWay,
         ];
         let shape = self.rng.pick(&shapes);
-        let cuts = cuts(shape, self.scene.nodes, focus, self.rng);
+        let cuts = cuts(shape, self.input.nodes, focus, self.rng);
         self.steps.push((0, Step::Filter(cuts, 1000)));
     }
 
     fn swizzle(&mut self) {
-        let nodes = self.scene.nodes;
+        let nodes = self.input.nodes;
         let everybody: Vec<_> = (0..nodes).collect();
         let count = self.rng.within(1, nodes as u64 - 1) as usize;
         let chosen = self.rng.shuffled(&everybody)[..count].to_vec();
-        let of = |node: usize| ways(nodes).filter(|way| way.0 == node || way.1 == node).collect();
+        let of =
+            |node: usize| edges(nodes).filter(|edge| edge.0 == node || edge.1 == node).collect();
         let mut at = 0;
         for node in &chosen {
             self.steps.push((at, Step::Cut(of(*node))));
@@ -247,34 +249,35 @@ impl Act<'_, '_> {
         }
         at += self.rng.within(200, 2_000);
         for node in self.rng.shuffled(&chosen) {
-            self.steps.push((at, Step::Mend(of(node))));
+            self.steps.push((at, Step::Restore(of(node))));
             at += self.rng.within(50, 700);
         }
     }
 
-    /// Packets of all links, or of those of one replica.
+    /// Degrades all links, or those of one replica.
     fn worsen(&mut self, focus: usize, rule: Rule) {
-        let ways = self.some_ways(focus);
-        self.steps.push((0, Step::Worsen(ways, rule)));
+        let edges = self.some_edges(focus);
+        self.steps.push((0, Step::Worsen(edges, rule)));
     }
 
-    fn some_ways(&mut self, focus: usize) -> Vec<Way> {
+    fn some_edges(&mut self, focus: usize) -> Vec<Edge> {
         let all = self.rng.permille(600);
-        let touches = |way: &Way| all || way.0 == focus || way.1 == focus;
-        ways(self.scene.nodes).filter(touches).collect()
+        let touches = |edge: &Edge| all || edge.0 == focus || edge.1 == focus;
+        edges(self.input.nodes).filter(touches).collect()
     }
 
-    /// Which system call of a thread is struck: the first few happen before anybody is answered.
+    /// Picks which of a thread's system calls fails. The first few precede any reply, so they are
+    /// skipped.
     fn call_number(&mut self) -> u64 {
         self.rng.within(5, 600)
     }
 
-    /// Starts a replica anew with its system calls tampered with.
+    /// Restarts a replica under strace fault injection.
     fn inject(&mut self, focus: usize, rule: String, fatal: bool) {
         self.length = self.length.max(4_000);
         self.steps.push((0, Step::Kill(vec![focus])));
         self.steps.push((50, Step::Start(focus, Some(Injection { rule, fatal }))));
-        // What stopped by itself comes back to find what it left behind.
+        // If the replica exited, restart it so that it recovers its files.
         self.steps.push((self.length * 2 / 3, Step::Start(focus, None)));
     }
 }

@@ -1,8 +1,6 @@
-//! The kinds of faults.
-//!
-//! Owns: their names and what each needs of the machine. Inflicts nothing.
+//! The kinds of fault, their names and their requirements.
 
-use crate::ability::Abilities;
+use crate::capabilities::Capabilities;
 use crate::shape::Shape;
 
 /// A kind of fault.
@@ -15,7 +13,7 @@ pub(crate) enum Fault {
     /// SIGSTOP for 0.1 to 10 s.
     Pause,
     Partition(Shape),
-    /// The links of some replicas are cut one by one and mended in another order.
+    /// The links of some replicas are cut one by one, then restored in a different order.
     Swizzle,
     Loss,
     Delay,
@@ -25,13 +23,13 @@ pub(crate) enum Fault {
     FilterCut,
     /// Random loss by the kernel's packet filter.
     FilterLoss,
-    /// One sync fails.
+    /// One fsync fails.
     SyncError,
-    /// Syncs report success and do nothing; no power is lost meanwhile.
+    /// Fsyncs report success without doing anything. No power loss is simulated.
     SyncLie,
-    /// Every sync takes 20 to 300 ms.
+    /// Every fsync takes 20 to 300 ms.
     SyncSlow,
-    /// One sync takes longer than a leader may hang.
+    /// One fsync takes longer than a leader's disk may stall.
     SyncHang,
     /// One write fails.
     WriteError,
@@ -39,12 +37,12 @@ pub(crate) enum Fault {
     DiskFull,
 }
 
-/// What a fault strikes.
+/// The resource that a fault affects.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Class {
-    /// Which links work.
+    /// Link connectivity.
     Partition,
-    /// How well links work.
+    /// Link quality.
     Quality,
     Process,
     Disk,
@@ -119,16 +117,16 @@ impl Fault {
         }
     }
 
-    /// Whether this machine can do it.
-    pub(crate) fn is_possible(self, abilities: &Abilities) -> bool {
+    /// Returns whether this machine supports the fault.
+    pub(crate) fn is_possible(self, capabilities: &Capabilities) -> bool {
         match self {
-            Self::FilterCut | Self::FilterLoss => abilities.filter.is_some(),
+            Self::FilterCut | Self::FilterLoss => capabilities.filter.is_some(),
             Self::SyncError
             | Self::SyncLie
             | Self::SyncSlow
             | Self::SyncHang
-            | Self::WriteError => abilities.strace,
-            Self::DiskFull => abilities.small_disks,
+            | Self::WriteError => capabilities.strace,
+            Self::DiskFull => capabilities.small_disks,
             Self::Kill
             | Self::KillMany
             | Self::Pause
@@ -142,7 +140,7 @@ impl Fault {
     }
 }
 
-/// Understands a list of names and groups.
+/// Parses a comma-separated list of fault names and groups.
 pub(crate) fn parse(list: &str) -> Result<Vec<Fault>, String> {
     let mut chosen = Vec::new();
     for word in list.split(',') {
@@ -155,7 +153,7 @@ pub(crate) fn parse(list: &str) -> Result<Vec<Fault>, String> {
             name => fault.name() == name,
         }));
         if chosen.len() == before {
-            return Err(format!("there is no fault named {word}; see --help"));
+            return Err(format!("unknown fault {word}; see --help"));
         }
     }
     chosen.sort_unstable();

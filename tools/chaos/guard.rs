@@ -1,13 +1,9 @@
-//! Leaves nothing behind.
+//! A clean-up process that removes the run's resources when the main process exits.
 //!
-//! Owns: a second process that is told of everything that will have to be removed, and removes it
-//! when this one ends, in whatever way: in order, by a panic, by Ctrl-C, by `kill -9`.
-//! Invariants: a thing is announced before it is made; the clean-up of an orderly end is the same
-//! code as that of a violent one.
-//!
-//! The two are joined by a pipe alone. The system closes it when this process ends, and that is the
-//! signal; so no handler, no signal mask and no `unsafe` is needed. The second process is in a group
-//! of its own, where a terminal's Ctrl-C does not reach it.
+//! The main process announces each resource over a pipe before creating it. The OS closes the pipe
+//! on any exit, including a panic, Ctrl-C or `kill -9`, so the same code cleans up in every case
+//! and needs no `unsafe`. The clean-up process has its own process group, which a terminal's Ctrl-C
+//! does not reach.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -20,29 +16,29 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The argument that makes this program the second process.
+/// The argument that runs this program as the clean-up process.
 pub(crate) const ARGUMENT: &str = "--clean-up-after-standard-input";
-/// Only directories whose name begins so are ever removed.
+/// Only directories with this name prefix are ever removed.
 pub(crate) const DIR_PREFIX: &str = "paxos-chaos-";
-/// How long killed processes may take to be gone.
+/// The time allowed for killed processes to exit.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
-/// So often in a row no process may be found before there is none.
+/// The number of consecutive empty scans after which all servers count as gone.
 const QUIET_LOOKS: u32 = 3;
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// Something that has to go at the end.
+/// A resource to remove at exit.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Remains {
+pub(crate) enum Resource {
     /// Every process that serves a directory below this one.
     Servers(PathBuf),
     Mount(PathBuf),
     Namespace(String),
     Directory(PathBuf),
-    /// A directory that is to stay after all.
+    /// Cancels the removal of a directory.
     Kept(PathBuf),
 }
 
-/// The hold on the second process.
+/// A handle to the clean-up process.
 #[derive(Debug)]
 pub(crate) struct Guard {
     pipe: Mutex<Option<ChildStdin>>,
@@ -50,7 +46,7 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Starts the second process from this program's own file.
+    /// Starts the clean-up process from this program's executable.
     pub(crate) fn start() -> Result<Self, String> {
         let failed = |error: io::Error| format!("cannot start the clean-up process: {error}");
         let program = std::env::current_exe().map_err(failed)?;
@@ -64,25 +60,25 @@ impl Guard {
         Ok(Self { pipe: Mutex::new(child.stdin.take()), child: Mutex::new(child) })
     }
 
-    /// Announces something. It is an error if the second process is gone.
-    pub(crate) fn announce(&self, remains: &Remains) -> Result<(), String> {
+    /// Registers a resource for removal. Fails if the clean-up process has exited.
+    pub(crate) fn announce(&self, resource: &Resource) -> Result<(), String> {
         let mut pipe = self.pipe.lock().unwrap_or_else(PoisonError::into_inner);
         let pipe = pipe.as_mut().expect("the pipe is open until the guard is dropped");
-        writeln!(pipe, "{}", remains.line())
+        writeln!(pipe, "{}", resource.line())
             .and_then(|()| pipe.flush())
-            .map_err(|error| format!("the clean-up process is gone: {error}"))
+            .map_err(|error| format!("the clean-up process has exited: {error}"))
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
         drop(self.pipe.lock().unwrap_or_else(PoisonError::into_inner).take());
-        // Its own waits are bounded.
+        // The clean-up process limits its own waits.
         let _ended = self.child.lock().unwrap_or_else(PoisonError::into_inner).wait();
     }
 }
 
-impl Remains {
+impl Resource {
     fn line(&self) -> String {
         match self {
             Self::Servers(path) => format!("servers {}", path.display()),
@@ -106,43 +102,43 @@ impl Remains {
     }
 }
 
-/// Runs the second process: reads what is announced until the pipe is closed, then removes it.
+/// Reads resources until the pipe closes, then removes them.
 pub(crate) fn clean_up_after(input: impl BufRead) {
     let mut announced = Vec::new();
     for line in input.lines() {
         let Ok(line) = line else { break };
-        match Remains::parse(&line) {
-            Some(Remains::Kept(path)) => {
-                announced.retain(|other| *other != Remains::Directory(path.clone()));
+        match Resource::parse(&line) {
+            Some(Resource::Kept(path)) => {
+                announced.retain(|other| *other != Resource::Directory(path.clone()));
             }
-            Some(remains) => announced.push(remains),
+            Some(resource) => announced.push(resource),
             None => {}
         }
     }
-    // What was announced last goes first: servers and mounts before the directory they are in.
-    for remains in announced.iter().rev() {
-        remove(remains);
+    // Reverse order removes servers and mounts before their directory.
+    for resource in announced.iter().rev() {
+        remove(resource);
     }
 }
 
-fn remove(remains: &Remains) {
-    match remains {
-        Remains::Servers(dir) => kill_servers(dir),
-        Remains::Mount(path) => quietly(Command::new("umount").arg("--lazy").arg(path)),
-        // Its end of a pair of interfaces takes the other end along.
-        Remains::Namespace(name) => quietly(Command::new("ip").args(["netns", "delete", name])),
-        Remains::Directory(path) => {
+fn remove(resource: &Resource) {
+    match resource {
+        Resource::Servers(dir) => kill_servers(dir),
+        Resource::Mount(path) => quietly(Command::new("umount").arg("--lazy").arg(path)),
+        // Deleting the namespace also deletes both ends of its veth pair.
+        Resource::Namespace(name) => quietly(Command::new("ip").args(["netns", "delete", name])),
+        Resource::Directory(path) => {
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
             if name.is_some_and(|name| name.starts_with(DIR_PREFIX)) && !holds_a_mount(path) {
                 let _gone = fs::remove_dir_all(path);
             }
         }
-        Remains::Kept(_) => {}
+        Resource::Kept(_) => {}
     }
 }
 
-/// Kills what serves a directory below `dir`, and waits until it is gone. One that was just being
-/// started when this program ended is found at a later look.
+/// Kills the servers of directories below `dir` and waits for them to exit. Repeated scans catch a
+/// server that was still starting.
 fn kill_servers(dir: &Path) {
     let start = Instant::now();
     let mut quiet = 0;
@@ -156,7 +152,7 @@ fn kill_servers(dir: &Path) {
     }
 }
 
-/// The numbers of the processes one of whose arguments is `serve` and the next a path below `dir`.
+/// Returns the pids of processes whose arguments include `serve` followed by a path below `dir`.
 pub(crate) fn servers(dir: &Path) -> Vec<String> {
     let Ok(processes) = fs::read_dir("/proc") else {
         return Vec::new();
@@ -181,7 +177,7 @@ fn holds_a_mount(dir: &Path) -> bool {
     mounts.lines().any(|line| line.split(' ').nth(1).is_some_and(|at| at.starts_with(&dir)))
 }
 
-/// Runs a command whose failure nobody is left to hear of.
+/// Runs a command and ignores failure, which has nowhere to be reported.
 fn quietly(command: &mut Command) {
     let command = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let _status = command.status();

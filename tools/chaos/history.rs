@@ -1,9 +1,7 @@
-//! What clients asked and what they were told.
+//! Client operations, and the history file that stores them.
 //!
-//! Owns: [`Operation`], its text, and the file of a history: one operation a line, after lines that
-//! begin with `#` and explain. Judges nothing.
-//! Invariants: what [`write`] writes, [`read`] reads back; an operation that was certainly not
-//! carried out is kept too, for its value must never be seen.
+//! The file has one operation per line, after comment lines that start with `#`. Rejected
+//! operations are kept, so that the checker can verify that their values never appear.
 
 use std::fmt;
 use std::fs::File;
@@ -13,17 +11,17 @@ use std::path::Path;
 /// The first line of a file.
 const HEADER: &str = "# chaos history 1";
 
-/// A request about one key. Values have no spaces in them.
+/// A request on one key. Values contain no spaces.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Call {
     Get,
     /// `SET key value`.
     Set(String),
-    /// `SET key value NX`: only where there is none.
+    /// `SET key value NX`: sets the key only if it is absent.
     SetAbsent(String),
-    /// `SET key value GET`: says the old one.
+    /// `SET key value GET`: returns the old value.
     Swap(String),
-    /// `GETDEL key`: takes it away and says what it was.
+    /// `GETDEL key`: deletes the key and returns its value.
     Take,
     /// `INCR key`.
     Increment,
@@ -31,15 +29,15 @@ pub(crate) enum Call {
     Append(String),
 }
 
-/// What is known of a request's end.
+/// The result of a request, as the client saw it.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Outcome {
     Done,
     Value(Option<String>),
     Integer(i64),
-    /// Certainly not carried out; the word that said so.
+    /// Definitely not executed. Holds the first word of the error.
     Rejected(String),
-    /// It may have been carried out, or may still be.
+    /// May have been executed, or may still be.
     Unknown,
 }
 
@@ -47,10 +45,10 @@ pub(crate) enum Outcome {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Operation {
     pub(crate) client: u32,
-    /// The replica that was asked.
+    /// The replica that received the request.
     pub(crate) node: u16,
     pub(crate) start: u64,
-    /// When the client was told; of no meaning where the outcome is unknown.
+    /// The time of the reply. Meaningless if the outcome is unknown.
     pub(crate) end: u64,
     pub(crate) key: String,
     pub(crate) call: Call,
@@ -58,14 +56,14 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// Whether it was carried out, for sure.
+    /// Returns whether the operation was definitely executed.
     pub(crate) fn succeeded(&self) -> bool {
         !matches!(self.outcome, Outcome::Rejected(_) | Outcome::Unknown)
     }
 }
 
 impl Call {
-    /// The value that it writes.
+    /// Returns the value that the call writes.
     pub(crate) fn value(&self) -> Option<&str> {
         match self {
             Self::Set(value) | Self::SetAbsent(value) | Self::Swap(value) | Self::Append(value) => {
@@ -165,7 +163,7 @@ impl Operation {
     }
 }
 
-/// Writes a history; each note is a line of its own.
+/// Writes a history, with one comment line per note.
 pub(crate) fn write(path: &Path, notes: &[String], history: &[Operation]) -> io::Result<()> {
     let mut file = BufWriter::new(File::create(path)?);
     writeln!(file, "{HEADER}")?;
@@ -179,7 +177,7 @@ pub(crate) fn write(path: &Path, notes: &[String], history: &[Operation]) -> io:
     file.flush()
 }
 
-/// Reads a history back. The error is one line.
+/// Reads a history file. The error is a single line.
 pub(crate) fn read(path: &Path) -> Result<Vec<Operation>, String> {
     let failed = |error: io::Error| format!("cannot read {}: {error}", path.display());
     let mut history = Vec::new();
@@ -187,7 +185,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Operation>, String> {
     for (number, line) in (1..).zip(lines) {
         let line = line.map_err(failed)?;
         if number == 1 && line != HEADER {
-            return Err(format!("{} is no history of chaos", path.display()));
+            return Err(format!("{} is not a chaos history file", path.display()));
         }
         if !line.starts_with('#') {
             let operation = Operation::parse(&line);

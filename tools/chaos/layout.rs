@@ -1,82 +1,80 @@
-//! Where replicas are and how they reach each other, before any of them runs.
+//! Prepares the replicas' directories, addresses, namespaces and small file system.
 //!
-//! Owns: their directories, addresses and namespaces, and the one small file system. Starts no
-//! replica.
-//! Invariants: a replica knows every peer by the router's address for that pair; what is made is
-//! announced to the guard first.
+//! Each replica reaches every peer through the proxy. Resources are announced to the guard before
+//! they are created.
 
 use std::fs::{self, File};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use crate::ability::{Abilities, must};
-use crate::guard::{Guard, Remains};
+use crate::capabilities::{Capabilities, must};
+use crate::guard::{Guard, Resource};
+use crate::namespace::{self, Netns};
 use crate::proxy::Proxy;
-use crate::space::{self, Space};
 
-/// What takes the room on a full disk.
+/// The file that fills the small file system.
 const BALLAST: &str = "ballast";
 
-/// How a cluster is to be laid out.
+/// The parameters of a cluster layout.
 #[derive(Debug)]
 pub(crate) struct Plan<'run> {
     pub(crate) kv: &'run Path,
     pub(crate) dir: &'run Path,
     pub(crate) nodes: usize,
-    /// For how long the leader's leases are, in milliseconds, if it has any.
+    /// The lease duration in milliseconds, if leases are used.
     pub(crate) lease: Option<&'run str>,
     pub(crate) seed: u64,
-    /// The replica to give a small file system, where that can be done, and its bytes.
+    /// The replica that gets a small file system, if supported, and its size in bytes.
     pub(crate) small_disk: (usize, u64),
 }
 
-/// What one replica was given.
+/// The paths and addresses of one replica.
 #[derive(Debug)]
-pub(crate) struct Home {
+pub(crate) struct NodePaths {
     pub(crate) dir: PathBuf,
-    /// Where what it prints goes.
+    /// The file that receives the replica's output.
     pub(crate) output: PathBuf,
     pub(crate) clients: SocketAddr,
-    pub(crate) space: Option<Space>,
+    pub(crate) space: Option<Netns>,
 }
 
-/// A cluster that does not run yet.
+/// A cluster that is prepared but not started.
 #[derive(Debug)]
 pub(crate) struct Layout {
-    pub(crate) homes: Vec<Home>,
+    pub(crate) homes: Vec<NodePaths>,
     pub(crate) proxy: Proxy,
     pub(crate) small_disk: Option<SmallDisk>,
 }
 
-/// The file system of a given size under one replica's log.
+/// A size-limited file system that holds one replica's log.
 #[derive(Debug)]
 pub(crate) struct SmallDisk {
-    /// Whose it is.
+    /// The index of that replica.
     pub(crate) node: usize,
     place: PathBuf,
 }
 
-/// Lays out a cluster.
+/// Prepares a cluster.
 pub(crate) fn lay_out(
     plan: &Plan<'_>,
-    abilities: &Abilities,
+    capabilities: &Capabilities,
     guard: &Guard,
 ) -> Result<Layout, String> {
     let (kv, dir) = (plan.kv.display().to_string(), plan.dir.join("c"));
     let (place, count) = (dir.display().to_string(), plan.nodes.to_string());
-    // The ports that are written here are replaced below.
+    // The ports that `kv init` writes are replaced below.
     let mut init = vec!["init", &place, "--replicas", &count];
     if let Some(lease) = plan.lease {
         init.extend(["--lease", lease]);
     }
     must(&kv, &init)?;
-    guard.announce(&Remains::Servers(dir.clone()))?;
+    guard.announce(&Resource::Servers(dir.clone()))?;
     let mut spaces = Vec::new();
     for place in 0..plan.nodes {
-        let space = abilities.namespaces.then(|| space::make(place, guard)).transpose()?;
-        if let (Some(filter), Some(space)) = (abilities.filter, &space) {
-            space::prepare_filter(filter, &space.name)?;
+        let space = capabilities.namespaces.then(|| namespace::make(place, guard)).transpose()?;
+        if let (Some(filter), Some(space)) = (capabilities.filter, &space) {
+            namespace::prepare_filter(filter, &space.name)?;
         }
         spaces.push(space);
     }
@@ -86,7 +84,7 @@ pub(crate) fn lay_out(
         .collect::<io::Result<_>>()
         .map_err(failed)?;
     let listens: Vec<_> = addresses.iter().map(|(_, listen)| *listen).collect();
-    let side = |place: usize, space: Option<&Space>| {
+    let side = |place: usize, space: Option<&Netns>| {
         space.map_or_else(|| loopback(place + 100), |space| space.outside)
     };
     let sides: Vec<_> = (0..plan.nodes).map(|place| side(place, spaces[place].as_ref())).collect();
@@ -98,14 +96,14 @@ pub(crate) fn lay_out(
             .map(|to| if to == place { listens[to] } else { proxy.pair(place, to).front })
             .collect();
         rewrite(&home.join("config.toml"), addresses[place], &peers)?;
-        homes.push(Home {
+        homes.push(NodePaths {
             dir: home,
             output: plan.dir.join(format!("node-{}.log", place + 1)),
             clients: addresses[place].0,
             space,
         });
     }
-    let small_disk = abilities
+    let small_disk = capabilities
         .small_disks
         .then(|| SmallDisk::mount(plan, &homes[plan.small_disk.0].dir, guard))
         .transpose()?;
@@ -113,13 +111,13 @@ pub(crate) fn lay_out(
 }
 
 impl SmallDisk {
-    /// Moves a replica's log to a file system of its own.
+    /// Moves a replica's log to a new tmpfs.
     fn mount(plan: &Plan<'_>, home: &Path, guard: &Guard) -> Result<Self, String> {
         let (node, bytes) = plan.small_disk;
         let place = plan.dir.join("small");
         let failed = |error: io::Error| format!("{}: {error}", place.display());
         fs::create_dir(&place).map_err(failed)?;
-        guard.announce(&Remains::Mount(place.clone()))?;
+        guard.announce(&Resource::Mount(place.clone()))?;
         let size = format!("size={bytes}");
         must("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", &place.display().to_string()])?;
         let (from, to) = (home.join("data"), place.join("data"));
@@ -129,7 +127,7 @@ impl SmallDisk {
         Ok(Self { node, place })
     }
 
-    /// Leaves no room on it.
+    /// Uses up all free space.
     pub(crate) fn fill(&self) -> Result<(), String> {
         let ballast = self.place.join(BALLAST);
         let failed = |error: io::Error| format!("{}: {error}", ballast.display());
@@ -137,16 +135,15 @@ impl SmallDisk {
         match io::copy(&mut io::repeat(0), &mut file) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
             Err(error) => Err(failed(error)),
-            Ok(_) => unreachable!("there is no end of zeros"),
+            Ok(_) => unreachable!("the source of zeros is endless"),
         }
     }
 
-    /// Whether there is no room on it.
     pub(crate) fn is_filled(&self) -> bool {
         self.place.join(BALLAST).exists()
     }
 
-    /// Makes room again.
+    /// Frees the space that `fill` used.
     pub(crate) fn drain(&self) -> Result<(), String> {
         match fs::remove_file(self.place.join(BALLAST)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
@@ -155,10 +152,10 @@ impl SmallDisk {
     }
 }
 
-/// Where a replica takes clients and peers. In a namespace every port is free; elsewhere each
-/// replica has a loopback address of its own, where no client's port can be in its way after a
-/// restart, and the system says which ports are free.
-fn addresses(place: usize, space: Option<&Space>) -> io::Result<(SocketAddr, SocketAddr)> {
+/// Returns a replica's client and peer addresses. In a namespace, fixed ports are always free.
+/// Otherwise the OS picks ports on a loopback address dedicated to the replica, so that no client's
+/// ephemeral port blocks a restart.
+fn addresses(place: usize, space: Option<&Netns>) -> io::Result<(SocketAddr, SocketAddr)> {
     if let Some(space) = space {
         return Ok(((space.inside, 7001).into(), (space.inside, 7101).into()));
     }
@@ -168,7 +165,7 @@ fn addresses(place: usize, space: Option<&Space>) -> io::Result<(SocketAddr, Soc
     Ok((clients, peers))
 }
 
-/// A loopback address that no other run uses at the same time, where the system has more than one.
+/// Returns a loopback address derived from the pid, or 127.0.0.1 if the system has no others.
 fn loopback(place: usize) -> IpAddr {
     let id = std::process::id();
     let own = Ipv4Addr::new(127, (id % 250) as u8 + 2, (id / 250 % 250) as u8, place as u8 + 1);
@@ -176,7 +173,7 @@ fn loopback(place: usize) -> IpAddr {
     IpAddr::V4(if there { own } else { Ipv4Addr::LOCALHOST })
 }
 
-/// Writes addresses into a config.
+/// Replaces the addresses in a config file.
 fn rewrite(
     file: &Path,
     (clients, listen): (SocketAddr, SocketAddr),

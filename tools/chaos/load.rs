@@ -1,10 +1,10 @@
-//! The clients.
+//! The clients, which send random requests and record the history.
 //!
-//! Owns: what they ask, how they record it, and how an end of a request is told from another.
-//! Judges nothing.
-//! Invariants: a request is recorded once it may have reached a replica; what was not said for sure
-//! is unknown, and nothing is ever asked twice; a key has a bounded number of operations, so that
-//! judging it stays cheap, and of them few whose end is unknown.
+//! # Invariants
+//!
+//! - A request is recorded once it may have reached a replica, and is never retried.
+//! - Without a definite reply, the outcome is unknown.
+//! - Each key has a limited number of operations, few of them unknown, to keep checking cheap.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,44 +17,45 @@ use resp_client::{Client, Reply};
 use crate::history::{Call, Operation, Outcome};
 use crate::rng::Rng;
 
-/// Clients that ask at the same time.
+/// The number of concurrent clients.
 pub(crate) const CLIENTS: u32 = 12;
-/// How long most clients wait for a reply: longer than a replica gives a request.
-const PATIENCE: Duration = Duration::from_millis(2_500);
-/// How long some wait: longer than a pause, so that what a replica says when it wakes is heard.
-const PATIENCE_LONG: Duration = Duration::from_secs(12);
-/// Operations on one key before the next one takes its place.
+/// The timeout of most clients. Longer than a replica's request timeout.
+const TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The timeout of the other clients. Longer than a process pause, so they see replies sent after
+/// it.
+const TIMEOUT_LONG: Duration = Duration::from_secs(12);
+/// Operations on one key before a new key replaces it.
 const KEY_OPERATIONS: u64 = 150;
-/// An operation whose end is unknown counts as so many.
+/// The number of operations that an unknown outcome counts as.
 const UNKNOWN_COST: u64 = 20;
 /// Keys of each kind that are in use at the same time.
 const KEYS_AT_ONCE: usize = 3;
-/// Final reads are tried so often, and are of so many keys at once.
+/// The attempts per final read, and the keys per request.
 const FINAL_TRIES: u32 = 200;
 const FINAL_KEYS: usize = 50;
-/// The number of the client that reads at the first replica in the end.
+/// The client id of the final reader at the first replica.
 const FIRST_READER: u32 = 1001;
 
-/// A value that fills disks, and the pause between two of them: some megabytes a second.
+/// The size of the disk-filling values and the pause between them: a few megabytes per second.
 const BULK_BYTES: usize = 64 << 10;
 const BULK_PAUSE: Duration = Duration::from_millis(10);
 
-/// What can be done with a key.
+/// Key prefixes: register, counter and list.
 const KINDS: [char; 3] = ['r', 'n', 'l'];
 
-/// What the clients share.
+/// State shared by the clients.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) begun: Instant,
     stop: AtomicBool,
-    /// Whether faults are at work.
+    /// Whether faults are active.
     pub(crate) stressed: AtomicBool,
     /// Whether large values are written, so that disks fill up.
     pub(crate) bulky: AtomicBool,
     pub(crate) succeeded: AtomicU64,
     pub(crate) succeeded_stressed: AtomicU64,
     addresses: Vec<SocketAddr>,
-    /// The cost of the operations on all keys that had this place.
+    /// For each key position, the total cost of the operations on all its generations.
     places: Vec<AtomicU64>,
 }
 
@@ -65,7 +66,7 @@ impl Shared {
     }
 }
 
-/// Clients at work.
+/// The running clients.
 #[derive(Debug)]
 pub(crate) struct Load {
     pub(crate) shared: Arc<Shared>,
@@ -73,7 +74,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts them. `pause_max` is the longest that each waits between two requests.
+    /// Starts the clients. Each waits up to `pause_max` between requests.
     pub(crate) fn start(addresses: Vec<SocketAddr>, seed: u64, pause_max: Duration) -> Self {
         let shared = Arc::new(Shared {
             begun: Instant::now(),
@@ -88,9 +89,9 @@ impl Load {
         let mut workers: Vec<_> = (1..=CLIENTS)
             .map(|id| {
                 let shared = Arc::clone(&shared);
-                let patience = if id % 4 == 0 { PATIENCE_LONG } else { PATIENCE };
+                let timeout = if id % 4 == 0 { TIMEOUT_LONG } else { TIMEOUT };
                 let rng = Rng::new(seed, u64::from(id));
-                let worker = Worker { id, shared, rng, patience, made: 0, seen: Vec::new() };
+                let worker = Worker { id, shared, rng, timeout, made: 0, seen: Vec::new() };
                 thread::spawn(move || worker.run(pause_max))
             })
             .collect();
@@ -100,18 +101,21 @@ impl Load {
         Self { shared, workers }
     }
 
-    /// Stops them and takes what they saw.
+    /// Stops the clients and returns their history.
     pub(crate) fn stop(self) -> (Arc<Shared>, Vec<Operation>) {
         self.shared.stop.store(true, Ordering::Relaxed);
-        let ended = self.workers.into_iter().map(|worker| worker.join().expect("a client ends"));
+        let ended = self
+            .workers
+            .into_iter()
+            .map(|worker| worker.join().expect("client threads do not panic"));
         let mut history: Vec<_> = ended.flatten().collect();
         history.sort_by_key(|operation| (operation.start, operation.client));
         (self.shared, history)
     }
 }
 
-/// Overwrites a few keys with large values while that is wanted. Their history is not kept: nobody
-/// reads them.
+/// Overwrites a few keys with large values while `bulky` is set. These keys are never read, so the
+/// writes are not recorded.
 fn write_bulk(shared: &Shared, mut rng: Rng) -> Vec<Operation> {
     let value = "b".repeat(BULK_BYTES);
     let mut connection = None;
@@ -121,7 +125,7 @@ fn write_bulk(shared: &Shared, mut rng: Rng) -> Vec<Operation> {
             continue;
         }
         let address = rng.pick(&shared.addresses);
-        let ready = connection.take().or_else(|| Client::connect(address, PATIENCE).ok());
+        let ready = connection.take().or_else(|| Client::connect(address, TIMEOUT).ok());
         if let Some(mut client) = ready {
             let key = format!("bulk{}", rng.below(8));
             let said = client.call(&["SET", &key, &value]);
@@ -135,8 +139,8 @@ struct Worker {
     id: u32,
     shared: Arc<Shared>,
     rng: Rng,
-    patience: Duration,
-    /// Values made, so that each is made once.
+    timeout: Duration,
+    /// A counter that makes each written value unique.
     made: u64,
     seen: Vec<Operation>,
 }
@@ -148,7 +152,7 @@ impl Worker {
         while !self.shared.stop.load(Ordering::Relaxed) {
             if connection.is_none() {
                 node = self.rng.below(self.shared.addresses.len() as u64) as usize;
-                connection = Client::connect(self.shared.addresses[node], self.patience).ok();
+                connection = Client::connect(self.shared.addresses[node], self.timeout).ok();
             }
             let Some(mut client) = connection.take() else {
                 thread::sleep(Duration::from_millis(self.rng.within(5, 50)));
@@ -163,7 +167,7 @@ impl Worker {
             let asked = node as u16 + 1;
             let done = Operation { client: self.id, node: asked, start, end, key, call, outcome };
             self.seen.push(done);
-            // Now and then, and where nothing is to be had, somebody else is asked.
+            // Switch replicas occasionally, and often after a rejection.
             if usable && !self.rng.permille(if rejected { 500 } else { 10 }) {
                 connection = Some(client);
             }
@@ -195,7 +199,7 @@ impl Worker {
         let used = self.shared.places[place].fetch_add(1, Ordering::Relaxed);
         let mut generation = used / KEY_OPERATIONS;
         if generation > 0 && self.rng.permille(30) {
-            // What was written long ago is still there.
+            // Read an old key, to check that its value survived.
             generation = self.rng.below(generation);
             return (place, format!("{kind}{place}.{generation}"), Call::Get);
         }
@@ -215,7 +219,7 @@ impl Worker {
     }
 }
 
-/// Asks, and says whether the connection can be used again.
+/// Sends a request. Returns the outcome and whether the connection is reusable.
 fn ask(client: &mut Client, key: &str, call: &Call) -> (Outcome, bool) {
     let reply = match call {
         Call::Get => client.call(&["GET", key]),
@@ -232,7 +236,7 @@ fn ask(client: &mut Client, key: &str, call: &Call) -> (Outcome, bool) {
         Ok(Reply::Bulk(value)) => (bulk_outcome(&value), true),
         Ok(Reply::Integer(number)) => (Outcome::Integer(number), true),
         Ok(Reply::Error(text)) => match text.split(' ').next() {
-            // The server says of every other word that nothing was carried out.
+            // Every other error means that the command was not executed.
             Some("UNKNOWN") | None => (Outcome::Unknown, true),
             Some(word) => (Outcome::Rejected(word.to_owned()), true),
         },
@@ -247,13 +251,16 @@ fn bulk_outcome(value: &[u8]) -> Outcome {
     Outcome::Value(Some(String::from_utf8_lossy(value).into_owned()))
 }
 
-/// Reads every key at every replica, after the last fault. The error says what could not be read.
+/// Reads every key at every replica, after the last fault.
 pub(crate) fn read_finally(shared: &Shared, keys: &[String]) -> Result<Vec<Operation>, String> {
     let readings: Vec<_> = thread::scope(|scope| {
         let readers: Vec<_> = (0..shared.addresses.len())
             .map(|node| scope.spawn(move || read_at(shared, node, keys)))
             .collect();
-        readers.into_iter().map(|reader| reader.join().expect("a reader ends")).collect()
+        readers
+            .into_iter()
+            .map(|reader| reader.join().expect("reader threads do not panic"))
+            .collect()
     });
     let mut all = Vec::new();
     for reading in readings {
@@ -262,7 +269,7 @@ pub(crate) fn read_finally(shared: &Shared, keys: &[String]) -> Result<Vec<Opera
     Ok(all)
 }
 
-/// Reads at one replica, many keys at once: each of them is read at one moment of the request.
+/// Reads `keys` at one replica with `MGET`. Each key is recorded as a separate read.
 fn read_at(shared: &Shared, node: usize, keys: &[String]) -> Result<Vec<Operation>, String> {
     let mut done = Vec::new();
     let mut connection = None;
@@ -272,11 +279,14 @@ fn read_at(shared: &Shared, node: usize, keys: &[String]) -> Result<Vec<Operatio
         let mut tries = 0;
         let (values, start, end) = loop {
             if tries == FINAL_TRIES {
-                return Err(format!("replica {} cannot read after all faults", node + 1));
+                return Err(format!(
+                    "replica {} cannot serve reads after the faults were healed",
+                    node + 1
+                ));
             }
             tries += 1;
             let address = shared.addresses[node];
-            let ready = connection.take().or_else(|| Client::connect(address, PATIENCE).ok());
+            let ready = connection.take().or_else(|| Client::connect(address, TIMEOUT).ok());
             if let Some(mut client) = ready {
                 let start = shared.now();
                 if let Ok(Reply::Array(values)) = client.call(&request)
@@ -299,7 +309,7 @@ fn read_at(shared: &Shared, node: usize, keys: &[String]) -> Result<Vec<Operatio
                 | Reply::Null
                 | Reply::Map(_)
                 | Reply::Verbatim(_)) => {
-                    return Err(format!("MGET has {odd:?} for {key}"));
+                    return Err(format!("MGET returned {odd:?} for {key}"));
                 }
             };
             let (client, node) = (FIRST_READER + node as u32, node as u16 + 1);

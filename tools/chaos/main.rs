@@ -1,4 +1,4 @@
-//! Real `kv serve` processes under faults, and clients whose history is judged.
+//! Injects faults into real `kv serve` processes and checks the client history, as Jepsen does.
 //!
 //! ```text
 //! cargo run --release --example chaos -- --minutes 10 --nodes 5
@@ -6,13 +6,12 @@
 //! cargo run --release --example chaos -- --check FILE
 //! ```
 //!
-//! Owns: the program's course from its arguments to its exit. `chaos --help` says the rest.
-//! Source: Jepsen's way of testing: clients, faults, a history, and a checker that knows nothing of
-//! the system.
+//! `chaos --help` lists the options and exit codes.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program talks to its user")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
-mod ability;
+mod capabilities;
+mod checker;
 mod cli;
 mod cluster;
 mod downtime;
@@ -21,16 +20,15 @@ mod episode;
 mod fault;
 mod guard;
 mod history;
-mod judge;
+mod info;
 mod layout;
 mod load;
+mod namespace;
 mod preset;
 mod proxy;
 mod report;
-mod resp;
 mod rng;
 mod shape;
-mod space;
 #[cfg(test)]
 mod tests;
 
@@ -45,14 +43,14 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::ability::Abilities;
+use crate::capabilities::Capabilities;
+use crate::checker::{Findings, judge};
 use crate::cli::{Invocation, Options};
 use crate::cluster::Cluster;
-use crate::driver::{Orders, Run, SUCCEEDED_LEAST};
+use crate::driver::{Run, RunConfig, SUCCEEDED_LEAST};
 use crate::fault::Fault;
-use crate::guard::{Guard, Remains};
+use crate::guard::{Guard, Resource};
 use crate::history::Operation;
-use crate::judge::{Judgement, judge};
 use crate::layout::{Plan, lay_out};
 use crate::rng::Rng;
 
@@ -62,9 +60,9 @@ const EXIT_VOID: u8 = 3;
 const EXIT_FAILED: u8 = 4;
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// How long a run that was interrupted may take to end by itself.
+/// The time an interrupted run has to shut down before the process exits.
 const ORDERLY_END: Duration = Duration::from_secs(3);
-/// The small file system's room for a log: at first, and for each minute.
+/// The size of the small file system: a base, plus an amount per minute of the run.
 const SMALL_DISK_BYTES: (u64, u64) = (256 << 20, 64 << 20);
 
 fn main() -> ExitCode {
@@ -74,7 +72,7 @@ fn main() -> ExitCode {
                 guard::clean_up_after(std::io::stdin().lock());
                 ExitCode::SUCCESS
             }
-            Err(error) => complain(&error),
+            Err(error) => fail(&error),
         };
     }
     match cli::parse(std::env::args()) {
@@ -82,19 +80,19 @@ fn main() -> ExitCode {
             say(text.trim_end());
             ExitCode::SUCCESS
         }
-        Ok(Invocation::Check(file)) => check(&file).unwrap_or_else(|error| complain(&error)),
-        Ok(Invocation::Run(options)) => run(&options).unwrap_or_else(|error| complain(&error)),
+        Ok(Invocation::Check(file)) => check(&file).unwrap_or_else(|error| fail(&error)),
+        Ok(Invocation::Run(options)) => run(&options).unwrap_or_else(|error| fail(&error)),
         Err(error) => {
-            complain(&error);
+            fail(&error);
             ExitCode::from(EXIT_USAGE)
         }
     }
 }
 
-/// Judges a history of an earlier run.
+/// Checks the history of an earlier run.
 fn check(file: &Path) -> Result<ExitCode, String> {
     let history = history::read(file)?;
-    let judgement = judge(&history);
+    let findings = judge(&history);
     let ends = report::count(&history);
     say(format_args!(
         "{} operations ({} ok, {} rejected, {} unknown) on {} keys",
@@ -102,9 +100,9 @@ fn check(file: &Path) -> Result<ExitCode, String> {
         ends.succeeded,
         ends.rejected,
         ends.unknown,
-        judgement.keys
+        findings.keys
     ));
-    Ok(verdict(&judgement.violations))
+    Ok(verdict(&findings.violations))
 }
 
 fn verdict(violations: &[String]) -> ExitCode {
@@ -124,25 +122,28 @@ fn run(options: &Options) -> Result<ExitCode, String> {
     let interrupted = on_interrupt()?;
     let guard = Guard::start()?;
     let dir = directory(&guard)?;
-    let abilities = Abilities::find(options.rootless, &dir, &guard)?;
+    let capabilities = Capabilities::find(options.rootless, &dir, &guard)?;
     let seed = options.seed.unwrap_or_else(|| {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::from(since.subsec_nanos()) << 20 ^ since.as_secs()
     });
     say(format_args!("chaos: {} replicas, {:?}, seed {seed}", options.nodes, options.duration));
-    abilities.lines.iter().for_each(say);
+    capabilities.lines.iter().for_each(say);
     let menu: Vec<Fault> =
-        options.faults.iter().copied().filter(|fault| fault.is_possible(&abilities)).collect();
+        options.faults.iter().copied().filter(|fault| fault.is_possible(&capabilities)).collect();
     let names =
         |faults: &[Fault]| faults.iter().map(|fault| fault.name()).collect::<Vec<_>>().join(" ");
     let absent: Vec<Fault> =
         options.faults.iter().copied().filter(|fault| !menu.contains(fault)).collect();
     if menu.is_empty() {
-        return Err(format!("none of the faults can be had here: {}", names(&absent)));
+        return Err(format!(
+            "this machine supports none of the requested faults: {}",
+            names(&absent)
+        ));
     }
     say(format_args!("faults: {}", names(&menu)));
     if !absent.is_empty() {
-        say(format_args!("left out: {}", names(&absent)));
+        say(format_args!("unsupported here: {}", names(&absent)));
     }
     let small_disk = (
         Rng::new(seed, u64::MAX).below(options.nodes as u64) as usize,
@@ -150,34 +151,34 @@ fn run(options: &Options) -> Result<ExitCode, String> {
     );
     let (nodes, lease) = (options.nodes, options.lease.as_deref());
     let plan = Plan { kv: &kv, dir: &dir, nodes, lease, seed, small_disk };
-    let mut cluster = Cluster::new(lay_out(&plan, &abilities, &guard)?, &kv, &abilities);
+    let mut cluster = Cluster::new(lay_out(&plan, &capabilities, &guard)?, &kv, &capabilities);
     if !options.presets.is_empty() {
         let held = downtime::run(&mut cluster, &options.presets, seed, &interrupted)?;
         return Ok(if held { ExitCode::SUCCESS } else { ExitCode::from(EXIT_VIOLATION) });
     }
-    let orders =
-        Orders { menu: &menu, duration: options.duration, seed, interrupted: &interrupted };
-    let run = driver::run(&mut cluster, &orders);
+    let config =
+        RunConfig { menu: &menu, duration: options.duration, seed, interrupted: &interrupted };
+    let run = driver::run(&mut cluster, &config);
     let code = match run {
         Ok(_) if interrupted.load(Ordering::Relaxed) => {
-            say("interrupted: nothing is judged");
+            say("interrupted: the history was not checked");
             return Ok(ExitCode::from(EXIT_INTERRUPTED));
         }
         Ok(run) => conclude(&run, options, seed, &cluster, &dir),
         Err(error) => {
-            say(format_args!("the outputs of the replicas are in {}", dir.display()));
-            guard.announce(&Remains::Kept(dir.clone()))?;
+            say(format_args!("the replicas' output is in {}", dir.display()));
+            guard.announce(&Resource::Kept(dir.clone()))?;
             return Err(error);
         }
     }?;
     if options.keep || code == ExitCode::from(EXIT_VIOLATION) {
-        guard.announce(&Remains::Kept(dir.clone()))?;
+        guard.announce(&Resource::Kept(dir.clone()))?;
         say(format_args!("kept: {}", dir.display()));
     }
     Ok(code)
 }
 
-/// Judges a run, prints the table, saves the history.
+/// Checks a run, prints the report and saves the history.
 fn conclude(
     run: &Run,
     options: &Options,
@@ -186,23 +187,23 @@ fn conclude(
     dir: &Path,
 ) -> Result<ExitCode, String> {
     let start = Instant::now();
-    let mut judgement: Judgement = judge(&run.history);
+    let mut findings: Findings = judge(&run.history);
     let took = start.elapsed();
-    judgement.violations.extend(run.violations.iter().cloned());
-    say(report::text(run, &judgement, cluster).trim_end());
-    say(format_args!("judged in {:.1} s", took.as_secs_f64()));
+    findings.violations.extend(run.violations.iter().cloned());
+    say(report::text(run, &findings, cluster).trim_end());
+    say(format_args!("checked in {:.1} s", took.as_secs_f64()));
     let file = match &options.history {
         Some(file) => Some(file.clone()),
-        None if judgement.violations.is_empty() => None,
+        None if findings.violations.is_empty() => None,
         None => Some(dir.join("history.txt")),
     };
     if let Some(file) = file {
-        save(&file, options, seed, &judgement, &run.history)?;
+        save(&file, options, seed, &findings, &run.history)?;
     }
-    let code = verdict(&judgement.violations);
-    if judgement.violations.is_empty() && run.succeeded_stressed < SUCCEEDED_LEAST {
+    let code = verdict(&findings.violations);
+    if findings.violations.is_empty() && run.succeeded_stressed < SUCCEEDED_LEAST {
         say(format_args!(
-            "void: {} operations succeeded during faults, fewer than {SUCCEEDED_LEAST}",
+            "inconclusive: {} operations succeeded during faults, fewer than {SUCCEEDED_LEAST}",
             run.succeeded_stressed
         ));
         return Ok(ExitCode::from(EXIT_VOID));
@@ -214,30 +215,30 @@ fn save(
     file: &Path,
     options: &Options,
     seed: u64,
-    judgement: &Judgement,
+    findings: &Findings,
     history: &[Operation],
 ) -> Result<(), String> {
     let mut notes =
         vec![format!("nodes {} seed {seed} duration {:?}", options.nodes, options.duration)];
-    notes.extend(judgement.violations.iter().map(|violation| format!("violation: {violation}")));
+    notes.extend(findings.violations.iter().map(|violation| format!("violation: {violation}")));
     history::write(file, &notes, history)
         .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
-    say(format_args!("history: {} (chaos --check judges it again)", file.display()));
+    say(format_args!("history: {} (check it again with chaos --check)", file.display()));
     Ok(())
 }
 
-/// A directory that the guard removes.
+/// Creates a directory that the guard removes at exit.
 fn directory(guard: &Guard) -> Result<PathBuf, String> {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let (id, nanos) = (std::process::id(), since.subsec_nanos());
     let name = format!("{}{id}-{nanos}", guard::DIR_PREFIX);
     let dir = std::env::temp_dir().join(name);
-    guard.announce(&Remains::Directory(dir.clone()))?;
+    guard.announce(&Resource::Directory(dir.clone()))?;
     fs::create_dir(&dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
     Ok(dir)
 }
 
-/// The `kv` program: given, or built where cargo runs this program, or beside it.
+/// Finds the `kv` binary: from `--kv`, or next to this program, building it first under cargo.
 fn kv_program(options: &Options) -> Result<PathBuf, String> {
     if let Some(kv) = &options.kv {
         return Ok(kv.clone());
@@ -253,8 +254,8 @@ fn kv_program(options: &Options) -> Result<PathBuf, String> {
         if dir.parent().is_some_and(|profile| profile.ends_with("release")) {
             build.arg("--release");
         }
-        // What Cargo tells this program of its package, build scripts take for a change of theirs, and half of
-        // what is built would be built anew.
+        // Build scripts treat these inherited variables as changes, which would force a large
+        // rebuild.
         let of_package =
             |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
         for (name, _) in std::env::vars().filter(|(name, _)| of_package(name)) {
@@ -273,8 +274,8 @@ fn kv_program(options: &Options) -> Result<PathBuf, String> {
     }
 }
 
-/// Makes the clean-up process end by the closing of its pipe alone. A signal that was listened for
-/// once no longer ends a process.
+/// Makes the clean-up process ignore signals, so that only the closing of its pipe ends it. Tokio
+/// never restores the default action of a signal that it has listened for.
 fn outlive_signals() -> Result<(), String> {
     let runtime = signal_runtime()?;
     let _inside = runtime.enter();
@@ -288,10 +289,10 @@ fn signal_runtime() -> Result<tokio::runtime::Runtime, String> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| format!("no runtime for signals: {error}"))
+        .map_err(|error| format!("cannot start the signal runtime: {error}"))
 }
 
-/// A flag that Ctrl-C or SIGTERM sets.
+/// Returns a flag that SIGINT or SIGTERM sets.
 fn on_interrupt() -> Result<Arc<AtomicBool>, String> {
     let flag = Arc::new(AtomicBool::new(false));
     let set = Arc::clone(&flag);
@@ -309,7 +310,7 @@ fn on_interrupt() -> Result<Arc<AtomicBool>, String> {
                 _ = terminate.recv() => {}
             }
             set.store(true, Ordering::Relaxed);
-            // Whatever is waited for: the clean-up process does the rest.
+            // Exit even if the run is blocked. The clean-up process does the rest.
             tokio::time::sleep(ORDERLY_END).await;
             std::process::exit(i32::from(EXIT_INTERRUPTED));
         });
@@ -317,14 +318,14 @@ fn on_interrupt() -> Result<Arc<AtomicBool>, String> {
     Ok(flag)
 }
 
-/// Prints a line to whoever still reads.
+/// Prints a line, ignoring a closed stdout.
 fn say(text: impl fmt::Display) {
     let mut out = std::io::stdout().lock();
     let _written = writeln!(out, "{text}").and_then(|()| out.flush());
 }
 
-/// Prints a line about a fault.
-fn complain(text: &str) -> ExitCode {
+/// Prints an error on one line and returns the failure exit code.
+fn fail(text: &str) -> ExitCode {
     let _written = writeln!(std::io::stderr().lock(), "chaos: {}", text.replace('\n', " "));
     ExitCode::from(EXIT_FAILED)
 }

@@ -1,17 +1,18 @@
-//! Network namespaces, one for each replica, and the packet filter in them.
+//! Per-replica network namespaces and their packet filters. Requires root.
 //!
-//! Owns: their names, addresses and rules. Needs root. Everything is announced to the guard before
-//! it is made.
-//! Invariants: a namespace reaches this program's side of its own pair of interfaces and nothing
-//! else, so that peers meet through the router alone; the filter touches UDP alone, so that clients
-//! always reach their replica.
+//! # Invariants
+//!
+//! - A namespace is announced to the guard before it is created.
+//! - A namespace reaches only the host end of its veth pair, so peers communicate only through the
+//!   proxy.
+//! - The filter affects only UDP, so clients always reach their replica.
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::ability::must;
-use crate::guard::{DIR_PREFIX, Guard, Remains};
+use crate::capabilities::must;
+use crate::guard::{DIR_PREFIX, Guard, Resource};
 
-/// A program that sets rules of the packet filter.
+/// The program that configures the packet filter.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Filter {
     Nft,
@@ -20,24 +21,24 @@ pub(crate) enum Filter {
 
 /// The namespace of one replica.
 #[derive(Clone, Debug)]
-pub(crate) struct Space {
+pub(crate) struct Netns {
     pub(crate) name: String,
-    /// The address on this program's side.
+    /// The address at the host end.
     pub(crate) outside: IpAddr,
     /// The address of the replica.
     pub(crate) inside: IpAddr,
 }
 
-/// Makes the namespace of the replica at this place.
-pub(crate) fn make(place: usize, guard: &Guard) -> Result<Space, String> {
+/// Creates the namespace of the replica with this index.
+pub(crate) fn make(place: usize, guard: &Guard) -> Result<Netns, String> {
     let id = std::process::id();
     let name = format!("{DIR_PREFIX}{id}-{place}");
-    // A range that is set aside for tests of networks; each pair of interfaces has four addresses.
+    // 198.18.0.0/15 is reserved for network tests. Each veth pair gets a /30.
     let (third, fourth) = ((id % 250) as u8, 4 * place as u8);
     let outside = Ipv4Addr::new(198, 18, third, fourth + 1);
     let inside = Ipv4Addr::new(198, 18, third, fourth + 2);
     let (here, there) = (format!("pc{id}h{place}"), format!("pc{id}n{place}"));
-    guard.announce(&Remains::Namespace(name.clone()))?;
+    guard.announce(&Resource::Namespace(name.clone()))?;
     must("ip", &["netns", "add", &name])?;
     let pair = ["link", "add", &here, "type", "veth", "peer", "name", &there, "netns", &name];
     must("ip", &pair)?;
@@ -46,10 +47,10 @@ pub(crate) fn make(place: usize, guard: &Guard) -> Result<Space, String> {
     must("ip", &["-n", &name, "address", "add", &format!("{inside}/30"), "dev", &there])?;
     must("ip", &["-n", &name, "link", "set", &there, "up"])?;
     must("ip", &["-n", &name, "link", "set", "lo", "up"])?;
-    Ok(Space { name, outside: outside.into(), inside: inside.into() })
+    Ok(Netns { name, outside: outside.into(), inside: inside.into() })
 }
 
-/// Makes the chain that rules are put in.
+/// Creates the filter chain and verifies that it works.
 pub(crate) fn prepare_filter(filter: Filter, name: &str) -> Result<(), String> {
     match filter {
         Filter::Nft => {
@@ -59,13 +60,13 @@ pub(crate) fn prepare_filter(filter: Filter, name: &str) -> Result<(), String> {
         }
         Filter::Iptables => {}
     }
-    // A trial of both kinds of rules.
+    // Try both kinds of rule.
     drop_packets(filter, name, &[9], 500)?;
     drop_packets(filter, name, &[9, 10], 1000)?;
     clear(filter, name).map(drop)
 }
 
-/// Drops UDP packets that leave for one of these ports, so many in a thousand.
+/// Drops `permille` of the outgoing UDP packets to `ports`.
 pub(crate) fn drop_packets(
     filter: Filter,
     name: &str,
@@ -74,7 +75,7 @@ pub(crate) fn drop_packets(
 ) -> Result<(), String> {
     let ports: Vec<_> = ports.iter().map(u16::to_string).collect();
     let ports = ports.join(",");
-    // A chance of one is no chance: the tools refuse it.
+    // The tools reject a probability of one.
     let always = permille >= 1000;
     match filter {
         Filter::Nft => {
@@ -95,7 +96,7 @@ pub(crate) fn drop_packets(
     Ok(())
 }
 
-/// Takes all rules away; returns how many packets they dropped.
+/// Removes all rules and returns how many packets they dropped.
 pub(crate) fn clear(filter: Filter, name: &str) -> Result<u64, String> {
     match filter {
         Filter::Nft => {

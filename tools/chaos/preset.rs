@@ -1,24 +1,23 @@
-//! Partial partitions by name, on processes.
+//! Maps the simulator's named partial partitions to the directed links that they cut.
 //!
-//! Owns: which directed links each of the simulator's presets cuts. Knows no sockets. The peers package, which has other
-//! stores in the same partitions, reads this file too.
-//! Invariant: some replica still reaches a majority in both directions.
+//! In every preset, some replica still reaches a majority in both directions. `benches/peers` also
+//! includes this file.
 
 use paxos::core::sim::{Preset, UnknownPreset};
 
-/// A directed link, by the places of its ends.
-pub(crate) type Way = (usize, usize);
+/// A directed link, as the indexes of its endpoints.
+pub(crate) type Edge = (usize, usize);
 
-/// What a preset of the simulator is to processes.
+/// Applies a simulator preset to real processes.
 pub(crate) trait OnProcesses {
-    /// Whether it is a shape of its own among so many.
+    /// Returns whether the preset is defined for this cluster size.
     fn fits(self, nodes: usize) -> bool;
-    /// Whether the leader loses its quorum.
+    /// Returns whether the leader loses its quorum.
     fn deposes(self) -> bool;
-    /// Whether the links are cut and joined again and again.
+    /// Returns whether the links are repeatedly cut and restored.
     fn flaps(self) -> bool;
-    /// The directed links that it cuts. `row` holds all replicas, the leader first.
-    fn ways(self, row: &[usize]) -> Vec<Way>;
+    /// Returns the links to cut. `row` lists all replicas, leader first.
+    fn edges(self, row: &[usize]) -> Vec<Edge>;
 }
 
 impl OnProcesses for Preset {
@@ -42,18 +41,18 @@ impl OnProcesses for Preset {
         matches!(self, Self::FlappingLink | Self::FlappingFollower)
     }
 
-    fn ways(self, row: &[usize]) -> Vec<Way> {
+    fn edges(self, row: &[usize]) -> Vec<Edge> {
         let at = |node: usize| row.iter().position(|other| *other == node).unwrap_or_default();
-        // Below, 0 is the leader and 1 the follower that it is about.
+        // Position 0 is the leader, and 1 is the follower that the preset targets.
         let is_cut = |from: usize, to: usize| {
             let (low, high) = (from.min(to), from.max(to));
             match self {
                 Self::QuorumLoss => low != 1 && high != 1,
                 Self::Constrained => low == 0 || (low != 1 && high != 1),
                 Self::Chained | Self::FlappingLink => (low, high) == (0, 1),
-                // The leader at an end, where it loses its quorum.
+                // The leader is at one end of the row, where it loses its quorum.
                 Self::Row => high - low > 1,
-                // The leader is one of the two that reach one other.
+                // The leader is one of the two replicas with a single neighbour.
                 Self::Howard => match (low, high) {
                     (0, _) => high != 1,
                     (_, 4) => low != 2,
@@ -69,12 +68,12 @@ impl OnProcesses for Preset {
                 Self::FlappingFollower => low == 1 || high == 1,
             }
         };
-        let ways = row.iter().flat_map(|from| row.iter().map(move |to| (*from, *to)));
-        ways.filter(|(from, to)| from != to && is_cut(at(*from), at(*to))).collect()
+        let edges = row.iter().flat_map(|from| row.iter().map(move |to| (*from, *to)));
+        edges.filter(|(from, to)| from != to && is_cut(at(*from), at(*to))).collect()
     }
 }
 
-/// Understands a name, or `all`.
+/// Parses a preset name, or `all`.
 pub(crate) fn parse(name: &str) -> Result<Vec<Preset>, String> {
     if name == "all" {
         return Ok(Preset::ALL.to_vec());

@@ -1,14 +1,14 @@
-//! A router of UDP packets between replicas that loses, delays, repeats and reorders them.
+//! An unprivileged UDP proxy that drops, delays, duplicates and reorders packets between replicas.
 //!
-//! Owns: two sockets for each ordered pair of replicas, and what is done to packets in each
-//! direction. Knows no QUIC: a packet is opaque, and is never changed. Needs no privileges.
-//! Invariants: a packet goes out at most twice, and to the one replica that it was sent to; packets
-//! that wait are bounded; a link without a rule forwards at once and in order.
+//! Each ordered pair of replicas has two sockets. Replica `a` dials `b` at the pair's front socket.
+//! The packets leave through the back socket, to which `b` replies. Packets from `a` to `b`
+//! therefore enter at the front of (a, b) if `a` dialled, and at the back of (b, a) if `b` did.
 //!
-//! Replica `a` knows replica `b` by the address of the pair's front socket. What `a` sends there
-//! leaves through the pair's back socket, which is the address that `b` answers to. So packets from
-//! `a` to `b` come in at the front of (a, b), where `a` dialled, and at the back of (b, a), where
-//! `b` did.
+//! # Invariants
+//!
+//! - A packet is never modified, and is forwarded at most twice, only to its destination.
+//! - The number of delayed packets is limited.
+//! - A link without a rule forwards immediately and in order.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -19,31 +19,31 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::preset::Way;
+use crate::preset::Edge;
 use crate::rng::Rng;
 
-/// Packets that wait in one direction of one pair; further ones are lost, as in a router.
+/// The maximum delayed packets per direction. Further packets are dropped.
 const WAITING_MAX: usize = 4096;
 /// The largest packet that UDP carries.
 const PACKET_BYTES_MAX: usize = 65_536;
-/// After a socket's error, which is another packet's, it is read again so much later.
+/// The pause after a socket error, which is caused by an earlier packet.
 const ERROR_PAUSE: Duration = Duration::from_millis(1);
 
-/// What is done to packets of one direction. Chances are in a thousand.
+/// The faults on one direction of a link. Probabilities are per thousand.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Rule {
     pub(crate) cut: bool,
     pub(crate) loss: u64,
     pub(crate) duplicate: u64,
-    /// Held back for longer than the ones behind it.
+    /// The probability of holding a packet until later ones have passed.
     pub(crate) reorder: u64,
     pub(crate) delay: Duration,
-    /// A random part on top of the delay, up to this.
+    /// The maximum random addition to `delay`.
     pub(crate) jitter: Duration,
 }
 
 impl Rule {
-    /// This one and another together.
+    /// Combines two rules, taking the worse of each field.
     pub(crate) fn and(self, other: Self) -> Self {
         Self {
             cut: self.cut || other.cut,
@@ -56,10 +56,10 @@ impl Rule {
     }
 }
 
-/// How long a reordered packet is held back, in microseconds.
+/// The range of a reordered packet's extra delay, in microseconds.
 const REORDER_HOLD: (u64, u64) = (2_000, 30_000);
 
-/// What became of packets.
+/// Packet counts, by treatment.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Tally {
     pub(crate) forwarded: u64,
@@ -68,7 +68,7 @@ pub(crate) struct Tally {
     pub(crate) duplicated: u64,
     pub(crate) reordered: u64,
     pub(crate) delayed: u64,
-    /// Lost because too many waited.
+    /// Dropped because the delay queue was full.
     pub(crate) overflowed: u64,
 }
 
@@ -86,7 +86,7 @@ struct Counters {
 /// One direction of one pair.
 #[derive(Debug, Default)]
 struct Link {
-    /// Whether the rule is worth looking at.
+    /// Whether `rule` has any fault. Lets the fast path skip the lock.
     ruled: AtomicBool,
     rule: Mutex<Rule>,
     waiting: AtomicUsize,
@@ -96,13 +96,13 @@ struct Link {
 /// The addresses of one ordered pair of replicas.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pair {
-    /// Where the first replica reaches the second.
+    /// The address at which the first replica dials the second.
     pub(crate) front: SocketAddr,
-    /// Where the second sees the first.
+    /// The source address that the second replica sees.
     pub(crate) back: SocketAddr,
 }
 
-/// The router.
+/// The running proxy.
 #[derive(Debug)]
 pub(crate) struct Proxy {
     nodes: usize,
@@ -112,15 +112,15 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// Starts it between replicas that listen at `listens`; `sides[i]` is the router's own address
-    /// on the side of replica `i`. The system chooses the ports.
+    /// Starts a proxy for replicas that listen at `listens`. `sides[i]` is the proxy's IP address
+    /// as seen from replica `i`. The OS picks the ports.
     pub(crate) fn start(listens: &[SocketAddr], sides: &[IpAddr], seed: u64) -> io::Result<Self> {
         let nodes = listens.len();
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let links: Vec<_> = (0..nodes * nodes).map(|_| Arc::new(Link::default())).collect();
         let mut pairs = vec![None; nodes * nodes];
         let inside = runtime.enter();
-        for (from, to) in ways(nodes) {
+        for (from, to) in edges(nodes) {
             let front = Arc::new(bind(sides[from])?);
             let back = Arc::new(bind(sides[to])?);
             pairs[from * nodes + to] =
@@ -147,27 +147,27 @@ impl Proxy {
         Ok(Self { nodes, links, pairs, runtime: Some(runtime) })
     }
 
-    /// The sockets between two replicas, the first of which dials.
+    /// Returns the addresses used when `from` dials `to`.
     pub(crate) fn pair(&self, from: usize, to: usize) -> Pair {
         self.pairs[from * self.nodes + to].expect("a replica has a pair with every other")
     }
 
     /// Changes the rule of one direction.
-    pub(crate) fn change(&self, (from, to): Way, change: impl FnOnce(&mut Rule)) {
+    pub(crate) fn change(&self, (from, to): Edge, change: impl FnOnce(&mut Rule)) {
         let link = &self.links[from * self.nodes + to];
         let mut rule = link.rule.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut rule);
         link.ruled.store(*rule != Rule::default(), Ordering::Relaxed);
     }
 
-    /// Takes every rule away.
+    /// Removes all rules.
     pub(crate) fn heal(&self) {
-        for way in ways(self.nodes) {
-            self.change(way, |rule| *rule = Rule::default());
+        for edge in edges(self.nodes) {
+            self.change(edge, |rule| *rule = Rule::default());
         }
     }
 
-    /// What became of all packets so far.
+    /// Returns the packet counts over all links.
     pub(crate) fn tally(&self) -> Tally {
         let mut tally = Tally::default();
         for link in &self.links {
@@ -192,8 +192,8 @@ impl Drop for Proxy {
     }
 }
 
-/// Every directed link among so many replicas.
-pub(crate) fn ways(nodes: usize) -> impl Iterator<Item = Way> {
+/// Returns every directed link among `nodes` replicas.
+pub(crate) fn edges(nodes: usize) -> impl Iterator<Item = Edge> {
     let all = (0..nodes).flat_map(move |from| (0..nodes).map(move |to| (from, to)));
     all.filter(|(from, to)| from != to)
 }
@@ -204,12 +204,12 @@ fn bind(side: IpAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket)
 }
 
-/// One way through the router.
+/// One path through the proxy.
 #[derive(Clone, Debug)]
 struct Route {
     inlet: Arc<UdpSocket>,
     outlet: Arc<UdpSocket>,
-    /// Packets of anybody else are not ours.
+    /// Packets from any other address are ignored.
     source: SocketAddr,
     target: SocketAddr,
     link: Arc<Link>,

@@ -1,27 +1,24 @@
-//! The table at the end.
-//!
-//! Owns: what is counted from a run and how it is printed. Decides nothing.
+//! Formats the final report.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use crate::checker::Findings;
 use crate::cluster::Cluster;
-use crate::driver::{Past, Run};
+use crate::driver::{EpisodeRecord, Run};
 use crate::fault::Fault;
 use crate::history::{Operation, Outcome};
-use crate::judge::Judgement;
 
-/// How operations ended.
+/// Operation counts, by outcome.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Ends {
+pub(crate) struct OutcomeCounts {
     pub(crate) succeeded: u64,
     pub(crate) rejected: u64,
     pub(crate) unknown: u64,
 }
 
-/// Counts ends.
-pub(crate) fn count<'a>(history: impl IntoIterator<Item = &'a Operation>) -> Ends {
-    let mut ends = Ends::default();
+pub(crate) fn count<'a>(history: impl IntoIterator<Item = &'a Operation>) -> OutcomeCounts {
+    let mut ends = OutcomeCounts::default();
     for operation in history {
         match operation.outcome {
             Outcome::Rejected(_) => ends.rejected += 1,
@@ -32,7 +29,7 @@ pub(crate) fn count<'a>(history: impl IntoIterator<Item = &'a Operation>) -> End
     ends
 }
 
-/// The longest time without a success that ended within a span, in nanoseconds.
+/// Returns the longest gap between successes that overlaps a time span, in nanoseconds.
 fn longest_gap(successes: &[u64], (start, end): (u64, u64)) -> u64 {
     let first = successes.partition_point(|at| *at <= start).saturating_sub(1);
     let last = (successes.partition_point(|at| *at < end) + 1).min(successes.len());
@@ -40,8 +37,8 @@ fn longest_gap(successes: &[u64], (start, end): (u64, u64)) -> u64 {
     within.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
 }
 
-/// What a run came to, as text.
-pub(crate) fn text(run: &Run, judgement: &Judgement, cluster: &Cluster) -> String {
+/// Formats the results of a run.
+pub(crate) fn text(run: &Run, findings: &Findings, cluster: &Cluster) -> String {
     let mut successes: Vec<_> = run
         .history
         .iter()
@@ -51,10 +48,10 @@ pub(crate) fn text(run: &Run, judgement: &Judgement, cluster: &Cluster) -> Strin
         .collect();
     successes.sort_unstable();
     let mut text = String::from(
-        "fault        episodes       ok  rejected  unknown  longest gap  of it alone\n",
+        "fault        episodes       ok  rejected  unknown  longest gap   when alone\n",
     );
     for fault in Fault::ALL {
-        let struck = |past: &&Past| past.faults.contains(&fault);
+        let struck = |past: &&EpisodeRecord| past.faults.contains(&fault);
         let episodes: Vec<_> = run.episodes.iter().filter(struck).collect();
         if episodes.is_empty() {
             continue;
@@ -63,7 +60,7 @@ pub(crate) fn text(run: &Run, judgement: &Judgement, cluster: &Cluster) -> Strin
             episodes.iter().any(|past| (past.start..past.end).contains(&operation.end))
         };
         let ends = count(run.history.iter().filter(during));
-        let gap = |past: &&Past| longest_gap(&successes, (past.start, past.end));
+        let gap = |past: &&EpisodeRecord| longest_gap(&successes, (past.start, past.end));
         let alone = episodes.iter().filter(|past| past.faults.len() == 1);
         let gaps = (episodes.iter().map(gap).max(), alone.map(gap).max());
         row(&mut text, fault.name(), episodes.len(), ends, gaps);
@@ -73,11 +70,11 @@ pub(crate) fn text(run: &Run, judgement: &Judgement, cluster: &Cluster) -> Strin
     let tally = cluster.proxy.tally();
     let write = writeln!(
         text,
-        "an episode may hold several faults\n\
-         packets: {} forwarded, {} cut, {} lost, {} duplicated, {} reordered, {} delayed, \
-         {} overflowed; {} dropped by the kernel\n\
-         {} kill -9, {} pauses ({} of the leader), {} replicas stopped by themselves after a \
-         failed write or sync, {} disks were said to be full\n\
+        "an episode may combine several faults\n\
+         packets: {} forwarded, {} cut, {} lost, {} duplicated, {} reordered, {} delayed, {} \
+         overflowed; {} dropped by the kernel\n\
+         {} kill -9, {} pauses ({} of the leader), {} exits after a failed write or fsync, {} \
+         disks reported full\n\
          operations that succeeded during faults: {}",
         tally.forwarded,
         tally.cut,
@@ -90,7 +87,7 @@ pub(crate) fn text(run: &Run, judgement: &Judgement, cluster: &Cluster) -> Strin
         run.kills,
         run.pauses,
         run.leader_pauses,
-        run.expected_ends,
+        run.expected_exits,
         run.full_disks,
         run.succeeded_stressed,
     );
@@ -98,23 +95,23 @@ pub(crate) fn text(run: &Run, judgement: &Judgement, cluster: &Cluster) -> Strin
     let agreement = run.agreement.as_deref().unwrap_or("none");
     let write = writeln!(
         text,
-        "agreement of the replicas: {agreement}\n\
-         keys judged: {}, the largest with {} operations; wrong: {}, undecided: {}",
-        judgement.keys, judgement.largest, judgement.wrong, judgement.undecided
+        "final state of the replicas: {agreement}\n\
+         keys checked: {}, the largest with {} operations; wrong: {}, undecided: {}",
+        findings.keys, findings.largest, findings.wrong, findings.undecided
     );
     write.expect("writing to a string does not fail");
     text
 }
 
-/// One line; the gaps are those of all episodes with this fault, and of those with no other.
+/// Appends one row. `gaps` covers all episodes with this fault, then those with only this fault.
 fn row(
     text: &mut String,
     name: &str,
     episodes: usize,
-    ends: Ends,
+    ends: OutcomeCounts,
     gaps: (Option<u64>, Option<u64>),
 ) {
-    let Ends { succeeded, rejected, unknown } = ends;
+    let OutcomeCounts { succeeded, rejected, unknown } = ends;
     let seconds = |gap: Option<u64>| {
         let shown = |gap| format!("{:.2} s", Duration::from_nanos(gap).as_secs_f64());
         gap.map_or_else(|| "-".to_owned(), shown)

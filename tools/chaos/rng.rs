@@ -1,21 +1,19 @@
-//! Chance from a seed.
+//! A `SplitMix64` generator for the fault schedule and the clients' choices.
 //!
-//! Owns: one generator, that of `SplitMix64`. The schedule of faults and the clients' choices come from it;
-//! what the system makes of them does not.
+//! The seed does not determine the timing of the real processes.
 
-/// A generator. Equal seeds give equal numbers.
+/// A deterministic random number generator.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
 
 impl Rng {
-    /// A generator for one purpose: generators of one seed and different purposes are independent.
+    /// Creates a generator. Different values of `purpose` give independent streams for one seed.
     pub(crate) fn new(seed: u64, purpose: u64) -> Self {
         let mut rng = Self(seed ^ purpose.wrapping_mul(0xd1b5_4a32_d192_ed03));
         rng.next();
         rng
     }
 
-    /// Any number.
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -24,27 +22,27 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`, which is above zero.
+    /// Returns a number below `bound`, which must be positive.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
-    /// A number from `least` to `most`, both included.
+    /// Returns a number in `least..=most`.
     pub(crate) fn within(&mut self, least: u64, most: u64) -> u64 {
         least + self.below(most - least + 1)
     }
 
-    /// True so many times in a thousand.
+    /// Returns `true` with probability `chance` / 1000.
     pub(crate) fn permille(&mut self, chance: u64) -> bool {
         self.below(1000) < chance
     }
 
-    /// One of them; there is at least one.
+    /// Returns a random element of a non-empty slice.
     pub(crate) fn pick<T: Copy>(&mut self, items: &[T]) -> T {
         items[self.below(items.len() as u64) as usize]
     }
 
-    /// The items in another order.
+    /// Returns a shuffled copy.
     pub(crate) fn shuffled<T: Copy>(&mut self, items: &[T]) -> Vec<T> {
         let mut items = items.to_vec();
         for end in (1..items.len()).rev() {

@@ -1,31 +1,27 @@
-//! The shapes of partitions.
-//!
-//! Owns: which directed links of a cluster a shape cuts. Knows no sockets.
-//! Source: the partial partitions of the literature: one replica alone, halves, a bridge between
-//! halves, a hub that alone reaches everybody (quorum loss), a chain, and links that are dead one way.
+//! The shapes of random partitions, taken from the literature on partial partitions.
 
-use crate::preset::Way;
+use crate::preset::Edge;
 use crate::rng::Rng;
 
-/// What a partition looks like.
+/// The topology of a partition.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Shape {
-    /// One replica reaches nobody, and nobody reaches it.
+    /// One replica is cut off in both directions.
     Isolate,
     /// Two groups that do not reach each other.
     Split,
     /// Two groups, and one replica that reaches both.
     Bridge,
-    /// Everybody reaches one hub and nobody else; the focus is not the hub.
+    /// Every replica reaches only the hub, which is not the focus.
     QuorumLoss,
-    /// Each reaches its neighbours in a row.
+    /// The replicas form a line, and each reaches only its neighbours.
     Chain,
     /// Some links are dead in one direction.
     OneWay,
 }
 
-/// The links that a shape cuts among `nodes` replicas. `focus` is the one that it is about.
-pub(crate) fn cuts(shape: Shape, nodes: usize, focus: usize, rng: &mut Rng) -> Vec<Way> {
+/// Returns the links that `shape` cuts. `focus` is the targeted replica.
+pub(crate) fn cuts(shape: Shape, nodes: usize, focus: usize, rng: &mut Rng) -> Vec<Edge> {
     let others: Vec<usize> = (0..nodes).filter(|&node| node != focus).collect();
     let row = rng.shuffled(&others);
     match shape {
@@ -57,13 +53,13 @@ pub(crate) fn cuts(shape: Shape, nodes: usize, focus: usize, rng: &mut Rng) -> V
             cut_where(nodes, |from, to| place(from).abs_diff(place(to)) > 1)
         }
         Shape::OneWay => match rng.below(4) {
-            // Nobody hears it.
+            // Cut its outgoing links.
             0 => cut_where(nodes, |from, _| from == focus),
-            // It hears nobody.
+            // Cut its incoming links.
             1 => cut_where(nodes, |_, to| to == focus),
             // A single link.
             2 => vec![if rng.permille(500) { (focus, row[0]) } else { (row[0], focus) }],
-            // Any of them, each link at most in one direction.
+            // Cut random links, each in at most one direction.
             _ => {
                 let mut cuts = Vec::new();
                 for low in 0..nodes {
@@ -81,7 +77,7 @@ pub(crate) fn cuts(shape: Shape, nodes: usize, focus: usize, rng: &mut Rng) -> V
     }
 }
 
-fn cut_where(nodes: usize, dead: impl Fn(usize, usize) -> bool) -> Vec<Way> {
-    let ways = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
-    ways.filter(|&(from, to)| from != to && dead(from, to)).collect()
+fn cut_where(nodes: usize, dead: impl Fn(usize, usize) -> bool) -> Vec<Edge> {
+    let edges = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+    edges.filter(|&(from, to)| from != to && dead(from, to)).collect()
 }

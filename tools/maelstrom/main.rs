@@ -1,4 +1,4 @@
-//! The protocol's core as a node of Maelstrom, so that Jepsen's workbench can be set on it.
+//! Runs the protocol core as a node of Maelstrom, Kyle Kingsbury's Jepsen workbench.
 //!
 //! ```text
 //! cargo build --release --example maelstrom
@@ -6,20 +6,20 @@
 //!     --concurrency 4n --rate 100 --time-limit 60 --nemesis partition --nemesis-interval 5
 //! ```
 //!
-//! Maelstrom is a program of its own (a Java archive, `./maelstrom` in its directory). It starts the
-//! nodes, carries every line between them, cuts and delays, and judges what its clients saw.
+//! Maelstrom is a separate Java program (`./maelstrom` in its directory). It starts the nodes,
+//! routes their messages, injects partitions and delays, and checks the `lin-kv` history.
 //!
-//! Owns: the program's course: a thread that reads lines, and one that owns the [`node::Node`] and
-//! sleeps until a line comes or the replica wants to be woken. No async runtime and none of the host
-//! takes part: the loop that every host of `paxos_core::replica::Replica` needs is in `node.rs`.
-//! Invariants: standard output carries messages alone, everything else goes to standard error; no
-//! line, however malformed, ends the program; a halted replica does.
+//! One thread reads stdin. Another owns the [`node::Node`] and sleeps until a line arrives or a
+//! timer is due. There is no async runtime: `node.rs` has the loop that every host of
+//! `paxos_core::replica::Replica` needs.
 //!
-//! The log is in memory. That is enough here, as Maelstrom cuts and delays but starts no node twice;
-//! one that is started again anyway is refused by the others, for it has forgotten its votes.
-//! Nothing is trimmed, so memory grows with the run.
+//! The log is in memory and never trimmed. Maelstrom does not restart nodes, and peers refuse a
+//! restarted one because it has forgotten its votes.
 //!
-//! Source: Maelstrom, by Kyle Kingsbury: its protocol document and its workload lin-kv.
+//! # Invariants
+//!
+//! - Stdout carries only messages. Everything else goes to stderr.
+//! - Malformed input never ends the program, but a halted replica does.
 
 #![allow(clippy::print_stderr, reason = "Maelstrom collects standard error as the node's log")]
 
@@ -42,12 +42,12 @@ use paxos_core::ids::Time;
 use crate::node::Node;
 use crate::wire::{Answer, Body, Code, Incoming, line};
 
-/// So many lines wait for the node before the reading thread does.
+/// The number of queued lines at which the reading thread blocks.
 const LINES_MAX: usize = 1024;
-/// No message comes near this: values travel in pages of [`paxos_core::config::Config`], as
-/// hexadecimal digits.
+/// Far above any message, since values travel hex-encoded in pages limited by
+/// [`paxos_core::config::Config`].
 const LINE_BYTES_MAX: u64 = 32 << 20;
-/// How long to sleep where nothing says when to wake up.
+/// The sleep time when no timer is set.
 const LONG: Duration = Duration::from_secs(3600);
 
 fn main() -> ExitCode {
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Hands on one line after another, until the input or its taker ends.
+/// Forwards lines until the input or the channel closes.
 fn read(mut input: impl BufRead, sender: &SyncSender<Vec<u8>>) {
     loop {
         let mut bytes = Vec::new();
@@ -75,7 +75,7 @@ fn read(mut input: impl BufRead, sender: &SyncSender<Vec<u8>>) {
     }
 }
 
-/// Takes in lines and the time, and puts out what the node says, until the input ends.
+/// Feeds lines and time to the node and prints its output, until the input ends.
 fn run(receiver: &Receiver<Vec<u8>>) -> Result<(), String> {
     let origin = Instant::now();
     let now = || Time::ZERO.after(origin.elapsed());
@@ -86,7 +86,7 @@ fn run(receiver: &Receiver<Vec<u8>>) -> Result<(), String> {
         let mut output = String::new();
         match receiver.recv_timeout(sleep) {
             Ok(first) => {
-                // Whatever has come meanwhile is taken in before anything is put out.
+                // Handle all queued input before producing output.
                 let more = receiver.try_iter().take(LINES_MAX);
                 for bytes in std::iter::once(first).chain(more) {
                     take_in(&bytes, &mut node, now(), &mut output);
@@ -104,12 +104,12 @@ fn run(receiver: &Receiver<Vec<u8>>) -> Result<(), String> {
     }
 }
 
-/// One line, for the node or, as long as there is none, for its birth.
+/// Handles one line. `init` creates the node.
 fn take_in(bytes: &[u8], node: &mut Option<Node>, now: Time, output: &mut String) {
     let Incoming { src, dest, msg_id, body } = match Incoming::parse(bytes) {
         Ok(incoming) => incoming,
         Err(error) => {
-            eprintln!("maelstrom: a line that is no message: {error}");
+            eprintln!("maelstrom: ignoring a malformed line: {error}");
             return;
         }
     };
@@ -128,7 +128,7 @@ fn take_in(bytes: &[u8], node: &mut Option<Node>, now: Time, output: &mut String
         (None, Ok(Body::Ask(_) | Body::Forward(_))) => {
             Answer::error(Code::Unavailable, "this node is not initialised yet")
         }
-        // Peers may be born earlier. The core sends again what matters.
+        // Peers may start earlier. The core retransmits what it needs.
         (None, Ok(Body::Paxos(_) | Body::Reply { .. })) => return,
         (Some(node), Ok(body)) => match node.take(&src, msg_id, body, now) {
             Ok(()) => return,
@@ -138,7 +138,7 @@ fn take_in(bytes: &[u8], node: &mut Option<Node>, now: Time, output: &mut String
     match (msg_id, &answer) {
         (Some(msg_id), _) => output.push_str(&line(&dest, &src, &answer.body(msg_id))),
         (None, Answer::Error(code, text)) => {
-            eprintln!("maelstrom: {src} sent what it wants no answer to: {code:?}: {text}");
+            eprintln!("maelstrom: ignoring a message without msg_id from {src}: {code:?}: {text}");
         }
         (None, _) => {}
     }

@@ -1,13 +1,15 @@
-//! One replica, its log in memory, its store, and whoever waits for an answer.
+//! One replica with its in-memory log, its store and its pending requests.
 //!
-//! Owns: [`Node`]: the loop that executes a replica's outputs, and the fate of each request. Does no
-//! input and output: lines go in and come out, and time is an argument.
-//! Invariants: each request is answered at most once; an answer of `Unavailable` says that the
-//! request is certainly not carried out: it was not proposed, or another value was chosen in the only
-//! slot in which it was (protocol.md, V2); what is not known at its deadline is a `Timeout`. A
-//! request is forwarded at most once, which needs a network that repeats nothing, as Maelstrom's
-//! does; a core's message may be repeated.
-//! Source: the run loop in the documentation of paxos-core.
+//! Follows the run loop documented in paxos-core. It does no I/O: lines and time are arguments.
+//!
+//! # Invariants
+//!
+//! - Each request is answered at most once.
+//! - `Unavailable` means definitely not executed: the request was never proposed, or another value
+//!   was chosen in its only slot (protocol.md, V2).
+//! - A request whose outcome is unknown at its deadline gets `Timeout`.
+//! - A request is forwarded at most once. This relies on Maelstrom never duplicating messages; only
+//!   core messages tolerate duplicates.
 
 use std::time::Duration;
 
@@ -26,51 +28,50 @@ use paxos_storage::MemoryStorage;
 use crate::store::Store;
 use crate::wire::{self, Answer, Ask, Body, Code, line};
 
-/// How long a request may take. Beyond an election, so that few are given up for a change of leaders.
+/// The request timeout. Longer than an election, so that few requests time out on a leader change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// So many requests wait at once; the next is refused.
+/// The limit on pending requests. Further ones are rejected.
 const WAITING_MAX: usize = 1024;
 
-/// Who waits for an answer: a client, or a peer for its own.
+/// The sender of a pending request: a client, or a forwarding peer.
 #[derive(Clone, Debug)]
-struct Asker {
+struct Requester {
     name: String,
     msg_id: u64,
     deadline: Time,
 }
 
-/// Where a request went.
+/// The location of a pending request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Place {
     Proposed(Slot, RequestNumber),
-    /// To the leader, under this `msg_id`.
+    /// Forwarded to the leader with this `msg_id`.
     Forwarded(u64),
 }
 
-/// A replica and what a host adds to it.
+/// A replica and its host state.
 #[derive(Debug)]
 pub(crate) struct Node {
     name: String,
-    /// Of all nodes; replica 1 is the first of them.
+    /// The names of all nodes, starting with replica 1.
     names: Vec<String>,
     replica: Replica,
     storage: MemoryStorage,
     store: Store,
-    /// Under which name this life proposes.
+    /// The client id under which this incarnation proposes.
     client: ClientId,
-    /// The last number given to a request, here or at the peer that it was forwarded to.
+    /// The last number assigned to a proposed or forwarded request.
     last: u64,
-    waiting: Vec<(Place, Asker)>,
-    /// What leaves with the next [`Node::settle`].
+    waiting: Vec<(Place, Requester)>,
+    /// Output buffered until the next [`Node::settle`].
     lines: String,
 }
 
 impl Node {
-    /// The node `name` among `names`, with an empty log. `seed` differs from node to node, and from
-    /// one start to the next.
+    /// Creates node `name` with an empty log. `seed` must differ between nodes and between starts.
     pub(crate) fn new(name: &str, names: &[String], seed: u64, now: Time) -> Result<Self, String> {
         let own = names.iter().position(|other| other == name);
-        let own = own.ok_or_else(|| format!("{name} is not among the nodes"))?;
+        let own = own.ok_or_else(|| format!("node_ids does not contain {name}"))?;
         let id = |index| u16::try_from(index + 1).map(ReplicaId::new);
         let voters = (0..names.len()).map(id).collect::<Result<Vec<_>, _>>();
         let voters = voters.map_err(|_| "there are too many nodes".to_owned())?;
@@ -97,7 +98,7 @@ impl Node {
         })
     }
 
-    /// Takes in one message. A refusal is for its sender.
+    /// Handles one message. An error is the answer to its sender.
     pub(crate) fn take(
         &mut self,
         src: &str,
@@ -107,28 +108,28 @@ impl Node {
     ) -> Result<(), Answer> {
         let malformed = |why| Answer::error(Code::Malformed, why);
         let deadline = now.after(REQUEST_TIMEOUT);
-        let asker = || {
-            let msg_id = msg_id.ok_or_else(|| malformed("a request has a msg_id"))?;
-            Ok(Asker { name: src.to_owned(), msg_id, deadline })
+        let requester = || {
+            let msg_id = msg_id.ok_or_else(|| malformed("the request has no msg_id"))?;
+            Ok(Requester { name: src.to_owned(), msg_id, deadline })
         };
         match body {
             Body::Ask(ask) => {
-                if let Some((leader, asker)) = self.propose(&ask, asker()?, now)? {
+                if let Some((leader, requester)) = self.propose(&ask, requester()?, now)? {
                     self.last += 1;
                     let leader = self.name_of(leader).to_owned();
                     self.tell(&leader, &wire::forward(&ask, self.last));
-                    self.waiting.push((Place::Forwarded(self.last), asker));
+                    self.waiting.push((Place::Forwarded(self.last), requester));
                 }
                 Ok(())
             }
-            Body::Forward(ask) => match self.propose(&ask, asker()?, now)? {
+            Body::Forward(ask) => match self.propose(&ask, requester()?, now)? {
                 None => Ok(()),
                 Some(_) => Err(Answer::error(Code::Unavailable, "not the leader any more")),
             },
             Body::Paxos(bytes) => {
                 let from = self.names.iter().position(|name| name == src);
                 let from = from.and_then(|index| u16::try_from(index + 1).ok());
-                let from = from.ok_or_else(|| malformed("only nodes send messages of the core"))?;
+                let from = from.ok_or_else(|| malformed("only nodes may send core messages"))?;
                 let message = codec::decode(&bytes.into())
                     .map_err(|error| Answer::error(Code::Malformed, &error.to_string()))?;
                 self.replica.handle_message(ReplicaId::new(from), message, now);
@@ -136,10 +137,10 @@ impl Node {
             }
             Body::Reply { in_reply_to, mut body } => {
                 let place = Place::Forwarded(in_reply_to);
-                // Nobody waits any more for an answer that is late.
-                for (_, asker) in self.take_waiting(|at, _| *at == place) {
-                    body["in_reply_to"] = asker.msg_id.into();
-                    self.tell(&asker.name, &body);
+                // A late reply finds no waiter.
+                for (_, requester) in self.take_waiting(|at, _| *at == place) {
+                    body["in_reply_to"] = requester.msg_id.into();
+                    self.tell(&requester.name, &body);
                 }
                 Ok(())
             }
@@ -147,38 +148,38 @@ impl Node {
         }
     }
 
-    /// Proposes a request, or gives its asker back with the leader to ask instead.
+    /// Proposes a request. On a follower, returns the leader to forward to, and the requester.
     fn propose(
         &mut self,
         ask: &Ask,
-        asker: Asker,
+        requester: Requester,
         now: Time,
-    ) -> Result<Option<(ReplicaId, Asker)>, Answer> {
+    ) -> Result<Option<(ReplicaId, Requester)>, Answer> {
         if self.waiting.len() >= WAITING_MAX {
-            return Err(Answer::error(Code::Unavailable, "too many requests wait"));
+            return Err(Answer::error(Code::Unavailable, "too many pending requests"));
         }
         self.last += 1;
         let request = RequestNumber::new(self.last);
         let payload = serde_json::to_vec(ask).expect("a request is plain JSON");
         let command = Command::apply(self.client, request, payload.into());
-        // Nothing in the store expires, so the log needs no clock.
+        // Nothing in the store expires, so the log clock is unused.
         let error = match self.replica.propose(vec![command], LogClock::default(), now) {
             Ok(proposed) => {
-                self.waiting.push((Place::Proposed(proposed.slot, request), asker));
+                self.waiting.push((Place::Proposed(proposed.slot, request), requester));
                 return Ok(None);
             }
             Err(error) => error,
         };
         if let NotProposed::NotLeader { hint: Some(leader) } = error.reason {
-            return Ok(Some((leader, asker)));
+            return Ok(Some((leader, requester)));
         }
         let never = matches!(error.reason, NotProposed::TooLarge { .. });
         let code = if never { Code::Malformed } else { Code::Unavailable };
         Err(Answer::error(code, &error.to_string()))
     }
 
-    /// Tells the time, executes every output and appends the lines that leave to `output`. Returns
-    /// when to call again at the latest. The error is why the replica does nothing more.
+    /// Fires timers, executes all outputs and appends the outgoing lines to `output`. Returns the
+    /// deadline for the next call, or the reason the replica halted.
     pub(crate) fn settle(
         &mut self,
         now: Time,
@@ -218,7 +219,7 @@ impl Node {
                 | Output::QuorumReadsLost { .. } => {
                     unreachable!("reads go through the log")
                 }
-                Output::SnapshotWanted { .. } => unreachable!("nobody trims a log"),
+                Output::SnapshotWanted { .. } => unreachable!("the log is never trimmed"),
                 Output::Halt(why) => return Err(why.to_string()),
                 Output::Idle { wake_at } => break wake_at,
             }
@@ -228,7 +229,7 @@ impl Node {
         Ok([wake_at, deadline].into_iter().flatten().min())
     }
 
-    /// Applies a chosen value, and answers whoever waits for what was proposed in its slot.
+    /// Applies a chosen value and answers the requests proposed in its slot.
     fn apply(&mut self, slot: Slot, value: &Value) {
         let mut answers = Vec::new();
         if let Value::Batch(batch) = value {
@@ -244,27 +245,31 @@ impl Node {
         }
         let here =
             self.take_waiting(|at, _| matches!(at, Place::Proposed(other, _) if *other == slot));
-        for (place, asker) in here {
+        for (place, requester) in here {
             let answer =
                 answers.iter().find(|(request, _)| place == Place::Proposed(slot, *request));
             let overtaken =
                 Answer::error(Code::Unavailable, "another value was chosen in its slot");
             let answer = answer.map_or(&overtaken, |(_, answer)| answer);
-            self.tell(&asker.name, &answer.body(asker.msg_id));
+            self.tell(&requester.name, &answer.body(requester.msg_id));
         }
     }
 
-    /// Answers those whose deadline has come; returns the next deadline.
+    /// Times out expired requests and returns the next deadline.
     fn give_up(&mut self, now: Time) -> Option<Time> {
-        for (_, asker) in self.take_waiting(|_, asker| asker.deadline <= now) {
-            let answer = Answer::error(Code::Timeout, "no answer in time: it may be carried out");
-            self.tell(&asker.name, &answer.body(asker.msg_id));
+        for (_, requester) in self.take_waiting(|_, requester| requester.deadline <= now) {
+            let answer =
+                Answer::error(Code::Timeout, "timed out; the request may still be executed");
+            self.tell(&requester.name, &answer.body(requester.msg_id));
         }
-        self.waiting.iter().map(|(_, asker)| asker.deadline).min()
+        self.waiting.iter().map(|(_, requester)| requester.deadline).min()
     }
 
-    fn take_waiting(&mut self, is_it: impl Fn(&Place, &Asker) -> bool) -> Vec<(Place, Asker)> {
-        self.waiting.extract_if(.., |(place, asker)| is_it(place, asker)).collect()
+    fn take_waiting(
+        &mut self,
+        is_it: impl Fn(&Place, &Requester) -> bool,
+    ) -> Vec<(Place, Requester)> {
+        self.waiting.extract_if(.., |(place, requester)| is_it(place, requester)).collect()
     }
 
     fn tell(&mut self, dest: &str, body: &serde_json::Value) {

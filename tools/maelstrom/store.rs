@@ -1,8 +1,4 @@
-//! The state machine: values by key.
-//!
-//! Owns: [`Store`]. Knows neither replicas nor messages.
-//! Invariant: a function of the commands and of nothing else, so that all replicas answer alike.
-//! Source: the workload lin-kv of Maelstrom.
+//! The deterministic key-value state machine for Maelstrom's `lin-kv` workload.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +6,14 @@ use serde_json::Value;
 
 use crate::wire::{Answer, Ask, Code};
 
-/// Keys and values are any JSON; keys are told apart by their text.
+/// A map of arbitrary JSON values. Keys are compared by their JSON text.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Store {
     values: BTreeMap<String, Value>,
 }
 
 impl Store {
-    /// Carries out one request.
+    /// Executes one request.
     pub(crate) fn apply(&mut self, ask: Ask) -> Answer {
         let absent = |key: &Value| Answer::error(Code::NoSuchKey, &format!("key {key} is absent"));
         match ask {

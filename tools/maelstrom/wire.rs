@@ -1,27 +1,32 @@
-//! Lines of JSON, and what they mean.
+//! Converts between Maelstrom's JSON lines and [`Incoming`] or [`Answer`].
 //!
-//! Owns: the mapping between lines and [`Incoming`] or [`Answer`]. Knows no replica and no store.
-//! Invariants: parsing never panics; a request that cannot be understood is refused under the code
-//! that says so; a message of the core is carried as it is, its bytes in hexadecimal digits.
-//! Source: Maelstrom's protocol document: envelope, `msg_id` and `in_reply_to`, codes of errors.
+//! Parsing never panics, and an invalid request gets the matching Maelstrom error code. Core
+//! messages travel unchanged, hex-encoded.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// What is asked of one key. It is also what a command carries through the log, as JSON.
+/// A request on one key. Its JSON is also the command payload in the log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub(crate) enum Ask {
-    /// What does it hold?
-    Read { key: Value },
-    /// Let it hold this.
-    Write { key: Value, value: Value },
-    /// Let it hold `to` if it holds `from`.
-    Cas { key: Value, from: Value, to: Value },
+    Read {
+        key: Value,
+    },
+    Write {
+        key: Value,
+        value: Value,
+    },
+    /// Sets the key to `to` if it holds `from`.
+    Cas {
+        key: Value,
+        from: Value,
+        to: Value,
+    },
 }
 
-/// The codes of errors in use. Those from 10 on say that the request was certainly not carried out;
-/// but for [`Code::Crash`], which like [`Code::Timeout`] leaves that open.
+/// Maelstrom error codes. [`Code::Timeout`] and [`Code::Crash`] leave the outcome unknown. All
+/// others mean that the request was not executed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Code {
     Timeout = 0,
@@ -48,7 +53,7 @@ impl Answer {
         Self::Error(code, text.to_owned())
     }
 
-    /// The body that tells it to whoever sent the request `in_reply_to`.
+    /// Returns the message body that answers request `in_reply_to`.
     pub(crate) fn body(&self, in_reply_to: u64) -> Value {
         match self {
             Self::Init => json!({"type": "init_ok", "in_reply_to": in_reply_to}),
@@ -64,7 +69,7 @@ impl Answer {
     }
 }
 
-/// What a message says.
+/// A parsed message body.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Body {
     Init {
@@ -73,7 +78,7 @@ pub(crate) enum Body {
     },
     /// A request of a client.
     Ask(Ask),
-    /// A request of a peer's client.
+    /// A client request forwarded by a peer.
     Forward(Ask),
     /// An encoded message of the core.
     Paxos(Vec<u8>),
@@ -84,18 +89,18 @@ pub(crate) enum Body {
     },
 }
 
-/// A message, with a body that may be a mistake.
+/// A message whose body may be invalid.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Incoming {
     pub(crate) src: String,
     pub(crate) dest: String,
-    /// Where it is missing, no answer is wanted.
+    /// `None` if the sender expects no answer.
     pub(crate) msg_id: Option<u64>,
     pub(crate) body: Result<Body, Answer>,
 }
 
 impl Incoming {
-    /// Reads a line. The error is for people: there is nobody to answer.
+    /// Parses a line. An error can only be logged, since the sender is unknown.
     pub(crate) fn parse(line: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Envelope {
@@ -131,21 +136,21 @@ fn parse_body(body: Value) -> Result<Body, Answer> {
         Some("forward") => ask(body["ask"].clone()).map(Body::Forward),
         Some("paxos") => {
             let bytes = body["bytes"].as_str().and_then(from_hex);
-            bytes.map(Body::Paxos).ok_or_else(|| malformed("bytes are hexadecimal"))
+            bytes.map(Body::Paxos).ok_or_else(|| malformed("bytes must be hexadecimal"))
         }
         Some(other) => {
-            Err(Answer::error(Code::NotSupported, &format!("no request has the type {other:?}")))
+            Err(Answer::error(Code::NotSupported, &format!("unsupported request type {other:?}")))
         }
-        None => Err(malformed("a body has a type")),
+        None => Err(malformed("the body has no type")),
     }
 }
 
-/// The body that carries a client's request to the leader.
+/// Returns the body that forwards a client's request to the leader.
 pub(crate) fn forward(ask: &Ask, msg_id: u64) -> Value {
     json!({"type": "forward", "msg_id": msg_id, "ask": ask})
 }
 
-/// The body that carries an encoded message of the core.
+/// Returns the body that carries an encoded core message.
 pub(crate) fn paxos<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> Value {
     let bytes = chunks.into_iter().flatten();
     let digits = bytes.flat_map(|byte| [byte >> 4, byte & 15]);
@@ -153,7 +158,7 @@ pub(crate) fn paxos<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> Value {
     json!({"type": "paxos", "bytes": text})
 }
 
-/// A message as it is written, with the end of its line.
+/// Formats a message as a newline-terminated line.
 pub(crate) fn line(src: &str, dest: &str, body: &Value) -> String {
     format!("{}\n", json!({"src": src, "dest": dest, "body": body}))
 }

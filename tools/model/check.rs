@@ -1,8 +1,7 @@
-//! What no world may show: the invariants that take more than one replica to see.
+//! Checks the invariants that span several replicas (protocol.md §15).
 //!
-//! Owns: [`check`], which judges what one move added. Rests on the votes that were ever durable and
-//! on the messages ever sent, never on what a replica believes.
-//! Source: protocol.md §15.
+//! The checks rely on the votes that were ever durable and the messages ever sent, never on a
+//! replica's own view.
 
 use std::collections::BTreeMap;
 
@@ -18,41 +17,41 @@ use crate::members::{Spans, accepts};
 use crate::table::{MessageId, Move, NodeId, Table};
 use crate::world::World;
 
-/// What a move added to a world that it led to.
+/// The effects of one move, and the resulting world.
 pub(crate) struct Added<'a> {
     pub(crate) table: &'a Table,
-    /// The first membership, and all that may follow.
+    /// The initial membership and all its possible successors.
     pub(crate) memberships: &'a [Membership],
     /// The world after the move.
     pub(crate) world: &'a World,
-    /// Where in the world the move happened.
+    /// The index of the replica that moved.
     pub(crate) place: usize,
     pub(crate) answer: &'a Move,
-    /// The messages that nobody had sent before.
+    /// The messages sent for the first time.
     pub(crate) fresh: &'a [MessageId],
 }
 
-/// Judges a move. The first thing wrong, if any.
+/// Checks a move and returns the first violation.
 pub(crate) fn check(added: &Added<'_>) -> Result<(), String> {
     check_agreement(added)?;
-    added.judge_leases()?;
+    added.check_leases()?;
     // Rules M6 and M4: no earlier membership is needed any more.
     for epoch in added.answer.facts.gave_up.iter().chain(&added.answer.facts.changes) {
-        added.judge_held(*epoch)?;
+        added.check_durably_committed(*epoch)?;
     }
     for slot in &added.answer.facts.voted {
         added.chosen(*slot)?;
         added.one_value_per_ballot(*slot)?;
     }
     for (slot, value) in &added.answer.facts.claims {
-        added.judge_claim(*slot, value.as_ref())?;
+        added.check_claim(*slot, value.as_ref())?;
     }
     for id in added.fresh {
         let (_, message) = &*added.table.message(*id);
         match &message.body {
-            Body::Prepare(prepare) => added.judge_prepare(message, *prepare)?,
+            Body::Prepare(prepare) => added.check_prepare(message, *prepare)?,
             Body::Accept(accept) => {
-                added.judge_accept(accept)?;
+                added.check_accept(accept)?;
                 if added.had_a_choice(accept) {
                     added.table.mark(Mark::HighestOfSeveral);
                 }
@@ -76,7 +75,7 @@ pub(crate) fn check(added: &Added<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Judges only what nobody may ever see: a replica that fails, or two that apply different values.
+/// Checks only for a replica fault, or two replicas that apply different values.
 pub(crate) fn check_agreement(added: &Added<'_>) -> Result<(), String> {
     if let Some(fault) = &added.answer.fault {
         return Err(fault.clone());
@@ -93,7 +92,7 @@ pub(crate) fn check_agreement(added: &Added<'_>) -> Result<(), String> {
 }
 
 impl Added<'_> {
-    /// The value chosen in a slot, if there is one. Two are the end of everything.
+    /// Returns the value chosen in `slot`, if any. Two chosen values are a violation.
     fn chosen(&self, slot: Slot) -> Result<Option<Value>, String> {
         let spans = self.spans()?;
         match spans.governing(slot) {
@@ -102,7 +101,7 @@ impl Added<'_> {
         }
     }
 
-    /// Who governs, by what is chosen.
+    /// Derives from the chosen values which membership is in effect for each slot.
     fn spans(&self) -> Result<Spans, String> {
         let mut spans = Spans::new(&self.memberships[0]);
         while self.memberships.len() > 1
@@ -131,7 +130,7 @@ impl Added<'_> {
     }
 
     /// While a leader holds a lease by its clock, nothing is chosen above its ballot.
-    fn judge_leases(&self) -> Result<(), String> {
+    fn check_leases(&self) -> Result<(), String> {
         if self.memberships[0].lease().is_none() {
             return Ok(());
         }
@@ -147,7 +146,8 @@ impl Added<'_> {
                 let mut choices = self.choices(slot, governs).into_iter();
                 if let Some((above, _)) = choices.find(|(ballot, _)| *ballot > held) {
                     return Err(format!(
-                        "leases never overlap: ballot {held} has one, and {above} chooses in {slot}"
+                        "leases never overlap: ballot {held} holds a lease while {above} \
+                         chooses a value in {slot}"
                     ));
                 }
                 slot = slot.next();
@@ -156,7 +156,7 @@ impl Added<'_> {
         Ok(())
     }
 
-    /// At which ballots an accept quorum of this membership has accepted a value in the slot.
+    /// Returns the ballots at which an accept quorum of `governs` accepted a value in `slot`.
     fn choices(&self, slot: Slot, governs: &Membership) -> Vec<(Ballot, Value)> {
         let mut voters: BTreeMap<Ballot, Vec<(Value, VoterSet)>> = BTreeMap::new();
         for (place, id) in self.world.nodes.iter().enumerate() {
@@ -172,7 +172,7 @@ impl Added<'_> {
                 }
             }
         }
-        // Counted here, and not by the code that is judged.
+        // Count quorums independently of the code under test.
         let voters = voters.into_iter().flat_map(|(ballot, values)| {
             values.into_iter().map(move |(value, set)| (ballot, value, set))
         });
@@ -180,11 +180,12 @@ impl Added<'_> {
         chosen.map(|(ballot, value, _)| (ballot, value)).collect()
     }
 
-    fn judge_claim(&self, slot: Slot, value: Option<&Value>) -> Result<(), String> {
+    fn check_claim(&self, slot: Slot, value: Option<&Value>) -> Result<(), String> {
         match value {
-            Some(value) if self.chosen(slot)?.as_ref() != Some(value) => {
-                Err(format!("committed is chosen: {slot} is told with a value not chosen there"))
-            }
+            Some(value) if self.chosen(slot)?.as_ref() != Some(value) => Err(format!(
+                "committed is chosen: {slot} is reported with a value that is not chosen \
+                     there"
+            )),
             Some(_) => Ok(()),
             None => {
                 let mut at = Slot::FIRST;
@@ -199,7 +200,7 @@ impl Added<'_> {
         }
     }
 
-    /// What stood in Accepts, and in durable votes, under each ballot.
+    /// Checks that all Accepts and durable votes for `slot` carry one value per ballot.
     fn one_value_per_ballot(&self, slot: Slot) -> Result<(), String> {
         let mut values: BTreeMap<Ballot, Value> = BTreeMap::new();
         let mut see = |ballot: Ballot, value: &Value| {
@@ -227,7 +228,7 @@ impl Added<'_> {
         Ok(())
     }
 
-    fn judge_accept(&self, accept: &Accept) -> Result<(), String> {
+    fn check_accept(&self, accept: &Accept) -> Result<(), String> {
         for (offset, value) in accept.values.iter().enumerate() {
             self.one_value_per_ballot(accept.first.plus(offset as u64))?;
             let valid = match value {
@@ -242,17 +243,17 @@ impl Added<'_> {
                 }),
             };
             if !valid {
-                return Err("validity: a value is proposed that no client gave".to_owned());
+                return Err("validity: a proposed value came from no client".to_owned());
             }
         }
         Ok(())
     }
 
-    /// An accept quorum of the membership of this epoch has all before it on record.
-    fn judge_held(&self, epoch: Epoch) -> Result<(), String> {
+    /// Checks that an accept quorum of this epoch has durably committed all slots before the epoch.
+    fn check_durably_committed(&self, epoch: Epoch) -> Result<(), String> {
         let spans = self.spans()?;
         let Some((from, membership)) = spans.of_epoch(epoch) else {
-            return Err(format!("M1: the membership of epoch {epoch} does not govern"));
+            return Err(format!("M1: the membership of epoch {epoch} is not in effect"));
         };
         let held = |place| {
             let id: NodeId = self.world.nodes[place];
@@ -262,26 +263,31 @@ impl Added<'_> {
             Ok(())
         } else {
             Err(format!(
-                "M6: no accept quorum of epoch {epoch} has the slots before {from} on record"
+                "M6: no accept quorum of epoch {epoch} has durably committed the slots before \
+                 {from}"
             ))
         }
     }
 
-    fn judge_prepare(&self, message: &Message, prepare: Prepare) -> Result<(), String> {
-        let life = |message: &Message| (message.origin.replica, message.origin.incarnation);
+    fn check_prepare(&self, message: &Message, prepare: Prepare) -> Result<(), String> {
+        let incarnation = |message: &Message| (message.origin.replica, message.origin.incarnation);
         for id in &self.world.network {
             let (_, other) = &*self.table.message(*id);
             if let Body::Prepare(known) = other.body
                 && known.ballot == prepare.ballot
-                && life(other) != life(message)
+                && incarnation(other) != incarnation(message)
             {
-                return Err(format!("ballots are used once: two lives use {}", prepare.ballot));
+                return Err(format!(
+                    "ballots are used once: two incarnations use {}",
+                    prepare.ballot
+                ));
             }
         }
         Ok(())
     }
 
-    /// Whether promises, or the leader's own disk, named two votes for a slot of this Accept.
+    /// Returns whether the promises and the leader's disk held votes from two ballots for the first
+    /// slot of `accept`.
     fn had_a_choice(&self, accept: &Accept) -> bool {
         let mut ballots = Vec::new();
         for id in &self.world.network {

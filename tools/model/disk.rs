@@ -1,10 +1,12 @@
-//! What survives a crash of one replica, and what may never be said without it.
+//! Models the durable state of one replica, and checks outgoing messages against it.
 //!
-//! Owns: [`Disk`], the facts that were proved durable, folded as the log's recovery folds them,
-//! and beside them every vote that was ever durable. Knows no network and no other replica.
-//! Invariants: the durable promise never goes back; no vote is below it; the vote of a slot never
-//! goes to a lower ballot. A write that breaks one is a fault.
-//! Source: protocol.md §4, §6, §7 and §15.
+//! Writes are merged as log recovery merges them. See protocol.md §4, §6, §7 and §15.
+//!
+//! # Invariants
+//!
+//! - The durable promise never decreases.
+//! - No vote is written below the promise.
+//! - The vote in a slot never moves to a lower ballot.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ use paxos_core::port::{Format, LoadRange, Loaded, Recovered, RecoveredVote, Star
 use paxos_core::snapshot::Governs;
 use paxos_core::value::Value;
 
-/// The durable memory of one replica.
+/// The durable state of one replica.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Disk {
     boot: u32,
@@ -26,13 +28,12 @@ pub(crate) struct Disk {
     chosen: BTreeMap<Slot, Value>,
     governs: Vec<Governs>,
     peers: BTreeMap<ReplicaId, Incarnation>,
-    /// Every vote that was ever durable, also those that a later one replaced: what was chosen
-    /// once is judged by these.
+    /// Every vote that was ever durable, including replaced ones. These determine what is chosen.
     ever: Vec<(Slot, Ballot, Value)>,
 }
 
 impl Disk {
-    /// A formatted directory whose owner has met its peers.
+    /// Creates a formatted disk that already records the first incarnation of each peer.
     pub(crate) fn new(peers: impl IntoIterator<Item = ReplicaId>) -> Self {
         let first = Incarnation::first(0);
         Self {
@@ -47,7 +48,7 @@ impl Disk {
         }
     }
 
-    /// The next start counts itself before anything else.
+    /// Increments the boot count, which is the first step of a restart.
     pub(crate) fn count_start(&mut self) {
         self.boot += 1;
     }
@@ -60,12 +61,12 @@ impl Disk {
         self.votes.get(&slot)
     }
 
-    /// Up to where the prefix is on record.
+    /// Returns the end of the durable committed prefix.
     pub(crate) fn committed(&self) -> Slot {
         self.committed
     }
 
-    /// Who governs, as far as it is on record.
+    /// Returns the durable membership history.
     pub(crate) fn governs(&self) -> &[Governs] {
         &self.governs
     }
@@ -74,12 +75,12 @@ impl Disk {
         !self.votes.is_empty()
     }
 
-    /// The life of a peer that is durably remembered.
-    pub(crate) fn life(&self, peer: ReplicaId) -> Option<Incarnation> {
+    /// Returns the durably recorded incarnation of `peer`.
+    pub(crate) fn incarnation(&self, peer: ReplicaId) -> Option<Incarnation> {
         self.peers.get(&peer).copied()
     }
 
-    /// Makes one fact durable; a fact that takes an older one back is a fault.
+    /// Applies one write. Fails if the write reverts an earlier one.
     pub(crate) fn write(&mut self, write: &Write) -> Result<(), String> {
         match write {
             Write::Promised(ballot) => self.promise(*ballot)?,
@@ -112,7 +113,7 @@ impl Disk {
                 self.governs.push(Governs { from: *from, membership });
             }
             Write::Trimmed(_) | Write::Refused { .. } => {
-                return Err(format!("a write that has no place in these worlds: {write:?}"));
+                return Err(format!("the model does not support this write: {write:?}"));
             }
         }
         Ok(())
@@ -126,16 +127,16 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether this message says of this disk only what is true of it: rules D1, D2, D3 and A4.
+    /// Checks that everything `body` claims is already durable (rules D1, D2, D3 and A4).
     pub(crate) fn covers(&self, body: &Body) -> Result<(), String> {
         match body {
             Body::Prepare(prepare) if self.promised < Some(prepare.ballot) => {
-                Err(format!("Prepare {} leaves before its promise is durable", prepare.ballot))
+                Err(format!("Prepare {} is sent before its promise is durable", prepare.ballot))
             }
             Body::Promise(promise) => self.covers_promise(promise),
             Body::Accepted(accepted) => self.covers_accepted(*accepted),
             Body::Heartbeat(heartbeat) if heartbeat.held > self.committed => {
-                Err(format!("{} is said to be held before it is on record", heartbeat.held))
+                Err(format!("{} is reported as durably committed before it is", heartbeat.held))
             }
             Body::Prepare(_)
             | Body::Accept(_)
@@ -157,7 +158,7 @@ impl Disk {
     fn covers_promise(&self, promise: &Promise) -> Result<(), String> {
         let ballot = promise.ballot;
         if self.promised < Some(ballot) {
-            return Err(format!("Promise {ballot} leaves before it is durable"));
+            return Err(format!("Promise {ballot} is sent before it is durable"));
         }
         for entry in &promise.entries {
             if let SlotState::Accepted(voted, value) = &entry.state
@@ -169,7 +170,7 @@ impl Disk {
                 ));
             }
         }
-        // A vote at the promise's own ballot may have come after it was made; a lower one may not.
+        // A vote at the promised ballot may postdate the promise, but a lower vote cannot.
         for (slot, voted, _) in self.ever.iter().filter(|(_, voted, _)| *voted < ballot) {
             let told = promise.entries.iter().any(|entry| {
                 entry.slot == *slot
@@ -181,7 +182,7 @@ impl Disk {
             });
             if *slot > promise.committed && (promise.from..=promise.through).contains(slot) && !told
             {
-                return Err(format!("Promise {ballot} keeps the vote in {slot} to itself"));
+                return Err(format!("Promise {ballot} omits the vote in {slot}"));
             }
         }
         Ok(())
@@ -192,14 +193,14 @@ impl Disk {
         let mut slot = first;
         while slot <= last {
             if !self.ever.iter().any(|(at, voted, _)| (*at, *voted) == (slot, ballot)) {
-                return Err(format!("Accepted {ballot} for {slot} leaves before it is durable"));
+                return Err(format!("Accepted {ballot} for {slot} is sent before it is durable"));
             }
             slot = slot.next();
         }
         Ok(())
     }
 
-    /// The value of a slot when the log is read back.
+    /// Returns the value that reading the log yields for `slot`.
     pub(crate) fn value(&self, slot: Slot) -> Option<&Value> {
         self.chosen.get(&slot).or_else(|| self.votes.get(&slot).map(|(_, value)| value))
     }
@@ -216,7 +217,7 @@ impl Disk {
         Loaded { values, trimmed: Slot::ZERO }
     }
 
-    /// What the log's recovery gives.
+    /// Returns the state that log recovery would produce.
     pub(crate) fn recover(&self, format: Format) -> Recovered {
         let above = |slot: &Slot| *slot > self.committed;
         let votes = self.votes.iter().filter(|(slot, _)| above(slot));
@@ -238,7 +239,7 @@ impl Disk {
             chosen: chosen.map(|(slot, value)| (*slot, value.clone())).collect(),
             lost: Vec::new(),
             clock: LogClock::default(),
-            peers: self.peers.iter().map(|(peer, life)| (*peer, *life)).collect(),
+            peers: self.peers.iter().map(|(peer, incarnation)| (*peer, *incarnation)).collect(),
             governs: self.governs.clone(),
             snapshot: None,
         }

@@ -1,19 +1,18 @@
-//! Exhaustive small worlds: every order of events that three replicas can see, under the real code.
+//! Model checker: explores every order of events in small three-replica clusters.
 //!
 //! ```text
 //! cargo run --release --example model -- --world s
 //! ```
 //!
-//! The production `Replica` answers every message, proof, crash, campaign and request in every order
-//! that a part allows; the model decides when, and is the network, the disk and the clients. Safety
-//! is judged after each step, by what was ever durable and ever sent. See docs/protocol.md §15 for
-//! the invariants and docs/verification.md for what the worlds cover.
+//! The production `Replica` handles each message, durability proof, crash, campaign and request.
+//! The model plays the network, the disk and the clients, and checks safety after every step. A
+//! *world* is a named group of *parts*, each a bounded scenario. docs/protocol.md §15 lists the
+//! invariants.
 //!
-//! Exits with 1 if an invariant was broken, if a world has another number of states than is pinned
-//! here, or if a rule that it must show never came into play; with 2 if the arguments make no
-//! sense.
+//! Exits with 1 if an invariant is violated, a state count differs from its pinned value, or a
+//! required rule is never exercised. Exits with 2 if the arguments are invalid.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program talks to its user")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod check;
 mod disk;
@@ -22,11 +21,11 @@ mod members;
 mod node;
 mod observe;
 mod parts;
+mod random_walk;
 mod reads;
 mod scope;
 mod table;
 mod timing;
-mod wander;
 mod world;
 
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -42,8 +41,8 @@ use stateright::{Checker, Model};
 
 use crate::marks::{Mark, Marks};
 use crate::parts::WORLDS;
+use crate::random_walk::wander;
 use crate::scope::{End, Part};
-use crate::wander::wander;
 use crate::world::Worlds;
 
 /// The interval between progress lines.
@@ -130,7 +129,7 @@ fn run(arguments: &Arguments) -> ExitCode {
         }
         println!("world {}, part {}: {}", arguments.world.name, index + 1, part.name);
         let walked = match part.end {
-            End::Wander(rounds) => go_astray(part, rounds, arguments),
+            End::RandomWalks(rounds) => explore_randomly(part, rounds, arguments),
             End::Whole(_) | End::Cut(_) | End::Breaks(_) => walk(part, arguments),
         };
         match walked {
@@ -144,7 +143,7 @@ fn run(arguments: &Arguments) -> ExitCode {
             }
         }
     }
-    println!("rules at work:");
+    println!("rules exercised:");
     for (_, text) in Mark::ALL.into_iter().filter(|(mark, _)| seen.contains(*mark)) {
         println!("  {text}");
     }
@@ -152,7 +151,7 @@ fn run(arguments: &Arguments) -> ExitCode {
         arguments.world.shows.iter().filter(|mark| !seen.contains(**mark)).collect();
     if whole && arguments.part.is_none() && arguments.states_max.is_none() && !missing.is_empty() {
         for mark in missing {
-            println!("never came into play: {}", mark.text());
+            println!("never exercised: {}", mark.text());
         }
         return ExitCode::FAILURE;
     }
@@ -165,8 +164,8 @@ struct Walked {
     exhausted: bool,
 }
 
-/// Makes random walks through a part: so many rounds, unless others are asked for.
-fn go_astray(part: &Part, rounds: u64, arguments: &Arguments) -> Result<Walked, String> {
+/// Runs `rounds` rounds of random walks through a part, unless the arguments select others.
+fn explore_randomly(part: &Part, rounds: u64, arguments: &Arguments) -> Result<Walked, String> {
     let start = Instant::now();
     let (chosen, threads) = (arguments.rounds(), arguments.threads.get());
     let rounds = chosen.clone().unwrap_or(1..rounds + 1);
@@ -177,7 +176,7 @@ fn go_astray(part: &Part, rounds: u64, arguments: &Arguments) -> Result<Walked, 
     Ok(Walked { marks: wandered.marks, exhausted: chosen.is_none() })
 }
 
-/// Visits every state of a part, or as many as are allowed.
+/// Visits every state of a part, up to the state limit.
 fn walk(part: &Part, arguments: &Arguments) -> Result<Walked, String> {
     let cut = if let End::Cut(states) = part.end { states } else { usize::MAX };
     let states_max = arguments.states_max.map_or(cut, NonZeroUsize::get).min(cut);
@@ -203,8 +202,8 @@ fn walk(part: &Part, arguments: &Arguments) -> Result<Walked, String> {
     let exhausted = !worlds.enough.load(Ordering::Relaxed);
     let (nodes, messages, answers) = worlds.table.sizes();
     println!(
-        "  {states} states{}, {} steps, {} deep, in {seconds:.1} s; {nodes} states of a replica, \
-         {messages} messages, {answers} answers of the code",
+        "  {states} states{}, {} steps, {} deep, in {seconds:.1} s; {nodes} replica states, \
+         {messages} messages, {answers} replica transitions",
         if exhausted { "" } else { " (cut short)" },
         checker.state_count(),
         checker.max_depth(),
@@ -213,7 +212,7 @@ fn walk(part: &Part, arguments: &Arguments) -> Result<Walked, String> {
     if let Some(path) = checker.discovery("no fault") {
         let fault = worlds.fault_text(path.last_state()).unwrap_or_default();
         if let End::Breaks(_) = part.end {
-            println!("  breaks, as it has to: {fault}");
+            println!("  found the expected violation: {fault}");
             return Ok(walked);
         }
         let steps = path.into_actions().into_iter();
@@ -221,16 +220,18 @@ fn walk(part: &Part, arguments: &Arguments) -> Result<Walked, String> {
         return Err(format!("BROKEN: {fault}\nafter these steps:\n{}", steps.join("\n")));
     }
     let compared = worlds.table.check_twins()?;
-    println!("  {compared} answers are the same from replicas that differ in time and counters");
+    println!(
+        "  {compared} transitions match between replicas that differ only in time and counters"
+    );
     match part.end {
         End::Whole(pinned) if exhausted && states != pinned => Err(format!(
-            "this part has {states} states, and {pinned} are pinned: the protocol, or the model, \
-             allows other worlds than before. If that was meant, look at what has changed, and \
-             write the new count into tools/model/parts.rs"
+            "this part has {states} states, but {pinned} are pinned: the protocol or the model \
+             has changed. If that is intended, review the change and update the count in \
+             tools/model/parts.rs"
         )),
         End::Breaks(expected) if exhausted => {
-            Err(format!("nothing breaks, and this has to: {expected}"))
+            Err(format!("the expected violation was not found: {expected}"))
         }
-        End::Whole(_) | End::Cut(_) | End::Breaks(_) | End::Wander(_) => Ok(walked),
+        End::Whole(_) | End::Cut(_) | End::Breaks(_) | End::RandomWalks(_) => Ok(walked),
     }
 }

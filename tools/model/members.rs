@@ -1,8 +1,6 @@
-//! The memberships of the small worlds, and which of them governs a slot, worked out here once more.
+//! The model's memberships, and an independent implementation of rule M1 (protocol.md §4).
 //!
-//! Owns: [`Votes`], a membership in short; [`Spans`], who governs from which slot on by rule M1 alone.
-//! Asks nothing of the code that is judged: neither who governs nor what a quorum is.
-//! Source: protocol.md §4.
+//! The code under test is never asked which membership is in effect or what a quorum is.
 
 use paxos_core::ids::{Epoch, ReplicaId, Slot};
 use paxos_core::membership::{Change, Member, Membership};
@@ -10,19 +8,19 @@ use paxos_core::quorum::QuorumRule;
 
 use crate::scope::REPLICAS;
 
-/// Who votes, who observes, and by how many.
+/// A compact description of a membership.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Votes {
     pub(crate) voters: &'static [u16],
     pub(crate) observers: &'static [u16],
-    /// So many promises, and so many acceptances, are a quorum.
+    /// The sizes of the prepare and accept quorums.
     pub(crate) prepare: u16,
     pub(crate) accept: u16,
 }
 
-/// A change that a client may ask for, of the membership of this epoch into these votes.
+/// A request to change the membership of `epoch` to `into`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct ChangeRequest {
     pub(crate) epoch: u32,
     pub(crate) into: Votes,
 }
@@ -36,44 +34,47 @@ impl Votes {
         QuorumRule::Counts { prepare: self.prepare, accept: self.accept }
     }
 
-    /// These votes as a first membership.
+    /// Builds the initial membership.
     pub(crate) fn first(self, window: u32) -> Membership {
         let (voters, observers) = (members(self.voters), members(self.observers));
         let first = Membership::new(Epoch::FIRST, voters, observers, self.rule(), window);
-        first.expect("a scope names memberships that are some")
+        first.expect("the scope's initial membership is valid")
     }
 
-    /// The change of any membership into these votes.
+    /// Builds the change from any membership to this one.
     pub(crate) fn change(self) -> Change {
         let (voters, observers) = (members(self.voters), members(self.observers));
         Change::Set { voters, observers, rule: self.rule() }
     }
 }
 
-/// Every membership that anybody may propose: what the wishes make of the first, and of one another.
-pub(crate) fn reachable(first: &Membership, wishes: &[Wish]) -> Vec<Membership> {
+/// Returns every membership reachable from `first` through the requested changes.
+pub(crate) fn reachable(first: &Membership, change_requests: &[ChangeRequest]) -> Vec<Membership> {
     let mut known = vec![first.clone()];
     let mut next = 0;
     while let Some(from) = known.get(next).cloned() {
-        let wishes = wishes.iter().filter(|wish| wish.epoch == from.epoch().number());
-        let made = wishes.map(|wish| from.changed(wish.into.change()));
-        known.extend(made.map(|made| made.expect("a scope names changes that can be made")));
+        let change_requests = change_requests
+            .iter()
+            .filter(|requested_change| requested_change.epoch == from.epoch().number());
+        let made =
+            change_requests.map(|requested_change| from.changed(requested_change.into.change()));
+        known.extend(made.map(|made| made.expect("the scope's membership changes are valid")));
         next += 1;
     }
     known
 }
 
-/// Whether so many of the voters of this membership, told by their places in the world, accept or hold.
+/// Returns whether the voters whose index satisfies `holds` form an accept quorum.
 pub(crate) fn accepts(membership: &Membership, holds: impl Fn(usize) -> bool) -> bool {
     let QuorumRule::Counts { accept, .. } = membership.quorums().rule() else {
-        unreachable!("these worlds count");
+        unreachable!("the model uses only counted quorums");
     };
     let places = membership.voters().iter().map(|voter| usize::from(voter.id.number()) - 1);
     let holding = places.filter(|place| *place < REPLICAS && holds(*place)).count();
     holding >= usize::from(*accept)
 }
 
-/// Who governs from which slot on, and up to where the log tells.
+/// The first slot of each membership, and the last slot whose membership is known.
 #[derive(Debug)]
 pub(crate) struct Spans {
     spans: Vec<(Slot, Membership)>,
@@ -86,13 +87,13 @@ impl Spans {
         Self { spans: vec![(Slot::FIRST, first.clone())], through }
     }
 
-    /// The next slot whose value says more.
+    /// Returns the next slot whose chosen value extends the known range.
     pub(crate) fn next(&self) -> Slot {
         let (_, newest) = self.newest();
         Slot::new(self.through.number() - u64::from(newest.window())).next()
     }
 
-    /// What is chosen in [`Spans::next`]: a membership, or something else.
+    /// Records the value chosen in [`Spans::next`]. `None` is any value other than a membership.
     pub(crate) fn take(&mut self, chosen: Option<&Membership>) {
         let (slot, end) = (self.next(), self.through.next());
         self.through = end;
@@ -103,7 +104,7 @@ impl Spans {
         }
     }
 
-    /// Who governs this slot; nothing if nobody can know that yet.
+    /// Returns the membership in effect for `slot`, or `None` if it is not determined yet.
     pub(crate) fn governing(&self, slot: Slot) -> Option<&Membership> {
         if slot > self.through {
             return None;
@@ -112,12 +113,12 @@ impl Spans {
         span.map(|(_, membership)| membership)
     }
 
-    /// The membership of this epoch, and the first slot that it governs.
+    /// Returns the first slot and the membership of `epoch`.
     pub(crate) fn of_epoch(&self, epoch: Epoch) -> Option<&(Slot, Membership)> {
         self.spans.iter().find(|(_, membership)| membership.epoch() == epoch)
     }
 
     fn newest(&self) -> &(Slot, Membership) {
-        self.spans.last().expect("the first membership governs until another does")
+        self.spans.last().expect("the initial membership is always present")
     }
 }

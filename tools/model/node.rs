@@ -1,12 +1,15 @@
-//! One replica with its disk: how the production [`Replica`] answers one input.
+//! Drives one production [`Replica`] and its disk through one input.
 //!
-//! Owns: [`Node`], and what each [`Input`] does to it; how time passes for it is next door, in `timing`.
-//! The model is the network, the disk and the clock; every rule of the protocol is the replica's own.
-//! Knows nothing of the other nodes but what messages say.
-//! Invariants: whatever leaves is covered by the disk of that moment; a promise never goes back; a
-//! committed prefix never shrinks within a life; what is applied is durable here. A broken one is
-//! a fault of the outcome, never a panic.
-//! Source: protocol.md §6; the host's run loop in the documentation of paxos-core.
+//! The model provides the network, the disk and the clock (see `timing`). It follows the run loop
+//! documented in paxos-core and protocol.md §6.
+//!
+//! # Invariants
+//!
+//! A violation is reported in the outcome, never as a panic.
+//!
+//! - Everything that a sent message claims is already durable.
+//! - The promise and the committed prefix never decrease within an incarnation.
+//! - A value is durable locally before it is applied.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -25,44 +28,44 @@ use paxos_core::value::{Command, Value};
 
 use crate::disk::Disk;
 use crate::marks::{Mark, Marks};
-use crate::members::Wish;
+use crate::members::ChangeRequest;
 use crate::reads::{Point, Ticket};
 use crate::scope::Scope;
 use crate::table::Facts;
 use crate::timing::{MOMENT, config};
 
-/// Something that happens to one replica.
+/// An event at one replica.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Input<M> {
-    /// It gets this message.
+    /// A message arrives.
     Deliver(M),
-    /// Its oldest write batch becomes durable, and it hears of it.
+    /// The oldest write batch becomes durable, and the replica gets the proof.
     Sync,
-    /// It loses everything that was not proved durable, and starts again.
+    /// The replica loses all writes not proved durable, and restarts.
     Crash,
-    /// Its election timer is up, and it reaches its peers.
+    /// The election timer fires while the peers are reachable.
     Campaign,
-    /// A moment passes: every short timer is up.
+    /// Every short timer fires.
     Moment,
-    /// A client gives it this request.
+    /// A client submits the request with this number.
     Propose(u8),
-    /// An operator asks it for the change with this place in the scope.
+    /// An operator requests the membership change with this index in the scope.
     Change(u8),
-    /// A client asks it for a read point as a leader.
+    /// A client requests a read index from the leader.
     Read,
-    /// A client asks it for the read point of a quorum.
+    /// A client requests a quorum read.
     ReadQuorum,
-    /// An operator asks it to make way for the replica at this place.
-    MakeWay(u8),
-    /// So many seconds pass on its clock.
+    /// An operator requests a leadership transfer to the replica with this index.
+    Transfer(u8),
+    /// The replica's clock advances by this many seconds.
     Tick(u8),
 }
 
-/// A batch that was handed to the disk.
+/// A write batch that is not yet durable.
 #[derive(Clone, Debug)]
 struct Pending {
-    /// The replica just before it handed the batch out: a batch can be proved once and not cloned,
-    /// so each world that proves it has it handed out anew.
+    /// The replica just before it emitted the batch. Batches cannot be cloned, so each world polls
+    /// a copy of this replica to get its own.
     before: Arc<Replica>,
     writes: Vec<Write>,
 }
@@ -72,15 +75,15 @@ struct Pending {
 pub(crate) struct Node {
     pub(crate) replica: Replica,
     pub(crate) disk: Disk,
-    /// Up to where the state machine of this life is.
+    /// The last slot applied in this incarnation.
     pub(crate) applied: Slot,
     pending: VecDeque<Pending>,
     pub(super) format: Format,
     pub(super) now: Time,
-    /// The sequence of the last heartbeat that it sent, and of the last that the model sent it.
+    /// The sequence numbers of the last heartbeat sent by the replica, and to it by the model.
     pub(super) pulse: u64,
     pub(super) peer_pulse: u64,
-    /// The ballot at which it holds a lease.
+    /// The ballot of the lease that the replica holds.
     pub(crate) lease: Option<Ballot>,
     /// Whether the membership may change.
     changes: bool,
@@ -109,13 +112,13 @@ impl Hash for Node {
     }
 }
 
-/// What an input led to.
+/// The effects of one input.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    /// The places of those who are to get it, as bits, and the message.
+    /// Each message, with a bitmask of its recipients.
     pub(crate) sent: Vec<(u8, Message)>,
-    /// What it says first in a new life.
-    pub(crate) greeting: Option<(u8, Message)>,
+    /// The first heartbeat of a new incarnation.
+    pub(crate) first_heartbeat: Option<(u8, Message)>,
     pub(crate) facts: Facts,
     pub(crate) fault: Option<String>,
     pub(crate) marks: Marks,
@@ -128,7 +131,7 @@ impl Outcome {
 }
 
 impl Node {
-    /// A replica that was formatted long ago, and has met its peers.
+    /// Creates a long-formatted replica that already knows its peers' incarnations.
     pub(crate) fn new(format: Format, changes: bool, victim: Option<ReplicaId>) -> Self {
         let own = format.replica;
         let peers = format.membership.members().map(|member| member.id).filter(|id| *id != own);
@@ -148,40 +151,44 @@ impl Node {
             changes,
             victim,
         };
-        // Whatever it may have granted in an earlier life is over.
+        // Wait out any lease granted by an earlier incarnation.
         let lease = node.format.membership.lease();
         node.pass(lease.map_or(MOMENT, LeaseTerms::duration));
         node.drain(&mut Outcome::default());
         node
     }
 
-    /// What it is compared by.
+    /// Returns the state by which nodes are compared.
     fn safety_state(&self) -> SafetyState<'_> {
-        // Only one replica crashes, and once: where its second life is known, nobody begins another.
-        let first = |id: &ReplicaId| self.disk.life(*id).is_some_and(|life| life.boot() == 1);
+        // Only one replica crashes, once. After its second incarnation is known, no restart can
+        // follow.
+        let first = |id: &ReplicaId| {
+            self.disk.incarnation(*id).is_some_and(|incarnation| incarnation.boot() == 1)
+        };
         let prospect = Prospect { changes: self.changes, starts: self.victim.filter(first) };
         self.replica.safety_state(prospect)
     }
 
-    /// The life of a peer that it remembers, if that is on record.
-    pub(crate) fn life(&self, peer: ReplicaId) -> Option<Incarnation> {
+    /// Returns the incarnation of `peer`, unless a write that changes it is pending.
+    pub(crate) fn incarnation(&self, peer: ReplicaId) -> Option<Incarnation> {
         let mut waiting = self.pending_writes();
         let is_waiting =
             waiting.any(|write| matches!(write, Write::Peer { peer: id, .. } if *id == peer));
-        self.disk.life(peer).filter(|_| !is_waiting)
+        self.disk.incarnation(peer).filter(|_| !is_waiting)
     }
 
-    /// Whether it has heard of this life of a peer.
+    /// Returns whether the replica has seen this incarnation of a peer.
     pub(crate) fn has_met(&self, peer: Origin) -> bool {
         let Origin { replica, incarnation, .. } = peer;
         let mut waiting = self.pending_writes();
-        self.disk.life(replica) == Some(incarnation)
+        self.disk.incarnation(replica) == Some(incarnation)
             || waiting.any(|write| *write == Write::Peer { peer: replica, incarnation })
     }
 
     fn recover(disk: &Disk, format: &Format, now: Time) -> Replica {
         let recovered = disk.recover(format.clone());
-        Replica::recover(config(), recovered, Slot::ZERO, 11, now).expect("the directory is sound")
+        Replica::recover(config(), recovered, Slot::ZERO, 11, now)
+            .expect("the modelled disk is never corrupt")
     }
 
     pub(crate) fn id(&self) -> ReplicaId {
@@ -196,8 +203,8 @@ impl Node {
         self.writes().flatten()
     }
 
-    /// Whether the proof of the oldest write lets go of messages to others alone, and not of this
-    /// replica's own promise or vote, which it counts itself.
+    /// Returns whether the proof of the oldest write only releases messages to peers. That excludes
+    /// the replica's own promise or vote, which it counts locally.
     pub(crate) fn is_proof_for_others(&self) -> bool {
         let own = self.id();
         self.pending.front().is_some_and(|pending| {
@@ -213,7 +220,7 @@ impl Node {
         })
     }
 
-    /// Takes in one input. Returns nothing where the input is impossible.
+    /// Handles one input. Returns `None` if the input is impossible in this state.
     pub(crate) fn take(&mut self, input: &Input<Message>, scope: &Scope) -> Option<Outcome> {
         let mut out = Outcome::default();
         let before = self.replica.status();
@@ -232,13 +239,13 @@ impl Node {
             Input::Tick(seconds) => self.tick(*seconds),
             Input::Read => {
                 let ticket = self.replica.read(self.now).ok()?;
-                out.facts.asked = Some(Ticket::of_reign(ticket));
+                out.facts.asked = Some(Ticket::of_leader(ticket));
             }
             Input::ReadQuorum => {
                 let ticket = self.replica.read_quorum(self.now).ok()?;
                 out.facts.asked = Some(Ticket::of_quorum(ticket));
             }
-            Input::MakeWay(place) => self.make_way(ReplicaId::new(u16::from(*place) + 1))?,
+            Input::Transfer(to) => self.request_transfer(ReplicaId::new(u16::from(*to) + 1))?,
             Input::Propose(request) => {
                 let request = RequestNumber::new(u64::from(*request));
                 let client = ClientId::new(u64::from(self.id().number()));
@@ -251,12 +258,12 @@ impl Node {
                         let busy = error.reason == NotProposed::Busy && before.slots_in_flight == 0;
                         out.marks.add_if(Mark::NewVotersAwaited, busy);
                         let hands = matches!(error.reason, NotProposed::Transferring { .. });
-                        out.marks.add_if(Mark::HandsOver, hands);
+                        out.marks.add_if(Mark::RejectsDuringTransfer, hands);
                     }
                 }
             }
-            Input::Change(wish) => {
-                self.change(scope.wishes[usize::from(*wish)], scope, &mut out)?;
+            Input::Change(index) => {
+                self.change(scope.change_requests[usize::from(*index)], scope, &mut out)?;
             }
         }
         self.drain(&mut out);
@@ -266,7 +273,7 @@ impl Node {
         let left = peers.iter().any(|peer| !self.replica.peers().contains(peer));
         if left && !matches!(input, Input::Crash) {
             let kept = self.replica.memberships();
-            let oldest = kept.first().expect("somebody governs every slot");
+            let oldest = kept.first().expect("every slot has a membership");
             out.facts.gave_up.get_or_insert(oldest.1.epoch());
         }
         let after = self.replica.status();
@@ -284,7 +291,7 @@ impl Node {
         Some(out)
     }
 
-    /// The oldest batch reaches the disk, and its proof the replica.
+    /// Makes the oldest batch durable and delivers its proof.
     fn sync(&mut self, out: &mut Outcome) -> Option<()> {
         let pending = self.pending.pop_front()?;
         for write in &pending.writes {
@@ -297,7 +304,7 @@ impl Node {
         }
         let mut before = Replica::clone(&pending.before);
         let Output::Persist(batch) = before.poll_output() else {
-            unreachable!("the same replica hands out the same batch");
+            unreachable!("a copy of the replica emits the same batch");
         };
         self.replica.handle_durable(batch.into_durable(), self.now);
         Some(())
@@ -309,17 +316,22 @@ impl Node {
         self.replica = Self::recover(&self.disk, &self.format, self.now);
         self.applied = Slot::ZERO;
         self.pulse = 0;
-        // Its heartbeat comes before anything else.
+        // A restarted replica sends a heartbeat before anything else.
         self.replica.handle_timeout(self.now);
     }
 
-    /// An operator wants another membership.
-    fn change(&mut self, wish: Wish, scope: &Scope, out: &mut Outcome) -> Option<()> {
+    /// Requests a membership change.
+    fn change(
+        &mut self,
+        requested_change: ChangeRequest,
+        scope: &Scope,
+        out: &mut Outcome,
+    ) -> Option<()> {
         let epoch = self.replica.membership().epoch();
-        if epoch.number() != wish.epoch {
+        if epoch.number() != requested_change.epoch {
             return None;
         }
-        match self.replica.reconfigure(wish.into.change(), self.now) {
+        match self.replica.reconfigure(requested_change.into.change(), self.now) {
             Ok(proposed) if proposed.slot.number() > u64::from(scope.change_slots) => return None,
             Ok(_) => {
                 out.facts.changes = Some(epoch);
@@ -331,14 +343,14 @@ impl Node {
         Some(())
     }
 
-    /// Whether it votes in no open slot, as far as its disk tells.
+    /// Returns whether, according to its disk, the replica is a voter in no open slot.
     pub(crate) fn is_voteless(&self) -> bool {
         let open = self.replica.committed().next();
         let newest = self.disk.governs().last().filter(|governs| governs.from <= open);
         newest.is_some_and(|governs| governs.membership.voter_index(self.id()).is_none())
     }
 
-    /// Executes what the replica puts out; writes stay pending.
+    /// Executes the replica's outputs. Writes stay pending.
     pub(crate) fn drain(&mut self, out: &mut Outcome) {
         loop {
             let before = self.replica.clone();
@@ -349,7 +361,7 @@ impl Node {
                     self.pending.push_back(Pending { before: Arc::new(before), writes });
                 }
                 Output::Load { ticket, range } => {
-                    // A read sees what was written before, durable or not.
+                    // A load sees all earlier writes, durable or not.
                     let mut seen = self.disk.clone();
                     for write in self.pending_writes() {
                         if let Err(fault) = seen.write(write) {
@@ -366,7 +378,7 @@ impl Node {
                         && **membership == *self.replica.membership()
                         && !self.disk.governs().iter().any(|known| known.membership == **membership)
                     {
-                        out.fault(format!("{slot} is applied before who governs is on record"));
+                        out.fault(format!("{slot} is applied before its membership is durable"));
                     }
                     out.facts.applied.push(slot);
                     self.applied = slot;
@@ -376,32 +388,40 @@ impl Node {
                 Output::ReadsReady { through, point } => {
                     out.facts
                         .points
-                        .push(Point { through: Ticket::of_reign(through), slot: Some(point) });
+                        .push(Point { through: Ticket::of_leader(through), slot: Some(point) });
                 }
                 Output::ReadsLost { through } => {
-                    out.facts.points.push(Point { through: Ticket::of_reign(through), slot: None });
+                    out.facts
+                        .points
+                        .push(Point { through: Ticket::of_leader(through), slot: None });
                 }
                 Output::QuorumReadsReady { through, point } => {
                     if point > self.replica.committed() {
-                        out.fault(format!("R10: {point} is named before it is committed"));
+                        out.fault(format!(
+                            "R10: read index {point} is returned before it is committed"
+                        ));
                     }
                     out.facts
                         .points
                         .push(Point { through: Ticket::of_quorum(through), slot: Some(point) });
                 }
-                Output::QuorumReadsLost { .. } => out.fault("a quorum read is given up".to_owned()),
+                Output::QuorumReadsLost { .. } => {
+                    out.fault("a quorum read was abandoned".to_owned())
+                }
                 Output::Halt(Halt::Removed { epoch, .. }) => {
                     out.facts.gave_up = Some(epoch);
                     out.marks.add(Mark::Removed);
                 }
-                Output::SnapshotWanted { .. } => out.fault("nobody trims here".to_owned()),
+                Output::SnapshotWanted { .. } => {
+                    out.fault("a snapshot was requested, but the model never trims".to_owned())
+                }
                 Output::Halt(reason) => out.fault(format!("{} halts: {reason}", self.id())),
                 Output::Idle { .. } => return,
             }
         }
     }
 
-    /// Who gets it, as bits: members of the moment.
+    /// Converts recipients to a bitmask, using the current peers.
     fn places(&self, to: Recipients) -> u8 {
         let place = |id: ReplicaId| 1_u8 << (id.number() - 1);
         match to {
@@ -418,19 +438,18 @@ impl Node {
         }
         let mut message = message;
         match &mut message.body {
-            // What a replica that hears it could act upon, but for how far the sender's disk is and for
-            // leases, is left out: the model hears peers when it wants a campaign, and a watermark by
-            // Commit.
+            // Clear the fields that would trigger actions, except disk progress and leases. The
+            // model injects heartbeats when it wants a campaign, and watermarks travel in Commit.
             Body::Heartbeat(heartbeat) => {
                 let greets = self.pulse == 0;
                 self.pulse = heartbeat.sequence;
                 (heartbeat.sequence, heartbeat.echoes) = (0, Vec::new());
                 (heartbeat.leader, heartbeat.connectivity) = (None, Connectivity::Partial);
                 if greets {
-                    out.greeting = Some((self.places(to), message));
+                    out.first_heartbeat = Some((self.places(to), message));
                     return;
                 }
-                // By these a later life shows that it has forgotten nothing.
+                // Only a later incarnation needs these, to show that it has forgotten nothing.
                 if message.origin.incarnation.boot() == 1 {
                     (heartbeat.promised, heartbeat.durable) = (None, Slot::ZERO);
                 }

@@ -1,7 +1,4 @@
-//! Which rule was at work when a replica took an input.
-//!
-//! Owns: [`observe`], which compares a node before and after. Judges nothing.
-//! Source: protocol.md; see [`Mark`].
+//! Detects which rules an input exercised, by comparing a node before and after. See [`Mark`].
 
 use paxos_core::durable::Write;
 use paxos_core::message::{Body, Message, SlotState};
@@ -12,7 +9,7 @@ use crate::marks::{Mark, Marks};
 use crate::node::{Input, Node, Outcome};
 use crate::reads::Point;
 
-/// Adds to the outcome what could be seen at work.
+/// Adds the observed marks to `out`.
 pub(crate) fn observe(before: &Node, after: &Node, input: &Input<Message>, out: &mut Outcome) {
     let mut marks = Marks::default();
     observe_sent(before, input, out, &mut marks);
@@ -26,7 +23,7 @@ pub(crate) fn observe(before: &Node, after: &Node, input: &Input<Message>, out: 
                 out.facts.claims.iter().any(|(slot, value)| value.is_some() && *slot <= committed)
             });
             let known = before.pending_writes().any(|write| matches!(write, Write::Peer { .. }));
-            marks.add_if(Mark::LifeRemembered, known && !out.sent.is_empty());
+            marks.add_if(Mark::IncarnationPersisted, known && !out.sent.is_empty());
         }
         Input::Crash => {
             marks.add_if(Mark::GovernsRecovered, !before.disk.governs().is_empty());
@@ -55,7 +52,7 @@ pub(crate) fn observe(before: &Node, after: &Node, input: &Input<Message>, out: 
         | Input::Moment
         | Input::Change(_)
         | Input::ReadQuorum
-        | Input::MakeWay(_) => {}
+        | Input::Transfer(_) => {}
     }
     observe_points(before, after, input, out, &mut marks);
     let (old, new) = (before.replica.counters(), after.replica.counters());
@@ -78,7 +75,7 @@ pub(crate) fn observe(before: &Node, after: &Node, input: &Input<Message>, out: 
     out.marks.0 |= marks.0;
 }
 
-/// What became of reads, leases and hand-overs.
+/// Observes reads, leases and leadership transfers.
 fn observe_points(
     before: &Node,
     after: &Node,
@@ -88,12 +85,12 @@ fn observe_points(
 ) {
     let (old, new) = (before.replica.counters(), after.replica.counters());
     let by_lease = new.lease_reads > old.lease_reads;
-    marks.add_if(Mark::PointOfLease, by_lease);
+    marks.add_if(Mark::ReadIndexByLease, by_lease);
     for Point { through, slot } in &out.facts.points {
-        marks.add_if(Mark::PointOfReign, !through.of_quorum && slot.is_some() && !by_lease);
+        marks.add_if(Mark::ReadIndexByRound, !through.of_quorum && slot.is_some() && !by_lease);
         marks.add_if(Mark::ReadsLost, slot.is_none());
         let named = matches!(input, Input::Deliver(Message { body: Body::Surveyed(_), .. }));
-        marks.add_if(Mark::PointOfQuorum, through.of_quorum && named);
+        marks.add_if(Mark::ReadIndexByQuorum, through.of_quorum && named);
         marks.add_if(Mark::PointSettled, through.of_quorum && !named);
     }
     marks.add_if(Mark::PrepareWithheld, new.prepares_withheld > old.prepares_withheld);
@@ -125,7 +122,7 @@ fn observe_sent(before: &Node, input: &Input<Message>, out: &Outcome, marks: &mu
                 marks.add_if(Mark::NewVotersAsked, before.replica.role() == Role::Leader);
             }
             Body::Accepted(_) => marks.add_if(Mark::AcceptedWaited, synced),
-            Body::Refused(_) => marks.add(Mark::OldLifeRefused),
+            Body::Refused(_) => marks.add(Mark::OldIncarnationRefused),
             Body::Fetched(_) => {
                 let accept = matches!(input, Input::Deliver(Message { body: Body::Accept(_), .. }))
                     && before.replica.status().committed.number() > 0;
@@ -163,12 +160,12 @@ fn observe_message(
     match body {
         Body::Prepare(_) => {
             marks.add_if(Mark::PrepareRejected, rejected);
-            marks.add_if(Mark::ReignEndedByPrepare, ended(Role::Leader));
+            marks.add_if(Mark::DeposedByPrepare, ended(Role::Leader));
             marks.add_if(Mark::CampaignEndedByPrepare, ended(Role::Candidate));
         }
         Body::Accept(accept) => {
             marks.add_if(Mark::AcceptRejected, rejected);
-            marks.add_if(Mark::ReignEndedByAccept, ended(Role::Leader));
+            marks.add_if(Mark::DeposedByAccept, ended(Role::Leader));
             let raised = new.promised == Some(accept.ballot) && old.promised != new.promised;
             marks.add_if(Mark::AcceptRaisedPromise, raised);
             marks.add_if(Mark::ChosenByWatermark, grew);
@@ -200,7 +197,7 @@ fn observe_message(
             marks.add_if(Mark::VoteOfNoVoter, stale && leads && own && voteless);
         }
         Body::Reject(_) => {
-            marks.add_if(Mark::ReignEndedByReject, ended(Role::Leader));
+            marks.add_if(Mark::DeposedByReject, ended(Role::Leader));
             marks.add_if(Mark::CampaignEndedByReject, ended(Role::Candidate));
         }
         Body::Confirm(_) => marks.add_if(Mark::ConfirmRejected, rejected),
@@ -215,7 +212,7 @@ fn observe_message(
     }
 }
 
-/// What came of an answer that reads wait for.
+/// Observes the handling of `Confirmed` and `Surveyed`.
 fn observe_answer(before: &Node, body: &Body, stale: bool, marks: &mut Marks) {
     let status = before.replica.status();
     if let Body::Confirmed(confirmed) = body {
@@ -224,6 +221,6 @@ fn observe_answer(before: &Node, body: &Body, stale: bool, marks: &mut Marks) {
     }
     if let Body::Surveyed(surveyed) = body {
         let other = surveyed.asker != before.replica.incarnation();
-        marks.add_if(Mark::AnswerToOldLife, other && status.quorum_reads_waiting > 0);
+        marks.add_if(Mark::ReplyToOldIncarnation, other && status.quorum_reads_waiting > 0);
     }
 }

@@ -1,21 +1,20 @@
-//! The small worlds: how large each part is, what it has to show, and how many states it has.
+//! Defines the worlds: the scope and state count of each part, and the rules to exercise.
 //!
-//! Owns: [`WORLDS`].
-//! Invariant: a part with a pinned count is exhausted in every run; the others are cut short.
-//! Source: the sizes come from experiments; most bugs of consensus need no more than three
-//! replicas, two candidates and one crash.
+//! A part with a pinned state count is explored exhaustively; the others are cut short. The sizes
+//! come from experiments: most consensus bugs need at most three replicas, two candidates and one
+//! crash.
 
 use crate::marks::Mark;
-use crate::members::{Votes, Wish};
+use crate::members::{ChangeRequest, Votes};
 use crate::scope::{Clocks, End, Link, Part, REPLICAS, Scope, World};
 
-/// What only tells how far others are. Safety needs none of it, and each doubles the worlds.
+/// Messages that only report progress. Safety needs none of them, and each doubles the state space.
 const HINTS: &[&str] = &["Reject", "Commit", "Fetch", "Fetched", "Heartbeat"];
 
-/// Any of them may crash.
+/// Any replica may crash.
 const ANY: &[u8] = &[0, 1, 2];
 
-/// All three vote, and two are a quorum.
+/// Three voters with majority quorums.
 const MAJORITY: Votes = Votes { voters: &[1, 2, 3], observers: &[], prepare: 2, accept: 2 };
 
 const ONE_SLOT: Scope = Scope {
@@ -29,35 +28,35 @@ const ONE_SLOT: Scope = Scope {
     requests: 1,
     first: MAJORITY,
     window: 4,
-    wishes: &[],
+    change_requests: &[],
     change_slots: 0,
     moments: [false; REPLICAS],
     reads: [0; REPLICAS],
     quorum_reads: [0; REPLICAS],
-    heirs: &[],
+    transfer_targets: &[],
     clocks: None,
     lost: HINTS,
     links: &[],
 };
 
-/// Two of the three vote on, of which both promise and one accepts.
+/// Two voters, with a prepare quorum of two and an accept quorum of one.
 const TWO: Votes = Votes { voters: &[2, 3], observers: &[], prepare: 2, accept: 1 };
-/// One alone.
+/// A single voter.
 const ONE: Votes = Votes { voters: &[3], observers: &[], prepare: 1, accept: 1 };
-/// The same three, of which all promise and one accepts.
+/// Three voters, with a prepare quorum of three and an accept quorum of one.
 const QUICK: Votes = Votes { voters: &[1, 2, 3], observers: &[], prepare: 3, accept: 1 };
 
-/// The first and the third replica meet where they have to, and learn of each other from the second.
+/// Replicas 1 and 3 exchange only phase-1 messages, and learn the rest through replica 2.
 const APART: &[Link] = &[
     Link { from: 0, to: 2, passes: &["Prepare"] },
     Link { from: 2, to: 0, passes: &["Prepare", "Promise"] },
 ];
-/// The same, but the first may ask the third for what it missed.
+/// Like `APART`, but replica 1 may also fetch from replica 3.
 const FETCHING: &[Link] = &[
     Link { from: 0, to: 2, passes: &["Prepare", "Fetch"] },
     Link { from: 2, to: 0, passes: &["Prepare", "Promise", "Fetched"] },
 ];
-/// They say only what tells the first that it is removed.
+/// Only the messages that tell replica 1 of its removal get through.
 const LEFT: &[Link] = &[
     Link { from: 0, to: 1, passes: &[] },
     Link { from: 0, to: 2, passes: &["Heartbeat"] },
@@ -65,14 +64,14 @@ const LEFT: &[Link] = &[
     Link { from: 2, to: 0, passes: &["Removed"] },
 ];
 
-/// A change in the first slot, which governs from the third on.
+/// A membership change in slot 1, which takes effect in slot 3.
 const ONE_CHANGE: Scope = Scope {
     campaigns: [1, 0, 1],
     prompt: true,
     first_slot: 3,
     slots: 3,
     window: 2,
-    wishes: &[Wish { epoch: 1, into: TWO }],
+    change_requests: &[ChangeRequest { epoch: 1, into: TWO }],
     change_slots: 1,
     moments: [true, false, false],
     lost: &["Reject", "Commit", "Heartbeat"],
@@ -80,16 +79,16 @@ const ONE_CHANGE: Scope = Scope {
     ..ONE_SLOT
 };
 
-/// One leads, another comes after it, and every write is durable at once.
+/// Two successive leaders, with writes that are durable immediately.
 const READS: Scope =
     Scope { campaigns: [1, 0, 1], turns: &[0, 2], prompt: true, requests: 1, ..ONE_SLOT };
 
-/// The first replica has a slow clock, the others have fast ones, as far off as they may be. Leases are
-/// granted for a step of a fast clock: who has a slow one relies on them for a step of that.
+/// Replica 1 has a slow clock and the others fast ones, at the maximum allowed drift. A grant lasts
+/// one step of a fast clock, and the leader relies on it for one step of its slow clock.
 const CLOCKS: Clocks =
     Clocks { lease: 3, drift_ppm: 200_000, slow: 2, fast: 3, steps: 1, rates: &[0b110] };
 
-/// The same with leases.
+/// Like `READS`, with leases.
 const LEASES: Scope = Scope {
     reads: [1, 0, 0],
     clocks: Some(CLOCKS),
@@ -97,14 +96,14 @@ const LEASES: Scope = Scope {
     ..READS
 };
 
-/// The same, but the slow clock is slower than the terms of leases say.
+/// Like `LEASES`, but the slow clock drifts more than the lease terms allow.
 const BEYOND: Scope = Scope { clocks: Some(Clocks { slow: 1, ..CLOCKS }), ..LEASES };
 
 /// Any clock may be slow or fast at any time.
 const WIDE_CLOCKS: Clocks =
     Clocks { steps: 3, rates: &[0b000, 0b001, 0b010, 0b100, 0b011, 0b101, 0b110], ..CLOCKS };
 
-/// Everything at once: for random walks.
+/// All features together, for random walks.
 const WIDE_LEASES: Scope = Scope {
     campaigns: [2, 1, 2],
     campaigns_all: 4,
@@ -115,20 +114,20 @@ const WIDE_LEASES: Scope = Scope {
     moments: [true; REPLICAS],
     reads: [2, 1, 2],
     quorum_reads: [1, 1, 0],
-    heirs: &[2],
+    transfer_targets: &[2],
     clocks: Some(WIDE_CLOCKS),
     lost: &[],
     ..LEASES
 };
 
-/// The same while the membership changes.
+/// Like `WIDE_LEASES`, with membership changes instead of clocks.
 const WIDE_CHANGES: Scope = Scope {
     window: 2,
-    wishes: &[
-        Wish { epoch: 1, into: TWO },
-        Wish { epoch: 1, into: QUICK },
-        Wish { epoch: 2, into: MAJORITY },
-        Wish { epoch: 2, into: ONE },
+    change_requests: &[
+        ChangeRequest { epoch: 1, into: TWO },
+        ChangeRequest { epoch: 1, into: QUICK },
+        ChangeRequest { epoch: 2, into: MAJORITY },
+        ChangeRequest { epoch: 2, into: ONE },
     ],
     slots: 5,
     change_slots: 3,
@@ -179,14 +178,14 @@ pub(crate) const WORLDS: &[World] = &[
             Mark::AppliedWhenDurable,
             Mark::Adopted,
             Mark::PrefixFetched,
-            Mark::ReignEndedByPrepare,
+            Mark::DeposedByPrepare,
             Mark::CampaignEndedByPrepare,
-            Mark::ReignEndedByAccept,
+            Mark::DeposedByAccept,
             Mark::ChosenByQuorum,
             Mark::RepeatedAccepted,
-            Mark::LifeRemembered,
-            Mark::OldLifeRefused,
-            Mark::ReignEndedByReject,
+            Mark::IncarnationPersisted,
+            Mark::OldIncarnationRefused,
+            Mark::DeposedByReject,
             Mark::CampaignEndedByReject,
             Mark::ChosenByWatermark,
             Mark::WatermarkNotTaken,
@@ -230,9 +229,9 @@ pub(crate) const WORLDS: &[World] = &[
             Mark::AppliedWhenDurable,
             Mark::Adopted,
             Mark::PrefixFetched,
-            Mark::ReignEndedByPrepare,
+            Mark::DeposedByPrepare,
             Mark::CampaignEndedByPrepare,
-            Mark::ReignEndedByAccept,
+            Mark::DeposedByAccept,
             Mark::ChosenByQuorum,
             Mark::RepeatedAccepted,
             Mark::HighestOfSeveral,
@@ -272,9 +271,9 @@ pub(crate) const WORLDS: &[World] = &[
             Mark::AppliedWhenDurable,
             Mark::Adopted,
             Mark::PrefixFetched,
-            Mark::ReignEndedByPrepare,
+            Mark::DeposedByPrepare,
             Mark::CampaignEndedByPrepare,
-            Mark::ReignEndedByAccept,
+            Mark::DeposedByAccept,
             Mark::ChosenByQuorum,
             Mark::RepeatedAccepted,
             Mark::ChosenReported,
@@ -288,21 +287,21 @@ pub(crate) const WORLDS: &[World] = &[
         name: "s3",
         parts: &[
             Part {
-                name: "other voters, then a candidate of the old ones",
+                name: "new voters, then a candidate from the old voters",
                 scope: Scope { turns: &[2, 0], ..ONE_CHANGE },
                 end: End::Whole(239_083),
             },
             Part {
-                name: "other quorums, then a candidate that does not know",
+                name: "new quorums, then a candidate unaware of them",
                 scope: Scope {
                     turns: &[2, 0],
-                    wishes: &[Wish { epoch: 1, into: QUICK }],
+                    change_requests: &[ChangeRequest { epoch: 1, into: QUICK }],
                     ..ONE_CHANGE
                 },
                 end: End::Whole(90_249),
             },
             Part {
-                name: "other voters, a command in a slot below them",
+                name: "new voters, a command in a slot before they take effect",
                 scope: Scope { turns: &[2, 0], first_slot: 2, slots: 2, ..ONE_CHANGE },
                 end: End::Whole(20_347),
             },
@@ -314,7 +313,10 @@ pub(crate) const WORLDS: &[World] = &[
                     turns: &[2, 0, 2],
                     first_slot: 1,
                     slots: 1,
-                    wishes: &[Wish { epoch: 1, into: TWO }, Wish { epoch: 1, into: QUICK }],
+                    change_requests: &[
+                        ChangeRequest { epoch: 1, into: TWO },
+                        ChangeRequest { epoch: 1, into: QUICK },
+                    ],
                     change_slots: 2,
                     moments: [false; REPLICAS],
                     lost: HINTS,
@@ -328,7 +330,10 @@ pub(crate) const WORLDS: &[World] = &[
                     campaigns: [0, 0, 1],
                     slots: 5,
                     requests: 0,
-                    wishes: &[Wish { epoch: 1, into: TWO }, Wish { epoch: 2, into: ONE }],
+                    change_requests: &[
+                        ChangeRequest { epoch: 1, into: TWO },
+                        ChangeRequest { epoch: 2, into: ONE },
+                    ],
                     change_slots: 3,
                     moments: [true; REPLICAS],
                     lost: &["Reject", "Fetch", "Fetched"],
@@ -338,7 +343,7 @@ pub(crate) const WORLDS: &[World] = &[
                 end: End::Cut(10_000_000),
             },
             Part {
-                name: "other voters, a crash",
+                name: "new voters, a crash",
                 scope: Scope {
                     campaigns: [1, 0, 2],
                     campaigns_all: 2,
@@ -352,7 +357,7 @@ pub(crate) const WORLDS: &[World] = &[
                 end: End::Whole(12_563),
             },
             Part {
-                name: "a leader that gives up the old voters",
+                name: "a leader that retires the old voters",
                 scope: Scope {
                     campaigns: [0, 0, 1],
                     moments: [false, false, true],
@@ -368,7 +373,7 @@ pub(crate) const WORLDS: &[World] = &[
                 end: End::Whole(962_435),
             },
             Part {
-                name: "other voters, candidates in any order",
+                name: "new voters, candidates in any order",
                 scope: Scope { first_slot: 1, links: &[], ..ONE_CHANGE },
                 end: End::Cut(10_000_000),
             },
@@ -413,7 +418,7 @@ pub(crate) const WORLDS: &[World] = &[
                 end: End::Whole(78_297),
             },
             Part {
-                name: "two quorum reads of one that crashes",
+                name: "two quorum reads at a replica that crashes",
                 scope: Scope {
                     campaigns: [1, 0, 0],
                     quorum_reads: [0, 2, 0],
@@ -423,7 +428,7 @@ pub(crate) const WORLDS: &[World] = &[
                 end: End::Whole(1_560_203),
             },
             Part {
-                name: "quorum reads where one alone accepts",
+                name: "quorum reads with an accept quorum of one",
                 scope: Scope {
                     quorum_reads: [0, 1, 0],
                     first: QUICK,
@@ -433,8 +438,13 @@ pub(crate) const WORLDS: &[World] = &[
                 end: End::Whole(316_802),
             },
             Part {
-                name: "a leader that makes way",
-                scope: Scope { campaigns: [1, 0, 0], heirs: &[2], reads: [1, 0, 1], ..READS },
+                name: "a leadership transfer",
+                scope: Scope {
+                    campaigns: [1, 0, 0],
+                    transfer_targets: &[2],
+                    reads: [1, 0, 1],
+                    ..READS
+                },
                 end: End::Whole(17_303),
             },
             Part {
@@ -444,7 +454,7 @@ pub(crate) const WORLDS: &[World] = &[
                     turns: &[0, 2],
                     first_slot: 2,
                     slots: 2,
-                    wishes: &[Wish { epoch: 1, into: QUICK }],
+                    change_requests: &[ChangeRequest { epoch: 1, into: QUICK }],
                     moments: [false; REPLICAS],
                     lost: HINTS,
                     links: &[],
@@ -466,18 +476,18 @@ pub(crate) const WORLDS: &[World] = &[
             },
         ],
         shows: &[
-            Mark::PointOfReign,
+            Mark::ReadIndexByRound,
             Mark::RoundForLater,
             Mark::ReadWaitsForPast,
             Mark::ConfirmRejected,
             Mark::ReadsLost,
             Mark::ConfirmedBefore,
-            Mark::PointOfQuorum,
+            Mark::ReadIndexByQuorum,
             Mark::PointSettled,
-            Mark::AnswerToOldLife,
+            Mark::ReplyToOldIncarnation,
             Mark::TransferTaken,
             Mark::TransferIgnored,
-            Mark::HandsOver,
+            Mark::RejectsDuringTransfer,
         ],
     },
     World {
@@ -511,23 +521,23 @@ pub(crate) const WORLDS: &[World] = &[
                 end: End::Cut(10_000_000),
             },
             Part {
-                name: "a leader with a lease that makes way",
-                scope: Scope { campaigns: [1, 0, 0], heirs: &[2], ..LEASES },
+                name: "a leadership transfer with a lease",
+                scope: Scope { campaigns: [1, 0, 0], transfer_targets: &[2], ..LEASES },
                 end: End::Whole(359_984),
             },
             Part {
-                name: "a clock that is slower than clocks may be, and a second leader",
+                name: "a clock beyond the allowed drift, and a second leader",
                 scope: BEYOND,
                 end: End::Breaks("leases never overlap"),
             },
             Part {
-                name: "a clock that is slower than clocks may be, and a reader",
+                name: "a clock beyond the allowed drift, and a reader",
                 scope: BEYOND,
                 end: End::Breaks("reads are fresh"),
             },
         ],
         shows: &[
-            Mark::PointOfLease,
+            Mark::ReadIndexByLease,
             Mark::PrepareWithheld,
             Mark::LeaseGivenUp,
             Mark::LeaseRanOut,
@@ -540,26 +550,26 @@ pub(crate) const WORLDS: &[World] = &[
             Part {
                 name: "leases: candidates in any order, a crash, clocks that drift",
                 scope: WIDE_LEASES,
-                end: End::Wander(8),
+                end: End::RandomWalks(8),
             },
             Part {
-                name: "other voters, reads, candidates in any order, a crash",
+                name: "new voters, reads, candidates in any order, a crash",
                 scope: WIDE_CHANGES,
-                end: End::Wander(8),
+                end: End::RandomWalks(8),
             },
             Part {
-                name: "leases of other voters",
+                name: "leases with new voters",
                 scope: Scope {
                     clocks: Some(WIDE_CLOCKS),
                     quorum_reads: [0; REPLICAS],
                     ..WIDE_CHANGES
                 },
-                end: End::Wander(8),
+                end: End::RandomWalks(8),
             },
             Part {
-                name: "a disk that takes its time: three leaders, a crash, reads",
+                name: "a slow disk: three leaders, a crash, reads",
                 scope: Scope { clocks: None, prompt: false, ..WIDE_LEASES },
-                end: End::Wander(8),
+                end: End::RandomWalks(8),
             },
         ],
         shows: &[],

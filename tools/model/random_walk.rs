@@ -1,8 +1,7 @@
-//! Random walks through worlds that are too large to visit whole.
+//! Random walks through parts that are too large to exhaust.
 //!
-//! Owns: [`wander`]. A walk is as long as a story of several leaders; what is wrong is told with its steps.
-//! Invariant: the number of a round says all about it: its walks have a table of their own, in which they number
-//! nodes and messages as they meet them.
+//! A walk is long enough to span several leaders. A round's number fully determines it, because
+//! each round has its own interning table.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,34 +15,34 @@ use crate::node::Input;
 use crate::scope::Part;
 use crate::world::{Step, World, Worlds};
 
-/// The walks of a round share what replicas answered.
+/// Walks per round. They share memoized transitions.
 const WALKS: u32 = 500;
 const STEPS_MAX: u32 = 120;
-/// A walk ends where so many steps in a row would change nothing.
+/// A walk ends after this many consecutive steps without effect.
 const TRIES: u32 = 24;
-/// How likely each kind of step is. Of what a world has few of, it is drawn for each walk: some see everything happen
-/// at once, others a cluster that comes to rest in between.
-const NEWS: u64 = 100;
+/// Relative weights of the kinds of step. Each walk draws one of `SELDOM` for the scarce events, so
+/// some walks see them all at once and others let the cluster settle in between.
+const FRESH: u64 = 100;
 const MOMENT: u64 = 10;
 const AGAIN: u64 = 1;
 const SELDOM: [u64; 4] = [1, 4, 16, 64];
 
-/// What was seen on all walks.
+/// Totals over all walks.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Wandered {
+pub(crate) struct WalkStats {
     pub(crate) steps: u64,
     pub(crate) marks: Marks,
 }
 
-/// Makes these rounds. The first fault that was found ends them, and is told with the way to it.
+/// Runs `rounds`. Stops at the first violation and returns it with the steps that led to it.
 pub(crate) fn wander(
     part: &Part,
     only_agreement: bool,
     rounds: core::ops::Range<u64>,
     threads: usize,
-) -> Result<Wandered, String> {
+) -> Result<WalkStats, String> {
     let next = AtomicU64::new(rounds.start);
-    let all = Mutex::new(Ok(Wandered::default()));
+    let all = Mutex::new(Ok(WalkStats::default()));
     thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
@@ -53,7 +52,7 @@ pub(crate) fn wander(
                         return;
                     }
                     let made = round(part, only_agreement, number);
-                    let mut all = all.lock().expect("no thread panics while it adds");
+                    let mut all = all.lock().expect("the lock is not poisoned");
                     match (&mut *all, made) {
                         (Ok(all), Ok(made)) => {
                             all.steps += made.steps;
@@ -69,10 +68,10 @@ pub(crate) fn wander(
             });
         }
     });
-    all.into_inner().expect("no thread panics while it adds")
+    all.into_inner().expect("the lock is not poisoned")
 }
 
-fn round(part: &Part, only_agreement: bool, number: u64) -> Result<Wandered, String> {
+fn round(part: &Part, only_agreement: bool, number: u64) -> Result<WalkStats, String> {
     let worlds = Worlds::new(part, only_agreement);
     let mut rng = Rng::new(number);
     let mut steps = 0;
@@ -88,16 +87,16 @@ fn round(part: &Part, only_agreement: bool, number: u64) -> Result<Wandered, Str
             ));
         }
     }
-    Ok(Wandered { steps, marks: worlds.table.marks() })
+    Ok(WalkStats { steps, marks: worlds.table.marks() })
 }
 
-/// One walk: its steps, and what is wrong after the last.
+/// Runs one walk. Returns its steps and the violation that ended it, if any.
 fn walk(worlds: &Worlds, rng: &mut Rng) -> (Vec<Step>, Option<String>) {
     let mut world = rng.pick(&worlds.init_states()).clone();
     let seldom = *rng.pick(&SELDOM);
     let mut way = Vec::new();
     for _ in 0..STEPS_MAX {
-        let Some((step, next)) = go_on(worlds, &world, rng, &way, seldom) else { break };
+        let Some((step, next)) = next_step(worlds, &world, rng, &way, seldom) else { break };
         way.push(step);
         world = next;
         if let Some(fault) = worlds.fault_text(&world) {
@@ -107,8 +106,8 @@ fn walk(worlds: &Worlds, rng: &mut Rng) -> (Vec<Step>, Option<String>) {
     (way, None)
 }
 
-/// One of the steps that change anything.
-fn go_on(
+/// Draws a step that changes the world.
+fn next_step(
     worlds: &Worlds,
     world: &World,
     rng: &mut Rng,
@@ -117,7 +116,7 @@ fn go_on(
 ) -> Option<(Step, World)> {
     let weight = |step: &Step| match step {
         Step::At(_, Input::Deliver(_)) if way.contains(step) => AGAIN,
-        Step::At(_, Input::Deliver(_) | Input::Sync) => NEWS,
+        Step::At(_, Input::Deliver(_) | Input::Sync) => FRESH,
         Step::At(_, Input::Moment) => MOMENT,
         Step::At(..) | Step::Time(_) => seldom,
     };

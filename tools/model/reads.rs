@@ -1,9 +1,7 @@
-//! Clients that read: what each of them was to see, and whether the point that it gets includes it.
+//! Checks that every read index is fresh (protocol.md §12 and §15).
 //!
-//! Owns: [`Reads`], the part of a world that remembers who waits. A read is answered from a state that has
-//! applied its point; so it is fresh if the point is at or above every slot that anybody knew to be
-//! committed when it was asked, as clients may have been told of those.
-//! Source: protocol.md §12 and §15.
+//! A read index is fresh if it is at or above every slot that any replica knew to be committed when
+//! the read began, since clients may have seen those slots.
 
 use paxos_core::ids::Slot;
 use paxos_core::output::ReadTicket;
@@ -11,7 +9,7 @@ use paxos_core::output::ReadTicket;
 use crate::scope::{REPLICAS, Scope};
 use crate::table::Facts;
 
-/// Names a read at one replica: by number, among those of its reigns or those of quorums.
+/// Identifies a read at one replica. Leader reads and quorum reads are numbered separately.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Ticket {
     pub(crate) of_quorum: bool,
@@ -19,7 +17,7 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
-    pub(crate) fn of_reign(ticket: ReadTicket) -> Self {
+    pub(crate) fn of_leader(ticket: ReadTicket) -> Self {
         Self { of_quorum: false, number: ticket.number() as u8 }
     }
 
@@ -28,41 +26,41 @@ impl Ticket {
     }
 }
 
-/// What became of the reads up to this one: they have a point, or are lost.
+/// The result of all reads up to `through`: a read index, or `None` if they failed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Point {
     pub(crate) through: Ticket,
     pub(crate) slot: Option<Slot>,
 }
 
-/// A read that has no answer yet.
+/// An unanswered read.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 struct Waiting {
     place: usize,
     ticket: Ticket,
-    /// What its point has to include.
+    /// The lowest valid read index.
     known: Slot,
 }
 
 /// The reads of a world.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct Reads {
-    /// How often each replica was asked for a point of its reign, and for one of a quorum.
+    /// The number of leader reads and quorum reads requested at each replica.
     asked: [[u8; 2]; REPLICAS],
-    /// In rising order.
+    /// Sorted.
     waiting: Vec<Waiting>,
-    /// The highest slot that any replica ever knew to be committed; left out when nobody will ask.
+    /// The highest slot that any replica knew to be committed. Zero once no more reads can start.
     known: Slot,
 }
 
 impl Reads {
-    /// Whether one more read may be asked of this replica.
+    /// Returns whether the scope allows another read at this replica.
     pub(crate) fn may_ask(&self, place: usize, of_quorum: bool, scope: &Scope) -> bool {
         let allowed = if of_quorum { scope.quorum_reads } else { scope.reads };
         self.asked[place][usize::from(of_quorum)] < allowed[place]
     }
 
-    /// Takes in what a replica said in one move, whose prefix reaches up to `committed` now.
+    /// Records and checks one move of a replica whose committed prefix now ends at `committed`.
     pub(crate) fn after(
         &mut self,
         place: usize,
@@ -86,7 +84,8 @@ impl Reads {
             self.waiting.retain(|waiting| !serves(waiting));
             if let (Some(slot), Some(known)) = (slot, stale) {
                 return Err(format!(
-                    "reads are fresh: a read that was asked when {known} was committed gets {slot}"
+                    "reads are fresh: a read that began after {known} was committed gets read \
+                     index {slot}"
                 ));
             }
         }
@@ -96,7 +95,7 @@ impl Reads {
         Ok(())
     }
 
-    /// The clients of a replica that crashed ask again, or do not.
+    /// Drops the pending reads of a crashed replica.
     pub(crate) fn forget(&mut self, place: usize) {
         self.waiting.retain(|waiting| waiting.place != place);
     }

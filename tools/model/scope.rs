@@ -1,7 +1,4 @@
-//! What may happen in a part of a small world, and how often.
-//!
-//! Owns: [`Scope`], [`Clocks`], [`Link`], [`Part`], [`World`]; the worlds themselves are next door, in
-//! `parts`.
+//! Types that limit which events may happen in a part, and how often. `parts` has the instances.
 
 use std::time::Duration;
 
@@ -9,50 +6,50 @@ use paxos_core::ids::Slot;
 use paxos_core::membership::LeaseTerms;
 
 use crate::marks::Mark;
-use crate::members::{Votes, Wish};
+use crate::members::{ChangeRequest, Votes};
 
 pub(crate) const REPLICAS: usize = 3;
 
-/// The bounds of a part.
+/// The limits of a part.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scope {
-    /// How often each replica may campaign, and all of them together.
+    /// The maximum campaigns per replica, and in total.
     pub(crate) campaigns: [u8; REPLICAS],
     pub(crate) campaigns_all: u8,
-    /// The places of those who campaign, in this order; in any, if nobody is named.
+    /// The indexes of the candidates, in campaign order. Empty allows any order.
     pub(crate) turns: &'static [u8],
-    /// The places of those of which one may crash, and start again.
+    /// The indexes of the replicas that may crash and restart. At most one does.
     pub(crate) victims: &'static [u8],
-    /// Whether every write is durable at once. Otherwise its proof comes at any time.
+    /// Whether writes are durable immediately. Otherwise the proof may arrive at any time.
     pub(crate) prompt: bool,
-    /// The slots that clients fill, and how many requests each replica is given at most.
+    /// The range of slots that clients fill, and the maximum requests per replica.
     pub(crate) first_slot: u8,
     pub(crate) slots: u8,
     pub(crate) requests: u8,
-    /// The first membership, and α.
+    /// The initial membership, and its window α.
     pub(crate) first: Votes,
     pub(crate) window: u32,
-    /// The changes that operators ask for, each once, of whoever leads, and the last slot for one.
-    pub(crate) wishes: &'static [Wish],
+    /// The membership changes, each requested at most once, and the last slot that may hold one.
+    pub(crate) change_requests: &'static [ChangeRequest],
     pub(crate) change_slots: u8,
-    /// Which replicas see their short timers fire, and so fetch and record what is committed.
+    /// The replicas whose short timers fire, so that they fetch and persist committed slots.
     pub(crate) moments: [bool; REPLICAS],
-    /// How often each replica is asked for a read point as a leader, and for one of a quorum.
+    /// The maximum leader reads and quorum reads per replica.
     pub(crate) reads: [u8; REPLICAS],
     pub(crate) quorum_reads: [u8; REPLICAS],
-    /// The places of those that a leader may be asked to make way for, which happens once.
-    pub(crate) heirs: &'static [u8],
-    /// Leases, and how time passes; else it does not.
+    /// The indexes of the possible transfer targets. At most one transfer is requested.
+    pub(crate) transfer_targets: &'static [u8],
+    /// Leases and clock rates. With `None`, time stands still.
     pub(crate) clocks: Option<Clocks>,
-    /// Messages that the network always loses, by name. It may lose any, so this leaves out worlds
-    /// and adds none.
+    /// The names of messages that are always lost. The network may lose any message, so this only
+    /// removes states.
     pub(crate) lost: &'static [&'static str],
-    /// What is not lost on a link, where that is little.
+    /// Links that deliver only some messages.
     pub(crate) links: &'static [Link],
 }
 
 impl Scope {
-    /// Of those who are to get a message, as bits, the ones that may.
+    /// Returns the subset of the recipient bitmask `to` that the message can reach.
     pub(crate) fn reached(&self, from: usize, to: u8, name: &str) -> u8 {
         if self.lost.contains(&name) {
             return 0;
@@ -62,49 +59,49 @@ impl Scope {
         cut.fold(to, |to, link| to & !(1 << link.to))
     }
 
-    /// Whether anybody reads.
+    /// Returns whether the scope has any reads.
     pub(crate) fn asks_reads(&self) -> bool {
         self.reads != [0; REPLICAS] || self.quorum_reads != [0; REPLICAS]
     }
 
-    /// Whether a client may fill this slot.
+    /// Returns whether a client may fill `slot`.
     pub(crate) fn fills(&self, slot: Slot) -> bool {
         (u64::from(self.first_slot)..=u64::from(self.slots)).contains(&slot.number())
     }
 
-    /// Whether this replica may campaign after so many campaigns.
+    /// Returns whether this replica may campaign after `campaigns` campaigns in total.
     pub(crate) fn is_turn_of(&self, place: usize, campaigns: u8) -> bool {
         let turn = self.turns.get(usize::from(campaigns));
         self.turns.is_empty() || turn.is_some_and(|turn| usize::from(*turn) == place)
     }
 }
 
-/// Leases and clocks. True time goes on in steps, in each of which each clock goes on by one of two numbers
-/// of seconds. What happens between two steps takes no time.
+/// Leases and clocks. Real time advances in steps, and in each step every clock advances by `slow`
+/// or `fast` seconds. Events between steps take no time.
 ///
-/// It is enough that whoever leads has a slow clock, and the others fast ones: a grant that lasts longer is
-/// like a Prepare that is lost, and a lease that ends sooner like a read that is not asked.
+/// It suffices to give the leader a slow clock and the others fast ones. A longer grant is
+/// equivalent to a lost Prepare, and a shorter lease to a read that is never requested.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clocks {
-    /// For how many seconds voters grant, and by how many millionths clocks may be off.
+    /// The lease duration in seconds, and the allowed drift.
     pub(crate) lease: u8,
     pub(crate) drift_ppm: u32,
-    /// By how much a clock goes on, if it is slow and if it is fast.
+    /// The seconds per step of a slow and a fast clock.
     pub(crate) slow: u8,
     pub(crate) fast: u8,
     pub(crate) steps: u8,
-    /// For each step, the places of fast clocks as bits; one of these.
+    /// The choices for each step, as bitmasks of the fast clocks.
     pub(crate) rates: &'static [u8],
 }
 
 impl Clocks {
     pub(crate) fn terms(self) -> LeaseTerms {
         let duration = Duration::from_secs(u64::from(self.lease));
-        LeaseTerms::new(duration, self.drift_ppm).expect("a scope names leases that can be")
+        LeaseTerms::new(duration, self.drift_ppm).expect("the scope's lease terms are valid")
     }
 }
 
-/// Between these places the network loses all but these messages.
+/// A directed link that loses every message except those in `passes`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Link {
     pub(crate) from: usize,
@@ -112,7 +109,7 @@ pub(crate) struct Link {
     pub(crate) passes: &'static [&'static str],
 }
 
-/// One exhaustive walk.
+/// One bounded scenario.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Part {
     pub(crate) name: &'static str,
@@ -120,24 +117,24 @@ pub(crate) struct Part {
     pub(crate) end: End,
 }
 
-/// How a walk ends.
+/// The expected end of an exploration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum End {
-    /// By itself, after so many states.
+    /// The part is exhausted after exactly this many states.
     Whole(usize),
-    /// It is cut short after so many.
+    /// The exploration stops after this many states.
     Cut(usize),
-    /// With a fault whose text begins so: the part allows more than the protocol does.
+    /// A violation with this prefix is found, because the part breaks the protocol's assumptions.
     Breaks(&'static str),
-    /// It is too large to be visited whole: so many rounds of random walks go through it.
-    Wander(u64),
+    /// The part is too large to exhaust, and gets this many rounds of random walks.
+    RandomWalks(u64),
 }
 
-/// A world of the command line.
+/// A group of parts, selected with `--world`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct World {
     pub(crate) name: &'static str,
     pub(crate) parts: &'static [Part],
-    /// What its parts show together.
+    /// The marks that the parts must reach between them.
     pub(crate) shows: &'static [Mark],
 }

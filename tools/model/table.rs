@@ -1,11 +1,14 @@
-//! Every replica's state and every message that a run has met, once each, under a number.
+//! Interns replica states and messages, and memoizes transitions.
 //!
-//! Owns: [`Table`]. A world then is a few numbers; and as a replica's answer to an input depends on
-//! nothing but that replica, each answer is computed by the production code once, however many
-//! worlds it happens in.
-//! Invariants: equal nodes have one number, equal messages one number; a node, once numbered, never
-//! changes. Where equal nodes differ in what the comparison leaves out, [`Table::check_twins`]
-//! shows that they answer alike.
+//! A world is then only a few ids. A replica's response depends only on its own state, so the
+//! production code computes each transition once for all worlds.
+//!
+//! # Invariants
+//!
+//! - Equal nodes share one id, as do equal messages.
+//! - An interned node never changes.
+//! - Nodes that compare equal but differ in ignored fields (*twins*) respond identically.
+//!   [`Table::check_twins`] verifies this.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -23,16 +26,16 @@ use crate::observe::observe;
 use crate::reads::{Point, Ticket};
 use crate::scope::Scope;
 
-/// The number of a node.
+/// The id of an interned node.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct NodeId(u32);
 
-/// The number of a message and of who is to get it, whose bits are the lowest three.
+/// The id of an interned message. The lowest three bits are the recipient mask.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct MessageId(u32);
 
 impl MessageId {
-    /// Whether the replica at this place is to get it.
+    /// Returns whether the replica with this index is a recipient.
     pub(crate) fn is_for(self, place: usize) -> bool {
         self.0 >> place & 1 == 1
     }
@@ -42,44 +45,43 @@ impl MessageId {
     }
 }
 
-/// What others than the replica itself can tell of a move, beside the messages.
+/// The observable effects of a move, other than messages.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Facts {
-    /// What the replica says or believes to be chosen.
+    /// The values or prefixes that the replica reports or believes to be chosen.
     pub(crate) claims: Vec<(Slot, Option<Value>)>,
-    /// What it applied.
     pub(crate) applied: Vec<Slot>,
-    /// Where a vote became durable.
+    /// The slots in which a vote became durable.
     pub(crate) voted: Vec<Slot>,
-    /// It gave up what was before this membership, or stopped because this one lacks it.
+    /// The epoch whose predecessors the replica retired, or that removed the replica.
     pub(crate) gave_up: Option<Epoch>,
-    /// It proposed a change of the membership of this epoch.
+    /// The epoch whose membership the replica proposed to change.
     pub(crate) changes: Option<Epoch>,
-    /// The ticket of the read that was asked.
+    /// The ticket of a newly requested read.
     pub(crate) asked: Option<Ticket>,
-    /// What became of reads that waited.
+    /// The results of pending reads.
     pub(crate) points: Vec<Point>,
 }
 
-/// An answer of one node to one input.
+/// The transition of one node on one input.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Move {
     pub(crate) next: NodeId,
     pub(crate) sent: Vec<MessageId>,
-    /// What it says first in a new life.
-    pub(crate) greeting: Option<MessageId>,
+    /// The first heartbeat of a new incarnation.
+    pub(crate) first_heartbeat: Option<MessageId>,
     pub(crate) facts: Facts,
     pub(crate) fault: Option<String>,
 }
 
 impl Move {
-    /// Whether anybody could notice it.
+    /// Returns whether the move has any observable effect.
     fn matters(&self, from: NodeId) -> bool {
         self.next != from || !self.sent.is_empty() || self.fault.is_some()
     }
 }
 
-/// Items under numbers, found by their content.
+/// An interning table.
 struct Numbered<T> {
     items: Vec<Arc<T>>,
     by_hash: HashMap<u64, Vec<usize>>,
@@ -110,29 +112,28 @@ type Moves = HashMap<(NodeId, Input<MessageId>), Option<Arc<Move>>>;
 
 const SHARDS: usize = 64;
 
-/// All nodes, messages and answers.
+/// All nodes, messages and transitions.
 pub(crate) struct Table {
     scope: Scope,
     hasher: RandomState,
-    /// What was seen at work, also where it changed nothing.
+    /// The marks observed, including those of moves without effect.
     marks: Mutex<Marks>,
     nodes: RwLock<Numbered<Node>>,
-    /// For some nodes, another one that compares equal and is not the same.
+    /// For some nodes, another that compares equal but is not identical.
     twins: RwLock<HashMap<NodeId, Node>>,
     messages: RwLock<Numbered<(u8, Message)>>,
     moves: Vec<RwLock<Moves>>,
 }
 
 fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    lock.read().expect("no thread panics while it writes")
+    lock.read().expect("the lock is not poisoned")
 }
 
 fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    lock.write().expect("no thread panics while it writes")
+    lock.write().expect("the lock is not poisoned")
 }
 
 impl Table {
-    /// An empty table for the worlds of this scope.
     pub(crate) fn new(scope: Scope) -> Self {
         Self {
             scope,
@@ -154,7 +155,7 @@ impl Table {
     }
 
     fn known_marks(&self) -> MutexGuard<'_, Marks> {
-        self.marks.lock().expect("no thread panics while it marks")
+        self.marks.lock().expect("the lock is not poisoned")
     }
 
     pub(crate) fn number(&self, node: Node) -> NodeId {
@@ -170,7 +171,7 @@ impl Table {
             }
             None => write(&self.nodes).insert(hash, node),
         };
-        NodeId(u32::try_from(place).expect("fewer nodes than that fit in memory"))
+        NodeId(u32::try_from(place).expect("node ids fit in 32 bits"))
     }
 
     pub(crate) fn node(&self, id: NodeId) -> Arc<Node> {
@@ -182,20 +183,20 @@ impl Table {
         let hash = self.hasher.hash_one(&item);
         let index = write(&self.messages).insert(hash, item);
         let index = u32::try_from(index).ok().filter(|index| *index < 1 << 29);
-        MessageId(index.expect("fewer messages than that fit in memory") << 3 | u32::from(places))
+        MessageId(index.expect("message ids fit in 29 bits") << 3 | u32::from(places))
     }
 
     pub(crate) fn message(&self, id: MessageId) -> Arc<(u8, Message)> {
         Arc::clone(&read(&self.messages).items[id.index()])
     }
 
-    /// How many nodes, messages and answers there are.
+    /// Returns the numbers of nodes, messages and transitions.
     pub(crate) fn sizes(&self) -> (usize, usize, usize) {
         let moves = self.moves.iter().map(|shard| read(shard).len()).sum();
         (read(&self.nodes).items.len(), read(&self.messages).items.len(), moves)
     }
 
-    /// The answer of a node to an input; nothing if it changes nothing.
+    /// Returns the transition of a node on `input`, or `None` if it has no effect.
     pub(crate) fn answer(&self, id: NodeId, input: Input<MessageId>) -> Option<Arc<Move>> {
         let key = (id, input);
         let shard = &self.moves[self.hasher.hash_one(key) as usize % SHARDS];
@@ -226,7 +227,7 @@ impl Table {
                 return Some(Move {
                     next: self.number(node.clone()),
                     sent: Vec::new(),
-                    greeting: None,
+                    first_heartbeat: None,
                     facts: Facts::default(),
                     fault: Some(format!("{} panics: {}", node.id(), text_of(&*panic))),
                 });
@@ -246,8 +247,15 @@ impl Table {
             .collect();
         sent.sort_unstable();
         sent.dedup();
-        let greeting = out.greeting.map(|(to, message)| self.number_message(to, message));
-        Some(Move { next: self.number(next), sent, greeting, facts: out.facts, fault: out.fault })
+        let first_heartbeat =
+            out.first_heartbeat.map(|(to, message)| self.number_message(to, message));
+        Some(Move {
+            next: self.number(next),
+            sent,
+            first_heartbeat,
+            facts: out.facts,
+            fault: out.fault,
+        })
     }
 
     pub(crate) fn resolve(&self, input: Input<MessageId>) -> Input<Message> {
@@ -258,16 +266,16 @@ impl Table {
             Input::Campaign => Input::Campaign,
             Input::Moment => Input::Moment,
             Input::Propose(request) => Input::Propose(request),
-            Input::Change(wish) => Input::Change(wish),
+            Input::Change(requested_change) => Input::Change(requested_change),
             Input::Read => Input::Read,
             Input::ReadQuorum => Input::ReadQuorum,
-            Input::MakeWay(place) => Input::MakeWay(place),
+            Input::Transfer(place) => Input::Transfer(place),
             Input::Tick(seconds) => Input::Tick(seconds),
         }
     }
 
-    /// Asks the twins everything that was asked of the nodes that they compare equal to. Returns
-    /// how many answers were compared, or the first that differs.
+    /// Replays every recorded input on the twin of its node. Returns the number of transitions
+    /// compared, or the first difference.
     pub(crate) fn check_twins(&self) -> Result<usize, String> {
         let twins = core::mem::take(&mut *write(&self.twins));
         let moves: Vec<_> = self
@@ -291,11 +299,11 @@ impl Table {
 }
 
 thread_local! {
-    /// Whether this thread runs a replica, whose panic is a fault of the world and told as such.
+    /// Whether this thread is inside a replica, whose panics are reported as violations.
     static ANSWERING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Keeps panics of replicas from being printed; they are reported with the steps that led to them.
+/// Suppresses the output of replica panics, which are reported later with the steps to them.
 pub(crate) fn silence_panics_of_nodes() {
     let usual = panic::take_hook();
     panic::set_hook(Box::new(move |info| {

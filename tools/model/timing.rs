@@ -1,9 +1,7 @@
-//! How time passes for one replica: only when the model wants it to.
+//! Controls a replica's clock, so that timers fire only when the model chooses (protocol.md §10).
 //!
-//! Owns: the tunables of the replicas, and everything that the model does to a clock or says in the
-//! name of a peer so that a timer of the replica is up. Every short timer is up after a [`MOMENT`], of
-//! which a second holds more than a walk can use; nothing else is ever up by itself.
-//! Source: protocol.md §10.
+//! Every short timer fires after a [`MOMENT`]. No exploration takes enough moments to add up to a
+//! second, so no other timer fires by itself. Campaigns are triggered by synthetic heartbeats.
 
 use std::time::Duration;
 
@@ -15,13 +13,13 @@ use paxos_core::output::Role;
 
 use crate::node::{Node, Outcome};
 
-/// The short timers.
+/// The duration of the short timers.
 const SHORT: Duration = Duration::from_micros(1);
-/// Longer than any of them, also than an election that was hastened as often as it may be.
+/// Longer than any short timer, including a fully expedited election.
 pub(crate) const MOMENT: Duration = Duration::from_micros(20);
-/// What is heard is recent for as long, and no silence is noticed.
+/// Long enough that no peer ever times out.
 const ELECTION: Duration = Duration::from_secs(1_000_000);
-/// Never, in these worlds: the network repeats every message anyway.
+/// Disables a timer. Retransmission is unnecessary, since the network may redeliver any message.
 const NEVER: Duration = Duration::from_secs(1_000_000_000);
 
 pub(crate) fn config() -> Config {
@@ -38,19 +36,19 @@ pub(crate) fn config() -> Config {
 }
 
 impl Node {
-    /// Whatever is due by then happens.
+    /// Advances the clock and fires due timers.
     pub(crate) fn pass(&mut self, time: Duration) {
         self.now = self.now.after(time);
         self.replica.handle_timeout(self.now);
     }
 
-    /// Its clock goes on. It is told what it knows already, to let it look at the time.
+    /// Advances the clock, and repeats `handle_applied` so that the replica sees the new time.
     pub(crate) fn tick(&mut self, seconds: u8) {
         self.now = self.now.after(Duration::from_secs(u64::from(seconds)));
         self.replica.handle_applied(self.applied, self.now);
     }
 
-    /// Heartbeats are kept without what tells their age: one that is delivered is a new one.
+    /// Gives a heartbeat a fresh sequence number, since heartbeats are stored without one.
     pub(crate) fn timely(&mut self, mut message: Message) -> Message {
         if let Body::Heartbeat(heartbeat) = &mut message.body {
             self.peer_pulse += 1;
@@ -59,13 +57,14 @@ impl Node {
         message
     }
 
-    /// Its election timer is up, and it reaches its peers. Nothing happens if it may not campaign.
+    /// Triggers a campaign. Returns `None` if the replica may not campaign.
     pub(crate) fn campaign(&mut self, out: &mut Outcome) -> Option<()> {
         if self.replica.role() == Role::Leader {
             return None;
         }
         let campaigns = self.replica.counters().campaigns;
-        // Whoever hears of a leader that it lost its quorum hurries. This one led before all others.
+        // A replica campaigns early when its leader reports losing its quorum. Ballot 0 fakes a
+        // leader that precedes all others.
         let ballot = |peer| Some(Ballot::new(0, peer));
         self.hear_peers(|peer| (ballot(peer), Connectivity::Quorum));
         self.hear_peers(|_| (None, Connectivity::Partial));
@@ -74,16 +73,18 @@ impl Node {
         (self.replica.counters().campaigns > campaigns).then_some(())
     }
 
-    /// It is asked to make way for a voter that could lead. Nothing happens if it does not lead.
-    pub(crate) fn make_way(&mut self, heir: ReplicaId) -> Option<()> {
+    /// Requests a leadership transfer to an eligible voter. Returns `None` if the replica does not
+    /// lead.
+    pub(crate) fn request_transfer(&mut self, target: ReplicaId) -> Option<()> {
         if self.replica.role() != Role::Leader {
             return None;
         }
         self.hear_peers(|_| (None, Connectivity::Quorum));
-        self.replica.transfer(heir, self.now).ok()
+        self.replica.transfer(target, self.now).ok()
     }
 
-    /// Whoever is told to take over hears the leader that says so, and reaches its peers.
+    /// Before a Transfer arrives, makes its target see the sender as leader and its peers as
+    /// reachable.
     pub(crate) fn prepare_for(&mut self, message: &Message) {
         if let Body::Transfer(transfer) = message.body {
             let leader = |peer| Some(transfer.ballot).filter(|ballot| ballot.leader() == peer);
@@ -91,12 +92,12 @@ impl Node {
         }
     }
 
-    /// A heartbeat of each peer whose life is known, which echoes this replica's last one and says this
-    /// of a leader and of whom the peer reaches.
+    /// Delivers a heartbeat from each known peer that echoes this replica's last one. `says`
+    /// supplies the peer's leader and connectivity.
     fn hear_peers(&mut self, says: impl Fn(ReplicaId) -> (Option<Ballot>, Connectivity)) {
         self.peer_pulse += 1;
         for peer in self.replica.peers().to_vec() {
-            let Some(incarnation) = self.life(peer) else {
+            let Some(incarnation) = self.incarnation(peer) else {
                 continue;
             };
             let echo = Echo {

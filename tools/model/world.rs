@@ -1,10 +1,8 @@
-//! A whole small world: three replicas, the messages ever sent, and what may still happen.
+//! The global state of three replicas and their network, as a stateright `Model`.
 //!
-//! Owns: [`World`], and the model that stateright walks through. The network is a set:
-//! a message may be delivered at any time, any number of times, or never, so loss, repetition and
-//! reordering need no action of their own.
-//! Invariant: everything that bears on the future is in the world and in the nodes that it names.
-//! Source: protocol.md; stateright's `Model`.
+//! The network is the set of all messages ever sent. Each may be delivered at any time, any number
+//! of times or never, so loss, duplication and reordering need no actions. All state that affects
+//! the future is in [`World`] and the nodes it refers to.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,26 +20,26 @@ use crate::reads::Reads;
 use crate::scope::{End, Part, REPLICAS, Scope};
 use crate::table::{MessageId, Move, NodeId, Table};
 
-/// A state of the world.
+/// One global state.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct World {
     pub(crate) nodes: [NodeId; REPLICAS],
-    /// In rising order.
+    /// Sorted.
     pub(crate) network: Vec<MessageId>,
     campaigns: [u8; REPLICAS],
-    /// The changes that were asked for, as bits.
-    wished: u8,
+    /// A bitmask of the membership changes already requested.
+    requested: u8,
     pub(crate) proposals: [u8; REPLICAS],
-    /// Where a crash may still happen.
+    /// The index of the replica that may still crash.
     victim: Option<u8>,
-    /// What the one that crashed said first in its new life: everybody hears that before anything else.
-    greeting: Option<MessageId>,
+    /// The first heartbeat of the restarted replica. Peers receive it before its other messages.
+    first_heartbeat: Option<MessageId>,
     reads: Reads,
-    /// Whether a leader was asked to make way.
-    gives_way: bool,
-    /// How many steps of true time are over.
+    /// Whether a leadership transfer was requested.
+    transfer_requested: bool,
+    /// The number of real-time steps taken.
     time: u8,
-    /// The number of the fault, from 1.
+    /// The 1-based index of the violation, or 0 if there is none.
     fault: u8,
 }
 
@@ -51,40 +49,40 @@ impl World {
     }
 }
 
-/// What happens next.
+/// A transition between worlds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Step {
-    /// The replica at this place takes an input.
+    /// The replica with this index handles an input.
     At(usize, Input<MessageId>),
-    /// Time passes. The clocks at the places in these bits are fast, the others slow.
+    /// Time advances. The value is a bitmask of the fast clocks.
     Time(u8),
 }
 
-/// When a message of a new life is heard.
-enum Hears {
+/// The delivery time of a message from a new incarnation.
+enum Delivery {
     Now,
-    /// After the first heartbeat of that life, which comes before anything else.
+    /// After that incarnation's first heartbeat.
     After(MessageId),
-    /// It would wait until the life is on record, and may as well come then.
+    /// Not yet: the replica would hold the message until the incarnation is durable.
     Later,
 }
 
-/// Every world that a scope allows.
+/// The state space of a scope.
 pub(crate) struct Worlds {
     scope: Scope,
     pub(crate) table: Table,
-    /// The first membership, and all that may follow.
+    /// The initial membership and all its possible successors.
     memberships: Vec<Membership>,
     only_agreement: bool,
-    /// How the text of a fault begins, if this world looks for that one alone.
+    /// The prefix of the expected violation. If set, other violations are ignored.
     breaks: Option<&'static str>,
     faults: Mutex<Vec<String>>,
-    /// Set to end a walk early.
+    /// Set to stop the exploration early.
     pub(crate) enough: AtomicBool,
 }
 
 impl Worlds {
-    /// With `only_agreement` nothing is judged but that no two replicas apply different values.
+    /// With `only_agreement`, checks only that no two replicas apply different values.
     pub(crate) fn new(part: &Part, only_agreement: bool) -> Self {
         let scope = part.scope;
         let mut first = scope.first.first(scope.window);
@@ -94,7 +92,7 @@ impl Worlds {
         Self {
             scope,
             table: Table::new(scope),
-            memberships: reachable(&first, scope.wishes),
+            memberships: reachable(&first, scope.change_requests),
             only_agreement,
             breaks: if let End::Breaks(expected) = part.end { Some(expected) } else { None },
             faults: Mutex::new(Vec::new()),
@@ -102,18 +100,18 @@ impl Worlds {
         }
     }
 
-    /// What was wrong, in words.
+    /// Returns the message of the violation in `world`.
     pub(crate) fn fault_text(&self, world: &World) -> Option<String> {
-        let faults = self.faults.lock().expect("no thread panics while it holds the faults");
+        let faults = self.faults.lock().expect("the lock is not poisoned");
         world.fault().map(|fault| faults[fault].clone())
     }
 
-    /// Something is wrong in a world, which ends there.
+    /// Records a violation, which makes `world` terminal.
     fn note_fault(&self, world: &mut World, fault: String) {
         if self.breaks.is_some_and(|expected| !fault.starts_with(expected)) {
             return;
         }
-        let mut faults = self.faults.lock().expect("no thread panics while it holds the faults");
+        let mut faults = self.faults.lock().expect("the lock is not poisoned");
         let place = faults.iter().position(|known| *known == fault).unwrap_or_else(|| {
             faults.push(fault);
             faults.len() - 1
@@ -121,49 +119,57 @@ impl Worlds {
         world.fault = u8::try_from(place + 1).unwrap_or(u8::MAX);
     }
 
-    /// What a step did, in words.
+    /// Describes a step for a counterexample.
     pub(crate) fn describe(&self, step: Step) -> String {
         let (place, input) = match step {
             Step::At(place, input) => (place, input),
             Step::Time(fast) => {
                 let seconds = (0..REPLICAS).map(|place| self.seconds(place, fast));
-                return format!("the clocks go on by {:?} seconds", seconds.collect::<Vec<_>>());
+                return format!("the clocks advance by {:?} seconds", seconds.collect::<Vec<_>>());
             }
         };
         let id = ReplicaId::new(place as u16 + 1);
         match input {
             Input::Deliver(message) => {
                 let (_, message) = &*self.table.message(message);
-                let life = message.origin.incarnation.boot();
-                format!("{id} gets {:?} of {}, life {life}", message.body, message.origin.replica)
+                let incarnation = message.origin.incarnation.boot();
+                format!(
+                    "{id} receives {:?} from {}, incarnation {incarnation}",
+                    message.body, message.origin.replica
+                )
             }
-            Input::Sync => format!("{id} hears that its oldest write is durable"),
-            Input::Crash => format!("{id} crashes and starts again"),
+            Input::Sync => format!("{id} learns that its oldest write is durable"),
+            Input::Crash => format!("{id} crashes and restarts"),
             Input::Campaign => format!("{id} campaigns"),
             Input::Moment => format!("{id} sees its short timers fire"),
             Input::Tick(seconds) => format!("{id} sees {seconds} seconds pass"),
             Input::Propose(request) => format!("{id} is given request {request}"),
-            Input::Read => format!("{id} is asked for a read point"),
-            Input::ReadQuorum => format!("{id} is asked for the read point of a quorum"),
-            Input::MakeWay(heir) => format!("{id} is asked to make way for r{}", heir + 1),
-            Input::Change(wish) => {
+            Input::Read => format!("{id} is asked for a read index"),
+            Input::ReadQuorum => format!("{id} is asked for a quorum read"),
+            Input::Transfer(target) => {
+                format!("{id} is asked to transfer leadership to r{}", target + 1)
+            }
+            Input::Change(requested_change) => {
                 let Votes { voters, prepare, accept, .. } =
-                    self.scope.wishes[usize::from(wish)].into;
-                format!("{id} is asked for {voters:?}, {prepare} prepare and {accept} accept")
+                    self.scope.change_requests[usize::from(requested_change)].into;
+                format!(
+                    "{id} is asked to change to voters {voters:?}, prepare quorum {prepare}, \
+                     accept quorum {accept}"
+                )
             }
         }
     }
 
-    /// By how much the clock at this place goes on.
+    /// Returns how far the clock with this index advances.
     fn seconds(&self, place: usize, fast: u8) -> u8 {
-        let clocks = self.scope.clocks.expect("time passes where there are clocks");
+        let clocks = self.scope.clocks.expect("time advances only in scopes with clocks");
         if fast >> place & 1 == 1 { clocks.fast } else { clocks.slow }
     }
 
-    /// The world before anything happens, in which the replica at this place may crash.
+    /// Returns the initial world in which `victim` may crash.
     fn begin(&self, victim: Option<u8>) -> World {
         let crashes = victim.map(|place| ReplicaId::new(u16::from(place) + 1));
-        let changes = !self.scope.wishes.is_empty();
+        let changes = !self.scope.change_requests.is_empty();
         let nodes = [1, 2, 3].map(|id| {
             let format = Format {
                 cluster: ClusterId::new(7),
@@ -177,18 +183,18 @@ impl Worlds {
             nodes,
             network: Vec::new(),
             campaigns: [0; REPLICAS],
-            wished: 0,
+            requested: 0,
             proposals: [0; REPLICAS],
             victim,
-            greeting: None,
+            first_heartbeat: None,
             reads: Reads::default(),
-            gives_way: false,
+            transfer_requested: false,
             time: 0,
             fault: 0,
         }
     }
 
-    /// The inputs that a replica may get, whether or not they change anything.
+    /// Lists a replica's possible inputs, including those without effect.
     fn inputs(&self, world: &World, place: usize, add: &mut impl FnMut(Input<MessageId>)) {
         let scope = &self.scope;
         for id in world.network.iter().filter(|id| id.is_for(place)) {
@@ -198,9 +204,9 @@ impl Worlds {
         if world.proposals[place] < scope.requests {
             add(Input::Propose(world.proposals[place] + 1));
         }
-        for wish in 0..scope.wishes.len() as u8 {
-            if world.wished >> wish & 1 == 0 {
-                add(Input::Change(wish));
+        for requested_change in 0..scope.change_requests.len() as u8 {
+            if world.requested >> requested_change & 1 == 0 {
+                add(Input::Change(requested_change));
             }
         }
         if world.campaigns[place] < scope.campaigns[place]
@@ -221,8 +227,8 @@ impl Worlds {
         if world.reads.may_ask(place, true, scope) {
             add(Input::ReadQuorum);
         }
-        for heir in scope.heirs.iter().filter(|_| !world.gives_way) {
-            add(Input::MakeWay(*heir));
+        for target in scope.transfer_targets.iter().filter(|_| !world.transfer_requested) {
+            add(Input::Transfer(*target));
         }
     }
 
@@ -232,15 +238,17 @@ impl Worlds {
             let nodes = next.as_ref().unwrap_or(world).nodes;
             if let Some(answer) = self.table.answer(nodes[place], input) {
                 let next = next.get_or_insert_with(|| world.clone());
-                self.happen(next, place, input, &answer);
+                self.apply_move(next, place, input, &answer);
             }
         };
         match step {
             Step::At(place, input) => {
-                match self.hear(world, place, input) {
-                    Hears::Now => {}
-                    Hears::After(greeting) => take(place, Input::Deliver(greeting)),
-                    Hears::Later => return None,
+                match self.delivery(world, place, input) {
+                    Delivery::Now => {}
+                    Delivery::After(first_heartbeat) => {
+                        take(place, Input::Deliver(first_heartbeat))
+                    }
+                    Delivery::Later => return None,
                 }
                 take(place, input);
             }
@@ -259,38 +267,39 @@ impl Worlds {
         next
     }
 
-    /// When a replica hears this, if it is a message of the one that crashed.
-    fn hear(&self, world: &World, place: usize, input: Input<MessageId>) -> Hears {
-        let (Some(greeting), Input::Deliver(message)) = (world.greeting, input) else {
-            return Hears::Now;
+    /// Decides when a message from the restarted replica is delivered.
+    fn delivery(&self, world: &World, place: usize, input: Input<MessageId>) -> Delivery {
+        let (Some(first_heartbeat), Input::Deliver(message)) = (world.first_heartbeat, input)
+        else {
+            return Delivery::Now;
         };
         let origin = self.table.message(message).1.origin;
-        if self.table.message(greeting).1.origin != origin {
-            return Hears::Now;
+        if self.table.message(first_heartbeat).1.origin != origin {
+            return Delivery::Now;
         }
         let node = self.table.node(world.nodes[place]);
         if !node.has_met(origin) {
-            Hears::After(greeting)
-        } else if node.life(origin.replica).is_some() {
-            Hears::Now
+            Delivery::After(first_heartbeat)
+        } else if node.incarnation(origin.replica).is_some() {
+            Delivery::Now
         } else {
-            Hears::Later
+            Delivery::Later
         }
     }
 
-    /// A replica has taken an input: what that adds to the world, and whether anything is wrong then.
-    fn happen(&self, world: &mut World, place: usize, input: Input<MessageId>, answer: &Move) {
+    /// Applies a replica's move to `world` and checks the invariants.
+    fn apply_move(&self, world: &mut World, place: usize, input: Input<MessageId>, answer: &Move) {
         world.nodes[place] = answer.next;
         match input {
             Input::Campaign => world.campaigns[place] += 1,
             Input::Crash => {
                 world.victim = None;
-                world.greeting = answer.greeting;
+                world.first_heartbeat = answer.first_heartbeat;
                 world.reads.forget(place);
             }
             Input::Propose(request) => world.proposals[place] = request,
-            Input::Change(wish) => world.wished |= 1 << wish,
-            Input::MakeWay(_) => world.gives_way = true,
+            Input::Change(requested_change) => world.requested |= 1 << requested_change,
+            Input::Transfer(_) => world.transfer_requested = true,
             Input::Deliver(_)
             | Input::Sync
             | Input::Moment
@@ -341,8 +350,9 @@ impl Model for Worlds {
         if world.fault != 0 || self.enough.load(Ordering::Relaxed) {
             return;
         }
-        // Where no crash can come between, a proof that only lets go of messages to others is taken
-        // at once: it commutes with everything else, and the network may keep what it lets go.
+        // Partial-order reduction: if no crash can intervene, a proof that only releases messages
+        // to peers is delivered at once. It commutes with every other step, and the network can
+        // still delay those messages.
         for place in 0..REPLICAS {
             if world.victim != Some(place as u8)
                 && self.table.node(world.nodes[place]).is_proof_for_others()

@@ -23,7 +23,7 @@ pub(crate) enum Kind {
     Liveness,
     /// A limit, or a check of input from a peer, a user or a file.
     Edge,
-    /// A guarantee of the log about damage, failing devices or restarts.
+    /// A guarantee of the log about corruption, device failures or restarts.
     Storage,
     /// A rule that the types enforce.
     Compile,

@@ -1,8 +1,7 @@
-//! The mutants of cargo-mutants, which knows no rules.
+//! Runs the mutants that `cargo mutants --list --json --diff` generates.
 //!
-//! Owns: the reading of `cargo mutants --list --json --diff`, and the book of what became of each.
-//! There are thousands, so all go through the tests that take no seconds first, and only those that
-//! are left go on. The book is written after each, so that a run that is stopped loses nothing.
+//! There are thousands, so the fastest tests run first and only survivors advance to the next
+//! stage. Results are saved after each mutant, so an interrupted run can resume.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,23 +11,24 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::catalogue::{Kind, Mutant};
-use crate::layer::{Layer, Seen};
+use crate::layer::{Layer, Verdict};
+use crate::runner::{Run, Runner};
 use crate::scratch::{Scratch, hash};
+use crate::shared_build::SharedBuild;
 use crate::source::{Change, Sources, package_of};
-use crate::together::Together;
-use crate::workshop::{Run, Workshop};
 
-/// Random runs are the last that a mutant is tried by, unless the user says how many.
+/// The default number of seeds in the last stage.
 pub(crate) const SEEDS: u64 = 200;
 
-/// Reads a list, and skips its mutants of tests and simulators.
+/// Reads a list, skipping mutants in tests and simulators.
 pub(crate) fn read(list: &Path, sources: &Sources) -> Result<Vec<Mutant>, String> {
     let failed = |error: &dyn ToString| format!("{}: {}", list.display(), error.to_string());
     let text = fs::read_to_string(list).map_err(|error| failed(&error))?;
     let entries: Vec<Value> = serde_json::from_str(&text).map_err(|error| failed(&error))?;
     let mut mutants = Vec::new();
     for entry in &entries {
-        let word = |name: &str| entry[name].as_str().ok_or(failed(&format!("no {name}")));
+        let word =
+            |name: &str| entry[name].as_str().ok_or(failed(&format!("an entry has no {name}")));
         let (name, file, diff) = (word("name")?, Path::new(word("file")?), word("diff")?);
         let (Some(package), Some(source)) = (package_of(file), sources.0.get(file)) else {
             continue;
@@ -78,14 +78,14 @@ fn changes(file: &Path, text: &str, diff: &str) -> Option<Vec<Change>> {
     Some(changes)
 }
 
-/// What became of each mutant, in a file beside the list.
-pub(crate) struct Book {
+/// The result of each mutant, stored in a file next to the list.
+pub(crate) struct Results {
     path: PathBuf,
-    /// By mutant: whether it is settled for good, or at which tree it was tried in vain, and how far.
+    /// By mutant key: a final verdict, or the tree hash and the number of stages survived.
     lines: BTreeMap<String, String>,
 }
 
-impl Book {
+impl Results {
     pub(crate) fn open(list: &Path) -> Self {
         let path = list.with_extension("seen");
         let text = fs::read_to_string(&path).unwrap_or_default();
@@ -93,7 +93,7 @@ impl Book {
         Self { lines: text.lines().filter_map(split).collect(), path }
     }
 
-    /// How many stages of a run on this tree it has behind it; `None` if there is nothing left to ask.
+    /// Returns the number of stages survived on this tree, or `None` if the verdict is final.
     fn stages_of(&self, mutant: &Mutant, tree: u64) -> Option<usize> {
         let Some(line) = self.lines.get(&key(mutant)) else { return Some(0) };
         let rest = line.strip_prefix("left ")?;
@@ -114,51 +114,55 @@ impl Book {
     }
 }
 
-/// Its text and name say which it is; where it stands in the list does not.
+/// Identifies a mutant by name and content, regardless of its position in the list.
 fn key(mutant: &Mutant) -> String {
     let text = format!("{:?}", mutant.changes);
     format!("{:016x}", hash(&[mutant.name.as_bytes(), text.as_bytes()]))
 }
 
-/// Those of which the book does not say that they were caught, or cannot be built.
-pub(crate) fn open<'a>(chosen: Vec<&'a Mutant>, book: &Book) -> Vec<&'a Mutant> {
-    chosen.into_iter().filter(|mutant| book.stages_of(mutant, 0).is_some()).collect()
+/// Returns the mutants not yet recorded as caught or unviable.
+pub(crate) fn open<'a>(chosen: Vec<&'a Mutant>, results: &Results) -> Vec<&'a Mutant> {
+    chosen.into_iter().filter(|mutant| results.stages_of(mutant, 0).is_some()).collect()
 }
 
-/// Tries all that are in one build, and says how many were left.
+/// Tests all mutants in the shared build, and returns the number of survivors.
 pub(crate) fn judge(
     chosen: &[&Mutant],
-    book: &mut Book,
+    results: &mut Results,
     seeds: Option<u64>,
-    (workshop, scratch, together): (&Workshop, &Scratch, &Together),
+    (runner, scratch, shared_build): (&Runner, &Scratch, &SharedBuild),
 ) -> Result<usize, String> {
-    for (number, why) in &together.unbuildable {
-        book.put(chosen[*number], "unviable", why)?;
+    for (number, why) in &shared_build.unbuildable {
+        results.put(chosen[*number], "unviable", why)?;
     }
     let tree = scratch.hash();
-    let mut left: Vec<usize> = together.numbers.iter().copied().collect();
-    let layers: Vec<Layer> = together.layers().collect();
+    let mut left: Vec<usize> = shared_build.numbers.iter().copied().collect();
+    let layers: Vec<Layer> = shared_build.layers().collect();
     let briefly = layers.iter().map(|layer| (*layer, true));
     let stages = briefly.take(1).chain(layers.iter().map(|layer| (*layer, false)));
     for (stage, (layer, is_brief)) in stages.enumerate() {
-        println!("{} go through {layer}{}", left.len(), if is_brief { ", briefly" } else { "" });
+        println!(
+            "testing {} mutants in {layer}{}",
+            left.len(),
+            if is_brief { ", briefly" } else { "" }
+        );
         let mut survivors = Vec::new();
         for number in left {
             let mutant = chosen[number];
-            let done = book.stages_of(mutant, tree).unwrap_or(0);
+            let done = results.stages_of(mutant, tree).unwrap_or(0);
             if done > stage || !mutant.layers.contains(&layer) {
                 survivors.push(number);
                 continue;
             }
             let seeds = seeds.unwrap_or(SEEDS);
             let run = Run { seeds, known: None, number: Some(number), is_brief };
-            let seen = together.run(workshop, layer, &run);
-            if let Seen::Survived { .. } = seen {
+            let seen = shared_build.run(runner, layer, &run);
+            if let Verdict::Survived { .. } = seen {
                 survivors.push(number);
-                book.put(mutant, &format!("left {tree:x} {}", stage + 1), &seen.to_string())?;
+                results.put(mutant, &format!("left {tree:x} {}", stage + 1), &seen.to_string())?;
             } else {
-                // Whatever ends a program that passes without the mutant has noticed it.
-                book.put(mutant, "caught", &seen.to_string())?;
+                // Any failure counts, since the program passes without the mutant.
+                results.put(mutant, "caught", &seen.to_string())?;
             }
         }
         left = survivors;

@@ -1,48 +1,44 @@
-//! The layers of tests, and what each says about a mutant.
-//!
-//! Owns: [`Layer`], what belongs to each, and [`Seen`].
-//! Invariants: what does not build is caught by nothing but [`Layer::Compile`]; a layer that was
-//! killed for its time has caught something only if a test had failed by then, or nothing else.
+//! The test layers: the command that each runs, and the verdicts that it can return.
 
 use std::fmt;
 
 use serde::Deserialize;
 
-/// A way to find a mistake.
+/// A group of tests that can catch a mutant.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd)]
 #[serde(try_from = "String")]
 pub(crate) enum Layer {
-    /// A type that forbids it, or a documentation test that must not compile.
+    /// Type checking, and `compile_fail` documentation tests.
     Compile,
     /// The tests of the protocol's rules, histories and scripts.
     Rules,
-    /// Parts of the core against a plain account of them, in all small cases or in random ones.
+    /// Parts of the core compared with reference models, exhaustively or on random inputs.
     Properties,
-    /// The tests of the bytes of messages and values.
+    /// The encoding tests of messages and values.
     Codec,
-    /// Random runs of clusters on simple disks.
+    /// Simulator seeds on simple disks.
     SeedsCore,
-    /// Ten times as many storms, half of them with leases, in a release build.
+    /// Ten times as many seeds of the storm profile, half with leases, in a release build.
     Storms,
-    /// Storms over whole nodes, likewise.
+    /// Storm seeds on whole nodes, in a release build.
     StormsNode,
-    /// Random runs of clusters on the real log over a simulated file system.
+    /// Simulator seeds on the real log, over a simulated file system.
     SeedsLog,
-    /// Random runs of whole nodes.
+    /// Simulator seeds on whole nodes.
     SeedsNode,
-    /// The exhaustive small world.
+    /// The model checker's basic world, explored exhaustively.
     Model,
-    /// The small worlds with three ballots,
+    /// The world with three ballots. This and the next four are limited to `STATES_MAX` per part.
     ModelBallots,
-    /// with two slots and a gap,
+    /// The world with two slots and a gap.
     ModelGap,
-    /// and those in which the membership changes,
+    /// The world with membership changes.
     ModelMembers,
-    /// somebody reads,
+    /// The world with reads.
     ModelReads,
-    /// and the leader has a lease; of each part as many states as take a few seconds.
+    /// The world with leases.
     ModelLeases,
-    /// Random walks through worlds in which all of that happens.
+    /// Random walks through the world that combines all features.
     ModelWalks,
     /// The tests of the log.
     Log,
@@ -109,22 +105,22 @@ impl TryFrom<String> for Layer {
 
     fn try_from(name: String) -> Result<Self, String> {
         let layer = ALL.into_iter().find(|layer| layer.to_string() == name);
-        layer.ok_or_else(|| format!("there is no layer {name}"))
+        layer.ok_or_else(|| format!("unknown layer {name}"))
     }
 }
 
-/// What a layer says about a mutant.
+/// The result of one layer on one mutant.
 #[derive(Debug)]
-pub(crate) enum Seen {
+pub(crate) enum Verdict {
     Caught {
-        /// The first words of what failed.
+        /// The start of the failure message.
         words: String,
         /// The test that failed, or `seed N`.
         killer: Option<String>,
         seconds: f64,
     },
-    /// It did not end in its time, and had found nothing by then.
-    Endless {
+    /// The layer timed out before any test failed.
+    TimedOut {
         seconds: f64,
     },
     Survived {
@@ -134,11 +130,11 @@ pub(crate) enum Seen {
     Stale(String),
 }
 
-impl fmt::Display for Seen {
+impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Caught { words, seconds, .. } => write!(f, "{words} [{seconds:.1} s]"),
-            Self::Endless { seconds } => write!(f, "no end within {seconds:.0} s"),
+            Self::TimedOut { seconds } => write!(f, "timed out after {seconds:.0} s"),
             Self::Survived { seconds } => write!(f, "SURVIVED [{seconds:.1} s]"),
             Self::DoesNotBuild(why) => write!(f, "DOES NOT BUILD: {why}"),
             Self::Stale(why) => write!(f, "STALE: {why}"),
@@ -146,21 +142,21 @@ impl fmt::Display for Seen {
     }
 }
 
-/// How many seeds a layer runs.
+/// The default number of seeds per layer.
 pub(crate) const SEEDS: u64 = 2000;
-/// A whole node's seed takes as long as so many of the core's.
+/// A node seed costs as much as this many core seeds.
 const NODE_SHARE: u64 = 20;
-/// So many times as many run in a release build.
+/// The seed multiplier for release builds.
 const MANY: u64 = 10;
 
-/// What takes a few seconds of a small world's part.
+/// The state limit per model part, which takes a few seconds.
 const STATES_MAX: u64 = 400_000;
 
-/// The tests that run random clusters; each takes how many from the environment's `SEEDS`.
+/// Name prefixes of the simulator tests, which read their seed count from `SEEDS`.
 const SEEDS_OF_CORE: &str = "random::";
 const SEEDS_OF_LOG: &str = "simulated::";
 const BYTES: [&str; 3] = ["codec::", "golden::", "fuzz::"];
-/// What says nothing of one rule: these, pinned seeds, and tests of the tools.
+/// Tests that target no specific rule: random runs, pinned seeds, codecs and the tools.
 const NO_RULES: [&str; 9] = [
     "sim::",
     SEEDS_OF_CORE,
@@ -196,27 +192,27 @@ const SLOW: [&str; 11] = [
     "agreement::a_digest_tells",
 ];
 
-/// What a layer runs.
+/// The command that a layer runs.
 pub(crate) enum Work {
     Compiler,
     Example { package: &'static str, name: &'static str, release: bool, words: Vec<String> },
     Tests(Tests),
 }
 
-/// The tests whose names hold one of `only` (or all) and none of `skipped`.
+/// The tests whose names contain one of `only` (if not empty) and none of `skipped`.
 pub(crate) struct Tests {
     pub(crate) package: &'static str,
-    /// The programs of the package, as cargo is told.
+    /// Cargo's target selection arguments.
     pub(crate) which: &'static [&'static str],
     only: &'static [&'static str],
     skipped: &'static [&'static [&'static str]],
-    /// Those of them that take seconds: they run when all others have passed.
+    /// Slow tests, which run only after all others pass.
     slow: &'static [&'static str],
     pub(crate) seeds: u64,
 }
 
 impl Layer {
-    /// With at most so many seeds.
+    /// Returns the layer's command, scaled to `seeds`.
     pub(crate) fn work(self, seeds: u64) -> Work {
         let (core, log, it) = ("paxos-core", "paxos-storage", &["--test", "it"][..]);
         let both = &["--lib", "--test", "it"][..];
@@ -268,7 +264,7 @@ fn storms(depth: &str, seeds: u64) -> Work {
     }
 }
 
-/// A walk through a small world, whole or of so many states in each part.
+/// Returns the command that explores a model world, with an optional state limit per part.
 fn world(name: &str, states_max: Option<u64>) -> Work {
     let cut = states_max.map(|states| ["--states-max".to_owned(), states.to_string()]);
     let words =

@@ -13,21 +13,21 @@
 //! Exits with 1 if a mutant survives, does not build or is stale, and with 2 if the arguments are
 //! invalid or the unmutated copy fails.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program talks to its user")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
-mod blind;
 mod catalogue;
 mod check;
+mod generated;
 mod layer;
 mod lexer;
+mod output;
 mod process;
 mod row;
+mod runner;
+mod schemata;
 mod scratch;
+mod shared_build;
 mod source;
-mod together;
-mod weave;
-mod words;
-mod workshop;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -35,15 +35,15 @@ use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::Instant;
 
-use blind::Book;
 use catalogue::Mutant;
 use clap::Parser;
-use layer::{Layer, SEEDS, Seen};
+use generated::Results;
+use layer::{Layer, SEEDS, Verdict};
 use row::Row;
+use runner::{Run, Runner};
 use scratch::Scratch;
+use shared_build::SharedBuild;
 use source::Sources;
-use together::Together;
-use workshop::{Run, Workshop};
 
 /// Breaks one rule at a time and checks that the tests fail.
 #[derive(Parser)]
@@ -121,27 +121,27 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
     }
     match &arguments.blind {
         None => all.retain(|mutant| mutant.pending == arguments.pending),
-        Some(list) => all = blind::read(list, &sources)?,
+        Some(list) => all = generated::read(list, &sources)?,
     }
     let mut chosen = choose(&all, arguments);
     if chosen.is_empty() {
         return Err("no mutant matches the arguments".to_owned());
     }
-    let mut book = None;
+    let mut results = None;
     if let Some(list) = &arguments.blind {
-        chosen = blind::open(chosen, book.insert(Book::open(list)));
+        chosen = generated::open(chosen, results.insert(Results::open(list)));
     }
     let mut scratch = Scratch::open(root, &files, arguments.lane.as_deref())?;
-    let workshop = Workshop::new(scratch.tree(), scratch.target(), chosen.len());
+    let runner = Runner::new(scratch.tree(), scratch.target(), chosen.len());
     let layers = chosen.iter().flat_map(|mutant| layers_of(mutant, arguments)).collect();
-    let together = Together::build(&workshop, &mut scratch, &sources, &chosen, &layers)?;
+    let shared_build = SharedBuild::build(&runner, &mut scratch, &sources, &chosen, &layers)?;
     if !arguments.no_baseline {
-        let few = book.as_ref().map_or(SEEDS, |_| blind::SEEDS);
-        baseline(&workshop, &scratch, &together, arguments.seeds.unwrap_or(few))?;
+        let few = results.as_ref().map_or(SEEDS, |_| generated::SEEDS);
+        baseline(&runner, &scratch, &shared_build, arguments.seeds.unwrap_or(few))?;
     }
-    if let Some(mut book) = book {
-        let rooms = (&workshop, &scratch, &together);
-        let left = blind::judge(&chosen, &mut book, arguments.seeds, rooms)?;
+    if let Some(mut results) = results {
+        let context = (&runner, &scratch, &shared_build);
+        let left = generated::judge(&chosen, &mut results, arguments.seeds, context)?;
         scratch.restore()?;
         println!("total {} left {left}", chosen.len());
         return Ok(left == 0);
@@ -156,17 +156,18 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         }
         Ok(())
     };
-    run_woven(&chosen, arguments, &workshop, &together, &mut report)?;
-    let others = chosen.iter().enumerate().filter(|(number, _)| !together.numbers.contains(number));
+    run_shared(&chosen, arguments, &runner, &shared_build, &mut report)?;
+    let others =
+        chosen.iter().enumerate().filter(|(number, _)| !shared_build.numbers.contains(number));
     for (number, mutant) in others {
         let failed = |seen| Row { mutant, found: vec![(Layer::Compile, seen)], seconds: 0.0 };
-        report(match (&mutant.changes, together.unbuildable.get(&number)) {
-            (Err(why), _) => failed(Seen::Stale(why.clone())),
-            (_, Some(why)) => failed(Seen::DoesNotBuild(why.clone())),
+        report(match (&mutant.changes, shared_build.unbuildable.get(&number)) {
+            (Err(why), _) => failed(Verdict::Stale(why.clone())),
+            (_, Some(why)) => failed(Verdict::DoesNotBuild(why.clone())),
             (Ok(changes), None) => {
                 scratch.restore()?;
                 scratch.apply(&sources.mutated(changes))?;
-                examine(mutant, None, arguments, |layer, run| workshop.build_and_run(layer, run))
+                examine(mutant, None, arguments, |layer, run| runner.build_and_run(layer, run))
             }
         })?;
     }
@@ -176,24 +177,24 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
 }
 
 /// Tests the mutants of the shared build, several at once.
-fn run_woven(
+fn run_shared(
     chosen: &[&Mutant],
     arguments: &Arguments,
-    workshop: &Workshop,
-    together: &Together,
+    runner: &Runner,
+    shared_build: &SharedBuild,
     report: impl FnMut(Row<'_>) -> Result<(), String>,
 ) -> Result<(), String> {
     let cores = || thread::available_parallelism().map_or(1, usize::from);
-    let queue = Mutex::new(together.numbers.iter().copied());
+    let queue = Mutex::new(shared_build.numbers.iter().copied());
     let next = || queue.lock().expect("no worker panics with the lock held").next();
     thread::scope(|scope| {
         let (sender, rows) = mpsc::channel();
         for worker in 0..arguments.jobs.unwrap_or_else(cores).max(1) {
-            let (workshop, sender) = (workshop.for_worker(worker), sender.clone());
+            let (runner, sender) = (runner.for_worker(worker), sender.clone());
             scope.spawn(move || {
                 while let Some(number) = next() {
                     let row = examine(chosen[number], Some(number), arguments, |layer, run| {
-                        together.run(&workshop, layer, run)
+                        shared_build.run(&runner, layer, run)
                     });
                     if sender.send(row).is_err() {
                         break;
@@ -215,7 +216,7 @@ fn examine<'m>(
     mutant: &'m Mutant,
     number: Option<usize>,
     arguments: &Arguments,
-    run: impl Fn(Layer, &Run<'_>) -> Seen,
+    run: impl Fn(Layer, &Run<'_>) -> Verdict,
 ) -> Row<'m> {
     let start = Instant::now();
     let seeds = arguments.seeds.or(mutant.seeds).unwrap_or(SEEDS);
@@ -223,7 +224,7 @@ fn examine<'m>(
     for layer in layers_of(mutant, arguments) {
         let known = mutant.killed_by.get(&layer).map(String::as_str);
         let seen = run(layer, &Run { seeds, known, number, is_brief: false });
-        let passed = matches!(seen, Seen::Survived { .. } | Seen::DoesNotBuild(_));
+        let passed = matches!(seen, Verdict::Survived { .. } | Verdict::DoesNotBuild(_));
         found.push((layer, seen));
         if passed {
             break;
@@ -250,25 +251,25 @@ fn choose<'a>(all: &'a [Mutant], arguments: &Arguments) -> Vec<&'a Mutant> {
     chosen
 }
 
-/// A layer that fails on the unbroken copy would call everything caught. What passed is remembered
-/// until the copy changes, or other mutants are built into it.
+/// Checks that each layer passes without a mutant, since a failing layer would catch everything.
+/// Passes are cached until the sources or the shared build change.
 fn baseline(
-    workshop: &Workshop,
+    runner: &Runner,
     scratch: &Scratch,
-    together: &Together,
+    shared_build: &SharedBuild,
     seeds: u64,
 ) -> Result<(), String> {
-    for layer in together.layers() {
-        if scratch.has_passed(layer, together.hash) {
-            println!("the unbroken copy passed {layer} before");
+    for layer in shared_build.layers() {
+        if scratch.has_passed(layer, shared_build.hash) {
+            println!("the unmutated copy passed {layer} before");
             continue;
         }
-        let seen = together.run(workshop, layer, &Run { seeds, ..Run::default() });
-        let Seen::Survived { seconds } = seen else {
-            return Err(format!("the unbroken copy does not pass {layer}: {seen}"));
+        let seen = shared_build.run(runner, layer, &Run { seeds, ..Run::default() });
+        let Verdict::Survived { seconds } = seen else {
+            return Err(format!("the unmutated copy fails {layer}: {seen}"));
         };
-        scratch.remember(layer, together.hash)?;
-        println!("the unbroken copy passes {layer} [{seconds:.1} s]");
+        scratch.remember(layer, shared_build.hash)?;
+        println!("the unmutated copy passes {layer} [{seconds:.1} s]");
     }
     Ok(())
 }

@@ -1,7 +1,4 @@
-//! Programs that are run, with a bound on their time.
-//!
-//! Owns: [`run`]. A program that does not end is killed, and one that has found something soon after;
-//! what it said until then is kept.
+//! Runs a child process with a time limit and captures its output.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -9,28 +6,28 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often a running program is looked at.
-const LOOK: Duration = Duration::from_millis(20);
-/// Whoever has found something may say more in this time.
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The time a process may keep running after it reports a failure.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// What became of a program.
+/// The result of a process.
 pub(crate) struct Ended {
-    /// Whether it ended by itself and said that all is well; `None` if it was killed.
+    /// Whether the process exited successfully, or `None` if it was killed.
     pub(crate) success: Option<bool>,
-    /// What it wrote, both streams together.
-    pub(crate) said: String,
+    /// Stdout and stderr, interleaved.
+    pub(crate) output: String,
 }
 
-/// Runs a program to its end, or for as long as `limit`, or until its words hold a finding. They go
-/// through the file `log`, so that no pipe can fill.
+/// Runs `command` until it exits, `limit` elapses, or its output satisfies `is_finding`. The output
+/// goes to the file `log`, so that no pipe can fill up.
 pub(crate) fn run(
     command: &mut Command,
     log: &Path,
     limit: Duration,
     is_finding: impl Fn(&str) -> bool,
 ) -> Result<Ended, String> {
-    let failed = |error| format!("cannot keep its words in {}: {error}", log.display());
+    let failed = |error| format!("cannot create the output file {}: {error}", log.display());
     let out = File::create(log).map_err(failed)?;
     let both = out.try_clone().map_err(failed)?;
     let mut end = Instant::now() + limit;
@@ -40,12 +37,12 @@ pub(crate) fn run(
         .stdout(out)
         .stderr(both)
         .spawn()
-        .map_err(|error| format!("cannot run it: {error}"))?;
+        .map_err(|error| format!("cannot start the process: {error}"))?;
     let success = loop {
         match child.try_wait() {
             Ok(Some(status)) => break Some(status.success()),
             Ok(None) if Instant::now() < end => {
-                thread::sleep(LOOK);
+                thread::sleep(POLL_INTERVAL);
                 let now = fs::metadata(log).map_or(0, |data| data.len());
                 if !found && now != length {
                     length = now;
@@ -54,18 +51,19 @@ pub(crate) fn run(
                 }
             }
             Ok(None) => {
-                // It may have ended in this very moment, which is as good.
+                // The process may have just exited, which is fine.
                 let _ = child.kill();
                 let _ = child.wait();
                 break None;
             }
-            Err(error) => return Err(format!("cannot wait for it: {error}")),
+            Err(error) => return Err(format!("cannot wait for the process: {error}")),
         }
     };
-    Ok(Ended { success, said: read(log)? })
+    Ok(Ended { success, output: read(log)? })
 }
 
 fn read(log: &Path) -> Result<String, String> {
-    let said = fs::read(log).map_err(|error| format!("cannot read {}: {error}", log.display()))?;
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    let output =
+        fs::read(log).map_err(|error| format!("cannot read {}: {error}", log.display()))?;
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }

@@ -3,12 +3,12 @@
 use std::fmt;
 
 use crate::catalogue::{Kind, Mutant};
-use crate::layer::{Layer, Seen};
+use crate::layer::{Layer, Verdict};
 
 /// One mutant, and the outcome in each of its layers.
 pub(crate) struct Row<'a> {
     pub(crate) mutant: &'a Mutant,
-    pub(crate) found: Vec<(Layer, Seen)>,
+    pub(crate) found: Vec<(Layer, Verdict)>,
     /// Includes the mutant's own build, if it has one.
     pub(crate) seconds: f64,
 }
@@ -17,9 +17,9 @@ impl Row<'_> {
     /// Whether every layer failed. A timeout counts only for a liveness mutant.
     pub(crate) fn is_caught(&self) -> bool {
         self.found.iter().all(|(_, seen)| match seen {
-            Seen::Caught { .. } => true,
-            Seen::Endless { .. } => self.mutant.kind == Kind::Liveness,
-            Seen::Survived { .. } | Seen::DoesNotBuild(_) | Seen::Stale(_) => false,
+            Verdict::Caught { .. } => true,
+            Verdict::TimedOut { .. } => self.mutant.kind == Kind::Liveness,
+            Verdict::Survived { .. } | Verdict::DoesNotBuild(_) | Verdict::Stale(_) => false,
         })
     }
 
@@ -27,7 +27,7 @@ impl Row<'_> {
     pub(crate) fn killers(&self) -> Vec<(Layer, &str)> {
         let mut killers = Vec::new();
         for (layer, seen) in &self.found {
-            if let Seen::Caught { killer: Some(killer), .. } = seen {
+            if let Verdict::Caught { killer: Some(killer), .. } = seen {
                 killers.push((*layer, killer.as_str()));
             }
         }

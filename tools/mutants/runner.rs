@@ -1,59 +1,62 @@
-//! Where layers are built and run.
+//! Builds and runs test layers in the scratch copy.
 //!
-//! Owns: [`Workshop`]. Invariants: what does not build is caught by nothing but [`Layer::Compile`];
-//! a program that was killed for its time has caught something only if a test had failed by then.
+//! # Invariants
+//!
+//! - A build failure counts as a catch only in [`Layer::Compile`].
+//! - A program that times out counts as a catch only if a test had already failed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use crate::layer::{Layer, Seen, Tests, Work};
+use crate::layer::{Layer, Tests, Verdict, Work};
+use crate::output::{executables, failed_tests, failure, first_error, is_finding, killer};
 use crate::process::{self, Ended};
-use crate::weave::VARIABLE;
-use crate::words::{executables, failed_tests, failure, first_error, is_finding, killer};
+use crate::schemata::VARIABLE;
 
-/// No build and no layer takes longer, unless it hangs.
+/// Timeouts, which only a hung build or layer reaches.
 const BUILD_LIMIT: Duration = Duration::from_secs(900);
 const RUN_LIMIT: Duration = Duration::from_secs(240);
-/// What takes a second when all is well, and is run a thousand times.
+/// The timeout of quick runs, which normally take a second and are repeated thousands of times.
 const BRIEF_LIMIT: Duration = Duration::from_secs(20);
-/// A mutant may ask for memory without end. In kibibytes.
+/// The address-space limit in KiB, since a mutant may allocate endlessly.
 const MEMORY_MAX: u64 = 8 << 20;
-/// A machine that others use too runs at least so many seeds a second.
+/// The lowest expected seed rate on a shared machine.
 const SEEDS_PER_SECOND: u64 = 25;
 
-/// Of no more than so many, none needs enough seeds to pay for an optimised build: it takes three times as long.
+/// With this many mutants or fewer, an optimised build, which takes three times as long, does not
+/// pay off.
 const FEW: usize = 4;
 
-/// The packages whose tests wait for sockets and threads, within bounds on real time.
+/// The packages whose tests have wall-clock timeouts.
 const ON_REAL_TIME: [&str; 2] = ["multi-paxos", "paxos-transport-quic"];
-/// So many tests may fail and pass when they are run again.
+/// The number of flaky failures tolerated per run.
 const AGAIN_MAX: usize = 3;
 
-/// So many characters of what a check says are enough.
-const WORDS_MAX: usize = 160;
+/// The number of characters kept from a failure message.
+const MESSAGE_MAX: usize = 160;
 
 #[derive(Clone)]
-pub(crate) struct Workshop {
+pub(crate) struct Runner {
     tree: PathBuf,
     target: PathBuf,
-    /// Whether a layer runs for so few mutants that optimising what it runs takes longer than it saves.
-    is_hasty: bool,
+    /// Whether to skip optimisation because there are few mutants.
+    skips_optimisation: bool,
     /// Keeps the output and temporary files of parallel workers apart.
     worker: usize,
 }
 
-/// How a layer is run.
+/// The parameters of one layer run.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Run<'a> {
-    /// At most so many.
+    /// The maximum number of seeds.
     pub(crate) seeds: u64,
     /// The test, or `seed N`, that caught this mutant before. It runs first.
     pub(crate) known: Option<&'a str>,
-    /// Which mutant of those that were built together; none by default.
+    /// The mutant to activate in the shared build, if any.
     pub(crate) number: Option<usize>,
-    /// Without the tests that take seconds.
+    /// Whether to skip the slow tests.
     pub(crate) is_brief: bool,
 }
 
@@ -74,7 +77,7 @@ impl Built {
     }
 }
 
-/// A program, and how it runs.
+/// A program and its run parameters.
 #[derive(Clone)]
 struct Program<'a> {
     path: &'a Path,
@@ -85,13 +88,13 @@ struct Program<'a> {
     limit: Duration,
 }
 
-impl Workshop {
-    /// For so many mutants.
+impl Runner {
+    /// Creates a runner for a run of `mutants` mutants.
     pub(crate) fn new(tree: &Path, target: &Path, mutants: usize) -> Self {
         Self {
             tree: tree.to_owned(),
             target: target.to_owned(),
-            is_hasty: mutants <= FEW,
+            skips_optimisation: mutants <= FEW,
             worker: 0,
         }
     }
@@ -100,7 +103,7 @@ impl Workshop {
         Self { worker, ..self.clone() }
     }
 
-    /// Builds what a layer runs; or says what cargo said.
+    /// Builds a layer's programs. The error is cargo's output.
     pub(crate) fn build(&self, layer: Layer) -> Result<Built, String> {
         match layer.work(0) {
             Work::Compiler => Ok(Built(Vec::new())),
@@ -127,23 +130,23 @@ impl Workshop {
     fn list(&self, program: PathBuf, tests: &Tests) -> Result<(PathBuf, Vec<String>), String> {
         let mut command = Command::new(&program);
         command.current_dir(&self.tree).arg("--list").args(tests.filter());
-        let listed = process::run(&mut command, &self.said(), BRIEF_LIMIT, |_| false)?;
-        let names = listed.said.lines().filter_map(|line| line.strip_suffix(": test"));
+        let listed = process::run(&mut command, &self.output(), BRIEF_LIMIT, |_| false)?;
+        let names = listed.output.lines().filter_map(|line| line.strip_suffix(": test"));
         Ok((program, names.map(str::to_owned).collect()))
     }
 
     fn succeed(&self, words: &[&str]) -> Result<String, String> {
         let ended = self.cargo(words)?;
         match ended.success {
-            Some(true) => Ok(ended.said),
-            Some(false) => Err(ended.said),
-            None => Err(format!("error: no end within {BUILD_LIMIT:?}")),
+            Some(true) => Ok(ended.output),
+            Some(false) => Err(ended.output),
+            None => Err(format!("error: the build timed out after {BUILD_LIMIT:?}")),
         }
     }
 
     fn cargo(&self, words: &[&str]) -> Result<Ended, String> {
         fs::create_dir_all(&self.target).map_err(|error| format!("error: {error}"))?;
-        // The one that runs this, or else the one that a shell finds, which knows the toolchain.
+        // Use the cargo that started this program, or else the one in `PATH`.
         let program = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut cargo = Command::new(program);
         cargo
@@ -151,23 +154,23 @@ impl Workshop {
             .current_dir(&self.tree)
             .env("CARGO_TARGET_DIR", &self.target)
             .env("CARGO_TERM_COLOR", "never")
-            // Nobody debugs a mutant, and builds are what a run costs.
+            // Build time dominates a run, and mutants need no debug info.
             .env("CARGO_PROFILE_DEV_DEBUG", "0");
-        if self.is_hasty {
+        if self.skips_optimisation {
             cargo.args(["--config", "profile.dev.package.paxos-core.opt-level=0"]);
         }
-        process::run(&mut cargo, &self.said(), BUILD_LIMIT, |_| false)
+        process::run(&mut cargo, &self.output(), BUILD_LIMIT, |_| false)
     }
 
     /// Builds a layer and runs it.
-    pub(crate) fn build_and_run(&self, layer: Layer, run: &Run<'_>) -> Seen {
+    pub(crate) fn build_and_run(&self, layer: Layer, run: &Run<'_>) -> Verdict {
         match self.build(layer) {
             Ok(built) => self.run(layer, &built, run),
-            Err(said) => Seen::DoesNotBuild(first_error(&said)),
+            Err(output) => Verdict::DoesNotBuild(first_error(&output)),
         }
     }
 
-    pub(crate) fn run(&self, layer: Layer, built: &Built, run: &Run<'_>) -> Seen {
+    pub(crate) fn run(&self, layer: Layer, built: &Built, run: &Run<'_>) -> Verdict {
         let start = Instant::now();
         let program = |path, dir, seeds| {
             let long = RUN_LIMIT + Duration::from_secs(seeds / SEEDS_PER_SECOND);
@@ -182,7 +185,7 @@ impl Workshop {
                 if let Some(seed) = run.known.and_then(|known| known.strip_prefix("seed ")) {
                     // The last `--seeds` counts.
                     let one = [&words[..], &["--first-seed", seed, "--seeds", "1"]].concat();
-                    if let seen @ Seen::Caught { .. } = self.execute(&program, &one) {
+                    if let seen @ Verdict::Caught { .. } = self.execute(&program, &one) {
                         return seen;
                     }
                 }
@@ -199,15 +202,19 @@ impl Workshop {
         }
     }
 
-    fn compile(&self) -> Seen {
+    fn compile(&self) -> Verdict {
         let start = Instant::now();
         let seconds = || start.elapsed().as_secs_f64();
-        if let Err(said) = self.succeed(&["check", "--locked", "-p", "multi-paxos", "--lib"]) {
-            return Seen::Caught { words: first_error(&said), killer: None, seconds: seconds() };
+        if let Err(output) = self.succeed(&["check", "--locked", "-p", "multi-paxos", "--lib"]) {
+            return Verdict::Caught {
+                words: first_error(&output),
+                killer: None,
+                seconds: seconds(),
+            };
         }
         match self.cargo(&["test", "--locked", "-p", "paxos-core", "--doc"]) {
             Ok(ended) => judge(&ended, seconds()),
-            Err(why) => Seen::DoesNotBuild(why),
+            Err(why) => Verdict::DoesNotBuild(why),
         }
     }
 
@@ -217,80 +224,79 @@ impl Workshop {
         programs: &[Program<'_>],
         known: &[(usize, &str)],
         is_brief: bool,
-    ) -> Seen {
-        let in_earnest = ON_REAL_TIME.contains(&tests.package);
+    ) -> Verdict {
+        let is_timed = ON_REAL_TIME.contains(&tests.package);
         let start = Instant::now();
         for (program, name) in known {
-            let seen = if in_earnest {
+            let seen = if is_timed {
                 self.execute_alone(&programs[*program], name)
             } else {
                 self.execute(&programs[*program], &[name, "--exact"])
             };
-            if !matches!(seen, Seen::Survived { .. }) {
+            if !matches!(seen, Verdict::Survived { .. }) {
                 return seen;
             }
         }
         for words in tests.passes(is_brief) {
             for program in programs {
-                let seen = if in_earnest {
-                    self.execute_in_earnest(program)
+                let seen = if is_timed {
+                    self.execute_timed(program)
                 } else {
                     self.execute(program, &words)
                 };
-                if !matches!(seen, Seen::Survived { .. }) {
+                if !matches!(seen, Verdict::Survived { .. }) {
                     return seen;
                 }
             }
         }
-        Seen::Survived { seconds: start.elapsed().as_secs_f64() }
+        Verdict::Survived { seconds: start.elapsed().as_secs_f64() }
     }
 
-    /// Runs all tests of a program that wait for threads and sockets. A machine that is too busy for
-    /// a test's bound on real time has caught nothing: one that fails counts if it fails alone too,
-    /// and that all together take too long counts for nothing.
-    fn execute_in_earnest(&self, program: &Program<'_>) -> Seen {
+    /// Runs tests that have wall-clock timeouts, which a busy machine can trip. A failure counts
+    /// only if the test also fails alone, and a timeout of the whole program does not count.
+    fn execute_timed(&self, program: &Program<'_>) -> Verdict {
         let mut passed: Vec<String> = Vec::new();
         while passed.len() <= AGAIN_MAX {
             let mut words = vec!["--exact"];
             words.extend(passed.iter().flat_map(|name| ["--skip", name]));
             let seen = self.execute(program, &words);
-            let said = fs::read_to_string(self.said()).unwrap_or_default();
-            let Some(name) = failed_tests(&said).first().map(ToString::to_string) else {
-                let Seen::Endless { seconds } = seen else { return seen };
-                return Seen::Survived { seconds };
+            let output = fs::read_to_string(self.output()).unwrap_or_default();
+            let Some(name) = failed_tests(&output).first().map(ToString::to_string) else {
+                let Verdict::TimedOut { seconds } = seen else { return seen };
+                return Verdict::Survived { seconds };
             };
             let again = self.execute_alone(program, &name);
-            if !matches!(again, Seen::Survived { .. }) {
+            if !matches!(again, Verdict::Survived { .. }) {
                 return again;
             }
             passed.push(name);
         }
-        Seen::Survived { seconds: program.start.elapsed().as_secs_f64() }
+        Verdict::Survived { seconds: program.start.elapsed().as_secs_f64() }
     }
 
-    /// Runs one test. It counts as failed if it passes without the mutant, here and now.
-    fn execute_alone(&self, program: &Program<'_>, name: &str) -> Seen {
+    /// Runs one test. A failure counts only if the test then passes without the mutant.
+    fn execute_alone(&self, program: &Program<'_>, name: &str) -> Verdict {
         let words = [name, "--exact"];
         let seen = self.execute(program, &words);
-        if program.number.is_some() && !matches!(seen, Seen::Survived { .. }) {
+        if program.number.is_some() && !matches!(seen, Verdict::Survived { .. }) {
             let control = self.execute(&Program { number: None, ..program.clone() }, &words);
-            if !matches!(control, Seen::Survived { .. }) {
-                return Seen::Survived { seconds: program.start.elapsed().as_secs_f64() };
+            if !matches!(control, Verdict::Survived { .. }) {
+                return Verdict::Survived { seconds: program.start.elapsed().as_secs_f64() };
             }
         }
         seen
     }
 
-    fn said(&self) -> PathBuf {
+    fn output(&self) -> PathBuf {
         self.target.join(format!("output-{}.txt", self.worker))
     }
 
-    fn execute(&self, program: &Program<'_>, words: &[&str]) -> Seen {
-        // Whoever is killed leaves files behind.
+    fn execute(&self, program: &Program<'_>, words: &[&str]) -> Verdict {
+        // A killed process leaves temporary files behind.
         let files = self.target.join(format!("tmp{}", self.worker));
         let emptied = if files.exists() { fs::remove_dir_all(&files) } else { Ok(()) };
         if let Err(error) = emptied.and_then(|()| fs::create_dir_all(&files)) {
-            return Seen::DoesNotBuild(format!("{}: {error}", files.display()));
+            return Verdict::DoesNotBuild(format!("{}: {error}", files.display()));
         }
         let bounded = format!("ulimit -v {MEMORY_MAX}; exec \"$0\" \"$@\"");
         let mut command = Command::new("sh");
@@ -303,30 +309,30 @@ impl Workshop {
             .env("CARGO_MANIFEST_DIR", &program.dir)
             .env(VARIABLE, program.number.map_or_else(String::new, |number| number.to_string()))
             .env_remove("SEEDS");
-        // Tests beside the layers of seeds run as many as they do by themselves.
+        // Other layers use the tests' default seed counts.
         if program.seeds > 0 {
             command.env("SEEDS", program.seeds.to_string());
         }
-        match process::run(&mut command, &self.said(), program.limit, is_finding) {
+        match process::run(&mut command, &self.output(), program.limit, is_finding) {
             Ok(ended) => judge(&ended, program.start.elapsed().as_secs_f64()),
-            Err(why) => Seen::DoesNotBuild(why),
+            Err(why) => Verdict::DoesNotBuild(why),
         }
     }
 }
 
-fn judge(ended: &Ended, seconds: f64) -> Seen {
-    let words = failure(&ended.said);
+fn judge(ended: &Ended, seconds: f64) -> Verdict {
+    let words = failure(&ended.output);
     match (ended.success, words) {
-        (Some(true), _) => Seen::Survived { seconds },
+        (Some(true), _) => Verdict::Survived { seconds },
         (_, Some(words)) => {
-            let words = words.chars().take(WORDS_MAX).collect();
-            Seen::Caught { words, killer: killer(&ended.said), seconds }
+            let words = words.chars().take(MESSAGE_MAX).collect();
+            Verdict::Caught { words, killer: killer(&ended.output), seconds }
         }
         (Some(false), None) => {
-            // Whatever failed has no words of a check; what a run never showed is no mistake seen.
-            let last = ended.said.lines().last().unwrap_or("it said nothing");
-            Seen::DoesNotBuild(format!("failed without a finding: {last}"))
+            // No check failed. A coverage failure, for example, does not count as a catch.
+            let last = ended.output.lines().last().unwrap_or("no output");
+            Verdict::DoesNotBuild(format!("exited with an error, but no check failed: {last}"))
         }
-        (None, None) => Seen::Endless { seconds },
+        (None, None) => Verdict::TimedOut { seconds },
     }
 }

@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 
 use crate::source::{Change, Function, Sources, splice};
 
-/// Names the variant that runs, by its number.
+/// The environment variable that holds the number of the active mutant.
 pub(crate) const VARIABLE: &str = "MUTANT";
 
-/// Stands at the end of each package's root.
+/// Code appended to each crate root.
 const SWITCH: &str = "
-/// Which variant runs.
+/// Returns the number of the active mutant.
 pub(crate) fn mutant() -> usize {
     static NUMBER: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
         std::env::var(\"MUTANT\").ok().and_then(|text| text.parse().ok()).unwrap_or(usize::MAX)
@@ -24,26 +24,26 @@ pub(crate) fn mutant() -> usize {
 }
 ";
 
-/// Lines of a woven text, and the mutants that they are of.
+/// A line range of a generated file, and the mutants that it belongs to.
 type Place = (Range<usize>, Vec<usize>);
 
 /// Variants of the functions of several files.
-pub(crate) struct Weave<'a> {
+pub(crate) struct Schemata<'a> {
     sources: &'a Sources,
     /// The files that have, or had, variants.
     files: BTreeSet<PathBuf>,
-    /// By file and function, the mutants with their bodies.
+    /// The body of each mutant, by file and function.
     variants: BTreeMap<(PathBuf, usize), BTreeMap<usize, String>>,
-    /// By file, which lines of the woven text are of which mutants; the narrowest come first.
+    /// The line ranges of each generated file, narrowest first.
     places: BTreeMap<PathBuf, Vec<Place>>,
-    /// What the compiler says of those that would not build alone either.
+    /// The compiler error of each mutant that would not build on its own either.
     pub(crate) unbuildable: BTreeMap<usize, String>,
-    /// The names of functions that run while the program is compiled: these cannot ask which variant
-    /// runs. All others of a woven file do without their `const`.
+    /// Functions evaluated at compile time, which cannot read the variable. All other functions in
+    /// a changed file lose their `const`.
     constant: BTreeSet<String>,
 }
 
-impl<'a> Weave<'a> {
+impl<'a> Schemata<'a> {
     pub(crate) fn new(sources: &'a Sources) -> Self {
         Self {
             sources,
@@ -81,11 +81,11 @@ impl<'a> Weave<'a> {
         self.variants.values().flat_map(BTreeMap::keys).copied().collect()
     }
 
-    /// The woven text of every file that changes.
+    /// Returns the generated text of every changed file.
     pub(crate) fn texts(&mut self) -> BTreeMap<PathBuf, String> {
         let mut woven = BTreeMap::new();
         for file in &self.files {
-            let (text, places) = self.weave(file);
+            let (text, places) = self.generate(file);
             self.places.insert(file.clone(), places);
             woven.insert(file.clone(), text);
         }
@@ -97,7 +97,7 @@ impl<'a> Weave<'a> {
         woven
     }
 
-    fn weave(&self, file: &Path) -> (String, Vec<Place>) {
+    fn generate(&self, file: &Path) -> (String, Vec<Place>) {
         let source = &self.sources.0[file];
         let (text, mut out, mut places) = (&source.text, String::new(), Vec::new());
         let line = |out: &str| out.matches('\n').count();
@@ -132,10 +132,10 @@ impl<'a> Weave<'a> {
         (out + &text[done..], places)
     }
 
-    /// Takes out the mutants in whose lines the compiler found errors; or says that there are none.
-    pub(crate) fn forget_blamed(&mut self, said: &str) -> bool {
+    /// Removes the mutants whose lines have compiler errors. Returns whether a retry can help.
+    pub(crate) fn forget_blamed(&mut self, output: &str) -> bool {
         let (mut blamed, constant) = (BTreeSet::new(), self.constant.len());
-        for Blame { error, file, line } in blames(said) {
+        for Blame { error, file, line } in blames(output) {
             if error.contains("cannot call non-const") {
                 blamed.extend(self.keep_constant(error));
                 continue;
@@ -143,7 +143,7 @@ impl<'a> Weave<'a> {
             let mut places = self.places.get(Path::new(file)).into_iter().flatten();
             let Some((_, who)) = places.find(|(range, _)| range.contains(&line)) else { continue };
             blamed.extend(who);
-            if let ([mutant], false) = (&who[..], error.contains(ONLY_TOGETHER)) {
+            if let ([mutant], false) = (&who[..], error.contains(SHARED_BUILD_ONLY)) {
                 self.unbuildable.entry(*mutant).or_insert_with(|| error.to_owned());
             }
         }
@@ -154,7 +154,7 @@ impl<'a> Weave<'a> {
         !blamed.is_empty() || self.constant.len() > constant
     }
 
-    /// Leaves a function `const` whose name is in an error; gives the mutants that change it.
+    /// Keeps the function named in `error` as `const`, and returns the mutants that change it.
     fn keep_constant(&mut self, error: &str) -> Vec<usize> {
         let path = error.split('`').nth(1).unwrap_or_default();
         let name = path.rsplit("::").next().unwrap_or_default();
@@ -170,20 +170,20 @@ impl<'a> Weave<'a> {
     }
 }
 
-/// An error that weaving can cause in a mutant that builds on its own, since all variants of a
-/// function must have one type.
-const ONLY_TOGETHER: &str = "incompatible types";
+/// An error that the shared build can cause in a valid mutant, since all variants of a function
+/// must have one type.
+const SHARED_BUILD_ONLY: &str = "incompatible types";
 
-/// An error of the compiler, and the line where it is, from zero on.
+/// A compiler error and its zero-based line.
 struct Blame<'a> {
     error: &'a str,
     file: &'a str,
     line: usize,
 }
 
-fn blames(said: &str) -> impl Iterator<Item = Blame<'_>> {
+fn blames(output: &str) -> impl Iterator<Item = Blame<'_>> {
     let mut open = None;
-    said.lines().filter_map(move |line| {
+    output.lines().filter_map(move |line| {
         if line.starts_with("error") || line.starts_with("warning") {
             open = line.starts_with("error").then_some(line);
         }
@@ -195,13 +195,13 @@ fn blames(said: &str) -> impl Iterator<Item = Blame<'_>> {
     })
 }
 
-/// The root of the package that a file is of.
+/// Returns the crate root of the package that contains `file`.
 fn root_of(file: &Path) -> PathBuf {
     let sources = file.ancestors().find(|dir| dir.ends_with("src"));
     sources.unwrap_or(Path::new("src")).join("lib.rs")
 }
 
-/// The `Iterator` bound of a function that returns `impl Iterator`.
+/// Returns the `Iterator` bound of a function that returns `impl Iterator`.
 fn iterator_of(header: &str) -> Option<&str> {
     let (_, bound) = header.strip_suffix(" {")?.split_once("-> impl ")?;
     Some(bound).filter(|bound| bound.contains("Iterator<") && !bound.contains('+'))

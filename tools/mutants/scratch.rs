@@ -10,19 +10,19 @@ use std::process::Command;
 
 use crate::layer::Layer;
 
-/// A copy of everything that is tracked, or would be.
+/// A copy of all files that git tracks or would track.
 pub(crate) struct Scratch {
     root: PathBuf,
     tree: PathBuf,
     target: PathBuf,
-    /// What stood in the files that a mutant changed: the tree at the root may change meanwhile.
-    unbroken: Vec<(PathBuf, String)>,
-    /// Of everything that a layer may read.
+    /// The original text of each mutated file. The real tree may change during a run.
+    originals: Vec<(PathBuf, String)>,
+    /// A hash of every file that a layer may read.
     hash: u64,
 }
 
 impl Scratch {
-    /// Brings the copy up to date with the tree at `root`. Each lane has a copy of its own.
+    /// Updates the copy from the tree at `root`. Each lane has its own copy.
     pub(crate) fn open(root: &Path, files: &[PathBuf], lane: Option<&str>) -> Result<Self, String> {
         let base = root.join("target/mutants");
         let base = lane.map_or(base.clone(), |lane| base.join(lane));
@@ -30,7 +30,7 @@ impl Scratch {
             root: root.to_owned(),
             tree: base.join("tree"),
             target: base.join("build"),
-            unbroken: Vec::new(),
+            originals: Vec::new(),
             hash: 0,
         };
         for file in files {
@@ -66,7 +66,7 @@ impl Scratch {
         Ok(bytes)
     }
 
-    /// Whether a layer passed on a copy like this, when the same mutants were built.
+    /// Returns whether `layer` has passed on identical sources with the same shared build.
     pub(crate) fn has_passed(&self, layer: Layer, built: u64) -> bool {
         fs::read_to_string(self.passed(layer)).is_ok_and(|text| text == self.mark(built))
     }
@@ -77,7 +77,6 @@ impl Scratch {
         fs::write(&path, mark).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// Of everything that a layer may read.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
@@ -90,9 +89,9 @@ impl Scratch {
         self.target.join(format!("passed-{layer}"))
     }
 
-    /// A test or a module that was removed must not go on living in the copy.
+    /// Deletes files that no longer exist in the real tree.
     fn remove_others(&self, dir: &Path, files: &[PathBuf]) -> Result<(), String> {
-        let failed = |error| format!("cannot tidy {}: {error}", dir.display());
+        let failed = |error| format!("cannot remove stale files from {}: {error}", dir.display());
         for entry in fs::read_dir(dir).map_err(failed)? {
             let path = entry.map_err(failed)?.path();
             if path.is_dir() {
@@ -109,7 +108,7 @@ impl Scratch {
 
     /// Writes the files of one mutant, to be built on its own.
     pub(crate) fn apply(&mut self, texts: &BTreeMap<PathBuf, String>) -> Result<(), String> {
-        // What was built before is no longer of the texts that were there then.
+        // This build invalidates the cached texts of the shared build.
         let woven = self.target.join("woven");
         if woven.exists() {
             fs::remove_dir_all(&woven).map_err(|error| format!("{}: {error}", woven.display()))?;
@@ -126,8 +125,8 @@ impl Scratch {
         fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// Writes another text into a file, until it is restored. A text that it was replaced by the last
-    /// time gets the time that it had then: a run that was stopped goes on with what it had built.
+    /// Replaces a file until `restore`. If the text equals the previous replacement, the previous
+    /// modification time is reused, so an interrupted run keeps its build.
     pub(crate) fn replace(&mut self, file: &Path, text: &str) -> Result<(), String> {
         self.keep(file)?;
         let (path, last) = (self.tree.join(file), self.target.join("woven").join(file));
@@ -139,21 +138,21 @@ impl Scratch {
             return open.and_then(|file| file.set_modified(time)).map_err(failed);
         }
         last.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
-        // Written no earlier than the file itself, so that nothing older is taken for built.
+        // Written after the file itself, so its time never makes a stale build look current.
         fs::write(&last, text).map_err(failed)
     }
 
     fn keep(&mut self, file: &Path) -> Result<(), String> {
         let path = self.tree.join(file);
-        if self.unbroken.iter().all(|(kept, _)| *kept != path) {
-            self.unbroken.push((path, self.read(file)?));
+        if self.originals.iter().all(|(kept, _)| *kept != path) {
+            self.originals.push((path, self.read(file)?));
         }
         Ok(())
     }
 
-    /// Takes back whatever was changed.
+    /// Reverts all changes.
     pub(crate) fn restore(&mut self) -> Result<(), String> {
-        self.unbroken.drain(..).try_for_each(|(path, text)| {
+        self.originals.drain(..).try_for_each(|(path, text)| {
             fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))
         })
     }

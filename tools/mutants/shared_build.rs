@@ -1,61 +1,61 @@
-//! The shared build that holds all woven mutants.
+//! The shared build, which contains every mutant that changes only function bodies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalogue::{Kind, Mutant};
-use crate::layer::{Layer, Seen};
+use crate::layer::{Layer, Verdict};
+use crate::runner::{Built, Run, Runner};
+use crate::schemata::Schemata;
 use crate::scratch::{Scratch, hash};
 use crate::source::Sources;
-use crate::weave::Weave;
-use crate::workshop::{Built, Run, Workshop};
 
-pub(crate) struct Together {
-    /// The mutants that are in it, by their places among those that were chosen.
+pub(crate) struct SharedBuild {
+    /// The indexes of the included mutants in the chosen list.
     pub(crate) numbers: BTreeSet<usize>,
-    /// What the compiler says of those that no build can hold.
+    /// The compiler error of each mutant that does not build at all.
     pub(crate) unbuildable: BTreeMap<usize, String>,
     built: BTreeMap<Layer, Built>,
-    /// Of the texts that were built.
+    /// A hash of the sources that were built.
     pub(crate) hash: u64,
 }
 
-impl Together {
-    /// Builds what all layers run, with all mutants that are no more than other bodies of functions.
+impl SharedBuild {
+    /// Builds the programs of all `layers`, dropping mutants until they compile.
     pub(crate) fn build(
-        workshop: &Workshop,
+        runner: &Runner,
         scratch: &mut Scratch,
         sources: &Sources,
         chosen: &[&Mutant],
         layers: &BTreeSet<Layer>,
     ) -> Result<Self, String> {
-        let mut weave = Weave::new(sources);
+        let mut schemata = Schemata::new(sources);
         for (number, mutant) in chosen.iter().enumerate() {
             // A stale mutant is reported in its row.
             if mutant.kind != Kind::Compile
                 && let Ok(changes) = &mutant.changes
             {
-                weave.add(number, changes);
+                schemata.add(number, changes);
             }
         }
         'woven: loop {
-            let texts = weave.texts();
+            let texts = schemata.texts();
             for (file, text) in &texts {
                 scratch.replace(file, text)?;
             }
             let mut built = BTreeMap::new();
             for layer in layers {
-                match workshop.build(*layer) {
+                match runner.build(*layer) {
                     Ok(programs) => {
                         built.insert(*layer, programs);
                     }
-                    Err(said) if weave.forget_blamed(&said) => {
+                    Err(output) if schemata.forget_blamed(&output) => {
                         scratch.restore()?;
                         continue 'woven;
                     }
-                    Err(said) => return Err(format!("{layer} does not build: {said}")),
+                    Err(output) => return Err(format!("{layer} does not build: {output}")),
                 }
             }
-            let (numbers, unbuildable) = (weave.mutants(), weave.unbuildable);
+            let (numbers, unbuildable) = (schemata.mutants(), schemata.unbuildable);
             println!("{} of {} mutants are in one build", numbers.len(), chosen.len());
             let hash = texts
                 .values()
@@ -68,7 +68,7 @@ impl Together {
         self.built.keys().copied()
     }
 
-    pub(crate) fn run(&self, workshop: &Workshop, layer: Layer, run: &Run<'_>) -> Seen {
-        workshop.run(layer, &self.built[&layer], run)
+    pub(crate) fn run(&self, runner: &Runner, layer: Layer, run: &Run<'_>) -> Verdict {
+        runner.run(layer, &self.built[&layer], run)
     }
 }

@@ -1,4 +1,4 @@
-//! How much of a replica is real, and how a seed is run with so much of it.
+//! Selects how much of a replica is production code, and runs seeds at that depth.
 
 use std::fmt;
 
@@ -9,14 +9,14 @@ use paxos_storage::sim::SimWal;
 
 use crate::store;
 
-/// How much of a replica is real.
+/// How much of each replica is production code.
 #[derive(Clone, Copy, clap::ValueEnum)]
 pub(crate) enum Depth {
-    /// The protocol.
+    /// The protocol, on disks that may lose any suffix of the writes not yet proved durable.
     Core,
-    /// The protocol and the write-ahead log.
+    /// Adds the write-ahead log, on disks that may lose any sector not yet fsynced.
     Log,
-    /// The whole node, with clients and a state machine.
+    /// Adds the whole node, with clients and a state machine.
     Node,
 }
 
@@ -31,7 +31,6 @@ impl fmt::Display for Depth {
 }
 
 impl Depth {
-    /// Runs a seed.
     pub(crate) fn run(self, seed: u64, limits: &Limits) -> Outcome {
         match self {
             Self::Core => run_seed(seed, limits),
@@ -40,7 +39,7 @@ impl Depth {
         }
     }
 
-    /// Measures a seed of a partial partition.
+    /// Runs one seed of a partial partition and measures the downtime.
     pub(crate) fn measure(self, seed: u64, case: Case, limits: &Limits) -> Measured {
         match self {
             Self::Core => {
@@ -60,30 +59,31 @@ mod tests {
         assert_eq!(Depth::Node.run(seed, &Limits::default()).violation, None, "seed {seed}");
     }
 
-    /// A quorum needed a replica whose snapshot came a few bytes in each round trip, as the simulator had drawn it. In
-    /// the first seed such replicas also won one election after the other (E10).
+    /// A quorum needed a replica whose snapshot arrived a few bytes per round trip. In the first
+    /// seed, such replicas also won election after election (E10).
     #[test]
     fn a_quorum_that_waits_for_a_snapshot_serves_in_time() {
         assert_pass(42_012_128);
         assert_pass(42_016_061);
     }
 
-    /// A lie left a hole in a log. The second start after it doubted an empty slot more than the first, and the checker asked
-    /// for a new cause.
+    /// A lying fsync left a hole in a log. The second restart reported one more lost vote than the
+    /// first, for an empty slot, and the checker demanded a new cause for it.
     #[test]
     fn a_hole_that_is_not_mended_is_a_cause_of_doubt() {
         assert_pass(42_020_293);
     }
 
-    /// The simulator flipped a bit in each of the two copies of a value.
+    /// The simulator flipped a bit in both copies of a value.
     #[test]
     fn no_slot_rots_twice() {
         assert_eq!(Depth::Log.run(41_064_645, &Limits::default()).violation, None);
         assert_pass(42_035_581);
     }
 
-    /// A voter granted a lease, committed a change that ended leases and all slots before it governs, started again and
-    /// campaigned. R13 allows that; the checker held it to the old terms.
+    /// A voter granted a lease, committed a change that ends leases and every slot before the
+    /// change takes effect, restarted and campaigned. R13 allows that, but the checker applied the
+    /// old lease terms.
     #[test]
     fn a_start_beyond_the_end_of_leases_sits_none_out() {
         for (depth, seed) in [
@@ -96,29 +96,32 @@ mod tests {
         }
     }
 
-    /// A bit rotted unseen in the log of the one voter that a change left. The simulator asked it to serve with nobody
-    /// to repair it.
+    /// A membership change left a single voter, whose log had undetected bit rot. The simulator
+    /// expected it to serve although no peer could repair it.
     #[test]
     fn who_is_left_alone_with_a_damaged_log_is_stranded() {
         let outcome = Depth::Log.run(118_672, &Limits::default());
         assert_eq!((outcome.violation, outcome.totals.stranded), (None, 1));
     }
 
-    /// A page of a promise came again, with a longer prefix, before the last page. The candidate dropped it (Q2), and
-    /// proposed in that prefix what it had been told is chosen there. The monitor held it to the repetition (P3).
+    /// A page of a promise was retransmitted with a longer prefix, before the last page arrived.
+    /// The candidate dropped it (Q2) and proposed, within that prefix, the values reported as
+    /// chosen. The monitor wrongly checked it against the retransmitted page (P3).
     #[test]
     fn a_page_that_comes_again_reports_no_longer_prefix() {
         assert_eq!(Depth::Core.run(627_471, &Limits::default()).violation, None);
     }
 
-    /// A peer said in its new life that it had trimmed what a replica lacked. Before that life was on the replica's disk,
-    /// a page of the life before came, with a lower trim. The replica refused it; the monitor took it for the last word (N6).
+    /// A peer's new incarnation reported that it had trimmed slots a replica lacked. Before the
+    /// replica had persisted that incarnation, a page with a lower trim point arrived from the
+    /// previous one. The replica refused the page, but the monitor treated it as current (N6).
     #[test]
     fn a_page_of_an_earlier_life_takes_no_trim_back() {
         assert_eq!(Depth::Core.run(690_323, &Limits::default()).violation, None);
     }
 
-    /// The simulator healed a bare quorum, one of which had yet to find that it lost a committed value (X3).
+    /// The simulator healed a minimal quorum, and one member had yet to discover that it had lost a
+    /// committed value (X3).
     #[test]
     fn who_will_find_damage_is_not_relied_on() {
         assert_pass(42_041_837);

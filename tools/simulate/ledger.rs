@@ -1,9 +1,8 @@
-//! Long runs in blocks: a file says which are done, so that a run goes on where it was stopped.
+//! Splits long runs into blocks and records each in a ledger file, so that a run can resume.
 //!
-//! A line for each whole block: the commit, what was run, from which seed on and how many, what came
-//! of it, how long it took, and which faults, messages or marks it never showed. A block that was
-//! stopped half-way has no line; it is run again, as is one that failed. A long run fails for what none of
-//! its blocks showed.
+//! Each finished block adds a line with the commit, settings, seed range, result, duration, and the
+//! faults, messages or marks that never occurred. Interrupted and failed blocks run again. A long
+//! run fails if some event occurred in none of its blocks.
 
 use std::fmt;
 use std::fs::{self, OpenOptions};
@@ -17,7 +16,7 @@ use paxos_core::sim::{Profile, Totals};
 use crate::arguments::Arguments;
 use crate::many::{Report, run_range, show_failure};
 
-/// What has to be the same for two blocks to belong together.
+/// The settings that all blocks of one run share.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Campaign {
     commit: String,
@@ -51,7 +50,7 @@ impl Campaign {
         }
     }
 
-    /// The line of a block.
+    /// Formats the ledger line of a block.
     fn line(&self, first: u64, report: &Report) -> String {
         let result = if report.failed.is_empty() {
             "ok".to_owned()
@@ -72,10 +71,10 @@ impl Campaign {
         )
     }
 
-    /// The blocks of this campaign that ran to their end and broke nothing, by their first seeds.
+    /// Returns this campaign's passed blocks, ordered by first seed.
     fn passed<'a>(&self, ledger: &'a str) -> Vec<Block<'a>> {
         let own = format!("{self} ");
-        // The last line may have been cut off.
+        // The last line may be truncated.
         let whole = ledger.lines().filter(|line| line.starts_with(&own) && line.ends_with(" end"));
         let passed = whole.filter(|line| word(line, "result") == Some("ok"));
         let mut blocks: Vec<Block<'_>> = passed.filter_map(Block::of).collect();
@@ -83,7 +82,7 @@ impl Campaign {
         blocks
     }
 
-    /// The first seed that has not passed in this campaign, from `first` on.
+    /// Returns the first seed at or after `first` that has not passed.
     fn resume(&self, ledger: &str, first: u64) -> u64 {
         let mut next = first;
         for Block { seeds, .. } in self.passed(ledger) {
@@ -94,7 +93,7 @@ impl Campaign {
         next
     }
 
-    /// What none of the blocks with some of these seeds showed.
+    /// Returns the events missing from every block that overlaps `seeds`.
     fn never<'a>(&self, ledger: &'a str, seeds: &Range<u64>) -> Vec<&'a str> {
         let blocks = self.passed(ledger).into_iter();
         let blocks = blocks.filter(|of| of.seeds.start < seeds.end && seeds.start < of.seeds.end);
@@ -106,7 +105,7 @@ impl Campaign {
     }
 }
 
-/// What a line says of a block.
+/// A parsed ledger line.
 struct Block<'a> {
     seeds: Range<u64>,
     missing: Vec<&'a str>,
@@ -128,7 +127,7 @@ fn field(line: &str, name: &str) -> Option<u64> {
     word(line, name)?.parse().ok()
 }
 
-/// The commit that is checked out, and a checksum of how files differ from it, if they do.
+/// Returns the current commit, plus a checksum of any uncommitted changes.
 fn commit() -> String {
     let git = |words: &[&str]| {
         let output = Command::new("git").args(words).output().ok()?;
@@ -144,7 +143,7 @@ fn commit() -> String {
     }
 }
 
-/// Runs the seeds in blocks and keeps the ledger; stops after a block with a failed seed.
+/// Runs the seeds in blocks and updates the ledger. Stops after a block with a failed seed.
 pub(crate) fn run_blocks(path: &Path, arguments: &Arguments) -> io::Result<ExitCode> {
     let campaign = Campaign::new(commit(), arguments);
     let ledger = match fs::read_to_string(path) {
@@ -155,7 +154,7 @@ pub(crate) fn run_blocks(path: &Path, arguments: &Arguments) -> io::Result<ExitC
     let end = arguments.first + arguments.seeds;
     let mut first = campaign.resume(&ledger, arguments.first);
     if first > arguments.first {
-        println!("goes on at seed {first}: the ledger has what is before it");
+        println!("resuming at seed {first}; the ledger has the earlier ones");
     }
     let mut file = OpenOptions::new().create(true).append(true).open(path)?;
     if !ledger.is_empty() && !ledger.ends_with('\n') {
@@ -165,7 +164,7 @@ pub(crate) fn run_blocks(path: &Path, arguments: &Arguments) -> io::Result<ExitC
         let seeds = arguments.block.min(end - first);
         let report = run_range(first, seeds, arguments);
         if report.failed.is_empty() && report.totals.seeds < seeds {
-            return Err(io::Error::other("a block was not run to its end"));
+            return Err(io::Error::other("a block ended before all its seeds had run"));
         }
         let line = campaign.line(first, &report);
         file.write_all(line.as_bytes())?;
@@ -182,7 +181,7 @@ pub(crate) fn run_blocks(path: &Path, arguments: &Arguments) -> io::Result<ExitC
     let never = campaign.never(&ledger, &(arguments.first..end));
     let is_long = arguments.seeds >= Totals::LONG_RUN && arguments.limits.profile == Profile::Mixed;
     if is_long && !never.is_empty() {
-        println!("never happened, so nothing is shown about it: {}", never.join(", "));
+        println!("no coverage, because these never happened: {}", never.join(", "));
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
@@ -216,12 +215,12 @@ mod tests {
         ledger += &one.line(0, &report(100, &[]));
         ledger += &other.line(100, &report(100, &[]));
         assert_eq!((one.resume(&ledger, 0), other.resume(&ledger, 0)), (100, 0));
-        // A block that is missing in between is run before what follows it.
+        // A gap is filled before later blocks are skipped.
         ledger += &one.line(200, &report(100, &[]));
         assert_eq!(one.resume(&ledger, 0), 100);
         ledger += &one.line(100, &report(100, &[117, 150]));
         assert!(ledger.contains("result=FAILED:117,150"));
-        assert_eq!(one.resume(&ledger, 0), 100, "what failed fails again");
+        assert_eq!(one.resume(&ledger, 0), 100, "a failed block runs again");
         ledger += &one.line(100, &report(100, &[]));
         assert_eq!(one.resume(&ledger, 0), 300);
     }

@@ -1,4 +1,4 @@
-//! Runs simulated clusters from seeds, and prints every seed that breaks an invariant.
+//! Runs simulated clusters from seeds, and prints every seed that violates an invariant.
 //!
 //! ```text
 //! cargo run --release --example simulate -- --seeds 1000
@@ -6,10 +6,10 @@
 //! cargo run --release --example simulate -- --presets
 //! ```
 //!
-//! Exits with 1 if a seed failed, or if many seeds never showed a fault that they must show; with
-//! 2 if the arguments make no sense.
+//! Exits with 1 if a seed fails or a large run never triggers a required fault, and with 2 if the
+//! arguments are invalid.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program talks to its user")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod arguments;
 mod depth;
@@ -28,7 +28,7 @@ use many::run_many;
 use presets::run_presets;
 use replay::replay;
 
-/// A seed makes and forgets a hundred thousand small things.
+/// Each seed makes about 100,000 small, short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! Many seeds, on all processors.
+//! Runs a range of seeds in parallel.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,35 +10,34 @@ use paxos_core::sim::{Profile, Totals};
 use crate::arguments::Arguments;
 use crate::replay::traced;
 
-/// With so many seeds every fault must have been seen.
-const SEEDS_TELLING: u64 = 500;
-/// After so many failures the rest teaches nothing more.
+/// A run of at least this many seeds must trigger every fault.
+const COVERAGE_SEEDS_MIN: u64 = 500;
+/// The run stops after this many failed seeds.
 const FAILURES_MAX: usize = 10;
-/// A failed seed shows so many of its last events.
+/// The number of trailing events printed for a failed seed.
 const EVENTS_SHOWN: usize = 60;
 
-/// What came of a range of seeds.
+/// The results of a range of seeds.
 pub(crate) struct Report {
-    /// What they saw.
     pub(crate) totals: Totals,
-    /// The seeds that broke an invariant, in order.
+    /// The seeds that violated an invariant, in ascending order.
     pub(crate) failed: Vec<u64>,
-    /// How many were to be run.
+    /// The number of seeds requested.
     pub(crate) asked: u64,
-    /// How long it took.
+    /// Wall-clock time.
     pub(crate) seconds: f64,
-    /// How long processors were busy with it; as long as it took where nobody can say.
+    /// CPU seconds over all threads, or their wall-clock time if CPU time is unavailable.
     pub(crate) busy: f64,
 }
 
-/// How long a processor has been busy with this thread.
+/// Returns the CPU time of this thread.
 fn busy_seconds() -> Option<f64> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     let nanos: u64 = text.split(' ').next()?.parse().ok()?;
     Some(Duration::from_nanos(nanos).as_secs_f64())
 }
 
-/// Runs seeds on as many threads as the arguments say.
+/// Runs `seeds` seeds from `first` on the configured number of threads.
 pub(crate) fn run_range(first: u64, seeds: u64, arguments: &Arguments) -> Report {
     let start = Instant::now();
     let next = AtomicU64::new(first);
@@ -80,21 +79,21 @@ pub(crate) fn run_range(first: u64, seeds: u64, arguments: &Arguments) -> Report
     Report { totals, failed, asked: seeds, seconds: start.elapsed().as_secs_f64(), busy }
 }
 
-/// Runs the seeds and tells what they saw.
+/// Runs the seeds and prints the totals.
 pub(crate) fn run_many(arguments: &Arguments) -> ExitCode {
     let report = run_range(arguments.first, arguments.seeds, arguments);
     println!("{}", report.totals);
-    tell_speed(&report, arguments);
+    print_speed(&report, arguments);
     verdict(&report, arguments)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "rates for people")]
-fn tell_speed(report: &Report, arguments: &Arguments) {
+#[expect(clippy::cast_precision_loss, reason = "rates are printed rounded")]
+fn print_speed(report: &Report, arguments: &Arguments) {
     let Report { totals, seconds, busy, .. } = report;
     let (seeds, events) = (totals.seeds as f64, totals.events as f64);
     println!(
-        "{} seeds in {seconds:.1} s: {:.0} seeds a second; a core runs {:.0} seeds and {:.0} \
-         events a second at depth {}",
+        "{} seeds in {seconds:.1} s: {:.0} seeds/s; per core {:.0} seeds/s and {:.0} events/s \
+         at depth {}",
         totals.seeds,
         seeds / seconds,
         seeds / busy,
@@ -109,22 +108,22 @@ fn verdict(report: &Report, arguments: &Arguments) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let missing = report.totals.missing();
-    // A profile alone need not show every fault; all of them together must.
-    let telling =
-        report.totals.seeds >= SEEDS_TELLING && arguments.limits.profile == Profile::Mixed;
-    if telling && !missing.is_empty() {
-        println!("never happened, so nothing is shown about it: {}", missing.join(", "));
+    // Only the mixed profile is expected to trigger every fault.
+    let needs_coverage =
+        report.totals.seeds >= COVERAGE_SEEDS_MIN && arguments.limits.profile == Profile::Mixed;
+    if needs_coverage && !missing.is_empty() {
+        println!("no coverage, because these never happened: {}", missing.join(", "));
         return ExitCode::FAILURE;
     }
     println!("no invariant was broken");
     ExitCode::SUCCESS
 }
 
-/// Shows the end of the first of these seeds.
+/// Prints the last events of the first failed seed.
 pub(crate) fn show_failure(failed: &[u64], arguments: &Arguments) {
     let Some(seed) = failed.first() else { return };
     println!(
-        "\nfailed: {failed:?}; replay with --seed {seed} --trace, beside the other arguments of this run"
+        "\nfailed: {failed:?}; to replay, add --seed {seed} --trace to the arguments of this run"
     );
     println!("\nthe last events of seed {seed}:");
     let trace = traced(*seed, arguments).trace.to_string();

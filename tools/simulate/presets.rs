@@ -1,4 +1,4 @@
-//! How long clusters do not serve when some of their links break, as a table.
+//! Prints a table of downtime in partial partitions.
 
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -10,7 +10,7 @@ use paxos_core::sim::{Case, Downtime, SERVE_WITHIN, STAY};
 
 use crate::arguments::Arguments;
 
-/// What came of all seeds of a case.
+/// The results of all seeds of one case.
 #[derive(Default)]
 struct Row {
     measured: Vec<Downtime>,
@@ -20,7 +20,7 @@ struct Row {
 /// Measures every case, and prints a line for each.
 pub(crate) fn run_presets(arguments: &Arguments) -> ExitCode {
     println!(
-        "down-time in election timeouts, {} seeds each, at depth {}; bounds: {SERVE_WITHIN} to \
+        "downtime in election timeouts, {} seeds each, at depth {}; limits: {SERVE_WITHIN} to \
          serve and to settle, then {STAY} without a campaign\n",
         arguments.seeds, arguments.depth
     );
@@ -67,7 +67,7 @@ fn run_case(case: Case, arguments: &Arguments) -> Row {
     row
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a mean for people")]
+#[expect(clippy::cast_precision_loss, reason = "the mean is printed rounded")]
 fn line(case: Case, measured: &mut [Downtime]) -> String {
     let Case { preset, replicas } = case;
     let Some(unit) = measured.first().map(|downtime| downtime.election_timeout) else {

@@ -1,4 +1,4 @@
-//! One seed again.
+//! Replays one seed.
 
 use std::fs;
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use paxos_core::sim::{Diagram, Limits, Measured, Outcome, Record};
 
 use crate::arguments::Arguments;
 
-/// Runs the seed and tells what came of it.
+/// Runs the seed and writes the requested outputs.
 pub(crate) fn replay(arguments: &Arguments) -> ExitCode {
     let outcome = traced(arguments.first, arguments);
     if let Some(path) = &arguments.trace_out
@@ -23,24 +23,24 @@ pub(crate) fn replay(arguments: &Arguments) -> ExitCode {
     {
         return ExitCode::from(2);
     }
-    let hash = outcome.hash.expect("a run that remembers its events has their hash");
+    let hash = outcome.hash.expect("a traced run has a hash");
     if arguments.print_hash {
         println!("{hash:032x}");
         return verdict(&outcome);
     }
     // The verdict comes first: a trace has thousands of lines.
     let code = verdict(&outcome);
-    match tell(&outcome, hash, arguments.trace) {
-        // A pager or `head` may have seen enough.
+    match print_outcome(&outcome, hash, arguments.trace) {
+        // A pager or `head` may close the pipe early.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            eprintln!("standard output: {error}");
+            eprintln!("cannot write to standard output: {error}");
             ExitCode::from(2)
         }
         _ => code,
     }
 }
 
-fn tell(outcome: &Outcome, hash: u128, with_trace: bool) -> io::Result<()> {
+fn print_outcome(outcome: &Outcome, hash: u128, with_trace: bool) -> io::Result<()> {
     let mut out = io::stdout().lock();
     if with_trace {
         write!(out, "{}", outcome.trace)?;
@@ -49,7 +49,7 @@ fn tell(outcome: &Outcome, hash: u128, with_trace: bool) -> io::Result<()> {
     writeln!(out, "seed {}: trace hash {hash:032x}", outcome.seed)
 }
 
-/// The picture of a run, in the form that the file's name asks for.
+/// Renders the run as HTML or SVG, depending on the file extension.
 fn diagram(outcome: &Outcome, arguments: &Arguments, path: &Path) -> String {
     let of = |record: &Record| record.replica.map(ReplicaId::number);
     let replicas = outcome.trace.records().filter_map(of).max().unwrap_or(1);
@@ -69,16 +69,16 @@ fn verdict(outcome: &Outcome) -> ExitCode {
     }
 }
 
-/// Writes a file, and says so if that fails.
+/// Writes a file. On failure, prints the error and returns `false`.
 fn write(path: &Path, text: &str) -> bool {
     let written = fs::write(path, text);
     if let Err(error) = &written {
-        eprintln!("{}: {error}", path.display());
+        eprintln!("cannot write {}: {error}", path.display());
     }
     written.is_ok()
 }
 
-/// A run that remembers all its events.
+/// Runs a seed and records all its events.
 pub(crate) fn traced(seed: u64, arguments: &Arguments) -> Outcome {
     let limits = Limits { trace_capacity: Some(usize::MAX), ..arguments.limits.clone() };
     let Some(case) = arguments.cases().last().copied() else {

@@ -1,4 +1,4 @@
-//! A small store under test at depth node, and what it is to do.
+//! The key-value store that runs at depth `node`, and its sequential specification.
 
 use std::collections::BTreeMap;
 
@@ -9,25 +9,25 @@ use paxos::sim::{Answer, Question, Rng, Simulation, digest_of};
 use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateMachine, async_trait};
 use serde::{Deserialize, Serialize};
 
-/// So many keys: few enough that clients meet.
+/// The number of keys, kept small so that clients contend.
 const KEYS: u64 = 3;
-/// Values are drawn from a few, so that swaps succeed now and then.
+/// The number of distinct values, kept small so that some swaps succeed.
 const VALUES: u64 = 5;
 
-/// A key and its value in an image.
+/// The size of a key and its value in a snapshot image.
 const PAIR_LEN: usize = 9;
 
-/// So many bytes go with some changes.
+/// The maximum padding of a command, in bytes.
 const PADDING_MAX: u64 = 16_000;
 
-/// What changes the store. Each names its key.
+/// A write to the key in the first field. The reply is the previous value.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) enum Change {
-    /// Lets the key hold this, and replies what it held.
+    /// Sets the value.
     Put(u8, u64),
-    /// Lets the key hold the second if it holds the first, and replies what it held.
+    /// Sets the third field as the value if the current value equals the second.
     Swap(u8, u64, u64),
-    /// Adds to what the key holds, and replies what it held.
+    /// Adds to the value.
     Add(u8, u64),
 }
 
@@ -38,7 +38,7 @@ impl Change {
         }
     }
 
-    /// What the key holds afterwards.
+    /// Returns the value after this change.
     fn after(&self, held: u64) -> u64 {
         match self {
             Self::Put(_, value) => *value,
@@ -49,7 +49,7 @@ impl Change {
     }
 }
 
-/// A change, and bytes that nobody looks at: without them no log would ever fill a segment.
+/// A change with unused padding, without which no log would fill a segment.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Padded {
     change: Change,
@@ -99,17 +99,17 @@ impl StateMachine for Store {
         }
         self.0.clear();
         for pair in image.chunks_exact(PAIR_LEN) {
-            let value = pair[1..].try_into().expect("what follows the key has eight bytes");
+            let value = pair[1..].try_into().expect("a value has eight bytes");
             self.0.insert(pair[0], u64::from_le_bytes(value));
         }
         Ok(())
     }
 }
 
-/// What the store is to do, one caller at a time.
-struct OneByOne;
+/// The sequential specification of the store.
+struct StoreSpec;
 
-impl Specification for OneByOne {
+impl Specification for StoreSpec {
     type State = u64;
     type Call = Question<Padded, u8>;
     type Reply = Answer<u64, u64>;
@@ -153,7 +153,9 @@ fn draw(rng: &mut Rng) -> Question<Padded, u8> {
     Question::Command(Padded { change, padding: Bytes::from(vec![0; length]) })
 }
 
-/// Clusters of nodes that hold the store.
+/// Returns a simulation of nodes that run the store.
 pub(crate) fn simulation() -> Simulation<Store> {
-    Simulation::new(Store::default, draw).digest(|store| digest_of(&store.0)).linearizable(OneByOne)
+    Simulation::new(Store::default, draw)
+        .digest(|store| digest_of(&store.0))
+        .linearizable(StoreSpec)
 }

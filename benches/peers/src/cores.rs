@@ -1,8 +1,8 @@
-//! W-core: protocols alone. Three replicas on one thread, messages handed over by function call, a log in memory that
-//! keeps every command until it is trimmed each 100,000.
+//! W-core: compares protocol cores. Three replicas run on one thread, pass messages by function
+//! call, and trim their in-memory logs every 100,000 commands.
 //!
-//! Each command enters as its own `Bytes` by its own call. Batching, ordering, and handing each command singly to be
-//! applied on all three replicas are inside the time; codecs and checksums are outside, as nothing crosses a wire.
+//! Each command is submitted separately as its own `Bytes`. The time includes batching, ordering
+//! and applying each command on all three replicas. It excludes codecs and checksums.
 
 use std::time::{Duration, Instant};
 
@@ -20,13 +20,13 @@ mod raft_rs;
 trait Replicas {
     fn elected() -> Self;
 
-    /// A command comes in, by itself.
+    /// Submits one command.
     fn enter(&mut self, command: Bytes);
 
-    /// Has what came in chosen, and applied on all replicas.
+    /// Commits the submitted commands and applies them on all replicas.
     fn drain(&mut self);
 
-    /// How many commands each replica has applied.
+    /// Returns how many commands each replica has applied.
     fn applied(&self) -> [u64; 3];
 }
 
@@ -54,7 +54,7 @@ struct Work {
     time: Duration,
 }
 
-/// A multiple of every number of commands in a drain.
+/// A multiple of every `per_drain` value.
 const CHUNK: u64 = 102_400;
 
 fn rate<R: Replicas>(work: &Work) -> f64 {
@@ -67,7 +67,7 @@ fn rate<R: Replicas>(work: &Work) -> f64 {
             replicas.drain();
         }
     };
-    // Memory is touched, and a log trimmed once.
+    // Warm up: touch the memory and trim the log once.
     chunk();
     let (begin, mut chunks) = (Instant::now(), 0);
     while begin.elapsed() < work.time {
@@ -75,7 +75,11 @@ fn rate<R: Replicas>(work: &Work) -> f64 {
         chunks += 1;
     }
     let took = begin.elapsed();
-    assert_eq!(replicas.applied(), [(chunks + 1) * CHUNK; 3], "all three applied it all");
+    assert_eq!(
+        replicas.applied(),
+        [(chunks + 1) * CHUNK; 3],
+        "every replica applied every command"
+    );
     (chunks * CHUNK) as f64 / took.as_secs_f64()
 }
 
@@ -89,9 +93,7 @@ pub(crate) fn measure(quick: bool) {
         Contender { name: "omnipaxos 0.2.4", is_peer: true, durability, rate: rate::<omni::Three> },
         Contender { name: "raft 0.7.0", is_peer: true, durability, rate: rate::<raft_rs::Three> },
     ];
-    println!(
-        "| payload | commands a second, by commands in a drain | durable | 1 | 16 | 64 | 1024 |"
-    );
+    println!("| payload | commands/s, by batch size | durable | 1 | 16 | 64 | 1024 |");
     println!("|---|---|---|---|---|---|---|");
     for bytes in [16, 1024] {
         let payload = Bytes::from(vec![1; bytes]);

@@ -1,31 +1,29 @@
-//! What is measured in turns, and the rows of the tables that it makes.
-//!
-//! Owns: the order of turns, medians and ratios. Knows nothing of who is measured.
+//! Measures contenders in interleaved rounds and prints their medians and ratios.
 
-/// One of those who do the same work.
+/// An implementation under comparison.
 pub(crate) struct Contender<W> {
     pub(crate) name: &'static str,
-    /// Whether it does the whole work: what only shows a bound of the machine is compared with nobody.
+    /// `false` for a baseline of the machine, which is left out of the ratio.
     pub(crate) is_peer: bool,
-    /// Where a command is when it counts as done.
+    /// Where a command is stored when it counts as done.
     pub(crate) durability: &'static str,
-    /// Does the work with all that is its own made anew, and says how many commands a second that was.
+    /// Runs the workload on a fresh instance and returns commands per second.
     pub(crate) rate: fn(&W) -> f64,
 }
 
-/// Lets all contenders do each work in turns, and prints a row for each, and how many times as much the first did as the
-/// best of the others in the same round.
+/// Runs every workload on every contender. Prints a row per contender, then the ratio of the first
+/// to the fastest other in the same round.
 pub(crate) fn compare<W>(what: &str, contenders: &[Contender<W>], works: &[W], rounds: usize) {
     let mut rows: Vec<String> = contenders
         .iter()
         .map(|contender| format!("| {what} | {} | {} |", contender.name, contender.durability))
         .collect();
-    let mut ratios = format!("| {what} | ours / the faster other, in the same round | |");
+    let mut ratios = format!("| {what} | ours / fastest other, per round | |");
     for work in works {
         let mut rates = vec![Vec::new(); contenders.len()];
         let mut factors = Vec::new();
         for round in 0..rounds {
-            // Nobody has the same neighbour before it each time.
+            // Rotate the order in each round.
             for place in 0..contenders.len() {
                 let at = (round + place) % contenders.len();
                 rates[at].push((contenders[at].rate)(work));
@@ -48,14 +46,14 @@ pub(crate) fn compare<W>(what: &str, contenders: &[Contender<W>], works: &[W], r
     println!("{ratios}");
 }
 
-/// The one in the middle; of two the higher.
+/// Returns the median, or the upper of the two middle values.
 pub(crate) fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
     sorted[sorted.len() / 2]
 }
 
-/// A rate as people read it.
+/// Formats a rate compactly.
 fn short(rate: f64) -> String {
     if rate >= 1e7 {
         format!("{:.1} M", rate / 1e6)

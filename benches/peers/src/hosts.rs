@@ -1,7 +1,7 @@
-//! W-host: whole libraries. Three nodes in one process, a log in memory, no network, and an empty command that has an
-//! empty reply. One thread has the clients and two have the nodes.
+//! W-host: compares whole libraries, with three in-process nodes, in-memory logs, no network, and
+//! empty commands and replies.
 //!
-//! Each client waits for the replies to what it asked before it asks again.
+//! Clients run in a closed loop on one thread. The nodes share two other threads.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,16 +17,16 @@ mod bare_task;
 pub(crate) mod openraft_nodes;
 mod our_nodes;
 
-/// Three nodes, one of which leads.
+/// Three nodes with an elected leader.
 trait Nodes: Sized {
     type Client: Send + 'static;
 
     fn start() -> impl Future<Output = Self>;
 
-    /// A client of the leader.
+    /// Returns a client of the leader.
     fn client(&self) -> Self::Client;
 
-    /// Has so many commands applied, and waits for a reply to each.
+    /// Submits `commands` commands and waits for all replies.
     fn ask(client: &Self::Client, commands: usize) -> impl Future<Output = ()> + Send;
 
     fn stop(self) -> impl Future<Output = ()>;
@@ -40,14 +40,14 @@ struct Work {
 
 const WARM_UP: Duration = Duration::from_millis(300);
 
-/// What clients do with a reply.
+/// The phases of a measurement.
 const UNCOUNTED: u8 = 0;
 const COUNTED: u8 = 1;
 const LAST: u8 = 2;
 
 fn threads(count: usize) -> Runtime {
     let runtime = Builder::new_multi_thread().worker_threads(count).enable_all().build();
-    runtime.expect("threads can be had")
+    runtime.expect("the runtime starts")
 }
 
 fn rate<N: Nodes>(work: &Work) -> f64 {

@@ -1,7 +1,7 @@
-//! How many puts or gets a second the servers of a replicated store answer, and how long each takes.
+//! A closed-loop load generator that measures the put or get rate and latency of running servers.
 //!
-//! Owns: the closed loop. The connections are spread over the servers alike, and so is what is outstanding over the
-//! connections; each connection is one task, which sends a command whenever one is answered.
+//! Connections are spread evenly over the servers, and requests in flight over the connections.
+//! Each connection is a task that sends a new request whenever one is answered.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 mod etcd;
 pub(crate) mod resp;
 
-/// Keys that are written and read.
+/// The number of distinct keys.
 const KEYS: usize = 10_000;
 const WARM_UP: Duration = Duration::from_secs(1);
 
@@ -63,33 +63,33 @@ fn at_least_one(text: &str) -> Result<usize, std::num::ParseIntError> {
     Ok(text.parse::<usize>()?.max(1))
 }
 
-/// What one connection does.
+/// One connection's part of the load.
 #[derive(Clone, Debug)]
 struct Share {
     endpoint: String,
-    /// How many of its commands wait for their answers at any time.
+    /// The number of requests kept in flight.
     outstanding: usize,
     bytes: usize,
     reads: bool,
     /// The number of its first key.
     first: usize,
-    /// Answers from here on are counted,
+    /// The start of the measurement.
     begin: Instant,
-    /// and here it sends no more.
+    /// The end of the measurement, after which no requests are sent.
     end: Instant,
 }
 
 impl Share {
-    /// The name of the key for its command of this number.
+    /// Returns the key of request `number`.
     fn key(&self, number: usize) -> String {
         format!("key{}", (self.first + number) % KEYS)
     }
 }
 
-/// What came of the commands of a connection.
+/// The results of one connection.
 #[derive(Debug, Default)]
 struct Tally {
-    /// In tenths of a microsecond.
+    /// Latencies, in units of 100 ns.
     took: Vec<u32>,
     failed: u64,
 }
@@ -105,7 +105,7 @@ impl Tally {
     }
 }
 
-/// The servers that get connections.
+/// Returns the servers to connect to.
 async fn servers(options: &Options) -> Result<Vec<String>, String> {
     let Some(wanted) = options.at else {
         return Ok(options.endpoints.clone());
@@ -119,10 +119,10 @@ async fn servers(options: &Options) -> Result<Vec<String>, String> {
             return Ok(vec![endpoint.clone()]);
         }
     }
-    Err(format!("none of the servers says that it is a {wanted:?}"))
+    Err(format!("no server reports the role {wanted:?}"))
 }
 
-/// For how long processors have run this process, where Linux tells it.
+/// Returns the CPU time of this process, on Linux.
 fn busy() -> Option<Duration> {
     let mut nanos = 0;
     for thread in std::fs::read_dir("/proc/self/task").ok()? {
@@ -132,7 +132,7 @@ fn busy() -> Option<Duration> {
     Some(Duration::from_nanos(nanos))
 }
 
-/// One line: the rate, two percentiles, how many failed, and how much of a core these clients took.
+/// Runs the load. Returns a line with the rate, p50, p99, failures and the clients' CPU usage.
 pub(crate) async fn measure(options: &Options) -> Result<String, String> {
     let servers = servers(options).await?;
     let begin = Instant::now() + WARM_UP;

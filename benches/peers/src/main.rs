@@ -1,4 +1,5 @@
-//! This library beside others that do the same, in turns on the same machine. See `--help`, and docs/performance.md.
+//! Benchmarks this library against others on the same machine. See `--help` and
+//! docs/performance.md.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

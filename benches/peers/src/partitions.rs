@@ -1,7 +1,7 @@
-//! How long other stores do not serve in the partial partitions that the `chaos` example has for this library.
+//! Measures the downtime of other stores in the partial partitions that `chaos` uses.
 //!
-//! Owns: the measure. A request counts only if it was sent after the cut; every node is asked all the time, one request
-//! after the other, and all links are mended between two partitions.
+//! Every node receives requests continuously, one at a time. Only requests sent after the cut
+//! count. All links are restored between partitions.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -10,18 +10,18 @@ use paxos::core::sim::Preset;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::preset::{OnProcesses, Way};
+use crate::preset::{Edge, OnProcesses};
 
 pub(crate) mod etcd;
 pub(crate) mod openraft_links;
 
-/// So many election timeouts are watched after a cut.
+/// The observation time after a cut, in election timeouts.
 const WATCHED: u32 = 20;
-/// Nobody waits longer for a leader, or for an answer of every node, before a cut.
+/// The time allowed for the cluster to become healthy before a cut.
 const SETTLE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The nodes of a store, by their places.
+/// A store's nodes, addressed by index.
 pub(crate) trait Cluster: Clone + Send + Sync + 'static {
     /// The longest time from the loss of a leader to the start of a campaign.
     fn election_timeout(&self) -> Duration;
@@ -30,17 +30,17 @@ pub(crate) trait Cluster: Clone + Send + Sync + 'static {
 
     fn leader(&self) -> impl Future<Output = Option<usize>> + Send;
 
-    /// Cuts these links, or mends them.
-    fn cut(&self, ways: &[Way], is_cut: bool) -> Result<(), String>;
+    /// Cuts or restores these links.
+    fn cut(&self, edges: &[Edge], is_cut: bool) -> Result<(), String>;
 
-    /// Has a node commit a command. False if it does not; may take for ever.
+    /// Commits a command through a node and returns whether that succeeded. May never complete.
     fn ask(&self, place: usize) -> impl Future<Output = bool> + Send;
 }
 
-/// What came of the requests of all nodes.
+/// Timing of the answers from all nodes.
 #[derive(Debug, Default)]
 struct Answers {
-    /// When the newest request that was answered was sent.
+    /// The latest send time among answered requests.
     newest: Option<Instant>,
     last: Option<Instant>,
     /// The longest time without an answer.
@@ -53,8 +53,8 @@ fn locked(answers: &Shared) -> std::sync::MutexGuard<'_, Answers> {
     answers.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The partitions in which so many nodes show what they do. Links that flap, and those that are about one follower, show no
-/// difference.
+/// Returns the presets to run at this size. Flapping and single-follower presets are skipped,
+/// because they do not distinguish the stores.
 pub(crate) fn presets(size: usize) -> impl Iterator<Item = Preset> {
     let in_size = move |preset: &Preset| preset.sizes().contains(&(size as u16));
     let tells =
@@ -75,8 +75,8 @@ pub(crate) async fn measure(
     Ok(())
 }
 
-/// The time from a cut to the first command that was sent after it and committed, and the longest time without one
-/// after that.
+/// Returns the time from the cut until a command sent after it commits, and the longest gap between
+/// commits after that.
 async fn measure_one(
     cluster: &impl Cluster,
     preset: Preset,
@@ -92,12 +92,12 @@ async fn measure_one(
     }
     sleep(timeout * 2).await;
     if preset == Preset::Constrained {
-        // The one that will reach a quorum misses the newest part of the log.
+        // Make the only node that will reach a quorum miss the end of the log.
         cluster.cut(&[(row[0], row[1]), (row[1], row[0])], true)?;
         sleep(timeout / 3).await;
     }
-    let ways = preset.ways(&row);
-    cluster.cut(&ways, true)?;
+    let edges = preset.edges(&row);
+    cluster.cut(&edges, true)?;
     let cut = Instant::now();
     let mut down = None;
     while cut.elapsed() < timeout * WATCHED {
@@ -113,11 +113,11 @@ async fn measure_one(
         answers.gap.max(answers.last.map_or(Duration::ZERO, |last| last.elapsed()))
     };
     askers.shutdown().await;
-    cluster.cut(&ways, false)?;
+    cluster.cut(&edges, false)?;
     Ok((down, gap))
 }
 
-/// Waits until somebody leads and every node has a command committed.
+/// Waits until there is a leader and every node commits a command. Returns the leader.
 async fn settle(cluster: &impl Cluster) -> Result<usize, String> {
     let begin = Instant::now();
     loop {
@@ -130,7 +130,7 @@ async fn settle(cluster: &impl Cluster) -> Result<usize, String> {
             return Ok(leader);
         }
         if begin.elapsed() > SETTLE {
-            return Err("the nodes do not serve, though all links are whole".to_owned());
+            return Err("the nodes do not serve even though no link is cut".to_owned());
         }
         sleep(PAUSE * 10).await;
     }

@@ -1,13 +1,11 @@
-//! The state machine under every measurement: it costs next to nothing.
-//!
-//! Owns: [`Sink`].
+//! The minimal state machine used in all measurements.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateMachine, async_trait};
 
-/// Counts commands, and throws their bytes away. Makes snapshots, so that the log of a long run is
-/// trimmed as any other.
+/// Counts commands and discards their bytes. Supports snapshots, so long runs trim the log as
+/// usual.
 #[derive(Debug, Default)]
 pub(crate) struct Sink(u64);
 

@@ -1,10 +1,8 @@
-//! A cluster in this process, to be measured: by the example `bench`, and by the benches `read` and `cluster`.
-//!
-//! Owns: [`Plan`], what it is made of; [`Cluster`], its nodes; [`Counts`], what they did.
+//! An in-process cluster, used by the `bench` example and the `read` and `cluster` benchmarks.
 
-mod brake;
 mod machine;
-mod seat;
+mod setup;
+mod throttle;
 
 use std::fmt::Display;
 use std::ops::Sub;
@@ -16,79 +14,79 @@ use paxos::quic::Carrier;
 use paxos::storage::{MemoryStorage, Wal, WalOptions};
 use paxos::{Builder, MemoryNetwork, Node, NodeOptions};
 
-pub(crate) use self::brake::Brake;
-use self::brake::Braked;
 pub(crate) use self::machine::Sink;
-pub(crate) use self::seat::{CLUSTER, Seat};
+pub(crate) use self::setup::{CLUSTER, NodeSetup};
+pub(crate) use self::throttle::Throttle;
+use self::throttle::Throttled;
 
-/// A cluster that has no leader for so long will have none.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The time allowed for electing a leader.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// More than any load here has waiting: what is refused costs little, and would count as nothing.
+/// Above any load used here, so that no request is rejected and missed by the measurement.
 const REQUESTS_MAX: usize = 1 << 18;
 
-/// What a cluster is made of.
+/// The configuration of a cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) replicas: u16,
-    /// What links go over; `None`: memory.
+    /// The network carrier, or `None` for the in-memory transport.
     pub(crate) carrier: Option<Carrier>,
-    /// Where the logs are; `None`: in memory.
+    /// The directory of the logs, or `None` for in-memory storage.
     pub(crate) disk: Option<PathBuf>,
-    /// For how long voters grant the leader its reads.
+    /// The lease duration, if leases are used.
     pub(crate) lease: Option<Duration>,
-    /// Whether disks can be slowed down: that takes a thread for each, in memory too.
-    pub(crate) brakes: bool,
+    /// Whether disks can be throttled. That costs one thread per node, even with in-memory storage.
+    pub(crate) throttled: bool,
 }
 
 impl Default for Plan {
     fn default() -> Self {
-        Self { replicas: 3, carrier: None, disk: None, lease: None, brakes: false }
+        Self { replicas: 3, carrier: None, disk: None, lease: None, throttled: false }
     }
 }
 
-/// Nodes of one cluster, in this process.
+/// A running in-process cluster.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node<Sink>>,
-    /// What each node was given, and the brake of its disk.
-    pub(crate) seats: Vec<(Seat, Brake)>,
-    /// Their links, where those are in memory.
+    /// The setup and disk throttle of each node.
+    pub(crate) setups: Vec<(NodeSetup, Throttle)>,
+    /// The in-memory network, used if there is no carrier.
     pub(crate) network: MemoryNetwork,
 }
 
 impl Cluster {
     /// Starts the nodes.
     pub(crate) async fn start(plan: &Plan) -> Result<Self, String> {
-        let seats = Seat::all(plan.replicas, plan.carrier, plan.lease).map_err(in_words)?;
+        let setups = NodeSetup::all(plan.replicas, plan.carrier, plan.lease).map_err(to_message)?;
         let mut cluster =
-            Self { nodes: Vec::new(), seats: Vec::new(), network: MemoryNetwork::new() };
-        for mut seat in seats {
-            let brake = Brake::default();
-            let memory = cluster.network.transport(seat.format.replica);
-            let node = match seat.transport().map_err(in_words)? {
-                None => start_node(plan, &seat, &brake, memory).await?,
-                Some(transport) => start_node(plan, &seat, &brake, transport).await?,
+            Self { nodes: Vec::new(), setups: Vec::new(), network: MemoryNetwork::new() };
+        for mut setup in setups {
+            let throttle = Throttle::default();
+            let memory = cluster.network.transport(setup.format.replica);
+            let node = match setup.transport().map_err(to_message)? {
+                None => start_node(plan, &setup, &throttle, memory).await?,
+                Some(transport) => start_node(plan, &setup, &throttle, transport).await?,
             };
             cluster.nodes.push(node);
-            cluster.seats.push((seat, brake));
+            cluster.setups.push((setup, throttle));
         }
         Ok(cluster)
     }
 
-    /// The place of the node that leads, once one does.
+    /// Waits for a leader and returns its index.
     pub(crate) async fn leader(&self) -> Result<usize, String> {
         let begin = Instant::now();
-        while begin.elapsed() < PATIENCE {
+        while begin.elapsed() < TIMEOUT {
             let leads = |node: &Node<Sink>| node.watch().borrow().is_leader;
             if let Some(leader) = self.nodes.iter().position(leads) {
                 return Ok(leader);
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        Err(format!("the nodes elected no leader in {PATIENCE:?}"))
+        Err(format!("the nodes elected no leader in {TIMEOUT:?}"))
     }
 
-    /// What all nodes did since they started.
+    /// Sums the counters of all nodes.
     pub(crate) fn counts(&self) -> Counts {
         let mut counts = Counts::default();
         for metrics in self.nodes.iter().map(Node::metrics) {
@@ -101,7 +99,7 @@ impl Cluster {
         counts
     }
 
-    /// Stops the nodes, or says why one had stopped before.
+    /// Shuts the nodes down. Fails if one had already stopped.
     pub(crate) async fn stop(self) -> Result<(), String> {
         if let Some(reason) = self.nodes.iter().find_map(|node| node.status().stopped) {
             return Err(format!("a node stopped: {reason}"));
@@ -115,45 +113,47 @@ impl Cluster {
 
 async fn start_node(
     plan: &Plan,
-    seat: &Seat,
-    brake: &Brake,
+    setup: &NodeSetup,
+    throttle: &Throttle,
     transport: impl Transport + 'static,
 ) -> Result<Node<Sink>, String> {
     let options = NodeOptions { requests_max: REQUESTS_MAX, ..NodeOptions::default() };
     let builder = Node::builder().transport(transport).options(options);
     let builder = match &plan.disk {
-        None => with_brake(plan, brake, builder, MemoryStorage::formatted(seat.format.clone())),
+        None => {
+            with_throttle(plan, throttle, builder, MemoryStorage::formatted(setup.format.clone()))
+        }
         Some(dir) => {
-            let dir = dir.join(seat.format.replica.number().to_string());
-            let wal = Wal::open_or_format(dir, &seat.format, WalOptions::default());
-            with_brake(plan, brake, builder, wal.map_err(in_words)?)
+            let dir = dir.join(setup.format.replica.number().to_string());
+            let wal = Wal::open_or_format(dir, &setup.format, WalOptions::default());
+            with_throttle(plan, throttle, builder, wal.map_err(to_message)?)
         }
     };
-    builder.start(Sink::default()).await.map_err(in_words)
+    builder.start(Sink::default()).await.map_err(to_message)
 }
 
-fn with_brake(
+fn with_throttle(
     plan: &Plan,
-    brake: &Brake,
+    throttle: &Throttle,
     builder: Builder<Sink>,
     storage: impl Storage + 'static,
 ) -> Builder<Sink> {
-    if plan.brakes {
-        builder.storage(Braked(storage, brake.clone()))
+    if plan.throttled {
+        builder.storage(Throttled(storage, throttle.clone()))
     } else {
         builder.storage(storage)
     }
 }
 
-/// What the nodes of a cluster did, altogether.
+/// Counters summed over all nodes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Counts {
     pub(crate) commands: u64,
     pub(crate) batches: u64,
-    /// Calls of the storage that ended with a sync, or would if it had a disk.
+    /// Storage calls that end in an fsync, or would on a real disk.
     pub(crate) syncs: u64,
     pub(crate) sync_nanos: u64,
-    /// Between nodes.
+    /// Bytes sent between nodes.
     pub(crate) wire_bytes: u64,
 }
 
@@ -171,6 +171,6 @@ impl Sub for Counts {
     }
 }
 
-fn in_words(error: impl Display) -> String {
+fn to_message(error: impl Display) -> String {
     error.to_string()
 }

@@ -1,6 +1,4 @@
-//! What each replica of a cluster in one process is given: its place, its key, and its sockets.
-//!
-//! Owns: [`Seat`], and how members find each other on loopback.
+//! Creates the format, identity and loopback socket of each in-process replica.
 
 use std::error::Error;
 use std::net::{TcpListener, UdpSocket};
@@ -10,28 +8,28 @@ use paxos::core::membership::LeaseTerms;
 use paxos::quic::{Carrier, Identity, QuicError, QuicOptions, QuicTransport};
 use paxos::{ClusterId, Format, GroupId, Member, Membership, ReplicaId};
 
-/// The name of every cluster that is measured.
+/// The id of every benchmark cluster.
 pub(crate) const CLUSTER: ClusterId = ClusterId::new(0x6265_6e63);
 
-/// All clocks are one: it is off from itself by nothing, and the least that can be said is this.
+/// The smallest allowed drift, since all replicas share one clock.
 const DRIFT_PPM: u32 = 1;
 
-/// Where a replica listens.
+/// A replica's listening socket.
 enum Listens {
-    /// In memory.
+    /// None: the transport is in memory.
     Nowhere,
     Udp(UdpSocket),
     Tcp(TcpListener, Carrier),
 }
 
-pub(crate) struct Seat {
+pub(crate) struct NodeSetup {
     pub(crate) format: Format,
     pub(crate) identity: Identity,
     listens: Listens,
 }
 
-impl Seat {
-    /// The seats of so many voters; their links are in memory where there is no carrier.
+impl NodeSetup {
+    /// Creates the setups of `replicas` voters. Without a carrier, no sockets are bound.
     pub(crate) fn all(
         replicas: u16,
         carrier: Option<Carrier>,
@@ -50,15 +48,15 @@ impl Seat {
             let terms = LeaseTerms::new(lease, DRIFT_PPM)?;
             membership = membership.with_lease(terms);
         }
-        let seat = |(replica, identity, listens)| {
+        let setup = |(replica, identity, listens)| {
             let (group, membership) = (GroupId::default(), membership.clone());
             let format = Format { cluster: CLUSTER, group, replica, membership };
             Self { format, identity, listens }
         };
-        Ok(own.into_iter().map(seat).collect())
+        Ok(own.into_iter().map(setup).collect())
     }
 
-    /// The replica's end of its links, once; `None` where they are in memory.
+    /// Creates the replica's network transport. Returns `None` for memory, and on later calls.
     pub(crate) fn transport(&mut self) -> Result<Option<QuicTransport>, QuicError> {
         let options = QuicOptions::new(&self.format, self.identity.clone());
         let options = match std::mem::replace(&mut self.listens, Listens::Nowhere) {

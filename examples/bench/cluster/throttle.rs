@@ -1,6 +1,4 @@
-//! A disk that can be slowed down.
-//!
-//! Owns: [`Brake`], and [`Braked`], a storage that has one.
+//! A storage wrapper that simulates a slow disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,20 +10,20 @@ use paxos::core::port::{
     Blocking, LoadRange, Loaded, Recovered, Room, SnapshotStore, Storage, StorageError,
 };
 
-/// Whether a disk runs at a hundredth of its speed. Clones are of one disk.
+/// A switch that slows a disk to 1 % of its speed. Clones control the same disk.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Brake(Arc<AtomicBool>);
+pub(crate) struct Throttle(Arc<AtomicBool>);
 
-impl Brake {
+impl Throttle {
     pub(crate) fn set(&self, is_slow: bool) {
         self.0.store(is_slow, Ordering::Relaxed);
     }
 }
 
-pub(crate) struct Braked<S>(pub(crate) S, pub(crate) Brake);
+pub(crate) struct Throttled<S>(pub(crate) S, pub(crate) Throttle);
 
-impl<S: Storage> Braked<S> {
-    /// Takes ninety-nine times as long again.
+impl<S: Storage> Throttled<S> {
+    /// Runs `work` and, if throttled, sleeps for 99 times its duration.
     fn drag<T>(&mut self, work: impl FnOnce(&mut S) -> T) -> T {
         let begin = Instant::now();
         let done = work(&mut self.0);
@@ -36,7 +34,7 @@ impl<S: Storage> Braked<S> {
     }
 }
 
-impl<S: Storage> Storage for Braked<S> {
+impl<S: Storage> Storage for Throttled<S> {
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
         self.0.recover(nonce)
     }
@@ -53,7 +51,7 @@ impl<S: Storage> Storage for Braked<S> {
         self.0.room()
     }
 
-    /// A thread of its own, in memory too, or the node would be slow and not its disk.
+    /// Requests a storage thread even for memory, so that sleeping does not block the whole node.
     fn blocking(&self) -> Blocking {
         Blocking::Device
     }

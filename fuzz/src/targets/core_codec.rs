@@ -1,8 +1,7 @@
-//! Messages, values and memberships of the protocol: `paxos_core::codec`.
+//! Fuzzes the decoders of messages, values and memberships in `paxos_core::codec`.
 //!
-//! The first byte says what the others are to be read as. What decodes must encode to the same
-//! bytes, must not decode with a byte more or less, and must not hold more room than bytes of its
-//! length could need.
+//! The first byte selects the decoder. Input that decodes must re-encode to the same bytes, must
+//! fail with one byte more or less, and must allocate only in proportion to its length.
 
 use bytes::Bytes;
 use paxos_core::codec::{self, DecodeError};
@@ -10,27 +9,27 @@ use paxos_core::fuzzing::Input;
 use paxos_core::message::{Body, Echo, Message, PromiseEntry};
 use paxos_core::value::Value;
 
-/// The most room for items that one byte of input may lead to: the largest item in memory over the
-/// fewest bytes it is read from, twice that for a vector that grows, and some to spare.
-const ROOM_PER_BYTE: usize = 64;
+/// The allocation limit per input byte: the worst ratio of decoded to encoded size, doubled for
+/// vector growth, plus a margin.
+const ALLOCATION_PER_BYTE: usize = 64;
 
 pub(super) fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let form = input.byte() % 6;
     let bytes = Bytes::copy_from_slice(input.rest());
     match form {
-        0 | 1 => same_again(&bytes, |bytes| {
+        0 | 1 => check_round_trip(&bytes, |bytes| {
             codec::decode(&bytes).map(|message| {
-                check_room(&message, data.len());
+                check_allocation(&message, data.len());
                 Bytes::from(codec::encode(&message).concat())
             })
         }),
-        2 => same_again(&bytes, |bytes| {
+        2 => check_round_trip(&bytes, |bytes| {
             codec::decode_membership(&bytes).map(|membership| codec::encode_membership(&membership))
         }),
-        _ => same_again(&bytes, |bytes| {
+        _ => check_round_trip(&bytes, |bytes| {
             codec::decode_value(form - 3, bytes).map(|value| {
-                assert_eq!(codec::value_kind(&value), form - 3, "a value has the kind it had");
+                assert_eq!(codec::value_kind(&value), form - 3, "the value keeps its kind");
                 assert_eq!(value.encoded_len(), codec::encode_value(&value).len());
                 codec::encode_value(&value)
             })
@@ -38,22 +37,22 @@ pub(super) fn run(data: &[u8]) {
     }
 }
 
-/// Decodes and encodes by `again`.
-fn same_again(bytes: &Bytes, again: impl Fn(Bytes) -> Result<Bytes, DecodeError>) {
+/// Checks a round trip. `again` decodes and re-encodes.
+fn check_round_trip(bytes: &Bytes, again: impl Fn(Bytes) -> Result<Bytes, DecodeError>) {
     let Ok(encoded) = again(bytes.clone()) else {
         return;
     };
-    assert_eq!(encoded, bytes, "what is decoded is written as it was read");
+    assert_eq!(encoded, bytes, "re-encoding gives the original bytes");
     let longer = Bytes::from([&bytes[..], &[0]].concat());
-    assert!(again(longer).is_err(), "nothing may follow");
+    assert!(again(longer).is_err(), "a trailing byte is rejected");
     if let Some(shorter) = bytes.len().checked_sub(1) {
-        assert!(again(bytes.slice(..shorter)).is_err(), "nothing may be missing");
+        assert!(again(bytes.slice(..shorter)).is_err(), "truncated input is rejected");
     }
 }
 
-fn check_room(message: &Message, len: usize) {
+fn check_allocation(message: &Message, len: usize) {
     let values = |values: &Vec<Value>| values.capacity() * size_of::<Value>();
-    let room = match &message.body {
+    let allocated = match &message.body {
         Body::Accept(accept) => values(&accept.values),
         Body::Fetched(fetched) => values(&fetched.values),
         Body::Promise(promise) => promise.entries.capacity() * size_of::<PromiseEntry>(),
@@ -71,5 +70,5 @@ fn check_room(message: &Message, len: usize) {
         | Body::Survey(_)
         | Body::Surveyed(_) => 0,
     };
-    assert!(room <= ROOM_PER_BYTE * len, "{len} bytes were given room for {room}");
+    assert!(allocated <= ALLOCATION_PER_BYTE * len, "{len} input bytes allocated {allocated}");
 }

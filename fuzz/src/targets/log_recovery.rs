@@ -1,13 +1,12 @@
-//! Recovery of the log from files that anything may have happened to: paxos-storage over `SimFs`.
+//! Fuzzes the recovery of paxos-storage from arbitrarily modified files on `SimFs`.
 //!
-//! The first byte chooses a log that was killed or closed, and what is done to its files:
+//! The first byte selects a killed or cleanly closed log, and one of three treatments:
 //!
-//! - damage, as devices and people do it. What is recovered is what the log said after some of its
-//!   facts, from none to all, but for slots that it calls lost, or an error that names a file: never
-//!   anything else.
-//! - forgery: damage and any bytes anywhere, and then every checksum set right. What is recovered may
-//!   be anything, but it is recovered without a panic, written on to, and the same the next time.
-//! - a file of nothing but the input, with its checksums as they are.
+//! - Damage. Recovery must return the state after some prefix of the writes, except for slots that
+//!   it reports lost, or fail with an error that names a file.
+//! - Forgery: damage and arbitrary bytes, with all checksums recomputed. Recovery may return
+//!   anything, but must not panic. The log must then accept writes and recover to the same state.
+//! - Replacement of one file by the raw input, with the same requirements as forgery.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -35,14 +34,14 @@ const GROUP: GroupId = GroupId::new(3);
 const LAST: Slot = Slot::new(20);
 const NONCE: u32 = 0xabcd;
 
-/// What a log says: everything but the life it is told to, and the values.
-type Said = (Recovered, Vec<(Slot, Value)>);
+/// A log's recovered state without its incarnation, and its values.
+type LogState = (Recovered, Vec<(Slot, Value)>);
 
-/// An undamaged log, and what it said after each of its facts.
+/// An undamaged log, and its expected state after each prefix of the writes.
 struct Base {
     killed: SimFs,
     closed: SimFs,
-    said: Vec<Said>,
+    state: Vec<LogState>,
 }
 
 static BASE: LazyLock<Base> = LazyLock::new(|| {
@@ -50,7 +49,7 @@ static BASE: LazyLock<Base> = LazyLock::new(|| {
     Base {
         killed: written(&facts, true),
         closed: written(&facts, false),
-        said: (0..=facts.len()).map(|count| model(&facts[..count])).collect(),
+        state: (0..=facts.len()).map(|count| model(&facts[..count])).collect(),
     }
 });
 
@@ -63,9 +62,9 @@ pub(super) fn run(data: &[u8]) {
             while !input.is_empty() {
                 damage(&fs, &mut input);
             }
-            if let Ok(said) = recovered(&fs) {
-                let is_true = BASE.said.iter().any(|whole| tells(&said, whole));
-                assert!(is_true, "the log never said so: {said:?}");
+            if let Ok(state) = recovered(&fs) {
+                let is_true = BASE.state.iter().any(|whole| matches_state(&state, whole));
+                assert!(is_true, "the recovered state matches no prefix of the writes: {state:?}");
             }
         }
         2 => {
@@ -79,18 +78,17 @@ pub(super) fn run(data: &[u8]) {
             for path in files(&fs) {
                 seal(&fs, &path);
             }
-            goes_on(&fs);
+            check_reopens(&fs);
         }
         _ => {
             let files = files(&fs);
             fs.replace(&files[input.below(files.len())], input.rest().to_vec());
-            goes_on(&fs);
+            check_reopens(&fs);
         }
     }
 }
 
-// ---------------------------------------------------------------------------------------------
-// The log
+// Building the log.
 
 fn facts() -> Vec<Write> {
     let ballot = |round| Ballot::new(round, ReplicaId::new(1));
@@ -145,7 +143,7 @@ fn options() -> WalOptions {
     }
 }
 
-/// The files of a log with one call for each fact.
+/// Writes a log with one `persist` call per write, and returns its file system.
 fn written(facts: &[Write], killed: bool) -> SimFs {
     let fs = SimFs::new();
     let wal = Wal::format_on(fs.clone(), DIR, &format(), options());
@@ -153,7 +151,8 @@ fn written(facts: &[Write], killed: bool) -> SimFs {
     let recovered = start(&mut wal).expect("a new log is recovered");
     let mut batches = batches(&recovered);
     for fact in facts {
-        wal.persist(vec![batches.batch(vec![fact.clone()])]).expect("nothing is wrong yet");
+        wal.persist(vec![batches.batch(vec![fact.clone()])])
+            .expect("an undamaged log accepts writes");
     }
     if killed {
         fs.kill();
@@ -162,15 +161,15 @@ fn written(facts: &[Write], killed: bool) -> SimFs {
     fs
 }
 
-/// What a log of these facts says, by a storage without files.
-fn model(facts: &[Write]) -> Said {
+/// Returns the expected state after `facts`, computed with `MemoryStorage`.
+fn model(facts: &[Write]) -> LogState {
     let mut storage = MemoryStorage::formatted(format());
-    let recovered = start(&mut storage).expect("memory is recovered");
+    let recovered = start(&mut storage).expect("MemoryStorage recovers");
     let mut batches = batches(&recovered);
-    storage.persist(vec![batches.batch(facts.to_vec())]).expect("memory takes everything");
+    storage.persist(vec![batches.batch(facts.to_vec())]).expect("MemoryStorage accepts writes");
     let mut storage = storage.clone();
-    let recovered = start(&mut storage).expect("memory is recovered");
-    (forget_life(recovered), load(&mut storage).expect("memory is read"))
+    let recovered = start(&mut storage).expect("MemoryStorage recovers");
+    (without_incarnation(recovered), load(&mut storage).expect("MemoryStorage loads"))
 }
 
 fn batches(recovered: &Recovered) -> Batches {
@@ -190,7 +189,7 @@ fn start(storage: &mut impl Storage) -> Result<Recovered, StorageError> {
     Ok(recovered)
 }
 
-/// The value of each slot that has one, behind those that are lost too.
+/// Loads every slot that has a value, including those after a lost slot.
 fn load(storage: &mut impl Storage) -> Result<Vec<(Slot, Value)>, StorageError> {
     let mut values = Vec::new();
     for slot in (1..=LAST.number()).map(Slot::new) {
@@ -200,14 +199,13 @@ fn load(storage: &mut impl Storage) -> Result<Vec<(Slot, Value)>, StorageError> 
     Ok(values)
 }
 
-fn forget_life(recovered: Recovered) -> Recovered {
+fn without_incarnation(recovered: Recovered) -> Recovered {
     Recovered { start: Start::Again, incarnation: Incarnation::new(0, 0), ..recovered }
 }
 
-// ---------------------------------------------------------------------------------------------
-// What happens to it
+// Damaging the log.
 
-/// The files with contents of the log, in order.
+/// Returns the log's non-empty files, in order.
 fn files(fs: &SimFs) -> Vec<PathBuf> {
     let mut files = fs.files();
     files.retain(|path| fs.contents(path).is_some_and(|bytes| !bytes.is_empty()));
@@ -217,7 +215,7 @@ fn files(fs: &SimFs) -> Vec<PathBuf> {
     files
 }
 
-/// A file, its bytes, and a place in what is used of them or close behind.
+/// Picks a file. Returns it with its bytes and an offset in or just after the used part.
 fn target<'a>(
     fs: &SimFs,
     files: &'a [PathBuf],
@@ -230,12 +228,12 @@ fn target<'a>(
     (path, bytes, place)
 }
 
-/// One thing that goes wrong with one file.
+/// Applies one kind of damage to one file.
 fn damage(fs: &SimFs, input: &mut Input<'_>) {
     let files = files(fs);
     let (path, mut bytes, place) = target(fs, &files, input);
     match input.below(6) {
-        // The length of a file has no checksum where it holds nothing.
+        // No checksum covers the length of a file's unused tail.
         0 => bytes.truncate(place),
         1 => {
             if let Some(byte) = bytes.get_mut(place) {
@@ -263,7 +261,7 @@ fn damage(fs: &SimFs, input: &mut Input<'_>) {
             }
         }
         _ => {
-            // A file that is gone is gone, and one of another name does not matter.
+            // Deletion also covers renaming, since recovery ignores files with other names.
             let _gone = fs.remove(path);
             return;
         }
@@ -271,7 +269,7 @@ fn damage(fs: &SimFs, input: &mut Input<'_>) {
     fs.replace(path, bytes);
 }
 
-/// Bytes of the input over bytes of a file.
+/// Overwrites part of a file with input bytes.
 fn paste(fs: &SimFs, input: &mut Input<'_>) {
     let files = files(fs);
     let (path, mut bytes, place) = target(fs, &files, input);
@@ -282,7 +280,7 @@ fn paste(fs: &SimFs, input: &mut Input<'_>) {
     fs.replace(path, bytes);
 }
 
-/// Sets the checksums of two copies right, one after the other.
+/// Recomputes the checksums of two consecutive copies.
 fn seal_both(copies: &mut [u8]) {
     let (first, second) = copies.split_at_mut(copies.len() / 2);
     for copy in [first, second] {
@@ -292,7 +290,7 @@ fn seal_both(copies: &mut [u8]) {
     }
 }
 
-/// Sets every checksum of a file right.
+/// Recomputes every checksum in a file.
 fn seal(fs: &SimFs, path: &Path) {
     let mut bytes = fs.contents(path).unwrap_or_default();
     if path.extension().is_none_or(|extension| extension != "wal") {
@@ -319,12 +317,11 @@ fn seal(fs: &SimFs, path: &Path) {
     fs.replace(path, bytes);
 }
 
-// ---------------------------------------------------------------------------------------------
-// What comes of it
+// Checking the result.
 
-/// Whether a log says the same as a whole one, but for slots that it calls lost and that the other has.
-fn tells(said: &Said, whole: &Said) -> bool {
-    let ((log, values), (all, all_values)) = (said, whole);
+/// Returns whether `said` equals `whole`, apart from slots of `whole` that it reports lost.
+fn matches_state(state: &LogState, whole: &LogState) -> bool {
+    let ((log, values), (all, all_values)) = (state, whole);
     let is_lost = |slot: &Slot| log.lost.contains(slot);
     let mut expected = all.clone();
     expected.lost.clone_from(&log.lost);
@@ -336,37 +333,38 @@ fn tells(said: &Said, whole: &Said) -> bool {
         && log.lost.iter().all(|slot| all_values.iter().any(|(at, _)| at == slot))
 }
 
-/// What the log says, or an error that a person can follow.
-fn recovered(fs: &SimFs) -> Result<Said, StorageError> {
-    let said = Wal::open_on(fs.clone(), DIR, &format(), options()).and_then(|mut wal| {
+/// Recovers the log, and checks that any error is of an expected kind.
+fn recovered(fs: &SimFs) -> Result<LogState, StorageError> {
+    let state = Wal::open_on(fs.clone(), DIR, &format(), options()).and_then(|mut wal| {
         let recovered = start(&mut wal)?;
-        Ok((forget_life(recovered), load(&mut wal)?))
+        Ok((without_incarnation(recovered), load(&mut wal)?))
     });
-    said.inspect_err(check_error)
+    state.inspect_err(check_error)
 }
 
-/// The log is recovered, written on to, and recovered again.
-fn goes_on(fs: &SimFs) {
+/// Checks that a log that recovers also accepts a write and recovers to the same state.
+fn check_reopens(fs: &SimFs) {
     let Ok(first) = recovered(fs) else {
         return;
     };
     fs.kill();
-    let mut wal = Wal::open_on(fs.clone(), DIR, &format(), options()).expect("it was open before");
-    let now = start(&mut wal).expect("what was recovered once is recovered again");
+    let mut wal =
+        Wal::open_on(fs.clone(), DIR, &format(), options()).expect("the log opened before");
+    let now = start(&mut wal).expect("a recovered log recovers again");
     let mut batches = batches(&now);
-    // What it says already, so that it says the same afterwards.
+    // A redundant write, which leaves the state unchanged.
     let known = Write::Committed(now.committed);
-    wal.persist(vec![batches.batch(vec![known])]).expect("what is recovered takes more");
+    wal.persist(vec![batches.batch(vec![known])]).expect("a recovered log accepts writes");
     fs.kill();
     drop(wal);
-    let again = recovered(fs).expect("what was recovered twice is recovered again");
-    assert_eq!(again, first, "the same is recovered again");
+    let again = recovered(fs).expect("the log recovers after a write");
+    assert_eq!(again, first, "recovery returns the same state");
 }
 
-/// Only what is wrong with the files may be complained of, and by name.
+/// Accepts only errors about the files. A corruption error must name its file.
 fn check_error(error: &StorageError) {
     if let StorageError::Corrupt { what } = error {
-        assert!(what.contains(DIR), "it names the file: {what}");
+        assert!(what.contains(DIR), "the error must name the file: {what}");
         return;
     }
     let is_named = matches!(
@@ -375,5 +373,5 @@ fn check_error(error: &StorageError) {
             | StorageError::Mismatch { .. }
             | StorageError::Refused { .. }
     );
-    assert!(is_named, "nothing of this kind happened: {error}");
+    assert!(is_named, "unexpected kind of error: {error}");
 }

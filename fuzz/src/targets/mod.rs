@@ -11,7 +11,7 @@ mod schedule;
 use paxos::fuzzing::{client_frame, host_frame, snapshot_frame};
 use paxos::quic::fuzzing as quic_wire;
 
-/// A target takes bytes that anybody may have sent, written or damaged.
+/// A target, which takes arbitrary bytes.
 pub(crate) type Target = fn(&[u8]);
 
 /// Every target with its name, which is also that of its corpus.
@@ -27,7 +27,7 @@ pub(crate) const ALL: [(&str, Target); 9] = [
     ("tcp_wire", quic_wire::tcp::run),
 ];
 
-/// The target of this name.
+/// Returns the target called `name`.
 pub(crate) fn named(name: &str) -> Option<Target> {
     ALL.into_iter().find(|(other, _)| *other == name).map(|(_, target)| target)
 }

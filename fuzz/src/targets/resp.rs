@@ -1,7 +1,7 @@
-//! The Redis protocol of the example kv: examples/kv/resp.rs.
+//! Fuzzes the Redis protocol parser in examples/kv/resp.rs.
 //!
-//! However the network cuts a stream, the same requests come out of it and the same error ends it;
-//! a request written in full is read back; no buffer grows beyond what was received.
+//! However the stream is split, it must yield the same requests and the same error. An encoded
+//! request must parse back, and buffers must grow only in proportion to the bytes received.
 
 use bytes::Bytes;
 use paxos_core::fuzzing::Input;
@@ -20,8 +20,8 @@ pub(super) fn run(data: &[u8]) {
     let (found, ended) = whole;
     for request in &found {
         let (again, unread) = requests([&written(request)[..]]);
-        assert_eq!(again, std::slice::from_ref(request), "a request that is written is read");
-        assert_eq!(unread, Ok(0), "to its end");
+        assert_eq!(again, std::slice::from_ref(request), "an encoded request parses back");
+        assert_eq!(unread, Ok(0), "no bytes are left over");
     }
     if let Err(error) = ended {
         one_line(&Reply::Error(error.to_string()));
@@ -42,22 +42,28 @@ fn requests<'a>(
             match parser.next(&mut arguments) {
                 Ok(false) => break,
                 Ok(true) => {
-                    assert!((1..=ARGUMENTS_MAX).contains(&arguments.len()), "and never none");
+                    assert!(
+                        (1..=ARGUMENTS_MAX).contains(&arguments.len()),
+                        "the argument count is within limits"
+                    );
                     let bytes: usize = arguments.iter().map(Bytes::len).sum();
-                    assert!(bytes <= received.min(REQUEST_BYTES_MAX), "no byte comes twice");
+                    assert!(
+                        bytes <= received.min(REQUEST_BYTES_MAX),
+                        "the arguments fit in the bytes received"
+                    );
                     requests.push(arguments.clone());
                 }
                 Err(error) if error.is_recoverable() => {}
                 Err(error) => return (requests, Err(error)),
             }
         }
-        assert!(parser.unread() <= received, "it holds what it received");
-        assert!(parser.capacity() <= 2 * received + 64, "and makes no room for what is claimed");
+        assert!(parser.unread() <= received, "the buffer holds only received bytes");
+        assert!(parser.capacity() <= 2 * received + 64, "declared lengths cause no allocation");
     }
     (requests, Ok(parser.unread()))
 }
 
-/// The request as clients send it.
+/// Encodes a request as a client would.
 fn written(request: &[Bytes]) -> Vec<u8> {
     let mut out = Vec::new();
     write_array_head(&mut out, request.len());
@@ -67,7 +73,7 @@ fn written(request: &[Bytes]) -> Vec<u8> {
     out
 }
 
-/// A reply's text cannot begin another reply.
+/// Checks that a reply's text cannot inject another reply.
 fn one_line(reply: &Reply) {
     let mut out = Vec::new();
     reply.write(Protocol::Resp2, &mut out);

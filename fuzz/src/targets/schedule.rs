@@ -1,8 +1,8 @@
-//! A schedule of faults for the simulator: `paxos_core::sim::Plan`.
+//! Fuzzes the simulator's fault schedule, `paxos_core::sim::Plan`.
 //!
-//! The first bytes choose the cluster as a seed does, the others one fault after another, within the
-//! bounds that the portfolio draws in. Every invariant must hold, and when the faults are over a core
-//! must make progress. Damage to disks is left to the portfolio, whose atlas keeps it to a minority.
+//! The first bytes seed the cluster, and the rest select faults within the portfolio's limits.
+//! Every invariant must hold, and a core of replicas must make progress once the faults end. Disk
+//! corruption is left to the portfolio, whose atlas limits it to a minority.
 
 use core::time::Duration;
 
@@ -13,7 +13,7 @@ use paxos_core::sim::{
     Target, TriggeredFault, run_plan_on,
 };
 
-/// More faults than this make a run slow, and say nothing that fewer do not.
+/// More faults would slow a run without finding more.
 const FAULTS_MAX: usize = 24;
 
 pub(super) fn run(data: &[u8]) {
@@ -68,7 +68,7 @@ impl<'a> Draw<'a> {
         self.plan.faults.push((at, fault));
     }
 
-    /// A time of an order of magnitude below `2^orders` milliseconds.
+    /// Draws a power of two below `2^orders`, in milliseconds.
     fn time(&mut self, orders: usize) -> Duration {
         ms(1 << self.input.below(orders))
     }
@@ -77,7 +77,7 @@ impl<'a> Draw<'a> {
         ReplicaId::new(self.input.below(usize::from(self.replicas)) as u16 + 1)
     }
 
-    /// Two replicas; one twice where there is one only.
+    /// Draws two distinct replicas, or the same one twice in a single-replica cluster.
     fn two(&mut self) -> (ReplicaId, ReplicaId) {
         let one = self.one();
         let step = 1 + self.input.below(usize::from(self.replicas) - 1) as u16;

@@ -1,13 +1,12 @@
-//! The judge rejects histories with one planted mistake, and accepts their unbroken twins.
+//! Tests that the checker rejects histories with one planted anomaly, and accepts them without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::checker::judge;
 use crate::history::{self, Call, Operation, Outcome};
-use crate::judge::judge;
 use crate::rng::Rng;
 
-/// A history that a correct store gave: each operation takes effect at one moment between its
-/// beginning and its end, and some clients never hear of it.
+/// Generates a linearizable history, in which some operations have unknown outcomes.
 pub(crate) fn sound_history(seed: u64, operations: u64) -> Vec<Operation> {
     let mut rng = Rng::new(seed, 0);
     let mut plans = Vec::new();
@@ -45,7 +44,7 @@ pub(crate) fn sound_history(seed: u64, operations: u64) -> Vec<Operation> {
         };
         history.push(Operation { client, node: 1, start, end, key, call, outcome });
     }
-    // The readings after the last fault.
+    // The final reads.
     let keys: BTreeSet<_> = history.iter().map(|operation| operation.key.clone()).collect();
     for key in keys {
         let (start, end) = (operations * 1000, operations * 1000 + 1);
@@ -89,11 +88,11 @@ fn execute(store: &mut BTreeMap<String, String>, key: &str, call: &Call) -> Outc
     }
 }
 
-/// Asserts that the judge names the mistake.
+/// Asserts that the checker reports a violation containing `words`.
 fn assert_rejected(history: &[Operation], words: &str) {
-    let judgement = judge(history);
-    let told = judgement.violations.join("\n");
-    assert!(told.contains(words), "{words} is not told of in: {told}");
+    let findings = judge(history);
+    let told = findings.violations.join("\n");
+    assert!(told.contains(words), "{words} is missing from: {told}");
 }
 
 fn operation(span: (u64, u64), client: u32, key: &str, call: Call, outcome: Outcome) -> Operation {
@@ -107,20 +106,19 @@ fn value(text: &str) -> Outcome {
 #[test]
 fn sound_histories_are_accepted() {
     for seed in 0..20 {
-        let judgement = judge(&sound_history(seed, 2_000));
-        assert_eq!(judgement.violations, Vec::<String>::new(), "seed {seed}");
-        assert!(judgement.keys >= 36 && judgement.largest > 20, "{judgement:?}");
+        let findings = judge(&sound_history(seed, 2_000));
+        assert_eq!(findings.violations, Vec::<String>::new(), "seed {seed}");
+        assert!(findings.keys >= 36 && findings.largest > 20, "{findings:?}");
     }
 }
 
-/// Any one reply that is exchanged for another one of its kind, where the two differ.
 #[test]
 fn a_stale_reading_anywhere_is_rejected() {
     let mut planted = 0;
     for seed in 0..20 {
         let mut history = sound_history(seed, 2_000);
-        // A reading that says what an earlier one of the same key said, after a write that was
-        // acknowledged between the two. Values are never written twice, so it cannot be back.
+        // Make a read repeat an earlier read's result despite an acknowledged write in between.
+        // Values are unique, so the old one cannot have returned.
         let stale = (0..history.len()).rev().find_map(|late| {
             let reading = &history[late];
             let Outcome::Value(Some(now)) = &reading.outcome else { return None };
@@ -143,11 +141,10 @@ fn a_stale_reading_anywhere_is_rejected() {
             assert_rejected(&history, "not linearizable");
         }
     }
-    assert_eq!(planted, 20, "every history has a place for one");
+    assert_eq!(planted, 20, "an anomaly was planted in every history");
 }
 
-/// An acknowledged write that is taken out of the history of its effects: its value is read by
-/// nobody, and the state is as if it had never been.
+/// A later read sees the state from before an acknowledged write.
 #[test]
 fn a_lost_acknowledged_write_is_rejected() {
     for (call, told) in [
@@ -162,7 +159,7 @@ fn a_lost_acknowledged_write_is_rejected() {
             operation((50, 60), 2, "r0.0", Call::Get, reading),
         ];
         assert_rejected(&history, "not linearizable");
-        // The twin: it was never acknowledged.
+        // The same history is valid if the write was never acknowledged.
         history[1].outcome = Outcome::Unknown;
         assert!(judge(&history).violations.is_empty());
     }
@@ -183,7 +180,7 @@ fn a_lost_part_of_a_list_is_named() {
     history[2].outcome = value("c1.1;c1.2;");
     assert!(judge(&history).violations.is_empty());
     history[2].outcome = value("c1.1;c1.2;c1.2;");
-    assert_rejected(&history, "a write was carried out twice");
+    assert_rejected(&history, "a write was applied twice");
 }
 
 #[test]
@@ -193,11 +190,11 @@ fn what_was_refused_is_never_seen() {
         operation((10, 20), 1, "r0.0", Call::Set("c1.1".into()), refused.clone()),
         operation((30, 40), 2, "r0.0", Call::Get, value("c1.1")),
     ];
-    assert_rejected(&history, "a refused write is seen");
+    assert_rejected(&history, "a rejected write was observed");
     history[0].outcome = Outcome::Unknown;
     assert!(judge(&history).violations.is_empty());
     history[1].outcome = value("c9.9");
-    assert_rejected(&history, "nobody wrote c9.9");
+    assert_rejected(&history, "c9.9 was never written");
 
     let history = vec![
         operation((10, 20), 1, "n1.0", Call::Increment, refused),
@@ -211,7 +208,7 @@ fn a_counter_neither_repeats_itself_nor_goes_back() {
     let increment = |at: u64, number| {
         operation((at, at + 5), 1, "n1.0", Call::Increment, Outcome::Integer(number))
     };
-    assert_rejected(&[increment(10, 1), increment(20, 1)], "two increments say 1");
+    assert_rejected(&[increment(10, 1), increment(20, 1)], "two increments returned 1");
     assert_rejected(&[increment(10, 2), increment(20, 1)], "a counter went back");
     assert!(judge(&[increment(10, 1), increment(20, 2)]).violations.is_empty());
 }
@@ -219,10 +216,10 @@ fn a_counter_neither_repeats_itself_nor_goes_back() {
 #[test]
 fn a_reply_of_another_kind_is_rejected() {
     let odd = operation((10, 20), 1, "r0.0", Call::Get, Outcome::Integer(1));
-    assert_rejected(&[odd], "a reply that this request cannot have");
+    assert_rejected(&[odd], "wrong reply type");
     let error = Outcome::Rejected("ERR".into());
     let odd = operation((10, 20), 1, "n1.0", Call::Increment, error);
-    assert_rejected(&[odd], "a reply that this request cannot have");
+    assert_rejected(&[odd], "wrong reply type");
 }
 
 #[test]
@@ -235,5 +232,5 @@ fn a_history_is_read_back_as_it_was_written() {
     std::fs::write(&file, "# chaos history 1\n1 2 c1 n1 r0.0 | get | perhaps\n").unwrap();
     assert!(history::read(&file).unwrap_err().contains("line 2"));
     std::fs::write(&file, "something else\n").unwrap();
-    assert!(history::read(&file).unwrap_err().contains("no history"));
+    assert!(history::read(&file).unwrap_err().contains("not a chaos history"));
 }

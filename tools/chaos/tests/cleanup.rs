@@ -1,4 +1,4 @@
-//! What the clean-up process removes, and what it leaves alone.
+//! Tests that the clean-up process removes the run's resources and nothing else.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -12,11 +12,11 @@ fn servers_and_directories_of_a_run_are_removed_and_nothing_else() {
     let other = scratch.path().join("precious");
     std::fs::create_dir_all(dir.join("1")).unwrap();
     std::fs::create_dir_all(&other).unwrap();
-    // A process that waits for its input, with the arguments of a server.
+    // A process that blocks on stdin and has the arguments of a server.
     let start = |home: &std::path::Path| {
         let mut shell = Command::new("sh");
         shell.args(["-c", "read -r line", "serve"]).arg(home);
-        // The name of the program stands first in `sh -c`, so it is given once more.
+        // `sh -c` takes its first argument as the program name, so repeat the arguments.
         shell.args(["serve"]).arg(home).stdin(Stdio::piped()).spawn().unwrap()
     };
     let mut ours = start(&dir.join("1"));
@@ -31,14 +31,14 @@ fn servers_and_directories_of_a_run_are_removed_and_nothing_else() {
         other.display(),
         dir.display()
     );
-    // This process has to take note of the end of its child, as the run's own end would.
+    // Reap the child here. In a real run, the main process's exit takes care of that.
     let input = ours.stdin.take();
     let waiting = std::thread::spawn(move || ours.wait().unwrap());
     clean_up_after(announced.as_bytes());
     assert_eq!(waiting.join().unwrap().code(), None, "it was killed");
     drop(input);
     assert!(!dir.exists());
-    assert!(other.exists(), "its name is not that of a run");
+    assert!(other.exists(), "a directory without the run prefix must stay");
     assert!(foreign.try_wait().unwrap().is_none(), "it serves another directory");
     foreign.stdin.take().unwrap().write_all(b"\n").unwrap();
     assert!(foreign.wait().unwrap().success());

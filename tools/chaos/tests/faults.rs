@@ -1,25 +1,25 @@
-//! The faults that are drawn are those that are wanted, and shapes have their shape.
+//! Tests of partition shapes, episode generation and fault selection.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use paxos::core::sim::Preset;
 
-use crate::episode::{Episode, Scene, Step, draw};
+use crate::episode::{DrawInput, Episode, Step, draw};
 use crate::fault::{self, Fault};
-use crate::preset::Way;
+use crate::preset::Edge;
 use crate::preset::{self, OnProcesses};
 use crate::rng::Rng;
 use crate::shape::{Shape, cuts};
 
-/// Who still reaches whom both ways.
-fn neighbours(nodes: usize, cut: &[Way], node: usize) -> Vec<usize> {
-    let lives = |way: Way| !cut.contains(&way);
+/// Returns the replicas that `node` reaches in both directions.
+fn neighbours(nodes: usize, cut: &[Edge], node: usize) -> Vec<usize> {
+    let lives = |edge: Edge| !cut.contains(&edge);
     let others = (0..nodes).filter(|other| *other != node);
     others.filter(|other| lives((node, *other)) && lives((*other, node))).collect()
 }
 
-fn reachable(nodes: usize, cut: &[Way], from: usize) -> BTreeSet<usize> {
+fn reachable(nodes: usize, cut: &[Edge], from: usize) -> BTreeSet<usize> {
     let mut seen = BTreeSet::from([from]);
     let mut queue = VecDeque::from([from]);
     while let Some(node) = queue.pop_front() {
@@ -32,12 +32,12 @@ fn reachable(nodes: usize, cut: &[Way], from: usize) -> BTreeSet<usize> {
     seen
 }
 
-fn every_case(shape: Shape, check: impl Fn(usize, usize, &[Way])) {
+fn every_case(shape: Shape, check: impl Fn(usize, usize, &[Edge])) {
     for nodes in [3, 5] {
         for focus in 0..nodes {
             for seed in 0..50 {
                 let cut = cuts(shape, nodes, focus, &mut Rng::new(seed, 1));
-                let valid = |way: &Way| way.0 != way.1 && way.0 < nodes && way.1 < nodes;
+                let valid = |edge: &Edge| edge.0 != edge.1 && edge.0 < nodes && edge.1 < nodes;
                 assert!(cut.iter().all(valid), "{shape:?} {cut:?}");
                 check(nodes, focus, &cut);
             }
@@ -50,7 +50,7 @@ fn every_preset_cuts_something_and_leaves_a_replica_that_could_lead() {
     for nodes in [3, 5] {
         let row: Vec<usize> = (0..nodes).rev().collect();
         for preset in Preset::ALL.into_iter().filter(|preset| preset.fits(nodes)) {
-            let cut = preset.ways(&row);
+            let cut = preset.edges(&row);
             let name = &preset.to_string();
             assert!(!cut.is_empty(), "{name}");
             let leads = |node| neighbours(nodes, &cut, node).len() + 1 > nodes / 2;
@@ -59,17 +59,17 @@ fn every_preset_cuts_something_and_leaves_a_replica_that_could_lead() {
             assert_eq!(preset::parse(name), Ok(vec![preset]));
         }
     }
-    // The leader is the first of the row, the follower that it is about the second.
-    assert_eq!(Preset::ToFollower.ways(&[2, 0, 1]), [(2, 0)]);
-    assert_eq!(Preset::FromFollower.ways(&[2, 0, 1]), [(0, 2)]);
-    assert_eq!(Preset::LeaderMute.ways(&[2, 0, 1]), [(2, 0), (2, 1)]);
-    let howard = Preset::Howard.ways(&[0, 1, 2, 3, 4]);
+    // The row lists the leader first and the targeted follower second.
+    assert_eq!(Preset::ToFollower.edges(&[2, 0, 1]), [(2, 0)]);
+    assert_eq!(Preset::FromFollower.edges(&[2, 0, 1]), [(0, 2)]);
+    assert_eq!(Preset::LeaderMute.edges(&[2, 0, 1]), [(2, 0), (2, 1)]);
+    let howard = Preset::Howard.edges(&[0, 1, 2, 3, 4]);
     assert_eq!(neighbours(5, &howard, 0), [1]);
     assert_eq!(neighbours(5, &howard, 4), [2]);
     assert_eq!(neighbours(5, &howard, 3), [1, 2]);
-    let hub = Preset::QuorumLoss.ways(&[0, 1, 2, 3, 4]);
+    let hub = Preset::QuorumLoss.edges(&[0, 1, 2, 3, 4]);
     assert_eq!((neighbours(5, &hub, 1).len(), neighbours(5, &hub, 0)), (4, vec![1]));
-    let row = Preset::Row.ways(&[0, 1, 2, 3, 4]);
+    let row = Preset::Row.edges(&[0, 1, 2, 3, 4]);
     assert_eq!((neighbours(5, &row, 0), neighbours(5, &row, 2)), (vec![1], vec![1, 3]));
     assert_eq!(preset::parse("all").map(|all| all.len()), Ok(14));
     assert!(preset::parse("netsplit").is_err());
@@ -140,8 +140,8 @@ fn one_way_cuts_leave_the_way_back() {
 
 fn episodes(seed: u64, count: usize) -> Vec<Episode> {
     let mut rng = Rng::new(seed, 0);
-    let scene = Scene { menu: &Fault::ALL, nodes: 5, leader: Some(3) };
-    (0..count).map(|_| draw(&scene, &mut rng)).collect()
+    let input = DrawInput { menu: &Fault::ALL, nodes: 5, leader: Some(3) };
+    (0..count).map(|_| draw(&input, &mut rng)).collect()
 }
 
 #[test]
@@ -162,8 +162,8 @@ fn every_fault_is_drawn_alone_and_with_others() {
     }
 }
 
-/// Steps are in order and within the episode, a paused replica is resumed within 0.1 to 10 s, and
-/// one that is killed is started.
+/// Steps are ordered and fit in the episode. A paused replica resumes within 10 s, and a killed one
+/// restarts.
 #[test]
 fn steps_are_within_bounds() {
     for episode in episodes(2, 2_000) {
@@ -185,7 +185,7 @@ fn steps_are_within_bounds() {
                     }
                 }
                 Step::Cut(_)
-                | Step::Mend(_)
+                | Step::Restore(_)
                 | Step::Worsen(..)
                 | Step::Filter(..)
                 | Step::Start(..)

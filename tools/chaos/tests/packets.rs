@@ -1,4 +1,4 @@
-//! The router of UDP packets does to them what its rules say, and nothing else.
+//! Tests that the UDP proxy applies its rules exactly.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use crate::proxy::{Proxy, Rule, Tally};
 
 const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// How long a packet may take that is on its way for sure.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// How long nothing may come before it counts as never. Too short a time never fails a test.
+/// The timeout for a packet that must arrive.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The wait for a packet that must not arrive. A short wait cannot fail a test.
 const SILENCE: Duration = Duration::from_millis(100);
 
 struct Pair {
@@ -23,22 +23,22 @@ impl Pair {
         Self { proxy: Proxy::start(&listens, &[HERE, HERE], 1).unwrap(), sockets }
     }
 
-    /// Sends where `from` dials the other.
+    /// Sends a packet from `from` to the other socket, through the proxy.
     fn send(&self, from: usize, packet: &[u8]) {
         let front = self.proxy.pair(from, 1 - from).front;
         self.sockets[from].send_to(packet, front).unwrap();
     }
 
-    /// Waits until the proxy has dealt with so many packets of a kind.
+    /// Waits until a proxy counter reaches `packets`.
     fn dealt_with(&self, of: impl Fn(&Tally) -> u64, packets: u64) {
         let begin = Instant::now();
         while of(&self.proxy.tally()) != packets {
-            assert!(begin.elapsed() < PATIENCE, "{packets}: {:?}", self.proxy.tally());
+            assert!(begin.elapsed() < TIMEOUT, "{packets}: {:?}", self.proxy.tally());
             std::thread::yield_now();
         }
     }
 
-    /// The next packet that comes within a time, and who seems to have sent it.
+    /// Returns the next packet and its apparent source, or `None` on timeout.
     fn receive(&self, at: usize, within: Duration) -> Option<(Vec<u8>, std::net::SocketAddr)> {
         self.sockets[at].set_read_timeout(Some(within)).unwrap();
         let mut buffer = [0; 2048];
@@ -52,17 +52,17 @@ fn packets_go_both_ways_and_answers_come_back() {
     let pair = Pair::new();
     for (from, to) in [(0, 1), (1, 0)] {
         pair.send(from, b"question");
-        let (packet, source) = pair.receive(to, PATIENCE).unwrap();
+        let (packet, source) = pair.receive(to, TIMEOUT).unwrap();
         assert_eq!(packet, b"question");
         assert_eq!(source, pair.proxy.pair(from, to).back);
         pair.sockets[to].send_to(b"answer", source).unwrap();
-        let (packet, source) = pair.receive(from, PATIENCE).unwrap();
+        let (packet, source) = pair.receive(from, TIMEOUT).unwrap();
         assert_eq!(packet, b"answer");
         assert_eq!(source, pair.proxy.pair(from, to).front);
     }
 }
 
-/// A cut direction is dead for what that side dials and for what it answers, and the other lives.
+/// A cut drops both dialled packets and replies in its direction, and spares the other direction.
 #[test]
 fn a_cut_is_one_way_and_covers_answers() {
     let pair = Pair::new();
@@ -71,14 +71,14 @@ fn a_cut_is_one_way_and_covers_answers() {
     pair.dealt_with(|tally| tally.cut, 1);
     assert_eq!(pair.receive(1, SILENCE), None);
     pair.send(1, b"heard");
-    let (packet, source) = pair.receive(0, PATIENCE).unwrap();
+    let (packet, source) = pair.receive(0, TIMEOUT).unwrap();
     assert_eq!(packet, b"heard");
     pair.sockets[0].send_to(b"lost answer", source).unwrap();
     pair.dealt_with(|tally| tally.cut, 2);
     assert_eq!(pair.receive(1, SILENCE), None);
     pair.proxy.heal();
     pair.send(0, b"mended");
-    assert_eq!(pair.receive(1, PATIENCE).unwrap().0, b"mended");
+    assert_eq!(pair.receive(1, TIMEOUT).unwrap().0, b"mended");
 }
 
 #[test]
@@ -92,14 +92,14 @@ fn loss_duplication_and_delay_are_as_asked() {
     let twice = Rule { duplicate: 1000, ..Rule::default() };
     pair.proxy.change((0, 1), |rule| *rule = twice);
     pair.send(0, b"twice");
-    assert_eq!(pair.receive(1, PATIENCE).unwrap().0, b"twice");
-    assert_eq!(pair.receive(1, PATIENCE).unwrap().0, b"twice");
+    assert_eq!(pair.receive(1, TIMEOUT).unwrap().0, b"twice");
+    assert_eq!(pair.receive(1, TIMEOUT).unwrap().0, b"twice");
 
     let delay = Duration::from_millis(80);
     pair.proxy.change((0, 1), |rule| *rule = Rule { delay, ..Rule::default() });
     let sent = Instant::now();
     pair.send(0, b"late");
-    assert_eq!(pair.receive(1, PATIENCE).unwrap().0, b"late");
+    assert_eq!(pair.receive(1, TIMEOUT).unwrap().0, b"late");
     assert!(sent.elapsed() >= delay, "{:?}", sent.elapsed());
     assert_eq!(pair.proxy.tally().delayed, 1);
 }
@@ -108,7 +108,7 @@ fn loss_duplication_and_delay_are_as_asked() {
 fn half_of_the_packets_are_lost_where_half_is_asked() {
     let pair = Pair::new();
     pair.proxy.change((0, 1), |rule| rule.loss = 500);
-    // One after the other, so that no socket's buffer runs over.
+    // Send one at a time, so that no socket buffer overflows.
     for sent in 1..=1000 {
         pair.send(0, b"x");
         let start = Instant::now();
@@ -117,7 +117,7 @@ fn half_of_the_packets_are_lost_where_half_is_asked() {
             if tally.lost + tally.forwarded == sent {
                 break;
             }
-            assert!(start.elapsed() < PATIENCE, "{sent}: {tally:?}");
+            assert!(start.elapsed() < TIMEOUT, "{sent}: {tally:?}");
             std::thread::yield_now();
         }
     }
@@ -125,13 +125,12 @@ fn half_of_the_packets_are_lost_where_half_is_asked() {
     assert!((400..=600).contains(&tally.lost), "{tally:?}");
 }
 
-/// A packet that does not come from the replica is not passed on.
 #[test]
 fn strangers_are_not_served() {
     let pair = Pair::new();
     let stranger = UdpSocket::bind((HERE, 0)).unwrap();
     stranger.send_to(b"stranger", pair.proxy.pair(0, 1).front).unwrap();
     pair.send(0, b"known");
-    assert_eq!(pair.receive(1, PATIENCE).unwrap().0, b"known");
+    assert_eq!(pair.receive(1, TIMEOUT).unwrap().0, b"known");
     assert_eq!(pair.receive(1, SILENCE), None);
 }

@@ -1,4 +1,4 @@
-//! The program itself, as a user starts it.
+//! End-to-end tests of the `chaos` binary.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,15 +7,13 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::anomalies::sound_history;
 use super::examples::built;
-use super::teeth::sound_history;
 use crate::guard::{DIR_PREFIX, servers};
 use crate::history;
 
-/// How long anything may take before it counts as never.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program.
 fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| built(&["chaos", "kv"]).join("chaos"))
@@ -36,11 +34,11 @@ fn a_saved_history_is_judged_again() {
     history::write(&file, &[], &planted).unwrap();
     let (output, text) = check();
     assert_eq!(output.status.code(), Some(0), "{text}");
-    // The last reading of a list goes without the last part.
+    // Remove the last element from the final read of a list.
     let reading =
         planted.iter_mut().rev().find(|operation| operation.key.starts_with('l')).unwrap();
     let history::Outcome::Value(Some(list)) = &mut reading.outcome else {
-        panic!("a list that is read");
+        panic!("the last operation on a list is a read");
     };
     let parts = list.trim_end_matches(';').rsplit_once(';').unwrap();
     *list = format!("{};", parts.0);
@@ -70,7 +68,7 @@ fn mistakes_on_the_command_line_are_one_line() {
     assert_eq!(output.status.code(), Some(4), "{text}");
 }
 
-/// Where a program keeps its run, once it has replicas that run.
+/// Waits until the run's replicas have started, and returns its directory.
 fn directory_of(id: u32, replicas: usize) -> PathBuf {
     let start = Instant::now();
     loop {
@@ -84,12 +82,12 @@ fn directory_of(id: u32, replicas: usize) -> PathBuf {
         {
             return found.path();
         }
-        assert!(start.elapsed() < PATIENCE, "the run never began");
+        assert!(start.elapsed() < TIMEOUT, "the run never began");
         thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// The processes of this program that another one has started.
+/// Returns the pids of the `chaos` children of process `id`.
 fn children(id: u32) -> Vec<String> {
     let parent = format!("PPid:\t{id}");
     let numbers = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
@@ -104,12 +102,11 @@ fn children(id: u32) -> Vec<String> {
 fn wait_until_gone(dir: &Path) {
     let start = Instant::now();
     while dir.exists() || !servers(dir).is_empty() {
-        assert!(start.elapsed() < PATIENCE, "{} is left behind", dir.display());
+        assert!(start.elapsed() < TIMEOUT, "{} is left behind", dir.display());
         thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// However it ends, it leaves neither a process nor a directory.
 #[test]
 fn nothing_is_left_behind_by_kill_9_or_by_ctrl_c() {
     for (signal, code) in [("-KILL", None), ("-INT", Some(130)), ("-TERM", Some(130))] {
@@ -120,7 +117,7 @@ fn nothing_is_left_behind_by_kill_9_or_by_ctrl_c() {
         let mut kill = Command::new("kill");
         kill.args([signal, &child.id().to_string()]);
         if signal == "-INT" {
-            // As a command that signals every process of this name would.
+            // Signal the clean-up process too, as signalling by process name would.
             let children = children(child.id());
             assert_eq!(children.len(), 1, "the clean-up process");
             kill.args(children);

@@ -1,7 +1,7 @@
-//! Three of the program over a network that cuts, delays, loses and holds back, while clients ask.
+//! Runs three processes under client load and network faults.
 //!
-//! What must hold: the history is linearizable, those on the side of a majority are served while the
-//! fault lasts, and those on the other side are not.
+//! The history must be linearizable. During a fault the majority side must serve, and the minority
+//! side must not.
 
 use std::time::Duration;
 
@@ -9,36 +9,36 @@ use super::examples::wait_for;
 use super::load::{Load, Outcome, judge};
 use super::router::{NODES, Router, Tally};
 
-/// An episode lasts until so many requests have succeeded where they must, ...
+/// An episode lasts until this many requests have succeeded on the majority side.
 const SUCCESSES: usize = 60;
-/// ... and at least so long: a leader that is cut off steps down within it.
+/// The minimum episode length, within which an isolated leader steps down.
 const EPISODE_MIN: Duration = Duration::from_millis(800);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Blow {
-    /// Nothing between this node and the others.
+enum Fault {
+    /// Cuts all links of this node.
     Isolate(usize),
-    /// Nothing from this node to the others.
+    /// Cuts this node's outgoing links.
     Mute(usize),
-    /// Nothing from the others to this node.
+    /// Cuts this node's incoming links.
     Deafen(usize),
-    /// Nothing between these two; the third node reaches both.
+    /// Cuts the link between two nodes. The third reaches both.
     Chain(usize, usize),
-    /// The process is stopped.
+    /// Pauses the process.
     Stop(usize),
-    /// Nothing reaches this node until the end, and then all of it, clients' requests too.
+    /// Holds all input to this node, including client requests, until the episode ends.
     Hold(usize),
-    /// Loss, and delays that let later messages overtake.
+    /// Adds loss and reordering delays.
     Roughen,
 }
 
-impl Blow {
-    fn strike(self, router: &Router) {
+impl Fault {
+    fn inject(self, router: &Router) {
         let others = |node: usize| (0..NODES.len()).filter(move |other| *other != node);
         match self {
             Self::Isolate(node) => {
-                Self::Mute(node).strike(router);
-                Self::Deafen(node).strike(router);
+                Self::Mute(node).inject(router);
+                Self::Deafen(node).inject(router);
             }
             Self::Mute(node) => router.cut(&others(node).map(|to| (node, to)).collect::<Vec<_>>()),
             Self::Deafen(node) => {
@@ -51,7 +51,7 @@ impl Blow {
         }
     }
 
-    /// The node that can reach no majority.
+    /// Returns the node that cannot reach a majority.
     fn alone(self) -> Option<usize> {
         match self {
             Self::Isolate(node)
@@ -63,7 +63,7 @@ impl Blow {
         }
     }
 
-    /// How often what this blow is about was done to messages since `before`.
+    /// Returns how many times this fault took effect since `before`.
     fn count(self, before: Tally, router: &Router) -> u64 {
         let after = router.tally();
         match self {
@@ -72,36 +72,39 @@ impl Blow {
             }
             Self::Hold(_) => after.held - before.held,
             Self::Roughen => (after.lost - before.lost).min(after.overtaken - before.overtaken),
-            // A node that is not stopped sends heartbeats, ten in a second to each peer.
+            // A running node sends ten heartbeats per second to each peer.
             Self::Stop(node) => u64::from(router.silence(node) > EPISODE_MIN / 2),
         }
     }
 }
 
-/// Strikes, waits until the others were served long enough, and heals. Returns how many requests
-/// succeeded meanwhile at the node that reached no majority.
-fn episode(blow: Blow, router: &Router, load: &Load) -> usize {
+/// Injects a fault, waits for enough successes, and heals. Returns the number of requests that
+/// succeeded at the isolated node.
+fn episode(fault: Fault, router: &Router, load: &Load) -> usize {
     let before = router.tally();
-    blow.strike(router);
+    fault.inject(router);
     let from = load.now();
-    let served: Vec<_> = (0..NODES.len()).filter(|node| Some(*node) != blow.alone()).collect();
+    let served: Vec<_> = (0..NODES.len()).filter(|node| Some(*node) != fault.alone()).collect();
     let end = from + EPISODE_MIN.as_nanos() as u64;
-    let successes = wait_for("requests that succeed in spite of a fault", || {
+    let successes = wait_for("successful requests during the fault", || {
         let count = load.successes(&served, from, u64::MAX);
         (count >= SUCCESSES && load.now() >= end).then_some(count)
     });
     let to = load.now();
-    let astray = blow.alone().map_or(0, |node| load.successes(&[node], from, to));
-    let faults = blow.count(before, router);
+    let minority_successes = fault.alone().map_or(0, |node| load.successes(&[node], from, to));
+    let faults = fault.count(before, router);
     let millis = (to - from) / 1_000_000;
-    println!("{blow:?}: {successes} successes and {astray} astray in {millis} ms, {faults} faults");
+    println!(
+        "{fault:?}: {successes} successes, {minority_successes} at the isolated node, \
+         in {millis} ms, {faults} faults"
+    );
     router.heal();
-    if let Blow::Stop(node) = blow {
+    if let Fault::Stop(node) = fault {
         router.signal(node, "CONT");
     }
-    assert!(faults > 0, "{blow:?} hit nothing");
+    assert!(faults > 0, "{fault:?} had no effect");
     calm(router, load);
-    astray
+    minority_successes
 }
 
 /// Waits until every node serves again.
@@ -110,7 +113,7 @@ fn calm(router: &Router, load: &Load) {
     wait_for("service at every node", || {
         (0..NODES.len()).all(|node| load.successes(&[node], from, u64::MAX) > 0).then_some(())
     });
-    assert_eq!(router.errors(), "", "nodes have nothing to complain of");
+    assert_eq!(router.errors(), "", "the nodes print no errors");
 }
 
 #[test]
@@ -121,16 +124,17 @@ fn clients_see_one_store_through_partitions_and_pauses() {
     calm(&router, &load);
     let leader = || wait_for("a request that is forwarded", || router.leaders().last().copied());
     let after = |node: usize| (node + 1) % NODES.len();
-    let blows: [&dyn Fn() -> Blow; 7] = [
-        &|| Blow::Isolate(leader()),
-        &|| Blow::Mute(leader()),
-        &|| Blow::Deafen(after(leader())),
-        &|| Blow::Chain(leader(), after(leader())),
-        &|| Blow::Stop(leader()),
-        &|| Blow::Hold(leader()),
-        &|| Blow::Roughen,
+    let schedule: [&dyn Fn() -> Fault; 7] = [
+        &|| Fault::Isolate(leader()),
+        &|| Fault::Mute(leader()),
+        &|| Fault::Deafen(after(leader())),
+        &|| Fault::Chain(leader(), after(leader())),
+        &|| Fault::Stop(leader()),
+        &|| Fault::Hold(leader()),
+        &|| Fault::Roughen,
     ];
-    let astray: usize = blows.iter().map(|blow| episode(blow(), &router, &load)).sum();
+    let minority_successes: usize =
+        schedule.iter().map(|fault| episode(fault(), &router, &load)).sum();
     let operations = load.finish(&router);
     let count = |outcome: &Outcome| operations.iter().filter(|one| one.outcome == *outcome).count();
     let (rejected, unknown) = (count(&Outcome::Rejected), count(&Outcome::Unknown));
@@ -139,7 +143,7 @@ fn clients_see_one_store_through_partitions_and_pauses() {
     if let Err(failure) = judge(&operations) {
         panic!("{failure}");
     }
-    assert_eq!(astray, 0, "a node that reaches no majority answered");
-    assert!(unknown > 0, "a leader that is cut off leaves requests open");
-    assert!(router.leaders().len() > 1, "another node came to lead");
+    assert_eq!(minority_successes, 0, "a node that reaches no majority answered");
+    assert!(unknown > 0, "an isolated leader leaves some outcomes unknown");
+    assert!(router.leaders().len() > 1, "the leader changed");
 }

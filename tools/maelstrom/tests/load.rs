@@ -1,6 +1,4 @@
-//! Clients that ask, write and swap, and the history of what they were told.
-//!
-//! Owns: [`Load`], and the sequential description of the store for the checker of linearizability.
+//! Clients that read, write and swap, and the linearizability check of their history.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,13 +13,13 @@ use serde_json::{Value, json};
 use super::examples::PATIENCE;
 use super::router::{Client, NODES, Router};
 
-/// Clients of each node.
+/// Clients per node.
 const CLIENTS: u64 = 2;
-/// How long a client waits; longer than a node does, so that both kinds of not knowing occur.
+/// The client timeout. Longer than the node's, so that both kinds of timeout occur.
 const TIMEOUT: Duration = Duration::from_millis(1200);
-/// Between two requests of a client. The checker's work grows with the number of requests.
+/// The pause between a client's requests, which limits the checker's work.
 const THINK: Duration = Duration::from_millis(3);
-/// Each key is used for about so many requests, in which time a few keys are in use.
+/// The approximate requests per key, and the number of keys in use at once.
 const REQUESTS_PER_KEY: u64 = 150;
 const KEYS_IN_USE: u64 = 2;
 
@@ -37,16 +35,16 @@ pub(crate) enum Reply {
     Value(u64),
     Written,
     Swapped,
-    /// The key holds something else.
+    /// The key holds a different value.
     Mismatch,
-    /// The key holds nothing.
+    /// The key does not exist.
     Absent,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Outcome {
     Told(Reply),
-    /// Certainly not carried out.
+    /// Definitely not executed.
     Rejected,
     Unknown,
 }
@@ -69,18 +67,18 @@ impl Operation {
     }
 }
 
-/// What the clients share.
+/// State shared by the clients.
 #[derive(Debug)]
 struct Shared {
     origin: Instant,
     asked: AtomicU64,
     stop: AtomicBool,
     operations: Mutex<Vec<Operation>>,
-    /// What a client was last told that a key holds: a good guess of what it may be swapped for.
+    /// The last value observed for each key, used as the expected value of swaps.
     told: Mutex<BTreeMap<u64, u64>>,
 }
 
-/// Clients at work.
+/// The running clients.
 #[derive(Debug)]
 pub(crate) struct Load {
     shared: Arc<Shared>,
@@ -111,17 +109,17 @@ impl Load {
         self.shared.now()
     }
 
-    /// How many requests succeeded at these nodes that began and ended between these moments.
+    /// Counts the successful requests at `nodes` that lie entirely between `from` and `to`.
     pub(crate) fn successes(&self, nodes: &[usize], from: u64, to: u64) -> usize {
         let operations = self.shared.operations.lock().unwrap();
         let within = |one: &&Operation| {
             one.start >= from && one.end <= to && nodes.contains(&one.node) && one.succeeded()
         };
-        // They are in the order of their ends.
+        // Operations are sorted by end time.
         operations.iter().rev().take_while(|one| one.end >= from).filter(within).count()
     }
 
-    /// Ends the clients; then every key is read at every node.
+    /// Stops the clients, then reads every key at every node.
     pub(crate) fn finish(self, router: &Router) -> Vec<Operation> {
         self.shared.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
@@ -146,7 +144,7 @@ fn key_base(request: u64) -> u64 {
     request / (REQUESTS_PER_KEY * KEYS_IN_USE) * KEYS_IN_USE
 }
 
-/// One client's work: its values are its own.
+/// Runs one client. Every value that it writes is unique.
 fn work(shared: &Shared, number: u64, node: usize, mut client: Client, rng: &mut Rng) {
     let mut last = 0;
     while !shared.stop.load(Ordering::Relaxed) {
@@ -170,7 +168,7 @@ impl Shared {
         self.origin.elapsed().as_nanos() as u64
     }
 
-    /// Asks, and records what came of it; false if it did not succeed.
+    /// Sends a request and records it. Returns whether it succeeded.
     fn ask(&self, client: &mut Client, number: u64, node: usize, key: u64, call: Call) -> bool {
         let body = match &call {
             Call::Read => json!({"type": "read", "key": key}),
@@ -196,7 +194,7 @@ impl Shared {
     }
 }
 
-/// By Maelstrom's rules: which errors are definite, and which are answers.
+/// Classifies a reply by Maelstrom's error codes.
 fn outcome_of(reply: &Value) -> Outcome {
     let told = match (reply["type"].as_str(), reply["code"].as_u64()) {
         (Some("read_ok"), _) => Reply::Value(reply["value"].as_u64().expect("a value")),
@@ -206,12 +204,12 @@ fn outcome_of(reply: &Value) -> Outcome {
         (Some("error"), Some(22)) => Reply::Mismatch,
         (Some("error"), Some(11)) => return Outcome::Rejected,
         (Some("error"), Some(0)) => return Outcome::Unknown,
-        _ => panic!("an answer that no request should have: {reply}"),
+        _ => panic!("unexpected reply: {reply}"),
     };
     Outcome::Told(told)
 }
 
-/// The store as one caller at a time would see it.
+/// The sequential specification of the store.
 #[derive(Clone, Copy, Debug)]
 struct Store;
 
@@ -246,12 +244,12 @@ impl Specification for Store {
     }
 }
 
-/// Whether some order explains what the clients were told.
+/// Checks the history for linearizability.
 pub(crate) fn judge(operations: &[Operation]) -> Result<(), Failure> {
     let mut history = History::new();
     for operation in operations {
         if operation.call == Call::Read && operation.outcome == Outcome::Unknown {
-            // It changed nothing and told nothing.
+            // An unanswered read constrains nothing.
             continue;
         }
         let call = (operation.key, operation.call.clone());

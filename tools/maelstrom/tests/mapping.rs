@@ -1,4 +1,4 @@
-//! The mapping between lines and what they mean, without processes.
+//! Tests of the JSON mapping and the store, without processes.
 
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ fn requests_are_read_as_they_are_written() {
     assert_eq!(init.body, Ok(Body::Init { node_id: "b".to_owned(), node_ids }));
     let reply = json!({"type": "cas_ok", "in_reply_to": 4});
     assert_eq!(parse(&reply).body, Ok(Body::Reply { in_reply_to: 4, body: reply }));
-    // A command goes through the log as the same JSON.
+    // The log stores a command as the same JSON.
     assert_eq!(serde_json::from_slice::<Ask>(&serde_json::to_vec(&swap).unwrap()).unwrap(), swap);
 }
 
@@ -62,7 +62,7 @@ fn a_store_swaps_only_what_it_holds() {
     let mut store = Store::default();
     let (key, one, two) = (json!(1), json!(1), json!(2));
     let code = |answer| {
-        let Answer::Error(code, _) = answer else { panic!("no error: {answer:?}") };
+        let Answer::Error(code, _) = answer else { panic!("expected an error: {answer:?}") };
         code
     };
     let read = Ask::Read { key: key.clone() };

@@ -1,4 +1,4 @@
-//! One process: a cluster of its own, and what it says to what it cannot understand.
+//! Tests of a single process: normal service and malformed input.
 
 use std::sync::mpsc::{Receiver, channel};
 
@@ -88,7 +88,7 @@ fn what_cannot_be_understood_is_refused_and_stops_nothing() {
     for line in senseless {
         node.process.write(line);
     }
-    // An answer that nobody waits for is no reason to complain.
+    // An unexpected reply is ignored silently.
     node.process
         .write(br#"{"src": "n2", "dest": "n1", "body": {"type": "read_ok", "in_reply_to": 77}}"#);
     wait_for("a line on standard error for each", || {
@@ -99,8 +99,8 @@ fn what_cannot_be_understood_is_refused_and_stops_nothing() {
     assert_eq!(node.process.errors().lines().count(), senseless.len());
 }
 
-/// A node that was started again without its disk has forgotten its votes. The peer that remembers
-/// says so, and the node must end rather than go on.
+/// A node restarted without its disk has forgotten its votes. When a peer reports that, it must
+/// exit.
 #[test]
 fn a_node_that_a_peer_refuses_ends_and_says_why() {
     let mut node = Single::start();
@@ -109,7 +109,7 @@ fn a_node_that_a_peer_refuses_ends_and_says_why() {
     assert_eq!(node.ask(&init)["type"], "init_ok");
     let line = node.output.recv_timeout(PATIENCE).unwrap();
     let Ok(Body::Paxos(bytes)) = Incoming::parse(line.as_bytes()).unwrap().body else {
-        panic!("no message of the core: {line}");
+        panic!("expected a core message: {line}");
     };
     let heartbeat = codec::decode(&bytes.into()).unwrap();
     let refused = heartbeat.origin.incarnation;

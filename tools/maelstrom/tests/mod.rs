@@ -1,5 +1,4 @@
-//! Tests of the example `maelstrom`: its mapping of JSON, the program as one process, and three of
-//! them over a bad network, with clients whose history is judged.
+//! Tests of the `maelstrom` node: JSON mapping, one process, and three processes under faults.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stdout, reason = "a test shows what it did, and what its processes printed")]
 

@@ -1,4 +1,4 @@
-//! The program as a process: started, written to, read from, paused.
+//! Runs the `maelstrom` binary as a child process.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,6 @@ use std::thread;
 
 use super::examples::{built, wait_for};
 
-/// The program.
 fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| built(&["maelstrom"]).join("maelstrom"))
@@ -19,13 +18,13 @@ fn binary() -> &'static Path {
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
-    /// A thread of its own writes, for the pipe of a process that is stopped fills up.
+    /// Feeds a writer thread, since writing to a paused process would block.
     input: Option<Sender<Vec<u8>>>,
     errors: Arc<Mutex<String>>,
 }
 
 impl Process {
-    /// Starts it; each line that it puts out goes to `on_line`.
+    /// Starts the process. Each line of its stdout goes to `on_line`.
     pub(crate) fn start(on_line: impl FnMut(String) + Send + 'static) -> Self {
         let mut child = Command::new(binary())
             .stdin(Stdio::piped())
@@ -53,8 +52,7 @@ impl Process {
         Self { child, input: Some(input), errors }
     }
 
-    /// Takes whole lines. Where the process has ended they are lost, and whoever waits for an answer
-    /// notices.
+    /// Returns a sender of complete lines. Lines sent after the process exits are dropped.
     pub(crate) fn input(&self) -> Sender<Vec<u8>> {
         self.input.clone().expect("the input was not closed")
     }
@@ -63,12 +61,12 @@ impl Process {
         let _ended = self.input().send([line, b"\n"].concat());
     }
 
-    /// What it wrote to standard error.
+    /// Returns the process's stderr so far.
     pub(crate) fn errors(&self) -> String {
         self.errors.lock().unwrap().clone()
     }
 
-    /// `kill -SIGNAL`.
+    /// Sends a signal by name.
     pub(crate) fn signal(&self, signal: &str) {
         let status = Command::new("kill")
             .args([format!("-{signal}"), self.child.id().to_string()])
@@ -77,7 +75,7 @@ impl Process {
         assert!(status.success());
     }
 
-    /// Closes its input, if nobody else holds it, waits for its end, and returns the exit code.
+    /// Closes stdin unless another sender exists, waits for the exit, and returns the exit code.
     pub(crate) fn end(&mut self) -> Option<i32> {
         self.input = None;
         wait_for("the end of the process", || self.child.try_wait().unwrap()).code()

@@ -1,9 +1,10 @@
-//! The network between three of the programs and their clients, and what it does to messages.
+//! A faulty network between three processes and their clients.
 //!
-//! Owns: [`Router`], the processes behind it, and a count of every mistreatment.
-//! Invariants: nothing that is between two nodes is carried once their link is cut, not even what was
-//! under way; nothing is carried twice; lines between clients and nodes are not delayed, so that no
-//! mistake of the nodes is hidden.
+//! # Invariants
+//!
+//! - A cut link delivers nothing, not even messages already in flight.
+//! - No message is delivered twice.
+//! - Client traffic has no random delay, which could hide a bug in the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -19,41 +20,41 @@ use super::process::Process;
 
 pub(crate) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// What happened to messages.
+/// Message counts, by treatment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) carried: u64,
     /// Dropped at a link that was cut.
     pub(crate) cut: u64,
-    /// Dropped by chance.
+    /// Dropped at random.
     pub(crate) lost: u64,
-    /// Carried later than one that was sent after it.
+    /// Delivered after a message that was sent later.
     pub(crate) overtaken: u64,
-    /// Kept back for a node that got nothing for a time.
+    /// Delayed by [`Router::hold`].
     pub(crate) held: u64,
-    /// Requests that one node sent on to another.
+    /// Requests forwarded between nodes.
     pub(crate) forwards: u64,
 }
 
 #[derive(Debug)]
 struct State {
-    /// From whom to whom nothing is carried.
+    /// The directed links that are cut.
     cuts: BTreeSet<(usize, usize)>,
     hold: Option<usize>,
     held: Vec<String>,
-    /// Between nodes, out of a thousand.
+    /// The loss rate between nodes, per thousand.
     loss: u64,
     /// The longest delay between nodes, in milliseconds.
     delay_max: u64,
     tally: Tally,
-    /// When each node was last heard of.
+    /// The time of each node's last message.
     heard: [Instant; NODES.len()],
-    /// The nodes that requests were forwarded to; the last is the leader of that moment.
+    /// The successive targets of forwarded requests. The last is the current leader.
     leaders: Vec<usize>,
     clients: BTreeMap<String, Sender<Value>>,
 }
 
-/// A message under way.
+/// A message in flight.
 #[derive(Debug)]
 struct Packet {
     src: String,
@@ -73,7 +74,7 @@ fn node_of(name: &str) -> Option<usize> {
 }
 
 impl Router {
-    /// Three programs, told who they are, and good links between them.
+    /// Starts and initializes three processes on a healthy network.
     pub(crate) fn start(seed: u64) -> Self {
         let state = Arc::new(Mutex::new(State {
             cuts: BTreeSet::new(),
@@ -105,7 +106,7 @@ impl Router {
         router
     }
 
-    /// A client that asks one node.
+    /// Creates a client of `node`.
     pub(crate) fn client(&self, name: &str, node: &str) -> Client {
         let (sender, inbox) = channel();
         self.lock().clients.insert(name.to_owned(), sender);
@@ -117,22 +118,22 @@ impl Router {
         self.lock().tally
     }
 
-    /// The nodes that requests were forwarded to, without repetitions.
+    /// Returns the successive targets of forwarded requests.
     pub(crate) fn leaders(&self) -> Vec<usize> {
         self.lock().leaders.clone()
     }
 
-    /// For how long nothing came from this node.
+    /// Returns the time since `node` last sent a message.
     pub(crate) fn silence(&self, node: usize) -> Duration {
         self.lock().heard[node].elapsed()
     }
 
-    /// Cuts these links, each in one direction.
+    /// Cuts these directed links.
     pub(crate) fn cut(&self, links: &[(usize, usize)]) {
         self.lock().cuts.extend(links);
     }
 
-    /// From here on the node gets nothing, and then everything at once.
+    /// Holds all messages to `node` until [`Router::heal`].
     pub(crate) fn hold(&self, node: usize) {
         self.lock().hold = Some(node);
     }
@@ -146,7 +147,7 @@ impl Router {
         self.nodes[node].signal(signal);
     }
 
-    /// Ends everything but what [`Router::signal`] did.
+    /// Ends all faults except those of [`Router::signal`].
     pub(crate) fn heal(&self) {
         let mut state = self.lock();
         state.cuts.clear();
@@ -157,7 +158,7 @@ impl Router {
         }
     }
 
-    /// What the nodes wrote to standard error.
+    /// Returns the stderr of all nodes.
     pub(crate) fn errors(&self) -> String {
         self.nodes.iter().map(Process::errors).collect()
     }
@@ -167,7 +168,7 @@ impl Router {
     }
 }
 
-/// Carries every line that comes in, each when it is due.
+/// Delivers each incoming line when it is due.
 fn carry(
     lines: &Receiver<String>,
     state: &Mutex<State>,
@@ -181,7 +182,7 @@ fn carry(
         let sleep = due.map_or(PATIENCE, |due| due.saturating_duration_since(Instant::now()));
         match lines.recv_timeout(sleep) {
             Ok(line) => {
-                let message: Value = serde_json::from_str(&line).expect("nodes write JSON alone");
+                let message: Value = serde_json::from_str(&line).expect("nodes write only JSON");
                 let name = |field: &str| message[field].as_str().expect("a name").to_owned();
                 let (src, dest) = (name("src"), name("dest"));
                 let mut state = state.lock().unwrap();
@@ -234,19 +235,19 @@ fn deliver(packet: Packet, state: &mut State, inputs: &[Sender<Vec<u8>>], rng: &
     }
     state.tally.carried += 1;
     match to {
-        // One that has ended takes nothing, and its clients notice.
+        // If the node has exited, its clients time out.
         Some(to) => drop(inputs[to].send(format!("{}\n", packet.line).into_bytes())),
         None => {
             if let Some(client) = state.clients.get(&packet.dest) {
                 let message: Value = serde_json::from_str(&packet.line).expect("parsed before");
-                // A client that has ended does not care.
+                // The client may have finished.
                 let _ended = client.send(message["body"].clone());
             }
         }
     }
 }
 
-/// Asks one node, one request at a time.
+/// A client of one node, with one request in flight.
 #[derive(Debug)]
 pub(crate) struct Client {
     name: String,
@@ -257,7 +258,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// The answer, if it comes in time. One that is late is never taken for another.
+    /// Sends a request and returns its reply, or `None` on timeout. Late replies are discarded.
     pub(crate) fn call(&mut self, mut body: Value, timeout: Duration) -> Option<Value> {
         self.last += 1;
         body["msg_id"] = self.last.into();

@@ -1,7 +1,7 @@
-//! omnipaxos with the memory storage that its authors publish.
+//! Runs omnipaxos with its authors' memory storage.
 //!
-//! Set up as its guide says: messages are taken out and handed on, and the decided suffix is read after that. What is
-//! appended between two such turns leaves in one message without its option `batch_size`.
+//! As its guide describes, each round forwards the outgoing messages and then reads the decided
+//! suffix. Entries appended between rounds share one message, even without the `batch_size` option.
 
 use std::hint::black_box;
 
@@ -23,7 +23,7 @@ impl Entry for Command {
 
 struct Node {
     paxos: OmniPaxos<Command, MemoryStorage<Command>>,
-    /// The length of the log that was read.
+    /// The number of log entries read so far.
     read: usize,
     applied: u64,
     sum: u64,
@@ -33,7 +33,7 @@ impl Node {
     fn apply(&mut self) {
         for entry in self.paxos.read_decided_suffix(self.read).unwrap_or_default() {
             let LogEntry::Decided(Command(payload)) = entry else {
-                unreachable!("nothing else is decided");
+                unreachable!("the decided suffix has only decided entries");
             };
             self.sum += u64::from(black_box(&payload)[0]);
             self.applied += 1;
@@ -50,7 +50,7 @@ pub(super) struct Three {
 }
 
 impl Three {
-    /// Hands messages over until there are none.
+    /// Delivers messages until none are left.
     fn settle(&mut self) {
         loop {
             let mut quiet = true;
@@ -104,7 +104,7 @@ impl Replicas for Three {
 
     fn enter(&mut self, command: Bytes) {
         let appended = self.nodes[self.leader].paxos.append(Command(command));
-        appended.expect("no change of members is under way");
+        appended.expect("no reconfiguration is in progress");
     }
 
     fn drain(&mut self) {
@@ -114,7 +114,10 @@ impl Replicas for Three {
         }
         let read = self.nodes[self.leader].read;
         if (read - self.trimmed) as u64 >= TRIM_EACH {
-            self.nodes[self.leader].paxos.trim(Some(read)).expect("all have it");
+            self.nodes[self.leader]
+                .paxos
+                .trim(Some(read))
+                .expect("every replica has decided these entries");
             self.trimmed = read;
             self.settle();
         }

@@ -1,6 +1,4 @@
-//! The crate raft with its `MemStorage`.
-//!
-//! What a node says it is ready with is carried out in the order of the crate's documentation.
+//! Runs the raft crate with `MemStorage`, handling each `Ready` in the documented order.
 
 use std::hint::black_box;
 
@@ -29,7 +27,7 @@ impl Machine {
     fn apply(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             self.index = entry.index;
-            // A new leader's own entry is empty.
+            // A new leader appends an empty entry.
             if let Some(first) = black_box(&entry.data).first() {
                 self.sum += u64::from(*first);
                 self.applied += 1;
@@ -39,10 +37,11 @@ impl Machine {
 }
 
 impl Node {
-    /// Takes what came in, and does what comes of it. `None`: nothing.
+    /// Handles the inbox and one `Ready`. Returns the messages to send, or `None` if nothing was
+    /// ready.
     fn turn(&mut self) -> Option<Vec<Message>> {
         for message in self.inbox.drain(..) {
-            self.raw.step(message).expect("a message of a member");
+            self.raw.step(message).expect("the sender is a member");
         }
         if !self.raw.has_ready() {
             return None;
@@ -52,7 +51,7 @@ impl Node {
         let mut messages = ready.take_messages();
         self.machine.apply(ready.take_committed_entries());
         if !ready.entries().is_empty() {
-            store.wl().append(ready.entries()).expect("they continue the log");
+            store.wl().append(ready.entries()).expect("the entries extend the log");
         }
         if let Some(state) = ready.hs() {
             store.wl().set_hardstate(state.clone());
@@ -75,7 +74,7 @@ pub(super) struct Three {
 }
 
 impl Three {
-    /// Hands messages over until there are none.
+    /// Delivers messages until none are left.
     fn settle(&mut self) {
         loop {
             let mut quiet = true;
@@ -97,7 +96,8 @@ impl Replicas for Three {
         let node = |id| {
             let config = Config {
                 id,
-                // The documentation calls 1 MB mostly enough. With this a drain of 1,024 commands of 1 KiB is one message.
+                // The documentation suggests 1 MB. This lets 1,024 commands of 1 KiB fit in one
+                // message.
                 max_size_per_msg: 2 << 20,
                 batch_append: true,
                 ..Config::default()
@@ -108,15 +108,15 @@ impl Replicas for Three {
             Node { raw, inbox: Vec::new(), machine: Machine::default() }
         };
         let mut three = Self { nodes: [1, 2, 3].map(node).into(), trimmed: 0 };
-        three.nodes[0].raw.campaign().expect("it may");
+        three.nodes[0].raw.campaign().expect("a voter may campaign");
         three.settle();
-        assert_eq!(three.nodes[0].raw.raft.state, StateRole::Leader, "nobody else wanted to");
+        assert_eq!(three.nodes[0].raw.raft.state, StateRole::Leader, "the only candidate wins");
         three
     }
 
     fn enter(&mut self, command: Bytes) {
-        // There is no way in but by a vector.
-        self.nodes[0].raw.propose(vec![], command.to_vec()).expect("it leads");
+        // The API accepts only a vector.
+        self.nodes[0].raw.propose(vec![], command.to_vec()).expect("node 1 is the leader");
     }
 
     fn drain(&mut self) {
@@ -124,7 +124,11 @@ impl Replicas for Three {
         let index = self.nodes[0].machine.index;
         if index - self.trimmed >= TRIM_EACH {
             for node in &self.nodes {
-                node.raw.store().wl().compact(index).expect("all have it");
+                node.raw
+                    .store()
+                    .wl()
+                    .compact(index)
+                    .expect("every replica has applied these entries");
             }
             self.trimmed = index;
         }

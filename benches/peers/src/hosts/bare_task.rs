@@ -1,15 +1,15 @@
-//! What asking alone costs on this machine: a task that replies to whatever it is asked, without any library, log or
-//! peer. Nobody who answers each client from another thread can be faster.
+//! A baseline: a task that replies immediately, without a library, log or peer. No implementation
+//! that answers each client from another thread can be faster.
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::Nodes;
 
-/// So many requests are taken at once, as the nodes do.
+/// The maximum requests received at once, as in a node.
 const TAKEN_MAX: usize = 4096;
 
-/// Commands are counted: they are empty.
+/// The number of (empty) commands, and the reply channel.
 type Request = (usize, oneshot::Sender<usize>);
 
 pub(super) struct BareTask {
@@ -26,7 +26,7 @@ impl Nodes for BareTask {
             let mut taken = Vec::new();
             while asked.recv_many(&mut taken, TAKEN_MAX).await > 0 {
                 for (commands, reply) in taken.drain(..) {
-                    // Whoever asked waits for it.
+                    // The client is always waiting.
                     let _ = reply.send(commands);
                 }
             }
@@ -46,6 +46,6 @@ impl Nodes for BareTask {
 
     async fn stop(self) {
         drop(self.requests);
-        self.task.await.expect("it ends when nobody can ask");
+        self.task.await.expect("the task exits when its clients are gone");
     }
 }

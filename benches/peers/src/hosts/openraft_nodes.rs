@@ -1,6 +1,6 @@
-//! openraft, with a log and a state machine as small as its traits allow, and calls of functions for a network.
+//! Runs openraft with a minimal log and state machine, and function calls as the network.
 //!
-//! Its settings are those of the benchmark that its authors publish figures of; Accepts leave as a stream, as its
+//! The settings are those of its authors' published benchmark. Entries are sent as a stream, as its
 //! documentation advises for throughput.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -76,7 +76,7 @@ struct Kept {
 }
 
 impl Kept {
-    /// Where an entry of this index is, or would be.
+    /// Returns the position of log index `index` in `entries`, clamped to the ends.
     fn place(&self, index: u64) -> usize {
         let first = self.purged.map_or(0, |purged| purged.index + 1);
         (index.saturating_sub(first) as usize).min(self.entries.len())
@@ -162,7 +162,7 @@ impl RaftLogStorage<Types> for Log {
 
 type Image = Arc<Mutex<Option<SnapshotMetaOf<Types>>>>;
 
-/// Holds nothing but what openraft asks it for.
+/// A state machine with only the state that openraft requires.
 #[derive(Clone, Default)]
 pub(crate) struct Machine {
     applied: Option<LogIdOf<Types>>,
@@ -232,7 +232,7 @@ impl RaftStateMachine<Types> for Machine {
 
 type Node = Raft<Types, Machine>;
 
-/// All nodes, as soon as they are made.
+/// All nodes, set once they are created.
 #[derive(Clone, Default)]
 struct Links(Arc<OnceLock<Vec<Node>>>);
 
@@ -333,10 +333,10 @@ impl Nodes for Three {
         }
         assert!(links.0.set(nodes.clone()).is_ok(), "set once");
         let members = BTreeSet::from([0, 1, 2]);
-        nodes[0].initialize(members).await.expect("a new cluster");
+        nodes[0].initialize(members).await.expect("a new cluster initializes");
         for node in &nodes {
             let wait = node.wait(Some(Duration::from_secs(5)));
-            wait.applied_index_at_least(Some(1), "a leader").await.expect("there is one");
+            wait.applied_index_at_least(Some(1), "a leader").await.expect("a leader is elected");
         }
         Self(nodes)
     }
@@ -347,13 +347,14 @@ impl Nodes for Three {
 
     async fn ask(node: &Node, commands: usize) {
         if commands == 1 {
-            node.client_write(Empty).await.expect("nothing fails here");
+            node.client_write(Empty).await.expect("the benchmark has no faults");
             return;
         }
         let requests = std::iter::repeat_n(Empty, commands);
-        let mut replies = node.client_write_many(requests).await.expect("nothing fails here");
-        while let Some(reply) = replies.try_next().await.expect("nothing fails here") {
-            reply.expect("nothing fails here");
+        let mut replies =
+            node.client_write_many(requests).await.expect("the benchmark has no faults");
+        while let Some(reply) = replies.try_next().await.expect("the benchmark has no faults") {
+            reply.expect("the benchmark has no faults");
         }
     }
 

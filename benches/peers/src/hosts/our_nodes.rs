@@ -1,4 +1,4 @@
-//! This library's nodes, with its transport and its storage in memory.
+//! Runs this library's nodes with the in-memory transport and storage.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
@@ -10,10 +10,10 @@ use paxos::{
 
 use super::Nodes;
 
-/// More than all clients ask at once, 64 commands each: the usual bound is as many, and the last are told `Busy`.
+/// Above the largest load, which would just reach the default limit and get `Busy` errors.
 const REQUESTS_MAX: usize = 1 << 18;
 
-/// So much log lies between two snapshots, and is kept behind one: some thousand commands, as openraft has by default.
+/// The snapshot interval and trim reserve: a few thousand commands, like openraft's defaults.
 const LOG_BYTES: u64 = 512 << 10;
 
 /// Counts commands.
@@ -98,10 +98,11 @@ impl Nodes for Three {
 
     async fn ask(client: &Client<Counter>, commands: usize) {
         if commands == 1 {
-            client.execute(()).await.expect("nothing fails here");
+            client.execute(()).await.expect("the benchmark has no faults");
             return;
         }
-        let replies = client.execute_all(vec![(); commands]).await.expect("nothing fails here");
+        let replies =
+            client.execute_all(vec![(); commands]).await.expect("the benchmark has no faults");
         assert_eq!(replies.len(), commands);
     }
 

@@ -1,4 +1,4 @@
-//! A connection that speaks gRPC, over HTTP/2, which carries many calls at once.
+//! Generates load over one gRPC connection, with concurrent calls multiplexed by HTTP/2.
 
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ use crate::messages::{StatusRequest, StatusResponse};
 
 type Answer = (Instant, Result<bool, Status>);
 
-/// Asks, and tells when it did and whether the answer is good.
+/// Sends a request. Resolves to the send time and whether the request succeeded.
 fn ask(client: &Client, share: &Share, value: &Bytes, number: usize) -> BoxFuture<'static, Answer> {
     let (client, key) = (client.clone(), share.key(number));
     let value = (!share.reads).then(|| value.clone());
@@ -27,7 +27,7 @@ fn ask(client: &Client, share: &Share, value: &Bytes, number: usize) -> BoxFutur
     })
 }
 
-/// Whether a server says that it leads.
+/// Returns whether the server reports itself as leader.
 pub(super) async fn leads(endpoint: &str) -> Result<bool, Status> {
     let (client, request) = (Client::connect(endpoint).await?, Request::new(StatusRequest {}));
     let status: StatusResponse = client.call("/etcdserverpb.Maintenance/Status", request).await?;

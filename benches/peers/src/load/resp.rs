@@ -1,5 +1,5 @@
-//! A connection that speaks the Redis protocol, whose answers come in the order of the commands; and a server that
-//! answers without doing anything, which shows what clients and sockets cost on a machine.
+//! Generates load over one pipelined Redis protocol connection. Also provides a null server, which
+//! shows the cost of the clients and sockets.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{Share, Tally};
 
-const ROOM: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 fn write(out: &mut Vec<u8>, share: &Share, value: &[u8], number: usize) {
     let key = share.key(number);
@@ -23,7 +23,7 @@ fn write(out: &mut Vec<u8>, share: &Share, value: &[u8], number: usize) {
     }
 }
 
-/// Whether a server says that it leads.
+/// Returns whether the server reports itself as leader.
 pub(super) async fn leads(endpoint: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect(endpoint).await?;
     stream.write_all(&encode(&["INFO", "paxos"])).await?;
@@ -40,7 +40,7 @@ pub(super) async fn keep_asking(share: &Share) -> io::Result<Tally> {
     let mut stream = TcpStream::connect(&share.endpoint).await?;
     stream.set_nodelay(true)?;
     let value = vec![b'v'; share.bytes];
-    let (mut outgoing, mut incoming) = (Vec::new(), BytesMut::with_capacity(ROOM));
+    let (mut outgoing, mut incoming) = (Vec::new(), BytesMut::with_capacity(BUFFER_BYTES));
     let (mut tally, mut outstanding) = (Tally::default(), VecDeque::new());
     let mut number = 0;
     loop {
@@ -77,7 +77,7 @@ fn command(bytes: &[u8]) -> io::Result<Option<(usize, bool)>> {
     Ok(frame_len(bytes)?.map(|len| (len, bytes.starts_with(b"*2\r"))))
 }
 
-/// Answers every command with success, and one of two parts with a value of 256 bytes, until the process ends.
+/// Replies to two-part commands with a 256-byte value and to all others with `+OK`, until killed.
 pub(crate) async fn serve_nothing(address: &str) -> io::Result<()> {
     let listener = TcpListener::bind(address).await?;
     loop {
@@ -89,7 +89,7 @@ pub(crate) async fn serve_nothing(address: &str) -> io::Result<()> {
 async fn answer(mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let value = [b"$256\r\n", vec![b'v'; 256].as_slice(), b"\r\n"].concat();
-    let (mut incoming, mut outgoing) = (BytesMut::with_capacity(ROOM), Vec::new());
+    let (mut incoming, mut outgoing) = (BytesMut::with_capacity(BUFFER_BYTES), Vec::new());
     while stream.read_buf(&mut incoming).await? > 0 {
         while let Some((bytes, is_get)) = command(&incoming)? {
             incoming.advance(bytes);

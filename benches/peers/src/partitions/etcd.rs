@@ -1,6 +1,7 @@
-//! etcd, each node in a network namespace of its own that `benches/partitions` made.
+//! Controls etcd nodes in the network namespaces that `benches/partitions` creates.
 //!
-//! A link is cut one way by sending what leaves for the other to a station that does not exist.
+//! A link is cut in one direction by pointing the sender's neighbour entry at an unused MAC
+//! address.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -12,20 +13,20 @@ use tokio::sync::OnceCell;
 
 use super::{Cluster, presets};
 use crate::client::Client;
-use crate::preset::Way;
+use crate::preset::Edge;
 
-/// No interface has this address.
+/// A MAC address that no interface has.
 const NOBODY: &str = "02:00:00:00:00:01";
 
 #[derive(Clone, Debug)]
 struct Node {
-    /// The namespace, and the interface in it.
+    /// The network namespace.
     space: String,
     address: String,
     client: Arc<OnceCell<Client>>,
 }
 
-/// Nodes that run already.
+/// Running etcd nodes.
 #[derive(Clone, Debug)]
 struct Nodes {
     nodes: Vec<Node>,
@@ -33,11 +34,12 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// Each is named as SPACE=ADDRESS, and takes clients at port 2379. etcd draws its election timeouts from the one it
-    /// is given up to twice that.
+    /// Parses `SPACE=ADDRESS` nodes, which serve clients on port 2379. etcd randomizes its election
+    /// timeout between `timeout` and twice that.
     fn parse(nodes: &[String], timeout: Duration) -> Result<Self, String> {
         let node = |text: &String| {
-            let (space, address) = text.split_once('=').ok_or("a node is SPACE=ADDRESS")?;
+            let (space, address) =
+                text.split_once('=').ok_or("expected a node as SPACE=ADDRESS")?;
             let client = Arc::new(OnceCell::new());
             Ok(Node { space: space.to_owned(), address: address.to_owned(), client })
         };
@@ -46,7 +48,7 @@ impl Nodes {
     }
 }
 
-/// Prints a row for each partition. `timeout` is what the nodes were given as their election timeout.
+/// Prints a row for each partition. `timeout` is the nodes' configured election timeout.
 pub(crate) async fn measure(nodes: &[String], timeout: Duration) -> Result<(), String> {
     let nodes = Nodes::parse(nodes, timeout)?;
     for preset in presets(nodes.size()) {
@@ -55,7 +57,7 @@ pub(crate) async fn measure(nodes: &[String], timeout: Duration) -> Result<(), S
     Ok(())
 }
 
-/// Whether a node says that it leads.
+/// Returns whether the node reports itself as leader.
 async fn leads(address: &str) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect((address, 2379)).await?;
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
@@ -83,8 +85,8 @@ impl Cluster for Nodes {
         None
     }
 
-    fn cut(&self, ways: &[Way], is_cut: bool) -> Result<(), String> {
-        for (from, to) in ways {
+    fn cut(&self, edges: &[Edge], is_cut: bool) -> Result<(), String> {
+        for (from, to) in edges {
             let (space, address) = (&self.nodes[*from].space, &self.nodes[*to].address);
             let link = ["-n", space, "neighbour"];
             let change: &[&str] = if is_cut {
@@ -94,7 +96,9 @@ impl Cluster for Nodes {
             };
             let done = Command::new("ip").args(link).args(change).status();
             if !done.map_err(|error| format!("ip: {error}"))?.success() {
-                return Err(format!("ip cannot change the way from {space} to {address}"));
+                return Err(format!(
+                    "ip cannot change the neighbour entry for {address} in {space}"
+                ));
             }
         }
         Ok(())

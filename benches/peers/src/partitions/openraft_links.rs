@@ -1,4 +1,4 @@
-//! openraft with its own defaults, in one process, on links that can be cut one way each.
+//! Runs openraft in process with its default settings, on links that can be cut in each direction.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -18,7 +18,7 @@ use tokio::runtime::Builder;
 
 use super::{Cluster, presets};
 use crate::hosts::openraft_nodes::{Empty, Log, Machine, Types};
-use crate::preset::Way;
+use crate::preset::Edge;
 
 type Node = Raft<Types, Machine>;
 type Failed = RPCError<Types>;
@@ -26,17 +26,17 @@ type Failed = RPCError<Types>;
 #[derive(Debug)]
 struct Network {
     size: usize,
-    /// Whether what one sends another is lost.
+    /// Whether each directed link is cut.
     cut: Vec<AtomicBool>,
 }
 
 impl Network {
-    fn way(&self, (from, to): Way) -> &AtomicBool {
+    fn edge(&self, (from, to): Edge) -> &AtomicBool {
         &self.cut[from * self.size + to]
     }
 
-    fn is_cut(&self, way: Way) -> bool {
-        self.way(way).load(Ordering::Relaxed)
+    fn is_cut(&self, edge: Edge) -> bool {
+        self.edge(edge).load(Ordering::Relaxed)
     }
 }
 
@@ -67,7 +67,7 @@ impl Link {
         node.ok_or_else(|| Unreachable::from_string("not started").into())
     }
 
-    /// Gives the answer to a request, unless one of the two is lost: nobody says so then, and the time passes.
+    /// Performs an RPC. If the request or the reply is lost, fails only after the timeout.
     async fn ask<T, E: Error + 'static>(
         &self,
         patience: Duration,
@@ -81,7 +81,7 @@ impl Link {
             }
         }
         tokio::time::sleep(patience).await;
-        Err(NetworkError::from_string("nothing was heard").into())
+        Err(NetworkError::from_string("timed out").into())
     }
 }
 
@@ -119,14 +119,14 @@ impl RaftNetworkV2<Types> for Link {
     }
 }
 
-/// Prints a row for each partition, with new nodes for each. They have threads of their own.
+/// Prints a row for each partition, using fresh nodes on a separate runtime.
 pub(crate) fn measure() -> Result<(), String> {
     for size in [3, 5] {
         for preset in presets(size) {
             let threads = |count| {
                 let runtime =
                     Builder::new_multi_thread().worker_threads(count).enable_all().build();
-                runtime.map_err(|error| format!("no threads can be had: {error}"))
+                runtime.map_err(|error| format!("cannot start a runtime: {error}"))
             };
             let (servers, asker) = (threads(2)?, threads(1)?);
             let nodes = servers.block_on(Nodes::start(size));
@@ -137,7 +137,7 @@ pub(crate) fn measure() -> Result<(), String> {
     Ok(())
 }
 
-/// As many nodes as wanted, one of which leads.
+/// An in-process openraft cluster.
 #[derive(Clone)]
 struct Nodes {
     all: Vec<Node>,
@@ -160,7 +160,7 @@ impl Nodes {
         }
         assert!(reached.set(nodes.clone()).is_ok(), "set once");
         let members: BTreeSet<u64> = (0..size as u64).collect();
-        nodes[0].initialize(members).await.expect("a new cluster");
+        nodes[0].initialize(members).await.expect("a new cluster initializes");
         let election_timeout = Duration::from_millis(config.election_timeout_max);
         Self { all: nodes, network, election_timeout }
     }
@@ -179,14 +179,14 @@ impl Cluster for Nodes {
         self.all.iter().position(Node::is_leader)
     }
 
-    fn cut(&self, ways: &[Way], is_cut: bool) -> Result<(), String> {
-        for way in ways {
-            self.network.way(*way).store(is_cut, Ordering::Relaxed);
+    fn cut(&self, edges: &[Edge], is_cut: bool) -> Result<(), String> {
+        for edge in edges {
+            self.network.edge(*edge).store(is_cut, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// A node that follows names the leader, and leaves it to clients to ask that one.
+    /// A follower only names the leader, so the client must follow the redirect.
     async fn ask(&self, place: usize) -> bool {
         let Err(error) = self.all[place].client_write(Empty).await else {
             return true;

@@ -25,59 +25,58 @@ use crate::snapshot::send::Wanted;
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::Changed;
 
-/// What the node's task says to this one.
+/// A message from the driver to the apply task.
 #[derive(Debug)]
 pub(crate) enum ApplyMsg<W> {
-    /// These wait, from this number on.
+    /// Registers waiters for consecutive request numbers, starting with this one.
     Register(u64, Vec<Waiting<W>>),
-    /// The leader of this ballot may propose these; `None` if they certainly were not proposed.
+    /// The leader of this ballot may propose these requests; `None` if it certainly did not.
     Given(Numbers, Option<Ballot>),
-    /// Leaders below this ballot answer no more.
+    /// Leaders below this ballot will no longer answer.
     Deposed(Ballot),
-    /// These were proposed in this slot, and nowhere else.
+    /// These requests were proposed in this slot and no other.
     Proposed(Numbers, Slot),
-    /// These will not be applied.
+    /// Fails these requests.
     Fail(Numbers, ClientError),
-    /// These reads may be answered once this slot is applied.
+    /// These reads can be answered once this slot is applied.
     Read(Slot, Vec<Waiting<W>>),
     /// Chosen values in order.
     Values {
         values: Vec<(Slot, Value)>,
-        /// Whether the node waits for them to be applied.
+        /// Wake the driver once they are applied.
         wake: bool,
     },
-    /// An image of the state is wanted, if it is of a slot above this one.
+    /// Requests an image of the state, if the applied slot is above this one.
     Image { above: Slot },
-    /// This snapshot takes the place of the slots up to its own.
+    /// Restores the state machine from this snapshot.
     Restore(SnapshotMeta, Image),
     /// The node has stopped.
     Stop,
 }
 
-/// What it did.
+/// A message from a worker to the driver.
 #[derive(Debug)]
 pub(crate) enum WorkerEvent {
     Durable(Vec<Durable>, Room),
     Loaded(LoadTicket, Loaded),
-    /// The state machine's task gave an image, or said why not.
+    /// The apply task's reply to [`ApplyMsg::Image`].
     Given(ImageResult),
-    /// The thread of the snapshots did something.
-    Brought(SnapshotEvent),
-    /// The state machine jumped to this snapshot, or was beyond it.
+    /// A result from the snapshot thread.
+    Snapshot(SnapshotEvent),
+    /// The state machine now includes this snapshot.
     Restored(SnapshotMeta),
-    /// The state machine's state after a slot.
-    Marked(SlotDigest),
+    /// The state machine's digest after a slot.
+    Digest(SlotDigest),
     Failed(StopReason),
 }
 
-/// What the state machine's task says to the question for an image.
+/// The result of asking the state machine for an image.
 #[derive(Debug)]
 pub(crate) enum ImageResult {
-    /// Of the state after its slot.
     Image(Head, Image),
-    /// The state is the one of the newest snapshot.
+    /// Nothing was applied since the newest snapshot.
     Unchanged,
-    /// There is none; why, in words.
+    /// No image could be made, for this reason.
     Nothing(String),
 }
 
@@ -88,7 +87,7 @@ pub(crate) struct SlotDigest {
     pub(crate) digest: StateDigest,
 }
 
-/// An image as the state machine gives it, or gets it.
+/// The bytes of a snapshot, from or for the state machine.
 pub(crate) struct Image(pub(crate) SnapshotStream);
 
 impl fmt::Debug for Image {
@@ -97,48 +96,48 @@ impl fmt::Debug for Image {
     }
 }
 
-/// What is to be done with the store.
+/// A job for the snapshot thread.
 #[derive(Debug)]
 pub(crate) enum SnapshotJob {
-    /// Write an image of this replica's own, and make it durable. Length and digest of `meta` are not
-    /// known yet.
+    /// Writes a local snapshot and makes it durable. The length and digest in `meta` are not known
+    /// yet.
     Make { meta: SnapshotMeta, head: Bytes, image: Image },
-    /// Go on with one that comes from a peer, or begin it.
+    /// Starts or resumes receiving a peer's snapshot.
     Hold(SnapshotMeta),
-    /// Write the next bytes of it.
+    /// Appends to the snapshot being received.
     Write(Bytes),
-    /// Make it durable.
+    /// Makes the received snapshot durable.
     Finish(SnapshotMeta),
-    /// Let go of it.
+    /// Abandons the snapshot being received.
     LetGo,
-    /// Read a piece for a peer.
+    /// Reads a chunk for a peer.
     Read(Wanted),
-    /// Read one from its first byte to its last, for the state machine.
+    /// Opens a snapshot as a stream for the state machine.
     Open(SnapshotMeta),
-    /// Remove those below this slot.
+    /// Removes the snapshots below this slot.
     Remove(Slot),
-    /// Give somebody one to read.
+    /// Opens a snapshot for a backup.
     Lend(SnapshotMeta, OpenRequest),
-    /// Replace the store's note.
+    /// Replaces the store's note.
     SaveNote(Bytes),
 }
 
-/// What came of it.
+/// The result of a [`SnapshotJob`].
 #[derive(Debug)]
 pub(crate) enum SnapshotEvent {
-    /// It is durable; or why it is not, in words.
+    /// A local snapshot is durable, or failed with this message.
     Made(Result<SnapshotMeta, String>),
     Began(Name, u64),
     Written(Name, u64),
     Finished(SnapshotMeta, Result<(), StorageError>),
     Failed(Name, StorageError),
     Read(Wanted, Result<Option<Bytes>, StorageError>),
-    /// None if it was removed meanwhile.
+    /// `None` if the snapshot was removed in the meantime.
     Opened(SnapshotMeta, Result<Option<Image>, StorageError>),
     Removed(Result<Vec<SnapshotMeta>, StorageError>),
 }
 
-/// A snapshot to be read.
+/// A snapshot opened for reading.
 pub(crate) struct OpenSnapshot {
     pub(crate) meta: SnapshotMeta,
     pub(crate) reader: Box<dyn SnapshotReader>,
@@ -146,49 +145,49 @@ pub(crate) struct OpenSnapshot {
 
 impl fmt::Debug for OpenSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lent").field("meta", &self.meta).finish_non_exhaustive()
+        f.debug_struct("OpenSnapshot").field("meta", &self.meta).finish_non_exhaustive()
     }
 }
 
-/// Somebody waits for a snapshot to read; or for why there is none, in words.
+/// The reply channel of a request to open a snapshot.
 pub(crate) type OpenRequest = oneshot::Sender<Result<OpenSnapshot, String>>;
 
-/// Somebody asks this node to make way.
+/// A request for a leadership transfer.
 #[derive(Debug)]
 pub(crate) struct TransferRequest {
-    /// For whom; `None` leaves that to the node.
+    /// The target; `None` selects the best voter.
     pub(crate) to: Option<ReplicaId>,
     pub(crate) answer: oneshot::Sender<Result<Ballot, TransferError>>,
 }
 
-/// Whom to tell what came of it.
+/// The reply channel of a membership change.
 pub(crate) type ChangeReply = oneshot::Sender<Result<Changed, ReconfigureError>>;
 
-/// Somebody asks this node for a change.
+/// A request for a membership change.
 #[derive(Debug)]
 pub(crate) struct ReconfigureRequest {
     pub(crate) change: Change,
     pub(crate) answer: ChangeReply,
 }
 
-/// What the node's task says of a page.
+/// Consecutive values of the log.
 pub(crate) type Page = Result<Vec<Value>, StreamEnd>;
 
-/// A stream wants a page.
+/// A stream's request for the next page.
 #[derive(Debug)]
 pub(crate) struct PageRequest {
     pub(crate) from: Slot,
     pub(crate) answer: oneshot::Sender<Page>,
 }
 
-/// Somebody waits for a snapshot.
+/// The reply channel of a request for a snapshot.
 pub(crate) type SnapshotRequest = oneshot::Sender<Result<SnapshotInfo, MakeSnapshotError>>;
 
-/// Somebody wants something of the log and its snapshots.
+/// A request concerning the log and its snapshots.
 #[derive(Debug)]
 pub(crate) enum LogRequest {
-    /// The newest one, to read.
+    /// Opens the newest snapshot.
     Lend(OpenRequest),
-    /// That the log is trimmed up to this slot, or as far as the newest one goes.
+    /// Trims through this slot, or through the newest snapshot.
     Trim(Option<Slot>, oneshot::Sender<Result<Slot, TrimLogError>>),
 }

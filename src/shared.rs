@@ -1,8 +1,7 @@
-//! What the parts of one node share: gates, gauges and cells, each written by one of them.
+//! State shared by a node's driver, apply task and handles. It holds no protocol state.
 //!
-//! Owns: [`Shared`], [`NodeStatus`], [`NodeEventState`], [`Leadership`]. Holds no protocol state.
-//! Invariant: `lanes` count every request between its acceptance from a client and its answer, so
-//! that the waiting list and every queue before it are bounded by one number.
+//! `admission` counts every request from its acceptance to its reply, so one limit bounds the
+//! waiting list and all queues before it.
 
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,22 +28,22 @@ use crate::pipeline::waiters::{Waiter, Waiting};
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
 
-/// Whether the node goes on.
+/// The node's shutdown mode.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Closing {
-    /// It does.
+    /// Running.
     No,
-    /// It finishes what was asked for.
+    /// Finishing pending requests.
     Graceful,
-    /// It stops where it stands.
+    /// Stopping immediately.
     AtOnce,
 }
 
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// What each client has waiting.
+    /// Each client's pending requests.
     pub(crate) admission: Arc<Admission>,
-    /// The largest command, its envelope included.
+    /// The largest command, including its header.
     pub(crate) command_bytes_max: usize,
     closing: AtomicU8,
     applied: AtomicU64,
@@ -52,24 +51,24 @@ pub(crate) struct Shared {
     level: AtomicU64,
     woken: AtomicBool,
     waker: AtomicWaker,
-    /// What this node's release knows.
+    /// The highest level that this release supports.
     pub(crate) known: Level,
-    /// After every so many slots the state's digest is compared.
+    /// The interval between state digests, in slots.
     pub(crate) digest_slots: u64,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) meters: Arc<Meters>,
-    /// What of this life's session is acknowledged.
+    /// The acknowledged request numbers of this incarnation's session.
     pub(crate) numbering: Arc<Numbering>,
-    /// The newest session of this life that the log opened, until it is taken; zero if none.
+    /// The newest own session that the log opened and the driver has not yet seen, or zero.
     opened: AtomicU64,
-    /// How many clients were made.
+    /// The number of clients created.
     owners: AtomicU64,
     pub(crate) published: Mutex<Published>,
     orders: Mutex<Vec<TransferRequest>>,
     changes: Mutex<Vec<ReconfigureRequest>>,
     pages: Mutex<Vec<PageRequest>>,
-    snapshot_orders: Mutex<Vec<SnapshotRequest>>,
-    log_orders: Mutex<Vec<LogRequest>>,
+    snapshot_requests: Mutex<Vec<SnapshotRequest>>,
+    log_requests: Mutex<Vec<LogRequest>>,
     pub(crate) events: watch::Sender<NodeEventState>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) stopped: watch::Sender<Option<StopReason>>,
@@ -110,8 +109,8 @@ impl Shared {
             orders: Mutex::new(Vec::new()),
             changes: Mutex::new(Vec::new()),
             pages: Mutex::new(Vec::new()),
-            snapshot_orders: Mutex::new(Vec::new()),
-            log_orders: Mutex::new(Vec::new()),
+            snapshot_requests: Mutex::new(Vec::new()),
+            log_requests: Mutex::new(Vec::new()),
             events: watch::Sender::new(events),
             leadership: watch::Sender::new(Leadership::Unknown),
             stopped: watch::Sender::new(None),
@@ -119,33 +118,33 @@ impl Shared {
         })
     }
 
-    /// The lane of a client that is made.
+    /// Assigns a bucket to a new client.
     pub(crate) fn next_bucket(&self) -> ClientBucket {
         ClientBucket::of(self.owners.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// The log opened this session of this life. Wakes the node's task, where requests wait for it.
+    /// Reports that the log opened an own session, and wakes the driver.
     pub(crate) fn session_opened(&self, number: u64) {
         self.opened.fetch_max(number, Ordering::AcqRel);
         self.wake();
     }
 
-    /// The newest session of this life that the log opened since the last call.
+    /// Returns the newest own session opened since the last call.
     pub(crate) fn take_opened(&self) -> Option<u64> {
-        // Reading is free, and there is one in an hour.
+        // A load is cheaper than a swap, and sessions open rarely.
         if self.opened.load(Ordering::Relaxed) == 0 {
             return None;
         }
         Some(self.opened.swap(0, Ordering::AcqRel)).filter(|number| *number > 0)
     }
 
-    /// Frees the place of a request and answers it, which was not on its way into the log.
+    /// Fails a request that is not in flight, and releases its admission.
     pub(crate) fn reject<W: Waiter>(&self, waiting: Waiting<W>, error: ClientError) {
         self.admission.release(waiting.load.lane, 1);
         waiting.fail(error, &self.numbering);
     }
 
-    /// The same for one that was on its way, and will not be answered from there.
+    /// Fails a request that is in flight, and releases its bytes and its admission.
     pub(crate) fn reject_in_flight<W: Waiter>(&self, waiting: Waiting<W>, error: ClientError) {
         self.admission.land(waiting.load.lane, u64::from(waiting.load.bytes));
         self.reject(waiting, error);
@@ -163,7 +162,7 @@ impl Shared {
         self.applied.store(slot.number(), Ordering::Release);
     }
 
-    /// What the log was raised to, as far as it is applied here.
+    /// Returns the log's level as of the last applied slot.
     pub(crate) fn level(&self) -> Level {
         let packed = self.level.load(Ordering::Acquire);
         Level { library: (packed >> 32) as u16, machine: packed as u32 }
@@ -187,8 +186,8 @@ impl Shared {
         self.wake();
     }
 
-    /// Asks the node's task to make way for this replica, or for one that it chooses; the answer comes when it is known what came
-    /// of it, or never if the task ends first.
+    /// Queues a leadership transfer. Like the other requests below, it gets no reply if the driver
+    /// stops first.
     pub(crate) fn request_transfer(
         &self,
         to: Option<ReplicaId>,
@@ -200,13 +199,10 @@ impl Shared {
         outcome
     }
 
-    /// What was asked for and not taken yet.
     pub(crate) fn take_transfer_requests(&self) -> Vec<TransferRequest> {
         core::mem::take(&mut *self.orders.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Asks the node's task for a change of the membership; the answer comes when it is known what came
-    /// of it, or never if the task ends first.
     pub(crate) fn request_reconfigure(
         &self,
         change: Change,
@@ -218,49 +214,42 @@ impl Shared {
         outcome
     }
 
-    /// What was ordered and not taken yet.
     pub(crate) fn take_changes(&self) -> Vec<ReconfigureRequest> {
         core::mem::take(&mut *self.changes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Asks the node's task for a page of the log.
     pub(crate) fn request_page(&self, order: PageRequest) {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner).push(order);
         self.wake();
     }
 
-    /// What streams asked for and did not get yet.
     pub(crate) fn take_pages(&self) -> Vec<PageRequest> {
         core::mem::take(&mut *self.pages.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Asks the node's task for a snapshot; the answer never comes if the task ends first.
     pub(crate) fn request_snapshot(
         &self,
     ) -> oneshot::Receiver<Result<SnapshotInfo, MakeSnapshotError>> {
         let (order, made) = oneshot::channel();
-        self.snapshot_orders.lock().unwrap_or_else(PoisonError::into_inner).push(order);
+        self.snapshot_requests.lock().unwrap_or_else(PoisonError::into_inner).push(order);
         self.wake();
         made
     }
 
-    /// What was ordered and not taken yet.
     pub(crate) fn take_snapshot_requests(&self) -> Vec<SnapshotRequest> {
-        core::mem::take(&mut *self.snapshot_orders.lock().unwrap_or_else(PoisonError::into_inner))
+        core::mem::take(&mut *self.snapshot_requests.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Asks the node's task for something of the log and its snapshots.
     pub(crate) fn request_log(&self, order: LogRequest) {
-        self.log_orders.lock().unwrap_or_else(PoisonError::into_inner).push(order);
+        self.log_requests.lock().unwrap_or_else(PoisonError::into_inner).push(order);
         self.wake();
     }
 
-    /// What was ordered and not taken yet.
     pub(crate) fn take_log_requests(&self) -> Vec<LogRequest> {
-        core::mem::take(&mut *self.log_orders.lock().unwrap_or_else(PoisonError::into_inner))
+        core::mem::take(&mut *self.log_requests.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// What the node's task answers; none if it ends first. Cancel safe.
+    /// Waits for the driver's reply, or returns `None` if the node stops first. Cancel safe.
     pub(crate) async fn unless_stopped<T>(&self, answer: oneshot::Receiver<T>) -> Option<T> {
         let mut stopped = self.stopped.subscribe();
         tokio::select! {
@@ -280,19 +269,19 @@ impl Shared {
         self.guards.closed().await;
     }
 
-    /// Wakes the node's task.
+    /// Wakes the driver.
     pub(crate) fn wake(&self) {
         self.woken.store(true, Ordering::Release);
         self.waker.wake();
     }
 
-    /// Whether the node's task was nudged; else it will be woken by the next nudge.
+    /// Returns whether [`Shared::wake`] was called, and registers the driver's waker for the next
+    /// call.
     pub(crate) fn poll_woken(&self, cx: &core::task::Context<'_>) -> bool {
         self.waker.register(cx.waker());
         self.woken.swap(false, Ordering::AcqRel)
     }
 
-    /// What can be seen of the node.
     pub(crate) fn status(&self) -> NodeStatus {
         let mut status = self.published(|published| NodeStatus {
             replica: published.status.clone(),
@@ -312,23 +301,20 @@ impl Shared {
         status
     }
 
-    /// What the node counted.
     pub(crate) fn metrics(&self) -> Metrics {
         let (core, transport) = self.published(|published| (published.core, published.transport));
         self.meters.snapshot(core, transport)
     }
 
-    /// The membership in force.
     pub(crate) fn membership(&self) -> Membership {
         self.published(|published| published.membership.clone())
     }
 
-    /// The memberships that are needed.
     pub(crate) fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
         self.published(|published| published.memberships.clone())
     }
 
-    /// What was written down last; readable even if a writer panicked.
+    /// Locks the published state, even if a writer panicked.
     pub(crate) fn published<T>(&self, read: impl FnOnce(&mut Published) -> T) -> T {
         read(&mut self.published.lock().unwrap_or_else(PoisonError::into_inner))
     }

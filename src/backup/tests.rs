@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use paxos_core::ids::{ClientId, LogClock, RequestNumber};
 use paxos_core::membership::Membership;
-use paxos_core::snapshot::{Governs, ImageHasher};
+use paxos_core::snapshot::{EffectiveMembership, ImageHasher};
 use paxos_core::value::{Batch, Command};
 
 use super::file::{Writer, read};
@@ -20,7 +20,7 @@ fn meta_of(slot: u64, image: &[u8]) -> SnapshotMeta {
         group: GroupId::new(3),
         slot: Slot::new(slot),
         clock: LogClock::from_millis(9),
-        governs: vec![Governs { from: Slot::FIRST, membership }],
+        governs: vec![EffectiveMembership { from: Slot::FIRST, membership }],
         bytes: image.len() as u64,
         digest: hasher.finish(),
     }

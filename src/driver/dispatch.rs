@@ -1,11 +1,12 @@
-//! Where requests go: into the log here, or to the node that leads.
+//! Proposes queued commands on the leader, and forwards them from a follower.
 //!
-//! Owns: the rules by which [`Driver`] moves a request from its queue to a proposal, to another
-//! node, or back to its client.
-//! Invariants: (1) a command is proposed once, or handed to one leader that may propose it once: it
-//! is tried again only after it certainly was not; (2) whoever waits stands in the waiting list
-//! before the command can be applied; (3) a peer's frame that passed the gate is either proposed
-//! or refused, once, and silence is all a second copy gets.
+//! # Invariants
+//!
+//! - A command is proposed once, or forwarded to one leader that proposes it at most once. The
+//!   driver retries it only if it was certainly not proposed.
+//! - A command's waiter is registered with the apply task before the command can be applied.
+//! - A forwarded frame that passes the replay window is either proposed or refused, once. A
+//!   duplicate gets no reply.
 
 use core::time::Duration;
 
@@ -26,7 +27,7 @@ use crate::pipeline::reads::Asker;
 use crate::pipeline::waiters::{Numbers, Waiter};
 use crate::wire::frame::{self, HostFrame, Refusal};
 
-/// What was sent to a leader and may come back.
+/// A batch forwarded to the leader, kept in case the leader refuses it.
 #[derive(Debug)]
 pub(crate) struct ForwardedBatch {
     batch: Batch,
@@ -36,7 +37,7 @@ pub(crate) struct ForwardedBatch {
 }
 
 impl<W: Waiter> Driver<W> {
-    /// Moves on everything that can be.
+    /// Proposes or forwards all commands that are ready.
     pub(super) fn dispatch(&mut self, now: Time) {
         if self.leads {
             self.propose_all(now);
@@ -72,7 +73,7 @@ impl<W: Waiter> Driver<W> {
                     meters.batch_bytes.record(proposal.bytes as u64);
                     self.rounds.push_back(Round::of(&proposal, slot, now));
                     self.register(&mut proposal);
-                    self.tell_slot(proposal.numbers, proposed.slot, proposed.ballot);
+                    self.report_slot(proposal.numbers, proposed.slot, proposed.ballot);
                     for forwarded in proposal.forwards {
                         let taken = HostFrame::Taken {
                             origin: forwarded.origin,
@@ -94,7 +95,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Whether the next parcel may be tried.
+    /// Handles a batch that the replica did not propose. Returns whether to try the next one.
     fn on_not_proposed(&mut self, mut proposal: PendingBatch<W>, reason: NotProposed) -> bool {
         match reason {
             NotProposed::TooLarge { bytes, bytes_max } => {
@@ -107,8 +108,8 @@ impl<W: Waiter> Driver<W> {
                 self.hold(proposal);
                 false
             }
-            // Also what a newer core may add: it is not proposed, and is tried again later. A leader that
-            // makes way holds what it has until another leads, or until it leads on.
+            // Retry later, also for reasons that a newer core may add. During a leadership transfer
+            // the batch waits until the transfer completes or is aborted.
             NotProposed::Transferring { .. }
             | NotProposed::Busy
             | NotProposed::Empty
@@ -120,7 +121,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Keeps a numbered parcel for later.
+    /// Requeues a batch whose commands are already numbered.
     fn hold(&mut self, mut proposal: PendingBatch<W>) {
         self.register(&mut proposal);
         self.queue.put_back(proposal);
@@ -129,23 +130,23 @@ impl<W: Waiter> Driver<W> {
     fn register(&mut self, proposal: &mut PendingBatch<W>) {
         if !proposal.waiting.is_empty() {
             let waiting = core::mem::take(&mut proposal.waiting);
-            self.tell(ApplyMsg::Register(proposal.numbers.first, waiting));
+            self.send_apply(ApplyMsg::Register(proposal.numbers.first, waiting));
         }
     }
 
-    fn tell_slot(&mut self, numbers: Numbers, slot: Slot, ballot: Ballot) {
+    fn report_slot(&mut self, numbers: Numbers, slot: Slot, ballot: Ballot) {
         if numbers.count > 0 {
-            self.tell(ApplyMsg::Given(numbers, Some(ballot)));
-            self.tell(ApplyMsg::Proposed(numbers, slot));
+            self.send_apply(ApplyMsg::Given(numbers, Some(ballot)));
+            self.send_apply(ApplyMsg::Proposed(numbers, slot));
         }
     }
 
-    pub(super) fn tell(&mut self, item: ApplyMsg<W>) {
-        // The applier's end is reported through `done`.
+    pub(super) fn send_apply(&mut self, item: ApplyMsg<W>) {
+        // If the apply task has ended, it reported why through `done`.
         let _ = self.apply.send(item);
     }
 
-    /// Sends this node's own commands to the leader, if one is known and linked.
+    /// Forwards local commands to the leader, if it is known and connected.
     fn forward_all(&mut self, now: Time) {
         let Some(ballot) = self.leader.filter(|_| self.history.is_verified()) else { return };
         let Some(target) = self.incarnations.get(&ballot.leader()).copied() else {
@@ -160,7 +161,7 @@ impl<W: Waiter> Driver<W> {
             self.register(&mut proposal);
             let batch = Batch::new(LogClock::default(), core::mem::take(&mut proposal.commands));
             match self.forward(ballot, target, &batch, &proposal) {
-                Sent::Queued => self.tell(ApplyMsg::Given(proposal.numbers, Some(ballot))),
+                Sent::Queued => self.send_apply(ApplyMsg::Given(proposal.numbers, Some(ballot))),
                 Sent::TooLarge => {
                     let bytes = batch.encoded_len();
                     let bytes_max = self.shared.command_bytes_max;
@@ -176,7 +177,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// How large a command may be that a leader takes from this node, as far as that has said.
+    /// Returns the largest command that both this node and the leader accept.
     fn command_bytes_max_of(&self, leader: ReplicaId) -> usize {
         let theirs = self.peer_configs.batch_bytes_of(leader);
         let theirs = theirs.map_or(usize::MAX, |bytes| bytes.saturating_sub(BATCH_HEADER_LEN));
@@ -218,7 +219,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     pub(super) fn reply(&mut self, to: ReplicaId, frame: &HostFrame) {
-        // If it does not get there, the sender waits until its clients' time is over.
+        // If the reply is lost, the peer's requests time out.
         let _ = self.send_frame(to, Lane::Control, frame);
     }
 
@@ -235,7 +236,7 @@ impl<W: Waiter> Driver<W> {
                     && let Some(carried) = self.forwarder.answered(from, sequence)
                 {
                     self.shared.meters.forwards_taken.add(1);
-                    self.tell_slot(carried.numbers, slot, ballot);
+                    self.report_slot(carried.numbers, slot, ballot);
                 }
             }
             Some(HostFrame::Announce { origin, features, known, asks }) => {
@@ -287,7 +288,7 @@ impl<W: Waiter> Driver<W> {
             self.shared.meters.forwards_ignored.add(1);
             return;
         }
-        // The first is taken whatever its size, or one above the bound would be refused for ever.
+        // An empty queue takes any frame, or one above the limit would be refused forever.
         let before = self.queue.forwarded_bytes();
         let full = before > 0 && before + batch.encoded_len() > self.options.forwarded_bytes_max;
         if !self.leads {
@@ -301,11 +302,11 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// The leader certainly did not propose it: it is tried again, unless that is in vain.
+    /// Retries a batch that the leader refused, or fails it if a retry cannot help.
     fn on_refused(&mut self, by: ReplicaId, carried: &ForwardedBatch, reason: Refusal, now: Time) {
         let attempts = carried.attempts + 1;
         let deadline = carried.deadline;
-        self.tell(ApplyMsg::Given(carried.numbers, None));
+        self.send_apply(ApplyMsg::Given(carried.numbers, None));
         let mut proposal =
             PendingBatch::returned(&carried.batch, carried.numbers, deadline, attempts);
         match reason {
@@ -322,24 +323,24 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// What went over the link may be proposed there. It is never sent again, so waiting on would be
-    /// waiting for luck.
+    /// Reports commands forwarded over a lost link as unknown: the peer may have proposed them, and
+    /// the frames are never resent.
     pub(super) fn on_link_lost(&mut self, peer: ReplicaId) {
         self.reads.give_up_on(|asked| asked == peer);
         self.queue.open_again();
         for carried in self.forwarder.on_down(peer) {
             let lost = ClientError::Unknown(Uncertainty::LinkLost);
-            self.tell(ApplyMsg::Fail(carried.numbers, lost));
+            self.send_apply(ApplyMsg::Fail(carried.numbers, lost));
         }
     }
 
-    /// Refuses everything that peers forwarded and that is not proposed.
+    /// Refuses all forwarded commands that are still queued.
     pub(super) fn refuse_forwarded(&mut self, reason: Refusal) {
         let forwards = self.queue.drain_forwarded();
         self.refuse_all(&forwards, reason);
     }
 
-    /// Refuses what peers forwarded of a parcel.
+    /// Refuses the forwarded commands in a batch.
     fn refuse_forwards(&mut self, proposal: &mut PendingBatch<W>, reason: Refusal) {
         let forwards = proposal.without_forwards();
         for forwarded in &forwards {
@@ -360,7 +361,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Tells the clients of a parcel that it certainly will not be applied.
+    /// Rejects the local commands in a batch.
     fn fail(&mut self, proposal: PendingBatch<W>, reason: Rejection) {
         if self.queue.is_opening(&proposal) {
             return self.fail_opening(&reason);
@@ -368,7 +369,7 @@ impl<W: Waiter> Driver<W> {
         let error = ClientError::Rejected(reason);
         if proposal.waiting.is_empty() {
             if proposal.numbers.count > 0 {
-                self.tell(ApplyMsg::Fail(proposal.numbers, error));
+                self.send_apply(ApplyMsg::Fail(proposal.numbers, error));
             }
             return;
         }
@@ -377,8 +378,8 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// The session certainly is not opened by this parcel. Whoever waits for it waits for the next
-    /// one, unless that would meet the same.
+    /// Handles a rejected attempt to open the node's session. Commands that need the session wait
+    /// for the next attempt, unless the disk is full.
     fn fail_opening(&mut self, reason: &Rejection) {
         self.queue.open_again();
         if *reason != Rejection::StorageFull {
@@ -389,29 +390,29 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Answers those whom a leader may have proposed that has long been succeeded by another.
+    /// After a failover's grace period, reports commands held by earlier leaders as unknown.
     pub(super) fn depose(&mut self, now: Time) {
         if let Some(ballot) = self.failover.take_due(now) {
             self.forwarder.depose(ballot);
-            self.tell(ApplyMsg::Deposed(ballot));
+            self.send_apply(ApplyMsg::Deposed(ballot));
         }
     }
 
-    /// Answers those whose time is over and whose command is certainly not proposed.
+    /// Rejects timed-out requests that were certainly not proposed.
     pub(super) fn expire(&mut self, now: Time) {
         self.forwarder.expire(now);
         let reason = if self.leader.is_some() { Rejection::Busy } else { Rejection::NoLeader };
-        let (late, parcels) = self.queue.expire(now);
+        let (late, batches) = self.queue.expire(now);
         for waiting in late {
             self.shared.reject(waiting, ClientError::Rejected(reason.clone()));
         }
-        for proposal in parcels {
+        for proposal in batches {
             self.fail(proposal, reason.clone());
         }
         self.expire_reads(now);
     }
 
-    /// A wait that doubles with each attempt, drawn from its upper half so that nodes part ways.
+    /// Returns an exponential backoff, with jitter in its upper half.
     pub(super) fn backoff(&mut self, attempts: u32) -> Duration {
         let doubled = self.options.backoff_min * (1 << attempts.min(10));
         let whole = doubled.min(self.options.backoff_max);

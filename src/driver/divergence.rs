@@ -1,10 +1,11 @@
-//! Whether replicas hold equal states: digests of them, compared slot by slot.
+//! Detects diverged state machines by comparing their digests. See "Equal states" in protocol.md;
+//! ZooKeeper and etcd have similar checks.
 //!
-//! Owns: [`Comparison`], what this node and its peers said of their states, and what follows from it; the
-//! rules by which [`Driver`] tells and asks. Knows no state machine and no log.
-//! Invariants: (1) a node stops itself, and no other; (2) every list is bounded, whatever peers say; (3) a
-//! frame is answered by one frame at most, and an answer by none.
-//! Source: protocol.md, Equal states; the state checks of Zookeeper's and etcd's "data inconsistency" histories.
+//! # Invariants
+//!
+//! - A node stops only itself.
+//! - Memory is bounded, whatever peers send.
+//! - A request gets at most one reply, and a reply gets none.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,29 +22,29 @@ use crate::pipeline::waiters::Waiter;
 use crate::status::{ComparisonStatus, Difference};
 use crate::wire::frame::HostFrame;
 
-/// So many digests of its own a node remembers: with the default distance of 1,024 slots, those of as many
-/// slots as a log holds by default. A replica that replays them finds them all.
+/// Number of own digests kept. At the default of one per 1,024 slots they cover a whole default
+/// log, so a replica that replays it can compare them all.
 const OWN_MAX: usize = 1024;
-/// And so many of each peer: those of slots that this node has not reached, or that it has just reached.
+/// Number of digests kept per peer, for slots that this node has not reached or has just reached.
 const HEARD_MAX: usize = 64;
 
-/// What is known of one slot.
+/// The result of comparing one slot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum Verdict {
-    /// Too few have spoken.
+    /// Too few members have reported.
     Open,
     /// More than half of all members hold this node's state.
     Equal,
     /// More than half of all members hold the same other state.
-    Astray(StateDigest, Vec<ReplicaId>),
+    Diverged(StateDigest, Vec<ReplicaId>),
 }
 
-/// The digests that are known.
+/// This node's digests and its peers'.
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
-    /// In rising order of slots.
+    /// In slot order.
     own: VecDeque<SlotDigest>,
-    /// In the order in which they came.
+    /// In arrival order.
     heard: BTreeMap<ReplicaId, VecDeque<SlotDigest>>,
     confirmed: Option<Slot>,
     differing: Option<Difference>,
@@ -77,7 +78,8 @@ impl Comparison {
         heard.iter().find(|mark| mark.slot == slot).map(|mark| mark.digest)
     }
 
-    /// What these peers and this node, who are all members, say of a slot. Takes note of what differs.
+    /// Compares this node's digest at `slot` with those of the other members, and records any
+    /// difference.
     fn judge(&mut self, slot: Slot, peers: &[ReplicaId]) -> Verdict {
         let Some(own) = self.own(slot) else { return Verdict::Open };
         let mut holders: BTreeMap<StateDigest, Vec<ReplicaId>> = BTreeMap::new();
@@ -96,7 +98,7 @@ impl Comparison {
             return Verdict::Equal;
         }
         let other = holders.into_iter().find(|(_, holders)| holders.len() * 2 > members);
-        other.map_or(Verdict::Open, |(digest, holders)| Verdict::Astray(digest, holders))
+        other.map_or(Verdict::Open, |(digest, holders)| Verdict::Diverged(digest, holders))
     }
 
     pub(super) fn status(&self, history: Option<HistoryConflict>) -> ComparisonStatus {
@@ -110,8 +112,8 @@ impl Comparison {
 }
 
 impl<W: Waiter> Driver<W> {
-    /// The state machine gave a digest of its state: every peer is told, and those are asked for theirs that
-    /// have not said it yet. One that is behind says it when it gets there.
+    /// Sends a new digest to all peers, and asks for theirs where missing. A lagging peer sends its
+    /// own when it reaches the slot.
     pub(super) fn on_own_digest(&mut self, mark: SlotDigest) {
         self.comparison.note_own(mark);
         for place in 0..self.replica.peers().len() {
@@ -124,7 +126,7 @@ impl<W: Waiter> Driver<W> {
         self.compare(mark.slot, None);
     }
 
-    /// A peer says what its state was after a slot.
+    /// Handles a peer's digest.
     pub(super) fn on_peer_digest(&mut self, from: ReplicaId, mark: SlotDigest, asks: bool) {
         if !self.replica.peers().contains(&from) {
             return;
@@ -141,11 +143,11 @@ impl<W: Waiter> Driver<W> {
     fn send_digest(&mut self, to: ReplicaId, mark: SlotDigest, asks: bool) {
         let SlotDigest { slot, digest } = mark;
         let frame = HostFrame::Mark { origin: self.life, slot, digest, asks };
-        // What is lost is not compared; the next slot will be.
+        // A lost digest skips one comparison.
         let _ = self.send_frame(to, Lane::Control, &frame);
     }
 
-    /// Looks whether this node's state is that of the others.
+    /// Compares the digests of a slot, and logs or stops on a difference.
     fn compare(&mut self, slot: Slot, news: Option<ReplicaId>) {
         let known = self.comparison.differing;
         let verdict = self.comparison.judge(slot, self.replica.peers());
@@ -156,7 +158,7 @@ impl<W: Waiter> Driver<W> {
             self.timer.published = None;
             tracing::error!(
                 replica = %self.id, %slot, %own, %peer, %theirs,
-                "{peer} holds another state after {slot}: one of the two went astray"
+                "the state of {peer} differs after {slot}: one of the two replicas has diverged"
             );
         }
         match verdict {
@@ -169,11 +171,11 @@ impl<W: Waiter> Driver<W> {
                 if let Some(peer) = news.filter(differs) {
                     tracing::error!(
                         replica = %self.id, %slot, %peer,
-                        "most members hold the state that this one holds: {peer} went astray"
+                        "{peer} has diverged: a majority has this replica's state"
                     );
                 }
             }
-            Verdict::Astray(others, holders) => {
+            Verdict::Diverged(others, holders) => {
                 let own = self.comparison.own(slot).expect("it was compared");
                 self.stop.get_or_insert(StopReason::Diverged { slot, own, others, holders });
             }
@@ -195,7 +197,7 @@ mod tests {
         peers.map(ReplicaId::new).collect()
     }
 
-    /// What a member whose digest is 1 concludes, of so many members, from these digests of peers 2, 3, ...
+    /// Returns the verdict of a member with digest 1, given the digests of peers 2, 3, ...
     fn verdict(members: u16, heard: &[u128]) -> Verdict {
         let mut comparison = Comparison::default();
         comparison.note_own(mark(8, 1));
@@ -209,16 +211,16 @@ mod tests {
     /// one and the same digest of that slot at more than half of all members.
     #[test]
     fn h2_whoever_is_alone_against_most_members_stops() {
-        let astray = |holders| Verdict::Astray(StateDigest(2), ids(holders));
-        assert_eq!(verdict(3, &[2, 2]), astray(2..=3));
-        assert_eq!(verdict(4, &[2, 2, 2]), astray(2..=4));
-        assert_eq!(verdict(5, &[2, 2, 2]), astray(2..=4));
-        assert_eq!(verdict(5, &[2, 2, 2, 1]), astray(2..=4));
-        // Of those who are heard all hold another state, and they are not enough.
+        let diverged = |holders| Verdict::Diverged(StateDigest(2), ids(holders));
+        assert_eq!(verdict(3, &[2, 2]), diverged(2..=3));
+        assert_eq!(verdict(4, &[2, 2, 2]), diverged(2..=4));
+        assert_eq!(verdict(5, &[2, 2, 2]), diverged(2..=4));
+        assert_eq!(verdict(5, &[2, 2, 2, 1]), diverged(2..=4));
+        // All reporting peers differ, but they are not a majority.
         assert_eq!(verdict(3, &[2]), Verdict::Open);
         assert_eq!(verdict(4, &[2, 2]), Verdict::Open);
         assert_eq!(verdict(5, &[2, 2]), Verdict::Open);
-        // Most differ from this one, and not in the same way.
+        // A majority differs from this node, but not with one digest.
         assert_eq!(verdict(3, &[2, 3]), Verdict::Open);
         assert_eq!(verdict(5, &[2, 2, 3, 3]), Verdict::Open);
         assert_eq!(verdict(5, &[2, 2, 1, 1]), Verdict::Equal);
@@ -258,7 +260,6 @@ mod tests {
         assert_eq!(comparison.status(None).newest, Some((Slot::new(16), StateDigest(2))));
     }
 
-    /// A peer that says much makes nobody remember much.
     #[test]
     fn what_is_remembered_is_bounded() {
         let mut comparison = Comparison::default();

@@ -1,8 +1,6 @@
-//! How late heartbeats come.
+//! Measures how late peers' heartbeats arrive. Failure detection is the replica's job.
 //!
-//! Owns: [`Heartbeats`]. Decides nothing: who is connected is the replica's to say.
-//! Invariant: a heartbeat that was lost, or replaced by a newer one before it left, counts as the delay of
-//! the next one.
+//! A lost heartbeat counts as delay of the next one.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -13,13 +11,12 @@ use paxos_core::message::{Body, Message};
 use crate::driver::Driver;
 use crate::pipeline::waiters::Waiter;
 
-/// When the last heartbeat of each linked peer came.
+/// The arrival time of each connected peer's last heartbeat.
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeats(BTreeMap<ReplicaId, Time>);
 
 impl Heartbeats {
-    /// A heartbeat came: how much later than one interval after the one before it, unless it is the first
-    /// of its link.
+    /// Records a heartbeat and returns its delay beyond `interval`, or `None` for a link's first.
     pub(super) fn heard(
         &mut self,
         from: ReplicaId,
@@ -30,7 +27,7 @@ impl Heartbeats {
         Some(now.since(before).saturating_sub(interval))
     }
 
-    /// The link to this peer fell, or is a new one.
+    /// Forgets a peer whose link was lost or replaced.
     pub(super) fn forget(&mut self, peer: ReplicaId) {
         self.0.remove(&peer);
     }

@@ -119,7 +119,7 @@ impl<W: Waiter> Driver<W> {
 
     fn save_checkpoints(&mut self) {
         if let Some(note) = self.history.take_note(self.snapshots.known()) {
-            self.job(SnapshotJob::SaveNote(note));
+            self.submit_snapshot_job(SnapshotJob::SaveNote(note));
         }
     }
 }

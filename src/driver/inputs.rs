@@ -13,7 +13,7 @@ use crate::mailbox::WorkerEvent;
 use crate::pipeline::waiters::Waiter;
 
 impl<W: Waiter> Driver<W> {
-    /// Takes in everything that is ready.
+    /// Collects all ready inputs.
     pub(super) fn poll_intake(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let intake = &mut self.intake;
         while intake.events.len() < EVENTS_MAX {
@@ -34,7 +34,7 @@ impl<W: Waiter> Driver<W> {
                 ready = true;
             }
         }
-        // The applier holds a sender as long as this task runs.
+        // The apply task holds a sender for as long as the driver runs.
         if let Poll::Ready(count) = self.done.poll_recv_many(cx, &mut intake.done, EVENTS_MAX)
             && count > 0
         {
@@ -54,9 +54,9 @@ impl<W: Waiter> Driver<W> {
             match event {
                 TransportEvent::Frame { from, channel, bytes } => match channel {
                     Channel::Core => match paxos_core::codec::decode(&bytes) {
-                        // Values would take the room that promises and trims still need. For the
-                        // protocol the message is lost: others vote, and it is fetched later. Nor
-                        // is the lead of any use here.
+                        // Keep the remaining space for promises and trims. To the protocol the
+                        // message is lost: other replicas vote, and the value is fetched later. A
+                        // full node should not take over leadership either.
                         Ok(message) if self.room == Room::Full && needs_space(&message) => {
                             self.shared.meters.dropped_no_room.add(1);
                         }
@@ -96,7 +96,7 @@ impl<W: Waiter> Driver<W> {
                     let peer = peer.map_or("unknown".to_owned(), |peer| peer.to_string());
                     tracing::warn!(replica = %self.id, peer, reason, "link refused");
                 }
-                // The core retransmits by itself, and dispatch tries again with every step.
+                // The core retransmits on its own, and dispatch retries in every step.
                 TransportEvent::Drained { .. } => {}
             }
         }
@@ -110,7 +110,7 @@ impl<W: Waiter> Driver<W> {
                 WorkerEvent::Durable(proofs, room) => {
                     self.on_room(room);
                     if let Some(waited) = self.disk.proved(proofs.len(), now) {
-                        tracing::info!(replica = %self.id, ?waited, "storage writes again");
+                        tracing::info!(replica = %self.id, ?waited, "storage has recovered from a stall");
                     }
                     for proof in proofs {
                         let through = proof.through();
@@ -125,9 +125,9 @@ impl<W: Waiter> Driver<W> {
                     }
                 }
                 WorkerEvent::Given(given) => self.on_image(given, now),
-                WorkerEvent::Brought(brought) => self.on_snapshot_event(brought, now),
+                WorkerEvent::Snapshot(event) => self.on_snapshot_event(event, now),
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
-                WorkerEvent::Marked(mark) => self.on_own_digest(mark),
+                WorkerEvent::Digest(mark) => self.on_own_digest(mark),
                 WorkerEvent::Failed(reason) => {
                     self.stop = Some(reason);
                     break;
@@ -140,11 +140,11 @@ impl<W: Waiter> Driver<W> {
 
     pub(super) fn on_applied(&mut self, now: Time) {
         let intake = &mut self.intake;
-        // A state machine that has jumped to a snapshot is ahead until the replica jumps too.
-        let applied = self.shared.applied().min(intake.handed);
+        // A state machine that restored a snapshot is ahead until the replica installs it too.
+        let applied = self.shared.applied().min(intake.delivered);
         if applied > intake.reported {
             intake.reported = applied;
-            if applied == intake.handed {
+            if applied == intake.delivered {
                 intake.unreported_bytes = 0;
             }
             self.trace(now, || Event::Applied { through: applied });
@@ -173,8 +173,7 @@ fn needs_space(message: &Message) -> bool {
     matches!(message.body, Body::Accept(_) | Body::Fetched(_) | Body::Transfer(_))
 }
 
-/// How many events of the transport, and requests, are taken in before they are acted upon: bounds
-/// the time between two looks at the clock.
+/// Limits on the inputs collected per step, which bound the time between two clock readings.
 const EVENTS_MAX: usize = 1024;
 
 const REQUESTS_MAX: usize = 16_384;

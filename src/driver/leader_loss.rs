@@ -16,9 +16,11 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn log_leader(&mut self, leader: Option<Ballot>, leads: bool, now: Time) {
         let replica = self.id;
         match leader {
-            Some(ballot) if leads => tracing::info!(%replica, %ballot, "leads"),
-            Some(ballot) => tracing::info!(%replica, leader = %ballot.leader(), %ballot, "follows"),
-            None => tracing::info!(%replica, "knows no leader"),
+            Some(ballot) if leads => tracing::info!(%replica, %ballot, "became leader"),
+            Some(ballot) => {
+                tracing::info!(%replica, leader = %ballot.leader(), %ballot, "following a leader")
+            }
+            None => tracing::info!(%replica, "no leader is known"),
         }
         let former = self.leader.filter(|_| leader.is_none()).map(Ballot::leader);
         self.timer.warn_leaderless = former.map(|former| {

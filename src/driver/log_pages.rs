@@ -14,17 +14,17 @@ use crate::mailbox::PageRequest;
 use crate::pipeline::waiters::Waiter;
 use crate::worker::journal::Job;
 
-/// Pages that are being read from the storage.
+/// Page requests that wait for a read from storage.
 #[derive(Debug, Default)]
 pub(crate) struct Pages(BTreeMap<LoadTicket, PageRequest>);
 
 impl<W: Waiter> Driver<W> {
-    /// Gives streams what they wait for, or has it read.
+    /// Answers page requests from memory, or starts a read from storage.
     pub(super) fn serve_pages(&mut self, now: Time) {
-        for order in self.shared.take_pages() {
-            let page = match self.replica.read_log(order.from, self.shared.applied()) {
+        for request in self.shared.take_pages() {
+            let page = match self.replica.read_log(request.from, self.shared.applied()) {
                 LogPage::Values(values) => Ok(values),
-                // It waits for the slot to be applied, and asks again.
+                // The stream waits until the slot is applied, then asks again.
                 LogPage::NotYet => Ok(Vec::new()),
                 LogPage::Trimmed { first } => Err(StreamEnd::Trimmed { first }),
                 LogPage::Load(ticket, range) => {
@@ -32,27 +32,28 @@ impl<W: Waiter> Driver<W> {
                     let (from, through) = (range.from, range.through);
                     self.trace(now, || Event::Load { from, through });
                     self.intake.jobs.push(Job::Load(ticket, range));
-                    self.pages.0.insert(ticket, order);
+                    self.pages.0.insert(ticket, request);
                     continue;
                 }
             };
-            // A stream that is gone does not mind.
-            let _ = order.answer.send(page);
+            // The stream may have been dropped.
+            let _ = request.answer.send(page);
         }
     }
 
-    /// A range of the log was read: what is left of it if no stream asked for it.
+    /// Answers the page request that this read belongs to. Returns `loaded` if the read was the
+    /// replica's instead.
     pub(super) fn serve_loaded(&mut self, ticket: LoadTicket, loaded: Loaded) -> Option<Loaded> {
-        let Some(order) = self.pages.0.remove(&ticket) else {
+        let Some(request) = self.pages.0.remove(&ticket) else {
             return Some(loaded);
         };
         let page = if loaded.values.is_empty() {
-            Err(StreamEnd::Trimmed { first: loaded.trimmed.max(order.from).next() })
+            Err(StreamEnd::Trimmed { first: loaded.trimmed.max(request.from).next() })
         } else {
             Ok(loaded.values)
         };
-        // A stream that is gone does not mind.
-        let _ = order.answer.send(page);
+        // The stream may have been dropped.
+        let _ = request.answer.send(page);
         None
     }
 }

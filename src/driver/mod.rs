@@ -1,11 +1,12 @@
-//! The node's task: the one owner of the replica (the book's Singular Update Queue).
+//! The driver: the one task that owns the replica and connects it to the transport, the storage and
+//! the apply task (the book's Singular Update Queue).
 //!
-//! Owns: [`Driver`]: the replica, the transport, the journal's queue, and what is on its way
-//! between them. Touches no state machine and no client.
-//! Invariants: (1) everything that is ready is taken in before anything is done about it; (2) the
-//! replica's outputs are carried out in order, writes and reads of the log in the order given;
-//! (3) after a failure of the storage, or a halt, nothing is sent or answered any more; (4) the task
-//! waits for nothing but its inputs: not for a device, not for the state machine.
+//! # Invariants
+//!
+//! - All ready inputs are collected before any is handled.
+//! - The replica's outputs, including log writes and reads, are carried out in order.
+//! - After a storage failure or a halt, nothing more is sent or acknowledged.
+//! - The task waits only for its inputs, never for the disk or the state machine.
 
 mod clock_watch;
 mod dispatch;
@@ -74,10 +75,10 @@ use crate::pipeline::waiters::Waiter;
 use crate::shared::Shared;
 use crate::worker::journal::{Job, Journal, WriteTracker};
 
-/// The task.
+/// The state of the driver task. The submodules implement its methods, one topic each.
 pub(crate) struct Driver<W> {
     replica: Replica,
-    /// Who this is, for what is logged: a process may run several.
+    /// Included in log lines, since a process may run several nodes.
     id: ReplicaId,
     group: GroupId,
     life: Incarnation,
@@ -98,10 +99,10 @@ pub(crate) struct Driver<W> {
     quorum_reads: QuorumReads<W>,
     forwarder: Forwarder<ForwardedBatch>,
     gate: ReplayWindow,
-    /// The lives of the peers that are linked.
+    /// The incarnation of each connected peer.
     incarnations: BTreeMap<ReplicaId, Incarnation>,
     heartbeats: Heartbeats,
-    /// The ballot of the leader that this node is or follows.
+    /// The current leader's ballot, if a leader is known.
     leader: Option<Ballot>,
     leads: bool,
     transfers: Transfers,
@@ -116,30 +117,30 @@ pub(crate) struct Driver<W> {
     disk: WriteTracker,
     room: Room,
     stop: Option<StopReason>,
-    /// What was proposed here and is not yet committed.
+    /// Slots proposed here and not yet committed.
     rounds: VecDeque<Round>,
     intake: Intake<W>,
     timer: Timer,
     stage: Stage,
 }
 
-/// What the task does next.
+/// The next step of the driver's loop.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Stage {
-    /// Acts upon what was taken in.
+    /// Handle the collected inputs.
     Act,
-    /// Takes in what is ready, or waits for it.
+    /// Collect ready inputs, or wait for one.
     Listen,
-    /// Takes in what came while others ran, and does not wait.
+    /// Collect the inputs that arrived during a yield, without waiting.
     ListenAgain,
 }
 
-/// What was proposed in a slot.
+/// A proposal in flight.
 #[derive(Debug)]
 struct Round {
     slot: Slot,
     begin: Time,
-    /// How many bytes of which peers stand in it.
+    /// The bytes that each peer contributed by forwarding.
     forwards: Vec<(ReplicaId, usize)>,
 }
 
@@ -150,33 +151,34 @@ impl Round {
     }
 }
 
-/// What was taken in and not yet acted upon.
+/// Inputs collected and not yet handled.
 struct Intake<W> {
     events: Vec<TransportEvent>,
     requests: Vec<Request<W>>,
     requests_closed: bool,
     done: Vec<WorkerEvent>,
     jobs: Vec<Job>,
-    /// The last slot handed out to be applied, and the last one said to be.
-    handed: Slot,
+    /// The last slot delivered to the apply task; `reported` is the last one reported to the
+    /// replica as applied.
+    delivered: Slot,
     reported: Slot,
     unreported_bytes: usize,
 }
 
-/// When the task is to wake up by itself.
+/// The driver's deadlines.
 struct Timer {
     alarm: Box<dyn Alarm>,
     armed: Option<Time>,
-    /// What the replica asked for.
+    /// The replica's next timeout.
     wake_at: Option<Time>,
-    /// When queues were last looked through.
+    /// The time of the last sweep of the queues.
     tended: Time,
-    /// When this node's state was last written down for others to see; `None` if it must be.
+    /// The time of the last status publication; `None` forces the next.
     published: Option<Time>,
     close_by: Option<Time>,
-    /// When to warn that there is still no leader.
+    /// The deadline for warning that there is still no leader.
     warn_leaderless: Option<Time>,
-    /// What is put on record before the end.
+    /// The committed slot that must be durable before shutdown completes.
     last_record: Option<Slot>,
 }
 
@@ -188,7 +190,7 @@ impl<W> Intake<W> {
             requests_closed: false,
             done: Vec::new(),
             jobs: Vec::new(),
-            handed: applied,
+            delivered: applied,
             reported: applied,
             unreported_bytes: 0,
         }
@@ -211,14 +213,14 @@ impl Timer {
 }
 
 impl<W: Waiter> Driver<W> {
-    /// Does all that can be done, then waits; ready when the node stops. Whoever polls it is the
-    /// task: tokio's, or a simulator.
+    /// Runs the driver until it has to wait, and returns `Ready` when the node stops. Polled by a
+    /// tokio task or by the simulator.
     pub(crate) fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<StopReason> {
         loop {
             match self.stage {
                 Stage::Act => {
-                    // Read after everything was taken in: a read that came after this reading must not
-                    // be answered by a lease that was looked at before it (protocol.md, R7).
+                    // Read the clock after collecting the inputs: a lease must be checked against a
+                    // time later than the read's arrival (protocol.md, R7).
                     let now = self.clock.now();
                     self.step(now);
                     if let Some(reason) = self.stop.take() {
@@ -233,9 +235,8 @@ impl<W: Waiter> Driver<W> {
                     self.shared.meters.wakes.add(1);
                     self.stage = Stage::Act;
                     if self.more_requests_pending() {
-                        // Whoever was answered together asks again together: those tasks are
-                        // ready, and run before this one goes on. That makes one batch of what
-                        // would be many.
+                        // Clients that were answered together tend to send again together. Yielding
+                        // lets their tasks run first, so their commands share one batch.
                         self.stage = Stage::ListenAgain;
                         if pin!(tokio::task::yield_now()).poll(cx).is_pending() {
                             return Poll::Pending;
@@ -250,13 +251,13 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Whether more requests wait than were seen, while some that were seen are to be batched.
+    /// Whether some requests have been collected while more are admitted but not yet received.
     fn more_requests_pending(&self) -> bool {
         let seen = self.intake.requests.len();
         seen > 0 && self.shared.waiting() > seen
     }
 
-    /// Acts upon everything that was taken in.
+    /// Handles all collected inputs.
     fn step(&mut self, now: Time) {
         self.on_events(now);
         self.on_done(now);
@@ -268,12 +269,12 @@ impl<W: Waiter> Driver<W> {
         if self.timer.wake_at.is_some_and(|at| at <= now) {
             self.replica.handle_timeout(now);
         }
-        self.make_way(now);
+        self.start_transfers(now);
         self.begin_changes(now);
         self.serve_pages(now);
         self.tend_snapshots(now);
         self.retry_announcements(now);
-        // What was committed, or a change of leadership, makes room for what waits.
+        // A commit or a leader change may unblock queued requests.
         while self.stop.is_none() {
             self.dispatch(now);
             self.dispatch_reads(now);
@@ -291,7 +292,7 @@ impl<W: Waiter> Driver<W> {
         self.settle_changes();
     }
 
-    /// Shows an event to whoever asked to see them.
+    /// Passes an event to the trace sink, if there is one.
     pub(crate) fn trace(&self, now: Time, event: impl FnOnce() -> Event) {
         if let Some(sink) = &self.options.trace {
             sink.event(now, self.id, &event());

@@ -16,8 +16,7 @@ use crate::wire::router;
 use crate::worker::journal::Job;
 
 impl<W: Waiter> Driver<W> {
-    /// Carries out the replica's outputs until there is none; whether something was committed or
-    /// the leadership changed.
+    /// Carries out all pending outputs. Returns whether a slot was committed or the leader changed.
     pub(super) fn drain(&mut self, now: Time) -> bool {
         let mut values = Vec::new();
         while self.stop.is_none() {
@@ -42,11 +41,7 @@ impl<W: Waiter> Driver<W> {
                 }
                 Output::Apply { slot, value } => {
                     self.trace(now, || Event::Apply { slot, value: value.clone() });
-                    let bytes = value.encoded_len();
-                    self.intake.unreported_bytes += bytes;
-                    self.snapshots.handed_out(slot, bytes);
-                    self.history.on_committed(slot, &value);
-                    self.intake.handed = slot;
+                    self.record_committed(slot, &value);
                     values.push((slot, value));
                 }
                 Output::ReadsReady { through, point } => self.on_reads_ready(through, point, now),
@@ -65,8 +60,8 @@ impl<W: Waiter> Driver<W> {
                     self.trace(now, || Event::Halted { reason: halt.clone() });
                     self.end_changes(&halt);
                     self.stop = Some(StopReason::Halt(halt));
-                    // What the replica must remember of it was given before. Nobody waits for the
-                    // proof, but the end of the journal's thread is waited for.
+                    // Submit the records that the halt must leave behind. Shutdown waits for the
+                    // journal thread, so they are written.
                     let intake = &mut self.intake;
                     self.journal.submit(&mut intake.jobs, &mut intake.done);
                 }
@@ -84,10 +79,18 @@ impl<W: Waiter> Driver<W> {
                 }
             }
         }
-        // Whether or not the state machine keeps up.
+        // A round ends at commit, even if the state machine lags.
         let ended = self.end_rounds(self.replica.committed(), now);
         let committed = self.deliver(values);
         self.refresh(now) || committed || ended
+    }
+
+    fn record_committed(&mut self, slot: Slot, value: &Value) {
+        let bytes = value.encoded_len();
+        self.intake.unreported_bytes += bytes;
+        self.snapshots.count_delivered(slot, bytes);
+        self.history.on_committed(slot, value);
+        self.intake.delivered = slot;
     }
 
     fn send(&mut self, to: Recipients, message: &Message, now: Time) {
@@ -141,15 +144,16 @@ impl<W: Waiter> Driver<W> {
         let last = *last;
         let intake = &self.intake;
         let slots = last.distance_from(self.shared.applied());
-        // The replica waits when this bound is reached, so it hears in good time.
+        // The replica stalls at these limits, so ask for a wake-up well before.
         let wake = slots * 4 >= u64::from(self.config.apply_slots_max)
             || intake.unreported_bytes * 4 >= self.config.apply_bytes_max;
-        // The applier's end is reported through `done`.
+        // If the apply task has ended, it reported why through `done`.
         let _ = self.apply.send(ApplyMsg::Values { values, wake });
         true
     }
 
-    /// What was proposed up to this slot has landed, if anything was. What stands above is still on its way.
+    /// Ends the rounds up to `last` and releases their in-flight bytes. Returns whether there were
+    /// any.
     pub(super) fn end_rounds(&mut self, last: Slot, now: Time) -> bool {
         let before = self.rounds.len();
         while self.rounds.front().is_some_and(|round| round.slot <= last) {
@@ -162,7 +166,7 @@ impl<W: Waiter> Driver<W> {
         self.rounds.len() < before
     }
 
-    /// Takes note of who leads; whether that changed.
+    /// Records the current leader. Returns whether it changed.
     fn refresh(&mut self, now: Time) -> bool {
         let (leads, leader) = (self.replica.role() == Role::Leader, self.replica.leader());
         if (leads, leader) == (self.leads, self.leader) {
@@ -172,7 +176,7 @@ impl<W: Waiter> Driver<W> {
         self.reads.give_up_on(|asked| leader.map(Ballot::leader) != Some(asked));
         if let Some(ballot) = leader {
             self.failover.on_leader(ballot, now);
-            self.queue.hurry();
+            self.queue.cancel_backoff();
         }
         if !leads {
             self.rounds.clear();

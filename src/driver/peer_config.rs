@@ -1,10 +1,7 @@
-//! Local tunables of members that do each other harm.
+//! Detects local settings that conflict between members.
 //!
-//! Owns: what of them matters to other nodes, and how two of them hurt: [`Mismatch`]; [`PeerConfigs`], what
-//! peers said; the rules by which [`Driver`] tells and is told.
-//! Invariants: (1) nothing is done about it but to say it: safety rests on no tunable, and the member that
-//! is set otherwise may be right; (2) what a peer said counts for the life in which it said it.
-//! What must be equal is in the membership, and guarded by its digest (protocol.md, Q4).
+//! Conflicts are only reported: safety depends on no such setting, and either member may be right.
+//! Settings that must be equal are part of the membership (protocol.md, Q4).
 
 use std::collections::BTreeMap;
 
@@ -32,7 +29,7 @@ impl PeerConfig {
         }
     }
 
-    /// What a node with these suffers from, or does to others, beside a peer with those.
+    /// Returns the conflicts that this node suffers from or causes.
     fn mismatches(&self, peer: &Self) -> Vec<Mismatch> {
         let (timeout, interval) = (self.election_timeout, peer.heartbeat_interval);
         let above = |own: u64, theirs: u64| (own > theirs).then_some((own, theirs));
@@ -51,7 +48,7 @@ impl PeerConfig {
     }
 }
 
-/// What is known of the tunables of peers in their present lives.
+/// The conflicts with each peer's current incarnation.
 #[derive(Debug)]
 pub(crate) struct PeerConfigs {
     pub(crate) own: PeerConfig,
@@ -63,19 +60,19 @@ impl PeerConfigs {
         Self { own, found: BTreeMap::new() }
     }
 
-    /// Another life of this peer is linked: it may be set otherwise.
+    /// Forgets a peer that reconnected, as its settings may have changed.
     pub(super) fn begins(&mut self, peer: ReplicaId) {
         self.found.remove(&peer);
     }
 
-    /// A peer says how it is set. Returns what is new about that.
-    fn has_said(&mut self, peer: ReplicaId, said: &PeerConfig) -> Vec<Mismatch> {
+    /// Records a peer's settings and returns the new conflicts.
+    fn record(&mut self, peer: ReplicaId, said: &PeerConfig) -> Vec<Mismatch> {
         let found = self.own.mismatches(said);
         let before = self.found.insert(peer, found.clone()).unwrap_or_default();
         found.into_iter().filter(|mismatch| !before.contains(mismatch)).collect()
     }
 
-    /// The largest batch that a peer takes, in bytes, where that is less than this node's own bound.
+    /// Returns a peer's batch size limit, if it is lower than this node's.
     pub(super) fn batch_bytes_of(&self, peer: ReplicaId) -> Option<usize> {
         self.found.get(&peer)?.iter().find_map(|mismatch| match mismatch {
             Mismatch::Batches { takes, .. } => Some(usize::try_from(*takes).unwrap_or(usize::MAX)),
@@ -86,7 +83,7 @@ impl PeerConfigs {
         })
     }
 
-    /// What does not go together with any of these peers.
+    /// Returns all conflicts with these peers.
     pub(super) fn mismatches(&self, peers: &[ReplicaId]) -> Vec<(ReplicaId, Mismatch)> {
         let known = self.found.iter().filter(|(peer, _)| peers.contains(peer));
         known.flat_map(|(peer, found)| found.iter().map(|mismatch| (*peer, *mismatch))).collect()
@@ -94,7 +91,8 @@ impl PeerConfigs {
 }
 
 impl<W: Waiter> Driver<W> {
-    /// Tells a peer that wants to know. What is lost is told again with its next life.
+    /// Sends this node's settings to a peer that supports the frame. If it is lost, it is sent
+    /// again on the next connection.
     pub(super) fn send_config(&mut self, to: ReplicaId, features: u64) {
         if features & PEER_CONFIG != 0 {
             let frame = HostFrame::Tunables { origin: self.life, tunables: self.peer_configs.own };
@@ -102,7 +100,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// A peer says how it is set.
+    /// Handles a peer's settings.
     pub(super) fn on_peer_config(
         &mut self,
         from: ReplicaId,
@@ -112,8 +110,8 @@ impl<W: Waiter> Driver<W> {
         if self.incarnations.get(&from) != Some(&origin) {
             return;
         }
-        for mismatch in self.peer_configs.has_said(from, said) {
-            tracing::warn!(replica = %self.id, peer = %from, "{from} is set otherwise: {mismatch}");
+        for mismatch in self.peer_configs.record(from, said) {
+            tracing::warn!(replica = %self.id, peer = %from, "settings conflict with {from}: {mismatch}");
             self.timer.published = None;
         }
     }
@@ -161,15 +159,15 @@ mod tests {
     fn what_a_peer_said_is_news_once_and_is_forgotten_with_its_life() {
         let mut peer_configs = PeerConfigs::new(of(&Config::default()));
         let far = of(&Config::wan());
-        assert_eq!(peer_configs.has_said(PEER, &far).len(), 1);
-        assert_eq!(peer_configs.has_said(PEER, &far), []);
+        assert_eq!(peer_configs.record(PEER, &far).len(), 1);
+        assert_eq!(peer_configs.record(PEER, &far), []);
         assert_eq!(peer_configs.mismatches(&[PEER]).len(), 1);
         assert_eq!(peer_configs.mismatches(&[]), [], "it is no member any more");
         peer_configs.begins(PEER);
         assert_eq!(peer_configs.mismatches(&[PEER]), []);
-        assert_eq!(peer_configs.has_said(PEER, &far).len(), 1);
+        assert_eq!(peer_configs.record(PEER, &far).len(), 1);
         assert_eq!(peer_configs.batch_bytes_of(PEER), None);
-        peer_configs.has_said(PEER, &PeerConfig { batch_bytes: 9, ..far });
+        peer_configs.record(PEER, &PeerConfig { batch_bytes: 9, ..far });
         assert_eq!(peer_configs.batch_bytes_of(PEER), Some(9));
     }
 }

@@ -7,14 +7,14 @@ use crate::pipeline::waiters::Waiter;
 use crate::status::{Leadership, log_repair};
 
 impl<W: Waiter> Driver<W> {
-    /// Writes down what others may see: gauges each time, the rest with each heartbeat, for it
-    /// takes locks and copies.
+    /// Publishes the gauges on every call, and the status once per heartbeat, since that takes a
+    /// lock and copies.
     pub(super) fn publish(&mut self, now: Time) {
         let meters = &self.shared.meters;
         meters.requests_waiting.set(self.shared.waiting());
         meters.requests_pending.set(self.queue.pending());
         meters.forwards_unanswered.set(self.forwarder.unanswered());
-        let slots = self.intake.handed.distance_from(self.shared.applied());
+        let slots = self.intake.delivered.distance_from(self.shared.applied());
         meters.apply_slots_waiting.set(slots as usize);
         let interval = self.config.heartbeat_interval;
         let fresh = self.timer.published.is_some_and(|at| now.since(at) < interval);
@@ -42,10 +42,10 @@ impl<W: Waiter> Driver<W> {
         log_repair(replica, before.repairing, repairing);
         for (peer, what) in disagreeing {
             if !before.disagreeing.contains(&(peer, what)) {
-                tracing::warn!(%replica, %peer, "{peer} {what} than this one, and is not heeded");
+                tracing::warn!(%replica, %peer, "ignoring {peer}: it {what}");
             }
         }
-        // After the status, so that whoever is told of a change finds it there.
+        // Notify watchers last, so that they find the change in the status.
         self.shared.events.send_if_modified(|state| {
             let modified = (state.leader, state.is_leader) != (self.leader, self.leads);
             (state.leader, state.is_leader) = (self.leader, self.leads);

@@ -1,10 +1,12 @@
-//! Where reads go: to this node's replica while it leads, or to the node that leads, for a read
-//! point, or past any leader to a quorum; then to the state machine.
+//! Obtains a read index for each read, then passes the read to the apply task.
 //!
-//! Owns: the rules by which [`Driver`] moves a read; the reads are [`crate::pipeline::reads::Reads`]'.
-//! Invariants: (1) a read is answered by this node's state machine alone, after it has applied the
-//! point; (2) a question of a peer is put to the replica at once, so that its point is as new as the
-//! question.
+//! The index comes from the local replica if it leads, from the leader otherwise, or from a quorum
+//! read.
+//!
+//! # Invariants
+//!
+//! - Only this node's state machine answers a read, after it has applied the read index.
+//! - A peer's request goes to the replica immediately, so its index is no older than the request.
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Slot, Time};
@@ -22,7 +24,7 @@ use crate::request::Consistency;
 use crate::wire::frame::HostFrame;
 
 impl<W: Waiter> Driver<W> {
-    /// Puts what clients asked for where it waits.
+    /// Queues the collected client requests.
     pub(super) fn take_requests(&mut self, now: Time) {
         let mut requests = core::mem::take(&mut self.intake.requests);
         for request in requests.drain(..) {
@@ -38,9 +40,9 @@ impl<W: Waiter> Driver<W> {
         if let Some(number) = self.shared.take_opened() {
             self.queue.session_opened(number);
         }
-        // Their clients know whether they were sent before.
-        let astray = self.queue.take_astray();
-        for waiting in astray {
+        // The client knows whether it had sent these before, and decides what that means.
+        let orphaned = self.queue.take_orphaned();
+        for waiting in orphaned {
             self.shared.reject(waiting, ClientError::Rejected(Rejection::SessionUnknown));
         }
     }
@@ -58,12 +60,12 @@ impl<W: Waiter> Driver<W> {
             Some(_) if !self.history.is_verified() && self.history_conflict().is_some() => {
                 self.shared.reject(waiting, ClientError::Rejected(Rejection::NoQuorum));
             }
-            Some(point) => self.tell(ApplyMsg::Read(point, vec![waiting])),
+            Some(point) => self.send_apply(ApplyMsg::Read(point, vec![waiting])),
             None => self.reads.push(waiting),
         }
     }
 
-    /// Asks for a read point where one can be had.
+    /// Requests a read index for the pending reads.
     pub(super) fn dispatch_reads(&mut self, now: Time) {
         if self.quorum_reads.wants_ticket()
             && let Ok(ticket) = self.replica.read_quorum(now)
@@ -100,7 +102,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// A peer asks for a read point.
+    /// Handles a follower's request for a read index.
     pub(super) fn on_ask_point(&mut self, asker: Asker, now: Time) {
         match self.replica.read(now) {
             Ok(ticket) => {
@@ -111,14 +113,14 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Peers ask again, of whoever leads then.
+    /// Tells followers to retry with the current leader.
     pub(super) fn refuse_points(&mut self, askers: Vec<Asker>) {
         for Asker { peer, origin, sequence } in askers {
             self.reply(peer, &HostFrame::NoPoint { origin, sequence });
         }
     }
 
-    /// The node that leads named a read point.
+    /// Handles a read index from the leader.
     pub(super) fn on_point(&mut self, from: ReplicaId, sequence: u64, point: Slot) {
         let waiting = self.reads.answered(from, sequence, point);
         self.send_on(point, waiting);
@@ -126,11 +128,11 @@ impl<W: Waiter> Driver<W> {
 
     fn send_on(&mut self, point: Slot, waiting: Vec<Waiting<W>>) {
         if !waiting.is_empty() {
-            self.tell(ApplyMsg::Read(point, waiting));
+            self.send_apply(ApplyMsg::Read(point, waiting));
         }
     }
 
-    /// The replica named a read point.
+    /// Handles a read index from the local replica.
     pub(super) fn on_reads_ready(&mut self, through: ReadTicket, point: Slot, now: Time) {
         self.trace(now, || Event::ReadsReady { through: through.number(), point });
         let Settled { waiting, askers } = self.reads.ready(through, point);
@@ -140,14 +142,14 @@ impl<W: Waiter> Driver<W> {
         self.send_on(point, waiting);
     }
 
-    /// The replica leads no more.
+    /// Refuses followers' read index requests after a loss of leadership.
     pub(super) fn on_reads_lost(&mut self, through: ReadTicket, now: Time) {
         self.trace(now, || Event::ReadsLost { through: through.number() });
         let askers = self.reads.lost(through);
         self.refuse_points(askers);
     }
 
-    /// The replica named a point that a prepare quorum knows.
+    /// Handles the read index of a quorum read.
     pub(super) fn on_quorum_reads_ready(&mut self, through: ReadTicket, point: Slot, now: Time) {
         self.trace(now, || Event::QuorumReadsReady { through: through.number(), point });
         let waiting = self.quorum_reads.settle(through);
@@ -161,7 +163,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// The replica names none in time.
+    /// Rejects quorum reads that got no read index in time.
     pub(super) fn on_quorum_reads_lost(
         &mut self,
         through: ReadTicket,
@@ -178,7 +180,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Answers the reads whose time is over.
+    /// Rejects reads that have timed out.
     pub(super) fn expire_reads(&mut self, now: Time) {
         let reason = if self.leader.is_some() { Rejection::TimedOut } else { Rejection::NoLeader };
         for waiting in self.reads.expire(now) {

@@ -1,12 +1,10 @@
-//! Changing the membership: because somebody asks, and what comes of it; and with whom there are links
-//! because of it.
+//! Proposes membership changes, reports their outcome, and keeps the transport's members current.
 //!
-//! Owns: [`Changed`], [`Changes`], what is under way; the rules by which [`Driver`] asks its replica for a
-//! change and tells its transport of the members. Whether a change may be made, and when it governs, the
-//! replica says.
-//! Invariants: (1) whoever asked is answered, once, and "not made" is said only of a change that never will
-//! be; (2) the transport is told of everybody whom the replica has to do with, and of those who left what
-//! they are to be told.
+//! # Invariants
+//!
+//! - Each request gets exactly one answer, and is reported as failed only if the change will never
+//!   take effect.
+//! - The transport knows every member that the replica talks to, and the notice for removed ones.
 
 use std::collections::BTreeSet;
 
@@ -24,28 +22,28 @@ use crate::pipeline::waiters::Waiter;
 use crate::status::Changed;
 use crate::wire::router;
 
-/// How many election timeouts a change waits for room in the window, or for a link to come back.
+/// Election timeouts that a change waits for space in the window or for a link to return.
 const BUSY_MAX: u32 = 4;
 
-/// A change that was proposed.
+/// A proposed change.
 #[derive(Debug)]
 struct Asked {
     membership: Membership,
     slot: Slot,
-    /// From where it governs, once it is known to be chosen.
+    /// The first slot for which it is in effect, once it is known to be chosen.
     from: Option<Slot>,
     answer: ChangeReply,
 }
 
-/// What this node has to do about the membership.
+/// The state of membership changes.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Orders that wait for room in the window or for a link, and until when.
+    /// Requests that wait for space in the window or for a link, with their deadlines.
     busy: Vec<(ReconfigureRequest, Time)>,
     asked: Vec<Asked>,
-    /// The oldest and the newest membership that the transport was told of.
+    /// The oldest and newest epoch last passed to the transport.
     told: Option<(Epoch, Epoch)>,
-    /// The membership as of which it was told who left.
+    /// The epoch of the last removal notice passed to the transport.
     farewell: Option<Epoch>,
     /// Every id that this node has known as a member. [`Membership::former`] lists only the most
     /// recently removed ones, and none without keys.
@@ -53,8 +51,8 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// As a node starts: tells its transport of members that the log knows and the configuration does not. Where
-    /// both know the same membership, the configuration's addresses and keys stand: they may be newer.
+    /// Passes the log's members to the transport at startup, unless the configuration has the same
+    /// epoch: its addresses and keys may then be newer.
     pub(super) fn begin(replica: &Replica, format: &Format, transport: &mut dyn Transport) -> Self {
         let (ends, configured) = (replica.epochs(), format.membership.epoch());
         let used_ids = format.membership.members().map(|member| member.id).collect();
@@ -67,30 +65,30 @@ impl Changes {
 }
 
 impl Changes {
-    /// When something is to be done though nothing happens.
+    /// Returns the next deadline.
     pub(super) fn due(&self) -> Option<Time> {
         self.busy.iter().map(|(_, until)| *until).min()
     }
 }
 
 impl<W: Waiter> Driver<W> {
-    /// Asks for the changes that were ordered.
+    /// Proposes the requested changes.
     pub(super) fn begin_changes(&mut self, now: Time) {
         let until = now.after(self.config.election_timeout * BUSY_MAX);
-        let new = self.shared.take_changes().into_iter().map(|order| (order, until));
-        let mut orders = core::mem::take(&mut self.changes.busy);
-        orders.extend(new);
-        for (order, until) in orders {
-            self.begin_change(order, until, now);
+        let new = self.shared.take_changes().into_iter().map(|request| (request, until));
+        let mut requests = core::mem::take(&mut self.changes.busy);
+        requests.extend(new);
+        for (request, until) in requests {
+            self.begin_change(request, until, now);
         }
     }
 
-    fn begin_change(&mut self, order: ReconfigureRequest, until: Time, now: Time) {
-        let ReconfigureRequest { change, answer } = order;
+    fn begin_change(&mut self, request: ReconfigureRequest, until: Time, now: Time) {
+        let ReconfigureRequest { change, answer } = request;
         let newest = self.replica.membership();
         let proposed = match newest.changed(change.clone()) {
             Err(error) if self.leads => Err(Refused::Change(error)),
-            // The replica says who leads.
+            // The replica's error names the leader.
             Err(_) => {
                 self.replica.reconfigure(change.clone(), now).map(|proposed| (proposed, None))
             }
@@ -112,11 +110,11 @@ impl<W: Waiter> Driver<W> {
         match proposed {
             Ok((proposed, Some(membership))) => {
                 let epoch = membership.epoch();
-                tracing::info!(replica = %self.id, %epoch, slot = %proposed.slot, "proposes a membership");
+                tracing::info!(replica = %self.id, %epoch, slot = %proposed.slot, "proposed a membership change");
                 let slot = proposed.slot;
                 self.changes.asked.push(Asked { membership, slot, from: None, answer });
             }
-            Ok((_, None)) => unreachable!("what gives no membership is not proposed"),
+            Ok((_, None)) => unreachable!("an invalid change is never proposed"),
             Err(Refused::Busy) if now < until => {
                 self.changes.busy.push((ReconfigureRequest { change, answer }, until));
             }
@@ -157,24 +155,24 @@ impl<W: Waiter> Driver<W> {
         reach.verdict(next, may_wait)
     }
 
-    /// Sees that there are links to whoever is a member, and to nobody else; and that those who left are told
-    /// so, however long they were away.
+    /// Updates the transport's members, and the notice that it gives to removed replicas whenever
+    /// they reconnect.
     pub(super) fn follow_members(&mut self) {
         let ends = self.replica.epochs();
         if self.changes.told != Some(ends) {
-            self.tell_transport(ends);
+            self.update_transport(ends);
         }
         if self.changes.farewell != Some(ends.1)
             && !self.replica.membership().former().is_empty()
-            && let Some((former, message)) = self.replica.farewell()
+            && let Some((former, message)) = self.replica.removal_notice()
         {
             self.transport.set_former(former, &router::frame(&message));
             self.changes.farewell = Some(ends.1);
         }
     }
 
-    /// Answers those whose change governs, or never will. After the status was written down, so that they
-    /// find it there.
+    /// Answers requests whose change is in effect or has failed. Runs after the status is
+    /// published, so that callers find the change there.
     pub(super) fn settle_changes(&mut self) {
         if self.changes.asked.is_empty() {
             return;
@@ -206,7 +204,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// The node stops because its replica does. One that is removed knows that somebody else goes on.
+    /// Answers pending requests when the replica halts because it was removed.
     pub(super) fn end_changes(&mut self, halt: &Halt) {
         let Halt::Removed { epoch, .. } = halt else { return };
         for asked in core::mem::take(&mut self.changes.asked) {
@@ -219,10 +217,10 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn tell_transport(&mut self, ends: (Epoch, Epoch)) {
+    fn update_transport(&mut self, ends: (Epoch, Epoch)) {
         let members = self.replica.members();
         if self.changes.told.is_some() {
-            // Until its change is over, the membership before counts too.
+            // The previous membership stays in force until the change completes.
             let (id, in_force, epoch) = (self.id, ends.0, ends.1);
             let members = members.len();
             tracing::info!(replica = %id, %in_force, %epoch, members, "the members changed");
@@ -235,6 +233,6 @@ impl<W: Waiter> Driver<W> {
 }
 
 fn reply(answer: ChangeReply, outcome: Result<Changed, ReconfigureError>) {
-    // Whoever asked may have stopped waiting.
+    // The caller may have stopped waiting.
     let _ = answer.send(outcome);
 }

@@ -27,7 +27,7 @@ impl<W: Waiter> Driver<W> {
 
     /// The last slot delivered to the apply task.
     pub(crate) fn delivered(&self) -> Slot {
-        self.intake.handed
+        self.intake.delivered
     }
 
     /// The lowest slot that this node proposed and still counts as in flight.

@@ -1,8 +1,10 @@
-//! What the node's task does about snapshots.
+//! Makes, sends, receives and installs snapshots, and trims the log.
 //!
-//! Owns: the rules by which [`Driver`] has one made, gives one away, takes one in, and trims the log.
-//! Invariants: (1) one is made at a time; (2) the log is trimmed after the store said that a snapshot is
-//! durable, and keeps a tail; (3) the replica jumps to a snapshot after the state machine did.
+//! # Invariants
+//!
+//! - At most one snapshot is being made at a time.
+//! - The log is trimmed only after a snapshot is durable, and keeps a tail.
+//! - The replica installs a snapshot only after the state machine has restored it.
 
 use bytes::Bytes;
 use paxos_core::ids::{ReplicaId, Slot, Time};
@@ -21,24 +23,25 @@ use crate::snapshot::frame::{self, Name, SnapshotFrame};
 use crate::snapshot::receive::Act;
 use crate::snapshot::status::SnapshotInfo;
 
-/// Who jumps to a snapshot that is durable.
+/// What to do with a received snapshot.
 #[derive(Debug)]
-enum Jump {
-    /// The state machine, to this image, and then the replica.
+enum Install {
+    /// Restore the state machine from this image, then install the snapshot in the replica.
     Both(Image),
-    /// The replica must not jump alone. It asks again for what it lacks.
+    /// The image is gone, and the replica must not install without the state machine. It asks
+    /// again.
     Neither,
-    /// All of it is committed here.
+    /// The replica has already committed all of the snapshot's slots.
     Done,
 }
 
-/// `image` is none if it was removed, which happens when a newer one is durable; `wanted` is whether the
-/// replica lacks what it includes.
-fn jump_with(image: Option<Image>, wanted: bool) -> Jump {
+/// `image` is `None` if a newer snapshot replaced it. `wanted` says whether the replica still lacks
+/// its slots.
+fn install_plan(image: Option<Image>, wanted: bool) -> Install {
     match image {
-        Some(image) if wanted => Jump::Both(image),
-        None if wanted => Jump::Neither,
-        Some(_) | None => Jump::Done,
+        Some(image) if wanted => Install::Both(image),
+        None if wanted => Install::Neither,
+        Some(_) | None => Install::Done,
     }
 }
 
@@ -66,7 +69,7 @@ impl<W: Waiter> Driver<W> {
                 let is_welcome = |meta: &SnapshotMeta| match replica.accepts_snapshot(meta) {
                     Ok(()) => is_fit,
                     Err(why) => {
-                        tracing::debug!(%from, slot = %meta.slot, %why, "took no snapshot");
+                        tracing::debug!(%from, slot = %meta.slot, %why, "ignored a snapshot offer");
                         false
                     }
                 };
@@ -107,26 +110,26 @@ impl<W: Waiter> Driver<W> {
         self.send_host(to, frame)
     }
 
-    /// What the replica lacks is in no log any more.
+    /// Starts fetching a snapshot, because no peer's log has the missing slots.
     pub(super) fn on_snapshot_wanted(&mut self, from: ReplicaId, above: Slot, now: Time) {
         if self.snapshots.jobs_tx.is_some() {
             self.snapshots.receiver.wanted(from, above, now);
         } else {
             tracing::warn!(
                 replica = %self.id, %above,
-                "behind the logs of all peers, and the state machine takes no snapshots"
+                "cannot catch up: no peer has the missing slots, and the state machine has no snapshots"
             );
         }
     }
 
-    /// The state machine's task answered the question for an image.
+    /// Handles the apply task's reply to a request for an image.
     pub(super) fn on_image(&mut self, given: ImageResult, now: Time) {
         match given {
             ImageResult::Image(head, image) => {
                 let (slot, clock) = (head.slot, head.clock);
-                let Some(governs) = self.replica.governs_above(slot) else {
-                    let what = format!("not yet known here who votes after slot {slot}");
-                    return self.is_made(&Err(MakeSnapshotError::Failed(what)), now);
+                let Some(governs) = self.replica.memberships_above(slot) else {
+                    let what = format!("the membership after {slot} is not known yet");
+                    return self.finish_snapshot(&Err(MakeSnapshotError::Failed(what)), now);
                 };
                 let meta = SnapshotMeta {
                     group: self.group,
@@ -137,50 +140,52 @@ impl<W: Waiter> Driver<W> {
                     digest: paxos_core::snapshot::ImageDigest::default(),
                 };
                 self.checkpoint_own(&meta);
-                self.job(SnapshotJob::Make { meta, head: head.encode(), image });
+                self.submit_snapshot_job(SnapshotJob::Make { meta, head: head.encode(), image });
             }
             ImageResult::Unchanged => {
-                // One that was found damaged meanwhile is none.
+                // A snapshot found damaged in the meantime does not count.
                 let newest =
                     self.snapshots.newest().filter(|meta| meta.slot >= self.snapshots.lacks);
                 let newest = newest.map(SnapshotInfo::of);
-                self.is_made(&newest.ok_or(MakeSnapshotError::Nothing), now);
+                self.finish_snapshot(&newest.ok_or(MakeSnapshotError::Nothing), now);
             }
-            ImageResult::Nothing(why) => self.is_made(&Err(MakeSnapshotError::Failed(why)), now),
+            ImageResult::Nothing(why) => {
+                self.finish_snapshot(&Err(MakeSnapshotError::Failed(why)), now)
+            }
         }
     }
 
-    pub(super) fn job(&mut self, job: SnapshotJob) {
+    pub(super) fn submit_snapshot_job(&mut self, job: SnapshotJob) {
         if let Some(jobs_tx) = &self.snapshots.jobs_tx {
-            // A thread that is gone has said why.
+            // If the thread has ended, it reported why.
             let _ = jobs_tx.send(job);
         }
     }
 
-    /// The store did something.
-    pub(super) fn on_snapshot_event(&mut self, brought: SnapshotEvent, now: Time) {
-        match brought {
+    /// Handles a result from the snapshot thread.
+    pub(super) fn on_snapshot_event(&mut self, event: SnapshotEvent, now: Time) {
+        match event {
             SnapshotEvent::Made(Ok(meta)) => {
                 let info = SnapshotInfo::of(&meta);
                 self.replica.handle_snapshot(&meta);
                 self.trace(now, || Event::SnapshotKept { slot: info.slot });
                 self.snapshots.learn(meta);
-                self.is_made(&Ok(info), now);
-                self.look(now);
+                self.finish_snapshot(&Ok(info), now);
+                self.trim_and_prune(now);
             }
             SnapshotEvent::Made(Err(why)) => {
-                self.is_made(&Err(MakeSnapshotError::Failed(why)), now)
+                self.finish_snapshot(&Err(MakeSnapshotError::Failed(why)), now)
             }
             SnapshotEvent::Began(name, held) => self.snapshots.receiver.began(name, held, now),
             SnapshotEvent::Written(name, held) => self.snapshots.receiver.written(name, held, now),
             SnapshotEvent::Failed(name, error) => {
-                tracing::warn!(replica = %self.id, slot = %name.slot, %error, "received no snapshot");
+                tracing::warn!(replica = %self.id, slot = %name.slot, %error, "cannot receive a snapshot");
                 self.snapshots.receiver.failed(name, now);
             }
             SnapshotEvent::Finished(meta, result) => {
                 if let Err(error) = &result {
                     let slot = meta.slot;
-                    tracing::warn!(replica = %self.id, %slot, %error, "received no snapshot");
+                    tracing::warn!(replica = %self.id, %slot, %error, "cannot receive a snapshot");
                 }
                 let name = Name::of(&meta);
                 self.snapshots.receiver.finished(name, result.is_ok(), now);
@@ -194,7 +199,7 @@ impl<W: Waiter> Driver<W> {
             SnapshotEvent::Read(wanted, read) => {
                 if let Err(error) = &read {
                     let slot = wanted.meta.slot;
-                    tracing::warn!(replica = %self.id, %slot, %error, "a snapshot cannot be read: another is made");
+                    tracing::warn!(replica = %self.id, %slot, %error, "cannot read a snapshot; making a new one");
                     self.snapshots.is_damaged(&wanted.meta, now);
                 }
                 self.snapshots.senders.was_read(&wanted, read.ok().flatten());
@@ -204,7 +209,7 @@ impl<W: Waiter> Driver<W> {
                 self.snapshots.relearn(known);
             }
             SnapshotEvent::Removed(Err(error)) => {
-                tracing::warn!(replica = %self.id, %error, "old snapshots were not removed");
+                tracing::warn!(replica = %self.id, %error, "cannot remove old snapshots");
             }
         }
     }
@@ -215,12 +220,12 @@ impl<W: Waiter> Driver<W> {
         opened: Result<Option<Image>, paxos_core::port::StorageError>,
         now: Time,
     ) {
-        // What made the replica want it may have come from a log meanwhile.
+        // The missing slots may have arrived from a peer's log in the meantime.
         let wanted = self.replica.accepts_snapshot(&meta).is_ok();
-        match opened.map(|image| jump_with(image, wanted)) {
-            Ok(Jump::Both(image)) => self.tell(ApplyMsg::Restore(meta, image)),
-            Ok(Jump::Neither) => self.snapshots.receiver.restored(),
-            Ok(Jump::Done) => self.on_restored(&meta, now),
+        match opened.map(|image| install_plan(image, wanted)) {
+            Ok(Install::Both(image)) => self.send_apply(ApplyMsg::Restore(meta, image)),
+            Ok(Install::Neither) => self.snapshots.receiver.restored(),
+            Ok(Install::Done) => self.on_restored(&meta, now),
             Err(error) => {
                 let slot = meta.slot;
                 tracing::warn!(replica = %self.id, %slot, %error, "a snapshot cannot be read");
@@ -229,27 +234,27 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// The state machine holds the state of this snapshot, or a newer one.
+    /// Installs a snapshot in the replica, now that the state machine includes it.
     pub(super) fn on_restored(&mut self, meta: &SnapshotMeta, now: Time) {
         match self.replica.install(meta, now) {
             Ok(()) => {
                 let slot = meta.slot;
-                tracing::info!(replica = %self.id, %slot, "jumped to a snapshot");
+                tracing::info!(replica = %self.id, %slot, "installed a snapshot");
                 self.shared.meters.snapshots_restored.add(1);
                 self.trace(now, || Event::Installed { slot });
                 self.history.on_installed(meta);
-                self.intake.handed = self.intake.handed.max(slot);
+                self.intake.delivered = self.intake.delivered.max(slot);
                 self.snapshots.trimmed = self.snapshots.trimmed.max(slot);
                 self.end_rounds(slot, now);
             }
             Err(InstallError::Old { .. } | InstallError::Halted) => {}
-            Err(why) => tracing::warn!(replica = %self.id, %why, "installed no snapshot"),
+            Err(why) => tracing::warn!(replica = %self.id, %why, "cannot install a snapshot"),
         }
         self.snapshots.receiver.restored();
-        self.look(now);
+        self.trim_and_prune(now);
     }
 
-    /// Has done what is due: makes one, asks for more of one, sends more of one, trims.
+    /// Advances all snapshot work: making, receiving, sending and trimming.
     pub(super) fn tend_snapshots(&mut self, now: Time) {
         self.take_snapshot_requests();
         self.take_log_requests();
@@ -261,28 +266,28 @@ impl<W: Waiter> Driver<W> {
         self.snapshots.receiver.tend(committed, applied, now);
         for act in self.snapshots.receiver.take_acts() {
             match act {
-                // What is lost is asked for again.
+                // A lost request is retried.
                 Act::Send(to, frame) => drop(self.send_snapshot(to, &frame)),
-                Act::Hold(meta) => self.job(SnapshotJob::Hold(meta)),
-                Act::Write(bytes) => self.job(SnapshotJob::Write(bytes)),
+                Act::Hold(meta) => self.submit_snapshot_job(SnapshotJob::Hold(meta)),
+                Act::Write(bytes) => self.submit_snapshot_job(SnapshotJob::Write(bytes)),
                 Act::Finish(meta) => {
                     self.checkpoint_received(&meta);
-                    self.job(SnapshotJob::Finish(meta));
+                    self.submit_snapshot_job(SnapshotJob::Finish(meta));
                 }
-                Act::LetGo => self.job(SnapshotJob::LetGo),
-                Act::Restore(meta) => self.job(SnapshotJob::Open(meta)),
+                Act::LetGo => self.submit_snapshot_job(SnapshotJob::LetGo),
+                Act::Restore(meta) => self.submit_snapshot_job(SnapshotJob::Open(meta)),
             }
         }
         while let Some(wanted) = self.snapshots.senders.next(now) {
-            self.job(SnapshotJob::Read(wanted));
+            self.submit_snapshot_job(SnapshotJob::Read(wanted));
         }
         self.flush_snapshot_chunks();
         if now.since(self.snapshots.looked_at) >= self.config.election_timeout {
-            self.look(now);
+            self.trim_and_prune(now);
         }
     }
 
-    /// Sends what was read for peers, as far as the lanes take it.
+    /// Sends the chunks read for peers, until their lanes are full.
     fn flush_snapshot_chunks(&mut self) {
         let (group, transport, meters) = (self.group, &mut self.transport, &self.shared.meters);
         self.snapshots.senders.flush(|to, frame| {
@@ -291,7 +296,7 @@ impl<W: Waiter> Driver<W> {
             let (lane, channel) = (Lane::Bulk, Channel::Snapshot);
             let chunks = frame::encode(group, frame);
             match transport.send(to, Frame { lane, key: None, channel, chunks }) {
-                // It leaves once the lane has room.
+                // Kept until the lane has room.
                 Sent::Full => false,
                 Sent::Queued => {
                     meters.snapshot_bytes_sent.add(chunk as u64);
@@ -304,43 +309,43 @@ impl<W: Waiter> Driver<W> {
     }
 
     fn take_snapshot_requests(&mut self) {
-        for order in self.shared.take_snapshot_requests() {
+        for request in self.shared.take_snapshot_requests() {
             if self.snapshots.jobs_tx.is_none() {
-                // Whoever is gone does not mind.
-                let _ = order.send(Err(MakeSnapshotError::NotSupported));
+                // The caller may have stopped waiting.
+                let _ = request.send(Err(MakeSnapshotError::NotSupported));
             } else if self.shared.applied() == Slot::ZERO {
-                let _ = order.send(Err(MakeSnapshotError::Nothing));
+                let _ = request.send(Err(MakeSnapshotError::Nothing));
             } else {
-                // What anybody was told of is in it, whether or not it is applied here yet.
+                // Include everything acknowledged so far, even if it is not yet applied here.
                 self.snapshots.maker.next_includes = self.replica.committed();
-                self.snapshots.maker.next.push(order);
+                self.snapshots.maker.next.push(request);
             }
         }
     }
 
     fn take_log_requests(&mut self) {
-        for order in self.shared.take_log_requests() {
-            match (order, self.snapshots.newest().cloned()) {
-                (LogRequest::Lend(order), Some(newest)) => {
-                    self.job(SnapshotJob::Lend(newest, order))
+        for request in self.shared.take_log_requests() {
+            match (request, self.snapshots.newest().cloned()) {
+                (LogRequest::Lend(request), Some(newest)) => {
+                    self.submit_snapshot_job(SnapshotJob::Lend(newest, request))
                 }
-                // Whoever is gone does not mind.
-                (LogRequest::Lend(order), None) => {
-                    let _ = order.send(Err("there is none".to_owned()));
+                // The caller may have stopped waiting.
+                (LogRequest::Lend(request), None) => {
+                    let _ = request.send(Err("there is no snapshot".to_owned()));
                 }
-                (LogRequest::Trim(through, order), _) => {
-                    let _ = order.send(self.trim_on_request(through));
+                (LogRequest::Trim(through, request), _) => {
+                    let _ = request.send(self.trim_on_request(through));
                 }
             }
         }
     }
 
-    /// Trims up to this slot, or to all that the newest snapshot includes. Rule N1.
+    /// Trims through the given slot, or through the newest snapshot. Rule N1.
     fn trim_on_request(&mut self, through: Option<Slot>) -> Result<Slot, TrimLogError> {
         if self.snapshots.jobs_tx.is_none() {
             return Err(TrimLogError::NotSupported);
         }
-        // One that comes from a peer counts once the state machine was restored from it.
+        // A peer's snapshot counts only once the state machine has restored it.
         let snapshot = self.snapshots.newest_held(self.intake.reported).unwrap_or(Slot::ZERO);
         let asked = through.unwrap_or(snapshot);
         let refused = TrimLogError::NotIncluded { asked, snapshot };
@@ -348,7 +353,7 @@ impl<W: Waiter> Driver<W> {
             return Err(refused);
         }
         if asked > self.snapshots.trimmed {
-            tracing::info!(replica = %self.id, through = %asked, "trimmed the log, as it was told to");
+            tracing::info!(replica = %self.id, through = %asked, "trimmed the log on request");
             self.snapshots.trimmed = asked;
             self.snapshots.log.forget(asked);
         }
@@ -369,14 +374,14 @@ impl<W: Waiter> Driver<W> {
         let maker = &mut snapshots.maker;
         maker.since = Some(now);
         if is_asked_for {
-            maker.orders = core::mem::take(&mut maker.next);
+            maker.requests = core::mem::take(&mut maker.next);
         }
         let above = snapshots.newest().map_or(Slot::ZERO, |meta| meta.slot);
-        self.tell(ApplyMsg::Image { above });
+        self.send_apply(ApplyMsg::Image { above });
     }
 
-    /// One was made, or not: tells whoever waits.
-    fn is_made(&mut self, made: &Result<SnapshotInfo, MakeSnapshotError>, now: Time) {
+    /// Records the outcome of making a snapshot and answers the requests for it.
+    fn finish_snapshot(&mut self, made: &Result<SnapshotInfo, MakeSnapshotError>, now: Time) {
         let maker = &mut self.snapshots.maker;
         let began = maker.since.take().unwrap_or(now);
         match made {
@@ -390,27 +395,27 @@ impl<W: Waiter> Driver<W> {
             Err(why) => {
                 let again_in = maker.retry.failed(now);
                 maker.failed = Some(why.to_string());
-                tracing::warn!(replica = %self.id, %why, ?again_in, "made no snapshot");
+                tracing::warn!(replica = %self.id, %why, ?again_in, "cannot make a snapshot");
             }
         }
-        let orders: Vec<SnapshotRequest> = core::mem::take(&mut maker.orders);
-        for order in orders {
-            // Whoever is gone does not mind.
-            let _ = order.send(made.clone());
+        let requests: Vec<SnapshotRequest> = core::mem::take(&mut maker.requests);
+        for request in requests {
+            // The caller may have stopped waiting.
+            let _ = request.send(made.clone());
         }
         self.timer.published = None;
     }
 
-    /// Trims the log up to what the newest snapshot includes, but for a tail, and for what connected
-    /// peers still lack; and removes snapshots that nobody reads.
-    fn look(&mut self, now: Time) {
+    /// Removes snapshots that no peer is reading, and trims the log, keeping a tail and the slots
+    /// that connected peers still need.
+    fn trim_and_prune(&mut self, now: Time) {
         let snapshots = &mut self.snapshots;
         snapshots.looked_at = now;
         let Some(newest) = snapshots.newest_held(self.intake.reported) else { return };
         snapshots.senders.forget_silent(now);
         let below = snapshots.senders.lowest().map_or(newest, |slot| slot.min(newest));
         if snapshots.known.first().is_some_and(|meta| meta.slot < below) {
-            self.job(SnapshotJob::Remove(below));
+            self.submit_snapshot_job(SnapshotJob::Remove(below));
         }
         let lacking = self.replica.peer_prefixes().map(|(_, prefix)| prefix).min();
         let through = self.snapshots.trimmable(self.intake.reported, lacking, &self.options);
@@ -423,11 +428,11 @@ impl<W: Waiter> Driver<W> {
                 self.snapshots.trimmed = through;
                 self.snapshots.log.forget(through);
             }
-            Err(why) => tracing::warn!(replica = %self.id, %through, %why, "trimmed nothing"),
+            Err(why) => tracing::warn!(replica = %self.id, %through, %why, "cannot trim the log"),
         }
     }
 
-    /// When something is due.
+    /// Returns the next deadline.
     pub(super) fn snapshots_wake_at(&self, now: Time) -> Option<Time> {
         let snapshots = &self.snapshots;
         snapshots.jobs_tx.as_ref()?;
@@ -442,7 +447,7 @@ impl<W: Waiter> Driver<W> {
         let look = (snapshots.trimmed < newest || snapshots.known.len() > 1)
             .then(|| snapshots.looked_at.after(self.config.election_timeout));
         let times = [due, look, snapshots.senders.wake_at(), snapshots.receiver.wake_at()];
-        // One in the past is looked at with the next step.
+        // A past deadline is handled in the next step anyway.
         times.into_iter().flatten().filter(|at| *at > now).min()
     }
 }
@@ -452,14 +457,14 @@ mod tests {
     use super::*;
     use futures::StreamExt;
 
-    /// A replica that jumped to an image that had been removed went on without its state machine, and
-    /// its directory, trimmed and without that snapshot, never started again.
+    /// Installing a removed image would leave a trimmed log without its snapshot, which cannot
+    /// restart.
     #[test]
     fn a_replica_never_jumps_without_its_state_machine() {
         let image = || Some(Image(futures::stream::empty().boxed()));
-        assert!(matches!(jump_with(image(), true), Jump::Both(_)));
-        assert!(matches!(jump_with(None, true), Jump::Neither));
-        assert!(matches!(jump_with(image(), false), Jump::Done));
-        assert!(matches!(jump_with(None, false), Jump::Done));
+        assert!(matches!(install_plan(image(), true), Install::Both(_)));
+        assert!(matches!(install_plan(None, true), Install::Neither));
+        assert!(matches!(install_plan(image(), false), Install::Done));
+        assert!(matches!(install_plan(None, false), Install::Done));
     }
 }

@@ -1,13 +1,12 @@
-//! Snapshots, the host's side (the book's Low-Water Mark): when one is made, who is sent one, what is
-//! received, and what the log may forget.
+//! The driver's snapshot state, and the policy for making snapshots and trimming the log (the
+//! book's Low-Water Mark). See protocol.md §14.
 //!
-//! Owns: [`Snapshots`], the parts of it that the node's task holds, and what may be seen of them. The
-//! modules beneath own one noun each; `duty` is how the node's task moves them.
-//! Invariants: (1) nothing is trimmed that no durable snapshot includes; (2) state machine and replica
-//! jump to a snapshot in the same order as to values: through the queue of the state machine's task;
-//! (3) the node's task never reads or writes an image; (4) older snapshots, and the log after them, stay
-//! until the state machine holds the state of a newer one.
-//! Source: protocol.md §14; Ongaro, "Consensus: Bridging Theory and Practice", §5.
+//! # Invariants
+//!
+//! - Only slots that a durable snapshot includes are trimmed.
+//! - Snapshots reach the state machine through the apply queue, in order with values.
+//! - The driver never reads or writes an image.
+//! - Older snapshots, and the log after them, stay until the state machine includes a newer one.
 
 use core::time::Duration;
 use std::sync::mpsc as std_mpsc;
@@ -24,26 +23,26 @@ use crate::snapshot::retry::Retry;
 use crate::snapshot::send::Senders;
 use crate::snapshot::status::{SnapshotInfo, SnapshotStatus};
 
-/// After an image could not be made, the next attempt that nobody asked for waits so long; twice as long
-/// after each further failure.
+/// Initial backoff for automatic snapshots after a failure. It doubles with each further failure.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// However low a rate is, chunks are so small that this many pass in a patience: whoever only keeps to its
-/// rate is not taken for one that is silent, and nothing that is on its way is asked for again. Beside a state machine that
-/// has slots to apply a quarter of them do.
+/// Minimum number of chunks per timeout, however low the rate limit. Otherwise a slow peer would
+/// look dead, and chunks in flight would be requested again. A quarter as many pass while the state
+/// machine has slots to apply.
 const CHUNKS_PER_PATIENCE: u128 = 8;
 
-/// How far the making of one is.
+/// The state of making a snapshot.
 #[derive(Debug)]
 pub(super) struct Maker {
-    /// Whether one is under way, and since when.
+    /// The start time of the snapshot in progress.
     pub(super) since: Option<Time>,
-    /// Who waits for it.
-    pub(super) orders: Vec<SnapshotRequest>,
-    /// Who waits for the one after it, as this one may not include what they have seen.
+    /// Requests that the snapshot in progress will answer.
+    pub(super) requests: Vec<SnapshotRequest>,
+    /// Requests for the next snapshot, since the current one may lack writes that their callers
+    /// saw.
     pub(super) next: Vec<SnapshotRequest>,
-    /// What was committed when the last of these asked: that one is made once it is applied.
+    /// The slot that must be applied before the next requested snapshot starts.
     pub(super) next_includes: Slot,
-    /// When the newest one was finished, or this node started.
+    /// The time when the last snapshot finished or the node started.
     pub(super) last_at: Time,
     pub(super) retry: Retry,
     pub(super) took: Duration,
@@ -54,7 +53,7 @@ impl Maker {
     fn new(now: Time) -> Self {
         Self {
             since: None,
-            orders: Vec::new(),
+            requests: Vec::new(),
             next: Vec::new(),
             next_includes: Slot::ZERO,
             last_at: now,
@@ -65,7 +64,7 @@ impl Maker {
     }
 }
 
-/// The bytes of a chunk at this rate, of which so many peers have a share.
+/// Returns the chunk size for a rate limit that `shares` peers share.
 fn paced(chunk_bytes: usize, bytes_per_second: u64, shares: usize, patience: Duration) -> usize {
     let in_patience =
         u128::from(bytes_per_second).saturating_mul(patience.as_nanos()) / 1_000_000_000;
@@ -73,26 +72,25 @@ fn paced(chunk_bytes: usize, bytes_per_second: u64, shares: usize, patience: Dur
     usize::try_from(share).unwrap_or(usize::MAX).clamp(1, chunk_bytes)
 }
 
-/// What the node's task holds of snapshots.
 pub(super) struct Snapshots {
-    /// Where the store is; none if there is none, or the state machine makes no snapshots.
+    /// The snapshot thread's queue; `None` if snapshots are not supported.
     pub(super) jobs_tx: Option<std_mpsc::Sender<SnapshotJob>>,
-    /// Those that are finished, in rising order of slots.
+    /// Durable snapshots, oldest first.
     pub(super) known: Vec<SnapshotMeta>,
-    /// Those that the state machine could not be restored from when this life began.
+    /// Snapshots that could not be restored at startup.
     pub(super) unfit: Vec<Name>,
-    /// Those that could not be read since, and that the store still lists.
+    /// Snapshots that could not be read since, and that the store still lists.
     pub(super) damaged: Vec<Name>,
     pub(super) maker: Maker,
     pub(super) senders: Senders,
     pub(super) receiver: Receiver,
     pub(super) log: LogBytes,
     pub(super) trimmed: Slot,
-    /// The last slot that the state machine has applied and the log lost.
+    /// The last applied slot that the log lost to damage.
     pub(super) lacks: Slot,
-    /// What was applied when a snapshot of a peer began to come.
+    /// The applied slot when the transfer of a peer's snapshot began.
     pub(super) held_back: Option<Slot>,
-    /// When it was last looked whether more can be trimmed or removed.
+    /// The time of the last check for slots to trim and snapshots to remove.
     pub(super) looked_at: Time,
 }
 
@@ -132,34 +130,33 @@ impl Snapshots {
         }
     }
 
-    /// The newest durable one.
     pub(super) fn newest(&self) -> Option<&SnapshotMeta> {
         self.known.last()
     }
 
-    /// The newest one whose state the state machine has had: one that comes from a peer, and that it could
-    /// not be restored from, must not have taken the place of what it goes on from.
+    /// Returns the newest snapshot that the state machine includes. A peer's snapshot that was not
+    /// restored must not displace the one that the node depends on.
     pub(super) fn newest_held(&self, applied: Slot) -> Option<Slot> {
         self.known.iter().map(|meta| meta.slot).rfind(|slot| *slot <= applied)
     }
 
-    /// Whether the state machine may be restored from this one, as far as anybody knows.
+    /// Whether the snapshot is not known to be unrestorable.
     pub(super) fn is_fit(&self, meta: &SnapshotMeta) -> bool {
         !self.unfit.contains(&Name::of(meta))
     }
 
-    /// This is what the store keeps.
+    /// Replaces the list of snapshots with the store's.
     pub(super) fn relearn(&mut self, mut kept: Vec<SnapshotMeta>) {
         self.damaged.retain(|name| kept.iter().any(|meta| Name::of(meta) == *name));
         kept.retain(|meta| self.is_fit(meta) && !self.damaged.contains(&Name::of(meta)));
-        // One that was finished since is told by itself.
+        // Keep a snapshot that finished after the store made its list.
         let newest = core::mem::replace(&mut self.known, kept).pop();
         if let Some(meta) = newest {
             self.learn(meta);
         }
     }
 
-    /// This one cannot be read: peers are not offered it again, and another is due soon.
+    /// Stops offering an unreadable snapshot, and schedules a replacement.
     pub(super) fn is_damaged(&mut self, meta: &SnapshotMeta, now: Time) {
         self.known.retain(|known| known != meta);
         self.damaged.push(Name::of(meta));
@@ -167,36 +164,37 @@ impl Snapshots {
         self.maker.retry.failed(now);
     }
 
-    /// This one is durable.
+    /// Records a durable snapshot.
     pub(super) fn learn(&mut self, meta: SnapshotMeta) {
         let name = Name::of(&meta);
         self.damaged.retain(|damaged| *damaged != name);
         let place = self.known.partition_point(|known| known.slot < meta.slot);
         match self.known.get_mut(place) {
-            // The store keeps the later one of a slot.
+            // The store keeps the later of two snapshots of one slot.
             Some(known) if known.slot == meta.slot => *known = meta,
             Some(_) | None => self.known.insert(place, meta),
         }
     }
 
-    /// The link to this peer fell, or is of another life of it.
+    /// Cancels transfers with a peer that disconnected or restarted.
     pub(super) fn on_down(&mut self, peer: ReplicaId) {
         self.senders.on_down(peer);
         self.receiver.on_down(peer);
     }
 
-    /// A value was handed out.
-    pub(super) fn handed_out(&mut self, slot: Slot, bytes: usize) {
+    /// Counts the bytes of a value delivered to the apply task.
+    pub(super) fn count_delivered(&mut self, slot: Slot, bytes: usize) {
         self.log.add(slot, bytes);
     }
 
-    /// Whether the policy wants one of the state after this slot. While a later one comes from a peer it
-    /// does not, for its own would be of no use then: unless the log of another gives what was missing after all, and
-    /// has grown by enough since. While a peer reads one, which is kept for it, more are made for the log's sake alone.
+    /// Whether an automatic snapshot is due.
+    ///
+    /// While a newer one is being received, none is due unless the log has grown enough since then.
+    /// While a peer is reading one, only the log's size in bytes triggers another.
     pub(super) fn is_due(&mut self, applied: Slot, options: &NodeOptions, now: Time) -> bool {
         let newest = self.newest();
         let slot = newest.map_or(Slot::ZERO, |meta| meta.slot);
-        // An image is written for at least as many bytes of log.
+        // Never write more snapshot bytes than log bytes.
         let bytes = options.snapshot_log_bytes.max(newest.map_or(0, |meta| meta.bytes));
         if applied <= slot || !self.maker.retry.is_due(now) {
             return false;
@@ -218,10 +216,11 @@ impl Snapshots {
                 .is_some_and(|interval| !gives && now.since(self.maker.last_at) >= interval)
     }
 
-    /// How far the log may be trimmed: a tail stays, and what a connected peer lacks, of which this is the
-    /// lowest; but of what a snapshot includes no more than the reserve, and nothing that none does. A peer that would be
-    /// sent another snapshot instead costs as much as that takes: or one that is long on its way would be followed by the
-    /// next, for ever.
+    /// Returns the last slot that may be trimmed. `lacking` is the lowest committed slot of a
+    /// connected peer.
+    ///
+    /// The tail and the slots that peers need are kept, up to the reserve. For peers the reserve
+    /// rises to the snapshot's size; otherwise each slow transfer would be followed by another.
     pub(super) fn trimmable(
         &self,
         applied: Slot,
@@ -255,19 +254,19 @@ impl Snapshots {
     }
 }
 
-/// What a life begins with.
+/// The snapshot state found at startup.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotInit {
     pub(crate) jobs_tx: Option<std_mpsc::Sender<SnapshotJob>>,
-    /// What the store keeps that the state machine can be restored from, in rising order of slots.
+    /// Restorable snapshots, oldest first.
     pub(crate) known: Vec<SnapshotMeta>,
-    /// What it keeps beside, and the state machine could not be restored from.
+    /// Stored snapshots that could not be restored.
     pub(crate) unfit: Vec<Name>,
     pub(crate) unfinished: Option<SnapshotMeta>,
-    /// What the log holds of slots that will not be handed out again: slots, and its bytes up to them.
+    /// Cumulative log bytes by slot, for the slots that will not be replayed.
     pub(crate) weights: Vec<(Slot, u64)>,
     pub(crate) trimmed: Slot,
-    /// The last slot that the state machine has applied and the log lost.
+    /// The last applied slot that the log lost to damage.
     pub(crate) lacks: Slot,
     pub(crate) frame_bytes_max: usize,
     pub(crate) checkpoints: crate::history::Checkpoints,
@@ -285,8 +284,8 @@ mod tests {
         Time::from_nanos(seconds * 1_000_000_000)
     }
 
-    /// p24: what connected peers lack stays, up to a reserve, and so does a tail; nothing above the newest
-    /// snapshot is ever trimmed.
+    /// p24: the tail and the slots that peers need stay, up to the reserve. Nothing above the
+    /// newest snapshot is trimmed.
     #[test]
     fn p24_a_tail_and_what_peers_lack_stay_up_to_the_reserve() {
         let options = NodeOptions {
@@ -297,7 +296,7 @@ mod tests {
         let patience = Duration::from_secs(1);
         let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
         for slot in 1..=100 {
-            snapshots.handed_out(Slot::new(slot), 1 << 20);
+            snapshots.count_delivered(Slot::new(slot), 1 << 20);
         }
         let trimmable = |snapshots: &Snapshots, applied, lacking: Option<u64>| {
             snapshots.trimmable(Slot::new(applied), lacking.map(Slot::new), &options).number()
@@ -315,7 +314,7 @@ mod tests {
         let of = |meta: &SnapshotMeta| (meta.slot.number(), meta.bytes);
         let known: Vec<_> = snapshots.known.iter().map(of).collect();
         assert_eq!(known, [(30, 10), (95, 20)], "another image took the place of one");
-        // While an image of 60 MiB goes to a peer, as much of the log is kept for it.
+        // For a 60 MiB image, as much log is kept for a lagging peer.
         snapshots.learn(meta(95, 60 << 20));
         assert_eq!(trimmable(&snapshots, 100, Some(20)), 40, "another image would cost more");
         assert_eq!(trimmable(&snapshots, 100, Some(95)), 90, "nobody needs it");
@@ -336,14 +335,15 @@ mod tests {
         assert_eq!(trimmable(&again, 30, Some(2)), 5, "an earlier life left more than the reserve");
     }
 
-    /// Images piled up on the disk while a slow peer read one, and a damaged one was offered again and again.
+    /// Images must not pile up while a slow peer reads one, and a damaged one must not be offered
+    /// again.
     #[test]
     fn while_one_is_read_few_are_made_and_a_damaged_one_is_made_anew() {
         let options = NodeOptions { snapshot_slots: 10, ..NodeOptions::default() };
         let patience = Duration::from_secs(1);
         let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
         snapshots.learn(meta(5, 100));
-        snapshots.handed_out(Slot::new(20), 1000);
+        snapshots.count_delivered(Slot::new(20), 1000);
         let applied = Slot::new(20);
         assert!(snapshots.is_due(applied, &options, at(1)));
         let (peer, known) = (ReplicaId::new(2), snapshots.known.clone());
@@ -360,8 +360,8 @@ mod tests {
         assert_eq!(snapshots.newest(), known.first(), "it was made anew");
     }
 
-    /// A node that was configured to fetch slowly was given up by its sender, which removed the snapshot, and
-    /// began with the next one, for ever.
+    /// A sender that gave up on a rate-limited receiver would remove the snapshot, and the receiver
+    /// would restart forever.
     #[test]
     fn whoever_keeps_to_a_low_rate_is_not_taken_for_silent() {
         let patience = Duration::from_secs(1);
@@ -452,15 +452,15 @@ mod tests {
         };
         assert_eq!(due(&mut snapshots, 0, 100), [false; 4], "there is nothing to write down");
         assert_eq!(due(&mut snapshots, 9, 59), [false; 4]);
-        snapshots.handed_out(Slot::new(9), 1 << 20);
+        snapshots.count_delivered(Slot::new(9), 1 << 20);
         assert_eq!(due(&mut snapshots, 9, 59), [false, true, false, false]);
         assert_eq!(due(&mut snapshots, 10, 60), [false, true, true, true]);
         snapshots.learn(meta(9, 3 << 20));
         snapshots.maker.last_at = at(60);
         assert_eq!(due(&mut snapshots, 9, 300), [false; 4], "it is written down already");
-        snapshots.handed_out(Slot::new(10), 2 << 20);
+        snapshots.count_delivered(Slot::new(10), 2 << 20);
         assert_eq!(due(&mut snapshots, 10, 61), [false; 4], "the log took less than the image");
-        snapshots.handed_out(Slot::new(11), 1 << 20);
+        snapshots.count_delivered(Slot::new(11), 1 << 20);
         assert_eq!(due(&mut snapshots, 11, 61), [false, true, false, false]);
         snapshots.lacks = Slot::new(9);
         let by_bytes_alone = [false, true, false, false];
@@ -479,7 +479,7 @@ mod tests {
         assert_eq!(due(&mut snapshots, 11, 300), [true; 4], "nobody has one yet");
         snapshots.receiver.offered(peer, later, |_| true, at(300));
         assert_eq!(due(&mut snapshots, 11, 300), [false; 4], "a later one is on its way");
-        snapshots.handed_out(Slot::new(20), 4 << 20);
+        snapshots.count_delivered(Slot::new(20), 4 << 20);
         let by_bytes_alone = [false, true, false, false];
         assert_eq!(due(&mut snapshots, 20, 300), by_bytes_alone, "a log gives what was missing");
         assert_eq!(due(&mut snapshots, 21, 300), [false, true, true, false]);

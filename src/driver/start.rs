@@ -119,7 +119,7 @@ impl<W: Waiter> Driver<W> {
     }
 }
 
-/// Lets the transport start, with links to whoever is a member, and tells the shelf how large its frames are.
+/// Starts the transport with links to all members, and records its frame size for snapshot chunks.
 fn open_links(
     transport: &mut dyn Transport,
     replica: &Replica,
@@ -132,8 +132,8 @@ fn open_links(
     changes
 }
 
-/// Names one life of a node as a client: replica, nonce, which tells directories and their copies apart, and half of the
-/// boot counter.
+/// Returns the client id of a node's incarnation: the replica id, the nonce that tells copies of a
+/// directory apart, and the low half of the boot counter.
 pub(crate) fn client_id(replica: ReplicaId, life: Incarnation) -> ClientId {
     let replica = u64::from(replica.number()) << 48;
     let nonce = u64::from(life.nonce()) << 16;

@@ -68,15 +68,15 @@ impl Supervisor {
             .await
             .unwrap_or_else(|panic| (StopReason::Panicked(panic_message(panic.as_ref())), None));
         if matches!(reason, StopReason::Shutdown) {
-            tracing::info!(%replica, %reason, "stops");
+            tracing::info!(%replica, %reason, "stopping");
         } else {
-            tracing::error!(%replica, %reason, "stops");
+            tracing::error!(%replica, %reason, "stopping");
         }
         self.reason = Some(reason);
         self.withdraw();
         let threads = self.threads.iter_mut().map(|(thread, end)| async move {
             if timeout(END_TIMEOUT, end).await.is_err() {
-                tracing::warn!(%replica, thread, "a thread is stuck in a call of the storage");
+                tracing::warn!(%replica, thread, "a thread is stuck in a storage call");
             }
         });
         futures::join!(
@@ -151,7 +151,7 @@ async fn end_transport(replica: ReplicaId, released: Option<Released>) {
 
 async fn end_applier(replica: ReplicaId, mut applier: JoinHandle<()>) {
     if timeout(END_TIMEOUT, &mut applier).await.is_err() {
-        tracing::warn!(%replica, "the state machine's work was cut off");
+        tracing::warn!(%replica, "aborted the state machine, which did not finish in time");
         applier.abort();
         // The state machine may hold files and locks of its own.
         let _ = timeout(ABORT_TIMEOUT, applier).await;

@@ -12,8 +12,7 @@ use crate::worker::apply::SWEEP_INTERVAL;
 use crate::worker::journal::Job;
 
 impl<W: Waiter> Driver<W> {
-    /// Looks through the queues now and then: for what nobody waits for, for space on the disk, and
-    /// for the end.
+    /// Advances a shutdown and, periodically, expires requests and checks the disk.
     pub(super) fn tend(&mut self, now: Time) {
         match self.shared.closing() {
             Closing::No => {}
@@ -41,7 +40,7 @@ impl<W: Waiter> Driver<W> {
             tracing::warn!(replica = %self.id, ?waited, "slow storage: a write has not returned");
         }
         if self.room == Room::Full && self.stop.is_none() {
-            // Room changes within a write alone, and nothing is written while nothing is taken.
+            // Only a write refreshes the disk space, and a full node writes nothing else.
             let intake = &mut self.intake;
             intake.jobs.push(Job::Persist(Vec::new()));
             self.journal.submit(&mut intake.jobs, &mut intake.done);
@@ -49,18 +48,18 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Whether the next life will find on record what is committed here by now, and need not ask others for
-    /// it. Asked when nothing else is to be done.
+    /// Persists the committed slot and returns whether it is durable, so that the next start need
+    /// not fetch it from peers. Called when a shutdown has nothing else left to do.
     fn is_recorded(&mut self, now: Time) -> bool {
         if self.timer.last_record.is_none() {
-            self.timer.last_record = Some(self.replica.record());
+            self.timer.last_record = Some(self.replica.persist_committed());
             self.drain(now);
         }
-        self.timer.last_record.is_some_and(|through| self.replica.held() >= through)
+        self.timer.last_record.is_some_and(|through| self.replica.durable_committed() >= through)
     }
 
-    /// Sets the timer to the next moment at which something is due. One that rings early is
-    /// harmless, and setting it anew each time is not free.
+    /// Arms the timer for the earliest deadline. It is never moved later: an early wake-up is
+    /// harmless, and rearming has a cost.
     pub(super) fn arm(&mut self, now: Time) {
         let mut due = self.timer.wake_at;
         let reads = !self.reads.is_empty() || !self.quorum_reads.is_empty();
@@ -97,7 +96,7 @@ impl<W: Waiter> Driver<W> {
             at_latest(at);
         }
         if self.timer.close_by.is_some() {
-            at_latest(now.after(self.closing_pace()));
+            at_latest(now.after(self.shutdown_poll_interval()));
         }
         let Some(due) = due else { return };
         if self.timer.armed.is_none_or(|armed| due < armed) {
@@ -106,7 +105,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Answers everybody whom this task can answer.
+    /// Fails all requests that the driver still holds.
     pub(super) fn close(&mut self) {
         self.refuse_forwarded(crate::wire::frame::Refusal::NotLeader);
         self.requests.close();
@@ -122,7 +121,7 @@ impl<W: Waiter> Driver<W> {
             self.shared.reject(waiting, rejected.clone());
         }
         self.refuse_points(askers);
-        // The applier may have ended before.
+        // The apply task may have ended already.
         let _ = self.apply.send(ApplyMsg::Stop);
     }
 }

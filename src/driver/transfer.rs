@@ -1,11 +1,9 @@
-//! Making way for another node: because somebody asks, because this one is to stop, or because its
-//! disk is full.
+//! Leadership transfer: on request, before a shutdown, or when the leader's disk is full.
 //!
-//! Owns: [`Transfers`], what is under way and when the next attempt may be; the rules by which
-//! [`Driver`] asks its replica to make way. Whether that is possible, and when it has failed, the replica
-//! says.
-//! Invariants: (1) whoever asked is answered, once; (2) commands wait while the replica makes way, and are
-//! refused for no reason that has to do with it.
+//! # Invariants
+//!
+//! - Each request gets exactly one answer.
+//! - Commands wait during a transfer and are never rejected because of it.
 
 use core::time::Duration;
 
@@ -20,33 +18,34 @@ use crate::mailbox::TransferRequest;
 use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 
-/// A leader with a full disk tries again after so many election timeouts, and each time after twice as
-/// many, up to 64 times.
+/// Backoff between transfers caused by a full disk, in election timeouts. It doubles up to
+/// `DOUBLINGS_MAX` times.
 const FULL_WAIT: u32 = 4;
 const DOUBLINGS_MAX: u32 = 6;
 
 type Answer = oneshot::Sender<Result<Ballot, TransferError>>;
 
-/// What this node's reign does about its end.
+/// The state of leadership transfers.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     asked: Option<Asked>,
-    /// Until when a node that closes waits for the next leader; `None` if it has not begun to.
+    /// The deadline for a successor during shutdown; `None` before shutdown begins.
     close_by: Option<Time>,
-    /// It heard of that leader.
+    /// A successor has been seen.
     succeeded: bool,
-    /// How often a reign with a full disk made way, and when it may again.
+    /// The number of transfers attempted because of a full disk; `full_at` is when the next is
+    /// allowed.
     full: u32,
     full_at: Time,
 }
 
-/// A transfer that somebody waits for.
+/// A requested transfer in progress.
 #[derive(Debug)]
 struct Asked {
     to: ReplicaId,
-    /// The reign that makes way.
+    /// This node's ballot when the transfer began.
     ballot: Ballot,
-    /// When whoever waits is told that nothing was heard.
+    /// When to give up waiting for a new leader.
     deadline: Time,
     answer: Answer,
 }
@@ -59,41 +58,41 @@ impl Transfers {
 }
 
 impl<W: Waiter> Driver<W> {
-    /// Begins to make way where there is a reason to.
-    pub(super) fn make_way(&mut self, now: Time) {
-        for order in self.shared.take_transfer_requests() {
-            self.obey(order, now);
+    /// Starts a transfer if one is requested or needed.
+    pub(super) fn start_transfers(&mut self, now: Time) {
+        for request in self.shared.take_transfer_requests() {
+            self.start_transfer(request, now);
         }
         if self.shared.closing() == Closing::Graceful && self.transfers.close_by.is_none() {
-            self.begin_to_close(now);
+            self.begin_shutdown_transfer(now);
         } else if self.leads && self.room == Room::Full && self.transfers.full_at <= now {
-            self.flee_full_disk(now);
+            self.transfer_from_full_disk(now);
         }
     }
 
-    fn obey(&mut self, order: TransferRequest, now: Time) {
-        let TransferRequest { to, answer } = order;
-        let Some(to) = to.or_else(|| self.replica.heirs().first().copied()) else {
-            return reply(answer, Err(self.no_heir()));
+    fn start_transfer(&mut self, request: TransferRequest, now: Time) {
+        let TransferRequest { to, answer } = request;
+        let Some(to) = to.or_else(|| self.replica.transfer_candidates().first().copied()) else {
+            return reply(answer, Err(self.no_target_error()));
         };
         let ballot = self.replica.leader();
         match (self.replica.transfer(to, now), ballot) {
             (Ok(()), Some(ballot)) => {
-                tracing::info!(replica = %self.id, %to, %ballot, "makes way");
+                tracing::info!(replica = %self.id, %to, %ballot, "transferring leadership");
                 let deadline = now.after(self.config.election_timeout * 3);
                 if let Some(before) = self.transfers.asked.take() {
-                    // The one before was given up, or there would be no new one.
+                    // A new transfer can start only after the previous one was aborted.
                     reply(before.answer, Err(TransferError::GivenUp));
                 }
                 self.transfers.asked = Some(Asked { to, ballot, deadline, answer });
             }
-            (Ok(()), None) => unreachable!("a leader knows that it leads"),
+            (Ok(()), None) => unreachable!("a leader has a ballot"),
             (Err(error), _) => reply(answer, Err(TransferError::Refused(error))),
         }
     }
 
-    /// Why this node finds nobody to make way for.
-    fn no_heir(&self) -> TransferError {
+    /// Returns the error for a transfer without a target.
+    fn no_target_error(&self) -> TransferError {
         if self.leads {
             return TransferError::NoHeir;
         }
@@ -101,16 +100,16 @@ impl<W: Waiter> Driver<W> {
         TransferError::Refused(paxos_core::output::TransferError::NotLeader { hint })
     }
 
-    /// A leader without space serves nobody: another voter may have some. Each attempt goes to the next
-    /// in turn, for a node without space does not take over.
-    fn flee_full_disk(&mut self, now: Time) {
-        let heirs = self.replica.heirs();
+    /// Transfers leadership away from a full disk. Attempts rotate through the voters, because a
+    /// target whose disk is also full does not take over.
+    fn transfer_from_full_disk(&mut self, now: Time) {
+        let heirs = self.replica.transfer_candidates();
         if heirs.is_empty() || self.replica.transferring().is_some() {
             return;
         }
         let to = heirs[self.transfers.full as usize % heirs.len()];
         if self.replica.transfer(to, now).is_ok() {
-            tracing::warn!(replica = %self.id, %to, "makes way, as its storage is full");
+            tracing::warn!(replica = %self.id, %to, "transferring leadership: the disk is full");
             let doublings = self.transfers.full.min(DOUBLINGS_MAX);
             let wait = self.config.election_timeout * FULL_WAIT * (1 << doublings);
             self.transfers.full_at = now.after(wait);
@@ -118,33 +117,33 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// The disk has space again.
+    /// Resets the backoff once the disk has space again.
     pub(super) fn note_space(&mut self) {
         (self.transfers.full, self.transfers.full_at) = (0, Time::ZERO);
     }
 
-    /// Whether commands wait although they could be refused: whoever leads next may have space.
+    /// Whether to hold commands rather than reject them, since the next leader may have space.
     pub(super) fn holds_commands(&self) -> bool {
         self.room == Room::Full && self.replica.transferring().is_some()
     }
 
-    /// A node that closes makes way first.
-    fn begin_to_close(&mut self, now: Time) {
+    /// Starts the transfer that precedes a shutdown.
+    fn begin_shutdown_transfer(&mut self, now: Time) {
         let mut wait = Duration::ZERO;
         if self.leads && self.replica.transferring().is_some() {
             wait = self.config.election_timeout;
-        } else if let Some(to) = self.replica.heirs().first().copied()
+        } else if let Some(to) = self.replica.transfer_candidates().first().copied()
             && self.replica.transfer(to, now).is_ok()
         {
-            tracing::info!(replica = %self.id, %to, "makes way, as it is to stop");
+            tracing::info!(replica = %self.id, %to, "transferring leadership before shutdown");
             wait = self.config.election_timeout;
         }
         self.transfers.close_by = Some(now.after(wait));
     }
 
-    /// Whether a node that closes is to stay for its succession: until it has heard of the next leader
-    /// and one heartbeat more, in which it turns away what peers forwarded before they heard; for an
-    /// election timeout at most.
+    /// Whether a shutdown must still wait for the transfer, which lasts at most an election
+    /// timeout. The node stays one heartbeat past seeing its successor, to refuse commands still
+    /// being forwarded to it.
     pub(super) fn is_handoff_pending(&mut self, now: Time) -> bool {
         let Some(close_by) = self.transfers.close_by else {
             return true;
@@ -158,15 +157,15 @@ impl<W: Waiter> Driver<W> {
         now < close_by && !leads_on
     }
 
-    /// Answers whoever asked, once it is known what came of it.
+    /// Answers a transfer request once its outcome is known.
     pub(super) fn settle_transfer(&mut self, now: Time) {
         let Some(Asked { to, ballot, deadline, .. }) = &self.transfers.asked else {
             return;
         };
         let outcome = match self.replica.leader().filter(|leader| leader >= ballot) {
             Some(leader) if leader == *ballot => {
-                let under_way = self.replica.transferring().is_some();
-                if under_way { None } else { Some(Err(TransferError::GivenUp)) }
+                let in_flight = self.replica.transferring().is_some();
+                if in_flight { None } else { Some(Err(TransferError::GivenUp)) }
             }
             Some(leader) if leader.leader() == *to => Some(Ok(leader)),
             Some(leader) => Some(Err(TransferError::OtherLeads(leader))),
@@ -179,13 +178,13 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// How often a node that closes looks whether it may.
-    pub(super) fn closing_pace(&self) -> Duration {
+    /// The interval at which a shutdown checks whether it can finish.
+    pub(super) fn shutdown_poll_interval(&self) -> Duration {
         self.config.heartbeat_interval.min(crate::worker::apply::SWEEP_INTERVAL / 10)
     }
 }
 
 fn reply(answer: Answer, result: Result<Ballot, TransferError>) {
-    // Whoever asked and is gone does not mind.
+    // The caller may have stopped waiting.
     let _ = answer.send(result);
 }

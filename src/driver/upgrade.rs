@@ -1,11 +1,11 @@
-//! What the releases of the members know: each node tells the others, and no other learns what it could not read.
+//! Feature negotiation for rolling upgrades: each node announces the features and the log level
+//! that it supports. See "Releases" in protocol.md; the design follows etcd's cluster version.
 //!
-//! Owns: [`Releases`], what peers have said of their releases; [`RaiseError`]; the rules by which [`Driver`]
-//! tells and asks. Knows no log and no state machine.
-//! Invariants: (1) what a peer said counts for the life in which it said it; (2) a peer that says nothing
-//! is of a release before this was said, and is asked ever more seldom; (3) what is optional between nodes
-//! is sent to peers alone that said that they know it.
-//! Source: protocol.md, Releases; etcd's cluster version, which a leader raises once every member runs it.
+//! # Invariants
+//!
+//! - An announcement is valid only for the incarnation that made it.
+//! - A silent peer is treated as an old release and asked again with exponential backoff.
+//! - An optional frame is sent only to peers that announced its feature.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,34 +18,34 @@ use crate::driver::Driver;
 use crate::pipeline::waiters::Waiter;
 use crate::wire::frame::HostFrame;
 
-/// Digests of states are compared.
+/// State digests are compared.
 pub(crate) const DIGESTS: u64 = 1;
-/// Nodes say how they are set.
+/// Nodes exchange their settings.
 pub(crate) const PEER_CONFIG: u64 = 2;
 /// Digests of the committed histories are compared.
 pub(crate) const HISTORY: u64 = 4;
 /// Nodes exchange clock readings.
 pub(crate) const CLOCKS: u64 = 8;
-/// What this release knows of all that is optional between nodes.
+/// All optional features of this release.
 const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS;
-/// The pause between two questions grows to so many times the first.
+/// The backoff between announcements grows to this many election timeouts.
 const PAUSE_MAX: u32 = 64;
 
-/// What a peer said of its release.
+/// A peer's features and log level.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Announcement {
     features: u64,
     known: Level,
 }
 
-/// When a peer is asked again that has not answered.
+/// The next retry for a peer that has not announced itself.
 #[derive(Clone, Copy, Debug)]
 struct Question {
     at: Time,
     pause: Duration,
 }
 
-/// What is known of the releases of peers in their present lives.
+/// The announcements of the peers' current incarnations.
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
     said: BTreeMap<ReplicaId, Announcement>,
@@ -55,7 +55,7 @@ pub(crate) struct Releases {
 }
 
 impl Releases {
-    /// Whether the peer said that it knows this.
+    /// Whether the peer announced this feature.
     pub(super) fn knows(&self, peer: ReplicaId, feature: u64) -> bool {
         self.said.get(&peer).is_some_and(|said| said.features & feature == feature)
     }
@@ -65,24 +65,24 @@ impl Releases {
         (self.said.contains_key(&peer) || self.silent.contains(&peer)) && !self.knows(peer, feature)
     }
 
-    /// Up to which level each of these knows the log, as far as it has said so.
+    /// Returns the log level that each peer announced, if any.
     pub(super) fn levels(&self, peers: &[ReplicaId]) -> Vec<(ReplicaId, Option<Level>)> {
         peers.iter().map(|peer| (*peer, self.said.get(peer).map(|said| said.known))).collect()
     }
 
-    /// Another life of this peer is linked: it may be of another release.
+    /// Forgets the announcement of a peer that reconnected, as it may run another release.
     fn begins(&mut self, peer: ReplicaId, question: Question) {
         self.said.remove(&peer);
         self.silent.remove(&peer);
         self.questions.insert(peer, question);
     }
 
-    fn has_said(&mut self, peer: ReplicaId, said: Announcement) -> bool {
+    fn record(&mut self, peer: ReplicaId, said: Announcement) -> bool {
         self.questions.remove(&peer);
         self.said.insert(peer, said) != Some(said)
     }
 
-    /// Whom to ask now; the next question to each comes after twice the pause.
+    /// Returns the peers to ask again now, and doubles their backoff.
     fn due(&mut self, now: Time, pause_max: Duration) -> Vec<ReplicaId> {
         let mut due = Vec::new();
         for (peer, question) in &mut self.questions {
@@ -96,7 +96,7 @@ impl Releases {
         due
     }
 
-    /// The link to this peer fell: there is nobody to ask. What it said stays, until it begins another life.
+    /// Stops asking a disconnected peer. Its announcement stays valid until it reconnects.
     pub(super) fn on_down(&mut self, peer: ReplicaId) {
         self.questions.remove(&peer);
     }
@@ -107,7 +107,7 @@ impl Releases {
 }
 
 impl<W: Waiter> Driver<W> {
-    /// A life of a peer is linked that was not before: it is told what this release knows, and asked.
+    /// Starts the negotiation with a newly connected peer.
     pub(super) fn greet(&mut self, peer: ReplicaId, now: Time) {
         let pause = self.config.election_timeout;
         self.releases.begins(peer, Question { at: now.after(pause), pause });
@@ -116,7 +116,7 @@ impl<W: Waiter> Driver<W> {
         self.announce(peer, true);
     }
 
-    /// Asks those again that have not answered.
+    /// Repeats the request to peers that have not answered.
     pub(super) fn retry_announcements(&mut self, now: Time) {
         for peer in self.releases.due(now, self.config.election_timeout * PAUSE_MAX) {
             self.announce(peer, true);
@@ -126,11 +126,11 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn announce(&mut self, to: ReplicaId, asks: bool) {
         let known = self.shared.known;
         let frame = HostFrame::Announce { origin: self.life, features: FEATURES, known, asks };
-        // What is lost is asked for again.
+        // A lost request is retried.
         let _ = self.send_frame(to, Lane::Control, &frame);
     }
 
-    /// A peer says what its release knows.
+    /// Handles a peer's announcement.
     pub(super) fn on_announced(
         &mut self,
         from: ReplicaId,
@@ -138,12 +138,12 @@ impl<W: Waiter> Driver<W> {
         (features, known): (u64, Level),
         asks: bool,
     ) {
-        // Of an earlier life: the present one may run another release.
+        // Ignore an earlier incarnation: the current one may run another release.
         if self.incarnations.get(&from) != Some(&origin) {
             return;
         }
-        if self.releases.has_said(from, Announcement { features, known }) {
-            tracing::debug!(replica = %self.id, %from, features, %known, "heard of a release");
+        if self.releases.record(from, Announcement { features, known }) {
+            tracing::debug!(replica = %self.id, %from, features, %known, "peer announced its features");
             self.timer.published = None;
         }
         if asks {
@@ -177,8 +177,8 @@ mod tests {
         releases.begins(PEER, question());
         assert!(!releases.knows(PEER, DIGESTS));
         assert_eq!(releases.levels(&[PEER]), [(PEER, None)]);
-        assert!(releases.has_said(PEER, said));
-        assert!(!releases.has_said(PEER, said), "that is no news");
+        assert!(releases.record(PEER, said));
+        assert!(!releases.record(PEER, said), "that is no news");
         assert!(releases.knows(PEER, DIGESTS) && !releases.knows(PEER, 2));
         releases.on_down(PEER);
         assert_eq!(releases.levels(&[PEER]), [(PEER, Some(level(0, 3)))]);

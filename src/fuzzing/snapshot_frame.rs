@@ -9,7 +9,7 @@ use bytes::Bytes;
 use paxos_core::fuzzing::Seeds;
 use paxos_core::ids::{GroupId, LogClock, ReplicaId, Slot};
 use paxos_core::membership::Membership;
-use paxos_core::snapshot::{Governs, ImageDigest, SnapshotMeta};
+use paxos_core::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 
 use crate::snapshot::frame::{self, CHUNK_HEAD_LEN, Name, SnapshotFrame};
 
@@ -56,7 +56,7 @@ pub fn seeds() -> Seeds {
         group: GroupId::new(0),
         slot: Slot::new(7),
         clock: LogClock::from_millis(3),
-        governs: vec![Governs { from: Slot::FIRST, membership }],
+        governs: vec![EffectiveMembership { from: Slot::FIRST, membership }],
         bytes: 11,
         digest: ImageDigest(4),
     };

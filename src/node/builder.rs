@@ -1,14 +1,12 @@
-//! Putting a node together and starting it.
+//! Builds and starts a node: first the storage, then the replica, the transport and the tasks.
 //!
-//! Owns: [`Builder`]; the order of the start: storage, replica, transport, tasks; [`assemble`], which
-//! knows neither the system's clock nor its tasks.
-//! Invariant: nothing is said to a peer before this life is durable.
+//! Nothing is sent to a peer before the new incarnation is durable.
 
 use core::fmt;
 use std::sync::Arc;
 
 use paxos_core::config::Config;
-use paxos_core::ids::{Incarnation, Slot, Time};
+use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
 use paxos_core::output::RecoverError;
 use paxos_core::port::{Format, Recovered, SnapshotStore, Storage, Transport};
 use paxos_core::quorum::QuorumRule;
@@ -40,7 +38,7 @@ use crate::worker::dedup::SessionState;
 use crate::worker::journal::{Journal, Recovery};
 use crate::worker::snapshot;
 
-/// The parts of a node to be.
+/// Collects the parts of a [`Node`]. Created by [`Node::builder`].
 #[must_use = "nothing runs before `start`"]
 pub struct Builder<M: StateMachine> {
     storage: Option<Box<dyn Storage>>,
@@ -70,47 +68,53 @@ impl<M: StateMachine> Builder<M> {
         }
     }
 
-    /// Where votes and values are kept. Required.
+    /// Sets the storage for votes and values. Required.
     pub fn storage(mut self, storage: impl Storage + 'static) -> Self {
         self.storage = Some(Box::new(storage));
         self
     }
 
-    /// How peers are reached. Required.
+    /// Sets the transport to the peers. Required.
     pub fn transport(mut self, transport: impl Transport + 'static) -> Self {
         self.transport = Some(Box::new(transport));
         self
     }
 
-    /// The protocol's tunables; the default suits a local network.
+    /// Sets the protocol's settings. The default suits a local network.
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// The node's bounds and timeouts.
+    /// Sets the node's limits and timeouts.
     pub fn options(mut self, options: NodeOptions) -> Self {
         self.options = options;
         self
     }
 
-    /// How commands become bytes; the default is [`Postcard`].
+    /// Sets the command codec. The default is [`Postcard`].
     pub fn codec(mut self, codec: impl CommandCodec<M::Command>) -> Self {
         self.codec = Arc::new(codec);
         self
     }
 
-    /// Starts the node, within a tokio runtime that has I/O and time enabled. Returns once its storage is
-    /// recovered; it then finds its peers, and a leader, by itself.
+    /// Starts the node in the current tokio runtime, which needs I/O and time enabled. Returns once
+    /// the storage is recovered; the node then connects to its peers and finds a leader in the
+    /// background.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a part is missing, the settings are invalid, or the storage or its snapshot cannot
+    /// be read.
     ///
     /// # Panics
     ///
-    /// On Linux, in a runtime without I/O.
+    /// On Linux, if the runtime has no I/O driver.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future abandons the start. The life that it may have begun is skipped by the
-    /// next start, which is harmless.
+    /// Dropping the future abandons the start. It may use up an incarnation number, which is
+    /// harmless.
     pub async fn start(self, mut machine: M) -> Result<Node<M>, StartError> {
         self.check()?;
         let storage = self.storage.ok_or(StartError::Missing("storage"))?;
@@ -133,10 +137,11 @@ impl<M: StateMachine> Builder<M> {
         let mut ends: Vec<_> = end.into_iter().map(|end| ("journal", end)).collect();
         let (bounds, stored) = (Bounds::default(), last_stored(&recovered));
         let Restored { kept, mut shelf, store } =
-            revive(snapshots, &mut recovered, &mut machine, bounds, Place::Aside).await?;
+            restore_at_startup(snapshots, &mut recovered, &mut machine, bounds, Place::Aside)
+                .await?;
         check_applied(&machine, stored)?;
         let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
-        // What follows is handed out again, and counted then.
+        // Later slots are counted when they are replayed.
         shelf.weights = weights.into_iter().filter(|(slot, _)| *slot <= reached).collect();
         if let Some(store) = store {
             let group = recovered.format.group;
@@ -153,7 +158,7 @@ impl<M: StateMachine> Builder<M> {
             );
         }
         let replica = recovered.format.replica;
-        let ground = Environment {
+        let environment = Environment {
             clock,
             transport,
             journal,
@@ -165,55 +170,55 @@ impl<M: StateMachine> Builder<M> {
             recovered,
         };
         let Parts { node, driver, applier, shared } =
-            assemble(ground, machine, self.codec, self.config, self.options)?;
+            assemble(environment, machine, self.codec, self.config, self.options)?;
         let applier = tokio::spawn(applier.run());
         tokio::spawn(Supervisor::new(replica, shared, ends).run(driver, applier));
         Ok(node)
     }
 }
 
-/// What a node stands on: what differs between the system and a simulator.
+/// The parts of a node that differ between production and the simulator.
 pub(crate) struct Environment {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) journal: Journal,
     pub(crate) shelf: SnapshotInit,
-    /// Of the newest snapshot, or empty.
+    /// From the newest snapshot, or empty.
     pub(crate) kept: SessionState,
     pub(crate) meters: Arc<Meters>,
-    /// What the journal says it did.
+    /// The channel from the workers to the driver.
     pub(crate) done_sender: mpsc::UnboundedSender<WorkerEvent>,
     pub(crate) done: mpsc::UnboundedReceiver<WorkerEvent>,
     pub(crate) recovered: Recovered,
 }
 
-/// What a node goes on from.
+/// The state after restoring a snapshot at startup.
 pub(crate) struct Restored {
     pub(crate) kept: SessionState,
     pub(crate) shelf: SnapshotInit,
-    /// Where snapshots are kept, if state machine and storage know them.
+    /// The snapshot store, if both the state machine and the storage support snapshots.
     pub(crate) store: Option<Box<dyn SnapshotStore>>,
 }
 
-/// Restores the state machine from the newest snapshot, unless it includes as much already; or from an older
-/// one, which then takes its place in `recovered`. Rule N8.
-pub(crate) async fn revive<M: StateMachine>(
+/// Restores the state machine from the newest snapshot, unless it already includes it. If that
+/// fails, tries older ones, and updates `recovered` to the one used. Rule N8.
+pub(crate) async fn restore_at_startup<M: StateMachine>(
     store: Option<Box<dyn SnapshotStore>>,
     recovered: &mut Recovered,
     machine: &mut M,
     bounds: Bounds,
     place: Place,
 ) -> Result<Restored, StartError> {
-    let mut revived = Restored {
+    let mut restored = Restored {
         kept: SessionState { table: SessionTable::new(bounds), level: Level::default() },
         shelf: SnapshotInit { trimmed: recovered.trimmed, ..SnapshotInit::default() },
         store: None,
     };
-    let Some(mut store) = store else { return Ok(revived) };
+    let Some(mut store) = store else { return Ok(restored) };
     let group = recovered.format.group;
-    revived.shelf.known = store.list(group).map_err(StartError::Storage)?;
-    revived.shelf.unfinished = store.unfinished(group).map_err(StartError::Storage)?;
-    revived.shelf.checkpoints = Checkpoints::load(store.as_mut(), group);
+    restored.shelf.known = store.list(group).map_err(StartError::Storage)?;
+    restored.shelf.unfinished = store.unfinished(group).map_err(StartError::Storage)?;
+    restored.shelf.checkpoints = Checkpoints::load(store.as_mut(), group);
     let (replica, trimmed) = (recovered.format.replica, recovered.trimmed);
     let mut included = machine.applied();
     let mut first = None;
@@ -222,22 +227,23 @@ pub(crate) async fn revive<M: StateMachine>(
         let slot = meta.slot;
         match restore(store.as_mut(), &meta, machine, (included, bounds), place).await? {
             Ok(kept) => {
-                tracing::info!(%replica, %slot, "goes on from a snapshot");
-                revived.kept = kept;
+                tracing::info!(%replica, %slot, "restored a snapshot");
+                restored.kept = kept;
                 recovered.snapshot = Some(meta);
                 break;
             }
-            // An older image would end at the slot that raised the log, and this one is as it should be.
+            // The snapshot is intact, and replaying from an older one would stop at the same level.
             Err(why @ SnapshotError::Level { .. }) => {
                 return Err(StartError::Restore { slot, trimmed, why });
             }
             Err(why) => {
                 tracing::error!(%replica, %slot, %why, "a snapshot cannot be restored");
-                revived.shelf.unfit.push(Name::of(&meta));
-                let known = &mut revived.shelf.known;
+                restored.shelf.unfit.push(Name::of(&meta));
+                let known = &mut restored.shelf.known;
                 known.retain(|known| known.slot < slot);
                 let (newest, why) = first.take().unwrap_or((slot, why));
-                // Whatever the attempt left of the state, an older image replaces it.
+                // The failed attempt may have changed the state, so the older snapshot must replace
+                // it.
                 if slot > included && can_restore {
                     included = Slot::ZERO;
                 }
@@ -253,9 +259,19 @@ pub(crate) async fn revive<M: StateMachine>(
             }
         }
     }
-    // What the log lost and the state has is for nobody to be had here before a snapshot includes it.
+    // Applied slots that the log lost can reach peers only through a new snapshot.
     let lost = recovered.lost.iter().rfind(|slot| **slot <= included);
-    revived.shelf.lacks = lost.copied().unwrap_or_default();
+    restored.shelf.lacks = lost.copied().unwrap_or_default();
+    restored.store = supports_snapshots(machine, can_restore, replica).await.then_some(store);
+    Ok(restored)
+}
+
+/// Whether the state machine implements both `snapshot` and `restore`.
+async fn supports_snapshots(
+    machine: &impl StateMachine,
+    can_restore: bool,
+    replica: ReplicaId,
+) -> bool {
     let image = machine.snapshot().await;
     let supported = !matches!(image, Err(SnapshotError::NotSupported));
     if supported && !can_restore {
@@ -265,11 +281,10 @@ pub(crate) async fn revive<M: StateMachine>(
              the log grows without bound; implement `StateMachine::restore`"
         );
     }
-    revived.store = (supported && can_restore).then_some(store);
-    Ok(revived)
+    supported && can_restore
 }
 
-/// Has the state machine go on from one snapshot: what is kept beside its state, or why that cannot be.
+/// Restores the state machine from one snapshot and returns its session state.
 async fn restore<M: StateMachine>(
     store: &mut dyn SnapshotStore,
     meta: &SnapshotMeta,
@@ -285,7 +300,7 @@ async fn restore<M: StateMachine>(
     Ok(recall(machine, included, meta, image, bounds).await)
 }
 
-/// The parts of a node, put together; the driver and the applier are to be polled by somebody.
+/// An assembled node. The caller must poll the driver and the applier.
 pub(crate) struct Parts<M: StateMachine> {
     pub(crate) node: Node<M>,
     pub(crate) driver: Driver<ReplyTo<M>>,
@@ -293,18 +308,18 @@ pub(crate) struct Parts<M: StateMachine> {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// Puts a node together, and lets its transport start.
+/// Assembles a node and starts its transport. Uses neither the system clock nor tokio tasks.
 pub(crate) fn assemble<M: StateMachine>(
-    ground: Environment,
+    environment: Environment,
     machine: M,
     codec: Arc<dyn CommandCodec<M::Command>>,
     config: Config,
     options: NodeOptions,
 ) -> Result<Parts<M>, StartError> {
-    let Environment { clock, transport, journal, mut shelf, kept, meters, .. } = ground;
-    let Environment { done_sender, done, recovered, .. } = ground;
+    let Environment { clock, transport, journal, mut shelf, kept, meters, .. } = environment;
+    let Environment { done_sender, done, recovered, .. } = environment;
     let (format, life, now) = (recovered.format.clone(), recovered.incarnation, clock.now());
-    // The table of sessions is made of the newest snapshot and the log after it.
+    // The session table is rebuilt from the newest snapshot and the log after it.
     let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
     let (replica, history) = recover(&config, recovered, &mut shelf, reached, clock.seed(), now)?;
     announce(&format, life, machine.applied());
@@ -362,15 +377,15 @@ fn recover(
     Ok((replica.map_err(StartError::Recover)?, history))
 }
 
-/// Shows that a replica starts to whoever asked to see it.
+/// Reports the start to the trace sink.
 fn trace_start(options: &NodeOptions, replica: &Replica, reached: Slot, now: Time) {
     let started = Event::Started { incarnation: replica.incarnation(), applied: reached };
     options.trace.iter().for_each(|sink| sink.event(now, replica.status().replica, &started));
 }
 
-/// Says who starts, and what a cluster of this size does not gain.
+/// Logs the start, and warns about an even number of voters.
 fn announce(format: &Format, life: Incarnation, includes: Slot) {
-    tracing::info!(replica = %format.replica, %life, %includes, "starts");
+    tracing::info!(replica = %format.replica, %life, %includes, "starting");
     let (voters, rule) = (format.membership.voters().len(), format.membership.quorums().rule());
     if voters.is_multiple_of(2) && *rule == QuorumRule::Majority {
         tracing::warn!(voters, "{voters} voters survive no more failures than {}", voters - 1);

@@ -1,26 +1,28 @@
-//! What each client of a node has waiting, and what of it is answered.
+//! Admission control: limits and counts each client's pending requests.
 //!
-//! Owns: [`ClientBucket`], [`Admission`], [`Tally`]. Knows neither requests nor time.
-//! Invariants: (1) a client has a place only where one is free, and no more than [`SHARE`] times as
-//! many as are left free, so that whoever comes finds one; (2) what is answered only grows; (3) whoever
-//! waits for answers is told of the first one after it said so.
-//! Source: Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches",
-//! for the shares; `McKenney`, "Stochastic Fairness Queueing", for lanes instead of a table of clients.
+//! The shares follow Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet
+//! Switches". Clients are hashed into buckets, as in `McKenney`, "Stochastic Fairness Queueing".
+//!
+//! # Invariants
+//!
+//! - A client holds at most [`SHARE`] times as many permits as remain free, which leaves some for
+//!   newcomers.
+//! - The count of completed bytes only grows.
+//! - After [`Admission::wait`], the next completion is reported.
 
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-/// Clients whose numbers differ by a multiple of this share their turns and places.
+/// The number of buckets. Clients whose numbers differ by a multiple of it share one.
 pub(crate) const LANES: usize = 256;
 
-/// How many times as many places as are free one client may have: alone it has eight ninths of all.
+/// A client may hold this many times the free permits, so at most eight ninths of all.
 const SHARE: usize = 8;
 
-/// Whose turn it is.
+/// The unit of fairness: one client, or several that hash together.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct ClientBucket(u8);
 
 impl ClientBucket {
-    /// The lane of the client with this number.
     pub(crate) fn of(number: u64) -> Self {
         Self((number % LANES as u64) as u8)
     }
@@ -30,7 +32,7 @@ impl ClientBucket {
     }
 }
 
-/// What a request takes up: its bytes in the log, none for a read.
+/// A request's bucket and its size in the log, which is zero for a read.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Load {
     pub(crate) lane: ClientBucket,
@@ -39,13 +41,13 @@ pub(crate) struct Load {
 
 #[derive(Debug, Default)]
 struct Account {
-    /// Requests between their acceptance and their answer.
+    /// Requests admitted and not yet answered.
     held: AtomicUsize,
-    /// Bytes of commands that were on their way into the log and need no room there any more.
+    /// Total bytes of commands that are no longer in flight.
     landed: AtomicU64,
 }
 
-/// The accounts.
+/// The permits and completed bytes of all buckets.
 #[derive(Debug)]
 pub(crate) struct Admission {
     places: usize,
@@ -55,13 +57,13 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// For so many requests at once.
+    /// Allows `places` pending requests.
     pub(crate) fn new(places: usize) -> Self {
         let accounts = (0..LANES).map(|_| Account::default()).collect();
         Self { places, held: AtomicUsize::new(0), accounts, awaited: AtomicBool::new(false) }
     }
 
-    /// Takes a place for one request, if one is free for this client.
+    /// Takes a permit, if the client's share allows it.
     pub(crate) fn admit(&self, lane: ClientBucket) -> bool {
         let held = self.held.fetch_add(1, Ordering::Relaxed);
         let own = self.accounts[lane.index()].held.fetch_add(1, Ordering::Relaxed);
@@ -73,60 +75,60 @@ impl Admission {
         admitted
     }
 
-    /// Takes a place for a request that had one, and is sent again: those that were admitted are not
-    /// turned away half-way.
+    /// Takes a permit for a retry, even above the limit, so that an admitted request is not refused
+    /// halfway.
     pub(crate) fn admit_again(&self, lane: ClientBucket) {
         self.held.fetch_add(1, Ordering::Relaxed);
         self.accounts[lane.index()].held.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Frees places of requests that were answered, or are about to be.
+    /// Returns permits.
     pub(crate) fn release(&self, lane: ClientBucket, count: usize) {
         self.held.fetch_sub(count, Ordering::Relaxed);
         self.accounts[lane.index()].held.fetch_sub(count, Ordering::Relaxed);
     }
 
-    /// How many requests have a place.
+    /// Returns the number of permits held.
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Commands of so many bytes that were on their way are answered.
+    /// Counts in-flight bytes as completed.
     pub(crate) fn land(&self, lane: ClientBucket, bytes: u64) {
         self.accounts[lane.index()].landed.fetch_add(bytes, Ordering::SeqCst);
     }
 
-    /// How many bytes have landed, ever.
+    /// Returns a bucket's total of completed bytes.
     pub(crate) fn landed(&self, lane: usize) -> u64 {
         self.accounts[lane].landed.load(Ordering::SeqCst)
     }
 
-    /// Somebody waits for something to land. It looks once more after this.
+    /// Asks to be told of the next completion. The caller must check once more afterwards.
     pub(crate) fn wait(&self) {
         self.awaited.store(true, Ordering::SeqCst);
     }
 
-    /// Whether somebody waits, once.
+    /// Returns and clears the flag set by [`Admission::wait`].
     pub(crate) fn take_awaited(&self) -> bool {
         self.awaited.load(Ordering::SeqCst) && self.awaited.swap(false, Ordering::SeqCst)
     }
 }
 
-/// Answers that are not yet on the accounts: many are put there at once, for others write there too.
+/// Collects completions and applies them in bulk, to reduce contention on the atomics.
 #[derive(Debug)]
 pub(crate) struct Tally {
-    admission: Vec<(u32, u64)>,
+    buckets: Vec<(u32, u64)>,
     touched: Vec<ClientBucket>,
 }
 
 impl Tally {
     pub(crate) fn new() -> Self {
-        Self { admission: vec![(0, 0); LANES], touched: Vec::new() }
+        Self { buckets: vec![(0, 0); LANES], touched: Vec::new() }
     }
 
-    /// One more request is answered.
+    /// Adds a completed request.
     pub(crate) fn add(&mut self, load: Load) {
-        let (count, bytes) = &mut self.admission[load.lane.index()];
+        let (count, bytes) = &mut self.buckets[load.lane.index()];
         if *count == 0 {
             self.touched.push(load.lane);
         }
@@ -134,23 +136,23 @@ impl Tally {
         *bytes += u64::from(load.bytes);
     }
 
-    /// Puts all of it on the accounts; whether somebody waited for that.
+    /// Applies the completions. Returns whether the driver was waiting for one.
     pub(crate) fn settle(&mut self, admission: &Admission) -> bool {
         if self.touched.is_empty() {
             return false;
         }
         for lane in self.touched.drain(..) {
-            let (count, bytes) = core::mem::take(&mut self.admission[lane.index()]);
+            let (count, bytes) = core::mem::take(&mut self.buckets[lane.index()]);
             admission.release(lane, count as usize);
             admission.land(lane, bytes);
         }
         admission.take_awaited()
     }
 
-    /// How many are not yet on the accounts.
+    /// Returns the number of completions not yet applied.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.touched.iter().map(|lane| self.admission[lane.index()].0 as usize).sum()
+        self.touched.iter().map(|lane| self.buckets[lane.index()].0 as usize).sum()
     }
 }
 
@@ -168,7 +170,7 @@ mod tests {
         let alone = admitted(&admission, 1);
         assert_eq!(alone, 800);
         assert!(!admission.admit(ClientBucket::of(1)));
-        // Whoever comes finds places, and leaves some to those who come later.
+        // A newcomer finds permits, and leaves some for later clients.
         let second = admitted(&admission, 2);
         assert_eq!(second, 89);
         for number in 3..7 {

@@ -1,18 +1,15 @@
-//! Which ballot leads, and when to give up on what a former leader was given (part of the book's
-//! Generation Clock, on the clients' side).
+//! Decides when to give up on commands that were passed to a former leader.
 //!
-//! Owns: [`Failover`]. Plain state: knows no replica, no requests, no clock but by argument.
-//! Invariants: (1) a ballot is deposed only once a higher one leads; (2) it is said a grace period
-//! after that, not at once. A new leader proposes again what it found, and that is then applied
-//! here, or another value in its place: during the grace period most of what the former leader was
-//! given gets its true answer. The rest gets `Unknown`, which is never wrong.
+//! A new leader re-proposes the values that it finds, so most such commands get their real outcome
+//! soon after a failover. Only after a grace period are the rest reported as `Unknown`, which is
+//! never wrong.
 
 use core::time::Duration;
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::Time;
 
-/// The highest ballot known to lead, and the verdict on those below that is due.
+/// The highest ballot known to lead, and the deadline for giving up on lower ones.
 #[derive(Debug)]
 pub(crate) struct Failover {
     grace: Duration,
@@ -25,7 +22,7 @@ impl Failover {
         Self { grace, highest: None, due: None }
     }
 
-    /// This ballot leads. Leaders that follow each other quickly do not put the verdict off.
+    /// Records a leader. Further changes do not extend a grace period that has begun.
     pub(crate) fn on_leader(&mut self, ballot: Ballot, now: Time) {
         if self.highest.is_some_and(|highest| highest < ballot) {
             self.due.get_or_insert(now.after(self.grace));
@@ -37,7 +34,7 @@ impl Failover {
         self.due
     }
 
-    /// The ballot below which all are deposed, if that is to be said now.
+    /// Returns the ballot below which all leaders are deposed, once the grace period has ended.
     pub(crate) fn take_due(&mut self, now: Time) -> Option<Ballot> {
         self.due.take_if(|due| *due <= now)?;
         self.highest
@@ -68,7 +65,7 @@ mod tests {
         failover.on_leader(ballot(3), at(100));
         assert_eq!(failover.due(), Some(at(110)));
         assert_eq!(failover.take_due(at(109)), None);
-        // One more change neither delays the verdict nor is left out of it.
+        // A further change is covered without extending the deadline.
         failover.on_leader(ballot(4), at(105));
         assert_eq!(failover.take_due(at(110)), Some(ballot(4)));
         assert_eq!(failover.take_due(at(200)), None);

@@ -1,31 +1,31 @@
-//! Items of several owners, taken in turn.
+//! A round-robin queue over a fixed number of buckets (`McKenney`, "Stochastic Fairness Queueing").
+//! Owners whose numbers differ by a multiple of [`LANES`] share a bucket.
 //!
-//! Owns: [`FairQueue`]. Knows neither requests nor time.
-//! Invariants: (1) an owner that has items gets a turn after at most one turn of each other lane, unless
-//! it sits out; (2) items of one owner keep their order; (3) memory beside the items is constant.
-//! Owners whose numbers differ by a multiple of [`LANES`] share their turns.
-//! Source: `McKenney`, "Stochastic Fairness Queueing": owners share a fixed number of lanes, so that
-//! no table of owners is kept.
+//! # Invariants
+//!
+//! - Unless it is paused, an owner with items is served after at most one turn of each other
+//!   bucket.
+//! - Each owner's items keep their order.
+//! - Memory besides the items is constant.
 
 use std::collections::VecDeque;
 
 use crate::pipeline::admission::LANES;
 
-/// The items.
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
-    admission: Vec<VecDeque<T>>,
-    /// The lanes that have items, the next one first.
+    buckets: Vec<VecDeque<T>>,
+    /// The non-empty buckets, next turn first.
     turns: VecDeque<usize>,
-    /// Those that have items and sit out.
-    resting: Vec<usize>,
+    /// The non-empty buckets that are paused.
+    paused: Vec<usize>,
     len: usize,
 }
 
 impl<T> FairQueue<T> {
     pub(crate) fn new() -> Self {
-        let admission = (0..LANES).map(|_| VecDeque::new()).collect();
-        Self { admission, turns: VecDeque::new(), resting: Vec::new(), len: 0 }
+        let buckets = (0..LANES).map(|_| VecDeque::new()).collect();
+        Self { buckets, turns: VecDeque::new(), paused: Vec::new(), len: 0 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -36,54 +36,54 @@ impl<T> FairQueue<T> {
         self.len == 0
     }
 
-    /// Adds an item behind those of its owner.
+    /// Appends an item to its owner's bucket.
     pub(crate) fn push(&mut self, owner: u64, item: T) {
         let lane = (owner % LANES as u64) as usize;
-        if self.admission[lane].is_empty() {
+        if self.buckets[lane].is_empty() {
             self.turns.push_back(lane);
         }
-        self.admission[lane].push_back(item);
+        self.buckets[lane].push_back(item);
         self.len += 1;
     }
 
-    /// How many have items, and do not sit out.
+    /// Returns the number of non-empty buckets that are not paused.
     pub(crate) fn owners(&self) -> usize {
         self.turns.len()
     }
 
-    /// Whose turn it is.
+    /// Returns the bucket whose turn it is.
     pub(crate) fn turn(&self) -> Option<usize> {
         self.turns.front().copied()
     }
 
-    /// Whoever's turn it is sits out until all are called.
-    pub(crate) fn rest(&mut self) {
-        self.resting.extend(self.turns.pop_front());
+    /// Pauses the current bucket until [`FairQueue::resume_all`].
+    pub(crate) fn pause(&mut self) {
+        self.paused.extend(self.turns.pop_front());
     }
 
-    /// Those who sit out.
-    pub(crate) fn resting(&self) -> &[usize] {
-        &self.resting
+    /// Returns the paused buckets.
+    pub(crate) fn paused(&self) -> &[usize] {
+        &self.paused
     }
 
-    /// Whoever sits out has the next turns.
-    pub(crate) fn call_all(&mut self) {
-        while let Some(lane) = self.resting.pop() {
+    /// Resumes the paused buckets, ahead of the others.
+    pub(crate) fn resume_all(&mut self) {
+        while let Some(lane) = self.paused.pop() {
             self.turns.push_front(lane);
         }
     }
 
-    /// The item whose turn it is.
+    /// Returns the next item.
     pub(crate) fn front(&self) -> Option<&T> {
-        self.admission[*self.turns.front()?].front()
+        self.buckets[*self.turns.front()?].front()
     }
 
-    /// Takes it; the next turn is another owner's, if there is one.
+    /// Removes the next item and passes the turn on.
     pub(crate) fn pop(&mut self) -> Option<T> {
         let lane = *self.turns.front()?;
-        let item = self.admission[lane].pop_front()?;
+        let item = self.buckets[lane].pop_front()?;
         self.len -= 1;
-        let done = self.admission[lane].is_empty();
+        let done = self.buckets[lane].is_empty();
         if done || self.turns.len() > 1 {
             self.turns.pop_front();
             if !done {
@@ -93,14 +93,14 @@ impl<T> FairQueue<T> {
         Some(item)
     }
 
-    /// Takes out those of which this holds.
+    /// Removes the items that match.
     pub(crate) fn take_if(&mut self, is: impl Fn(&T) -> bool) -> Vec<T> {
-        self.call_all();
+        self.resume_all();
         let mut taken = Vec::new();
         if self.is_empty() {
             return taken;
         }
-        for lane in &mut self.admission {
+        for lane in &mut self.buckets {
             if lane.iter().any(&is) {
                 let (some, left) = core::mem::take(lane).into_iter().partition(&is);
                 *lane = left;
@@ -108,13 +108,13 @@ impl<T> FairQueue<T> {
                 taken.extend(some);
             }
         }
-        let admission = &self.admission;
-        self.turns.retain(|lane| !admission[*lane].is_empty());
+        let buckets = &self.buckets;
+        self.turns.retain(|lane| !buckets[*lane].is_empty());
         self.len -= taken.len();
         taken
     }
 
-    /// Takes out everything.
+    /// Removes all items.
     pub(crate) fn take_all(&mut self) -> Vec<T> {
         self.take_if(|_| true)
     }
@@ -124,7 +124,7 @@ impl<T> FairQueue<T> {
 mod tests {
     use super::*;
 
-    fn rest(fair: &mut FairQueue<u32>) -> Vec<u32> {
+    fn drain(fair: &mut FairQueue<u32>) -> Vec<u32> {
         core::iter::from_fn(|| fair.pop()).collect()
     }
 
@@ -139,9 +139,9 @@ mod tests {
         fair.push(2, 21);
         assert_eq!((fair.len(), fair.front()), (7, Some(&10)));
         assert_eq!(fair.pop(), Some(10));
-        // Whoever comes now waits for one turn of each of the others.
+        // A newcomer waits for one turn of each other owner.
         fair.push(4, 40);
-        assert_eq!(rest(&mut fair), [20, 30, 11, 40, 21, 12, 13]);
+        assert_eq!(drain(&mut fair), [20, 30, 11, 40, 21, 12, 13]);
         assert!(fair.is_empty() && fair.front().is_none());
     }
 
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(fair.take_if(|item| item % 2 == 0), [2, 6, 4]);
         assert_eq!(fair.len(), 2);
         fair.push(2, 8);
-        assert_eq!(rest(&mut fair), [1, 8, 3]);
+        assert_eq!(drain(&mut fair), [1, 8, 3]);
         fair.push(7, 1);
         assert_eq!(fair.take_all(), [1]);
         assert!(fair.is_empty() && fair.pop().is_none());
@@ -167,16 +167,16 @@ mod tests {
             fair.push(owner, item);
         }
         assert_eq!(fair.turn(), Some(1));
-        fair.rest();
+        fair.pause();
         assert_eq!((fair.pop(), fair.turn()), (Some(20), Some(3)));
-        fair.rest();
-        assert_eq!((fair.resting(), fair.len()), (&[1, 3][..], 4));
-        // What comes meanwhile is not forgotten.
+        fair.pause();
+        assert_eq!((fair.paused(), fair.len()), (&[1, 3][..], 4));
+        // An item pushed to a paused bucket is not lost.
         fair.push(3, 31);
         assert_eq!((fair.pop(), fair.pop()), (Some(21), None));
-        fair.call_all();
-        assert_eq!(rest(&mut fair), [10, 30, 11, 31]);
-        assert!(fair.is_empty() && fair.resting().is_empty());
+        fair.resume_all();
+        assert_eq!(drain(&mut fair), [10, 30, 11, 31]);
+        assert!(fair.is_empty() && fair.paused().is_empty());
     }
 
     #[test]
@@ -185,6 +185,6 @@ mod tests {
         for (owner, item) in [(1, 1), (1 + LANES as u64, 2), (2, 3)] {
             fair.push(owner, item);
         }
-        assert_eq!(rest(&mut fair), [1, 3, 2]);
+        assert_eq!(drain(&mut fair), [1, 3, 2]);
     }
 }

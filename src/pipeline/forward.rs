@@ -1,22 +1,21 @@
-//! Commands on their way to another node that leads (part of the book's Idempotent Receiver).
+//! Tracks commands forwarded to the leader, and filters duplicates on the leader.
 //!
-//! Owns: [`Forwarder`], what this node sent and has no answer to; [`ReplayWindow`], which frames of peers
-//! this node has seen. Plain state: knows no transport, no replica, no task.
-//! Invariants: (1) a parcel leaves the forwarder only towards one more attempt, and only if the
-//! leader said that it certainly was not proposed, or the frame never left; (2) a frame passes a
-//! gate at most once in the life of the receiver, and its sender's, whatever the network repeats;
-//! (3) what lies below a gate's window is never answered: it may have been proposed.
+//! # Invariants
+//!
+//! - A batch is retried only if the leader refused it or its frame was never sent.
+//! - A frame passes the replay window at most once per pair of incarnations.
+//! - A frame below the window gets no reply, since it may have been proposed.
 
 use std::collections::BTreeMap;
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, ReplicaId, Time};
 
-/// How far apart two frames may arrive out of order and still both pass.
-pub(crate) const GATE_WINDOW: u64 = 1024;
-const WORDS: usize = GATE_WINDOW as usize / 64;
+/// The size of the replay window: how far frames may be reordered and still pass.
+pub(crate) const REPLAY_WINDOW: u64 = 1024;
+const WORDS: usize = REPLAY_WINDOW as usize / 64;
 
-/// The sender's side.
+/// The frames that this node forwarded and the leader has not answered.
 #[derive(Debug)]
 pub(crate) struct Forwarder<P> {
     sequence: u64,
@@ -26,31 +25,30 @@ pub(crate) struct Forwarder<P> {
 
 #[derive(Debug)]
 struct Unanswered<P> {
-    /// Of the leader that it was sent to.
+    /// The ballot of the leader that it was sent to.
     ballot: Ballot,
     deadline: Time,
     proposal: P,
 }
 
 impl<P> Forwarder<P> {
-    /// Sends at most so many frames that have no answer to one leader; never more than half a
-    /// gate's window, so that none falls below it.
+    /// Allows this many unanswered frames per leader, but at most half a replay window, so that
+    /// none falls below it.
     pub(crate) fn new(unanswered_max: usize) -> Self {
         Self {
             sequence: 0,
             unanswered: BTreeMap::new(),
-            unanswered_max: unanswered_max.min(GATE_WINDOW as usize / 2),
+            unanswered_max: unanswered_max.min(REPLAY_WINDOW as usize / 2),
         }
     }
 
-    /// Whether one more frame may be sent to the leader of this ballot. What a former one owes does
-    /// not count: it is forgotten soon.
+    /// Whether another frame may be sent to this leader. Frames to former leaders do not count.
     pub(crate) fn has_room(&self, ballot: Ballot) -> bool {
         let unanswered = self.unanswered.values().filter(|sent| sent.ballot == ballot);
         self.unanswered.len() < self.unanswered_max || unanswered.count() < self.unanswered_max
     }
 
-    /// How many eighths of what may be unanswered are.
+    /// Returns the used fraction of the limit, in eighths.
     pub(crate) fn eighths(&self) -> usize {
         self.unanswered.len() * 8 / self.unanswered_max
     }
@@ -59,18 +57,18 @@ impl<P> Forwarder<P> {
         self.unanswered.len()
     }
 
-    /// The number of the next frame. Numbers of frames that never left are not used again.
+    /// Returns a new frame number. Numbers are never reused, even if the frame was not sent.
     pub(crate) fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
 
-    /// The frame is on its way. After `deadline` it is forgotten: nobody waits for it.
+    /// Records a sent frame, until it is answered or `deadline` passes.
     pub(crate) fn sent(&mut self, sequence: u64, ballot: Ballot, deadline: Time, proposal: P) {
         self.unanswered.insert(sequence, Unanswered { ballot, deadline, proposal });
     }
 
-    /// The leader answered: the parcel of that frame, if it is still of interest.
+    /// Returns the batch of an answered frame, if it is still tracked.
     pub(crate) fn answered(&mut self, from: ReplicaId, sequence: u64) -> Option<P> {
         if self.unanswered.get(&sequence)?.ballot.leader() != from {
             return None;
@@ -78,8 +76,8 @@ impl<P> Forwarder<P> {
         self.unanswered.remove(&sequence).map(|sent| sent.proposal)
     }
 
-    /// The link is gone. What was sent over it may be proposed: it is never sent again, and whoever
-    /// waits for it is to be told so.
+    /// Returns the batches sent over a lost link. They may have been proposed, so they are not
+    /// resent.
     pub(crate) fn on_down(&mut self, peer: ReplicaId) -> Vec<P> {
         let (lost, kept) = core::mem::take(&mut self.unanswered)
             .into_iter()
@@ -88,19 +86,19 @@ impl<P> Forwarder<P> {
         lost.into_values().map(|sent| sent.proposal).collect()
     }
 
-    /// Leaders below this ballot answer no more, and whoever waits for one is told so. What they
-    /// were sent may be proposed: it is never sent again, not even if it comes back.
+    /// Forgets the frames sent to leaders below this ballot. They are never resent, even if a
+    /// refusal still arrives.
     pub(crate) fn depose(&mut self, ballot: Ballot) {
         self.unanswered.retain(|_, sent| sent.ballot >= ballot);
     }
 
-    /// Forgets frames nobody waits for.
+    /// Forgets frames whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Time) {
         self.unanswered.retain(|_, sent| sent.deadline > now);
     }
 }
 
-/// The receiver's side: one window of frames seen for each peer's newest life.
+/// The recently seen frame numbers of each peer's newest incarnation.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayWindow {
     windows: BTreeMap<ReplicaId, Window>,
@@ -110,13 +108,12 @@ pub(crate) struct ReplayWindow {
 struct Window {
     life: Incarnation,
     highest: u64,
-    /// Bit `sequence % GATE_WINDOW` says whether that one of the last `GATE_WINDOW` was seen.
+    /// A ring of one bit per frame number.
     seen: [u64; WORDS],
 }
 
 impl ReplayWindow {
-    /// Whether this frame is seen for the first time, and may be proposed or refused. Everything
-    /// else must be met with silence.
+    /// Whether the frame is new. Only a new frame may be proposed or refused.
     pub(crate) fn pass(&mut self, from: ReplicaId, life: Incarnation, sequence: u64) -> bool {
         let fresh = Window { life, highest: 0, seen: [0; WORDS] };
         let window = self.windows.entry(from).or_insert(fresh);
@@ -134,7 +131,7 @@ impl Window {
     fn pass(&mut self, sequence: u64) -> bool {
         if sequence > self.highest {
             let ahead = sequence - self.highest;
-            if ahead >= GATE_WINDOW {
+            if ahead >= REPLAY_WINDOW {
                 self.seen = [0; WORDS];
             } else {
                 for skipped in self.highest + 1..sequence {
@@ -145,17 +142,17 @@ impl Window {
             self.set(sequence, true);
             return true;
         }
-        if self.highest - sequence >= GATE_WINDOW {
+        if self.highest - sequence >= REPLAY_WINDOW {
             return false;
         }
-        let bit = sequence % GATE_WINDOW;
+        let bit = sequence % REPLAY_WINDOW;
         let seen = self.seen[(bit / 64) as usize] & (1 << (bit % 64)) != 0;
         self.set(sequence, true);
         !seen
     }
 
     fn set(&mut self, sequence: u64, seen: bool) {
-        let bit = sequence % GATE_WINDOW;
+        let bit = sequence % REPLAY_WINDOW;
         let word = &mut self.seen[(bit / 64) as usize];
         if seen {
             *word |= 1 << (bit % 64);
@@ -204,13 +201,13 @@ mod tests {
     #[test]
     fn within_the_window_every_first_copy_passes() {
         let mut gate = ReplayWindow::default();
-        assert!(gate.pass(PEER, life(1), GATE_WINDOW));
-        for sequence in (1..GATE_WINDOW).rev() {
+        assert!(gate.pass(PEER, life(1), REPLAY_WINDOW));
+        for sequence in (1..REPLAY_WINDOW).rev() {
             assert!(gate.pass(PEER, life(1), sequence));
         }
-        assert!(gate.pass(PEER, life(1), 3 * GATE_WINDOW));
-        assert!(!gate.pass(PEER, life(1), 2 * GATE_WINDOW));
-        assert!(gate.pass(PEER, life(1), 2 * GATE_WINDOW + 1));
+        assert!(gate.pass(PEER, life(1), 3 * REPLAY_WINDOW));
+        assert!(!gate.pass(PEER, life(1), 2 * REPLAY_WINDOW));
+        assert!(gate.pass(PEER, life(1), 2 * REPLAY_WINDOW + 1));
         assert!(!gate.pass(PEER, life(1), 0));
     }
 

@@ -1,11 +1,11 @@
-//! Requests on their way to be proposed (the book's Request Batch, and its Singular Update Queue's
-//! queue).
+//! Queues client commands and batches them for proposal or forwarding (the book's Request Batch).
 //!
-//! Owns: [`Queue`]: what was asked for and is certainly not proposed yet; the numbering of this
-//! life's requests; the session that they are sent in. Knows no replica and no transport.
-//! Invariants: (1) a request gets its numbers, that in the session too, when it leaves `pending`, in order, once; (2) a parcel
-//! holds this node's own commands first, their numbers consecutive; (3) whatever stands in the
-//! queue is certainly not proposed; (4) what is to be sent in the session waits until it is open.
+//! # Invariants
+//!
+//! - A request is numbered once, in order, when it leaves `pending`.
+//! - In a batch, local commands come first and are numbered consecutively.
+//! - Nothing in the queue has been proposed, so rejecting it is safe.
+//! - A command that needs the session waits until it is open.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,25 +22,25 @@ use crate::pipeline::window::{InflightWindow, Owner};
 use crate::request::Consistency;
 use crate::wire::payload::Payload;
 
-/// A frame of commands for another node holds so many bytes of each client, unless a command is larger.
+/// Bytes per client in a forwarded frame, unless a single command is larger.
 const FORWARD_BYTES: usize = 16 << 10;
 
-/// What makes a payload a command.
+/// The session that a command belongs to.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum SessionTag {
-    /// It is of no session.
+    /// No session.
     Single,
-    /// It is to get the next number in the session of this life, when its turn comes. Whoever sends it may
-    /// know that one of them is lost.
+    /// The node's session, with the next request number. `lost` names a session that the caller
+    /// found to be unknown.
     Next { lost: Option<u32> },
-    /// It had this number there, where so much is acknowledged.
+    /// A retry in the node's session: its original number, and the acknowledged prefix.
     Own(Place, RequestNumber),
-    /// It is of this kind, and its client has acknowledged so much.
+    /// An explicit command kind and acknowledged prefix.
     Given(Box<(CommandKind, RequestNumber)>),
 }
 
 impl SessionTag {
-    /// The bytes between the command's envelope and its payload.
+    /// Returns the bytes that the tag adds between the command's header and its payload.
     pub(crate) fn encoded_len(&self) -> usize {
         match self {
             Self::Single => 0,
@@ -50,12 +50,12 @@ impl SessionTag {
     }
 }
 
-/// What a client asks for.
+/// The operation that a client requests.
 #[derive(Debug)]
 pub(crate) enum RequestKind {
-    /// That this be put into the log.
+    /// Replicate a command.
     Command(SessionTag, Payload),
-    /// An answer from a state as new as this.
+    /// Read with this consistency.
     Read(Consistency),
 }
 
@@ -65,12 +65,12 @@ pub(crate) struct Request<W> {
     pub(crate) asked: RequestKind,
     pub(crate) deadline: Time,
     pub(crate) waiter: W,
-    /// Which client asks: clients take turns.
+    /// The client's bucket, for fair queueing.
     pub(crate) lane: ClientBucket,
 }
 
 impl<W> Request<W> {
-    /// What is asked, and who waits for it.
+    /// Splits the request into its operation and its waiter.
     pub(crate) fn into_waiting(self) -> (RequestKind, Waiting<W>) {
         let bytes = match &self.asked {
             RequestKind::Command(stamp, payload) => {
@@ -78,7 +78,7 @@ impl<W> Request<W> {
             }
             RequestKind::Read(_) => 0,
         };
-        // No command above a batch was asked for, and a batch is far below 4 GiB.
+        // The client rejects commands larger than a batch, which is far below 4 GiB.
         let load = Load { lane: self.lane, bytes: u32::try_from(bytes).unwrap_or(u32::MAX) };
         let Self { waiter, deadline, .. } = self;
         (self.asked, Waiting { waiter, deadline, load, place: None })
@@ -92,35 +92,35 @@ struct Pending<W> {
     waiting: Waiting<W>,
 }
 
-/// Which frame of a peer some commands came in.
+/// Identifies a frame of commands forwarded by a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Forwarded {
     pub(crate) from: ReplicaId,
     pub(crate) origin: Incarnation,
     pub(crate) sequence: u64,
-    /// Of its commands.
+    /// The size of its commands.
     pub(crate) bytes: usize,
 }
 
-/// Commands that are to share a slot.
+/// Commands that will share a slot.
 #[derive(Debug)]
 pub(crate) struct PendingBatch<W> {
     pub(crate) commands: Vec<Command>,
-    /// Of this node's own commands.
+    /// The request numbers of the local commands.
     pub(crate) numbers: Numbers,
-    /// Who waits for them; empty once they stand in the waiting list.
+    /// Their waiters; empty once they are registered with the apply task.
     pub(crate) waiting: Vec<Waiting<W>>,
-    /// Nobody waits for this node's own commands after this.
+    /// The latest deadline of the local commands.
     pub(crate) deadline: Time,
     pub(crate) forwards: Vec<Forwarded>,
     pub(crate) bytes: usize,
-    /// How often it was refused, and when it is to be tried again.
+    /// The number of refusals so far; `retry_at` is the end of the backoff.
     pub(crate) attempts: u32,
     pub(crate) retry_at: Time,
 }
 
 impl<W> PendingBatch<W> {
-    /// Own commands that came back from a leader that did not propose them.
+    /// Rebuilds a batch of local commands that the leader refused.
     pub(crate) fn returned(batch: &Batch, numbers: Numbers, deadline: Time, attempts: u32) -> Self {
         Self {
             commands: batch.commands().to_vec(),
@@ -134,7 +134,7 @@ impl<W> PendingBatch<W> {
         }
     }
 
-    /// Drops the commands of peers, and says which frames they came in.
+    /// Removes the forwarded commands and returns their frames.
     pub(crate) fn without_forwards(&mut self) -> Vec<Forwarded> {
         if !self.forwards.is_empty() {
             self.commands.truncate(self.numbers.count as usize);
@@ -145,7 +145,7 @@ impl<W> PendingBatch<W> {
     }
 }
 
-/// What waits to be proposed, here or at another leader.
+/// Commands waiting to be proposed here or forwarded to the leader.
 #[derive(Debug)]
 pub(crate) struct Queue<W> {
     client: ClientId,
@@ -153,14 +153,14 @@ pub(crate) struct Queue<W> {
     next_number: u64,
     session: OwnSession,
     pending: FairQueue<Pending<W>>,
-    /// Those that are of a session that is lost.
-    astray: Vec<Waiting<W>>,
+    /// Retries whose session has been lost.
+    orphaned: Vec<Waiting<W>>,
     returned: VecDeque<PendingBatch<W>>,
     forwarded: FairQueue<(Forwarded, Batch)>,
     forwarded_bytes: usize,
-    /// The last parcel left no room for what peers forwarded: the next one does.
+    /// The last batch had no room for forwarded commands, so the next one must.
     owed: bool,
-    pace: InflightWindow,
+    limits: InflightWindow,
 }
 
 impl<W> Queue<W> {
@@ -176,16 +176,16 @@ impl<W> Queue<W> {
             next_number: 1,
             session,
             pending: FairQueue::new(),
-            astray: Vec::new(),
+            orphaned: Vec::new(),
             returned: VecDeque::new(),
             forwarded: FairQueue::new(),
             forwarded_bytes: 0,
             owed: false,
-            pace: InflightWindow::new(admission),
+            limits: InflightWindow::new(admission),
         }
     }
 
-    /// How many requests have no number yet.
+    /// Returns the number of requests not yet numbered.
     pub(crate) fn pending(&self) -> usize {
         self.pending.len()
     }
@@ -198,7 +198,7 @@ impl<W> Queue<W> {
         self.pending.is_empty() && self.returned.is_empty() && self.forwarded.is_empty()
     }
 
-    /// Puts a client's command where it waits for its turn.
+    /// Queues a local command.
     pub(crate) fn push(
         &mut self,
         stamp: SessionTag,
@@ -207,17 +207,17 @@ impl<W> Queue<W> {
         now: Time,
     ) {
         let lane = waiting.load.lane.index();
-        self.pace.asks(Owner::client(lane), now);
+        self.limits.asks(Owner::client(lane), now);
         let count = self.session.count();
         match stamp {
             SessionTag::Own(place, _) if place.session != count => {
-                self.astray.push(waiting);
+                self.orphaned.push(waiting);
                 return;
             }
             SessionTag::Next { lost: Some(lost) } if lost == count => {
                 self.session.leave();
                 let again = self.take_if(|stamp| matches!(stamp, SessionTag::Own(..)));
-                self.astray.extend(again);
+                self.orphaned.extend(again);
             }
             SessionTag::Single
             | SessionTag::Next { .. }
@@ -227,27 +227,27 @@ impl<W> Queue<W> {
         self.pending.push(lane as u64, Pending { stamp, payload, waiting });
     }
 
-    /// Takes those out that were to be sent in a session that is lost.
-    pub(crate) fn take_astray(&mut self) -> Vec<Waiting<W>> {
-        core::mem::take(&mut self.astray)
+    /// Removes the retries whose session has been lost.
+    pub(crate) fn take_orphaned(&mut self) -> Vec<Waiting<W>> {
+        core::mem::take(&mut self.orphaned)
     }
 
-    /// The log opened the session of this life with this number.
+    /// Records that the log opened the own session with this number.
     pub(crate) fn session_opened(&mut self, number: u64) {
         self.session.opened(number);
     }
 
-    /// Whatever was sent may be lost: if the session is not open, it is to be opened again.
+    /// Requests the session again if it is not open, since the earlier request may be lost.
     pub(crate) fn open_again(&mut self) {
         self.session.ask_again();
     }
 
-    /// Whether a parcel is to open the session.
+    /// Whether a batch opens the own session.
     pub(crate) fn is_opening(&self, proposal: &PendingBatch<W>) -> bool {
         proposal.commands.first().is_some_and(|first| opens(first, self.client).is_some())
     }
 
-    /// Takes those out that wait for the session to be opened.
+    /// Removes the commands that wait for the session to open.
     pub(crate) fn drain_unopened(&mut self) -> Vec<Waiting<W>> {
         if self.session.id().is_some() {
             return Vec::new();
@@ -262,34 +262,31 @@ impl<W> Queue<W> {
     }
 
     pub(crate) fn push_forwarded(&mut self, forwarded: Forwarded, batch: Batch, now: Time) {
-        self.pace.asks(Owner::peer(forwarded.from), now);
+        self.limits.asks(Owner::peer(forwarded.from), now);
         self.forwarded_bytes += batch.encoded_len();
         self.forwarded.push(u64::from(forwarded.from.number()), (forwarded, batch));
     }
 
-    /// Puts a parcel back that was not proposed. Its waiters must stand in the waiting list.
+    /// Requeues a batch that was not proposed. Its waiters must already be registered.
     pub(crate) fn put_back(&mut self, proposal: PendingBatch<W>) {
-        assert!(
-            proposal.waiting.is_empty(),
-            "whoever waits for a numbered request stands in the waiting list"
-        );
+        assert!(proposal.waiting.is_empty(), "the waiters of a requeued batch are registered");
         self.returned.push_front(proposal);
     }
 
-    /// There is a leader that has refused nothing yet: every parcel is to be tried at once.
-    pub(crate) fn hurry(&mut self) {
+    /// Cancels all backoffs, because there is a new leader.
+    pub(crate) fn cancel_backoff(&mut self) {
         self.session.ask_again();
         for proposal in &mut self.returned {
             proposal.retry_at = Time::ZERO;
         }
     }
 
-    /// When the next parcel that was put back is to be tried again.
+    /// Returns the earliest retry time of the requeued batches.
     pub(crate) fn retry_at(&self) -> Option<Time> {
         self.returned.iter().map(|proposal| proposal.retry_at).min()
     }
 
-    /// The next parcel of this node's own commands.
+    /// Returns the next batch of local commands.
     fn next_own(&mut self, now: Time) -> Option<PendingBatch<W>> {
         self.next_up_to(self.bytes_max, now)
     }
@@ -303,9 +300,11 @@ impl<W> Queue<W> {
         (!proposal.commands.is_empty()).then_some(proposal)
     }
 
-    /// The next parcel to be sent to a leader, when so many eighths of the room for such are filled. It is
-    /// small, so that others have their turns there in between; beyond one half it grows, for then the
-    /// way is long. `bytes_max` is what the leader takes, where that is less than here.
+    /// Returns the next batch to forward. `eighths` is how full the forwarding window is, and
+    /// `bytes_max` the leader's size limit.
+    ///
+    /// Batches are small, so that other nodes' commands interleave at the leader. They grow once
+    /// the window is half full, which indicates a long round trip.
     pub(crate) fn next_forward(
         &mut self,
         eighths: usize,
@@ -318,23 +317,23 @@ impl<W> Queue<W> {
         self.next_up_to(bytes.min(bytes_max).min(self.bytes_max), now)
     }
 
-    /// Looks whether a round is over, and fits what may be under way to it.
+    /// Adapts the in-flight window if a measured round has ended.
     pub(crate) fn measure(&mut self, now: Time) {
-        self.pace.measure(now);
+        self.limits.measure(now);
     }
 
-    /// What a peer forwarded stands in the log, or was refused.
+    /// Releases a peer's in-flight bytes once they are committed or refused.
     pub(crate) fn land(&mut self, peer: ReplicaId, bytes: usize) {
-        self.pace.land_of_peer(peer, bytes as u64);
+        self.limits.complete_for_peer(peer, bytes as u64);
     }
 
-    /// Nothing that peers forwarded is on its way by this node any more.
+    /// Releases all peers' in-flight bytes.
     pub(crate) fn forget_peers(&mut self) {
-        self.pace.forget_peers();
+        self.limits.forget_peers();
     }
 
-    /// The next parcel to be proposed here: everything that is ready and fits. Of two parcels one at
-    /// least has room for what peers forwarded, however much this node's own clients ask for.
+    /// Returns the next batch to propose: everything that is ready and fits. At least every second
+    /// batch has room for forwarded commands, however busy the local clients are.
     pub(crate) fn next(&mut self, now: Time) -> Option<PendingBatch<W>> {
         let owed = self.forwarded.front().filter(|_| self.owed);
         let owed = owed.map(|(_, batch)| batch.encoded_len() - BATCH_HEADER_LEN);
@@ -347,27 +346,27 @@ impl<W> Queue<W> {
         };
         while let Some((forwarded, _)) = self.forwarded.front() {
             let (peer, bytes) = (Owner::peer(forwarded.from), forwarded.bytes);
-            if !self.pace.has_room(peer, bytes, now) {
-                self.forwarded.rest();
+            if !self.limits.has_room(peer, bytes, now) {
+                self.forwarded.pause();
                 continue;
             }
             if !proposal.commands.is_empty() && proposal.bytes + bytes > self.bytes_max {
                 break;
             }
             let (forwarded, batch) = self.forwarded.pop().expect("the front was just seen");
-            self.pace.take(peer, bytes, now);
+            self.limits.take(peer, bytes, now);
             self.forwarded_bytes -= batch.encoded_len();
             proposal.bytes += bytes;
             proposal.commands.extend_from_slice(batch.commands());
             proposal.forwards.push(forwarded);
         }
-        self.forwarded.call_all();
+        self.forwarded.resume_all();
         self.owed = proposal.forwards.is_empty() && !self.forwarded.is_empty();
         (!proposal.commands.is_empty()).then_some(proposal)
     }
 
-    /// Numbers pending requests and takes them out, one of each client in turn, as many as may be under
-    /// way and fit into so many bytes; one at least if that is said.
+    /// Numbers pending requests and moves them into a batch, round-robin by client, within the
+    /// windows and `bytes_max`. With `one`, the first command is taken whatever its size.
     fn assemble(&mut self, now: Time, bytes_max: usize, one: bool) -> PendingBatch<W> {
         let mut bytes = BATCH_HEADER_LEN;
         let guess = self.pending.len().min(8192);
@@ -377,7 +376,7 @@ impl<W> Queue<W> {
         let first = self.next_number;
         let mut waits = false;
         while let Some(lane) = self.turn(&mut waits, now) {
-            let pending = self.pending.front().expect("whose turn it is has something");
+            let pending = self.pending.front().expect("the current bucket is not empty");
             let Some((kind, acknowledged_below)) = self.kind_of(&pending.stamp) else {
                 if commands.is_empty()
                     && let Some(opening) = self.opening(now)
@@ -397,14 +396,14 @@ impl<W> Queue<W> {
                 pending.waiting.place = Some(self.session.take_place());
             }
             let command = self.command(kind, acknowledged_below, pending.payload);
-            self.pace.take(Owner::client(lane), pending.waiting.load.bytes as usize, now);
+            self.limits.take(Owner::client(lane), pending.waiting.load.bytes as usize, now);
             bytes += len;
             self.next_number += 1;
             deadline = deadline.max(pending.waiting.deadline);
             commands.push(command);
             waiting.push(pending.waiting);
         }
-        self.pending.call_all();
+        self.pending.resume_all();
         PendingBatch {
             commands,
             numbers: Numbers { first, count: self.next_number - first },
@@ -417,29 +416,28 @@ impl<W> Queue<W> {
         }
     }
 
-    /// Whose turn it is of those who have room for what they ask next. The others sit out.
+    /// Returns the next client whose window has room for its command, pausing the others.
     fn turn(&mut self, waits: &mut bool, now: Time) -> Option<usize> {
         loop {
             while let (Some(lane), Some(next)) = (self.pending.turn(), self.pending.front()) {
                 let bytes = next.waiting.load.bytes as usize;
-                if self.pace.has_room(Owner::client(lane), bytes, now) {
+                if self.limits.has_room(Owner::client(lane), bytes, now) {
                     return Some(lane);
                 }
-                self.pending.rest();
+                self.pending.pause();
             }
-            if self.pending.resting().is_empty() || *waits {
+            if self.pending.paused().is_empty() || *waits {
                 return None;
             }
-            // An answer from here on wakes this node's task. One that came before did not: so everybody
-            // is looked at once more.
+            // From now on a reply wakes the driver. An earlier one did not, so check all clients
+            // once more.
             *waits = true;
-            self.pace.admission().wait();
-            self.pending.call_all();
+            self.limits.admission().wait();
+            self.pending.resume_all();
         }
     }
 
-    /// What a command is, and what its client has acknowledged; none as long as the session is not
-    /// open in which it is to be sent.
+    /// Returns a command's kind and acknowledged prefix, or `None` if its session is not open yet.
     fn kind_of(&self, stamp: &SessionTag) -> Option<(CommandKind, RequestNumber)> {
         match stamp {
             SessionTag::Single => Some((CommandKind::Apply, RequestNumber::default())),
@@ -467,7 +465,7 @@ impl<W> Queue<W> {
         Command { kind, client: self.client, request, acknowledged_below, is_group, payload }
     }
 
-    /// The command that opens the session, with a number of its own, if it is time for it.
+    /// Returns a numbered command that opens the session, if one is due.
     fn opening(&mut self, now: Time) -> Option<Command> {
         let (session, ttl) = self.session.ask(now)?;
         let kind = CommandKind::OpenSession { session, ttl };
@@ -476,30 +474,30 @@ impl<W> Queue<W> {
         Some(command)
     }
 
-    /// Takes out what nobody waits for any longer: single waiters, and numbered parcels.
+    /// Removes timed-out requests: unnumbered waiters, and requeued batches.
     pub(crate) fn expire(&mut self, now: Time) -> (Vec<Waiting<W>>, Vec<PendingBatch<W>>) {
-        // Timeouts differ by client, so the order of arrival is not that of deadlines.
+        // Timeouts differ by client, so arrival order is not deadline order.
         let late = self.pending.take_if(|pending| pending.waiting.deadline <= now);
         let waiters = late.into_iter().map(|pending| pending.waiting).collect();
-        let mut parcels = Vec::new();
+        let mut batches = Vec::new();
         for proposal in core::mem::take(&mut self.returned) {
-            // One that carries commands of peers is of interest to them at any rate.
+            // Peers still wait for a batch that holds forwarded commands.
             if proposal.deadline <= now && proposal.forwards.is_empty() {
-                parcels.push(proposal);
+                batches.push(proposal);
             } else {
                 self.returned.push_back(proposal);
             }
         }
-        (waiters, parcels)
+        (waiters, batches)
     }
 
-    /// Takes all waiters without a number out.
+    /// Removes all unnumbered requests.
     pub(crate) fn drain_pending(&mut self) -> Vec<Waiting<W>> {
         let pending = self.pending.take_all();
         pending.into_iter().map(|pending| pending.waiting).collect()
     }
 
-    /// Takes everything out that peers forwarded.
+    /// Removes all forwarded commands.
     pub(crate) fn drain_forwarded(&mut self) -> Vec<Forwarded> {
         self.forwarded_bytes = 0;
         let mut all: Vec<_> = self.forwarded.take_all().into_iter().map(|(from, _)| from).collect();

@@ -1,10 +1,6 @@
-//! Reads that this node's own replica has a prepare quorum answer, whoever leads.
+//! Reads waiting for the local replica's quorum read (protocol.md §12).
 //!
-//! Owns: [`QuorumReads`]: who waits, and under which ticket. Plain state: knows no replica and no state
-//! machine. Whether and when a ticket gets its read point is the replica's affair.
-//! Invariants: (1) a read waits for a ticket that was given after it came; (2) it is answered once, or
-//! told why not.
-//! Source: protocol.md §12.
+//! A read is covered only by a ticket issued after it arrived.
 
 use std::collections::VecDeque;
 
@@ -13,7 +9,6 @@ use paxos_core::output::ReadTicket;
 
 use crate::pipeline::waiters::Waiting;
 
-/// Reads that wait for a prepare quorum.
 #[derive(Debug)]
 pub(crate) struct QuorumReads<W> {
     pending: Vec<Waiting<W>>,
@@ -33,18 +28,18 @@ impl<W> QuorumReads<W> {
         self.pending.push(waiting);
     }
 
-    /// Whether reads wait that have no ticket.
+    /// Whether any read has no ticket yet.
     pub(crate) fn wants_ticket(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// The replica took everything that waits under one ticket.
+    /// Assigns all pending reads to a ticket.
     pub(crate) fn ticketed(&mut self, ticket: ReadTicket) {
         let waiting = core::mem::take(&mut self.pending);
         self.tickets.push_back((ticket, waiting));
     }
 
-    /// Takes out whoever waits for tickets up to this one: they have a point, or will have none.
+    /// Removes the reads of the tickets up to `through`.
     pub(crate) fn settle(&mut self, through: ReadTicket) -> Vec<Waiting<W>> {
         let mut settled = Vec::new();
         while self.tickets.front().is_some_and(|(ticket, _)| *ticket <= through)
@@ -55,7 +50,7 @@ impl<W> QuorumReads<W> {
         settled
     }
 
-    /// Takes those out whose time is over.
+    /// Removes the reads that have timed out.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<Waiting<W>> {
         let mut late = Vec::new();
         let mut sift = |waiting: &mut Vec<Waiting<W>>| {
@@ -69,7 +64,7 @@ impl<W> QuorumReads<W> {
         late
     }
 
-    /// Takes everybody out.
+    /// Removes all reads.
     pub(crate) fn drain(&mut self) -> Vec<Waiting<W>> {
         let ticketed = self.settle(ReadTicket::MAX);
         self.pending.drain(..).chain(ticketed).collect()

@@ -1,10 +1,11 @@
-//! Reads on their way to a read point (the book's Follower Reads, the host's side).
+//! Reads waiting for a read index (the book's Follower Reads).
 //!
-//! Owns: [`Reads`]: who waits for a read point, whom this node asked for one, and whom it asks for
-//! peers. Plain state: knows no transport, no replica and no state machine.
-//! Invariants: (1) an answer settles the attempt that it names and no other, and an attempt's number
-//! is used once in a life; (2) whoever came after an attempt was made waits for the next one;
-//! (3) a read is tried again until its time is over, for it changes nothing.
+//! # Invariants
+//!
+//! - A reply matches only the request that it names, and request numbers are unique within an
+//!   incarnation.
+//! - A read that arrives after a request was sent waits for the next request.
+//! - A read is retried until it times out, since it changes nothing.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -14,16 +15,16 @@ use paxos_core::output::ReadTicket;
 
 use crate::pipeline::waiters::Waiting;
 
-/// A peer that asked this node for a read point.
+/// A follower's request for a read index.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Asker {
     pub(crate) peer: ReplicaId,
-    /// The peer's life, and its number of the attempt.
+    /// The follower's incarnation; `sequence` numbers its requests.
     pub(crate) origin: Incarnation,
     pub(crate) sequence: u64,
 }
 
-/// A question to the node that leads.
+/// This node's outstanding request to the leader.
 #[derive(Debug)]
 struct Question<W> {
     leader: ReplicaId,
@@ -32,36 +33,35 @@ struct Question<W> {
     waiting: Vec<Waiting<W>>,
 }
 
-/// What waits for a ticket of this node's own replica.
+/// The reads that a ticket of the local replica covers.
 #[derive(Debug)]
 enum Ticketed<W> {
     Own { asked_at: Time, waiting: Vec<Waiting<W>> },
     Peer(Asker),
 }
 
-/// What became settled by a read point.
+/// The reads that got a read index.
 #[derive(Debug)]
 pub(crate) struct Settled<W> {
-    /// This node's own reads.
+    /// Local reads.
     pub(crate) waiting: Vec<Waiting<W>>,
-    /// Peers that are to be told.
+    /// Followers that need the index.
     pub(crate) askers: Vec<Asker>,
 }
 
-/// Reads that wait for a read point.
 #[derive(Debug)]
 pub(crate) struct Reads<W> {
     pending: Vec<Waiting<W>>,
     tickets: VecDeque<(ReadTicket, Ticketed<W>)>,
     question: Option<Question<W>>,
     sequence: u64,
-    /// When a question that has no answer is asked again.
+    /// The timeout of a request to the leader.
     patience: Duration,
-    /// No question before this, after a refusal.
+    /// The end of the backoff after a refusal.
     retry_at: Time,
-    /// How many questions in a row were refused.
+    /// The number of consecutive refusals.
     refusals: u32,
-    /// The newest read point, and when it was asked for.
+    /// The newest read index, with the time when it was requested.
     newest: Option<(Time, Slot)>,
 }
 
@@ -87,23 +87,23 @@ impl<W> Reads<W> {
         self.pending.push(waiting);
     }
 
-    /// A read point that was asked for within `lag` of now, if there is one.
+    /// Returns a read index that was requested within `lag` of now, if there is one.
     pub(crate) fn recent(&self, lag: Duration, now: Time) -> Option<Slot> {
         self.newest.filter(|(asked_at, _)| now.since(*asked_at) <= lag).map(|(_, point)| point)
     }
 
-    /// Whether reads wait that nobody was asked about.
+    /// Whether any read is not yet covered by a ticket or request.
     pub(crate) fn wants_ticket(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// This node's replica took everything that waits under one ticket.
+    /// Assigns all pending reads to a ticket of the local replica.
     pub(crate) fn ticketed(&mut self, ticket: ReadTicket, now: Time) {
         let waiting = core::mem::take(&mut self.pending);
         self.tickets.push_back((ticket, Ticketed::Own { asked_at: now, waiting }));
     }
 
-    /// This node's replica took a peer's question. A peer has one: those before are void.
+    /// Assigns a follower's request to a ticket. Only its newest request is kept.
     pub(crate) fn ticketed_for(&mut self, ticket: ReadTicket, asker: Asker) {
         let of_peer = |ticketed: &Ticketed<W>| match ticketed {
             Ticketed::Own { .. } => None,
@@ -118,13 +118,12 @@ impl<W> Reads<W> {
         self.tickets.push_back((ticket, Ticketed::Peer(asker)));
     }
 
-    /// Whether a question may be asked of the node that leads: one at a time.
+    /// Whether to send a request to the leader. Only one is outstanding at a time.
     pub(crate) fn wants_question(&self, now: Time) -> bool {
         self.question.is_none() && !self.pending.is_empty() && self.retry_at <= now
     }
 
-    /// A question is on its way: the number that its answer must name. It takes along everything
-    /// that waits.
+    /// Assigns all pending reads to a new request, and returns its number.
     pub(crate) fn question(&mut self, leader: ReplicaId, now: Time) -> u64 {
         assert!(self.question.is_none(), "one question at a time");
         self.sequence += 1;
@@ -133,7 +132,8 @@ impl<W> Reads<W> {
         sequence
     }
 
-    /// The node that leads named a read point. Nothing if that is no answer to the open question.
+    /// Returns the reads that the leader's reply covers: none if it does not match the outstanding
+    /// request.
     pub(crate) fn answered(
         &mut self,
         from: ReplicaId,
@@ -149,12 +149,12 @@ impl<W> Reads<W> {
         question.waiting
     }
 
-    /// How many questions in a row were refused: how patient the next is to be.
+    /// Returns the number of consecutive refusals, for the backoff.
     pub(crate) fn refusals(&self) -> u32 {
         self.refusals
     }
 
-    /// The node that was asked names no point. Nothing if that is no answer to the open question.
+    /// Handles a refusal, if it matches the outstanding request.
     pub(crate) fn refused(&mut self, from: ReplicaId, sequence: u64, retry_at: Time) {
         let open = self.question.as_ref();
         if open.is_some_and(|open| open.leader == from && open.sequence == sequence) {
@@ -164,21 +164,21 @@ impl<W> Reads<W> {
         }
     }
 
-    /// The question will have no answer: its reads wait again.
+    /// Abandons the outstanding request and requeues its reads.
     pub(crate) fn give_up(&mut self) {
         if let Some(question) = self.question.take() {
             self.pending.splice(..0, question.waiting);
         }
     }
 
-    /// The link to a peer fell, or nobody or somebody else leads.
+    /// Abandons the outstanding request if `gone` holds for its leader.
     pub(crate) fn give_up_on(&mut self, gone: impl Fn(ReplicaId) -> bool) {
         if self.question.as_ref().is_some_and(|question| gone(question.leader)) {
             self.give_up();
         }
     }
 
-    /// When the open question is asked again, or the next may be asked.
+    /// Returns when the outstanding request times out, or the next may be sent.
     pub(crate) fn wake_at(&self) -> Option<Time> {
         match &self.question {
             Some(question) => Some(question.asked_at.after(self.patience)),
@@ -186,7 +186,7 @@ impl<W> Reads<W> {
         }
     }
 
-    /// Gives up a question that has waited for too long.
+    /// Abandons the outstanding request if it has timed out.
     pub(crate) fn tend(&mut self, now: Time) {
         let late = |open: &Question<W>| now.since(open.asked_at) >= self.patience;
         if self.question.as_ref().is_some_and(late) {
@@ -194,7 +194,7 @@ impl<W> Reads<W> {
         }
     }
 
-    /// Tickets up to this one have a read point.
+    /// Returns the reads of the tickets up to `through`, which now have a read index.
     pub(crate) fn ready(&mut self, through: ReadTicket, point: Slot) -> Settled<W> {
         let mut settled = Settled { waiting: Vec::new(), askers: Vec::new() };
         while let Some((_, ticketed)) = self.pop_through(through) {
@@ -209,7 +209,7 @@ impl<W> Reads<W> {
         settled
     }
 
-    /// Tickets up to this one get no read point: own reads wait again, the peers are returned.
+    /// Handles tickets that get no read index: requeues local reads and returns the followers.
     pub(crate) fn lost(&mut self, through: ReadTicket) -> Vec<Asker> {
         let mut askers = Vec::new();
         while let Some((_, ticketed)) = self.pop_through(through) {
@@ -230,7 +230,7 @@ impl<W> Reads<W> {
         self.newest = self.newest.max(Some((asked_at, point)));
     }
 
-    /// Takes those out whose time is over.
+    /// Removes the reads that have timed out.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<Waiting<W>> {
         let mut late = Vec::new();
         let mut sift = |waiting: &mut Vec<Waiting<W>>| {
@@ -250,7 +250,7 @@ impl<W> Reads<W> {
         late
     }
 
-    /// Takes everybody out: those who wait here, and the peers.
+    /// Removes all local reads and followers' requests.
     pub(crate) fn drain(&mut self) -> (Vec<Waiting<W>>, Vec<Asker>) {
         self.give_up();
         let askers = self.lost(ReadTicket::MAX);

@@ -1,13 +1,13 @@
-//! The session of one life of a node: in which requests are sent again without being applied again.
+//! The node's own session, in which commands can be retried without being applied twice.
 //!
-//! Owns: [`OwnSession`], by which the node's task opens the session that its clients' requests are sent in,
-//! and numbers them; [`Numbering`], by which everybody knows what is acknowledged. Knows no replica and no
-//! transport.
-//! Invariants: (1) a number is given to one request, which keeps it when it is sent again; they are given in
-//! the order in which requests are first sent, so that those applied make few runs, whoever overtakes whom
-//! before; (2) what is acknowledged is below every number whose request may still be sent; (3) no request is sent in a
-//! session before this node has seen it opened in the log; (4) an id is opened by one command: where
-//! nobody can say what came of that, another id is opened.
+//! # Invariants
+//!
+//! - A request keeps its number across retries. Numbers are assigned in order of first sending, so
+//!   the session table holds few runs.
+//! - The acknowledged prefix is below every request that may still be sent.
+//! - No request is sent in a session before this node has applied its opening.
+//! - Each session id is opened by one command. If that command's outcome is unknown, the node opens
+//!   another id.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -19,23 +19,22 @@ use paxos_core::value::{Command, CommandKind};
 
 use crate::error::{ClientError, Rejection, Uncertainty};
 
-/// A request's place in the session. Sessions of a life are counted: when one is lost, the next one
-/// begins with new numbers.
+/// A request's position: which of this incarnation's sessions, and its number there.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Place {
     pub(crate) session: u32,
     pub(crate) number: u64,
 }
 
-/// Which requests of the session will never be sent again.
+/// Tracks which requests will never be sent again.
 #[derive(Debug)]
 pub(crate) struct Numbering {
     numbers: Mutex<Numbers>,
-    /// All below the first that is in use.
+    /// The lowest number still in use.
     below: AtomicU64,
 }
 
-/// Numbers from `first` on, and whether each is done with; those beyond are not.
+/// One completion flag per number from `first` on. Later numbers are not complete.
 #[derive(Debug)]
 struct Numbers {
     session: u32,
@@ -49,7 +48,7 @@ impl Numbers {
     }
 }
 
-/// A number whose request may be sent again until this is dropped.
+/// Keeps a request number unacknowledged, so that it can be retried, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     numbering: Arc<Numbering>,
@@ -65,14 +64,14 @@ impl Numbering {
         self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Numbers are of this session from here on.
+    /// Restarts the numbering for a new session.
     fn begin(&self, session: u32) {
         let mut numbers = self.numbers();
         *numbers = Numbers::of(session);
         self.below.store(numbers.first, Ordering::Relaxed);
     }
 
-    /// These requests will never be sent again.
+    /// Marks requests as never to be sent again.
     pub(crate) fn finish(&self, places: impl IntoIterator<Item = Place>) {
         let mut numbers = self.numbers();
         for Place { session, number } in places {
@@ -92,8 +91,8 @@ impl Numbering {
         self.below.store(numbers.first, Ordering::Relaxed);
     }
 
-    /// The request in this place has no reply, for this reason. Returns the number if the request may be
-    /// sent again under it, or its client has to tell that the session is lost.
+    /// Handles a failed request. Returns a ticket if it can be retried with the same number, or if
+    /// its client must report the session as lost.
     pub(crate) fn fail(self: &Arc<Self>, place: Place, error: &ClientError) -> Option<Ticket> {
         let lasts = match error {
             ClientError::Unknown(why) => matches!(
@@ -111,10 +110,10 @@ impl Numbering {
 }
 
 impl Ticket {
-    /// What is acknowledged by now, which is not above this number.
+    /// Returns the acknowledged prefix, which is at most this ticket's number.
     pub(crate) fn acknowledged_below(&self) -> RequestNumber {
         let numbers = self.numbering.numbers();
-        // In a session that is lost nothing more is acknowledged.
+        // Nothing more is acknowledged in a lost session.
         let current = numbers.session == self.place.session;
         RequestNumber::new(if current { numbers.first } else { 0 })
     }
@@ -126,22 +125,22 @@ impl Drop for Ticket {
     }
 }
 
-/// The session as the node's task knows it.
+/// The driver's view of the node's session.
 #[derive(Debug)]
 pub(crate) struct OwnSession {
     client: ClientId,
     ttl: SessionTtl,
-    /// An opening that has no answer for so long is given up.
+    /// The timeout of an attempt to open the session.
     patience: Duration,
-    /// Which session of this life it is.
+    /// The number of sessions that this incarnation has lost.
     count: u32,
     open: Option<SessionId>,
-    /// When it was last asked to be opened; none if that is to be asked at once.
+    /// The time of the last attempt to open it; `None` if one is due now.
     asked_at: Option<Time>,
-    /// The first id that was asked for it, and the next.
+    /// The ids in `first..next` have been requested for the current session.
     first: u64,
     next: u64,
-    /// The number of its next request.
+    /// The next request number.
     next_request: u64,
     numbering: Arc<Numbering>,
 }
@@ -167,42 +166,42 @@ impl OwnSession {
         }
     }
 
-    /// Which session of this life it is.
     pub(crate) fn count(&self) -> u32 {
         self.count
     }
 
-    /// The session is known no more: nothing more is sent in it, and the next one begins with new numbers.
+    /// Abandons a lost session. The next one starts with new numbers.
     pub(crate) fn leave(&mut self) {
-        self.count = self.count.checked_add(1).expect("sessions of a life are never exhausted");
+        self.count =
+            self.count.checked_add(1).expect("an incarnation never exhausts its session ids");
         (self.open, self.asked_at, self.first) = (None, None, self.next);
         self.next_request = 1;
         self.numbering.begin(self.count);
     }
 
-    /// The place of the next request that is sent for the first time.
+    /// Returns the position of the next new request.
     pub(crate) fn next_place(&self) -> Place {
         Place { session: self.count, number: self.next_request }
     }
 
-    /// That request is sent.
+    /// Assigns the next position.
     pub(crate) fn take_place(&mut self) -> Place {
         let place = self.next_place();
         self.next_request += 1;
         place
     }
 
-    /// What is acknowledged by now, which is not above any number that is in use.
+    /// Returns the acknowledged prefix, which is at most the lowest number in use.
     pub(crate) fn acknowledged_below(&self) -> RequestNumber {
         RequestNumber::new(self.numbering.below.load(Ordering::Relaxed))
     }
 
-    /// Its id, once it is open.
+    /// Returns the session's id, once it is open.
     pub(crate) fn id(&self) -> Option<SessionId> {
         self.open
     }
 
-    /// The id to ask for next, if that is due.
+    /// Returns a new id to open, if an attempt is due.
     pub(crate) fn ask(&mut self, now: Time) -> Option<(SessionId, SessionTtl)> {
         let due = self.asked_at.is_none_or(|at| now.since(at) >= self.patience);
         if self.open.is_some() || !due {
@@ -213,17 +212,17 @@ impl OwnSession {
         Some((self.id_of(self.next - 1), self.ttl))
     }
 
-    /// When nobody waits any more for what was asked for at this time.
+    /// Returns the deadline of an attempt made now.
     pub(crate) fn asked_until(&self, now: Time) -> Time {
         now.after(self.patience)
     }
 
-    /// What was asked for may be lost: another is asked for at once.
+    /// Makes a new attempt due immediately, since the last one may be lost.
     pub(crate) fn ask_again(&mut self) {
         self.asked_at = None;
     }
 
-    /// The log opened the session of this life with this number, or one before.
+    /// Records that the log opened the own session with this number.
     pub(crate) fn opened(&mut self, number: u64) {
         if self.open.is_none() && (self.first..self.next).contains(&number) {
             self.open = Some(self.id_of(number));
@@ -235,13 +234,13 @@ impl OwnSession {
     }
 }
 
-/// The number of a session in a life of a client, if it is one of that life's.
+/// Returns the session's number, if it belongs to this client id.
 fn number_in(client: ClientId, session: SessionId) -> Option<u64> {
     let bits = session.bits();
     ((bits >> 64) as u64 == client.number()).then_some(bits as u64)
 }
 
-/// The number of the session of this life that a command opens, if it does.
+/// Returns the number of the own session that a command opens, if any.
 pub(crate) fn opens(command: &Command, client: ClientId) -> Option<u64> {
     if let CommandKind::OpenSession { session, .. } = command.kind
         && command.client == client

@@ -1,14 +1,14 @@
-//! Who waits for which request (the book's Request Waiting List).
+//! Maps request numbers to the clients that wait for them (the book's Request Waiting List).
 //!
-//! Owns: [`Waiters`], the table from request numbers of this node's life to those who wait, and
-//! which of them were proposed in which slot. Knows no state machine, no tasks, no clock but by
-//! argument.
-//! Invariants: (1) a waiter is answered once; (2) completion goes by the request's own number, which
-//! stands in the command's envelope, never by the slot alone; (3) a slot in which this request was
-//! proposed and which was applied without it answers `Superseded`: a request is proposed in one
-//! slot in its life; (4) `waiting` counts exactly those in the table; (5) whom a deposed leader may
-//! have proposed is answered `LeaderChanged`, and nobody else is.
-//! Waiters stand in chunks, one for each batch, so that the work per command is an index.
+//! Waiters are stored in one chunk per batch, so finding one is usually an index operation.
+//!
+//! # Invariants
+//!
+//! - A waiter is answered once.
+//! - Completion is matched by the request number in the command's header, never by the slot.
+//! - A request is proposed in at most one slot. If that slot is applied without it, it is
+//!   `Superseded`.
+//! - Exactly the requests that a deposed leader may have proposed fail with `LeaderChanged`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,26 +20,26 @@ use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::pipeline::admission::{Admission, Load, Tally};
 use crate::pipeline::session::{Numbering, Place, Ticket};
 
-/// Somebody who waits for an answer.
+/// The reply channel of a request.
 pub(crate) trait Waiter: Send + 'static {
-    /// Answers that there is no reply; with its number, if it may be of use.
+    /// Reports an error, with a ticket if the request can be retried.
     fn fail(self, error: ClientError, ticket: Option<Ticket>);
-    /// Whether nobody listens any more.
+    /// Whether the caller has stopped waiting.
     fn is_gone(&self) -> bool;
 }
 
-/// A waiter and when it gives up.
+/// A waiter with its deadline.
 #[derive(Debug)]
 pub(crate) struct Waiting<W> {
     pub(crate) waiter: W,
     pub(crate) deadline: Time,
     pub(crate) load: Load,
-    /// Its place in the session of this life, if it was given one and not sent before.
+    /// Its position in the node's session, on the first attempt only.
     pub(crate) place: Option<Place>,
 }
 
 impl<W: Waiter> Waiting<W> {
-    /// Answers that there is no reply.
+    /// Reports an error.
     pub(crate) fn fail(self, error: ClientError, numbering: &Arc<Numbering>) {
         let ticket = self.place.and_then(|place| numbering.fail(place, &error));
         self.waiter.fail(error, ticket);
@@ -63,23 +63,23 @@ impl Numbers {
 struct Chunk<W> {
     waiting: Vec<Option<Waiting<W>>>,
     left: usize,
-    /// Nobody in it gives up earlier.
+    /// A lower bound on the waiters' deadlines.
     deadline_min: Time,
     /// The ballot of the leader that may have proposed them.
     given: Option<Ballot>,
 }
 
-/// The table.
+/// The waiting list.
 #[derive(Debug)]
 pub(crate) struct Waiters<W> {
     /// By the number of the first waiter.
     chunks: BTreeMap<u64, Chunk<W>>,
-    /// The chunk looked into last, taken out of `chunks`: commands of a batch are neighbours.
+    /// The chunk used last, taken out of `chunks`, since a batch's commands are adjacent.
     current: Option<(u64, Chunk<W>)>,
     /// The requests proposed in slots that are not yet applied.
     by_slot: BTreeMap<Slot, Vec<Numbers>>,
     settled: Slot,
-    /// What stands in the slots up to this one was not all seen.
+    /// The slot of the last installed snapshot. The values up to it were not all seen.
     skipped: Slot,
     waiting: usize,
     answered: Tally,
@@ -100,19 +100,17 @@ impl<W: Waiter> Waiters<W> {
         }
     }
 
-    /// How many wait.
     #[cfg(test)]
     pub(crate) fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// Puts those that were answered since the last call on their accounts; whether somebody waited
-    /// for that.
+    /// Applies the completions since the last call. Returns whether the driver was waiting for one.
     pub(crate) fn settle_answered(&mut self, admission: &Admission) -> bool {
         self.answered.settle(admission)
     }
 
-    /// Adds waiters of consecutive numbers, above all before.
+    /// Adds waiters with consecutive numbers, above all earlier ones.
     pub(crate) fn register(&mut self, first: u64, waiting: Vec<Waiting<W>>) {
         let Some(deadline_min) = waiting.iter().map(|waiting| waiting.deadline).min() else {
             return;
@@ -125,18 +123,18 @@ impl<W: Waiter> Waiters<W> {
         assert!(before.is_none(), "request numbers are never reused");
     }
 
-    /// Takes note of the ballot of the leader that may propose these, which were registered
-    /// together; `None` if they certainly were not proposed.
+    /// Records the ballot of the leader that may propose these requests, or `None` if it certainly
+    /// did not. They must have been registered together.
     pub(crate) fn given(&mut self, numbers: Numbers, ballot: Option<Ballot>) {
         self.put_back();
-        // Those whose waiters were all answered are of no interest.
+        // The chunk is gone if all its waiters were answered.
         if let Some(chunk) = self.chunks.get_mut(&numbers.first) {
             chunk.given = ballot;
         }
     }
 
-    /// A higher ballot leads, and what its leader found was proposed again: whoever was given to a
-    /// leader below `ballot` and still waits may wait for ever.
+    /// Fails the requests passed to leaders below `ballot`, which might otherwise wait until they
+    /// time out.
     pub(crate) fn depose(&mut self, ballot: Ballot) {
         self.put_back();
         for chunk in self.chunks.values_mut() {
@@ -153,7 +151,7 @@ impl<W: Waiter> Waiters<W> {
         self.chunks.retain(|_, chunk| chunk.left > 0);
     }
 
-    /// Takes note of the slot in which these were proposed.
+    /// Records the slot in which these requests were proposed.
     pub(crate) fn proposed(&mut self, numbers: Numbers, slot: Slot) {
         if slot > self.settled {
             self.by_slot.entry(slot).or_default().push(numbers);
@@ -164,7 +162,7 @@ impl<W: Waiter> Waiters<W> {
         }
     }
 
-    /// Takes whoever waits for a request out, if somebody still does.
+    /// Removes and returns a request's waiter.
     pub(crate) fn take(&mut self, number: u64) -> Option<Waiting<W>> {
         let hit = self.current.as_ref().is_some_and(|(first, chunk)| {
             number >= *first && number - first < chunk.waiting.len() as u64
@@ -188,8 +186,7 @@ impl<W: Waiter> Waiters<W> {
         Some(waiting)
     }
 
-    /// The slot is applied and everybody in it was taken: whoever was proposed there and still
-    /// waits was superseded.
+    /// Finishes an applied slot. Requests proposed in it that still wait were superseded.
     pub(crate) fn settle(&mut self, slot: Slot) {
         self.settled = slot;
         while let Some(entry) = self.by_slot.first_entry() {
@@ -202,8 +199,8 @@ impl<W: Waiter> Waiters<W> {
         }
     }
 
-    /// What stands in the slots up to this one is not seen: whoever may have been proposed, there or
-    /// later, is answered that nobody can say. Whoever certainly was not waits on.
+    /// Handles a snapshot that skips the slots up to `slot`. Requests that may have been proposed
+    /// fail as unknown; the others keep waiting.
     pub(crate) fn skip(&mut self, slot: Slot) {
         (self.settled, self.skipped) = (slot, slot);
         self.put_back();
@@ -222,7 +219,7 @@ impl<W: Waiter> Waiters<W> {
         }
     }
 
-    /// Answers those of these who still wait.
+    /// Fails those of these requests that still wait.
     pub(crate) fn fail(&mut self, numbers: Numbers, error: &ClientError) {
         for number in numbers.first..numbers.end() {
             if let Some(waiting) = self.take(number) {
@@ -231,7 +228,7 @@ impl<W: Waiter> Waiters<W> {
         }
     }
 
-    /// Answers everybody.
+    /// Fails all requests.
     pub(crate) fn fail_all(&mut self, error: &ClientError) {
         self.put_back();
         for chunk in core::mem::take(&mut self.chunks).into_values() {
@@ -243,7 +240,7 @@ impl<W: Waiter> Waiters<W> {
         self.waiting = 0;
     }
 
-    /// Answers `Unknown` to those who gave up, and forgets those who are gone.
+    /// Fails timed-out requests as unknown and, if `with_gone`, drops those whose caller has gone.
     pub(crate) fn sweep(&mut self, now: Time, with_gone: bool) {
         self.put_back();
         for chunk in self.chunks.values_mut() {
@@ -339,7 +336,7 @@ mod tests {
         waiters.settle(Slot::new(7));
         let superseded = ClientError::Rejected(Rejection::Superseded);
         assert_eq!(*log.lock().expect("one thread"), [(2, superseded.clone())]);
-        // The slot may be known only after it was applied.
+        // The slot may become known only after it was applied.
         waiters.proposed(numbers(4, 1), Slot::new(7));
         assert_eq!(log.lock().expect("one thread").last(), Some(&(4, superseded)));
         assert_eq!(waiters.waiting(), 1);
@@ -347,7 +344,7 @@ mod tests {
         assert_eq!(waiters.waiting(), 0);
     }
 
-    /// r35: what a snapshot takes the place of may hold a request, and is not seen here.
+    /// r35: a snapshot may include a request whose slot this node never sees.
     #[test]
     fn whoever_may_stand_in_slots_that_are_skipped_is_unknown_and_nobody_else() {
         let log = Log::default();
@@ -382,7 +379,7 @@ mod tests {
         }
         waiters.given(numbers(1, 2), Some(ballot(1)));
         waiters.given(numbers(3, 2), Some(ballot(2)));
-        // The third came back from the first leader, the fourth was never sent.
+        // The first leader refused the third batch, and the fourth was never sent.
         waiters.given(numbers(5, 2), Some(ballot(1)));
         waiters.given(numbers(5, 2), None);
         assert!(waiters.take(2).is_some());

@@ -1,24 +1,19 @@
-//! How much one client may have on its way into the log while others ask too.
+//! Adaptive per-client limit on in-flight bytes under contention.
 //!
-//! Owns: [`InflightWindow`]: who asked lately, what each has under way, and the window. Knows neither requests nor
-//! the log.
-//! Invariants: (1) whoever asks alone is not held back; (2) whoever has nothing under way is not held
-//! back; (3) while others ask, what one has under way is within the window, or within twice of what the
-//! most modest of them wants, but for one item;
-//! (4) the window is never below [`WINDOW_MIN`], and grows only while a round takes little longer than
-//! the shortest one lately.
+//! Fair queueing orders only the commands that wait. Commands in flight cannot be overtaken,
+//! because the log is one sequence. So the window aims at about one round trip's worth of bytes:
+//! less slows a busy client, and more slows all the others. It protects light clients; if all
+//! clients are busy it opens up, since a small window would only make small batches.
 //!
-//! Turns alone order what waits. What is under way cannot be overtaken: the log is one sequence, so a
-//! command waits for all that was proposed before it to be sent, written, applied and answered. The
-//! window keeps that near the work that fills one round, whatever a round takes: less makes the client
-//! that has much slower, more makes all others slower. From time to time it is made small again, or what
-//! is measured as the shortest round would come to include the queues that it is to avoid.
+//! The window follows the round time, as in TCP Vegas. As in BBR, it is periodically reset to
+//! measure the shortest round without queueing.
 //!
-//! That is for the sake of those who ask for little. Where everybody has much there is nobody to protect, and a small
-//! window would make small batches for all.
+//! # Invariants
 //!
-//! Source: Brakmo and Peterson, "TCP Vegas", for a window that follows the time of a round; Cardwell et
-//! al., "BBR", for measuring the shortest round with little under way.
+//! - A lone client, or one with nothing in flight, is never held back.
+//! - Under contention a client's in-flight bytes stay within the window or twice the lightest
+//!   client's demand, give or take one command.
+//! - The window is at least [`WINDOW_MIN`], and grows only while rounds stay near the shortest.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -27,35 +22,33 @@ use paxos_core::ids::{ReplicaId, Time};
 
 use crate::pipeline::admission::{Admission, LANES};
 
-/// What one may have under way at any rate, in bytes of the log: some dozens of small commands.
+/// The smallest window, in log bytes: a few dozen small commands.
 pub(crate) const WINDOW_MIN: usize = 8 << 10;
 
-/// A peer stands for several clients: it may have so many windows under way.
+/// A peer forwards for several clients, so it gets this many windows.
 const PEER_WINDOWS: usize = 4;
 
-/// Beyond this a window is none: more than a batch.
+/// The largest window. It exceeds a batch, so it limits nothing.
 const WINDOW_MAX: usize = 64 << 20;
 
-/// Whoever asked within this time counts as asking.
+/// An owner counts as active for this long after a request.
 pub(crate) const RECENT: Duration = Duration::from_secs(1);
 
-/// What somebody wants is looked at anew after this time.
+/// An owner's demand is measured over this period.
 const DEMAND_LASTS: Duration = Duration::from_millis(250);
-/// The shortest round is measured anew after so many of its kind, and not before this time.
+/// The shortest round is remeasured after this many rounds, but not before `EPOCH_MIN`.
 const EPOCH_ROUNDS: u32 = 256;
 const EPOCH_MIN: Duration = Duration::from_secs(2);
 
-/// Somebody who takes turns.
+/// A local client bucket or a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Owner(usize);
 
 impl Owner {
-    /// A client of this node, or those that share its lane.
     pub(crate) fn client(lane: usize) -> Self {
         Self(lane)
     }
 
-    /// All clients of a peer.
     pub(crate) fn peer(peer: ReplicaId) -> Self {
         Self(LANES + usize::from(peer.number()) % LANES)
     }
@@ -64,35 +57,35 @@ impl Owner {
 #[derive(Debug)]
 struct Probe {
     owner: Owner,
-    /// What has landed of its owner when it has.
+    /// The round ends when the owner's completed bytes reach this total.
     through: u64,
     begin: Time,
 }
 
-/// The most bytes that somebody wanted to have under way, since it asked at this time.
+/// The most bytes that an owner has wanted in flight since `since`.
 #[derive(Clone, Copy, Debug)]
 struct Demand {
     bytes: u64,
     since: Time,
 }
 
-/// The window.
+/// The window and each owner's in-flight bytes.
 #[derive(Debug)]
 pub(crate) struct InflightWindow {
     admission: Arc<Admission>,
-    /// Bytes that each owner ever had on the way.
+    /// Total bytes sent, by owner.
     taken: Vec<u64>,
-    /// Those of peers that have arrived in the log. Of clients the lanes know it.
+    /// Total bytes completed, by peer. `admission` counts those of local clients.
     landed: Vec<u64>,
-    /// Who asked last, and who did last of all others.
+    /// The most recent requester; `other` is the most recent one besides it.
     last: Option<(Owner, Time)>,
     other: Option<(Owner, Time)>,
     window: usize,
     /// By owner.
     demands: Vec<Option<Demand>>,
-    /// The least of those who asked lately, or less.
-    modest: u64,
-    /// Somebody was held back since the last round was measured.
+    /// A lower bound on the smallest demand of the active owners.
+    smallest_demand: u64,
+    /// An owner was held back since the last measured round.
     limited: bool,
     probe: Option<Probe>,
     shortest: Option<Duration>,
@@ -109,7 +102,7 @@ impl InflightWindow {
             other: None,
             window: WINDOW_MIN,
             demands: vec![None; 2 * LANES],
-            modest: 0,
+            smallest_demand: 0,
             limited: false,
             probe: None,
             shortest: None,
@@ -117,12 +110,11 @@ impl InflightWindow {
         }
     }
 
-    /// Where clients wait for answers.
     pub(crate) fn admission(&self) -> &Arc<Admission> {
         &self.admission
     }
 
-    /// Somebody asks.
+    /// Records a request.
     pub(crate) fn asks(&mut self, owner: Owner, now: Time) {
         if let Some(last) = self.last
             && last.0 != owner
@@ -133,46 +125,46 @@ impl InflightWindow {
         let demand = &mut self.demands[owner.0];
         if demand.is_none_or(|demand| now.since(demand.since) > DEMAND_LASTS) {
             *demand = Some(Demand { bytes: 0, since: now });
-            self.modest = 0;
+            self.smallest_demand = 0;
         }
     }
 
-    /// Whether so many bytes more may be on their way.
+    /// Whether the owner may send this many more bytes.
     pub(crate) fn has_room(&mut self, owner: Owner, bytes: usize, now: Time) -> bool {
-        if !self.others_ask(owner, now) {
+        if !self.is_contended(owner, now) {
             return true;
         }
-        let under_way = self.under_way(owner);
+        let in_flight = self.in_flight(owner);
         let window = if owner.0 < LANES { self.window } else { self.window * PEER_WINDOWS };
-        let wanted = under_way + bytes as u64;
+        let wanted = in_flight + bytes as u64;
         if let Some(demand) = &mut self.demands[owner.0] {
             demand.bytes = demand.bytes.max(wanted);
         }
-        let has_room = under_way == 0 || wanted <= (window as u64).max(2 * self.modest);
+        let has_room = in_flight == 0 || wanted <= (window as u64).max(2 * self.smallest_demand);
         self.limited |= !has_room;
         has_room
     }
 
-    /// So many bytes are on their way.
+    /// Counts bytes as in flight.
     pub(crate) fn take(&mut self, owner: Owner, bytes: usize, now: Time) {
         self.taken[owner.0] += bytes as u64;
-        if self.probe.is_none() && self.others_ask(owner, now) {
+        if self.probe.is_none() && self.is_contended(owner, now) {
             self.probe = Some(Probe { owner, through: self.taken[owner.0], begin: now });
         }
     }
 
-    /// What a peer had on its way is in the log, or will not be.
-    pub(crate) fn land_of_peer(&mut self, peer: ReplicaId, bytes: u64) {
+    /// Counts a peer's bytes as completed or refused.
+    pub(crate) fn complete_for_peer(&mut self, peer: ReplicaId, bytes: u64) {
         let Owner(place) = Owner::peer(peer);
         self.landed[place - LANES] += bytes;
     }
 
-    /// Nothing of any peer is on its way any more.
+    /// Counts all peers' bytes as completed.
     pub(crate) fn forget_peers(&mut self) {
         self.landed.copy_from_slice(&self.taken[LANES..]);
     }
 
-    /// Looks whether a round is over, and fits the window to the time that it took.
+    /// If the measured round has ended, adapts the window to its duration.
     pub(crate) fn measure(&mut self, now: Time) {
         let Some(probe) = &self.probe else { return };
         if self.landed(probe.owner) < probe.through {
@@ -197,18 +189,18 @@ impl InflightWindow {
                 .iter()
                 .flatten()
                 .filter(|demand| now.since(demand.since) <= RECENT + DEMAND_LASTS);
-            self.modest = recent.map(|demand| demand.bytes).min().unwrap_or_default();
+            self.smallest_demand = recent.map(|demand| demand.bytes).min().unwrap_or_default();
         }
     }
 
-    fn others_ask(&self, owner: Owner, now: Time) -> bool {
+    fn is_contended(&self, owner: Owner, now: Time) -> bool {
         let others =
             if self.last.is_some_and(|last| last.0 == owner) { self.other } else { self.last };
         others.is_some_and(|(_, at)| now.since(at) <= RECENT)
     }
 
-    fn under_way(&self, owner: Owner) -> u64 {
-        // Those of a client that were answered before they were numbered never counted.
+    fn in_flight(&self, owner: Owner) -> u64 {
+        // Saturate: requests that failed before they were numbered were never counted as sent.
         self.taken[owner.0].saturating_sub(self.landed(owner))
     }
 
@@ -226,78 +218,78 @@ mod tests {
     const A: Owner = Owner(1);
     const B: Owner = Owner(2);
 
-    fn pace() -> InflightWindow {
+    fn limits() -> InflightWindow {
         InflightWindow::new(Arc::new(Admission::new(100)))
     }
 
     fn at(millis: u32) -> Time {
-        // The first epoch is over at once.
+        // The first epoch ends immediately.
         Time::ZERO.after(EPOCH_MIN + MILLI * millis)
     }
 
-    /// A round of as much as may be, at this time and for so long: how much that was.
-    fn round(pace: &mut InflightWindow, begin: Time, takes: Duration) -> usize {
+    /// Runs one round with a full window, and returns the bytes sent.
+    fn round(limits: &mut InflightWindow, begin: Time, takes: Duration) -> usize {
         let mut bytes = 0;
-        pace.asks(B, begin);
-        pace.asks(A, begin);
-        while bytes < WINDOW_MAX && pace.has_room(A, 64, begin) {
-            pace.take(A, 64, begin);
+        limits.asks(B, begin);
+        limits.asks(A, begin);
+        while bytes < WINDOW_MAX && limits.has_room(A, 64, begin) {
+            limits.take(A, 64, begin);
             bytes += 64;
         }
-        pace.measure(begin);
-        assert!(!pace.has_room(A, 64, begin), "nothing landed");
-        pace.admission.land(ClientBucket::of(1), bytes as u64);
-        pace.measure(begin.after(takes));
+        limits.measure(begin);
+        assert!(!limits.has_room(A, 64, begin), "nothing landed");
+        limits.admission.land(ClientBucket::of(1), bytes as u64);
+        limits.measure(begin.after(takes));
         bytes
     }
 
     #[test]
     fn whoever_asks_alone_has_room_for_all_and_others_count_for_a_time() {
-        let mut pace = pace();
-        pace.asks(A, at(0));
-        pace.take(A, WINDOW_MAX, at(0));
-        assert!(pace.has_room(A, WINDOW_MAX, at(0)));
-        pace.asks(B, at(1));
-        assert!(!pace.has_room(A, 1, at(1)), "both ask");
-        assert!(pace.has_room(B, WINDOW_MAX, at(1)), "that one has nothing under way");
-        pace.asks(A, at(2));
-        assert!(!pace.has_room(A, 1, at(1).after(RECENT)));
-        assert!(pace.has_room(A, 1, at(2).after(RECENT)), "the other one asks no more");
+        let mut limits = limits();
+        limits.asks(A, at(0));
+        limits.take(A, WINDOW_MAX, at(0));
+        assert!(limits.has_room(A, WINDOW_MAX, at(0)));
+        limits.asks(B, at(1));
+        assert!(!limits.has_room(A, 1, at(1)), "both ask");
+        assert!(limits.has_room(B, WINDOW_MAX, at(1)), "that one has nothing under way");
+        limits.asks(A, at(2));
+        assert!(!limits.has_room(A, 1, at(1).after(RECENT)));
+        assert!(limits.has_room(A, 1, at(2).after(RECENT)), "the other one asks no more");
     }
 
     #[test]
     fn the_window_grows_while_rounds_stay_short_and_shrinks_when_they_grow_longer() {
-        let mut pace = pace();
+        let mut limits = limits();
         let mut window = WINDOW_MIN;
         for step in 0..20 {
-            assert_eq!(round(&mut pace, at(2 * step), MILLI), window / 64 * 64);
+            assert_eq!(round(&mut limits, at(2 * step), MILLI), window / 64 * 64);
             window += window / 4;
-            assert_eq!(pace.window, window);
+            assert_eq!(limits.window, window);
         }
-        round(&mut pace, at(100), MILLI * 3 / 2);
-        assert!(pace.window > window, "that is little longer");
+        round(&mut limits, at(100), MILLI * 3 / 2);
+        assert!(limits.window > window, "that is little longer");
         for step in 0..20 {
-            round(&mut pace, at(200 + 20 * step), MILLI * 2);
+            round(&mut limits, at(200 + 20 * step), MILLI * 2);
         }
-        assert_eq!(pace.window, WINDOW_MIN, "and never less");
+        assert_eq!(limits.window, WINDOW_MIN, "and never less");
     }
 
     #[test]
     fn those_who_all_want_much_get_it_until_one_comes_who_wants_little() {
         const MUCH: usize = 32 * WINDOW_MIN;
-        let mut pace = pace();
-        // Each round takes much longer than the first, so that the window stays at its least.
+        let mut limits = limits();
+        // Later rounds are much slower than the first, so the window stays at its minimum.
         let mut round = |step: u32, wants: &[usize]| {
             let (begin, mut had) = (at(10 * step), vec![0; wants.len()]);
-            (0..wants.len()).for_each(|lane| pace.asks(Owner(lane), begin));
+            (0..wants.len()).for_each(|lane| limits.asks(Owner(lane), begin));
             for (lane, had) in had.iter_mut().enumerate() {
-                while *had < wants[lane] && pace.has_room(Owner(lane), 64, begin) {
-                    pace.take(Owner(lane), 64, begin);
+                while *had < wants[lane] && limits.has_room(Owner(lane), 64, begin) {
+                    limits.take(Owner(lane), 64, begin);
                     *had += 64;
                 }
-                pace.admission.land(ClientBucket::of(lane as u64), *had as u64);
+                limits.admission.land(ClientBucket::of(lane as u64), *had as u64);
             }
-            pace.measure(begin.after(MILLI * (1 + step).min(9)));
+            limits.measure(begin.after(MILLI * (1 + step).min(9)));
             had
         };
         assert_eq!(round(0, &[MUCH, MUCH]), [WINDOW_MIN; 2]);
@@ -310,48 +302,51 @@ mod tests {
 
     #[test]
     fn a_window_that_holds_nobody_back_does_not_grow() {
-        let mut pace = pace();
+        let mut limits = limits();
         for step in 0..10 {
-            pace.asks(B, at(step));
-            pace.asks(A, at(step));
-            assert!(pace.has_room(A, 64, at(step)));
-            pace.take(A, 64, at(step));
-            pace.admission.land(ClientBucket::of(1), 64);
-            pace.measure(at(step + 1));
+            limits.asks(B, at(step));
+            limits.asks(A, at(step));
+            assert!(limits.has_room(A, 64, at(step)));
+            limits.take(A, 64, at(step));
+            limits.admission.land(ClientBucket::of(1), 64);
+            limits.measure(at(step + 1));
         }
-        assert_eq!(pace.window, WINDOW_MIN);
+        assert_eq!(limits.window, WINDOW_MIN);
     }
 
     #[test]
     fn the_shortest_round_is_measured_anew_with_little_under_way() {
-        let mut pace = pace();
+        let mut limits = limits();
         for step in 0..10 {
-            round(&mut pace, at(2 * step), MILLI);
+            round(&mut limits, at(2 * step), MILLI);
         }
-        assert!(pace.window > 4 * WINDOW_MIN);
-        // The way is longer, for good.
+        assert!(limits.window > 4 * WINDOW_MIN);
+        // The round trip has become permanently longer.
         let later = at(20).after(EPOCH_MIN);
-        round(&mut pace, later, MILLI * 50);
-        assert_eq!((pace.window, pace.shortest), (WINDOW_MIN + WINDOW_MIN / 4, Some(MILLI * 50)));
-        round(&mut pace, later.after(MILLI * 100), MILLI * 50);
-        assert!(pace.window > WINDOW_MIN + WINDOW_MIN / 4, "what was long is usual");
+        round(&mut limits, later, MILLI * 50);
+        assert_eq!(
+            (limits.window, limits.shortest),
+            (WINDOW_MIN + WINDOW_MIN / 4, Some(MILLI * 50))
+        );
+        round(&mut limits, later.after(MILLI * 100), MILLI * 50);
+        assert!(limits.window > WINDOW_MIN + WINDOW_MIN / 4, "what was long is usual");
     }
 
     #[test]
     fn peers_have_windows_too_and_none_of_it_outlasts_a_reign() {
-        let mut pace = pace();
+        let mut limits = limits();
         let (peer, bytes) = (ReplicaId::new(1), PEER_WINDOWS * WINDOW_MIN);
         let owner = Owner::peer(peer);
         assert_ne!(owner, A);
-        pace.asks(A, at(0));
-        pace.asks(owner, at(0));
-        assert!(pace.has_room(owner, bytes, at(0)));
-        pace.take(owner, bytes, at(0));
-        assert!(!pace.has_room(owner, 1, at(0)));
-        pace.land_of_peer(peer, bytes as u64);
-        assert!(pace.has_room(owner, bytes, at(0)));
-        pace.take(owner, bytes, at(0));
-        pace.forget_peers();
-        assert!(pace.has_room(owner, bytes, at(0)));
+        limits.asks(A, at(0));
+        limits.asks(owner, at(0));
+        assert!(limits.has_room(owner, bytes, at(0)));
+        limits.take(owner, bytes, at(0));
+        assert!(!limits.has_room(owner, 1, at(0)));
+        limits.complete_for_peer(peer, bytes as u64);
+        assert!(limits.has_room(owner, bytes, at(0)));
+        limits.take(owner, bytes, at(0));
+        limits.forget_peers();
+        assert!(limits.has_room(owner, bytes, at(0)));
     }
 }

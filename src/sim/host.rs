@@ -16,7 +16,7 @@ use std::sync::{Arc, mpsc as std_mpsc};
 use futures::StreamExt;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::membership::{Change, Member};
-use paxos_core::output::{Counters, Glance, Status};
+use paxos_core::output::{Counters, Status, StatusSummary};
 use paxos_core::port::{Recovered, SnapshotStore, TransportEvent};
 use paxos_core::session::Bounds;
 use paxos_core::sim::{ClockReadings, Effect, Ending, Host, HostInit, Rng, Stimulus};
@@ -31,7 +31,7 @@ use crate::machine::StateMachine;
 use crate::mailbox::{ApplyMsg, SnapshotEvent, SnapshotJob, WorkerEvent};
 use crate::metrics::Meters;
 use crate::node::Node;
-use crate::node::builder::{Environment, Parts, Restored, assemble, revive};
+use crate::node::builder::{Environment, Parts, Restored, assemble, restore_at_startup};
 use crate::node::client::Client;
 use crate::options::NodeOptions;
 use crate::shared::Shared;
@@ -154,13 +154,13 @@ impl<M: StateMachine> SimHost<M> {
             Arc::new(Numbered { codec: Arc::clone(&common.codec), ledger: Arc::clone(&ledger) });
         let mut machine = Watched { id, machine, ledger: Arc::clone(&ledger) };
         let Restored { kept, shelf, store } =
-            Self::revive(snapshots, &mut recovered, &mut machine, common.sessions);
+            Self::restore_at_startup(snapshots, &mut recovered, &mut machine, common.sessions);
         let (jobs_tx_sender, jobs_tx) = std_mpsc::channel();
         let group = recovered.format.group;
         let shelf_of = store.map(|store| SnapshotWorker::new(store, group, image::Place::Here));
         let jobs_tx_sender = shelf_of.is_some().then_some(jobs_tx_sender);
         let (told_sender, told) = mpsc::unbounded_channel();
-        let ground = Environment {
+        let environment = Environment {
             clock: Arc::new(clock.clone()),
             transport: Box::new(transport),
             journal: Journal::queue(jobs_sender),
@@ -171,7 +171,7 @@ impl<M: StateMachine> SimHost<M> {
             done,
             recovered,
         };
-        let parts = assemble(ground, machine, codec, config, common.options.clone());
+        let parts = assemble(environment, machine, codec, config, common.options.clone());
         let Parts { node, mut driver, mut applier, shared } =
             parts.expect("what storage gave back is what was written");
         let looks = Arc::clone(&ledger);
@@ -208,7 +208,7 @@ impl<M: StateMachine> SimHost<M> {
     }
 
     /// Restores the machine as a real node does, and shows what came of it.
-    fn revive(
+    fn restore_at_startup(
         snapshots: Option<Box<dyn SnapshotStore>>,
         recovered: &mut Recovered,
         machine: &mut Watched<M>,
@@ -216,13 +216,14 @@ impl<M: StateMachine> SimHost<M> {
     ) -> Restored {
         let (id, ledger) = (machine.id, Arc::clone(&machine.ledger));
         ledger.begins(id);
-        let revived = revive(snapshots, recovered, machine, sessions, image::Place::Here);
-        let revived = poll_to_end(revived).expect("it waits for nothing outside");
-        let revived = revived.expect("the storage gave back a snapshot that is whole");
+        let restored =
+            restore_at_startup(snapshots, recovered, machine, sessions, image::Place::Here);
+        let restored = poll_to_end(restored).expect("it waits for nothing outside");
+        let restored = restored.expect("the storage gave back a snapshot that is whole");
         if let Some(meta) = &recovered.snapshot {
-            ledger.passed(id, meta.slot, &revived.kept.table);
+            ledger.passed(id, meta.slot, &restored.kept.table);
         }
-        revived
+        restored
     }
 
     fn take_in(&mut self, stimulus: Stimulus, effects: &mut Vec<Effect>) {
@@ -293,14 +294,13 @@ impl<M: StateMachine> SimHost<M> {
 
     /// The thread of the snapshots has its turn.
     fn go_aside(&mut self, effects: &mut Vec<Effect>) {
-        let brought = self.snapshots.turn();
-        if let Some(SnapshotEvent::Made(Ok(meta)) | SnapshotEvent::Finished(meta, Ok(()))) =
-            &brought
+        let event = self.snapshots.turn();
+        if let Some(SnapshotEvent::Made(Ok(meta)) | SnapshotEvent::Finished(meta, Ok(()))) = &event
         {
             effects.push(Effect::SnapshotKept(meta.clone()));
         }
-        if let Some(brought) = brought {
-            self.is_done(WorkerEvent::Brought(brought));
+        if let Some(event) = event {
+            self.is_done(WorkerEvent::Snapshot(event));
         }
     }
 
@@ -317,10 +317,10 @@ impl<M: StateMachine> SimHost<M> {
     /// What was handed out, or is in a snapshot that was jumped to, is not on its way into the log any more:
     /// it must not count against whoever sent it.
     fn require_landed(&self) {
-        let (lowest, handed) = (self.driver.oldest_in_flight(), self.driver.delivered());
+        let (lowest, delivered) = (self.driver.oldest_in_flight(), self.driver.delivered());
         assert!(
-            lowest.is_none_or(|slot| slot > handed),
-            "what was proposed in {lowest:?} has landed, and {handed} was handed out"
+            lowest.is_none_or(|slot| slot > delivered),
+            "what was proposed in {lowest:?} has landed, and {delivered} was handed out"
         );
     }
 
@@ -432,18 +432,18 @@ impl<M: StateMachine> Host for SimHost<M> {
     }
 
     fn status(&self) -> Status {
-        let Glance { applied, slots_being_applied, .. } = self.glance();
+        let StatusSummary { applied, slots_being_applied, .. } = self.glance();
         let mut status = self.driver.replica().status();
         (status.applied, status.slots_being_applied) = (applied, slots_being_applied);
         status
     }
 
-    fn glance(&self) -> Glance {
-        let handed = self.driver.delivered();
+    fn glance(&self) -> StatusSummary {
+        let delivered = self.driver.delivered();
         // As the node's own status: its task hears of it when it wakes next.
-        let applied = self.shared.applied().min(handed);
-        let slots_being_applied = handed.distance_from(applied) as usize;
-        Glance { applied, slots_being_applied, ..self.driver.replica().glance() }
+        let applied = self.shared.applied().min(delivered);
+        let slots_being_applied = delivered.distance_from(applied) as usize;
+        StatusSummary { applied, slots_being_applied, ..self.driver.replica().summary() }
     }
 
     fn counters(&self) -> Counters {

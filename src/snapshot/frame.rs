@@ -157,7 +157,7 @@ mod tests {
     use super::*;
     use paxos_core::ids::{LogClock, ReplicaId};
     use paxos_core::membership::Membership;
-    use paxos_core::snapshot::Governs;
+    use paxos_core::snapshot::EffectiveMembership;
 
     fn frames(group: GroupId) -> Vec<SnapshotFrame> {
         let name = Name { slot: Slot::new(7), digest: ImageDigest(1 << 90) };
@@ -166,7 +166,7 @@ mod tests {
             group,
             slot: Slot::new(7),
             clock: LogClock::from_millis(3),
-            governs: vec![Governs { from: Slot::FIRST, membership }],
+            governs: vec![EffectiveMembership { from: Slot::FIRST, membership }],
             bytes: 11,
             digest: ImageDigest(4),
         };

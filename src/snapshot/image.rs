@@ -248,7 +248,7 @@ mod tests {
     use paxos_core::ids::{GroupId, ReplicaId, RequestNumber, SessionId, SessionTtl};
     use paxos_core::membership::Membership;
     use paxos_core::port::StorageError;
-    use paxos_core::snapshot::Governs;
+    use paxos_core::snapshot::EffectiveMembership;
 
     struct Held(Bytes, usize);
 
@@ -273,7 +273,7 @@ mod tests {
             group: GroupId::default(),
             slot: Slot::new(9),
             clock: LogClock::default(),
-            governs: vec![Governs { from: Slot::FIRST, membership }],
+            governs: vec![EffectiveMembership { from: Slot::FIRST, membership }],
             bytes: image.len() as u64,
             digest: hasher.finish(),
         }

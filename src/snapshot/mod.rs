@@ -15,7 +15,7 @@ pub(crate) mod tests {
 
     use paxos_core::ids::{GroupId, LogClock, ReplicaId, Slot};
     use paxos_core::membership::Membership;
-    use paxos_core::snapshot::{Governs, ImageDigest, SnapshotMeta};
+    use paxos_core::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 
     /// A snapshot of this slot, with an image of so many bytes.
     pub(crate) fn meta(slot: u64, bytes: u64) -> SnapshotMeta {
@@ -24,7 +24,7 @@ pub(crate) mod tests {
             group: GroupId::default(),
             slot: Slot::new(slot),
             clock: LogClock::default(),
-            governs: vec![Governs { from: Slot::FIRST, membership }],
+            governs: vec![EffectiveMembership { from: Slot::FIRST, membership }],
             bytes,
             digest: ImageDigest(u128::from(slot)),
         }

@@ -1,9 +1,8 @@
-//! What nodes say to each other beside the protocol: forwarded commands and their fate, read points, and
-//! what each says of itself.
+//! Frames that nodes exchange outside the core protocol: forwarded commands, read indexes,
+//! announcements and digests. [`encode`] shows the layout.
 //!
-//! Owns: [`HostFrame`] and its bytes. Little-endian, versioned; drawn at [`encode`].
-//! Invariants: decoding never panics and never allocates by a claimed length; payloads stay slices
-//! of the received buffer.
+//! Decoding never panics and never allocates by a claimed length. Payloads stay slices of the
+//! received buffer.
 
 use core::time::Duration;
 
@@ -16,37 +15,34 @@ use paxos_core::value::{Batch, Level, Value};
 use crate::history::HistoryFrame;
 use crate::machine::StateDigest;
 
-/// The version of these frames.
 const VERSION: u8 = 2;
-/// Commands longer than this travel as a chunk of their own.
+/// A batch of at least this size is sent as a separate chunk instead of being copied.
 const CHUNK_MIN: usize = 1024;
 
-/// Why a leader certainly did not and never will propose what was forwarded to it.
+/// The reason why a leader will never propose a forwarded batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Refusal {
-    /// It does not lead.
     NotLeader,
-    /// Too much waits there already.
+    /// Its queue of forwarded commands is full.
     Busy,
-    /// The frame exceeds the leader's batches.
+    /// The frame exceeds its batch size.
     TooLarge,
-    /// The leader's log has no space.
     StorageFull,
 }
 
-/// What of a node's tunables matters to others.
+/// The settings of a node that affect its peers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct PeerConfig {
     pub(crate) heartbeat_interval: Duration,
     pub(crate) election_timeout: Duration,
-    /// The largest frame that its transport takes, and the largest message that it may send.
+    /// Its transport's largest frame; `message_bytes` is the largest message that it sends.
     pub(crate) frame_bytes: u64,
     pub(crate) message_bytes: u64,
     /// The largest batch that it proposes.
     pub(crate) batch_bytes: u64,
-    /// How many bytes of values it has in flight as leader, or takes before its disk has them.
+    /// Its limit on bytes in flight as leader, and on unwritten bytes as follower.
     pub(crate) window_bytes: u64,
-    /// After how many slots states are compared.
+    /// Its interval between state digests.
     pub(crate) digest_slots: u64,
 }
 
@@ -61,109 +57,57 @@ pub(crate) struct Reading {
     pub(crate) leads: bool,
 }
 
-/// A frame of the host's channel.
+/// A frame on the host channel. In a request `origin` is the sender's incarnation; in a reply it is
+/// that of the node that asked, and `sequence` repeats the request's.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum HostFrame {
-    /// Commands of the sender's clients, for the leader to propose in one slot.
+    /// Commands for the leader to propose in one slot.
     Forward {
-        /// The sender's life.
         origin: Incarnation,
-        /// The life of the receiver that they are for: a later one must not propose them, as the
-        /// earlier one may have.
+        /// The leader's incarnation. A later one must not propose the commands, as this one may
+        /// have.
         target: Incarnation,
-        /// Numbers the sender's frames of this life, from 1, over all leaders.
+        /// Counts this incarnation's frames from 1, across all leaders.
         sequence: u64,
-        /// The commands in their envelopes.
         batch: Batch,
     },
-    /// They are proposed. A hint: the sender sees them applied by itself.
-    Taken {
-        /// The life of the receiver.
-        origin: Incarnation,
-        /// Which frame.
-        sequence: u64,
-        /// In which slot.
-        slot: Slot,
-        /// Under which ballot.
-        ballot: Ballot,
-    },
-    /// The sender has reads, and asks the leader for a read point.
-    AskPoint {
-        /// The sender's life.
-        origin: Incarnation,
-        /// Numbers the attempts of that life: each is made once.
-        sequence: u64,
-    },
-    /// A state that has applied this slot answers reads that were asked before the question.
-    Point {
-        /// The life of the receiver.
-        origin: Incarnation,
-        /// Which question.
-        sequence: u64,
-        /// The read point.
-        slot: Slot,
-    },
-    /// The sender cannot name a read point.
-    NoPoint {
-        /// The life of the receiver.
-        origin: Incarnation,
-        /// Which question.
-        sequence: u64,
-    },
-    /// What the sender's state was after a slot.
+    /// Reply: the commands were proposed. Only a hint, since the sender sees them applied.
+    Taken { origin: Incarnation, sequence: u64, slot: Slot, ballot: Ballot },
+    /// Asks the leader for a read index.
+    AskPoint { origin: Incarnation, sequence: u64 },
+    /// Reply: the read index for all reads that began before the request.
+    Point { origin: Incarnation, sequence: u64, slot: Slot },
+    /// Reply: the sender cannot provide a read index.
+    NoPoint { origin: Incarnation, sequence: u64 },
+    /// The digest of the sender's state after a slot.
     Mark {
-        /// The sender's life.
         origin: Incarnation,
-        /// Which slot. Stands where others have the sequence.
         slot: Slot,
-        /// The digest of its state.
         digest: StateDigest,
-        /// Whether the sender has not heard the receiver's digest of that slot.
+        /// The sender wants the receiver's digest of that slot.
         asks: bool,
     },
     /// A step in comparing the committed histories.
-    History {
-        /// The sender's incarnation.
-        origin: Incarnation,
-        frame: HistoryFrame,
-    },
-    /// What the sender's release knows. One that does not know this frame drops it.
+    History { origin: Incarnation, frame: HistoryFrame },
+    /// The features and log level of the sender's release. An older release drops this frame.
     Announce {
-        /// The sender's life.
         origin: Incarnation,
-        /// What is optional between nodes, one bit each. Stands where others have the sequence.
+        /// One bit per optional feature.
         features: u64,
-        /// Up to which level it can read the log.
+        /// The highest log level that it supports.
         known: Level,
-        /// Whether the sender has not heard the receiver's.
+        /// The sender wants the receiver's announcement.
         asks: bool,
     },
-    /// How the sender is set, as far as that matters to others.
-    Tunables {
-        /// The sender's life.
-        origin: Incarnation,
-        /// Its tunables.
-        tunables: PeerConfig,
-    },
+    /// The sender's settings.
+    Tunables { origin: Incarnation, tunables: PeerConfig },
     /// The sender's clocks.
-    Clock {
-        /// The sender's incarnation.
-        origin: Incarnation,
-        /// What they show.
-        reading: Reading,
-    },
-    /// They are certainly not proposed, and never will be by this life.
-    Refused {
-        /// The life of the receiver.
-        origin: Incarnation,
-        /// Which frame.
-        sequence: u64,
-        /// Why.
-        reason: Refusal,
-    },
+    Clock { origin: Incarnation, reading: Reading },
+    /// Reply: this incarnation has not proposed the commands and never will.
+    Refused { origin: Incarnation, sequence: u64, reason: Refusal },
 }
 
-/// The bytes of a frame:
+/// Encodes a frame, little-endian:
 ///
 /// ```text
 /// version u8 · kind u8 · zero u16 · zero u32 · group u64 · origin u64 · sequence u64
@@ -251,7 +195,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
     vec![head.freeze()]
 }
 
-/// Reads a frame; `None` if it is not one of this version and group.
+/// Decodes a frame; `None` if it is malformed or of another version or group.
 pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
     let rest = &mut bytes;
     let [version, kind, zeros @ ..] = take::<8>(rest)?;
@@ -322,7 +266,7 @@ fn reading(wall: u64, rest: &mut Bytes) -> Option<Reading> {
     Some(Reading { wall, log, highest, leads: flag(rest)? })
 }
 
-/// A tunable of centuries is one of some centuries less.
+/// Saturates at about 584 years.
 fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }

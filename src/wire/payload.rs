@@ -1,22 +1,18 @@
-//! Several commands of the state machine in the place of one (the book's Request Batch, made by the client).
-//!
-//! Owns: [`Payload`], what a client's command gives the state machine, and the bytes between the commands of a group.
-//! Knows neither log nor sessions.
-//! Source: protocol.md §13, rule S9; formats/log.md, section "Sessions".
+//! The payload of a log command: one state machine command, or a group of them (protocol.md, S9).
 
 use bytes::{BufMut, Bytes};
 use paxos_core::codec::COMMAND_HEADER_LEN;
 
 use crate::codec::{CodecError, CommandCodec, Encoded};
 
-/// The bytes of a command's length, before it.
+/// The size of the length prefix of each command in a group.
 const LENGTH: usize = 4;
 
-/// What a command gives the state machine.
+/// The encoded command or commands for the state machine.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Payload {
     pub(crate) bytes: Bytes,
-    /// Whether these are the bytes of several, each after its length.
+    /// Whether `bytes` holds several length-prefixed commands.
     pub(crate) is_group: bool,
 }
 
@@ -25,7 +21,7 @@ impl Payload {
         Self { bytes, is_group: false }
     }
 
-    /// Encodes a command, and sees that it can be read back.
+    /// Encodes a command and checks that it decodes.
     pub(crate) fn encode<C: 'static>(
         codec: &dyn CommandCodec<C>,
         command: &C,
@@ -34,7 +30,7 @@ impl Payload {
         Self::one(bytes).checked(codec)
     }
 
-    /// Encodes several, in their order, and sees that they can be read back.
+    /// Encodes a group of commands and checks that they decode.
     pub(crate) fn group<C: 'static>(
         codec: &dyn CommandCodec<C>,
         commands: &[C],
@@ -62,7 +58,7 @@ impl Payload {
     }
 }
 
-/// The bytes of each command that these hold; nothing follows an error.
+/// Splits a payload into its commands. Ends after the first error.
 pub(crate) fn parts(
     bytes: &Bytes,
     is_group: bool,
@@ -88,8 +84,8 @@ pub(crate) fn parts(
     })
 }
 
-/// The bytes that the commands of a payload take in the log: each counts as if it stood there by itself, so that a
-/// group is not more work than a batch may be.
+/// Returns a payload's size for the batch limit. Each command of a group is charged a header, so a
+/// group is no more work than a batch.
 pub(crate) fn weight(payload: &Payload) -> usize {
     let count = if payload.is_group { parts(&payload.bytes, true).count() } else { 1 };
     payload.bytes.len() + count.max(1) * COMMAND_HEADER_LEN

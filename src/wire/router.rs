@@ -1,19 +1,20 @@
-//! Which frame a message becomes, and in which lane it waits (the book's Single-Socket Channel, its
-//! sender's side).
+//! Encodes a protocol message as a frame and picks its transport lane.
 //!
-//! Owns: the choice of lane and coalescing key by kind of message. Knows no transport's state.
-//! Invariants: a message is encoded once, whoever gets it; nothing large waits in the control lane;
-//! only what a newer one of its kind makes void is coalesced.
+//! # Invariants
+//!
+//! - A message is encoded once, however many peers receive it.
+//! - No large frame uses the control lane.
+//! - Frames are coalesced only if a newer one of the same kind supersedes them.
 
 use paxos_core::codec;
 use paxos_core::ids::GroupId;
 use paxos_core::message::{Body, Message};
 use paxos_core::port::{Channel, CoalesceKey, Frame, Lane};
 
-/// What is larger than this leaves the lane of its small kind: control for log, log for bulk.
+/// A larger message moves from the control lane to the log lane, or from the log lane to the bulk
+/// lane.
 pub(crate) const SMALL_MAX: usize = 64 << 10;
 
-/// The frame of a message.
 pub(crate) fn frame(message: &Message) -> Frame {
     let chunks = codec::encode(message);
     let mut frame = Frame { lane: Lane::Control, key: None, channel: Channel::Core, chunks };
@@ -25,7 +26,7 @@ pub(crate) fn frame(message: &Message) -> Frame {
 fn place(body: &Body, group: GroupId, large: bool) -> (Lane, Option<CoalesceKey>) {
     let key = |kind| Some(CoalesceKey(group.number() << 1 | kind));
     match body {
-        // A newer watermark, or heartbeat, says all that an older one did.
+        // A newer watermark or heartbeat supersedes an older one.
         Body::Commit(_) => (Lane::Control, key(0)),
         Body::Heartbeat(_) => (Lane::Control, key(1)),
         Body::Promise(_) if large => (Lane::Log, None),

@@ -1,12 +1,15 @@
-//! Chosen values to replies, in order, on a task of its own.
+//! The apply task: passes chosen values to the state machine and replies to clients.
 //!
-//! Owns: the state machine, the table of sessions, the waiting list, and the last applied slot. Knows
-//! no protocol.
-//! Invariants: (1) slots are applied in order, each once in a life, and to a state machine that
-//! includes some already the rest of them; a snapshot takes its place in that order; (2) a command whose bytes do not
-//! decode, or a panic of the state machine but for one in a query, stops the node: nothing after it is applied;
-//! (3) whoever waits is answered after the state machine returned, never before; (4) waiting
-//! requests time out while the state machine works, as long as it yields.
+//! It owns the state machine, the session table and the waiting list.
+//!
+//! # Invariants
+//!
+//! - Slots are applied in order, once per incarnation. Slots that the state machine already
+//!   includes are skipped, and a snapshot is restored at its place in that order.
+//! - An undecodable command or a panic of the state machine, except in a query, stops the node
+//!   before anything else is applied.
+//! - A client gets its reply only after the state machine has returned.
+//! - Requests time out even while the state machine is working, as long as it yields.
 
 use core::future::poll_fn;
 use core::time::Duration;
@@ -37,21 +40,21 @@ use crate::snapshot::image::{self, Head};
 use crate::wire::replay::{self, Stack};
 use crate::worker::dedup::{Dedup, Disposition, SessionState, Unsupported};
 
-/// How often waiting requests are looked through for those that gave up: how late a timeout may be.
+/// The interval between sweeps for timed-out requests, and so the precision of timeouts.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-/// Every so many sweeps those whose client is gone are forgotten too.
+/// Every this many sweeps, requests whose caller has gone are dropped too.
 const SWEEPS_PER_FULL: u32 = 10;
 
-/// For so long values are applied, and queries answered, in a row while the node's own task may wait for the same thread: its
-/// heartbeats are late by this and by one call of the state machine at most.
+/// The time slice after which this task yields. If the driver shares its thread, heartbeats are
+/// late by at most this plus one call of the state machine.
 const TURN: Duration = Duration::from_micros(250);
 
 type Answer<T> = oneshot::Sender<Result<T, ClientError>>;
 
-/// Who is told what the state machine replied to a command, or to a group of them.
+/// The reply channel of a command or a group of commands.
 pub(crate) type Replied<T> = oneshot::Sender<Result<Applied<T>, Failed>>;
 
-/// Why a command has no reply, with its number if that may be of use.
+/// A command's error, with its ticket if it can be retried.
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub(crate) error: ClientError,
@@ -64,18 +67,18 @@ impl From<ClientError> for Failed {
     }
 }
 
-/// Who waits for what of a state machine.
+/// The reply channel of a request, by kind.
 pub(crate) enum ReplyTo<M: StateMachine> {
     Command(Replied<M::Reply>),
     Group(Replied<Vec<M::Reply>>),
-    /// Waits for a session to be opened or closed.
+    /// Opening or closing a session.
     Session(Answer<Slot>),
     Query(Box<(M::Query, Answer<M::Answer>)>),
 }
 
 impl<M: StateMachine> Waiter for ReplyTo<M> {
     fn fail(self, error: ClientError, ticket: Option<Ticket>) {
-        // A client that is gone does not mind.
+        // The caller may have stopped waiting.
         match self {
             Self::Command(answer) => drop(answer.send(Err(Failed { error, ticket }))),
             Self::Group(answer) => drop(answer.send(Err(Failed { error, ticket }))),
@@ -94,10 +97,10 @@ impl<M: StateMachine> Waiter for ReplyTo<M> {
     }
 }
 
-/// Is shown the table of sessions after each slot.
+/// Called with the session table after each slot.
 pub(crate) type SessionObserver = Box<dyn FnMut(Slot, &SessionTable) + Send>;
 
-/// What is done in order.
+/// Work that must happen in log order.
 #[derive(Debug)]
 enum Work {
     Value(Slot, Value),
@@ -105,38 +108,38 @@ enum Work {
     Restore(SnapshotMeta, Image),
 }
 
-/// The task.
+/// The state of the apply task.
 pub(crate) struct Applier<M: StateMachine> {
     machine: M,
-    /// The last slot that the machine included when it was made.
+    /// The state machine's own applied slot at startup.
     included: Slot,
-    pub(crate) once: Dedup,
-    /// Whoever looks on; nobody but a simulator does.
+    pub(crate) dedup: Dedup,
+    /// Used only by the simulator.
     pub(crate) observer: Option<SessionObserver>,
     codec: Arc<dyn CommandCodec<M::Command>>,
     client: ClientId,
     applied: Slot,
-    /// The last slot that the machine was not told of.
+    /// The last skipped slot that the state machine has not been told about.
     skipped: Option<Slot>,
-    side: ApplyInbox<ReplyTo<M>>,
+    inbox: ApplyInbox<ReplyTo<M>>,
     done: mpsc::UnboundedSender<WorkerEvent>,
-    /// Of the batch that is being answered.
+    /// The session requests answered in the current batch.
     finished: Vec<Place>,
 }
 
-/// What goes on beside the state machine's work.
+/// The messages, waiters and timeouts that are handled while the state machine works.
 struct ApplyInbox<W> {
     items: mpsc::UnboundedReceiver<ApplyMsg<W>>,
     taken: Vec<ApplyMsg<W>>,
     work: VecDeque<Work>,
     wake: bool,
     waiters: Waiters<W>,
-    /// Reads that wait for their read point to be applied.
+    /// Reads waiting for their read index to be applied.
     reads: BTreeMap<Slot, VecDeque<Waiting<W>>>,
     clock: Arc<dyn Clock>,
-    /// Rings when waiting requests are to be looked through.
+    /// Fires when the next sweep is due.
     alarm: Box<dyn Alarm>,
-    /// Since when no other task had this thread.
+    /// The start of the current time slice.
     turn: Time,
     swept: Time,
     sweeps: u32,
@@ -144,7 +147,8 @@ struct ApplyInbox<W> {
     shared: Arc<Shared>,
 }
 
-/// Restores the state machine, unless it includes as much already, and gives what is kept beside it. Rule U2.
+/// Restores the state machine from an image, unless it already includes it, and returns the image's
+/// session state. Rule U2.
 pub(crate) async fn recall<M: StateMachine>(
     machine: &mut M,
     included: Slot,
@@ -183,17 +187,17 @@ impl<M: StateMachine> Applier<M> {
         let included = machine.applied();
         shared.set_level(kept.level);
         let (known, meters) = (Level::known(machine.level()), Arc::clone(&shared.meters));
-        let once = Dedup::new(kept, known, codec.nesting_max(), meters);
+        let dedup = Dedup::new(kept, known, codec.nesting_max(), meters);
         Self {
             machine,
             included,
-            once,
+            dedup,
             observer: None,
             codec,
             client,
             applied,
             skipped: None,
-            side: ApplyInbox {
+            inbox: ApplyInbox {
                 items,
                 taken: Vec::new(),
                 work: VecDeque::new(),
@@ -213,27 +217,27 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    /// Applies until the node stops, or the state machine cannot go on. Where its calls are not said to be guarded
-    /// one by one, as those of the codec and [`StateMachine::skipped`], a panic of theirs ends the node here.
+    /// Runs until the node stops or the state machine fails. Catches the panics that no individual
+    /// call catches, such as those of the codec and of [`StateMachine::skipped`].
     pub(crate) async fn run(self) {
         let done = self.done.clone();
         if let Err(panic) = AssertUnwindSafe(self.work()).catch_unwind().await {
             let what = format!("the state machine: {}", panic_message(panic.as_ref()));
-            // The node's task may have ended for another reason.
+            // The driver may have stopped already.
             let _ = done.send(WorkerEvent::Failed(StopReason::Panicked(what)));
         }
     }
 
     async fn work(mut self) {
-        while !self.side.ended {
-            self.side.listen().await;
+        while !self.inbox.ended {
+            self.inbox.listen().await;
             let applied = match self.apply_all().await {
                 Ok(()) => self.answer_reads().await,
                 Err(reason) => Err(reason),
             };
             if let Err(reason) = applied {
-                self.side.stop();
-                // The node's task may have ended for another reason.
+                self.inbox.stop();
+                // The driver may have stopped already.
                 let _ = self.done.send(WorkerEvent::Failed(reason));
                 return;
             }
@@ -241,29 +245,29 @@ impl<M: StateMachine> Applier<M> {
     }
 
     async fn apply_all(&mut self) -> Result<(), StopReason> {
-        if self.side.work.is_empty() {
+        if self.inbox.work.is_empty() {
             return Ok(());
         }
-        while let Some(work) = self.side.work.pop_front() {
+        while let Some(work) = self.inbox.work.pop_front() {
             match work {
-                // It was on its way when a snapshot that includes it was restored.
+                // A snapshot restored in the meantime includes this slot.
                 Work::Value(slot, _) if slot <= self.applied => continue,
                 Work::Value(slot, value) => self.apply_value(slot, &value).await?,
-                Work::Image { above } => self.give_image(above).await?,
+                Work::Image { above } => self.send_image(above).await?,
                 Work::Restore(meta, image) => self.restore(meta, image).await?,
             }
-            self.side.release();
-            self.side.shared.set_applied(self.applied);
+            self.inbox.release();
+            self.inbox.shared.set_applied(self.applied);
             self.answer_reads().await?;
-            if !self.side.work.is_empty() {
-                self.side.yield_now().await;
+            if !self.inbox.work.is_empty() {
+                self.inbox.yield_now().await;
             }
         }
-        self.tell_skipped();
+        self.report_skipped();
         let applied = self.applied;
-        let shared = &self.side.shared;
+        let shared = &self.inbox.shared;
         shared.events.send_modify(|state| state.applied = applied);
-        if core::mem::take(&mut self.side.wake) {
+        if core::mem::take(&mut self.inbox.wake) {
             shared.wake();
         }
         Ok(())
@@ -277,101 +281,100 @@ impl<M: StateMachine> Applier<M> {
         }
         self.applied = slot;
         if let Some(observer) = &mut self.observer {
-            observer(slot, self.once.table());
+            observer(slot, self.dedup.table());
         }
-        self.side.waiters.settle(slot);
-        if slot.number().is_multiple_of(self.side.shared.digest_slots) {
+        self.inbox.waiters.settle(slot);
+        if slot.number().is_multiple_of(self.inbox.shared.digest_slots) {
             self.mark()?;
         }
         Ok(())
     }
 
-    /// Tells the node's task the digest of the present state, if it is that of the last applied slot.
-    /// Rule H1.
+    /// Sends the state's digest to the driver, unless the state machine is ahead of the applied
+    /// slot. Rule H1.
     fn mark(&mut self) -> Result<(), StopReason> {
         let slot = self.applied;
         if slot < self.included {
             return Ok(());
         }
-        self.tell_skipped();
+        self.report_skipped();
         let machine = AssertUnwindSafe(&self.machine);
         let digest = catch_unwind(|| machine.digest()).map_err(|panic| {
             let what = format!("in a digest: {}", panic_message(panic.as_ref()));
             StopReason::Apply { slot, what }
         })?;
         if let Some(digest) = digest {
-            // The node's task may have ended.
-            let _ = self.done.send(WorkerEvent::Marked(SlotDigest { slot, digest }));
+            // The driver may have stopped already.
+            let _ = self.done.send(WorkerEvent::Digest(SlotDigest { slot, digest }));
         }
         Ok(())
     }
 
-    /// Gives the node's task an image of the present state.
-    async fn give_image(&mut self, above: Slot) -> Result<(), StopReason> {
-        self.tell_skipped();
+    /// Sends an image of the current state to the driver.
+    async fn send_image(&mut self, above: Slot) -> Result<(), StopReason> {
+        self.report_skipped();
         let slot = self.applied;
         let given = if slot <= above {
             ImageResult::Unchanged
         } else if slot < self.included {
-            // Its own state is that of a later slot.
             ImageResult::Nothing(format!("the state machine is ahead, at {}", self.included))
         } else {
-            let image = self.side.drive(self.machine.snapshot()).await;
+            let image = self.inbox.drive(self.machine.snapshot()).await;
             let what = |what| StopReason::Apply { slot, what: format!("in a snapshot: {what}") };
             match image.map_err(what)? {
                 Ok(image) => ImageResult::Image(
-                    Head::of(slot, self.once.table(), self.once.level()),
+                    Head::of(slot, self.dedup.table(), self.dedup.level()),
                     Image(image),
                 ),
                 Err(error) => ImageResult::Nothing(error.to_string()),
             }
         };
-        // The node's task may have ended.
+        // The driver may have stopped already.
         let _ = self.done.send(WorkerEvent::Given(given));
         Ok(())
     }
 
-    /// Takes the place of the slots up to the snapshot's, unless they are applied.
+    /// Restores a snapshot, unless its slots are already applied.
     async fn restore(&mut self, meta: SnapshotMeta, image: Image) -> Result<(), StopReason> {
         let slot = meta.slot;
         if slot > self.applied {
             let failed = |what: String| StopReason::Restore { slot, what };
-            let bounds = self.once.table().bounds();
+            let bounds = self.dedup.table().bounds();
             let restored = recall(&mut self.machine, self.included, &meta, image, bounds);
-            let kept = self.side.drive(restored).await.map_err(failed)?;
-            self.once.jump(kept.map_err(|error| failed(error.to_string()))?);
-            self.side.shared.set_level(self.once.level());
+            let kept = self.inbox.drive(restored).await.map_err(failed)?;
+            self.dedup.jump(kept.map_err(|error| failed(error.to_string()))?);
+            self.inbox.shared.set_level(self.dedup.level());
             self.applied = slot;
-            // It knows that it includes them.
+            // The restored state includes the skipped slots.
             self.skipped = None;
-            self.side.waiters.skip(slot);
+            self.inbox.waiters.skip(slot);
             if let Some(observer) = &mut self.observer {
-                observer(slot, self.once.table());
+                observer(slot, self.dedup.table());
             }
         }
-        // The node's task may have ended.
+        // The driver may have stopped already.
         let _ = self.done.send(WorkerEvent::Restored(meta));
         Ok(())
     }
 
-    /// Decides which commands of the batch are for the state machine, and tells it of a level. Rule U2.
+    /// Deduplicates a batch's commands, and reports a raised level to the state machine. Rule U2.
     fn decide(&mut self, slot: Slot, batch: &paxos_core::value::Batch) -> Result<(), StopReason> {
-        let before = self.once.level();
+        let before = self.dedup.level();
         let known = Level::known(self.machine.level());
-        self.once.decide(batch).map_err(|unfit| match unfit {
+        self.dedup.decide(batch).map_err(|unfit| match unfit {
             Unsupported::Kind(kind) => {
                 StopReason::Undecodable { slot, what: format!("command kind {kind:?}") }
             }
             Unsupported::Level(needed) => StopReason::Level { slot, needed, known },
         })?;
-        let level = self.once.level();
+        let level = self.dedup.level();
         if level != before {
             let mut machine = AssertUnwindSafe(&mut self.machine);
             catch_unwind(move || machine.raised(level.machine)).map_err(|panic| {
                 let what = format!("as the log was raised: {}", panic_message(panic.as_ref()));
                 StopReason::Apply { slot, what }
             })?;
-            self.side.shared.set_level(level);
+            self.inbox.shared.set_level(level);
             tracing::info!(%slot, %level, "the log was raised");
         }
         Ok(())
@@ -388,10 +391,10 @@ impl<M: StateMachine> Applier<M> {
             return Ok(());
         }
         let mut commands = Vec::with_capacity(batch.commands().len());
-        // How many commands each group holds.
+        // The number of commands in each group.
         let mut groups = Vec::new();
         let mut stack = Stack::Normal;
-        for (command, disposition) in batch.commands().iter().zip(self.once.dispositions()) {
+        for (command, disposition) in batch.commands().iter().zip(self.dedup.dispositions()) {
             if *disposition == Disposition::Apply {
                 let before = commands.len();
                 let decoded = replay::decode(&*self.codec, command, &mut commands);
@@ -404,13 +407,13 @@ impl<M: StateMachine> Applier<M> {
         if count == 0 {
             self.skip(slot);
         } else {
-            self.tell_skipped();
-            let meters = &self.side.shared.meters;
+            self.report_skipped();
+            let meters = &self.inbox.shared.meters;
             meters.commands_applied.add(count as u64);
             let clock = batch.clock();
             let batch = Batch { slot, clock, commands };
             replies = self
-                .side
+                .inbox
                 .drive(stack.run(self.machine.apply(batch)))
                 .await
                 .map_err(|what| StopReason::Apply { slot, what })?;
@@ -419,14 +422,14 @@ impl<M: StateMachine> Applier<M> {
             let what = format!("{} replies to {count} commands", replies.len());
             return Err(StopReason::Apply { slot, what });
         }
-        // Whoever is answered finds it so.
-        self.side.shared.set_applied(slot);
+        // Publish the slot first, so that a client that gets a reply sees it as applied.
+        self.inbox.shared.set_applied(slot);
         self.answer(slot, batch, replies, groups);
         Ok(())
     }
 
-    /// Keeps replies that may be asked for again, and answers those of this node's clients whose
-    /// commands were in the batch.
+    /// Caches the replies for retries, and answers the local clients whose commands were in the
+    /// batch.
     fn answer(
         &mut self,
         slot: Slot,
@@ -437,40 +440,40 @@ impl<M: StateMachine> Applier<M> {
         let mut replies = replies.into_iter();
         let mut groups = groups.into_iter();
         for (place, command) in batch.commands().iter().enumerate() {
-            let disposition = self.once.dispositions()[place];
+            let disposition = self.dedup.dispositions()[place];
             let (mut reply, mut group) = (None, None);
             if disposition == Disposition::Apply && command.is_group {
                 let count = groups.next().unwrap_or_default();
                 let replies = replies.by_ref().take(count).collect::<Vec<_>>();
-                self.once.keep(command, &replies);
+                self.dedup.keep(command, &replies);
                 group = Some(replies);
             } else if disposition == Disposition::Apply {
                 reply = replies.next();
-                reply.as_ref().inspect(|reply| self.once.keep(command, *reply));
+                reply.as_ref().inspect(|reply| self.dedup.keep(command, *reply));
             }
             if command.client != self.client {
                 continue;
             }
             if let Some(number) = opens(command, self.client) {
-                self.side.shared.session_opened(number);
+                self.inbox.shared.session_opened(number);
             }
-            // A client that is gone does not mind.
-            let Some(waiting) = self.side.waiters.take(command.request.number()) else { continue };
+            // The request may have timed out.
+            let Some(waiting) = self.inbox.waiters.take(command.request.number()) else { continue };
             let at = (slot, waiting.place);
             match waiting.waiter {
                 ReplyTo::Command(answer) => self.tell(answer, reply, (command, disposition), at),
                 ReplyTo::Group(answer) => self.tell(answer, group, (command, disposition), at),
                 ReplyTo::Session(answer) => drop(answer.send(Ok(slot))),
-                ReplyTo::Query(_) => unreachable!("what has a number is a command"),
+                ReplyTo::Query(_) => unreachable!("only commands are numbered"),
             }
         }
         if !self.finished.is_empty() {
-            self.side.shared.numbering.finish(self.finished.drain(..));
+            self.inbox.shared.numbering.finish(self.finished.drain(..));
         }
-        self.side.release();
+        self.inbox.release();
     }
 
-    /// Tells a client what became of its command: this reply, or what is known of an earlier one.
+    /// Sends a client the new reply, or else the cached outcome of an earlier attempt.
     fn tell<T: Serialize + DeserializeOwned>(
         &mut self,
         answer: Replied<T>,
@@ -480,61 +483,61 @@ impl<M: StateMachine> Applier<M> {
     ) {
         let told = match reply {
             Some(reply) => Ok(reply),
-            None => self.once.recall(command, disposition, slot),
+            None => self.dedup.recall(command, disposition, slot),
         };
-        // A client that is gone does not mind.
+        // The caller may have stopped waiting.
         let _ = answer.send(match told {
             Ok(reply) => {
                 self.finished.extend(place);
                 Ok(Applied { slot, reply })
             }
             Err(error) => {
-                let numbering = &self.side.shared.numbering;
+                let numbering = &self.inbox.shared.numbering;
                 let ticket = place.and_then(|at| numbering.fail(at, &error));
                 Err(Failed { error, ticket })
             }
         });
     }
 
-    /// Answers the reads whose read point is applied. Rule R4.
+    /// Answers the reads whose read index is applied. Rule R4.
     ///
-    /// At most so many as are due now: those that come meanwhile wait until a slot was applied, or
-    /// reads alone could keep the state machine busy for ever.
+    /// Handles only as many as are due now, so that a stream of reads cannot starve commands.
     async fn answer_reads(&mut self) -> Result<(), StopReason> {
         let slot = self.applied;
-        for _ in 0..self.side.reads_due(slot) {
-            // Those that wait stay where deadlines and the end of the node find them.
-            let Some(read) = self.side.next_read(slot) else { break };
+        for _ in 0..self.inbox.reads_due(slot) {
+            // Take one at a time, so that timeouts and shutdown still reach the others.
+            let Some(read) = self.inbox.next_read(slot) else { break };
             let ReplyTo::Query(query) = read.waiter else {
                 unreachable!("a read waits for the answer to a query")
             };
-            self.side.shared.admission.release(read.load.lane, 1);
+            self.inbox.shared.admission.release(read.load.lane, 1);
             let (query, answer) = *query;
             if answer.is_closed() {
                 continue;
             }
-            let answered = self.side.drive(self.machine.query(query)).await;
+            let answered = self.inbox.drive(self.machine.query(query)).await;
             let answered = answered.map_err(|what| {
-                // It saw the state and changed none. The node goes on, or whoever asks the next one would stop that too.
+                // A query changes no state, so the node keeps running. Otherwise a client that
+                // retried on each node would stop them all.
                 tracing::error!(%slot, %what, "the state machine panicked in a query");
                 ClientError::Rejected(Rejection::Answer(format!(
                     "the state machine panicked: {what}"
                 )))
             });
-            // A client that is gone does not mind.
+            // The caller may have stopped waiting.
             let _ = answer.send(answered);
-            // Queries need not wait for anything themselves, and others want this thread.
-            self.side.yield_now().await;
+            // A query may never yield by itself.
+            self.inbox.yield_now().await;
         }
         Ok(())
     }
 
     fn skip(&mut self, slot: Slot) {
-        // It knows of those that it includes.
+        // Slots that the state machine already includes need no notice.
         self.skipped = Some(slot).filter(|slot| *slot > self.included);
     }
 
-    fn tell_skipped(&mut self) {
+    fn report_skipped(&mut self) {
         if let Some(slot) = self.skipped.take() {
             self.machine.skipped(slot);
         }
@@ -542,7 +545,7 @@ impl<M: StateMachine> Applier<M> {
 }
 
 impl<W: Waiter> ApplyInbox<W> {
-    /// Waits for something to do, and takes it in. Cancel safe.
+    /// Waits for messages or the sweep timer, and handles them. Cancel safe.
     async fn listen(&mut self) {
         let (mut due, waits) = (false, self.items.is_empty());
         tokio::select! {
@@ -592,7 +595,7 @@ impl<W: Waiter> ApplyInbox<W> {
         self.release();
     }
 
-    /// Runs the state machine's work to its end, and sees to everything else meanwhile.
+    /// Runs a call of the state machine to completion, handling messages and timeouts meanwhile.
     async fn drive<T>(&mut self, work: impl Future<Output = T>) -> Result<T, String> {
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
         loop {
@@ -606,12 +609,12 @@ impl<W: Waiter> ApplyInbox<W> {
         }
     }
 
-    /// How many reads have their point applied.
+    /// Counts the reads whose read index is applied.
     fn reads_due(&self, applied: Slot) -> usize {
         self.reads.range(..=applied).map(|(_, reads)| reads.len()).sum()
     }
 
-    /// The next read whose point is applied, and whose time is not over.
+    /// Returns the next read that is due and has not timed out.
     fn next_read(&mut self, applied: Slot) -> Option<Waiting<W>> {
         let now = self.clock.now();
         while let Some(mut entry) = self.reads.first_entry()
@@ -629,7 +632,7 @@ impl<W: Waiter> ApplyInbox<W> {
         None
     }
 
-    /// Reads whose time is over are told so; those whose client is gone are forgotten.
+    /// Rejects reads that have timed out or whose caller has gone.
     fn sweep_reads(&mut self, now: Time) {
         let shared = &self.shared;
         self.reads.retain(|_, reads| {
@@ -644,7 +647,7 @@ impl<W: Waiter> ApplyInbox<W> {
         });
     }
 
-    /// Nothing more will be applied: tells everybody.
+    /// Fails all pending requests.
     fn stop(&mut self) {
         let stopped = ClientError::Unknown(Uncertainty::Stopped);
         self.waiters.fail_all(&stopped);
@@ -654,9 +657,9 @@ impl<W: Waiter> ApplyInbox<W> {
         self.release();
     }
 
-    /// Lets other tasks run once this one has had its turn. One that it woke may wait for this very
-    /// thread, whatever others are free: tokio keeps it there. And other threads may wait for its processor, which
-    /// the system leaves to this one for milliseconds.
+    /// Yields once the time slice is used up: to tokio, which keeps a task woken from here on this
+    /// thread even if others are idle, and to the operating system, whose time slices last
+    /// milliseconds.
     async fn yield_now(&mut self) {
         if self.clock.now().since(self.turn) >= TURN {
             tokio::task::yield_now().await;

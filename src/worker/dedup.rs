@@ -1,10 +1,7 @@
-//! Sessions at the place where commands are applied (the book's Idempotent Receiver).
+//! Deduplicates commands with the session table and caches their replies (the book's Idempotent
+//! Receiver; protocol.md §13).
 //!
-//! Owns: [`Dedup`]: the table of sessions, the level, what they say of the commands of a batch, and how replies
-//! become bytes. Knows no waiters and no state machine.
-//! Invariant: the table is given every batch of the log, in order, from the first slot on, or from that
-//! after a snapshot's.
-//! Source: protocol.md §13.
+//! The table must see every batch of the log in order, from the first slot or from a snapshot.
 
 use std::sync::Arc;
 
@@ -18,44 +15,44 @@ use crate::codec::{Limits, checked};
 use crate::error::{ClientError, Rejection};
 use crate::metrics::Meters;
 
-/// What becomes of a command in the log.
+/// What happens to a command in the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Disposition {
-    /// It goes to the state machine.
+    /// Passed to the state machine.
     Apply,
-    /// It is not for the state machine, and has done what it does.
+    /// A control command, handled here.
     Done,
-    /// It went to the state machine before, and does not again.
+    /// Skipped: it was applied before.
     Repeated,
-    /// It does not go to the state machine: its session acknowledged its number.
+    /// Skipped: its session has acknowledged its number.
     Stale,
-    /// It does not go to the state machine: its session is not known.
-    Astray,
-    /// It does not go to the state machine: its session cannot remember one more.
+    /// Skipped: its session is unknown.
+    NoSession,
+    /// Skipped: its session cannot track another request.
     Crowded,
 }
 
 impl Disposition {
-    /// What a client is told that waits for a command of this fate, which has no reply.
+    /// Returns the rejection for a skipped command, if it was never applied.
     fn refusal(self) -> Option<Rejection> {
         match self {
             Self::Apply | Self::Done | Self::Repeated => None,
             Self::Stale => Some(Rejection::StaleRequest),
-            Self::Astray => Some(Rejection::SessionUnknown),
+            Self::NoSession => Some(Rejection::SessionUnknown),
             Self::Crowded => Some(Rejection::Busy),
         }
     }
 }
 
-/// What a node keeps of the log beside the state machine's state.
+/// The replicated state that the node keeps beside the state machine's.
 #[derive(Debug)]
 pub(crate) struct SessionState {
     pub(crate) table: SessionTable,
-    /// What must be known to read the log.
+    /// The log's level.
     pub(crate) level: Level,
 }
 
-/// Why a batch cannot be applied by this release.
+/// The reason why this release cannot apply a batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Unsupported {
     /// It has a command of an unknown kind.
@@ -64,14 +61,14 @@ pub(crate) enum Unsupported {
     Level(Level),
 }
 
-/// Which commands are applied.
+/// Decides which commands reach the state machine.
 #[derive(Debug)]
 pub(crate) struct Dedup {
     table: SessionTable,
     level: Level,
-    /// What this release knows.
+    /// The highest level that this release supports.
     known: Level,
-    /// Of the commands of the batch that is being applied.
+    /// One per command of the current batch.
     dispositions: Vec<Disposition>,
     reply_limits: Limits,
     /// Whether a reply that cannot be kept was logged. Only the first is.
@@ -107,19 +104,19 @@ impl Dedup {
         &self.table
     }
 
-    /// The log up to some slot is known by a snapshot, which holds this.
+    /// Replaces the state with that of a snapshot.
     pub(crate) fn jump(&mut self, kept: SessionState) {
         self.table = kept.table;
         self.level = self.level.join(kept.level);
         self.meters.sessions.set(self.table.len());
     }
 
-    /// The fates of the commands of the batch that was decided last, in their order.
+    /// Returns the dispositions of the last decided batch, in command order.
     pub(crate) fn dispositions(&self) -> &[Disposition] {
         &self.dispositions
     }
 
-    /// Decides on the commands of the next batch. Rule U2.
+    /// Decides the disposition of each command of the next batch. Rule U2.
     pub(crate) fn decide(&mut self, batch: &Batch) -> Result<(), Unsupported> {
         let mut expired = self.table.begin(batch.clock());
         let (mut repeated, mut astray, mut refused) = (0, 0, 0);
@@ -132,7 +129,7 @@ impl Dedup {
                         Verdict::Apply => Disposition::Apply,
                         Verdict::Repeated => Disposition::Repeated,
                         Verdict::Stale => Disposition::Stale,
-                        Verdict::NoSession => Disposition::Astray,
+                        Verdict::NoSession => Disposition::NoSession,
                         Verdict::Crowded => Disposition::Crowded,
                     }
                 }
@@ -154,7 +151,7 @@ impl Dedup {
                 kind => return Err(Unsupported::Kind(kind)),
             };
             repeated += u64::from(disposition == Disposition::Repeated);
-            astray += u64::from(disposition == Disposition::Astray);
+            astray += u64::from(disposition == Disposition::NoSession);
             refused += u64::from(matches!(disposition, Disposition::Stale | Disposition::Crowded));
             self.dispositions.push(disposition);
         }
@@ -172,7 +169,7 @@ impl Dedup {
         Ok(())
     }
 
-    /// Keeps the reply of a command that was applied, if it may be asked for again.
+    /// Caches the reply of a command in a session.
     pub(crate) fn keep<R: Serialize + DeserializeOwned>(&mut self, command: &Command, reply: &R) {
         let CommandKind::InSession { session, request } = command.kind else { return };
         let keep = |bytes: &[u8]| self.table.keep(session, request, bytes);
@@ -183,7 +180,7 @@ impl Dedup {
         }
     }
 
-    /// What a client is told that waits for a command that was not applied in this slot.
+    /// Returns the cached reply or the error for a command that was skipped in this slot.
     pub(crate) fn recall<R: Serialize + DeserializeOwned>(
         &self,
         command: &Command,
@@ -198,7 +195,7 @@ impl Dedup {
         } else {
             None
         };
-        // A type that serde cannot read back from what it wrote has no replies that can be kept.
+        // A reply that does not decode counts as not kept.
         let reply = kept.and_then(|bytes| checked::decode_kept(bytes));
         let meters = &self.meters;
         let met = if reply.is_some() { &meters.replies_recalled } else { &meters.replies_not_kept };

@@ -1,10 +1,11 @@
-//! The storage's place: a thread of its own, or inline (Write-Ahead Log and Singular Update Queue,
-//! the host's side).
+//! Runs the [`Storage`], on a dedicated thread if it blocks and inline otherwise.
 //!
-//! Owns: the [`Storage`] and the order of calls on it. Knows no replica.
-//! Invariants: (1) writes and reads happen in the order in which they were given; (2) everything
-//! queued is written with one call; (3) after an error nothing is proved, ever again; (4) the node's
-//! task never waits for a device.
+//! # Invariants
+//!
+//! - Writes and reads happen in submission order.
+//! - Consecutive queued writes are merged into one call (group commit).
+//! - After an error, nothing is reported as durable again.
+//! - The driver never waits for a device.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,36 +23,36 @@ use crate::mailbox::WorkerEvent;
 use crate::metrics::Meters;
 use crate::snapshot::log_bytes::STEP_BYTES;
 
-/// What the storage is to do.
+/// A job for the storage.
 #[derive(Debug)]
 pub(crate) enum Job {
     Persist(Vec<WriteBatch>),
     Load(LoadTicket, LoadRange),
 }
 
-/// What the storage holds at the start.
+/// The result of recovering the storage at startup.
 pub(crate) struct Recovery {
     pub(crate) journal: Journal,
     pub(crate) groups: Vec<Recovered>,
     pub(crate) snapshots: Option<Box<dyn SnapshotStore>>,
-    /// Slots of the log, and its bytes up to each.
+    /// Cumulative log bytes by slot.
     pub(crate) weights: Vec<(Slot, u64)>,
-    /// Resolves when the journal's thread ends, if there is one.
+    /// Resolves when the journal thread ends, if there is one.
     pub(crate) end: Option<oneshot::Receiver<()>>,
 }
 
-/// What the node's task knows of writes under way: how long the storage has been silent.
+/// Tracks pending writes in order to detect a stalled disk.
 #[derive(Debug, Default)]
 pub(crate) struct WriteTracker {
-    /// Write batches given and not proved.
+    /// Write batches submitted and not yet durable.
     writes: usize,
-    /// When the storage last proved one, or was given the first of these.
+    /// The time of the last completion, or of the first submission after an idle period.
     since: Time,
     told: bool,
 }
 
 impl WriteTracker {
-    /// One more write batch is given to the storage.
+    /// Records a submitted write batch.
     pub(crate) fn asked(&mut self, now: Time) {
         if self.writes == 0 {
             self.since = now;
@@ -59,7 +60,7 @@ impl WriteTracker {
         self.writes += 1;
     }
 
-    /// So many write batches are proved; how long that took, if it was complained about.
+    /// Records completed write batches. Returns the length of the stall, if one was reported.
     pub(crate) fn proved(&mut self, writes: usize, now: Time) -> Option<Duration> {
         if writes == 0 {
             return None;
@@ -69,7 +70,7 @@ impl WriteTracker {
         core::mem::take(&mut self.told).then_some(waited)
     }
 
-    /// How long the storage has been silent, once each time that this exceeds the limit.
+    /// Returns the length of a stall, once, when it exceeds `limit`.
     pub(crate) fn overdue(&mut self, now: Time, limit: Duration) -> Option<Duration> {
         let waited = now.since(self.since);
         if self.writes == 0 || self.told || waited <= limit {
@@ -80,11 +81,11 @@ impl WriteTracker {
     }
 }
 
-/// Where the storage lives.
+/// The driver's handle to the storage.
 pub(crate) enum Journal {
-    /// Called at once, by the node's task.
+    /// Called directly by the driver.
     Inline(StorageWorker),
-    /// Behind a queue, which a thread works off, or a simulator in its place.
+    /// Served by a thread or by the simulator.
     Queue { jobs: std_mpsc::Sender<Job>, _shutdown: ShutdownFlag },
 }
 
@@ -98,14 +99,14 @@ impl Drop for ShutdownFlag {
     }
 }
 
-/// The storage, and what is counted of it.
+/// Runs jobs on the storage and records their metrics.
 pub(crate) struct StorageWorker {
     storage: Box<dyn Storage>,
     meters: Arc<Meters>,
     failed: bool,
 }
 
-/// How much the log holds, where it is of one group.
+/// Returns the cumulative log bytes of the first group.
 fn weigh(storage: &dyn Storage, groups: &[Recovered]) -> Vec<(Slot, u64)> {
     let group = groups.first().map(|recovered| recovered.format.group);
     group.map(|group| storage.log_bytes(group, STEP_BYTES)).unwrap_or_default()
@@ -118,7 +119,7 @@ impl Journal {
         Self::Queue { jobs, _shutdown: ShutdownFlag::default() }
     }
 
-    /// Recovers the storage and gives it its place. What the thread does is sent to `done`.
+    /// Recovers the storage, starting its thread if it needs one. The thread reports to `done`.
     pub(crate) async fn start(
         mut storage: Box<dyn Storage>,
         nonce: u32,
@@ -148,10 +149,10 @@ impl Journal {
                     });
                     let failed = result.is_err();
                     if first.send(result).is_ok() && !failed {
-                        let desk = StorageWorker { storage, meters, failed };
-                        serve(desk, &queue, &done);
+                        let worker = StorageWorker { storage, meters, failed };
+                        serve(worker, &queue, &done);
                     }
-                    // The receiver may be gone: nobody waits for the end.
+                    // The supervisor may have gone.
                     let _ = ended.send(());
                 };
                 std::thread::Builder::new()
@@ -170,17 +171,17 @@ impl Journal {
         }
     }
 
-    /// Does the jobs, or has them done. What is done at once is pushed to `done`.
+    /// Submits jobs. An inline storage runs them now and pushes the results to `done`.
     pub(crate) fn submit(&mut self, jobs: &mut Vec<Job>, done: &mut Vec<WorkerEvent>) {
         match self {
-            Self::Inline(desk) => {
+            Self::Inline(worker) => {
                 for job in jobs.drain(..) {
-                    done.push(desk.work(job));
+                    done.push(worker.work(job));
                 }
             }
             Self::Queue { jobs: queue, .. } => {
                 for job in jobs.drain(..) {
-                    // A thread that is gone has said why through its own channel.
+                    // If the thread has ended, it reported why.
                     let _ = queue.send(job);
                 }
             }
@@ -190,7 +191,7 @@ impl Journal {
 
 impl StorageWorker {
     fn work(&mut self, job: Job) -> WorkerEvent {
-        assert!(!self.failed, "nothing is asked of a storage that failed");
+        assert!(!self.failed, "a failed storage gets no more jobs");
         let result = match job {
             Job::Persist(batches) => {
                 let empty = batches.is_empty();
@@ -213,10 +214,9 @@ impl StorageWorker {
     }
 }
 
-/// Takes everything queued, does it in order with as few writes as that allows, until the queue
-/// closes or the storage fails.
+/// Runs queued jobs in order, merging writes, until the queue closes or the storage fails.
 fn serve(
-    mut desk: StorageWorker,
+    mut worker: StorageWorker,
     queue: &std_mpsc::Receiver<Job>,
     done: &mpsc::UnboundedSender<WorkerEvent>,
 ) {
@@ -231,22 +231,21 @@ fn serve(
         let only_reads = jobs.iter().all(|job| matches!(job, Job::Load(..)));
         for job in jobs {
             let result =
-                catch_unwind(AssertUnwindSafe(|| desk.work(job))).unwrap_or_else(|panic| {
-                    desk.failed = true;
+                catch_unwind(AssertUnwindSafe(|| worker.work(job))).unwrap_or_else(|panic| {
+                    worker.failed = true;
                     WorkerEvent::Failed(StopReason::Panicked(format!(
                         "the storage: {}",
                         panic_message(panic.as_ref())
                     )))
                 });
-            // When the node's task is gone nobody minds, but what it gave last is still written: it
-            // may be what a halt must leave behind.
+            // Keep writing even if the driver has gone: its last jobs may record a halt.
             let _ = done.send(result);
-            if desk.failed {
+            if worker.failed {
                 return;
             }
         }
         if only_reads {
-            // Whoever catches up reads all the time, and never waits for the disk as a write does.
+            // Catch-up reads hit the page cache and never block, so yield explicitly.
             std::thread::yield_now();
         }
     }
@@ -269,7 +268,7 @@ mod tests {
         assert_eq!(disk.overdue(at(112), limit), None);
         assert_eq!(disk.proved(0, at(120)), None);
         assert_eq!(disk.proved(1, at(120)), Some(Duration::from_nanos(20)));
-        // The other one is given the same time again.
+        // The remaining write gets a fresh limit.
         assert_eq!(disk.overdue(at(130), limit), None);
         assert_eq!(disk.proved(1, at(130)), None);
         assert_eq!(disk.overdue(at(200), limit), None);

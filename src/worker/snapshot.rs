@@ -1,10 +1,11 @@
-//! The place of snapshots: a thread of its own, beside the journal's.
+//! The thread that owns the [`SnapshotStore`].
 //!
-//! Owns: the [`SnapshotStore`], and what is being written, received and read of it. Knows no replica.
-//! Invariants: (1) the node's task never waits for it, and the log's writes never stand behind it;
-//! (2) while an image is made, piece by piece, everything else goes on between two pieces; (3) an error
-//! is final for the snapshot that it struck, and for nothing else; (4) an image of this node's own is
-//! written at a pace, which leaves the disk to the log.
+//! # Invariants
+//!
+//! - Neither the driver nor the log's writes ever wait for it.
+//! - A local image is written in chunks, and other jobs run between them.
+//! - An error affects only the snapshot that it occurred in.
+//! - Local images are rate limited, to leave disk bandwidth for the log.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -34,7 +35,7 @@ struct Making {
     image: SnapshotStream,
 }
 
-/// The store, and what is under way.
+/// The store, with the snapshots being written and read.
 pub(crate) struct SnapshotWorker {
     store: Box<dyn SnapshotStore>,
     group: GroupId,
@@ -50,7 +51,7 @@ impl SnapshotWorker {
         Self { store, group, place, making: None, receiving: None, readers }
     }
 
-    /// Does one thing.
+    /// Runs one job.
     pub(crate) fn work(&mut self, job: SnapshotJob) -> Option<SnapshotEvent> {
         match job {
             SnapshotJob::Make { meta, head, image } => match self.begin(meta, &head, image.0) {
@@ -62,7 +63,7 @@ impl SnapshotWorker {
             },
             SnapshotJob::Hold(meta) => {
                 let name = Name::of(&meta);
-                // The one before is let go of first: a store keeps one of them.
+                // Drop the previous writer first: a store receives one snapshot at a time.
                 self.receiving = None;
                 Some(match self.store.receive(&meta) {
                     Ok(writer) => {
@@ -74,7 +75,7 @@ impl SnapshotWorker {
                 })
             }
             SnapshotJob::Write(bytes) => {
-                // One that failed has been let go of, and what was on its way to it is of no use.
+                // After a failure the writer is gone, and chunks still queued are dropped.
                 let (name, writer) = self.receiving.as_mut()?;
                 let name = *name;
                 Some(match write_by_steps(writer.as_mut(), &bytes) {
@@ -151,7 +152,7 @@ impl SnapshotWorker {
         let bytes = reader.read_at(wanted.offset, wanted.len);
         let end = wanted.offset + wanted.len as u64 >= wanted.meta.bytes;
         if end || bytes.is_err() {
-            // What is open takes space on the disk even when it is removed.
+            // An open file takes disk space even after it is removed.
             self.readers.remove(&wanted.to);
         }
         bytes.map(Some)
@@ -168,8 +169,8 @@ impl SnapshotWorker {
         self.making.is_some()
     }
 
-    /// Writes one more piece of the image that is being made. `wait` is given the state machine's
-    /// stream, and brings its next piece.
+    /// Writes the next chunk of the image being made. `wait` fetches it from the state machine's
+    /// stream.
     pub(crate) fn step(
         &mut self,
         wait: impl FnOnce(&mut SnapshotStream) -> Option<std::io::Result<Bytes>>,
@@ -186,13 +187,13 @@ impl SnapshotWorker {
             }
         };
         let error = written.err()?;
-        // Dropped unfinished, it is no snapshot.
+        // Dropping the writer discards the partial image.
         self.making = None;
         Some(SnapshotEvent::Made(Err(error)))
     }
 }
 
-/// After so many bytes whoever waits for this processor has a turn: heartbeats among others.
+/// The thread yields after writing this many bytes, so that heartbeats are not delayed.
 const STEP_BYTES: usize = 32 << 10;
 
 fn write_by_steps(writer: &mut dyn SnapshotWriter, bytes: &[u8]) -> Result<(), StorageError> {
@@ -203,7 +204,7 @@ fn write_by_steps(writer: &mut dyn SnapshotWriter, bytes: &[u8]) -> Result<(), S
     Ok(())
 }
 
-/// The thread's queue, and what resolves when it has ended.
+/// The thread's queue, and a future that resolves when it ends.
 pub(crate) type Started = (std_mpsc::Sender<SnapshotJob>, oneshot::Receiver<()>);
 
 /// Starts the thread. It ends when its queue closes.
@@ -222,10 +223,10 @@ pub(crate) fn start(
         let served = catch_unwind(AssertUnwindSafe(|| serve(shelf, &queue, pace, &done, &runtime)));
         if let Err(panic) = served {
             let what = format!("the snapshots: {}", panic_message(panic.as_ref()));
-            // When the node's task is gone nobody minds.
+            // The driver may have stopped already.
             let _ = done.send(WorkerEvent::Failed(StopReason::Panicked(what)));
         }
-        // The receiver may be gone: nobody waits for the end.
+        // The supervisor may have gone.
         let _ = ended.send(());
     };
     std::thread::Builder::new()
@@ -235,7 +236,7 @@ pub(crate) fn start(
     Ok((jobs_tx, end))
 }
 
-/// A stream that gives nothing for so long lets the errands of others pass.
+/// Other jobs run if the state machine's stream yields nothing for this long.
 const STREAM_PATIENCE: Duration = Duration::from_millis(20);
 
 fn serve(
@@ -245,10 +246,10 @@ fn serve(
     done: &mpsc::UnboundedSender<WorkerEvent>,
     runtime: &tokio::runtime::Handle,
 ) {
-    // When the node's task is gone nobody minds.
-    let tell = |brought: Option<SnapshotEvent>| {
-        if let Some(brought) = brought {
-            let _ = done.send(WorkerEvent::Brought(brought));
+    // The driver may have stopped already.
+    let tell = |event: Option<SnapshotEvent>| {
+        if let Some(event) = event {
+            let _ = done.send(WorkerEvent::Snapshot(event));
         }
     };
     loop {

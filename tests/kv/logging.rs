@@ -32,7 +32,7 @@ fn lines_of_three_in_one_process_say_whose_they_are() {
     let kv = Process::start(&["--data", data.to_str().unwrap(), "--base-port", &port]);
     let output = wait_for("a leader", || {
         let output = kv.output();
-        output.contains(" leads ").then_some(output)
+        output.contains(" became leader ").then_some(output)
     });
     let lines: Vec<_> = output.lines().filter(|line| line.contains("Z INFO ")).collect();
     assert!(!lines.is_empty(), "{output}");

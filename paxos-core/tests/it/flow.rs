@@ -7,7 +7,7 @@ use paxos_core::config::Config;
 use paxos_core::ids::{ClientId, LogClock, ReplicaId, RequestNumber, Slot};
 use paxos_core::message::{Body, Fetch, Fetched};
 use paxos_core::output::{NotProposed, PeerFlow, Recipients};
-use paxos_core::sim::{Options, Script, Shape, Weather};
+use paxos_core::sim::{Options, Script, Shape, LinkQuality};
 use paxos_core::value::Command;
 
 use crate::bed::{Bed, accepted, blank, command, id, members, slot, value};
@@ -242,8 +242,8 @@ impl Load {
         script.elect(1);
         // All links have the same delay, so it does not matter which follower completes the quorum.
         let way = Duration::from_millis(5);
-        let weather = Weather { delay_min: way, delay_max: way, ..Weather::CALM };
-        script.cluster().network().set_weather(weather);
+        let weather = LinkQuality { delay_min: way, delay_max: way, ..LinkQuality::CALM };
+        script.cluster().network().set_quality(weather);
         Self { script, requests: 0, backlog: 0, bytes: 0 }
     }
 
@@ -284,7 +284,7 @@ impl Load {
     fn slow(&mut self, pace: Option<Duration>) {
         for from in [1, 2] {
             let network = self.script.cluster().network();
-            network.set_pace(ReplicaId::new(from), id(SLOW), pace);
+            network.set_time_per_value(ReplicaId::new(from), id(SLOW), pace);
         }
     }
 }
@@ -345,7 +345,7 @@ fn l10_three_times_what_the_links_carry_costs_no_goodput() {
     let carried = 100 * seconds;
     let mut load = Load::new();
     for follower in [2, 3] {
-        load.script.cluster().network().set_pace(id(1), id(follower), Some(pace));
+        load.script.cluster().network().set_time_per_value(id(1), id(follower), Some(pace));
     }
     for _ in 0..3 * carried {
         load.offer();

@@ -17,7 +17,7 @@ fn aim(spot: Spot) -> (Totals, Vec<Trace>) {
     };
     let (mut totals, mut traces) = (Totals::default(), Vec::new());
     for seed in 0..SEEDS {
-        let plan = Plan::at_spot(seed, &limits, spot);
+        let plan = Plan::for_scenario(seed, &limits, spot);
         let outcome = run_plan_on(&plan, &limits, |format| Box::new(SimDisk::new(format)));
         assert_eq!(outcome.violation, None, "{spot:?} {seed}");
         totals.add(&outcome.totals);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use paxos_core::ids::{LogClock, Slot};
 use paxos_core::port::{SnapshotStore, SnapshotWriter, Storage, StorageError};
-use paxos_core::snapshot::{Governs, ImageHasher, SnapshotMeta};
+use paxos_core::snapshot::{EffectiveMembership, ImageHasher, SnapshotMeta};
 use paxos_storage::SNAPSHOT_BLOCK_BYTES_MIN;
 use paxos_storage::sim::SimFs;
 
@@ -31,7 +31,7 @@ pub(crate) fn meta(slot: u64, image: &[u8]) -> SnapshotMeta {
         group: GROUP,
         slot: Slot::new(slot),
         clock: LogClock::from_millis(slot * 1000),
-        governs: vec![Governs { from, membership: format().membership }],
+        governs: vec![EffectiveMembership { from, membership: format().membership }],
         bytes: image.len() as u64,
         digest: hasher.finish(),
     }

@@ -42,7 +42,7 @@ fn an_old_copy_elects_nobody() {
         Limits { replicas_min: 3, replicas_max: 5, leases: 0, commands: 1000, ..Limits::default() };
     let mut totals = Totals::default();
     for seed in 0..COPIES {
-        let plan = Plan::at_spot(seed, &limits, Spot::OldCopyElects);
+        let plan = Plan::for_scenario(seed, &limits, Spot::OldCopyElects);
         let outcome = run_plan_on(&plan, &limits, |format| Box::new(SimWal::new(format)));
         assert_eq!(outcome.violation, None, "seed {seed}");
         totals.add(&outcome.totals);

@@ -5,7 +5,7 @@ use paxos_core::durable::Write;
 use paxos_core::ids::{GroupId, Incarnation, LogClock, ReplicaId, Slot};
 use paxos_core::membership::{Change, Member};
 use paxos_core::port::Storage;
-use paxos_core::snapshot::Governs;
+use paxos_core::snapshot::EffectiveMembership;
 use paxos_storage::sim::SimFs;
 use paxos_storage::{MemoryStorage, Wal};
 
@@ -55,14 +55,14 @@ fn who_governs_survives_every_trim_and_crash() {
     for seed in 0..20 {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
-        let mut all = vec![Governs { from: Slot::new(10), membership: second() }];
+        let mut all = vec![EffectiveMembership { from: Slot::new(10), membership: second() }];
         for (from, observer) in [(20, 5), (500, 6)] {
             let member = Member::new(ReplicaId::new(observer));
             let before = &all.last().unwrap().membership;
             let membership = before.changed(Change::AddObserver(member)).unwrap();
-            all.push(Governs { from: Slot::new(from), membership });
+            all.push(EffectiveMembership { from: Slot::new(from), membership });
         }
-        for Governs { from, membership } in &all {
+        for EffectiveMembership { from, membership } in &all {
             let membership = std::sync::Arc::new(membership.clone());
             log.write(vec![Write::Governs { from: *from, membership }]).unwrap();
         }

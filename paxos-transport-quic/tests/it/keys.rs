@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use paxos_core::ids::{ClusterId, ReplicaId};
-use paxos_core::membership::{Former, KeyPin, Member, Membership};
+use paxos_core::membership::{FormerMember, KeyPin, Member, Membership};
 use paxos_core::port::{Lane, Sent, Transport as _, TransportEvent};
 use paxos_transport_quic::{Authority, Identity, Limits, QuicError, QuicTransport};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
@@ -327,7 +327,7 @@ async fn who_left_is_told_one_thing_and_is_not_listened_to() {
     let (mut seats, members) = support::seats(2);
     let alone = membership(vec![seats[0].member.clone()]);
     let mut one = Host::start(seats[0].options(&alone), life(3));
-    let former = Former { id: id(2), keys: seats[1].member.keys.clone() };
+    let former = FormerMember { id: id(2), keys: seats[1].member.keys.clone() };
     one.transport.set_former(&[former], &frame(Lane::Control, "farewell"));
     let mut two = Host::start(seats[1].options(&members), life(1));
     assert_eq!(two.up(1).await, life(3));

@@ -9,14 +9,12 @@ use bytes::Bytes;
 use futures::StreamExt;
 use paxos_core::ids::{ClusterId, GroupId, Incarnation};
 use paxos_core::membership::Membership;
-use paxos_core::snapshot::Governs;
+use paxos_core::snapshot::EffectiveMembership;
 use paxos_core::value::Level;
 use paxos_storage::MemoryStorage;
 
 use crate::machine::{Batch, SnapshotStream};
 use crate::snapshot::image::Head;
-
-use paxos_core::ids::ReplicaId;
 
 use super::*;
 /// Holds the bytes of an image, and cannot read those of some slots.
@@ -76,7 +74,8 @@ fn kept(trimmed: u64) -> (Box<dyn SnapshotStore>, Recovered) {
         writer.write(&head.encode()).unwrap();
         writer.write(&Bytes::from(vec![slot as u8; 4])).unwrap();
         let (bytes, digest) = writer.image();
-        let governs = vec![Governs { from: Slot::FIRST, membership: membership.clone() }];
+        let governs =
+            vec![EffectiveMembership { from: Slot::FIRST, membership: membership.clone() }];
         let (slot, clock) = (head.slot, head.clock);
         let meta = SnapshotMeta { group, slot, clock, governs, bytes, digest };
         writer.finish(&meta).unwrap();
@@ -95,13 +94,14 @@ async fn goes_on_from(applied: u64, trimmed: u64, refuses: &[u64]) -> Result<u64
     let mut machine = Picky { state: Vec::new(), refuses: refuses.to_vec(), applied };
     let (store, mut recovered) = kept(trimmed);
     let bounds = Bounds::default();
-    let revived = revive(Some(store), &mut recovered, &mut machine, bounds, Place::Here).await?;
+    let restored =
+        restore_at_startup(Some(store), &mut recovered, &mut machine, bounds, Place::Here).await?;
     let slot = recovered.snapshot.unwrap().slot;
     assert_eq!(machine.state, [slot.number() as u8; 4]);
-    let known: Vec<_> = revived.shelf.known.iter().map(|meta| meta.slot.number()).collect();
+    let known: Vec<_> = restored.shelf.known.iter().map(|meta| meta.slot.number()).collect();
     let expected = [3, 5, 9].into_iter().filter(|known| *known <= slot.number());
     assert_eq!(known, expected.collect::<Vec<_>>(), "nobody is given what cannot be read");
-    let unfit: Vec<_> = revived.shelf.unfit.iter().map(|name| name.slot.number()).collect();
+    let unfit: Vec<_> = restored.shelf.unfit.iter().map(|name| name.slot.number()).collect();
     assert_eq!(unfit.len(), [5, 9].iter().filter(|newer| **newer > slot.number()).count());
     Ok(slot.number())
 }

@@ -109,7 +109,7 @@ fn while_others_ask_a_client_has_a_window_under_way_and_alone_all_it_asks_for() 
     // What was under way before counts as well: the other one alone gets through.
     assert_eq!(names(queue.next(NOW).unwrap().waiting), [2000]);
     assert!(queue.next(NOW).is_none() && queue.pending() == 1000);
-    let admission = Arc::clone(queue.pace.admission());
+    let admission = Arc::clone(queue.limits.admission());
     let land = |bytes: usize| admission.land(ClientBucket::of(1), bytes as u64);
     land(1000 * command);
     assert!(admission.take_awaited(), "the node's task is to be woken");
@@ -124,7 +124,7 @@ fn while_others_ask_a_client_has_a_window_under_way_and_alone_all_it_asks_for() 
     // After a time in which nobody else asked all of it goes.
     let later = NOW.after(RECENT * 2);
     ask(&mut queue, 1, 9, 100, far);
-    queue.pace.asks(Owner::client(1), later);
+    queue.limits.asks(Owner::client(1), later);
     let rest = queue.next(later).unwrap();
     assert_eq!(rest.waiting.len(), 1000 - fitting - 1 + 1);
     assert_eq!(queue.pending(), 1);
@@ -243,7 +243,7 @@ fn what_is_put_back_keeps_its_numbers_and_waits_for_its_turn() {
     proposal.retry_at = Time::from_nanos(1000);
     queue.put_back(proposal);
     assert!(queue.next_own(Time::from_nanos(120)).is_none());
-    queue.hurry();
+    queue.cancel_backoff();
     assert_eq!(queue.next_own(Time::from_nanos(120)).unwrap().numbers.first, 1);
 }
 
@@ -253,9 +253,9 @@ fn expiry_takes_those_out_whose_time_is_over() {
     for name in [30, 10, 20] {
         push(&mut queue, name, 1);
     }
-    let (waiters, parcels) = queue.expire(Time::from_nanos(120));
+    let (waiters, batches) = queue.expire(Time::from_nanos(120));
     assert_eq!(names(waiters), [10, 20]);
-    assert!(parcels.is_empty());
+    assert!(batches.is_empty());
     let mut proposal = queue.next(NOW).unwrap();
     proposal.waiting.clear();
     queue.put_back(proposal);
@@ -320,9 +320,9 @@ fn what_was_to_be_sent_in_a_session_that_is_lost_goes_astray() {
     assert_eq!(opened(&queue.next(NOW).unwrap()), 1);
     queue.session_opened(1);
     push_own(&mut queue, 2, Some(0));
-    assert_eq!(names(queue.take_astray()), [1]);
+    assert_eq!(names(queue.take_orphaned()), [1]);
     push_again(&mut queue, 3, 0);
-    assert_eq!(names(queue.take_astray()), [3]);
+    assert_eq!(names(queue.take_orphaned()), [3]);
     queue.session_opened(1);
     let proposal = queue.next(NOW).unwrap();
     assert_eq!(proposal.commands[0].kind, CommandKind::Apply, "that one is of no session");
@@ -356,7 +356,7 @@ fn whoever_overtakes_a_long_queue_leaves_no_gaps_in_the_session() {
             sent += 1;
         }
         for waiting in proposal.waiting {
-            queue.pace.admission().land(waiting.load.lane, 1);
+            queue.limits.admission().land(waiting.load.lane, 1);
         }
     }
     assert_eq!(sent, 20_001);

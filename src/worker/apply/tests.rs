@@ -132,13 +132,13 @@ impl Bed {
     async fn try_apply(&mut self, commands: Vec<Command>) -> Result<(), StopReason> {
         self.slot = self.slot.next();
         let batch = paxos_core::value::Batch::new(LogClock::from_millis(10), commands);
-        self.applier.side.work.push_back(Work::Value(self.slot, Value::Batch(batch)));
+        self.applier.inbox.work.push_back(Work::Value(self.slot, Value::Batch(batch)));
         self.applier.apply_all().await
     }
 
     /// Gives the work to the applier, and has it done.
     async fn work(&mut self, work: impl IntoIterator<Item = Work>) {
-        self.applier.side.work.extend(work);
+        self.applier.inbox.work.extend(work);
         self.applier.apply_all().await.unwrap();
     }
 
@@ -166,7 +166,7 @@ impl Bed {
         let deadline = Time::from_nanos(u64::MAX);
         let (waiter, load) = (ReplyTo::Command(answer), Load::default());
         let waiting = vec![Waiting { waiter, deadline, load, place: None }];
-        self.applier.side.waiters.register(number, waiting);
+        self.applier.inbox.waiters.register(number, waiting);
         Told(told)
     }
 }
@@ -229,10 +229,10 @@ async fn a_machine_that_remembers_decides_as_its_peers_after_a_restart() {
         (own.written(), peer.written()),
         (vec![100, 300, 200, 400], vec![100, 300, 200, 400])
     );
-    let verdicts = |bed: &Bed| bed.applier.once.table().clone().without_replies();
+    let verdicts = |bed: &Bed| bed.applier.dedup.table().clone().without_replies();
     assert_eq!(verdicts(&own), verdicts(&peer));
     let kept = |bed: &Bed, number| {
-        let reply = bed.applier.once.table().reply(SESSION, RequestNumber::new(number));
+        let reply = bed.applier.dedup.table().reply(SESSION, RequestNumber::new(number));
         reply.map(|bytes| postcard::from_bytes::<u64>(bytes).unwrap())
     };
     assert_eq!((kept(&peer, 3), kept(&own, 3)), (Some(2), None), "that reply went with its life");
@@ -300,8 +300,8 @@ impl Clock for Hasty {
 #[tokio::test]
 async fn whoever_applies_for_long_gives_way() {
     let mut bed = Bed::new(0, &Log::default());
-    bed.applier.side.clock = Arc::new(Hasty(AtomicU64::new(TURN.as_nanos() as u64)));
-    bed.applier.side.turn = Time::ZERO;
+    bed.applier.inbox.clock = Arc::new(Hasty(AtomicU64::new(TURN.as_nanos() as u64)));
+    bed.applier.inbox.turn = Time::ZERO;
     let log = Arc::clone(&bed.log);
     let other = tokio::spawn(async move {
         let mut seen = Vec::new();
@@ -327,7 +327,7 @@ async fn r35_a_snapshot_takes_its_turn_and_what_it_includes_is_not_applied_again
     let mut own = Bed::new(0, &own_log);
     let mut told = own.wait(7);
     own.applier
-        .side
+        .inbox
         .waiters
         .given(Numbers { first: 7, count: 1 }, Some(Ballot::new(1, ReplicaId::new(1))));
     let before = (1..=2).map(|slot| value(slot, slot * 100));
@@ -373,7 +373,7 @@ async fn h1_a_digest_is_that_of_the_slot_that_it_names() {
     let marks = |bed: &mut Bed| {
         let mut marks = Vec::new();
         while let Ok(done) = bed.told.try_recv() {
-            let WorkerEvent::Marked(SlotDigest { slot, digest }) = done else {
+            let WorkerEvent::Digest(SlotDigest { slot, digest }) = done else {
                 panic!("another word")
             };
             marks.push((slot.number(), digest.0));
@@ -391,11 +391,11 @@ async fn h1_a_digest_is_that_of_the_slot_that_it_names() {
 async fn u4_the_level_never_falls() {
     let log = Log::default();
     let mut bed = Bed::new(0, &log);
-    bed.applier.once = Dedup::new(
+    bed.applier.dedup = Dedup::new(
         SessionState { table: SessionTable::new(Bounds::default()), level: Level::default() },
         Level { library: 9, machine: 9 },
         crate::codec::DEFAULT_NESTING_MAX,
-        Arc::clone(&bed.applier.side.shared.meters),
+        Arc::clone(&bed.applier.inbox.shared.meters),
     );
     let named = [(2, 1), (1, 3), (0, 0), (2, 2)];
     for (slot, (library, machine)) in (1..).zip(named) {
@@ -404,7 +404,7 @@ async fn u4_the_level_never_falls() {
         bed.apply(vec![raise]).await;
     }
     let reached = Level { library: 2, machine: 3 };
-    assert_eq!(bed.applier.side.shared.level(), reached);
+    assert_eq!(bed.applier.inbox.shared.level(), reached);
     assert!(bed.written().is_empty(), "none of them is the state machine's");
     // A snapshot of this state says so, and one of an earlier state changes nothing.
     let (meta, image) = bed.snapshot().await;

@@ -158,7 +158,7 @@ fn d3_a_prepare_leaves_when_the_own_promise_is_durable() {
 fn d3_a_ballot_is_used_by_one_life() {
     let mut run = first_slot();
     run.push(Event::Stopped { at: R0 });
-    let lives: &[(Acceptor, Life)] = const { &[(R1, life(R1, 1)), (R2, life(R2, 1))] };
+    let lives: &[(Acceptor, Incarnation)] = const { &[(R1, life(R1, 1)), (R2, life(R2, 1))] };
     let recovered =
         Recovered { promised: Some(B1), entries: const { &[voted(1, B1, A)] }, lives, ..NOTHING };
     run.push(Event::Started { at: R0, life: life(R0, 2), recovered });
@@ -200,7 +200,7 @@ fn a1_a_promise_does_not_go_back() {
 fn a1_a_promise_survives_a_restart() {
     let mut run = second_reign();
     run.push(Event::Stopped { at: R1 });
-    let lives: &[(Acceptor, Life)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
+    let lives: &[(Acceptor, Incarnation)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
     let entries: &[Entry] =
         const { &[voted(1, B1, A), voted(2, B2, NOOP), voted(3, B2, C), voted(4, B2, D)] };
     let started = |promised| {

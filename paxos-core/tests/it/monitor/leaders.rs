@@ -133,7 +133,7 @@ fn p5_an_unknown_slot_is_not_covered() {
 #[test]
 fn p5_a_candidate_knows_nothing_of_a_vote_that_its_own_disk_lost() {
     const AGAIN: Ballot = Ballot { round: 4, leader: R0 };
-    const LIVES: &[(Acceptor, Life)] = &[(R1, life(R1, 1)), (R2, life(R2, 1))];
+    const LIVES: &[(Acceptor, Incarnation)] = &[(R1, life(R1, 1)), (R2, life(R2, 1))];
     let says = |to, message| {
         let (from, life) = (R0, life(R0, 2));
         let left = Event::Left { from, life, to: Some(to), message };
@@ -288,7 +288,7 @@ fn hashes_agree_at_equal_slots() {
 fn a_vote_survives_a_restart() {
     let mut run = gap();
     run.push(Event::Stopped { at: R1 });
-    let lives: &[(Acceptor, Life)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
+    let lives: &[(Acceptor, Incarnation)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
     let started = |entries| {
         let recovered = Recovered { promised: Some(B1), entries, lives, ..NOTHING };
         Event::Started { at: R1, life: life(R1, 2), recovered }
@@ -311,7 +311,7 @@ fn a_vote_survives_a_restart() {
 fn lives_succeed_each_other() {
     let mut run = start(&[R0, R1, R2]);
     run.push(Event::Stopped { at: R1 });
-    let lives: &[(Acceptor, Life)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
+    let lives: &[(Acceptor, Incarnation)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
     let recovered = Recovered { lives, ..NOTHING };
     let started = |boot| Event::Started { at: R1, life: life(R1, boot), recovered };
     not_then(&run, &[started(2)], &[started(1)], Rule::Lives, Invariant::S19);
@@ -333,7 +333,7 @@ fn a_message_tells_the_life_of_its_sender() {
 #[test]
 fn a_wiped_directory_does_not_vote() {
     let mut run = start(&[R0, R1, R2]);
-    let wiped = Life { directory: 999, boot: 1, start: 0 };
+    let wiped = Incarnation { directory: 999, boot: 1, start: 0 };
     run.extend(elected(B1, R1, 0, &[]));
     accepts(&run);
     let page = promise(B1, 0, 1, None, &[]);

@@ -9,7 +9,7 @@ mod members;
 mod snapshots;
 
 use paxos_core::sim::monitor::{
-    Acceptor, Ballot, Entry, Event, Invariant, Kind, Life, Membership, Message, Monitor, Quorums,
+    Acceptor, Ballot, Entry, Event, Invariant, Kind, Incarnation, Membership, Message, Monitor, Quorums,
     Recovered, Report, Rule, Snapshot, Value, Verdict,
 };
 
@@ -48,8 +48,8 @@ const fn batch(digest: u128, clock: u64) -> Value {
     Value { digest, kind: Kind::Batch { clock } }
 }
 
-const fn life(of: Acceptor, boot: u64) -> Life {
-    Life { directory: 100 + of.0 as u64, boot, start: 0 }
+const fn life(of: Acceptor, boot: u64) -> Incarnation {
+    Incarnation { directory: 100 + of.0 as u64, boot, start: 0 }
 }
 
 const fn voted(slot: u64, ballot: Ballot, value: Value) -> Entry {

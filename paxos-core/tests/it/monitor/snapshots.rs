@@ -41,7 +41,7 @@ fn n2_a_snapshot_holds_what_is_chosen_and_has_one_image() {
 #[test]
 fn n3_a_start_is_after_the_newest_snapshot_and_trims_first() {
     let mut run = [first_slot(), vec![kept(R1, 1, 1), Event::Stopped { at: R1 }]].concat();
-    let lives: &[(Acceptor, Life)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
+    let lives: &[(Acceptor, Incarnation)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
     let started = |applied, trimmed| {
         let promised = Some(B1);
         let recovered = Recovered { promised, lives, applied, snapshot: 1, trimmed, ..NOTHING };
@@ -116,7 +116,7 @@ fn n7_a_snapshot_has_the_clock_of_its_batches() {
 fn n8_who_goes_back_to_an_older_snapshot_has_the_log_after_it() {
     let mut run = second_reign();
     run.extend([kept(R2, 1, 1), kept(R2, 3, 3), Event::Stopped { at: R2 }]);
-    let lives: &[(Acceptor, Life)] = const { &[(R0, life(R0, 1)), (R1, life(R1, 1))] };
+    let lives: &[(Acceptor, Incarnation)] = const { &[(R0, life(R0, 1)), (R1, life(R1, 1))] };
     let entries: &[Entry] = const { &[voted(2, B2, NOOP), voted(3, B2, C), voted(4, B2, D)] };
     let says = Event::Left {
         from: R2,

@@ -5,6 +5,7 @@
 mod architecture;
 mod coverage;
 mod floors;
+mod layers;
 mod links;
 mod patterns;
 mod protocol;

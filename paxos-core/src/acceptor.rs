@@ -1,10 +1,14 @@
-//! The acceptor: what this replica promised and voted for (Paxos, phases 1b and 2b).
+//! The acceptor: this replica's promise and votes (Paxos phases 1b and 2b).
 //!
-//! Owns: the promise, the last vote in each slot above the committed prefix, and the slots there in which
-//! a vote may have been lost; what they permit stands in `rule`. Knows no clock, no peers, no quorums; it returns effects and performs none.
-//! Invariants: the promise never goes back (A1); no vote is below it (A2); at one ballot there is
-//! one value per slot (A3).
-//! Source: protocol.md §7; Lamport, "Paxos Made Simple", §2.2.
+//! It holds the promise, the last vote in each slot above the committed prefix, and the slots in
+//! which the disk may have lost a vote. The rules are in `rule`. It uses no clock and performs no
+//! effects. See protocol.md §7 and Lamport, "Paxos Made Simple", §2.2.
+//!
+//! # Invariants
+//!
+//! - The promise never decreases (A1).
+//! - No vote is cast below the promise (A2).
+//! - A slot has at most one value per ballot (A3).
 
 pub(crate) mod rule;
 
@@ -18,28 +22,28 @@ use crate::ids::Slot;
 use crate::ring::SlotRing;
 use crate::value::Value;
 
-/// A vote: this value was accepted at this ballot.
+/// A value accepted at a ballot.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Vote {
     pub(crate) ballot: Ballot,
     pub(crate) value: Value,
-    /// The write batch that makes it durable.
+    /// The write batch that makes the vote durable.
     pub(crate) written: WriteSequence,
 }
 
-/// What an acceptor remembers.
+/// The acceptor's state.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Acceptor {
     promised: Option<Ballot>,
     votes: SlotRing<Vote>,
-    /// The slots in which the disk lost what was accepted, if anything was.
+    /// Slots in which the disk may have lost a vote.
     lost_votes: BTreeSet<Slot>,
-    /// What was lost was accepted at or below this ballot.
+    /// The highest ballot that a lost vote can have had.
     lost_up_to: Option<Ballot>,
 }
 
 impl Acceptor {
-    /// What storage remembers, and in which slots it may have forgotten a vote.
+    /// Restores the acceptor from its stored promise, votes and lost votes.
     pub(crate) fn recovered(
         promised: Option<Ballot>,
         votes: impl Iterator<Item = (Slot, Vote)>,
@@ -50,7 +54,7 @@ impl Acceptor {
             assert!(Some(vote.ballot) <= promised, "a recovered vote implies its promise");
             ring.insert(slot, vote);
         }
-        // Nobody votes without a promise.
+        // Without a promise there was no vote to lose.
         let lost_votes = lost_votes.filter(|_| promised.is_some()).collect();
         Self { promised, votes: ring, lost_votes, lost_up_to: promised }
     }
@@ -64,7 +68,7 @@ impl Acceptor {
         rule::prepare(&mut self.promised, ballot)
     }
 
-    /// Phase 2b. Rules A2 and A3. `written` is the write batch that a new vote goes into.
+    /// Phase 2b. Rules A2 and A3. A new vote goes into the write batch `written`.
     pub(crate) fn accept(
         &mut self,
         ballot: Ballot,
@@ -76,14 +80,14 @@ impl Acceptor {
         let answer = rule::accept(&mut self.promised, vote, ballot, value);
         if answer == AcceptAnswer::Accepted {
             self.votes.insert(slot, Vote { ballot, value: value.clone(), written });
-            // What was lost was no later vote than this one (A2), and at this ballot the same (A3).
+            // Any lost vote had a lower ballot (A2), or this ballot and this value (A3).
             self.lost_votes.remove(&slot);
         }
         answer
     }
 
-    /// The slots at or above `from` in which a vote may have been lost, in rising order, and up to which
-    /// ballot. Rule X2.
+    /// Returns the slots from `from` on that may have lost a vote, in ascending order, each with
+    /// the highest ballot that vote can have had. Rule X2.
     pub(crate) fn lost_votes_from(&self, from: Slot) -> impl Iterator<Item = (Slot, Ballot)> {
         let lost_votes = self.lost_votes.range(from..);
         lost_votes.filter_map(|slot| self.lost_up_to.map(|up_to| (*slot, up_to)))
@@ -93,13 +97,13 @@ impl Acceptor {
         self.votes.get(slot)
     }
 
-    /// The votes at or above `from`, in rising order of slots.
+    /// Returns the votes from `from` on, in slot order.
     pub(crate) fn votes_from(&self, from: Slot) -> impl Iterator<Item = (Slot, &Vote)> {
         self.votes.iter_from(from)
     }
 
-    /// The slots up to this one are committed: their votes need no memory, as the committed prefix
-    /// is named in every promise (A4) and no vote is cast in it (A5).
+    /// Drops the votes in the committed prefix. Every promise reports that prefix (A4), and no new
+    /// vote is cast in it (A5).
     pub(crate) fn forget_through(&mut self, committed: Slot) {
         self.votes.drop_through(committed);
         if !self.lost_votes.is_empty() {
@@ -107,7 +111,7 @@ impl Acceptor {
         }
     }
 
-    /// The same with its writes numbered from `proved` on, for comparing.
+    /// Returns a copy for state comparison, with write sequences relative to `proved`.
     #[must_use]
     pub(crate) fn normalized(&self, proved: WriteSequence) -> Self {
         let mut acceptor = self.clone();
@@ -117,7 +121,7 @@ impl Acceptor {
         acceptor
     }
 
-    /// The highest slot with a vote, or with one that may have been lost.
+    /// Returns the highest slot with a vote or a possibly lost vote.
     pub(crate) fn last_vote(&self) -> Option<Slot> {
         self.votes.last().max(self.lost_votes.last().copied())
     }

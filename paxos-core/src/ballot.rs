@@ -1,16 +1,17 @@
-//! Ballots: the totally ordered numbers of attempts to lead (the book's Generation Clock).
+//! Ballots: totally ordered ids of attempts to lead, comparable to Raft's terms.
 //!
-//! Owns: [`Ballot`] and its order. Knows no slots, no messages, no quorums.
-//! Invariant: the order is derived, round first, so two ballots compare equal only if they are the
-//! same attempt of the same replica. `None < Some(ballot)` stands for "no ballot yet".
-//! Source: Lamport, "The Part-Time Parliament"; protocol.md §2.
+//! Ballots compare by round, then by replica, so two are equal only if they are the same attempt by
+//! the same replica. `None` means "no ballot yet" and is lower than any ballot. See protocol.md §2
+//! and Lamport, "The Part-Time Parliament".
 
 use core::fmt;
 
 use crate::ids::ReplicaId;
 
-/// A numbered attempt by one replica to lead. Never used twice: a replica takes a round only
-/// above every ballot it has promised, and its own Prepare waits until that promise is durable.
+/// One replica's numbered attempt to lead.
+///
+/// A ballot is never reused: a replica picks a round above every ballot it has promised, and sends
+/// its `Prepare` only after its own promise is durable.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Ballot {
     round: u64,
@@ -18,22 +19,22 @@ pub struct Ballot {
 }
 
 impl Ballot {
-    /// The attempt number `round` of `leader`. Rounds start at 1.
+    /// Creates the ballot of `leader` for `round`. Rounds start at 1.
     pub const fn new(round: u64, leader: ReplicaId) -> Self {
         Self { round, leader }
     }
 
-    /// The round: compared first.
+    /// Returns the round, which is compared first.
     pub const fn round(self) -> u64 {
         self.round
     }
 
-    /// The replica whose attempt this is: the only one that sends Prepare and Accept under it.
+    /// Returns the ballot's owner, the only replica that sends `Prepare` and `Accept` under it.
     pub const fn leader(self) -> ReplicaId {
         self.leader
     }
 
-    /// The lowest ballot of `leader` above `seen`.
+    /// Returns the ballot of `leader` in the round after `seen`.
     #[must_use]
     pub fn above(seen: Option<Self>, leader: ReplicaId) -> Self {
         let round = seen.map_or(0, |ballot| ballot.round);

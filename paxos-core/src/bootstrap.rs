@@ -1,13 +1,16 @@
-//! Founding a cluster on slots that another one left: a backup, or what a survivor has.
+//! Bootstraps a new cluster from a backup or from a surviving replica's log.
 //!
-//! Owns: [`Founding`], which makes the write batches of a directory that begins with a past; [`founded`],
-//! what is said of a snapshot there; [`salvage`], what one replica's log is taken to say when its quorum
-//! is lost for good. Knows no files, no images and no peers.
-//! Invariants: (1) besides the outbox nothing else makes write batches, and these are of a life in which no
-//! replica runs; (2) they say in this order what is trimmed, what is chosen, and what is committed; (3)
-//! equal pasts make equal writes, whichever replica's directory it is.
-//! Source: protocol.md §17; etcd's snapshot restore and Consul's peers.json, for what an operator does
-//! when a majority is gone, and for giving the result another name.
+//! [`Bootstrap`] produces the write batches that fill a new directory. [`rebase_snapshot`] adapts
+//! snapshot metadata to the new cluster. [`salvage`] decides what to keep from a replica whose
+//! quorum is permanently lost. As with etcd's snapshot restore, the result has a new identity;
+//! Consul's peers.json serves the same purpose. See protocol.md §17.
+//!
+//! # Invariants
+//!
+//! - Only this module and the outbox create write batches, and no replica runs in the incarnation
+//!   that writes these.
+//! - The batches record the trimmed prefix, then the chosen values, then the committed prefix.
+//! - The same input produces the same writes for every replica.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,64 +25,65 @@ use crate::snapshot::{EffectiveMembership, SnapshotMeta};
 use crate::stored::{Recovered, Start};
 use crate::value::{Batch, Command, CommandKind, Value};
 
-/// Sessions are closed by batches of so many commands at most, which any config's batches may hold.
+/// Maximum close-session commands per batch.
 const CLOSED_PER_BATCH: usize = 1024;
-/// Closes sessions. No replica's client has this number, so nobody takes the commands for its own.
+/// The client id of the close-session commands. No real client has it.
 const CLOSER: ClientId = ClientId::new(0);
 
-/// Why a directory cannot begin with a past.
+/// The reason a directory cannot be bootstrapped.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum BootstrapError {
-    /// It was started before, or something is in it.
+    /// The directory was started before or holds data.
     NotEmpty,
-    /// The snapshot is of another group, or says that others govern.
+    /// The snapshot is of another group or membership.
     Foreign,
-    /// The table of sessions is of another clock than the snapshot.
+    /// The session table's clock differs from the snapshot's.
     Table,
 }
 
 impl fmt::Display for BootstrapError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NotEmpty => "the directory was used before: a past is put into a new one alone",
-            Self::Foreign => "the snapshot is of another group, or of another membership",
-            Self::Table => "the table of sessions is not the one of the snapshot",
+            Self::NotEmpty => "cannot restore into a used directory: format an empty one",
+            Self::Foreign => "the snapshot belongs to another group or membership",
+            Self::Table => "the session table does not belong to the snapshot",
         })
     }
 }
 
 impl std::error::Error for BootstrapError {}
 
-/// What is said of a snapshot in the directory of a cluster that begins with it. Its image is the same,
-/// byte by byte. Rule B3.
+/// Returns the metadata that a snapshot has in a new cluster with membership `first`. The image is
+/// unchanged. Rule B3.
 pub fn rebase_snapshot(meta: &SnapshotMeta, group: GroupId, first: &Membership) -> SnapshotMeta {
     let governs = vec![EffectiveMembership { from: Slot::FIRST, membership: first.clone() }];
     SnapshotMeta { group, governs, ..meta.clone() }
 }
 
-/// Makes the writes of a directory that was just formatted and is to begin with a past.
+/// Produces the writes that fill a newly formatted directory with existing data.
 ///
-/// Give it the values of all slots after the snapshot in order, persist each batch that it makes, and start
-/// the directory only after the last one is durable (B5): then with another life.
+/// Pass it the values of all slots after the snapshot, in order, and persist each batch it returns.
+/// Start the replica, in a new incarnation, only after the last batch is durable (B5).
 #[derive(Debug)]
 pub struct Bootstrap {
     origin: Origin,
     sequence: WriteSequence,
-    /// The slot that is filled next.
+    /// The next slot to fill.
     next: Slot,
-    /// The highest clock of a batch so far.
+    /// The highest batch clock so far.
     clock: LogClock,
-    /// Those that are perhaps open.
+    /// Sessions that may be open.
     sessions: BTreeSet<SessionId>,
     gathered: Vec<Write>,
     gathered_bytes: usize,
 }
 
 impl Bootstrap {
-    /// Begins with what the storage gave for the directory, which no replica is made of any more, and with
-    /// the snapshot, if there is one: its facts as [`founded`] gives them, and the sessions in its image. It
-    /// is durable beside the log already.
+    /// Starts bootstrapping the directory from which `recovered` was read.
+    ///
+    /// `snapshot` is the metadata from [`rebase_snapshot`] and the session table in the image. The
+    /// snapshot must already be durable in the directory.
     pub fn begin(
         recovered: Recovered,
         snapshot: Option<(&SnapshotMeta, &SessionTable)>,
@@ -121,7 +125,7 @@ impl Bootstrap {
         Ok(bootstrap)
     }
 
-    /// The slot that is filled next.
+    /// Returns the next slot to fill.
     pub fn next(&self) -> Slot {
         self.next
     }
@@ -153,12 +157,12 @@ impl Bootstrap {
         self.next = self.next.next();
     }
 
-    /// The bytes of the values that no batch holds yet.
+    /// Returns the bytes of values added since the last batch was taken.
     pub fn gathered_bytes(&self) -> usize {
         self.gathered_bytes
     }
 
-    /// What was gathered since the last batch; none if that is nothing.
+    /// Returns the writes added since the last batch, if there are any.
     pub fn take_batch(&mut self) -> Option<WriteBatch> {
         if self.gathered.is_empty() {
             return None;
@@ -169,8 +173,8 @@ impl Bootstrap {
         Some(WriteBatch::new(self.origin, self.sequence, writes))
     }
 
-    /// Closes every session that may be open (B4), and says that everything is committed. Gives the last
-    /// slot and the last batch; none if there is no past at all.
+    /// Closes every session that may be open (B4) and marks all slots as committed. Returns the
+    /// last slot and the final batch, which is `None` if there are no slots.
     pub fn finish(mut self) -> (Slot, Option<WriteBatch>) {
         let sessions: Vec<_> = self.sessions.iter().copied().collect();
         for (number, sessions) in sessions.chunks(CLOSED_PER_BATCH).enumerate() {
@@ -186,7 +190,7 @@ impl Bootstrap {
     }
 }
 
-/// The command that closes a session, the so-manyth of them.
+/// Returns the command that closes `session`, which is at index `number` among those to close.
 fn closing((session, number): (&SessionId, usize)) -> Command {
     Command {
         kind: CommandKind::CloseSession { session: *session },
@@ -198,38 +202,38 @@ fn closing((session, number): (&SessionId, usize)) -> Command {
     }
 }
 
-/// Why a value is kept in a slot above the committed prefix.
+/// The reason for the value that [`salvage`] puts in a slot.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum SalvageReason {
-    /// It was chosen.
+    /// The value is known to be chosen.
     Chosen,
-    /// It was accepted here at this ballot, and may have been chosen.
+    /// The value was accepted here at this ballot and may have been chosen.
     Accepted(Ballot),
-    /// Something may have been accepted here, and perhaps chosen, and the disk lost it: it gets a no-op.
+    /// The disk may have lost a vote, possibly for a chosen value. The slot gets a no-op.
     Lost,
-    /// Nothing is known of the slot: it gets a no-op.
+    /// Nothing is known about the slot. It gets a no-op.
     Unknown,
 }
 
-/// What becomes of a slot.
+/// The outcome of [`salvage`] for one slot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Salvaged {
     /// The slot.
     pub slot: Slot,
-    /// What it holds from now on.
+    /// The slot's value in the new cluster.
     pub value: Value,
-    /// Why that.
+    /// The reason for that value.
     pub grounds: SalvageReason,
 }
 
-/// The last slot that a replica knows to be committed: by its log, or by its newest snapshot.
+/// Returns the last slot known to be committed, from the log or the newest snapshot.
 pub fn known_prefix(recovered: &Recovered) -> Slot {
     let snapshot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
     recovered.committed.max(snapshot)
 }
 
-/// What is kept of the slots above the committed prefix of a replica whose quorum is lost for good, up to
-/// the highest slot that it knows anything of. Rule B6.
+/// Chooses values for the slots above the committed prefix of a replica whose quorum is permanently
+/// lost, up to the highest slot that the replica knows of. Rule B6.
 pub fn salvage(recovered: &Recovered) -> Vec<Salvaged> {
     let prefix = known_prefix(recovered);
     let mut found: BTreeMap<Slot, (Value, SalvageReason)> = BTreeMap::new();

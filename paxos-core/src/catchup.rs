@@ -1,10 +1,12 @@
-//! Catching up: which peers have committed more, and which of them was asked.
+//! Tracks which peers are ahead of this replica and chooses one to fetch from.
 //!
-//! Owns: the committed prefixes that peers reported and what they have trimmed, the Fetch in flight,
-//! and reads of the log on behalf of peers. Sees no time; the pacemaker says when to ask again.
-//! Invariants: one Fetch is in flight, or one peer is named for its snapshot; one read of the log is
-//! under way for each peer.
-//! Source: protocol.md §9 (L4) and §14 (N6).
+//! Also tracks pending reads of the local log. The pacemaker decides when to retry. See protocol.md
+//! §9 (L4) and §14 (N6).
+//!
+//! # Invariants
+//!
+//! - At most one `Fetch` or snapshot request is outstanding.
+//! - At most one log read is pending for each peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,30 +14,30 @@ use crate::ids::{ReplicaId, Slot};
 use crate::output::LoadTicket;
 use crate::peer_map::PeerMap;
 
-/// What is known about the others' logs.
+/// The known state of the peers' logs.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Catchup {
     reported: PeerMap<Slot>,
-    /// Up to which slot each peer said that its log is gone.
+    /// The last trimmed slot that each peer reported.
     trimmed: PeerMap<Slot>,
     asked: Option<ReplicaId>,
-    /// Who was asked since anybody answered, and has trimmed no more of its log since. Everybody has a turn before
-    /// one of them has another.
+    /// Peers asked since the last answer that have not trimmed further since. Every peer is asked
+    /// once before any is asked again.
     unanswered: BTreeSet<ReplicaId>,
-    /// The one that was asked is to give a snapshot, not values.
+    /// Whether the outstanding request is for a snapshot instead of values.
     wanted: bool,
-    /// Who answered last.
+    /// The peer that answered last.
     answered: Option<ReplicaId>,
-    /// The committed prefix when lagging was noticed, so that progress can be told from a stall.
+    /// The committed prefix at the last check, used to distinguish progress from a stall.
     noticed_at: Slot,
 }
 
-/// Whom to ask for what is missing, and how.
+/// The peer to ask for missing slots, and the kind of request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Choice {
-    /// This peer, for values up to this slot.
+    /// Ask for values up to this slot.
     Values(ReplicaId, Slot),
-    /// This peer, for its snapshot: its log is gone where this replica's ends.
+    /// Ask for a snapshot, because the peer has trimmed the next missing slot.
     Snapshot(ReplicaId),
 }
 
@@ -52,8 +54,8 @@ impl Catchup {
         }
     }
 
-    /// The same for comparing, where this prefix is committed: without what peers reported of it, and of
-    /// when lagging was noticed it says only whether the prefix has grown since.
+    /// Returns a copy for state comparison. It omits reports within `committed`, and keeps of
+    /// `noticed_at` only whether the prefix has grown since.
     #[must_use]
     pub(crate) fn normalized(&self, committed: Slot) -> Self {
         let mut catchup = self.clone();
@@ -64,23 +66,23 @@ impl Catchup {
         catchup
     }
 
-    /// A peer says how far its prefix reaches.
+    /// Records a peer's committed prefix, unless a longer one is known.
     pub(crate) fn report(&mut self, peer: ReplicaId, committed: Slot) {
         let known = self.reported.or_default(peer);
         *known = (*known).max(committed);
     }
 
-    /// A peer's newest word on its prefix: after a restart it may be shorter.
+    /// Overwrites a peer's committed prefix, which can shrink after a restart.
     pub(crate) fn replace(&mut self, peer: ReplicaId, committed: Slot) {
         self.reported.insert(peer, committed);
     }
 
-    /// The prefix that a peer reported.
+    /// Returns the committed prefix that a peer reported.
     pub(crate) fn reported(&self, peer: ReplicaId) -> Slot {
         self.reported.get(peer).copied().unwrap_or_default()
     }
 
-    /// Only these are peers from here on.
+    /// Forgets every replica that is not in `peers`.
     pub(crate) fn set_peers(&mut self, peers: &[ReplicaId]) {
         self.reported.retain(|peer, _| peers.contains(&peer));
         self.trimmed.retain(|peer, _| peers.contains(&peer));
@@ -88,45 +90,46 @@ impl Catchup {
         self.unanswered.retain(|peer| peers.contains(peer));
     }
 
-    /// A peer says up to where its log is gone.
+    /// Records the last slot that a peer has trimmed.
     pub(crate) fn note_trimmed(&mut self, peer: ReplicaId, trimmed: Slot) {
-        // One that has its whole log is nothing to remember.
+        // An untrimmed log needs no entry.
         if trimmed > Slot::ZERO {
             let known = self.trimmed.or_default(peer);
             if trimmed > *known {
-                // It may have a snapshot that it had no reason to offer before.
+                // The peer may now have a snapshot to offer, so it can be asked again.
                 self.unanswered.remove(&peer);
                 *known = trimmed;
             }
         }
     }
 
-    /// Whether a peer's log is gone where this prefix ends.
+    /// Returns whether the peer has trimmed the slot after `committed`.
     pub(crate) fn is_gone_at(&self, peer: ReplicaId, committed: Slot) -> bool {
         self.trimmed.get(peer).is_some_and(|at| *at > committed)
     }
 
-    /// A new life of this peer begins. What the last one said that it had trimmed may not have become
-    /// durable: then its log reaches back to there again, and costs less than its snapshot.
+    /// Forgets what a restarted peer had trimmed. The trim may not have been durable, and fetching
+    /// from the log is cheaper than a snapshot.
     pub(crate) fn on_restart(&mut self, peer: ReplicaId) {
         self.trimmed.remove(peer);
     }
 
-    /// The longest prefix that anybody reported.
+    /// Returns the longest committed prefix that any peer reported.
     pub(crate) fn target(&self) -> Slot {
         self.reported.iter().map(|(_, slot)| *slot).max().unwrap_or_default()
     }
 
-    /// Remembers where this replica stands; returns whether it moved since it was last noticed.
+    /// Records the committed prefix and returns whether it grew since the last call.
     pub(crate) fn notice(&mut self, committed: Slot) -> bool {
         let moved = committed > self.noticed_at;
         self.noticed_at = committed;
         moved
     }
 
-    /// Chooses whom to ask for what follows `committed`: whoever answered last, and when that one
-    /// has not answered this time, the others in turn; those whose log holds it before those that have
-    /// trimmed it.
+    /// Chooses a peer to ask for the slots after `committed`.
+    ///
+    /// Prefers the peer that answered last, then tries the others in turn. Peers that still have
+    /// the slots come before peers that have trimmed them.
     pub(crate) fn choose(
         &mut self,
         committed: Slot,
@@ -157,7 +160,7 @@ impl Catchup {
         Some(choice)
     }
 
-    /// Whether this peer was asked for values, and has not answered.
+    /// Returns whether a request for values to this peer is outstanding.
     pub(crate) fn awaits_values(&self, peer: ReplicaId) -> bool {
         self.asked == Some(peer) && !self.wanted
     }
@@ -166,20 +169,20 @@ impl Catchup {
         self.asked.is_some()
     }
 
-    /// A peer answered with something that was missing.
+    /// Records that a peer supplied missing values.
     pub(crate) fn answered(&mut self, peer: ReplicaId) {
         self.answered = Some(peer);
         self.settle();
     }
 
-    /// Nothing is missing any more, or it is not to be asked for yet.
+    /// Clears the outstanding request, because nothing is missing or fetching is postponed.
     pub(crate) fn settle(&mut self) {
         self.asked = None;
         self.unanswered.clear();
     }
 }
 
-/// Reads of the log that are under way.
+/// Pending reads of the local log.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Loads {
     last: u64,
@@ -188,14 +191,14 @@ pub(crate) struct Loads {
     serving: BTreeMap<LoadTicket, (ReplicaId, Slot)>,
 }
 
-/// What a finished read of the log is for.
+/// The consumer of a log read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Purpose {
-    /// For this replica's state machine, from this slot on.
+    /// The state machine, from this slot on.
     Apply(Slot),
-    /// For this replica's learner, from this slot on.
+    /// The learner, from this slot on.
     Learn(Slot),
-    /// For this peer, from this slot on.
+    /// This peer, from this slot on.
     Serve(ReplicaId, Slot),
 }
 
@@ -209,7 +212,7 @@ impl Loads {
         LoadTicket(self.last)
     }
 
-    /// Begins to read for the state machine, unless that is under way.
+    /// Starts a read for the state machine, unless one is pending.
     pub(crate) fn for_apply(&mut self, from: Slot) -> Option<LoadTicket> {
         if self.apply.is_some() {
             return None;
@@ -219,7 +222,7 @@ impl Loads {
         Some(ticket)
     }
 
-    /// Begins to read for the learner, unless that is under way.
+    /// Starts a read for the learner, unless one is pending.
     pub(crate) fn for_learner(&mut self, from: Slot) -> Option<LoadTicket> {
         if self.learn.is_some() {
             return None;
@@ -229,12 +232,12 @@ impl Loads {
         Some(ticket)
     }
 
-    /// A reading of the host's own, of which nothing is remembered here.
+    /// Issues an untracked ticket for a read by the host.
     pub(crate) fn for_host(&mut self) -> LoadTicket {
         self.ticket()
     }
 
-    /// Begins to read for a peer, unless that is under way.
+    /// Starts a read for a peer, unless one is pending.
     pub(crate) fn for_peer(&mut self, peer: ReplicaId, from: Slot) -> Option<LoadTicket> {
         if self.serving.values().any(|(served, _)| *served == peer) {
             return None;
@@ -244,12 +247,12 @@ impl Loads {
         Some(ticket)
     }
 
-    /// Whatever is read for the state machine is no longer needed.
+    /// Cancels the pending read for the state machine.
     pub(crate) fn forget_apply(&mut self) {
         self.apply = None;
     }
 
-    /// What the read was for; nothing if nobody asked for it.
+    /// Completes a read and returns its consumer, or `None` for an untracked ticket.
     pub(crate) fn finish(&mut self, ticket: LoadTicket) -> Option<Purpose> {
         if let Some((waiting, from)) = self.apply
             && waiting == ticket
@@ -271,9 +274,8 @@ mod tests {
     const FIRST: ReplicaId = ReplicaId::new(1);
     const SECOND: ReplicaId = ReplicaId::new(2);
 
-    /// A new leader, its way to the first peer cut, asked that peer before each page that the second
-    /// one served: a page each fetch timeout, and no service for seconds (a random run, seed
-    /// 1018160).
+    /// Regression: a new leader retried an unreachable peer before every page that another peer
+    /// served. It fetched one page per timeout and was unavailable for seconds.
     #[test]
     fn whoever_answered_is_asked_again_until_it_does_not() {
         let mut catchup = Catchup::new();
@@ -283,14 +285,18 @@ mod tests {
         let ask = |catchup: &mut Catchup| catchup.choose(Slot::ZERO, |_| true);
         assert_eq!(ask(&mut catchup), Some(Choice::Values(FIRST, end)));
         let second = Some(Choice::Values(SECOND, end));
-        assert_eq!(ask(&mut catchup), second, "the first did not answer");
+        assert_eq!(ask(&mut catchup), second, "the first peer did not answer");
         catchup.answered(SECOND);
-        assert_eq!(ask(&mut catchup), second, "the second did");
-        assert_eq!(ask(&mut catchup), Some(Choice::Values(FIRST, end)), "and then no more");
+        assert_eq!(ask(&mut catchup), second, "the second peer answered");
+        assert_eq!(
+            ask(&mut catchup),
+            Some(Choice::Values(FIRST, end)),
+            "the second peer stopped answering"
+        );
     }
 
-    /// What a peer had said of its log was believed for ever, also when it had lost its power before that was
-    /// durable.
+    /// Regression: a peer's reported trim was trusted forever, even if the peer lost power before
+    /// the trim was durable.
     #[test]
     fn what_an_earlier_life_trimmed_is_asked_for_again() {
         let mut catchup = Catchup::new();
@@ -320,7 +326,7 @@ mod tests {
         assert!(catchup.awaits_values(SECOND));
         catchup.note_trimmed(SECOND, Slot::new(7));
         assert_eq!(ask(&mut catchup), Some(Choice::Values(third, end)));
-        // It does not answer: those that did have a snapshot.
+        // The third peer does not answer, so the others are asked for snapshots.
         assert_eq!(ask(&mut catchup), Some(Choice::Snapshot(FIRST)));
         assert!(!catchup.awaits_values(FIRST));
         assert_eq!(ask(&mut catchup), Some(Choice::Snapshot(SECOND)));
@@ -331,8 +337,8 @@ mod tests {
         }
     }
 
-    /// Two that were silent for good, and whose logs reached back, were asked in turn for ever, and the one whose log
-    /// did not, never.
+    /// Regression: two dead peers with full logs were asked in turn forever, and the live peer with
+    /// a trimmed log was never asked.
     #[test]
     fn nobody_is_asked_again_before_everybody_was_asked() {
         let mut catchup = Catchup::new();
@@ -357,7 +363,7 @@ mod tests {
         assert_eq!([moved(0), moved(3), moved(3), moved(4)], [false, true, false, true]);
     }
 
-    /// Whoever left is not waited for, nor asked again.
+    /// A removed peer is neither awaited nor asked again.
     #[test]
     fn who_is_no_peer_any_more_is_forgotten() {
         let mut catchup = Catchup::new();
@@ -372,8 +378,7 @@ mod tests {
         assert_eq!(catchup.choose(Slot::ZERO, |_| true), Some(Choice::Values(SECOND, near)));
     }
 
-    /// One read is under way for the state machine, one for each peer, and any number for the host; what each
-    /// gives goes to whom it is for.
+    /// One read may be pending for the state machine, one per peer, and any number for the host.
     #[test]
     fn every_read_of_the_log_is_told_from_the_others() {
         let mut loads = Loads::new();

@@ -1,7 +1,7 @@
 //! Encodes and decodes messages and values.
 //!
-//! The format is little-endian and versioned, and is specified in docs/formats/log.md. A [`Value`] has
-//! the same encoding in messages and in the log.
+//! The format is little-endian and versioned, and is specified in docs/formats/log.md. A [`Value`]
+//! has the same encoding in messages and in the log.
 //!
 //! # Invariants
 //!
@@ -76,15 +76,15 @@ impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Version(version) => {
-                write!(f, "format version {version}, this release speaks {VERSION}")
+                write!(f, "unsupported format version {version}: this release uses {VERSION}")
             }
-            Self::Truncated => f.write_str("the bytes end too early"),
-            Self::Trailing => f.write_str("bytes follow the end"),
+            Self::Truncated => f.write_str("unexpected end of input"),
+            Self::Trailing => f.write_str("trailing bytes after the end"),
             Self::Kind(kind) => write!(f, "unknown kind {kind}"),
             Self::CommandKind(kind, version) => {
                 write!(f, "unknown command kind {kind} version {version}: a newer release wrote it")
             }
-            Self::Field(name) => write!(f, "impossible value in field {name}"),
+            Self::Field(name) => write!(f, "invalid value in field {name}"),
         }
     }
 }

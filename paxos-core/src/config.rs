@@ -1,25 +1,25 @@
-//! The local tunables of a replica, each with its reason and bound.
+//! The local settings of a replica.
 //!
-//! Owns: [`Config`]. Nothing in it needs to agree between replicas; what must agree stands in the
-//! membership. No safety property depends on any of it.
+//! Replicas may use different settings, and safety depends on none of them. Parameters that must
+//! match across the cluster are in the membership.
 //!
-//! # Near and far
+//! # LAN and WAN defaults
 //!
-//! What [`Config::default`] (replicas on a local network) and [`Config::wan`] (replicas in different
-//! regions) set differently; a test reads the table.
+//! [`Config::default`] is for a local network and [`Config::wan`] for replicas in different
+//! regions. They differ in these settings:
 //!
-//! | tunable | near | far | why |
+//! | setting | LAN | WAN | reason |
 //! |---|---|---|---|
-//! | `heartbeat_interval` | 100 ms | 500 ms | a few round trips, so that a late one is not a lost one |
-//! | `election_timeout` | 500 ms | 3000 ms | two lost heartbeats and a slow third are no failure |
-//! | `election_jitter` | 250 ms | 1500 ms | above a round trip, or candidates meet again and again |
-//! | `disk_stall` | 2000 ms | 6000 ms | giving up a leader costs more where electing one does |
+//! | `heartbeat_interval` | 100 ms | 500 ms | several round trips, so a late heartbeat is not lost |
+//! | `election_timeout` | 500 ms | 3000 ms | tolerates two lost heartbeats and a slow third |
+//! | `election_jitter` | 250 ms | 1500 ms | above a round trip, or candidates keep colliding |
+//! | `disk_stall` | 2000 ms | 6000 ms | replacing a leader costs more when elections are slow |
 //! | `retransmit_interval` | 100 ms | 500 ms | above a round trip, or everything is sent twice |
-//! | `fetch_timeout` | 200 ms | 1000 ms | a page has to arrive in that time |
-//! | `quorum_read_timeout` | 2000 ms | 12000 ms | a new leader settles what the last one left |
+//! | `fetch_timeout` | 200 ms | 1000 ms | one page must arrive in this time |
+//! | `quorum_read_timeout` | 2000 ms | 12000 ms | a new leader must have time to fill open slots |
 //!
-//! A command takes a round trip and a write to the disks of an accept quorum in either. A leader that
-//! fails is missed for 500 to 750 ms near and for 3 to 4.5 s far.
+//! With either, a command takes one round trip plus a disk write on an accept quorum. A leader
+//! failure is detected after 500 to 750 ms on a LAN and 3 to 4.5 s on a WAN.
 
 use core::fmt;
 use core::time::Duration;
@@ -28,53 +28,53 @@ use crate::codec::PROMISE_ENTRY_LEN;
 use crate::ids::Priority;
 use crate::membership::Membership;
 
-/// Local tunables. Start from [`Config::default`] (a local network) or [`Config::wan`].
+/// A replica's local settings. Start from [`Config::default`] (local network) or [`Config::wan`].
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Config {
-    /// How often each replica tells every peer that it is there. At most a third of
-    /// `election_timeout`, so that two heartbeats may be lost. Default 100 ms.
+    /// Time between heartbeats to each peer. At most a third of `election_timeout`, so that two
+    /// heartbeats can be lost. Default 100 ms.
     pub heartbeat_interval: Duration,
-    /// After so long without a heartbeat a peer counts as unreachable, and a replica that hears of
-    /// no leader campaigns after this and a random part of `election_jitter`. Default 500 ms.
+    /// Time without a heartbeat before a peer is considered unreachable. A replica that knows no
+    /// leader campaigns after this time plus a random part of `election_jitter`. Default 500 ms.
     pub election_timeout: Duration,
-    /// The random part of the election timeout, drawn anew each time, so that candidates rarely
-    /// meet. Default 250 ms.
+    /// Upper limit of the random delay added to each election timeout, so that candidates rarely
+    /// collide. Default 250 ms.
     pub election_jitter: Duration,
-    /// How much this replica is preferred as leader (protocol.md E10, E11): where nobody leads, those
-    /// of lower priority let it campaign first, and a leader of lower priority hands over to it once
-    /// it has caught up and four election timeouts have passed. Default 0; with equal priorities
-    /// nobody is preferred, and nothing is handed over.
+    /// This replica's preference as leader (protocol.md E10, E11). When there is no leader,
+    /// replicas of lower priority let it campaign first. A leader of lower priority transfers
+    /// leadership to it once it has caught up and four election timeouts have passed. Equal
+    /// priorities cause no transfers. Default 0.
     pub priority: Priority,
-    /// A leader whose oldest write has waited longer than this for its disk steps down. Default
-    /// 2 s.
+    /// Time that a write may wait for the disk before the leader steps down. Default 2 s.
     pub disk_stall: Duration,
-    /// How long the leader waits before it proposes a slot again to those that have not accepted
-    /// it, and a candidate before it asks again. Default 100 ms.
+    /// Time before a leader or candidate retransmits an unanswered `Accept` or `Prepare`. Default
+    /// 100 ms.
     pub retransmit_interval: Duration,
-    /// How long a replica waits for fetched values before it asks another peer. Default 200 ms.
+    /// Time to wait for fetched values before asking another peer. Default 200 ms.
     pub fetch_timeout: Duration,
-    /// How long a round of Survey may take until a prepare quorum has answered and what it named is
-    /// committed here; then the reads that it serves fail. A read waits for one earlier round at most,
-    /// so for twice as long. Four election timeouts leave time for a new leader to settle what the
-    /// last one left. Default 2 s.
+    /// Time limit for one quorum read round: a prepare quorum must answer, and the resulting read
+    /// index must be committed here. A read may first wait for one earlier round, so it fails after
+    /// at most twice this time. Four election timeouts give a new leader time to fill the slots
+    /// that its predecessor left open. Default 2 s.
     pub quorum_read_timeout: Duration,
-    /// The most bytes of values in flight: proposed and not yet chosen. Bounds the leader's and
-    /// each acceptor's memory beside the membership's window of slots. Default 64 MiB.
+    /// Maximum bytes of values proposed and not yet chosen. Together with the membership's window
+    /// of slots, it limits memory use on the leader and on each acceptor. Default 64 MiB.
     pub window_bytes_max: usize,
-    /// The most bytes of one batch, encoded. Default 1 MiB; at most 7 MiB, so that a message fits
-    /// the transports' frames.
+    /// Maximum encoded size of one batch. Default 1 MiB; at most 7 MiB, so that a message fits in a
+    /// transport frame.
     pub batch_bytes_max: usize,
-    /// The most bytes of committed values kept in memory for peers that are a little behind. What
-    /// is older is read back from the log. Default 16 MiB.
+    /// Maximum bytes of committed values cached for peers that lag slightly. Older values are read
+    /// back from the log. Default 16 MiB.
     pub tail_bytes_max: usize,
-    /// The most bytes of values in one page of a Promise, one Fetched, one read of the log, and
-    /// one retransmitted Accept; a single larger value travels alone. A replica that catches up works for
-    /// milliseconds on a page of many small values, and its heartbeats wait. Default 256 KiB; at most 7 MiB.
+    /// Maximum bytes of values in one `Promise` page, `Fetched`, log read or retransmitted
+    /// `Accept`. A larger value is sent by itself. A page of many small values takes milliseconds
+    /// to process, which delays heartbeats. Default 256 KiB; at most 7 MiB.
     pub page_bytes_max: usize,
-    /// How many committed slots are handed out to be applied before the host says that some were.
-    /// Bounds the host's queue of values. Default 1,024.
+    /// Maximum slots delivered to the state machine and not yet reported as applied. This limits
+    /// the host's apply queue. Default 1,024.
     pub apply_slots_max: u32,
-    /// The most bytes of values handed out to be applied at once. Default 16 MiB.
+    /// Maximum bytes of values delivered to the state machine and not yet reported as applied.
+    /// Default 16 MiB.
     pub apply_bytes_max: usize,
 }
 
@@ -102,17 +102,17 @@ impl Default for Config {
 /// The largest allowed `batch_bytes_max` and `page_bytes_max`.
 pub const PAGE_BYTES_LIMIT: usize = 7 << 20;
 
-/// A message without its values, or the head of a forwarded batch, with room to spare.
+/// Upper limit on the length of a message without its values, or of a forwarded batch's header.
 const MESSAGE_AROUND: usize = 128;
-/// A heartbeat that echoes the members of two memberships, 189 peers.
+/// Upper limit on the length of a heartbeat that echoes two full memberships (189 peers).
 const HEARTBEAT_BYTES_MAX: usize = 4096;
 
-/// Which tunable is out of its bounds, and what they are.
+/// A setting that is out of range.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ConfigError {
-    /// The field.
+    /// The name of the setting.
     pub field: &'static str,
-    /// The bound that it breaks.
+    /// The requirement that it violates.
     pub bound: &'static str,
 }
 
@@ -125,7 +125,8 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Config {
-    /// Defaults for replicas in different regions: heartbeats each 500 ms, elections after 3 s.
+    /// Returns defaults for replicas in different regions: 500 ms heartbeats and a 3 s election
+    /// timeout.
     pub fn wan() -> Self {
         Self {
             heartbeat_interval: Duration::from_millis(500),
@@ -139,15 +140,15 @@ impl Config {
         }
     }
 
-    /// The most bytes that a message between replicas may take under these tunables: a page of
-    /// values, or one batch, with what stands around it; or the heartbeat of a full membership. A
-    /// transport has to carry frames of this size.
+    /// Returns the size of the largest message under these settings: a page of values, one batch,
+    /// or the heartbeat of a full membership. The transport must carry frames of this size.
     pub fn message_bytes_max(&self) -> usize {
         let values = self.page_bytes_max.max(PROMISE_ENTRY_LEN + self.batch_bytes_max);
         (MESSAGE_AROUND + values).max(HEARTBEAT_BYTES_MAX)
     }
 
-    /// Whether every tunable is within its bounds, and fits what the membership says.
+    /// Checks that every setting is in range and that `election_timeout` is at least the
+    /// membership's lease duration.
     pub fn check_for(&self, membership: &Membership) -> Result<(), ConfigError> {
         let waits =
             membership.lease().is_some_and(|lease| lease.duration() > self.election_timeout);
@@ -158,7 +159,7 @@ impl Config {
         self.check()
     }
 
-    /// Whether every tunable is within its bounds.
+    /// Checks that every setting is in range.
     pub fn check(&self) -> Result<(), ConfigError> {
         let rule = |holds: bool, field, bound| {
             if holds { Ok(()) } else { Err(ConfigError { field, bound }) }

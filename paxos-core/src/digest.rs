@@ -1,11 +1,11 @@
-//! A running hash that is the same on every platform and in every build.
+//! A non-cryptographic 128-bit hash that is the same on every platform and in every build.
 //!
-//! Owns: [`Digest`]. Two lanes of 64 bits, each one multiplication a word. Tells two runs apart; is
-//! no defence against anybody who wants two things to have one digest.
+//! It has two 64-bit lanes, each costing one multiplication per word. Traces use it to compare
+//! runs, and snapshots to identify images.
 
 use core::hash::Hasher;
 
-/// 128 bits that two equal sequences of words share, and two others practically never.
+/// A running 128-bit hash over 64-bit words. Stable across platforms, but not cryptographic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Digest {
     one: u64,
@@ -13,12 +13,12 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Of nothing yet.
+    /// Creates a hash with no input.
     pub const fn new() -> Self {
         Self { one: 0x243f_6a88_85a3_08d3, other: 0x1319_8a2e_0370_7344 }
     }
 
-    /// Takes one more word in.
+    /// Hashes one word.
     pub const fn word(&mut self, word: u64) {
         let one = (self.one ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.one = one ^ one >> 32;
@@ -26,7 +26,7 @@ impl Digest {
         self.other = other ^ other >> 29;
     }
 
-    /// The number for all that was taken in so far.
+    /// Returns the hash of all input so far.
     pub const fn value(&self) -> u128 {
         let mut end = *self;
         end.word(0x5eed);
@@ -111,7 +111,7 @@ mod tests {
             assert!(seen.insert(of(vec![0_u8; length])), "{length} zeros");
         }
         assert_ne!(of((1_u64, 2_u64)), of((2_u64, 1_u64)));
-        // Each half tells them apart by itself.
+        // Each 64-bit half is collision-free here too.
         let low: BTreeSet<u64> = seen.iter().map(|digest| *digest as u64).collect();
         let high: BTreeSet<u64> = seen.iter().map(|digest| (*digest >> 64) as u64).collect();
         assert_eq!((low.len(), high.len()), (seen.len(), seen.len()));

@@ -1,8 +1,12 @@
-//! What must reach stable storage, and the proof that it did (Write-Ahead Log, the core's side).
+//! Writes for stable storage, and the proof that they are durable.
 //!
-//! Owns: [`Write`], [`WriteBatch`], [`Durable`].
-//! Invariants: a proof is made from the batch it proves, once; batches of one group are numbered
-//! without gaps, and a proof covers its batch and every earlier one of that group.
+//! The design follows etcd's asynchronous storage writes, with the ordering enforced by types. See
+//! protocol.md §6.
+//!
+//! # Invariants
+//!
+//! - A [`Durable`] proof can only be made by consuming its [`WriteBatch`].
+//! - A group's batches are numbered without gaps, and a proof also covers all earlier batches.
 //!
 //! A batch cannot be proved twice:
 //!
@@ -13,22 +17,20 @@
 //! }
 //! ```
 //!
-//! nor cloned:
+//! It cannot be cloned:
 //!
 //! ```compile_fail,E0277
 //! fn copy<T: Clone>() {}
 //! copy::<paxos_core::durable::WriteBatch>();
 //! ```
 //!
-//! and a proof cannot be made from nothing:
+//! A proof cannot be forged:
 //!
 //! ```compile_fail,E0451
 //! fn forge(origin: paxos_core::message::Origin, through: paxos_core::durable::WriteSequence) {
 //!     let _ = paxos_core::durable::Durable { origin, through };
 //! }
 //! ```
-//!
-//! Source: protocol.md §6; design of etcd's asynchronous storage writes, with the order in types.
 
 use std::sync::Arc;
 
@@ -38,12 +40,12 @@ use crate::membership::Membership;
 use crate::message::Origin;
 use crate::value::Value;
 
-/// One fact to remember. Later facts win over earlier ones.
+/// One log record. Later records override earlier ones.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum Write {
-    /// Nothing below this ballot will be accepted, ever again.
+    /// A promise never to accept anything below this ballot.
     Promised(Ballot),
-    /// This value was accepted in this slot at this ballot. Implies the promise.
+    /// A vote for a value in a slot at a ballot. Implies a promise of that ballot.
     Accepted {
         /// The slot.
         slot: Slot,
@@ -52,46 +54,46 @@ pub enum Write {
         /// The value.
         value: Value,
     },
-    /// This value is chosen in this slot, though this replica did not vote for it at the ballot
-    /// that chose it. Wins over [`Write::Accepted`] of the slot when values are read back; takes
-    /// nothing from that vote.
+    /// A chosen value that this replica did not vote for at the ballot that chose it. When values
+    /// are loaded it overrides the slot's [`Write::Accepted`], but it does not retract that vote.
     Chosen {
         /// The slot.
         slot: Slot,
         /// The value.
         value: Value,
     },
-    /// Every slot up to this one is chosen, and the log holds the chosen values. Never waited for.
+    /// Every slot up to this one is chosen, and the log holds the chosen values. No message waits
+    /// for this record.
     Committed(Slot),
-    /// From this slot on another membership governs, until a later one does. Written before any
-    /// [`Write::Committed`] that covers the slot in which it was chosen.
+    /// A membership that is in effect from a slot until a later membership takes over. Written
+    /// before any [`Write::Committed`] that covers the slot in which it was chosen.
     Governs {
-        /// The slot.
+        /// The first slot for which it is in effect.
         from: Slot,
         /// The membership.
         membership: Arc<Membership>,
     },
-    /// Every slot up to this one may be forgotten.
+    /// Every slot up to this one may be deleted.
     Trimmed(Slot),
-    /// A peer remembers another life of this replica: the directory may have forgotten votes, and
-    /// must never be started again.
+    /// A peer refused this incarnation. The directory may have lost votes and must never be started
+    /// again.
     Refused {
         /// The peer.
         by: ReplicaId,
-        /// The life that it remembers.
+        /// The incarnation that the peer knows.
         remembered: Incarnation,
     },
-    /// The newest life seen of a peer. Older ones are refused for ever.
+    /// The newest known incarnation of a peer. Older ones are refused permanently.
     Peer {
         /// The peer.
         peer: ReplicaId,
-        /// Its life.
+        /// The peer's incarnation.
         incarnation: Incarnation,
     },
 }
 
 impl Write {
-    /// The bytes of the value in it, if there is one.
+    /// Returns the encoded length of the record's value, or 0 if it has none.
     pub(crate) fn value_len(&self) -> usize {
         match self {
             Self::Accepted { value, .. } | Self::Chosen { value, .. } => value.encoded_len(),
@@ -105,30 +107,30 @@ impl Write {
     }
 }
 
-/// Numbers the write batches of one life of one replica in one group, from 1.
+/// The number of a write batch. Counts from 1 for each group in each incarnation.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct WriteSequence(u64);
 
 impl WriteSequence {
-    /// The batch after this one.
+    /// Returns the next sequence number.
     #[must_use]
     pub(crate) fn next(self) -> Self {
         Self(self.0.checked_add(1).expect("write sequences are never exhausted"))
     }
 
-    /// How many batches after `proved` this one is; zero if it is proved too.
+    /// Returns this number relative to `proved`, or zero if it is not above it.
     #[must_use]
     pub(crate) fn since(self, proved: Self) -> Self {
         Self(self.0.saturating_sub(proved.0))
     }
 
-    /// The number, for logs and records.
+    /// Returns the number.
     pub const fn number(self) -> u64 {
         self.0
     }
 }
 
-/// Facts that go to stable storage together, in order, after all earlier batches of their group.
+/// Records to write together, in order, after all earlier batches of their group.
 #[must_use = "messages wait until this batch is durable"]
 #[derive(Debug, Eq, Hash, PartialEq)]
 pub struct WriteBatch {
@@ -142,24 +144,25 @@ impl WriteBatch {
         Self { origin, sequence, writes }
     }
 
-    /// Whose facts these are.
+    /// Returns the replica, group and incarnation that produced the batch.
     pub fn origin(&self) -> Origin {
         self.origin
     }
 
-    /// Its place among the batches of its group.
+    /// Returns the batch's sequence number within its group.
     pub fn sequence(&self) -> WriteSequence {
         self.sequence
     }
 
-    /// The facts in order.
+    /// Returns the records in order.
     pub fn writes(&self) -> &[Write] {
         &self.writes
     }
 
-    /// Vouches that this batch and every earlier one of its group are on stable storage, and
-    /// survive the loss of power. The only maker of a proof: to audit an adapter, look for its
-    /// calls of this.
+    /// Declares that this batch and all earlier ones of its group survive a power failure.
+    ///
+    /// This is the only way to create a proof, so its call sites are the places to audit in a
+    /// storage adapter.
     #[inline]
     pub fn into_durable(self) -> Durable {
         Durable { origin: self.origin, through: self.sequence }
@@ -175,12 +178,12 @@ pub struct Durable {
 }
 
 impl Durable {
-    /// Whose batch it was.
+    /// Returns the origin of the batch.
     pub fn origin(&self) -> Origin {
         self.origin
     }
 
-    /// The last batch that is covered.
+    /// Returns the last batch that the proof covers.
     pub fn through(&self) -> WriteSequence {
         self.through
     }

@@ -1,22 +1,25 @@
-//! What each peer was sent in a reign and has not answered (the per-peer part of flow control).
+//! Per-peer flow control for a leader's proposals.
 //!
-//! Owns: [`Flows`]: for each peer the slots and bytes on their way to it, and whether it is probed.
-//! Sees no time and keeps no values; whoever sends asks first.
-//! Invariants: a peer that is not probed has at most twice the window of slots and the window's
-//! bytes on their way, or one message; a peer that is probed has one message more than when its
-//! probing began at most; what a peer answered, or reported as committed, is counted no longer.
-//! Source: protocol.md §8 (flow); the probe and replicate states of etcd's progress tracker.
+//! Tracks the slots and bytes that each peer has not acknowledged. A slow or silent peer is
+//! *probed*, as in etcd's progress tracker. See protocol.md §8.
+//!
+//! # Invariants
+//!
+//! - A peer that is not probed has at most twice the window of slots and `window_bytes_max` bytes
+//!   in flight, or a single message.
+//! - A probed peer has at most one more message in flight than when probing began.
+//! - Slots that a peer acknowledged or reported as committed no longer count.
 
 use std::collections::VecDeque;
 
 use crate::ids::{ReplicaId, Slot};
 use crate::output::PeerFlow;
 
-/// What is on its way to one peer.
+/// The proposals in flight to one peer.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct Flow {
     peer: ReplicaId,
-    /// Slots that it was sent and has not answered, rising, with the bytes of their values.
+    /// Unacknowledged slots in ascending order, with the sizes of their values.
     sent: VecDeque<(Slot, usize)>,
     bytes: usize,
     probed: bool,
@@ -34,7 +37,7 @@ impl Flow {
     }
 }
 
-/// What is on its way to every peer, while this replica leads.
+/// The proposals in flight to each peer while this replica leads.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Flows {
     peers: Vec<Flow>,
@@ -43,7 +46,7 @@ pub(crate) struct Flows {
 }
 
 impl Flows {
-    /// For these peers, in this order; slots are bounded by twice the window.
+    /// Creates flows for `peers`, in that order, each limited to twice `window` slots.
     pub(crate) fn new(peers: &[ReplicaId], window: u64, bytes_max: usize) -> Self {
         let slots_max = 2 * window as usize;
         let mut flows = Self { peers: Vec::new(), slots_max, bytes_max };
@@ -51,7 +54,7 @@ impl Flows {
         flows
     }
 
-    /// Others are peers from here on; what is on its way to those that stay is still counted.
+    /// Replaces the peers, keeping the state of those that remain.
     pub(crate) fn set_peers(&mut self, peers: &[ReplicaId]) {
         let mut known = core::mem::take(&mut self.peers);
         let flow = |peer: &ReplicaId| match known.iter().position(|flow| flow.peer == *peer) {
@@ -61,7 +64,7 @@ impl Flows {
         self.peers = peers.iter().map(flow).collect();
     }
 
-    /// A reign ends: nothing counts any more.
+    /// Clears all flows when leadership ends.
     pub(crate) fn reset(&mut self) {
         for flow in &mut self.peers {
             flow.sent.clear();
@@ -69,8 +72,8 @@ impl Flows {
         }
     }
 
-    /// Whether the peer at this place is to be sent new proposals of so many slots and bytes now;
-    /// `heard` tells whether anything was heard from it recently. Rules F1 to F3.
+    /// Returns whether new proposals of this size may be sent to the peer at index `place`. `heard`
+    /// says whether that peer sent a heartbeat recently. Rules F1 to F3.
     pub(crate) fn admits(&mut self, place: usize, slots: usize, bytes: usize, heard: bool) -> bool {
         let Flow { sent, bytes: waiting, probed, .. } = &mut self.peers[place];
         if sent.is_empty() {
@@ -81,7 +84,7 @@ impl Flows {
         !*probed
     }
 
-    /// The peer at this place was sent a proposal.
+    /// Records a proposal sent to the peer at index `place`.
     pub(crate) fn sent(&mut self, place: usize, slot: Slot, bytes: usize) {
         let flow = &mut self.peers[place];
         let at = flow.sent.partition_point(|(other, _)| *other < slot);
@@ -91,8 +94,8 @@ impl Flows {
         }
     }
 
-    /// A probed peer has asked for the rest of the prefix: whether so much that is in flight may
-    /// follow. It is probed no longer then.
+    /// Ends the probing of a peer that fetched the rest of the committed prefix, if the in-flight
+    /// proposals fit its limits. Returns whether they should be sent.
     pub(crate) fn resume(&mut self, place: usize, slots: usize, bytes: usize) -> bool {
         let Flow { sent, bytes: waiting, probed, .. } = &mut self.peers[place];
         let resumed =
@@ -101,7 +104,7 @@ impl Flows {
         resumed
     }
 
-    /// A peer accepted these slots: it keeps up, once nothing is on its way any more.
+    /// Records a peer's acknowledgement. Probing ends once nothing is in flight to it.
     pub(crate) fn answered(&mut self, peer: ReplicaId, first: Slot, last: Slot) {
         if let Some(flow) = self.peers.iter_mut().find(|flow| flow.peer == peer) {
             let waiting = flow.sent.len();
@@ -110,19 +113,18 @@ impl Flows {
         }
     }
 
-    /// A peer says how far its prefix reaches.
+    /// Drops the slots in a peer's reported committed prefix.
     pub(crate) fn reported(&mut self, peer: ReplicaId, committed: Slot) {
         if let Some(flow) = self.peers.iter_mut().find(|flow| flow.peer == peer) {
             flow.remove(Slot::ZERO, committed);
         }
     }
 
-    /// Which peers are probed.
+    /// Returns for each peer whether it is probed.
     pub(crate) fn probed(&self) -> Vec<bool> {
         self.peers.iter().map(|flow| flow.probed).collect()
     }
 
-    /// For people and checks to see.
     pub(crate) fn status(&self) -> Vec<PeerFlow> {
         let status = |flow: &Flow| PeerFlow {
             peer: flow.peer,

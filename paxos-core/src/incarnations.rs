@@ -1,11 +1,15 @@
-//! The newest life seen of each peer, durably remembered before it is answered.
+//! Tracks each peer's newest incarnation, to detect peers that have lost data.
 //!
-//! Owns: peers' incarnations, what their disks were said to hold, and messages that wait until a new
-//! life is durable.
-//! Invariants: a remembered boot counter never goes back; a peer is listened to only in the life
-//! that is durably remembered (D5), and in a new one only if its disk holds what the one before said
-//! that it holds (D7); few messages wait for each peer.
-//! Source: protocol.md §11.
+//! Messages from a new incarnation are held until that incarnation is recorded durably. See
+//! protocol.md §11.
+//!
+//! # Invariants
+//!
+//! - A peer's recorded boot counter never decreases.
+//! - Only messages from the durably recorded incarnation are processed (D5).
+//! - A new incarnation is accepted only if its disk holds everything that the previous one reported
+//!   (D7).
+//! - At most `HELD_MAX` messages are held per peer.
 
 use crate::ballot::Ballot;
 use crate::durable::WriteSequence;
@@ -13,20 +17,20 @@ use crate::ids::{Incarnation, ReplicaId, Slot};
 use crate::message::{Body, Heartbeat, Message};
 use crate::peer_map::PeerMap;
 
-/// How many messages of a new life wait until it is remembered; more are left to be sent again.
+/// Maximum messages held per new incarnation. Further ones are dropped and must be retransmitted.
 const HELD_MAX: usize = 16;
 
-/// What is remembered of the peers.
+/// The known incarnations of all peers.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct PeerIncarnations {
     newest: PeerMap<Incarnation>,
-    /// Lives whose record is not durable yet.
+    /// Incarnations whose record is not yet durable.
     waiting: PeerMap<Waiting>,
-    /// What was heard of the disks of peers since this replica started.
+    /// The disk contents that peers have reported since this replica started.
     report: PeerMap<DiskReport>,
 }
 
-/// What a peer said that its disk holds. Kept from its first heartbeat on.
+/// The disk contents that a peer has reported. Tracking starts with its first heartbeat.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 struct DiskReport {
     promised: Option<Ballot>,
@@ -34,13 +38,13 @@ struct DiskReport {
 }
 
 impl DiskReport {
-    /// Whether a disk that holds what this heartbeat says may hold all that was told.
+    /// Returns whether the disk described by `heartbeat` can hold everything reported earlier.
     fn is_kept_by(self, heartbeat: &Heartbeat) -> bool {
         self.slot <= reach(heartbeat) && self.promised <= heartbeat.promised
     }
 }
 
-/// The highest slot of which the sender's disk holds a vote or the value.
+/// Returns the highest slot for which the sender's disk holds a vote or a value.
 fn reach(heartbeat: &Heartbeat) -> Slot {
     heartbeat.durable.max(heartbeat.held)
 }
@@ -51,7 +55,8 @@ struct Waiting {
     held: Vec<Message>,
 }
 
-/// Lives, with each message that waits several times once, and with what one peer told.
+/// A view for state comparison: held messages are deduplicated, and at most one peer's disk report
+/// is included.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct IncarnationsState<'a> {
     newest: &'a PeerMap<Incarnation>,
@@ -59,19 +64,20 @@ pub(crate) struct IncarnationsState<'a> {
     report: Option<DiskReport>,
 }
 
-/// What to do with a message, by the life that sent it.
+/// The action to take on a message, given its sender's incarnation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Verdict {
     /// Process it.
     Known,
-    /// Remember the life first.
+    /// Record the incarnation first.
     New,
-    /// The life is being made durable: hold the message.
+    /// Hold the message until the incarnation's record is durable.
     Waiting,
-    /// It is new, and has not told what its disk holds, though the one before did.
+    /// The incarnation is new, and no heartbeat has yet shown that its disk holds what its
+    /// predecessor reported.
     Unverified,
-    /// A newer life, or another one with the same counter, is remembered; or one before it told
-    /// of more than this one's disk holds.
+    /// The sender may have lost data: it does not succeed this recorded incarnation, or its disk
+    /// holds less than was reported earlier.
     Regressed(Incarnation),
 }
 
@@ -84,8 +90,8 @@ impl PeerIncarnations {
         }
     }
 
-    /// For comparing: its writes are numbered from `proved` on. What a peer told is held against its next
-    /// life alone, and `starts` is the only one that may have another.
+    /// Returns a view for state comparison, with write sequences relative to `proved`. A disk
+    /// report matters only when its peer restarts, so only that of `starts` is included.
     pub(crate) fn normalized(
         &self,
         proved: WriteSequence,
@@ -104,7 +110,7 @@ impl PeerIncarnations {
         IncarnationsState { newest: &self.newest, waiting: waiting.collect(), report }
     }
 
-    /// What becomes of this message of a peer's. Rules D5 and D7.
+    /// Classifies a peer's message by its incarnation. Rules D5 and D7.
     pub(crate) fn classify(&self, peer: ReplicaId, message: &Message) -> Verdict {
         let incarnation = message.origin.incarnation;
         match self.newest.get(peer) {
@@ -118,7 +124,7 @@ impl PeerIncarnations {
             Some(newest) if !incarnation.succeeds(*newest) => Verdict::Regressed(*newest),
             Some(newest) => match (self.report.get(peer), &message.body) {
                 (None, _) => Verdict::New,
-                // There is nothing to forget.
+                // The previous incarnation reported nothing that could be lost.
                 (Some(report), _) if *report == DiskReport::default() => Verdict::New,
                 (Some(report), Body::Heartbeat(own)) if report.is_kept_by(own) => Verdict::New,
                 (Some(_), Body::Heartbeat(_)) => Verdict::Regressed(*newest),
@@ -128,10 +134,10 @@ impl PeerIncarnations {
         }
     }
 
-    /// Takes in what the remembered life of a peer says of its disk.
+    /// Records what a message from a known incarnation reveals about the peer's disk.
     pub(crate) fn note_disk_report(&mut self, peer: ReplicaId, body: &Body) {
         let (report, promised, slot) = if let Body::Heartbeat(heartbeat) = body {
-            // What it promised may not be durable yet.
+            // The promise in a heartbeat may not be durable yet.
             (Some(self.report.or_default(peer)), None, reach(heartbeat))
         } else if let Body::Promise(promise) = body {
             (self.report.get_mut(peer), Some(promise.ballot), Slot::ZERO)
@@ -146,7 +152,7 @@ impl PeerIncarnations {
         }
     }
 
-    /// Remembers a new life; `after` is the write that makes it durable.
+    /// Records a new incarnation, which batch `after` makes durable.
     pub(crate) fn remember(
         &mut self,
         peer: ReplicaId,
@@ -157,7 +163,7 @@ impl PeerIncarnations {
         self.waiting.insert(peer, Waiting { after, held: Vec::new() });
     }
 
-    /// Keeps a message until its sender's life is durable. Returns false if there are too many.
+    /// Holds a message until its sender's incarnation is durable. Returns false if it was dropped.
     pub(crate) fn hold(&mut self, peer: ReplicaId, message: &Message) -> bool {
         let Some(waiting) = self.waiting.get_mut(peer) else {
             return false;
@@ -169,12 +175,12 @@ impl PeerIncarnations {
         fits
     }
 
-    /// How many messages wait for the life of their sender to be remembered.
+    /// Returns the number of held messages.
     pub(crate) fn messages_held(&self) -> usize {
         self.waiting.iter().map(|(_, waiting)| waiting.held.len()).sum()
     }
 
-    /// The messages of a peer whose life has become durable.
+    /// Takes the held messages of one peer whose incarnation has become durable.
     pub(crate) fn take_ready(
         &mut self,
         is_durable: impl Fn(WriteSequence) -> bool,
@@ -192,7 +198,7 @@ mod tests {
     use crate::ids::{ClusterId, Epoch, GroupId};
     use crate::message::{Origin, Prepare};
 
-    /// Rule D5, and its bound: more than so many messages of a new life are left to be sent again.
+    /// Rule D5. Messages beyond the limit are dropped.
     #[test]
     fn few_messages_wait_until_the_life_of_their_sender_is_remembered() {
         let (peer, incarnation) = (ReplicaId::new(2), Incarnation::first(0));
@@ -207,7 +213,7 @@ mod tests {
         let body = Body::from(Prepare { ballot: Ballot::new(1, peer), from: Slot::FIRST });
         let message = Message { origin, body };
         let mut incarnations = PeerIncarnations::recovered([]);
-        assert!(!incarnations.hold(peer, &message), "nothing is written that it could wait for");
+        assert!(!incarnations.hold(peer, &message), "no incarnation record is pending");
         let after = WriteSequence::default().next();
         incarnations.remember(peer, incarnation, after);
         for count in 0..HELD_MAX {

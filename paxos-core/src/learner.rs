@@ -1,10 +1,13 @@
-//! The learner: which values are chosen, and how far the log is without a gap (High-Water Mark).
+//! The learner: tracks chosen values and the committed prefix (Raft's commit index).
 //!
-//! Owns: the committed prefix, values known to be chosen beyond it, and, while this replica leads,
-//! the tally of Accepted for each slot in flight. Knows no clock and sends nothing.
-//! Invariants: a voter counts once for a slot and ballot (Q2, L1); the prefix is contiguous and
-//! never shrinks (L2); one value per slot is chosen.
-//! Source: protocol.md §9.
+//! It holds values chosen beyond a gap and, on the leader, the vote tally of each in-flight slot.
+//! It uses no clock and sends nothing. See protocol.md §9.
+//!
+//! # Invariants
+//!
+//! - A voter counts once per slot and ballot (Q2, L1).
+//! - The committed prefix is contiguous and never shrinks (L2).
+//! - At most one value is chosen per slot.
 
 use crate::ballot::Ballot;
 use crate::durable::WriteSequence;
@@ -22,7 +25,7 @@ pub(crate) struct Tally {
     pub(crate) accepted_by: VoterSet,
 }
 
-/// What is known to be chosen.
+/// The learner's state.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Learner {
     committed: Slot,
@@ -42,14 +45,14 @@ pub(crate) struct Chosen {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct AgreementBroken(pub(crate) Slot);
 
-/// What counting an Accepted led to.
+/// The result of counting a vote.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Counted {
-    /// The voter is new, and a quorum is still missing.
+    /// The vote was counted, but there is no quorum yet.
     New,
     /// The vote completed a quorum: the value is chosen.
     Chosen,
-    /// The slot is settled, the ballot is another, or the voter was counted before.
+    /// The slot is already chosen, the ballot differs, or the vote is a duplicate.
     Stale,
 }
 
@@ -62,7 +65,7 @@ impl Learner {
         Self { committed, ahead, tallies: SlotRing::new(), bytes_in_flight: 0 }
     }
 
-    /// The same with its writes numbered from `proved` on, for comparing.
+    /// Returns a copy for state comparison, with write sequences relative to `proved`.
     #[must_use]
     pub(crate) fn normalized(&self, proved: WriteSequence) -> Self {
         let mut learner = self.clone();
@@ -76,7 +79,7 @@ impl Learner {
         self.committed
     }
 
-    /// Slots proposed by this leader and not chosen.
+    /// Returns the number of slots proposed by this leader and not yet chosen.
     pub(crate) fn slots_in_flight(&self) -> usize {
         self.tallies.len()
     }
@@ -85,7 +88,7 @@ impl Learner {
         self.bytes_in_flight
     }
 
-    /// The highest slot that is known to be chosen beyond a gap.
+    /// Returns the highest slot known to be chosen beyond a gap.
     pub(crate) fn last_ahead(&self) -> Option<Slot> {
         self.ahead.last()
     }
@@ -102,8 +105,8 @@ impl Learner {
         self.tallies.get(slot)
     }
 
-    /// Begins to count votes for what this leader proposes. Rule P6 is checked here: a slot is
-    /// proposed once in a reign.
+    /// Opens a tally for this leader's proposal. Asserts rule P6: a leader proposes in a slot only
+    /// once per ballot.
     pub(crate) fn open(&mut self, slot: Slot, ballot: Ballot, value: Value) {
         assert!(slot > self.committed, "nothing is proposed in a committed slot");
         self.bytes_in_flight += value.encoded_len();
@@ -111,7 +114,7 @@ impl Learner {
         assert!(old.is_none(), "a leader proposes one value in a slot");
     }
 
-    /// Counts one replica's Accepted for a slot that this membership governs. Rules L1, Q2 and M3.
+    /// Counts a vote for a slot under the membership in effect for it. Rules L1, Q2 and M3.
     pub(crate) fn count(
         &mut self,
         voter: ReplicaId,
@@ -133,13 +136,13 @@ impl Learner {
         }
     }
 
-    /// The reign is over: its open slots are for the next leader to settle.
+    /// Drops all tallies when leadership ends. The next leader resolves the open slots.
     pub(crate) fn abandon(&mut self) {
         self.tallies.clear();
         self.bytes_in_flight = 0;
     }
 
-    /// A value is chosen; `written` makes it durable here. Returns whether that is news.
+    /// Records a chosen value, made durable by batch `written`. Returns whether it is new.
     pub(crate) fn choose(
         &mut self,
         slot: Slot,
@@ -170,17 +173,17 @@ impl Learner {
         self.chosen_ahead(slot).is_some()
     }
 
-    /// The value of a slot that is known to be chosen beyond a gap.
+    /// Returns the value of a slot known to be chosen beyond a gap.
     pub(crate) fn chosen_ahead(&self, slot: Slot) -> Option<&Value> {
         self.ahead.get(slot).map(|chosen| &chosen.value)
     }
 
-    /// Values beyond the prefix at or above `from`, in rising order of slots.
+    /// Returns the values chosen beyond a gap from `from` on, in slot order.
     pub(crate) fn ahead_from(&self, from: Slot) -> impl Iterator<Item = (Slot, &Value)> {
         self.ahead.iter_from(from).map(|(slot, chosen)| (slot, &chosen.value))
     }
 
-    /// A snapshot holds every slot up to this one: the prefix reaches there. Rules L2 and N4.
+    /// Advances the committed prefix to the slot of an installed snapshot. Rules L2 and N4.
     pub(crate) fn skip_to(&mut self, through: Slot) {
         assert!(through > self.committed, "the committed prefix never shrinks");
         self.ahead.drop_through(through);
@@ -195,7 +198,7 @@ impl Learner {
     pub(crate) fn advance(&mut self) -> Option<(Slot, Chosen)> {
         let slot = self.committed.next();
         let chosen = self.ahead.remove(slot)?;
-        // A slot may be proposed again by a leader that knew its value to be chosen.
+        // A leader may propose again in a slot that it knows is chosen, so a tally can be open.
         self.close(slot);
         self.committed = slot;
         Some((slot, chosen))
@@ -210,13 +213,13 @@ pub(crate) mod tests {
     use crate::ids::{ClientId, LogClock, RequestNumber};
     use crate::value::{Batch, Command};
 
-    /// A value that is like no other of these, and as long as each.
+    /// Returns a distinct value for each number. All have the same length.
     pub(crate) fn value(number: u64) -> Value {
         let command = Command::apply(ClientId::new(1), RequestNumber::new(number), Bytes::new());
         Value::Batch(Batch::new(LogClock::default(), vec![command]))
     }
 
-    /// Rule L2: what is chosen beyond a gap waits for it, and stays what it is.
+    /// Rule L2: a value chosen beyond a gap waits for the gap and cannot change.
     #[test]
     fn a_second_value_for_a_chosen_slot_is_told_from_the_first_one_again() {
         let mut learner = Learner::recovered(Slot::ZERO, core::iter::empty());
@@ -233,7 +236,7 @@ pub(crate) mod tests {
         assert_eq!(learner.choose(two, value(1), written), Ok(false), "it is committed");
     }
 
-    /// The window is counted in slots and in bytes of what is proposed and not settled.
+    /// The window counts the slots and bytes that are proposed and not yet resolved.
     #[test]
     fn what_is_settled_is_in_flight_no_more_however_it_was_settled() {
         let mut learner = Learner::recovered(Slot::ZERO, core::iter::empty());

@@ -1,13 +1,20 @@
-//! The Multi-Paxos protocol, sans-IO: no async, no sockets, no files, no threads, no clock, no
-//! ambient randomness.
+//! The Multi-Paxos protocol as a sans-IO state machine. It uses no async runtime, sockets, files,
+//! threads, clock or global randomness.
 //!
-//! A [`replica::Replica`] is a value. Inputs go in by `handle_*` and [`replica::Replica::propose`],
-//! effects come out of [`replica::Replica::poll_output`]; time and randomness are arguments. What
-//! the protocol is, and why it is safe, stands in docs/protocol.md, whose sections the code cites.
+//! A host feeds a [`replica::Replica`] through its `handle_*` methods and
+//! [`replica::Replica::propose`], and executes the effects that [`replica::Replica::poll_output`]
+//! returns. Time and the random seed are arguments. docs/protocol.md specifies the protocol and
+//! explains why it is safe; comments cite its sections and rule ids, such as §7 and A1.
 //!
-//! # The whole run loop
+//! - [`replica`], [`output`] and [`config`]: the state machine, its effects and its settings.
+//! - [`port`]: the traits that storage and transport adapters implement.
+//! - [`membership`] and [`quorum`]: the voters and the quorums they form.
+//! - [`message`], [`value`] and [`codec`]: the data on the wire and in the log.
+//! - [`single`]: single-decree Paxos, a good place to start reading.
 //!
-//! One replica that is its own quorum, on a storage that never blocks:
+//! # A complete run loop
+//!
+//! A single-voter cluster on a storage that never blocks:
 //!
 //! ```
 //! use paxos_core::ids::{ClusterId, GroupId, LogClock, ReplicaId, RequestNumber, Slot, Time};
@@ -18,7 +25,7 @@
 //! use paxos_core::replica::Replica;
 //! use paxos_core::value::{Command, Value};
 //!
-//! // 1. What storage remembers: here, a directory that was just formatted.
+//! // 1. Recover the stored state, here that of a newly formatted directory.
 //! let id = ReplicaId::new(1);
 //! let format = Format {
 //!     cluster: ClusterId::new(7),
@@ -36,21 +43,21 @@
 //!     // 2. Drain the outputs.
 //!     match replica.poll_output() {
 //!         Output::Send { .. } => unreachable!("there are no peers"),
-//!         // 3. Write, sync, and hand the proof back.
+//!         // 3. Write, fsync, and return the durability proof.
 //!         Output::Persist(batch) => replica.handle_durable(batch.into_durable(), now),
 //!         Output::Load { .. } => unreachable!("everything is still in memory"),
-//!         // 4. Apply, and say so.
+//!         // 4. Apply the value and report it.
 //!         Output::Apply { slot, value } => {
 //!             if let Value::Batch(batch) = value {
 //!                 applied.extend(batch.commands().iter().map(|command| command.payload.clone()));
 //!             }
 //!             replica.handle_applied(slot, now);
 //!         }
-//!         Output::ReadsReady { .. } | Output::ReadsLost { .. } => unreachable!("nobody reads"),
+//!         Output::ReadsReady { .. } | Output::ReadsLost { .. } => unreachable!("no reads"),
 //!         Output::QuorumReadsReady { .. } | Output::QuorumReadsLost { .. } => unreachable!(),
 //!         Output::SnapshotWanted { .. } => unreachable!("nothing is trimmed"),
 //!         Output::Halt(reason) => panic!("{reason}"),
-//!         // 5. Wait for the next input: a message, a proof, a client, or the time.
+//!         // 5. Wait for the next input: a message, a proof, a request or a timeout.
 //!         Output::Idle { wake_at } => {
 //!             now = now.max(wake_at.unwrap());
 //!             replica.handle_timeout(now);

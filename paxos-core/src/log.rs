@@ -1,11 +1,13 @@
-//! The log's tail in memory, and how far it was applied (Replicated Log, Low-Water Mark).
+//! The in-memory tail of the committed log, and its delivery to the state machine.
 //!
-//! Owns: committed values that are still in memory, what was handed to the state machine, what it
-//! has applied, what was trimmed. Sees no ballots: everything here is committed.
-//! Invariants: trimmed <= applied <= handed <= the committed prefix; values are handed out in slot
-//! order, each once (L5), and only when they are durable here (D6); the tail is contiguous and
-//! bounded in bytes; where a snapshot replaces slots, all of these jump to its slot together.
-//! Source: protocol.md §9 and §14.
+//! Everything here is committed, so there are no ballots. See protocol.md §9 and §14.
+//!
+//! # Invariants
+//!
+//! - trimmed <= applied <= delivered <= committed.
+//! - Values are delivered once, in slot order (L5), and only when they are durable here (D6).
+//! - The tail is contiguous and limited in bytes.
+//! - Installing a snapshot moves all four positions to its slot at once.
 
 use std::collections::VecDeque;
 
@@ -15,7 +17,7 @@ use crate::ids::Slot;
 use crate::learner::Chosen;
 use crate::value::Value;
 
-/// The bounds of what is handed out and not applied.
+/// Limits on values that are delivered and not yet applied.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct ApplyWindow {
     pub(crate) slots_max: usize,
@@ -28,16 +30,16 @@ pub(crate) struct Log {
     /// The slot of `tail[0]`.
     first: Slot,
     tail: VecDeque<Chosen>,
-    /// What has left the tail before it was durable, in slot order: the last slot of a run, and what
-    /// makes the run durable. No longer than the batches that wait for the disk.
+    /// Runs of slots evicted from the tail before they were durable, in slot order: each run's last
+    /// slot and the batch that makes it durable. There is at most one run per pending batch.
     evicted: VecDeque<(Slot, WriteSequence)>,
-    /// Slots up to this one have left the tail and can be read back.
+    /// Evicted slots up to this one are durable and can be read back.
     loadable: Slot,
     tail_bytes: usize,
     tail_bytes_max: usize,
     window: ApplyWindow,
     delivered: Slot,
-    /// The sizes of the values handed out and not applied.
+    /// The sizes of the values that are delivered and not yet applied.
     delivered_sizes: VecDeque<usize>,
     delivered_bytes: usize,
     applied: Slot,
@@ -47,11 +49,11 @@ pub(crate) struct Log {
 /// The next value for the state machine.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum NextApply {
-    /// This one.
+    /// A value in memory.
     Value(Slot, Value),
-    /// It has left memory: the slots up to and including `through` have to be read back.
+    /// The slots `from..=through` were evicted and must be read back.
     Load { from: Slot, through: Slot },
-    /// There is none, or the state machine has enough to do.
+    /// No value is ready, or the apply window is full.
     Nothing,
 }
 
@@ -63,7 +65,7 @@ impl Log {
         tail_bytes_max: usize,
         window: ApplyWindow,
     ) -> Self {
-        assert!(trimmed <= applied && applied <= committed, "what is applied is committed");
+        assert!(trimmed <= applied && applied <= committed, "trimmed <= applied <= committed");
         Self {
             first: committed.next(),
             tail: VecDeque::new(),
@@ -80,7 +82,7 @@ impl Log {
         }
     }
 
-    /// The same with its writes numbered from `proved` on, for comparing.
+    /// Returns a copy for state comparison, with write sequences relative to `proved`.
     #[must_use]
     pub(crate) fn normalized(&self, proved: WriteSequence) -> Self {
         let mut log = self.clone();
@@ -97,7 +99,7 @@ impl Log {
         self.applied
     }
 
-    /// The last slot that was handed out to be applied.
+    /// Returns the last slot delivered to the state machine.
     pub(crate) fn delivered(&self) -> Slot {
         self.delivered
     }
@@ -106,7 +108,7 @@ impl Log {
         self.trimmed
     }
 
-    /// The first slot that is still in memory, or the one after the committed prefix.
+    /// Returns the first slot in memory, or the slot after the committed prefix if there is none.
     pub(crate) fn first(&self) -> Slot {
         self.first
     }
@@ -115,7 +117,7 @@ impl Log {
         self.first.plus(self.tail.len() as u64).previous()
     }
 
-    /// The next committed value.
+    /// Appends the next committed value.
     pub(crate) fn push(&mut self, slot: Slot, chosen: Chosen) {
         assert!(slot == self.committed().next(), "the committed prefix is contiguous");
         self.tail_bytes += chosen.value.encoded_len();
@@ -147,7 +149,7 @@ impl Log {
         self.tail.get(slot.distance_from(self.first) as usize)
     }
 
-    /// Values in memory of consecutive slots, up to the bound but at least one.
+    /// Returns consecutive values from memory, up to `bytes_max`. The first value may exceed it.
     pub(crate) fn run(&self, from: Slot, through: Slot, bytes_max: usize) -> Vec<Value> {
         let mut values = Vec::new();
         let mut bytes = 0;
@@ -165,7 +167,7 @@ impl Log {
         values
     }
 
-    /// What the state machine is to get next, if it has room, of what is durable here. Rule D6.
+    /// Returns the next durable value to deliver, if the apply window has space. Rule D6.
     pub(crate) fn next_apply(&mut self, proved: WriteSequence) -> NextApply {
         while let Some((last, written)) = self.evicted.front()
             && *written <= proved
@@ -194,7 +196,7 @@ impl Log {
             && self.delivered_bytes < self.window.bytes_max
     }
 
-    /// A value read back is handed out. Returns false if it is not the next one.
+    /// Marks a value as delivered. Returns false if it is not the next slot.
     pub(crate) fn mark_delivered(&mut self, slot: Slot, value: &Value) -> bool {
         if slot != self.delivered.next() {
             return false;
@@ -205,28 +207,28 @@ impl Log {
         true
     }
 
-    /// The state machine has applied every slot up to this one.
+    /// Records that the state machine has applied every slot up to `through`.
     pub(crate) fn on_applied(&mut self, through: Slot) {
-        assert!(through <= self.delivered, "only what was handed out can be applied");
+        assert!(through <= self.delivered, "only a delivered slot can be applied");
         while self.applied < through {
             self.applied = self.applied.next();
             self.delivered_bytes -=
-                self.delivered_sizes.pop_front().expect("each slot handed out has a size");
+                self.delivered_sizes.pop_front().expect("each delivered slot has a size");
         }
     }
 
-    /// Forgets the slots up to this one.
+    /// Drops the slots up to `through`.
     pub(crate) fn trim(&mut self, through: Slot) {
-        assert!(through <= self.applied, "only what is applied can be trimmed");
+        assert!(through <= self.applied, "only applied slots can be trimmed");
         self.trimmed = self.trimmed.max(through);
         while self.first <= self.trimmed && !self.tail.is_empty() {
             self.pop_first();
         }
     }
 
-    /// The state machine includes every slot up to this one by a snapshot: nothing of them is left here.
+    /// Moves every position to the slot of an installed snapshot and clears the tail.
     pub(crate) fn skip_to(&mut self, through: Slot) {
-        assert!(through > self.committed(), "a snapshot replaces nothing that is committed here");
+        assert!(through > self.committed(), "a snapshot must be ahead of the committed prefix");
         self.first = through.next();
         self.tail.clear();
         self.evicted.clear();
@@ -239,7 +241,7 @@ impl Log {
         self.trimmed = through;
     }
 
-    /// Values handed out and not applied.
+    /// Returns the number of values that are delivered and not yet applied.
     pub(crate) fn being_applied(&self) -> usize {
         self.delivered_sizes.len()
     }
@@ -254,8 +256,8 @@ mod tests {
         (0..number).fold(WriteSequence::default(), |sequence, _| sequence.next())
     }
 
-    /// With room for so many values in memory, and for three at the state machine. Each slot is durable with
-    /// the batch that has half its number.
+    /// Returns a log that keeps `values` values in memory and has an apply window of three slots.
+    /// Slot n is durable with batch n / 2, rounded up.
     fn log(values: usize, through: u64) -> Log {
         let window = ApplyWindow { slots_max: 3, bytes_max: usize::MAX };
         let bytes = values * value(0).encoded_len();
@@ -276,14 +278,14 @@ mod tests {
     fn what_left_memory_is_read_back_once_it_is_durable_and_the_rest_is_handed_out_in_order() {
         let mut log = log(2, 5);
         assert_eq!(log.first(), Slot::new(4), "two values are left in memory");
-        assert_eq!(log.evicted.len(), 2, "what one write makes durable is remembered as one");
+        assert_eq!(log.evicted.len(), 2, "slots of one batch form one run");
         assert_eq!(log.next_apply(sequence(0)), NextApply::Nothing, "slot 1 is not durable");
         let load =
             |from, through| NextApply::Load { from: Slot::new(from), through: Slot::new(through) };
         assert_eq!(log.next_apply(sequence(1)), load(1, 2));
         assert!(!log.mark_delivered(Slot::new(2), &value(2)), "slot 1 comes first");
         assert!(log.mark_delivered(Slot::new(1), &value(1)));
-        assert!(!log.mark_delivered(Slot::new(1), &value(1)), "each is handed out once");
+        assert!(!log.mark_delivered(Slot::new(1), &value(1)), "each slot is delivered once");
         assert!(log.mark_delivered(Slot::new(2), &value(2)));
         assert_eq!(log.next_apply(sequence(1)), NextApply::Nothing, "slot 3 is not durable");
         assert_eq!(log.next_apply(sequence(2)), load(3, 3));
@@ -298,7 +300,7 @@ mod tests {
         assert_eq!(log.next_apply(sequence(3)), NextApply::Nothing, "nothing more is committed");
     }
 
-    /// The state machine has enough to do when the bytes that it was handed reach the bound.
+    /// Delivery stops once the delivered bytes reach the limit.
     #[test]
     fn no_more_is_handed_out_than_the_state_machine_has_room_for() {
         let mut log = log(9, 4);

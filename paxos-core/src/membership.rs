@@ -1,10 +1,13 @@
-//! Who votes, who listens, and by which quorums.
+//! Cluster membership: voters, observers, quorums and lease terms.
 //!
-//! Owns: [`Membership`], the value that says so for the slots it governs; [`LeaseTerms`]; what may be
-//! changed in it, in a module of its own; who left lately.
-//! Invariants: ids are unique; voters and observers are disjoint; the quorums intersect; who is to
-//! vote later observes.
-//! Source: protocol.md §4; Lamport, Malkhi, Zhou, "Reconfiguring a State Machine" (the window α).
+//! A [`Membership`] is in effect for a range of slots, and a [`Change`] derives the next one. See
+//! protocol.md §4 and Lamport, Malkhi, Zhou, "Reconfiguring a State Machine" (the window α).
+//!
+//! # Invariants
+//!
+//! - Ids are unique, so no replica is both a voter and an observer.
+//! - Prepare quorums and accept quorums intersect.
+//! - Every joining replica is an observer.
 
 mod change;
 pub(crate) mod encode;
@@ -18,36 +21,36 @@ use crate::agreement::MembershipDigest;
 use crate::ids::{Epoch, ReplicaId};
 use crate::quorum::{Named, QuorumError, QuorumRule, QuorumSystem, VOTERS_MAX, VoterSet};
 
-/// The window of slots in flight that [`Membership::voters_only`] uses.
+/// The window, in slots, that [`Membership::majority`] and [`Membership::voters_only`] use.
 pub const WINDOW_DEFAULT: u32 = 256;
-/// The largest window: an acceptor holds at most this many undecided values in memory.
+/// The largest allowed window. It limits the undecided values that an acceptor keeps in memory.
 pub const WINDOW_MAX: u32 = 65_536;
-/// The most observers of a membership.
+/// Maximum observers in a membership.
 pub const OBSERVERS_MAX: usize = 64;
-/// The most addresses, and the most key pins, of one member.
+/// Maximum addresses, and maximum key pins, per member.
 pub const ADDRESSES_MAX: usize = 8;
-/// How many replicas that left are remembered: the last ones. Each takes some forty bytes.
+/// Maximum removed members that a membership remembers. Each takes about forty bytes.
 pub const FORMER_MAX: usize = 32;
-/// The most bytes of one address: twice what a DNS name and a port need.
+/// Maximum length of an address: twice what a DNS name and a port need.
 pub const ADDRESS_BYTES_MAX: usize = 512;
 
 /// SHA-256 of a replica's public key (its subject public key info).
 pub type KeyPin = [u8; 32];
 
-/// A replica as its membership knows it.
+/// A replica's entry in a membership.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Member {
-    /// Its id.
+    /// The replica's id.
     pub id: ReplicaId,
-    /// Where it can be reached: `host:port`, resolved at each attempt. May be empty where the
+    /// Its `host:port` addresses, resolved at each connection attempt. May be empty if the
     /// transport needs none.
     pub addresses: Vec<String>,
-    /// The keys that it may authenticate with. May be empty where the transport needs none.
+    /// The keys it may authenticate with. May be empty if the transport needs none.
     pub keys: Vec<KeyPin>,
 }
 
 impl Member {
-    /// A member without addresses and keys, for transports that need none.
+    /// Creates a member without addresses or keys, for transports that need none.
     pub fn new(id: ReplicaId) -> Self {
         Self { id, addresses: Vec::new(), keys: Vec::new() }
     }
@@ -63,60 +66,64 @@ impl Member {
     }
 }
 
-/// An observer that is to vote as soon as it has caught up.
+/// An observer that becomes a voter once it has caught up.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Joining {
     /// The observer.
     pub id: ReplicaId,
-    /// The voter that leaves at the same time, if one is to.
+    /// The voter that is removed at its promotion, if any.
     pub replaces: Option<ReplicaId>,
 }
 
-/// A replica that was a member, and how it proved who it is.
+/// A removed member and its keys.
 ///
-/// Remembered so that it can be told that it left, however long it was away. It has no other right: whoever
-/// has one of these keys gets an answer, and no link.
+/// The membership remembers it so that it can be notified of its removal, however long it was
+/// offline. These keys authorize only that notice, not a link.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct FormerMember {
-    /// Its id.
+    /// The replica's id.
     pub id: ReplicaId,
-    /// The keys that it had in the end.
+    /// Its keys at the time of removal.
     pub keys: Vec<KeyPin>,
 }
 
-/// What a lease is worth: for how long a voter that confirmed a leader promises nothing to others, and
-/// how far clocks may be off. Protocol.md §12 says what rests on it.
+/// The duration of leader leases and the clock drift they tolerate.
+///
+/// A voter that confirms a leader makes no promise to another candidate for the duration. See
+/// protocol.md §12.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct LeaseTerms {
     nanos: u64,
     drift_ppm: u32,
 }
 
-/// Leases of which no more can be said than that they are out of bounds.
+/// The error for lease terms that are out of range.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LeaseError;
 
 impl fmt::Display for LeaseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(
-            "a lease lasts from 1 ms to 60 s, by clocks that are off by 1 to 999,999 millionths",
-        )
+        f.write_str("invalid lease: the duration must be 1 ms to 60 s, the drift 1 to 999,999 ppm")
     }
 }
 
 impl std::error::Error for LeaseError {}
 
 impl LeaseTerms {
-    /// Leases of this duration, from 1 ms to 60 s and at most the election timeout of any replica, if
-    /// no clock's rate ever differs from that of true time by more than `drift_ppm` millionths, above
-    /// zero and below a million. What counts is the clock as the system shows it, and not the crystal
-    /// below: a time daemon that slews it adds its rate, which for some is a tenth (100,000) unless
-    /// they are told otherwise. What virtual machines and their hosts do to a clock is for their owner
-    /// to know. A clock that stands still while the machine is suspended keeps no bound.
+    /// Creates lease terms.
+    ///
+    /// `duration` must be from 1 ms to 60 s, and at most every replica's election timeout.
+    /// `drift_ppm` is the most by which any replica's clock rate may differ from real time, from 1
+    /// to 999,999 parts per million.
+    ///
+    /// The limit applies to the system clock, not just the oscillator. A time daemon that slews the
+    /// clock adds its own rate, which for some daemons defaults to 100,000 ppm. Account for the
+    /// effects of virtualization too. A clock that stops while the machine is suspended satisfies
+    /// no limit.
     ///
     /// # Errors
     ///
-    /// Where one of the two is out of these bounds.
+    /// Fails if either argument is out of range.
     pub const fn new(duration: Duration, drift_ppm: u32) -> Result<Self, LeaseError> {
         let nanos = duration.as_nanos();
         if nanos < 1_000_000 || nanos > 60_000_000_000 || drift_ppm == 0 || drift_ppm >= 1_000_000 {
@@ -125,17 +132,18 @@ impl LeaseTerms {
         Ok(Self { nanos: nanos as u64, drift_ppm })
     }
 
-    /// For how long a voter grants.
+    /// Returns the time for which a voter's grant lasts.
     pub const fn duration(self) -> Duration {
         Duration::from_nanos(self.nanos)
     }
 
-    /// How far clocks may be off, in millionths of true time.
+    /// Returns the tolerated clock drift in parts per million.
     pub const fn drift_ppm(self) -> u32 {
         self.drift_ppm
     }
 
-    /// For how long the leader relies on a grant, from when it asked.
+    /// Returns the time for which the leader relies on a grant, counted from its request. This is
+    /// the duration reduced to allow for drift.
     pub const fn leader_duration(self) -> Duration {
         let drift = self.drift_ppm as u64;
         // Rounded down; 60 s in nanoseconds times a million fits.
@@ -144,8 +152,8 @@ impl LeaseTerms {
     }
 }
 
-/// Who votes and who listens from some slot on. Immutable; a change is a new one with the next
-/// epoch.
+/// The voters and observers in effect from some slot on. Immutable: a change produces a new
+/// membership with the next epoch.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Membership {
     epoch: Epoch,
@@ -156,26 +164,26 @@ pub struct Membership {
     lease: Option<LeaseTerms>,
     joining: Vec<Joining>,
     former: Vec<FormerMember>,
-    /// What the cluster was founded with; of a first membership that is itself.
+    /// The digest of the cluster's initial membership. Unused in the first epoch.
     initial_digest: MembershipDigest,
 }
 
-/// Why a membership was refused.
+/// The reason a membership is invalid.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum MembershipError {
     /// The quorum rule does not fit the voters.
     Quorum {
-        /// Why.
+        /// The cause.
         error: QuorumError,
-        /// The voters by their places, from 0: in rising order of their ids.
+        /// The voters in ascending order of id. `error` refers to them by index.
         voters: Vec<ReplicaId>,
     },
-    /// This id stands in it twice.
+    /// This id appears twice.
     Duplicate(ReplicaId),
     /// The window is zero or above [`WINDOW_MAX`].
     Window(u32),
-    /// More observers, addresses or keys than the bounds allow.
+    /// There are too many observers, addresses or keys.
     TooMany,
     /// An address of this member is longer than [`ADDRESS_BYTES_MAX`].
     Address(ReplicaId),
@@ -193,14 +201,14 @@ impl fmt::Display for MembershipError {
                 };
                 Named { error, name: &name }.fmt(f)
             }
-            Self::Duplicate(id) => write!(f, "{id} stands in the membership twice"),
+            Self::Duplicate(id) => write!(f, "{id} appears in the membership twice"),
             Self::Window(window) => {
-                write!(f, "the window is 1 to {WINDOW_MAX} slots, not {window}")
+                write!(f, "the window must be 1 to {WINDOW_MAX} slots, not {window}")
             }
             Self::TooMany => write!(
                 f,
-                "at most {VOTERS_MAX} voters, {OBSERVERS_MAX} observers, and {ADDRESSES_MAX} \
-                 addresses and keys for each"
+                "a membership allows at most {VOTERS_MAX} voters, {OBSERVERS_MAX} observers, and \
+                 {ADDRESSES_MAX} addresses and keys per member"
             ),
             Self::Address(id) => {
                 write!(f, "an address of {id} is longer than {ADDRESS_BYTES_MAX} bytes")
@@ -226,11 +234,13 @@ impl std::error::Error for MembershipError {
 }
 
 impl Membership {
-    /// The membership with all its parts given. Members are sorted by id; the places in `rule` are
-    /// those of `voters` as given, and move along.
+    /// Creates a membership from its parts.
     ///
-    /// One of a later epoch that is made so belongs to no cluster: a replica that is formatted with it would be
-    /// heard by nobody (Q4), and does not start. What follows another is made by [`Membership::changed`].
+    /// Members are sorted by id. Indexes in `rule` refer to `voters` as given and are adjusted to
+    /// match.
+    ///
+    /// Use [`Membership::changed`] to derive later epochs. A later epoch created here belongs to no
+    /// cluster (Q4), and a replica formatted with it does not start.
     pub fn new(
         epoch: Epoch,
         voters: Vec<Member>,
@@ -293,32 +303,32 @@ impl Membership {
         })
     }
 
-    /// A first membership: these voters, majorities, the default window.
+    /// Creates an initial membership with majority quorums and the default window.
     pub fn majority(voters: Vec<Member>) -> Result<Self, MembershipError> {
         Self::new(Epoch::FIRST, voters, Vec::new(), QuorumRule::Majority, WINDOW_DEFAULT)
     }
 
-    /// [`Membership::majority`] for transports that need neither addresses nor keys.
+    /// Like [`Membership::majority`], for transports that need neither addresses nor keys.
     pub fn voters_only(
         voters: impl IntoIterator<Item = ReplicaId>,
     ) -> Result<Self, MembershipError> {
         Self::majority(voters.into_iter().map(Member::new).collect())
     }
 
-    /// The same members and quorums, with leases: a leader that holds one serves reads without asking.
+    /// Enables leases. A leader that holds one serves reads without a round trip.
     #[must_use]
     pub fn with_lease(mut self, terms: LeaseTerms) -> Self {
         self.lease = Some(terms);
         self
     }
 
-    /// The terms of its leases, if it has any.
+    /// Returns the lease terms, if leases are enabled.
     pub fn lease(&self) -> Option<LeaseTerms> {
         self.lease
     }
 
-    /// The same membership in which these observers are to vote once they have caught up. Those that
-    /// do not observe in it are left out.
+    /// Sets the observers that become voters once they have caught up. Entries that are not
+    /// observers are ignored.
     #[must_use]
     pub fn with_joining(mut self, joining: impl IntoIterator<Item = Joining>) -> Self {
         self.joining = joining.into_iter().collect();
@@ -328,13 +338,13 @@ impl Membership {
         self
     }
 
-    /// The observers that are to vote, in rising order of their ids.
+    /// Returns the observers waiting to become voters, in ascending order of id.
     pub fn joining(&self) -> &[Joining] {
         &self.joining
     }
 
-    /// The same membership, which remembers that these left, in this order. Left out are members, those who
-    /// had no key to prove who they are, and all but the last [`FORMER_MAX`].
+    /// Sets the removed members, oldest first. Ignores current members and entries without keys,
+    /// and keeps only the last [`FORMER_MAX`].
     #[must_use]
     pub fn with_former(mut self, former: impl IntoIterator<Item = FormerMember>) -> Self {
         self.former.clear();
@@ -348,87 +358,87 @@ impl Membership {
         self
     }
 
-    /// The replicas that left last, in the order in which they did.
+    /// Returns the most recently removed members, oldest first.
     pub fn former(&self) -> &[FormerMember] {
         &self.former
     }
 
-    /// Its number.
+    /// Returns the epoch.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Those who vote, in rising order of their ids.
+    /// Returns the voters in ascending order of id.
     pub fn voters(&self) -> &[Member] {
         &self.voters
     }
 
-    /// Those who receive everything and vote on nothing, in rising order of their ids.
+    /// Returns the observers, which receive the log but do not vote, in ascending order of id.
     pub fn observers(&self) -> &[Member] {
         &self.observers
     }
 
-    /// Voters, then observers.
+    /// Returns the voters, then the observers.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.voters.iter().chain(&self.observers)
     }
 
-    /// Its quorums.
+    /// Returns the quorum system.
     pub fn quorums(&self) -> &QuorumSystem {
         &self.quorums
     }
 
-    /// α: how many slots may be in flight, and how many slots after its own a membership begins to
-    /// govern.
+    /// Returns the window α: the maximum slots in flight, and the number of slots after which a
+    /// chosen membership takes effect.
     pub fn window(&self) -> u32 {
         self.window
     }
 
-    /// Who votes and observes, by which quorums, leases and window, in six bytes.
+    /// Returns the digest of the member ids, quorum rule, lease terms and window.
     pub fn digest(&self) -> MembershipDigest {
         encode::digest(self)
     }
 
-    /// The digest of the first membership of the cluster, which all that follow it remember: what all
-    /// members must share, whatever epoch each of them knows (Q4).
+    /// Returns the digest of the cluster's initial membership. All members must agree on it,
+    /// whichever epoch they know (Q4).
     pub fn initial_digest(&self) -> MembershipDigest {
         if self.epoch == Epoch::FIRST { self.digest() } else { self.initial_digest }
     }
 
-    /// Whether it is a first one, or was made from one that is.
+    /// Returns whether this is an initial membership or was derived from one.
     pub(crate) fn has_initial_digest(&self) -> bool {
         self.initial_digest() != MembershipDigest::default()
     }
 
-    /// The same membership of another cluster, if it is a later one.
+    /// Sets the digest of the initial membership. It is ignored in the first epoch.
     #[must_use]
     pub(crate) fn with_initial_digest(self, initial_digest: MembershipDigest) -> Self {
         Self { initial_digest, ..self }
     }
 
-    /// The place of `id` among the voters.
+    /// Returns the index of `id` among the voters.
     pub fn voter_index(&self, id: ReplicaId) -> Option<usize> {
         self.voters.iter().position(|member| member.id == id)
     }
 
-    /// Whether `id` votes or observes.
+    /// Returns whether `id` is a voter or an observer.
     pub fn contains(&self, id: ReplicaId) -> bool {
         self.members().any(|member| member.id == id)
     }
 
-    /// The voters for whom this holds.
+    /// Returns the voters that satisfy `holds`.
     pub fn voters_where(&self, holds: impl Fn(ReplicaId) -> bool) -> VoterSet {
         let bit = |bits, member: &Member| bits << 1 | u32::from(holds(member.id));
         VoterSet::from_bits(self.voters.iter().rfold(0, bit)).expect("the voters are bounded")
     }
 
-    /// Everybody who votes.
+    /// Returns the set of all voters.
     pub fn all_voters(&self) -> VoterSet {
         VoterSet::first(self.voters.len())
     }
 }
 
-/// Weights and sets follow the order in which the voters were given, so they move along.
+/// Sorts the voters by id and reorders the rule's weights or sets to match.
 fn sort_with_rule(voters: &mut Vec<Member>, rule: QuorumRule) -> QuorumRule {
     let mut sorted: Vec<(usize, Member)> = voters.drain(..).enumerate().collect();
     sorted.sort_by_key(|(_, member)| member.id);

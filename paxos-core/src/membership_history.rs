@@ -1,11 +1,14 @@
-//! Which membership governs which slot (the window α of a reconfigurable state machine).
+//! Tracks which membership is in effect for each slot.
 //!
-//! Owns: [`Roster`]: the memberships that the committed prefix holds and that are still needed, each with
-//! the first slot that it governs. Knows no ballots, no peers' words and no time.
-//! Invariants: what governs a slot is a function of the log up to α slots before it (M1); two
-//! memberships begin at least α slots apart, so the α slots after any prefix have two at most; a
-//! membership is kept until every slot of it is chosen and the next one's voters hold that (M6).
-//! Source: protocol.md §4; Lamport, Malkhi, Zhou, "Reconfiguring a State Machine" (the window α).
+//! A membership is *retained* while it may still be needed, and *retired* afterwards. α is the
+//! window. See protocol.md §4 and Lamport, Malkhi, Zhou, "Reconfiguring a State Machine".
+//!
+//! # Invariants
+//!
+//! - A slot's membership is determined by the log up to α slots before it (M1).
+//! - Memberships start at least α slots apart, so any α consecutive slots have at most two.
+//! - A membership is retained until all its slots are chosen and the next membership's voters
+//!   durably hold them (M6).
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -15,34 +18,33 @@ use crate::ids::{Epoch, ReplicaId, Slot};
 use crate::membership::{LeaseTerms, Member, Membership};
 use crate::snapshot::{EffectiveMembership, SnapshotMeta};
 
-/// How many memberships are remembered that govern no open slot: a snapshot of an older slot names them.
+/// Maximum retired memberships kept for snapshots of older slots.
 const PAST_MAX: usize = 16;
 
-/// A membership and the first slot that it governs.
+/// A membership and the first slot for which it is in effect.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Span {
     pub(crate) from: Slot,
     pub(crate) membership: Arc<Membership>,
 }
 
-/// Who governs what.
+/// The memberships of the committed prefix.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct MembershipHistory {
-    /// In rising order; those of the future last.
+    /// The retained memberships, oldest first. The last may not be in effect yet.
     spans: Vec<Span>,
-    /// What was given up, right before those: for snapshots of slots that they governed.
+    /// The retired memberships just before those, kept for snapshots of their slots.
     past: VecDeque<Span>,
-    /// The newest membership of the committed prefix: its epoch, and from where it governs.
+    /// The epoch and first slot of the newest committed membership.
     newest: (Epoch, Slot),
-    /// A replica that was formatted with a later membership than the first does not know from where
-    /// that one governs before it has committed it; till then it stands for all.
+    /// On a joining replica, the membership it was formatted with. Its first slot is unknown until
+    /// it is committed here, and until then it is used for every slot.
     joins: Option<Arc<Membership>>,
     window: u32,
 }
 
 impl MembershipHistory {
-    /// What a replica knows when it starts: what it was formatted with, and what its log recorded, in
-    /// rising order of slots.
+    /// Builds the history from the formatted membership and the log's records, in slot order.
     pub(crate) fn recovered(format: &Membership, governs: &[EffectiveMembership]) -> Self {
         let format = Arc::new(format.clone());
         let mut history = Self {
@@ -61,8 +63,8 @@ impl MembershipHistory {
         history
     }
 
-    /// The replica has committed this prefix. Whoever proposed a change had seen to it that the one
-    /// before the newest is needed no more (M4).
+    /// Retires all memberships older than the predecessor of the one in effect after `committed`.
+    /// The leader that proposed each change had already checked that they were unneeded (M4).
     pub(crate) fn start_at(&mut self, committed: Slot) {
         let here = self.spans.iter().rposition(|span| span.from <= committed.next());
         for _ in 1..here.unwrap_or_default() {
@@ -70,8 +72,7 @@ impl MembershipHistory {
         }
     }
 
-    /// Takes in who governs according to the log's record or a snapshot, in rising order of slots.
-    /// Returns what is new.
+    /// Adds memberships from the log or a snapshot, in slot order. Returns those that are new.
     pub(crate) fn install(&mut self, governs: &[EffectiveMembership]) -> Vec<Span> {
         let mut learned = Vec::new();
         for EffectiveMembership { from, membership } in governs {
@@ -83,8 +84,8 @@ impl MembershipHistory {
         learned
     }
 
-    /// Whether a snapshot may be of this cluster: what it says of the slots above it follows M1, names
-    /// somebody for the first of them, and fits what is known.
+    /// Returns whether a snapshot's memberships satisfy M1, cover the slot after the snapshot, and
+    /// agree with those known here.
     pub(crate) fn admits(&self, meta: &SnapshotMeta) -> bool {
         let (Some(first), Some(last)) = (meta.governs.first(), meta.governs.last()) else {
             return false;
@@ -93,7 +94,7 @@ impl MembershipHistory {
             pair[1].from >= pair[0].from.plus(self.window())
                 && pair[1].membership.epoch() == pair[0].membership.epoch().next()
         });
-        // What a replica that joins was formatted with may have come otherwise, and is not compared.
+        // Ignore `joins`: a different membership may have been chosen for its epoch.
         let known = |epoch| self.spans.iter().find(|span| span.membership.epoch() == epoch);
         let fits = |EffectiveMembership { membership, .. }: &EffectiveMembership| {
             self.belongs_to_cluster(membership)
@@ -107,13 +108,13 @@ impl MembershipHistory {
             && meta.governs.iter().all(fits)
     }
 
-    /// α.
+    /// Returns α.
     pub(crate) fn window(&self) -> u64 {
         u64::from(self.window)
     }
 
-    /// A membership is committed in this slot, next after those known. Returns from where on it
-    /// governs; nothing if it does not. Rule M1.
+    /// Handles a membership committed in `slot`. Returns the slot from which it is in effect, or
+    /// `None` if it never takes effect. Rule M1.
     pub(crate) fn on_committed(
         &mut self,
         slot: Slot,
@@ -133,21 +134,20 @@ impl MembershipHistory {
         membership.epoch() == epoch.next() && slot >= from
     }
 
-    /// Whether a membership that is chosen, or named by a snapshot, may stand in the log of the cluster that
-    /// this replica was formatted for. Rule M12.
+    /// Returns whether a membership has this cluster's window and initial digest. Rule M12.
     pub(crate) fn belongs_to_cluster(&self, membership: &Membership) -> bool {
         membership.window() == self.window
             && membership.initial_digest() == self.newest().initial_digest()
     }
 
-    /// Returns whether this is new.
+    /// Adds a membership and returns whether it is new.
     fn add(&mut self, span: Span) -> bool {
         let epoch = span.membership.epoch();
         if epoch <= self.newest.0 {
             return false;
         }
         if epoch != self.newest.0.next() {
-            // What stood in between is not known, and nobody needs what was before it (M4).
+            // Epochs were skipped, so all earlier memberships are obsolete (M4).
             self.spans.clear();
             self.past.clear();
         }
@@ -161,42 +161,44 @@ impl MembershipHistory {
         true
     }
 
-    /// Whether this replica knows who governs the slots after its committed prefix. One that joins does
-    /// not, before the membership that it was formatted with governs, or the one before is known too.
+    /// Returns whether the memberships of the slots after `committed` are known. A joining replica
+    /// knows them once its own membership is in effect, or once it has also learned the previous
+    /// one.
     pub(crate) fn is_exact(&self, committed: Slot) -> bool {
         let knows = |span: &Span| span.from <= committed.next();
         self.joins.is_none() && self.spans.first().is_some_and(knows)
     }
 
-    /// Whether this replica goes by the membership that it was formatted with, as the log did not tell yet.
+    /// Returns whether the membership this replica was formatted with is not yet committed here.
     pub(crate) fn is_joining(&self) -> bool {
         self.joins.is_some()
     }
 
-    /// Who governs this slot: one after the committed prefix, and at most α after it.
+    /// Returns the membership in effect for `slot`, which must be within α after the committed
+    /// prefix.
     pub(crate) fn effective_at(&self, slot: Slot) -> &Arc<Membership> {
         if let Some(joins) = &self.joins {
             return joins;
         }
         let span = self.spans.iter().rfind(|span| span.from <= slot);
-        let span = span.or(self.spans.first()).expect("somebody governs every slot");
+        let span = span.or(self.spans.first()).expect("every slot has a membership");
         &span.membership
     }
 
-    /// The prefix that tells from where on this membership governs.
+    /// Returns the slot in which the membership of `epoch` was chosen.
     pub(crate) fn chosen_in(&self, epoch: Epoch) -> Slot {
         let span = self.spans.iter().find(|span| span.membership.epoch() == epoch);
         let from = span.map_or(Slot::FIRST, |span| span.from);
         Slot::new(from.number().saturating_sub(self.window()))
     }
 
-    /// The longest that a lease lasts by any membership that is known here and may be needed. Rule R13.
+    /// Returns the longest lease duration of any membership that may still be needed. Rule R13.
     pub(crate) fn longest_lease(&self) -> Option<Duration> {
         let known = self.spans.iter().map(|span| &span.membership).chain(&self.joins);
         known.filter_map(|membership| membership.lease()).map(LeaseTerms::duration).max()
     }
 
-    /// The one or two memberships that govern the α slots after the committed prefix.
+    /// Returns the one or two memberships in effect for the α slots after the committed prefix.
     pub(crate) fn open(&self, committed: Slot) -> impl Iterator<Item = &Arc<Membership>> {
         let here = self.effective_at(committed.next());
         let end = self.effective_at(committed.plus(self.window()));
@@ -204,13 +206,13 @@ impl MembershipHistory {
         core::iter::once(here).chain(other)
     }
 
-    /// The membership of this epoch, if it is kept.
+    /// Returns the retained membership of `epoch`.
     pub(crate) fn find(&self, epoch: Epoch) -> Option<&Arc<Membership>> {
         self.kept().find(|membership| membership.epoch() == epoch)
     }
 
-    /// Who governs the slots above this one, which is committed, as far as the log up to it tells.
-    /// Nothing if this replica does not know: it joins, or asks for a slot far below what it has.
+    /// Returns the memberships in effect above the committed `slot`, as determined by the log up to
+    /// it. Returns `None` if this replica is joining or the slot is too old.
     pub(crate) fn above(&self, slot: Slot) -> Option<Vec<EffectiveMembership>> {
         let known: Vec<&Span> = self.past.iter().chain(&self.spans).collect();
         let here = known.iter().rposition(|span| span.from <= slot.next())?;
@@ -223,7 +225,7 @@ impl MembershipHistory {
         Some(above.map(governs).collect())
     }
 
-    /// Nobody asks who governs a slot up to this one any more.
+    /// Drops the retired memberships that cover no slot above `through`.
     pub(crate) fn forget(&mut self, through: Slot) {
         let later = |past: &VecDeque<Span>, spans: &[Span]| {
             past.get(1).or(spans.first()).is_some_and(|span| span.from <= through.next())
@@ -233,19 +235,19 @@ impl MembershipHistory {
         }
     }
 
-    /// The newest membership of the committed prefix; that of the format before it is reached.
+    /// Returns the newest committed membership, or the formatted one while joining.
     pub(crate) fn newest(&self) -> &Arc<Membership> {
         let newest = self.spans.last().map(|span| &span.membership);
-        self.joins.as_ref().or(newest).expect("somebody governs every slot")
+        self.joins.as_ref().or(newest).expect("every slot has a membership")
     }
 
-    /// The first slot that the newest membership governs.
+    /// Returns the first slot of the newest membership.
     pub(crate) fn newest_from(&self) -> Slot {
         self.newest.1
     }
 
-    /// The oldest membership that may be given up when its successor's voters hold every slot before the
-    /// one named, and that successor.
+    /// Returns the successor of the oldest membership, with its first slot, if it is in effect. The
+    /// oldest can be retired once that successor's voters hold all earlier slots.
     pub(crate) fn outgoing(&self, committed: Slot) -> Option<(Slot, &Arc<Membership>)> {
         let next = self.spans.get(1).filter(|span| span.from <= committed.next())?;
         if self.joins.is_some() {
@@ -254,29 +256,28 @@ impl MembershipHistory {
         Some((next.from, &next.membership))
     }
 
-    /// Whether the memberships before the last but one are needed no more: whoever proposed the last one
-    /// had seen to it (M4).
+    /// Returns whether the oldest membership has two successors and is no longer in effect. The
+    /// leader that proposed the second had already checked that it was unneeded (M4).
     pub(crate) fn has_obsolete(&self, committed: Slot) -> bool {
         self.spans.len() > 2 && self.spans[1].from <= committed.next()
     }
 
-    /// The oldest membership kept, with the first slot that it governs.
+    /// Returns the oldest retained membership and its first slot.
     pub(crate) fn oldest(&self) -> Option<(Slot, &Arc<Membership>)> {
         let oldest = self.spans.first().filter(|_| self.joins.is_none());
         oldest.map(|span| (span.from, &span.membership))
     }
 
-    /// The oldest membership is needed no more. Rule M6.
+    /// Retires the oldest membership. Rule M6.
     pub(crate) fn retire_oldest(&mut self) {
-        assert!(self.spans.len() > 1, "somebody governs every slot");
+        assert!(self.spans.len() > 1, "every slot has a membership");
         self.past.push_back(self.spans.remove(0));
         if self.past.len() > PAST_MAX {
             self.past.pop_front();
         }
     }
 
-    /// Everybody who is a member of a membership that is kept, but this replica: in the order of the
-    /// memberships.
+    /// Returns the members of all retained memberships except `own`, in membership order.
     pub(crate) fn peers(&self, own: ReplicaId) -> Vec<ReplicaId> {
         let mut peers = Vec::new();
         for member in self.kept().flat_map(|membership| membership.members()) {
@@ -287,8 +288,7 @@ impl MembershipHistory {
         peers
     }
 
-    /// The memberships that are kept, oldest first, each with the first slot that it governs; one that
-    /// joins does not know that slot yet.
+    /// Returns the retained memberships, oldest first, each with its first slot if known.
     pub(crate) fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
         let from = |membership: &Arc<Membership>| {
             let known = self.spans.iter().find(|span| Arc::ptr_eq(&span.membership, membership));
@@ -297,14 +297,14 @@ impl MembershipHistory {
         self.kept().map(|membership| (from(membership), Arc::clone(membership))).collect()
     }
 
-    /// The numbers of the oldest and the newest membership that is kept.
+    /// Returns the epochs of the oldest and newest retained memberships.
     pub(crate) fn epochs(&self) -> (Epoch, Epoch) {
         let newest = self.newest().epoch();
         (self.kept().next().map_or(newest, |oldest| oldest.epoch()), newest)
     }
 
-    /// Everybody who is a member of a membership that is kept, at the addresses and with the keys of
-    /// all of them, the newest's first.
+    /// Returns the members of all retained memberships, each with its addresses and keys from all
+    /// of them, newest first.
     pub(crate) fn members(&self) -> Vec<Member> {
         let mut members: Vec<Member> = Vec::new();
         let mut kept: Vec<_> = self.kept().collect();
@@ -326,12 +326,12 @@ impl MembershipHistory {
         members
     }
 
-    /// Whether this replica is a member of a membership that is kept.
+    /// Returns whether `id` is in any retained membership.
     pub(crate) fn contains(&self, id: ReplicaId) -> bool {
         self.kept().any(|membership| membership.contains(id))
     }
 
-    /// Whether this replica votes in a membership that is kept.
+    /// Returns whether `id` votes in any retained membership.
     pub(crate) fn is_voter(&self, id: ReplicaId) -> bool {
         match &self.joins {
             Some(joins) => joins.voter_index(id).is_some(),
@@ -400,7 +400,7 @@ mod tests {
         assert_eq!(
             history.on_committed(Slot::new(11), &third),
             None,
-            "the first one still governs"
+            "the first is still in effect"
         );
         assert_eq!(history.on_committed(Slot::new(12), &third), Some(Slot::new(20)));
     }
@@ -415,7 +415,7 @@ mod tests {
         assert_eq!(history.on_committed(Slot::new(4), &second), Some(Slot::new(12)));
         assert!(
             !history.is_exact(Slot::new(11)),
-            "the second one governs, and the third is to come"
+            "the second is in effect and the third is not yet committed"
         );
         assert_eq!(history.above(Slot::new(4)), None, "the first one was never seen");
         assert_eq!(history.above(Slot::new(11)).map(|above| above.len()), Some(1));
@@ -429,14 +429,15 @@ mod tests {
         assert!(!half.is_exact(Slot::new(12)));
         let whole = [written(12, &second), written(20, &third)];
         assert_eq!(MembershipHistory::recovered(&third, &whole), history);
-        // Who joins with the second membership never sees the first, which governs up to slot 11.
+        // A replica that joins in the second epoch never sees the first, which covers up to slot
+        // 11.
         let mut early = MembershipHistory::recovered(&second, &[]);
         assert_eq!(early.on_committed(Slot::new(4), &second), Some(Slot::new(12)));
         assert!(!early.is_exact(Slot::new(10)));
         assert!(early.is_exact(Slot::new(11)));
     }
 
-    /// A log names memberships that were given up in the life before.
+    /// The log can name memberships that the previous incarnation had retired.
     #[test]
     fn whoever_starts_keeps_the_membership_that_governs_and_the_one_before() {
         let second = with(&first(), 2);
@@ -469,7 +470,7 @@ mod tests {
         let all = history.above(Slot::new(3));
         assert_eq!(all.as_ref().map(Vec::len), Some(2));
         history.retire_oldest();
-        assert_eq!(history.above(Slot::new(3)), all, "given up or not");
+        assert_eq!(history.above(Slot::new(3)), all, "retiring changes nothing");
         assert_eq!(history.above(Slot::new(2)).map(|above| above.len()), Some(1));
         history.forget(Slot::new(9));
         assert_eq!(history.above(Slot::new(3)), all);
@@ -493,11 +494,11 @@ mod tests {
         let mut history = MembershipHistory::recovered(&first(), &[]);
         let learned = history.install(&[says(20, &third), says(30, &fourth)]);
         assert_eq!((learned.len(), epochs(&history)), (2, vec![3, 4]), "the first two are over");
-        assert!(history.install(&[says(20, &third)]).is_empty(), "nothing goes back");
+        assert!(history.install(&[says(20, &third)]).is_empty(), "old epochs are ignored");
         let mut next = MembershipHistory::recovered(&first(), &[]);
         assert_eq!(next.install(&[says(12, &second)]).len(), 1);
-        assert_eq!(epochs(&next), [1, 2], "the first one may be needed yet");
-        // One that knows less than a joiner leaves it one that joins.
+        assert_eq!(epochs(&next), [1, 2], "the first may still be needed");
+        // A snapshot from before the joiner's epoch leaves it joining.
         let mut joiner = MembershipHistory::recovered(&fourth, &[]);
         joiner.install(&[says(20, &third)]);
         assert!(!joiner.is_exact(Slot::new(25)));
@@ -528,9 +529,9 @@ mod tests {
         let admits = |governs: &[(u64, &Membership)]| history.admits(&meta(governs));
         assert!(admits(&[(1, &first())]));
         assert!(admits(&[(12, &second), (28, &third)]));
-        assert!(!admits(&[]), "nobody governs");
-        assert!(!admits(&[(22, &second)]), "nobody governs slot 21");
-        assert!(!admits(&[(12, &second), (29, &third)]), "slot 20 cannot tell of slot 29");
+        assert!(!admits(&[]), "no membership");
+        assert!(!admits(&[(22, &second)]), "slot 21 has no membership");
+        assert!(!admits(&[(12, &second), (29, &third)]), "slot 29 is beyond the window of slot 20");
         assert!(!admits(&[(14, &second), (21, &third)]), "less than a window apart");
         assert!(!admits(&[(1, &first()), (28, &third)]), "an epoch is missing");
         let voters = vec![Member::new(id(9))];
@@ -541,7 +542,7 @@ mod tests {
         assert!(!admits(&[(12, &wide.unwrap())]), "another window");
     }
 
-    /// One that moved may still be where it was, as far as those know who are behind.
+    /// A member that changed its address may still be reachable at the old one.
     #[test]
     fn a_member_is_sought_at_the_addresses_of_all_memberships_that_are_kept() {
         let at = |address: &str, key| Member {
@@ -564,7 +565,7 @@ mod tests {
         assert_eq!(history.chosen_in(after.epoch()), Slot::new(3));
     }
 
-    /// Rule R13, and how many memberships are remembered for snapshots of older slots.
+    /// Rule R13, and the limit on retired memberships.
     #[test]
     fn the_longest_lease_of_all_memberships_that_are_kept_counts_and_few_are_kept() {
         let leases = |millis| {

@@ -1,45 +1,46 @@
-//! What replicas say to each other: one struct for each message.
+//! The messages that replicas exchange.
 //!
-//! Owns: the messages and which of them must wait for the disk ([`SendNow`],
-//! [`SendAfterDurable`]). Knows no rule of when to send one; that is protocol.md §5.
-//! Invariant: every message carries cluster, group, epoch, sender and the sender's incarnation.
-//! Two kinds never mix: a type implements one of the two traits, and the outbox sends nothing else.
+//! protocol.md §5 specifies when each is sent.
+//!
+//! # Invariants
+//!
+//! - Every message carries the cluster, group, epoch, sender and sender's incarnation.
+//! - Each message type implements exactly one of [`SendNow`] and [`SendAfterDurable`], which
+//!   determines whether it waits for the disk.
 
 use crate::agreement::MembershipDigest;
 use crate::ballot::Ballot;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, Priority, ReplicaId, Slot};
 use crate::value::Value;
 
-/// Whose words or records these are. Stands in every message, every [`crate::durable::WriteBatch`]
-/// and every record of the log.
+/// The source of a message, a [`crate::durable::WriteBatch`] or a log record.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Origin {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The replicated log within it.
+    /// The replicated log within the cluster.
     pub group: GroupId,
-    /// The newest membership that the replica knew.
+    /// The epoch of the newest membership that the replica knew.
     pub epoch: Epoch,
-    /// What the cluster was founded with, as all its members know ([`crate::membership::Membership::foundation`]).
-    /// Stands in messages alone.
+    /// The digest of the cluster's initial membership
+    /// ([`crate::membership::Membership::initial_digest`]). Only messages carry it.
     pub membership: MembershipDigest,
     /// The replica.
     pub replica: ReplicaId,
-    /// Its life.
+    /// The replica's incarnation.
     pub incarnation: Incarnation,
 }
 
-/// A message and who sent it. The receiver is known to the transport alone, so that the same bytes
-/// go to every peer.
+/// A message and its sender. It does not name the receiver, so every peer gets the same bytes.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Message {
-    /// The sender. The host passes the authenticated peer beside it, and the two must agree.
+    /// The sender. It must match the authenticated peer that the host passes with the message.
     pub origin: Origin,
-    /// What it says.
+    /// The content.
     pub body: Body,
 }
 
-/// What a message says.
+/// The content of a message.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum Body {
     /// Phase 1a.
@@ -50,84 +51,84 @@ pub enum Body {
     Accept(Accept),
     /// Phase 2b.
     Accepted(Accepted),
-    /// A refusal with the higher ballot.
+    /// A refusal that names the higher promised ballot.
     Reject(Reject),
-    /// The leader's watermark.
+    /// The leader's committed prefix.
     Commit(Commit),
-    /// Who hears whom, and who leads.
+    /// Liveness, connectivity and progress of the sender.
     Heartbeat(Heartbeat),
     /// A request for chosen values.
     Fetch(Fetch),
     /// Chosen values.
     Fetched(Fetched),
-    /// The receiver is a life that the sender will not listen to.
+    /// A refusal of the receiver's incarnation.
     Refused(Refused),
-    /// A leader asks whether it still leads, for reads that wait.
+    /// A leader's request to confirm its leadership, for a read index.
     Confirm(Confirm),
-    /// It may: nothing higher is promised here.
+    /// The answer to `Confirm`: no higher ballot is promised.
     Confirmed(Confirmed),
-    /// The leader makes way for the receiver.
+    /// A leadership transfer to the receiver.
     Transfer(Transfer),
-    /// A replica asks a voter how far the log may reach, for reads that wait.
+    /// A quorum read's request for a voter's highest slot.
     Survey(Survey),
-    /// So far, as the sender knows.
+    /// The answer to `Survey`.
     Surveyed(Surveyed),
-    /// The receiver is a member no longer.
+    /// A notice that the receiver is no longer a member.
     Removed(Removed),
 }
 
-/// Phase 1a: the candidate asks for a promise, and for what was accepted from slot `from` on.
+/// Phase 1a: a candidate asks for a promise and for the votes from slot `from` on.
 ///
-/// Sent again with a higher `from` until the promiser's pages cover every slot.
+/// The candidate repeats it with a higher `from` until the promise's pages cover every slot.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Prepare {
     /// The candidate's ballot.
     pub ballot: Ballot,
-    /// The first slot that the answer is to cover.
+    /// The first slot that the answer must cover.
     pub from: Slot,
 }
 
 /// Phase 1b: one page of a promise.
 ///
-/// Says of every slot in `from..=through` that is above `committed` what the promiser accepted
-/// there; a slot without an entry is empty. Slots at or below `committed` are chosen.
+/// Reports the sender's votes in the slots of `from..=through` above `committed`. A slot without an
+/// entry is empty. Slots up to `committed` are chosen.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Promise {
     /// The ballot that is promised.
     pub ballot: Ballot,
-    /// The promiser's committed prefix.
+    /// The sender's committed prefix.
     pub committed: Slot,
     /// The first slot of this page.
     pub from: Slot,
-    /// The last slot of this page, or [`Slot::MAX`] where nothing was accepted beyond it.
+    /// The last slot of this page, or [`Slot::MAX`] on the last page.
     pub through: Slot,
-    /// What was accepted, in rising order of slots, all within `from..=through`.
+    /// The non-empty slots within `from..=through`, in ascending order.
     pub entries: Vec<PromiseEntry>,
 }
 
-/// What a promiser knows about a slot.
+/// One slot's entry in a promise.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct PromiseEntry {
     /// The slot.
     pub slot: Slot,
-    /// What is known about it.
+    /// The slot's state.
     pub state: SlotState,
 }
 
-/// What a promiser knows about a slot above its committed prefix.
+/// The state of a slot above an acceptor's committed prefix.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum SlotState {
-    /// It accepted this value at this ballot, and none at a higher one.
+    /// The acceptor's highest vote: this value at this ballot.
     Accepted(Ballot, Value),
     /// This value is chosen.
     Chosen(Value),
-    /// It may have accepted something, up to this ballot, and lost it to damage. Counts toward no
-    /// prepare quorum of this slot.
+    /// The acceptor's disk may have lost a vote at or below this ballot. For this slot, the promise
+    /// counts toward a prepare quorum only as rule P5 allows.
     Unknown(Ballot),
 }
 
 impl SlotState {
-    /// The bytes that the value takes, if there is one.
+    /// Returns the encoded length of the value, or 0 if there is none.
     pub fn encoded_len(&self) -> usize {
         match self {
             Self::Accepted(_, value) | Self::Chosen(value) => value.encoded_len(),
@@ -136,12 +137,12 @@ impl SlotState {
     }
 }
 
-/// Phase 2a: the leader proposes values for consecutive slots, and tells its watermark.
+/// Phase 2a: the leader proposes values for consecutive slots and announces its committed prefix.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Accept {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// The leader's committed prefix, under the rule of [`Commit`].
+    /// The leader's committed prefix, with the same meaning as in [`Commit`].
     pub committed: Slot,
     /// The slot of the first value.
     pub first: Slot,
@@ -149,8 +150,7 @@ pub struct Accept {
     pub values: Vec<Value>,
 }
 
-/// Phase 2b: the sender accepted, at exactly this ballot, what its leader proposed for these
-/// slots.
+/// Phase 2b: the sender accepted the proposals for these slots at exactly this ballot.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Accepted {
     /// The ballot.
@@ -161,8 +161,8 @@ pub struct Accepted {
     pub last: Slot,
 }
 
-/// A Prepare, an Accept or a Confirm came under a ballot lower than the one promised. A hint: it changes
-/// nothing but the receiver's hurry.
+/// The answer to a `Prepare`, `Accept` or `Confirm` below the promised ballot. Advisory: it affects
+/// election timing, never safety.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Reject {
     /// The ballot that was refused.
@@ -171,8 +171,8 @@ pub struct Reject {
     pub promised: Ballot,
 }
 
-/// The leader's watermark: every slot up to `committed` is chosen, and where the leader proposed a
-/// value under `ballot`, that value is the chosen one.
+/// The leader's commit watermark. Every slot up to `committed` is chosen, and any value proposed in
+/// one of them under `ballot` is the chosen value.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Commit {
     /// The leader's ballot.
@@ -184,48 +184,47 @@ pub struct Commit {
 /// Whether a replica exchanges heartbeats, both ways, with enough voters for both kinds of quorum.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Connectivity {
-    /// It reaches too few.
+    /// It reaches too few voters.
     Partial,
     /// It reaches a prepare quorum and an accept quorum, itself included.
     Quorum,
 }
 
-/// Sent to every peer each heartbeat interval (the pattern `HeartBeat`).
+/// Sent to every peer once per heartbeat interval.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Heartbeat {
-    /// Rises by one with every heartbeat of this life, from 1.
+    /// Counts the heartbeats of this incarnation, from 1.
     pub sequence: u64,
-    /// For each peer heard in this life, the sequence of its newest heartbeat: what makes a
-    /// connection count in both directions, however late a message is.
+    /// The newest heartbeat received from each peer in this incarnation. An echo proves that the
+    /// link works in both directions, even if messages are delayed.
     pub echoes: Vec<Echo>,
-    /// The highest ballot that the sender has promised. A hint.
+    /// The highest ballot that the sender has promised. Advisory.
     pub promised: Option<Ballot>,
-    /// The ballot of the leader that the sender is, or hears itself and follows.
+    /// The sender's ballot if it leads, or that of a leader it hears directly.
     pub leader: Option<Ballot>,
-    /// Whether the sender could lead.
+    /// Whether the sender reaches enough voters to lead.
     pub connectivity: Connectivity,
-    /// The last slot of the sender's committed prefix. The leader's own counts as a [`Commit`].
+    /// The sender's committed prefix. From the leader, it counts as a [`Commit`].
     pub committed: Slot,
-    /// The highest slot in which the sender has a durable vote, or of which its disk held the value
-    /// when this life began: how far its disk is. No later life of the sender tells less (D7).
+    /// The highest slot in which the sender has a durable vote, or whose value was on its disk when
+    /// this incarnation started. Later incarnations must not report less (D7).
     pub durable: Slot,
-    /// The last slot of the sender's committed prefix that its disk has a record of: of it, and of every
-    /// value in it, it will know after any restart.
+    /// The sender's durable committed prefix. The prefix and its values survive any restart.
     pub held: Slot,
-    /// The sender relies on no grant of its rounds of Confirm up to this one.
+    /// The sender has released the lease grants of its `Confirm` rounds up to this one.
     pub released: u64,
-    /// How much the sender is preferred as leader.
+    /// The sender's preference as leader.
     pub priority: Priority,
 }
 
-/// "I heard you": the newest heartbeat that the sender has from a peer.
+/// Acknowledges the newest heartbeat received from a peer.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Echo {
-    /// Whose heartbeat.
+    /// The peer that sent the heartbeat.
     pub peer: ReplicaId,
-    /// The life of the peer that sent it.
+    /// That peer's incarnation.
     pub incarnation: Incarnation,
-    /// Its sequence.
+    /// The heartbeat's sequence number.
     pub sequence: u64,
 }
 
@@ -238,8 +237,8 @@ pub struct Fetch {
     pub through: Slot,
 }
 
-/// Chosen values of consecutive slots. Also sent unasked to a leader that proposes for a slot that
-/// the sender knows to be chosen.
+/// Chosen values of consecutive slots. Also sent unrequested to a leader that proposes in a slot
+/// the sender knows is chosen.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Fetched {
     /// The slot of the first value.
@@ -248,31 +247,32 @@ pub struct Fetched {
     pub values: Vec<Value>,
     /// The sender's committed prefix.
     pub committed: Slot,
-    /// The sender has trimmed every slot up to this one: they come by snapshot alone.
+    /// The sender's last trimmed slot. Slots up to it are only available as a snapshot.
     pub trimmed: Slot,
 }
 
-/// The receiver's life is older than, or not the same as, one that the sender remembers, or its disk
-/// holds less than that one told (D7): it was wiped, or runs from a copy of its directory, and may have
-/// forgotten votes.
+/// Tells the receiver that it may have lost votes, because its directory was wiped or is a copy.
+/// Either its incarnation does not succeed the one the sender knows, or its disk holds less than
+/// that incarnation reported (D7).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Refused {
-    /// The life that is refused.
+    /// The refused incarnation.
     pub refused: Incarnation,
-    /// The life that the sender remembers.
+    /// The incarnation that the sender knows.
     pub remembered: Incarnation,
 }
 
-/// Reads wait at the leader of this ballot: has the receiver promised a higher one?
+/// Asks a voter to confirm that it has promised no higher ballot. The leader uses this to establish
+/// a read index or renew its lease.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Confirm {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// The round, numbered within the leader's life.
+    /// The round number, counted within the leader's incarnation.
     pub round: u64,
 }
 
-/// When this was sent, its sender had promised nothing above the ballot.
+/// States that the sender had promised nothing above `ballot` when it answered.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Confirmed {
     /// The ballot.
@@ -281,44 +281,45 @@ pub struct Confirmed {
     pub round: u64,
 }
 
-/// The leader of this ballot makes way: the receiver may campaign although a leader is well.
+/// Transfers leadership: the receiver may campaign even though the leader is healthy.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Transfer {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// The leader's committed prefix, under the rule of [`Commit`].
+    /// The leader's committed prefix, with the same meaning as in [`Commit`].
     pub committed: Slot,
-    /// As in a [`Heartbeat`]: no lease of the leader forbids the campaign.
+    /// As in [`Heartbeat`]. It ensures that the leader's lease does not block the campaign.
     pub released: u64,
 }
 
-/// Reads wait at the sender, whoever leads: which slots has the receiver accepted in, or committed?
+/// Asks a voter for its highest accepted or committed slot, for a quorum read. Any replica may send
+/// it.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Survey {
-    /// The round, numbered within the sender's life.
+    /// The round number, counted within the sender's incarnation.
     pub round: u64,
 }
 
-/// When this was sent, its sender had accepted in no slot above `highest`, durably or not, and had
-/// committed none.
+/// States that the sender had neither voted (durably or not) nor committed above `highest` when it
+/// answered.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Surveyed {
-    /// The life that asked: another one numbers its rounds anew.
+    /// The incarnation that asked. Round numbers restart in each incarnation.
     pub asker: Incarnation,
     /// The round that is answered.
     pub round: u64,
-    /// The sender's committed prefix: a reason to fetch.
+    /// The sender's committed prefix, from which the receiver may fetch.
     pub committed: Slot,
     /// The highest slot that the sender has accepted in, or knows to be chosen; at least `committed`.
     pub highest: Slot,
 }
 
-/// The receiver is in no membership that governs a slot any more, and nobody needs what it holds.
+/// Tells the receiver that it is in no current membership and that its data is no longer needed.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Removed {
-    /// The membership that governs, as far as the sender knows.
+    /// The epoch of the membership in effect, as far as the sender knows.
     pub epoch: Epoch,
-    /// The first slot that it governs.
+    /// The first slot for which that membership is in effect.
     pub from: Slot,
 }
 
@@ -326,12 +327,12 @@ mod sealed {
     pub trait Sealed {}
 }
 
-/// Messages that promise nothing about the sender's disk and leave at once.
+/// Messages that make no claim about the sender's disk and are sent immediately.
 pub trait SendNow: Into<Body> + sealed::Sealed {}
 
-/// Messages that say "I will remember", and wait until that is durable.
+/// Messages that are sent only after the writes they depend on are durable.
 ///
-/// The two kinds do not mix; sending a Promise early does not compile:
+/// Sending a `Promise` early does not compile:
 ///
 /// ```compile_fail,E0277
 /// fn leaves_at_once(_: impl paxos_core::message::SendNow) {}
@@ -340,7 +341,7 @@ pub trait SendNow: Into<Body> + sealed::Sealed {}
 /// }
 /// ```
 ///
-/// nor does a Prepare, or an Accepted:
+/// Neither does sending a `Prepare` or an `Accepted` early:
 ///
 /// ```compile_fail,E0277
 /// fn leaves_at_once(_: impl paxos_core::message::SendNow) {}
@@ -373,22 +374,22 @@ bodies!(SendNow: Accept, Reject, Commit, Heartbeat, Fetch, Fetched, Refused);
 bodies!(SendNow: Confirm, Confirmed, Transfer, Survey, Surveyed, Removed);
 bodies!(SendAfterDurable: Prepare, Promise, Accepted);
 
-/// No slot and no round beyond this is ever reached: whoever names one is broken, and counting on
-/// from it would overflow.
+/// The highest plausible slot or round. Only a faulty peer exceeds it, and counting on from such a
+/// number could overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
 impl Body {
-    /// Whether every slot and round in it can be counted on from.
+    /// Returns whether every slot and round in the message is within `NUMBER_MAX`.
     pub(crate) fn is_plausible(&self) -> bool {
         let slot = |slot: Slot| slot.number() <= NUMBER_MAX;
         let ballot = |ballot: Ballot| ballot.round() <= NUMBER_MAX;
         match self {
-            // One that asks for no slot says that a campaign goes on.
+            // `Slot::MAX` requests no slots and only signals that the campaign continues.
             Self::Prepare(prepare) => {
                 ballot(prepare.ballot) && (prepare.from == Slot::MAX || slot(prepare.from))
             }
             Self::Promise(promise) => {
-                // A page that covers everything ends at the last slot there is.
+                // The last page ends at `Slot::MAX`.
                 let end = promise.through == Slot::MAX || slot(promise.through);
                 let entries = promise.entries.iter().all(|entry| slot(entry.slot));
                 ballot(promise.ballot) && slot(promise.committed) && end && entries
@@ -421,7 +422,7 @@ impl Body {
         }
     }
 
-    /// The name of the message, as in protocol.md.
+    /// Returns the message's name, as used in protocol.md.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Prepare(_) => "Prepare",

@@ -1,10 +1,13 @@
-//! The outbox: effects on their way out, and the gate (Write-Ahead Log, the core's side).
+//! The queue of outgoing effects, and the write barrier.
 //!
-//! Owns: the queue of effects, the writes not handed out yet, and every message that waits for one
-//! of them. The only maker of [`WriteBatch`] and of [`Output::Persist`].
-//! Invariants: a message that depends on a write is released by the proof of that write and by
-//! nothing else (D1 to D4); batches are numbered without gaps; proofs only go forward.
-//! Source: protocol.md §6.
+//! The outbox collects writes into batches and holds back each message until the writes it depends
+//! on are durable. It is the only source of [`Output::Persist`]. See protocol.md §6.
+//!
+//! # Invariants
+//!
+//! - Only the durability proof of a write releases the messages that depend on it (D1 to D4).
+//! - Batches are numbered without gaps.
+//! - The proved sequence number never decreases.
 
 use std::collections::VecDeque;
 
@@ -17,11 +20,11 @@ use crate::output::{Halt, LoadTicket, Output, QuorumReadLoss, ReadTicket, Recipi
 use crate::stored::LoadRange;
 use crate::value::Value;
 
-/// How many messages may wait for the disk before repetitions are no longer answered.
+/// The number of blocked messages at which retransmitted requests are no longer answered.
 const BLOCKED_MAX: usize = 1024;
 
-/// An effect that needs nothing more. Everything in it can be cloned, so that a model can fork a
-/// replica; the batch of writes, which cannot, is made when it is handed out.
+/// An effect that is ready to be emitted. Effects are `Clone` so that a model checker can fork a
+/// replica. A `WriteBatch` is not, so it is only created when polled.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 enum Effect {
     Send { to: Recipients, body: Body },
@@ -34,7 +37,7 @@ enum Effect {
     SnapshotWanted { from: ReplicaId, above: Slot },
 }
 
-/// Who gets a gated message: peers, or this replica itself.
+/// The recipient of a message behind the write barrier.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 enum Addressee {
     Peers(Recipients),
@@ -48,47 +51,46 @@ struct Blocked {
     body: Body,
 }
 
-/// Effects on their way out.
+/// Pending effects and writes.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Outbox {
     origin: Origin,
     effects: VecDeque<Effect>,
-    /// Writes of the batch that is still open; it will have the sequence after `handed_out`.
+    /// The open batch. Its sequence number will be the one after `issued`.
     writes: Vec<Write>,
     issued: WriteSequence,
     proved: WriteSequence,
-    /// Messages that wait for a proof, in the order of those.
+    /// Messages waiting for a durability proof, ordered by batch.
     blocked: VecDeque<Blocked>,
-    /// Messages to this replica itself that wait for nothing more.
+    /// Messages to this replica that are ready to be handled.
     own: VecDeque<Body>,
-    /// The batches that are handed out and not proved.
+    /// Batches that are issued and not yet durable.
     pending: VecDeque<Pending>,
-    /// Accepted of neighbouring slots become one message; the last one is still open here.
+    /// The `Accepted` message being built. Votes in consecutive slots are merged into it.
     acknowledgement: Option<(Addressee, Accepted)>,
-    /// The highest slot of which the disk holds a vote, or that it held something of at the start.
+    /// The highest slot with a durable vote, or with any data on disk at startup.
     durable_vote: Slot,
-    /// The bytes of values in the open batch, and in all that are not proved.
+    /// Bytes of values in the open batch, and in the pending batches.
     open_bytes: usize,
     unproved_bytes: usize,
     halt: Option<Halt>,
-    /// After a halt nothing leaves any more.
+    /// Set by a halt, after which no effect is emitted.
     closed: bool,
 }
 
-/// A batch that is on its way to the disk.
+/// A batch that is being written to disk.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 struct Pending {
     sequence: WriteSequence,
     since: Time,
-    /// The highest slot that it votes in.
+    /// The highest slot with a vote in the batch.
     vote: Option<Slot>,
     /// The bytes of its values.
     bytes: usize,
 }
 
-/// An outbox without the times at which batches were handed out, with batches numbered from the last
-/// proof on, and with each message that waits several times for one proof once. The highest slot
-/// with a durable vote, which only heartbeats tell, is left out too.
+/// A view for state comparison. Batch numbers are relative to the last proof, and blocked messages
+/// are deduplicated. It omits timestamps and `durable_vote`, which only heartbeats use.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct OutboxState<'a> {
     origin: Origin,
@@ -104,7 +106,7 @@ pub(crate) struct OutboxState<'a> {
 }
 
 impl Outbox {
-    /// `reach` is the highest slot that the disk holds something of.
+    /// Creates an outbox. `reach` is the highest slot with any data on disk.
     pub(crate) fn new(origin: Origin, reach: Slot) -> Self {
         Self {
             origin,
@@ -124,7 +126,7 @@ impl Outbox {
         }
     }
 
-    /// For comparing outboxes when time does not matter.
+    /// Returns a view for state comparison that ignores time.
     pub(crate) fn state(&self) -> OutboxState<'_> {
         let pending = self.pending.iter();
         let mut blocked = Vec::new();
@@ -150,7 +152,7 @@ impl Outbox {
         }
     }
 
-    /// Adds a fact to the open batch.
+    /// Adds a record to the open batch.
     pub(crate) fn write(&mut self, write: Write) {
         self.open_bytes += write.value_len();
         self.writes.push(write);
@@ -160,78 +162,78 @@ impl Outbox {
         !self.writes.is_empty()
     }
 
-    /// The bytes of values that wait for the disk.
+    /// Returns the bytes of values that are not yet durable.
     pub(crate) fn bytes_waiting(&self) -> usize {
         self.open_bytes + self.unproved_bytes
     }
 
-    /// Batches handed out and not proved.
+    /// Returns the number of batches that are issued and not yet durable.
     pub(crate) fn writes_pending(&self) -> u64 {
         self.issued.number() - self.proved.number()
     }
 
-    /// Since when the oldest batch has waited for its proof.
+    /// Returns the time at which the oldest pending batch was issued.
     pub(crate) fn pending_since(&self) -> Option<Time> {
         self.pending.front().map(|pending| pending.since)
     }
 
-    /// The sequence that covers everything written so far.
+    /// Returns the sequence number that covers every write so far.
     pub(crate) fn after_writes(&self) -> WriteSequence {
         if self.writes.is_empty() { self.issued } else { self.issued.next() }
     }
 
-    /// The batch that the next write goes into.
+    /// Returns the sequence number of the batch that the next write goes into.
     pub(crate) fn open_batch(&self) -> WriteSequence {
         self.issued.next()
     }
 
-    /// Whether everything up to this sequence is durable.
+    /// Returns whether every batch up to `sequence` is durable.
     pub(crate) fn is_durable(&self, sequence: WriteSequence) -> bool {
         sequence <= self.proved
     }
 
-    /// The last batch that is durable.
+    /// Returns the last durable batch.
     pub(crate) fn proved(&self) -> WriteSequence {
         self.proved
     }
 
-    /// How many messages wait for the disk, or for this replica to take them.
+    /// Returns the number of messages that are blocked or queued for this replica.
     pub(crate) fn messages_waiting(&self) -> usize {
         self.blocked.len() + self.own.len()
     }
 
-    /// Whether a message is the next to leave.
+    /// Returns whether the next effect is a message.
     pub(crate) fn has_message(&self) -> bool {
         matches!(self.effects.front(), Some(Effect::Send { .. }))
     }
 
-    /// Whether so much waits for the disk that answering a repetition again would only add to it.
+    /// Returns whether too many messages are blocked to answer retransmitted requests.
     pub(crate) fn is_backlogged(&self) -> bool {
         self.blocked.len() >= BLOCKED_MAX
     }
 
-    /// A campaign is over: its questions that still wait for the disk must not leave after it.
+    /// Drops the blocked `Prepare` messages of a campaign that has ended.
     pub(crate) fn drop_prepares(&mut self) {
         self.blocked.retain(|blocked| !matches!(blocked.body, Body::Prepare(_)));
     }
 
-    /// Sends at once.
+    /// Sends a message immediately.
     pub(crate) fn send(&mut self, to: Recipients, message: impl SendNow) {
         self.effects.push_back(Effect::Send { to, body: message.into() });
     }
 
-    /// Sends when everything written so far is durable.
+    /// Sends a message once every write so far is durable.
     pub(crate) fn send_after_durable(&mut self, to: Recipients, message: impl SendAfterDurable) {
         self.send_behind_barrier(Addressee::Peers(to), message.into());
     }
 
-    /// A message to this replica itself, which it gets when everything written so far is durable:
-    /// its own promise and its own votes count no earlier than anybody else's (D4).
+    /// Delivers a message to this replica once every write so far is durable, so that its own
+    /// promise and votes count no earlier than a peer's would (D4).
     pub(crate) fn send_to_self(&mut self, message: impl SendAfterDurable) {
         self.send_behind_barrier(Addressee::Own, message.into());
     }
 
-    /// Tells the leader of `ballot` of a vote in `slot`, once it is durable.
+    /// Acknowledges a vote in `slot` to the leader of `ballot`, once the vote is durable.
     pub(crate) fn acknowledge(&mut self, ballot: Ballot, slot: Slot) {
         let to = if ballot.leader() == self.origin.replica {
             Addressee::Own
@@ -270,8 +272,8 @@ impl Outbox {
         }
     }
 
-    /// A message to oneself passes through a queue too, so that it is never handled in the middle of another
-    /// reaction.
+    /// Queues a released message. Messages to this replica are queued too, so that they are never
+    /// handled in the middle of another input.
     fn enqueue(&mut self, to: Addressee, body: Body) {
         match to {
             Addressee::Peers(to) => self.effects.push_back(Effect::Send { to, body }),
@@ -307,38 +309,37 @@ impl Outbox {
         self.effects.push_back(Effect::SnapshotWanted { from, above });
     }
 
-    /// The state machine includes by a snapshot what was still to be handed to it.
+    /// Drops the queued `Apply` effects, which an installed snapshot has superseded.
     pub(crate) fn drop_applies(&mut self) {
         self.effects.retain(|effect| !matches!(effect, Effect::Apply { .. }));
     }
 
-    /// Stops everything: nothing that is queued, or comes later, leaves any more, but for a last
-    /// fact to remember.
+    /// Stops emitting effects, including those already queued. `last` is a final record to persist.
     pub(crate) fn halt(&mut self, halt: Halt, last: Option<Write>) {
         self.writes.extend(last);
         self.closed = true;
         self.halt = Some(halt);
     }
 
-    /// The highest slot with a durable vote, whichever life gave it.
+    /// Returns the highest slot with a durable vote from any incarnation.
     pub(crate) fn durable_vote(&self) -> Slot {
         self.durable_vote
     }
 
-    /// Opens the gate as far as the proof reaches.
+    /// Releases the messages whose writes `proof` covers.
     ///
     /// # Panics
     ///
-    /// If the proof is of another replica, group or life, or of a batch that was never handed out:
-    /// the host mixed something up, and nothing it says about durability can be trusted.
+    /// Panics if the proof is for another replica, group or incarnation, or for a batch that was
+    /// never issued. The host's durability reports cannot be trusted after such a bug.
     pub(crate) fn release(&mut self, proof: &Durable) {
         let (ours, theirs) = (self.origin, proof.origin());
         assert!(
             (ours.cluster, ours.group, ours.replica, ours.incarnation)
                 == (theirs.cluster, theirs.group, theirs.replica, theirs.incarnation),
-            "a proof belongs to the life of the replica that wrote"
+            "a proof must be for this replica's current incarnation"
         );
-        assert!(proof.through() <= self.issued, "only what was handed out can be durable");
+        assert!(proof.through() <= self.issued, "only an issued batch can be durable");
         self.proved = self.proved.max(proof.through());
         while let Some(pending) = self.pending.front()
             && pending.sequence <= self.proved
@@ -352,24 +353,24 @@ impl Outbox {
 
     fn release_blocked(&mut self) {
         while self.blocked.front().is_some_and(|blocked| blocked.after <= self.proved) {
-            let blocked = self.blocked.pop_front().expect("the front was just looked at");
+            let blocked = self.blocked.pop_front().expect("the front exists");
             self.enqueue(blocked.to, blocked.body);
         }
     }
 
-    /// The next message to oneself whose writes are durable.
+    /// Returns the next message to this replica whose writes are durable.
     pub(crate) fn next_to_self(&mut self) -> Option<Body> {
         self.close_acknowledgement();
         self.own.pop_front()
     }
 
-    /// The next effect, or the open batch of writes, or nothing.
+    /// Returns the next effect or, if there is none, the open batch.
     pub(crate) fn poll(&mut self, now: Time) -> Option<Output> {
         if self.closed {
             return self.poll_closed(now);
         }
         self.close_acknowledgement();
-        // Reading the log must see what was written before: the batch goes out first.
+        // A log read must see earlier writes, so the open batch goes first.
         let reads_log = matches!(self.effects.front(), Some(Effect::Load { .. }));
         if (reads_log || self.effects.is_empty()) && !self.writes.is_empty() {
             return Some(Output::Persist(self.issue_batch(now)));
@@ -392,7 +393,8 @@ impl Outbox {
         })
     }
 
-    /// A refusal has to be durable before the halt is told: whoever hears of it may end the process.
+    /// Emits the halt. A refusal is persisted first, because the host may exit as soon as it sees
+    /// the halt.
     fn poll_closed(&mut self, now: Time) -> Option<Output> {
         if matches!(self.halt, Some(Halt::Refused { .. })) {
             if !self.writes.is_empty() {
@@ -425,7 +427,7 @@ impl Outbox {
         WriteBatch::new(self.origin, self.issued, writes)
     }
 
-    /// Messages and records name this membership from here on.
+    /// Sets the membership that later messages and records name in their origin.
     pub(crate) fn set_membership(&mut self, membership: &Membership) {
         (self.origin.epoch, self.origin.membership) =
             (membership.epoch(), membership.initial_digest());
@@ -468,12 +470,11 @@ mod tests {
     fn batch(outbox: &mut Outbox, now: Time) -> WriteBatch {
         match outbox.poll(now) {
             Some(Output::Persist(batch)) => batch,
-            other => panic!("no batch leaves, but {other:?}"),
+            other => panic!("expected a batch, got {other:?}"),
         }
     }
 
-    /// A leader proposes no more than the disk keeps up with, and steps down when a write takes too long:
-    /// both rest on what is counted here.
+    /// The leader's disk backpressure and its stall detection both use these counts.
     #[test]
     fn what_waits_for_the_disk_is_counted_until_it_is_proved() {
         let mut outbox = outbox();
@@ -505,7 +506,7 @@ mod tests {
         assert_eq!((seen(&outbox), outbox.durable_vote()), ((0, 0, None), Slot::new(4)));
     }
 
-    /// One message tells of neighbouring slots, of one ballot, and nobody else hears of them.
+    /// One message covers consecutive slots of one ballot and goes only to that ballot's leader.
     #[test]
     fn votes_in_neighbouring_slots_are_told_of_in_one_message() {
         let mut outbox = outbox();
@@ -521,10 +522,10 @@ mod tests {
         let told: Vec<_> = core::iter::from_fn(|| outbox.poll(Time::ZERO))
             .map(|output| {
                 let Output::Send { to, message: Message { body, .. } } = output else {
-                    panic!("{output:?} is no message")
+                    panic!("expected a message, got {output:?}")
                 };
                 let Body::Accepted(Accepted { ballot, first, last }) = body else {
-                    panic!("{body:?} tells of no vote")
+                    panic!("expected Accepted, got {body:?}")
                 };
                 assert_eq!(to, Recipients::One(ballot.leader()));
                 (ballot, first.number(), last.number())
@@ -539,7 +540,7 @@ mod tests {
         assert_eq!(told, expected);
     }
 
-    /// Whatever is asked again and again while the disk is slow would fill the memory.
+    /// Without the limit, retransmitted requests would fill memory while the disk is slow.
     #[test]
     fn so_many_messages_wait_for_the_disk_before_repetitions_are_not_answered() {
         let mut outbox = outbox();

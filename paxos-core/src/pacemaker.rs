@@ -1,12 +1,15 @@
-//! When to campaign, when to step down, when to say something again (`HeartBeat`).
+//! The pacemaker: timers, heartbeats, connectivity and leases.
 //!
-//! Owns: every timer, the heartbeats sent and heard, who is connected, the leases granted and held,
-//! and the seeded generator. The only protocol module that sees time or randomness; it decides about
-//! liveness and, but for leases, about nothing that safety rests on.
-//! Invariants: a peer counts as connected by an echo of a heartbeat of known age (E1); timers have
-//! a random part from the seed (E6); whoever is preferred is waited for once, and handed the lead
-//! ever more seldom (E10, E11).
-//! Source: protocol.md §10; Ng, Haridi, Carbone, "Omni-Paxos" (quorum connectivity).
+//! It decides when to campaign, step down and retransmit. It owns every timer and the seeded random
+//! generator, and affects safety only through leases. See protocol.md §10 and, for quorum
+//! connectivity, Ng, Haridi, Carbone, "Omni-Paxos".
+//!
+//! # Invariants
+//!
+//! - A peer is connected only if it has echoed a recent heartbeat of this replica (E1).
+//! - Election timers have a random part derived from the seed (E6).
+//! - A replica defers to a preferred candidate only once (E10), and automatic leadership transfers
+//!   back off exponentially (E11).
 
 mod lease;
 
@@ -23,29 +26,29 @@ use crate::quorum::VoterSet;
 use crate::read::Granted;
 pub(crate) use lease::Leases;
 
-/// What time may be up for.
+/// The replica's timers.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Timer {
-    /// To tell the peers that this replica is there.
+    /// Sends a heartbeat.
     Heartbeat,
-    /// To campaign, or to give a campaign up.
+    /// Starts or abandons a campaign.
     Election,
-    /// To repeat a Prepare or an Accept.
+    /// Retransmits unanswered requests, such as `Prepare` and `Accept`.
     Retransmit,
-    /// To ask for committed values, again or of another.
+    /// Fetches committed values, or retries with another peer.
     Fetch,
-    /// To lead on, as the one that this leader makes way for has not taken over.
+    /// Cancels a leadership transfer that has not completed.
     Transfer,
-    /// To ask again for what quorum reads wait for, or to give them up.
+    /// Retries or fails pending quorum reads.
     Survey,
 }
 
-/// How often the range of the back-off doubles at most: to eight times.
+/// Maximum doublings of the election backoff, for a factor of 8.
 const OUTBID_MAX: u32 = 3;
 
-/// So many election timeouts after its reign began, a leader makes way for one that is preferred.
+/// Election timeouts that a new leader waits before transferring to a preferred voter.
 const YIELD_AFTER: u32 = 4;
-/// How often that time doubles at most: to 64 times.
+/// Maximum doublings of that wait, for a factor of 64.
 const YIELDS_MAX: u32 = 6;
 
 /// The deadline of a timer that is not armed.
@@ -60,28 +63,28 @@ pub(crate) const TIMERS: [Timer; 6] = [
     Timer::Survey,
 ];
 
-/// What a peer's newest heartbeat said, and when.
+/// The contents and arrival time of a peer's newest heartbeat.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct PeerState {
     id: ReplicaId,
-    /// It votes in some membership that is kept.
+    /// Whether the peer votes in any retained membership.
     votes: bool,
     incarnation: Option<Incarnation>,
     sequence: u64,
     heard_at: Option<Time>,
-    /// When the newest of this replica's heartbeats that the peer echoed was sent.
+    /// The send time of the newest heartbeat that the peer has echoed.
     echoed: Option<Time>,
     promised: Option<Ballot>,
     leader: Option<Ballot>,
     connectivity: Connectivity,
     priority: Priority,
-    /// The prefix that its disk has a record of.
+    /// The peer's durable committed prefix.
     durable_committed: Slot,
-    /// The last slot that it accepted under a ballot of this replica's.
+    /// The last slot that the peer accepted under a ballot of this replica.
     voted: Option<(Ballot, Slot)>,
 }
 
-/// Timers, heartbeats and the generator.
+/// Timer and heartbeat state.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Pacemaker {
     heartbeat_interval: Duration,
@@ -94,29 +97,29 @@ pub(crate) struct Pacemaker {
     incarnation: Incarnation,
     priority: Priority,
     deadlines: [Time; TIMERS.len()],
-    /// When the heartbeat timer was to ring last, or is to ring next.
+    /// The scheduled time of the last or next heartbeat.
     beat: Time,
     sequence: u64,
-    /// When recent heartbeats were sent, for those that may still be echoed in time; the newest first.
+    /// Send times of the heartbeats whose echo would still count, newest first.
     sent: VecDeque<Time>,
     peers: Vec<PeerState>,
-    /// The ballots of the peers whose newest heartbeat says that they lead and reach a quorum, and when that was heard.
+    /// The ballots of peers that claim to lead and to reach a quorum, with the time of each claim.
     claims: Vec<(Ballot, Time)>,
-    /// The highest ballot heard of, so that the next campaign is above it.
+    /// The highest ballot seen. The next campaign uses a higher one.
     seen: Option<Ballot>,
-    /// The highest ballot of a candidate that had to wait for a promise.
+    /// The highest ballot whose promise was withheld because of a lease grant.
     withheld: Option<Ballot>,
-    /// When this replica's last campaign began, or got on.
+    /// The time at which the last campaign started or made progress.
     campaigned_at: Time,
-    /// How long its disk took for the promise of that campaign.
+    /// The time that the disk took to write that campaign's promise.
     wrote_in: Duration,
-    /// Attempts to lead in a row that others outbid.
+    /// Consecutive attempts to lead that were outbid.
     outbid: u32,
-    /// Somebody preferred was given time to campaign since a leader was heard last.
+    /// Whether this replica has deferred to a preferred candidate since it last heard a leader.
     deferred: bool,
-    /// How often this replica gave the lead away by itself, each time soon after it got it back.
+    /// Automatic leadership transfers in quick succession.
     yields: u32,
-    /// When it gave the lead away last by itself, and when it may do so next.
+    /// The time of the last automatic transfer, and the earliest time for the next.
     yielded_at: Option<Time>,
     yield_at: Time,
     random: u64,
@@ -164,13 +167,13 @@ impl Pacemaker {
         pacemaker.arm_at(Timer::Heartbeat, now);
         pacemaker.arm_election(now);
         if history.newest().voters().len() == 1 {
-            // There is nobody to listen for.
+            // A sole voter need not wait for a leader.
             pacemaker.arm_at(Timer::Election, now);
         }
         pacemaker
     }
 
-    /// These are the peers from here on. What was heard of those that stay is kept.
+    /// Replaces the peers, keeping the state of those that remain.
     pub(crate) fn set_peers(&mut self, peers: &[ReplicaId], history: &MembershipHistory) {
         self.leases.set_duration(history.longest_lease());
         let mut known = core::mem::take(&mut self.peers);
@@ -200,7 +203,7 @@ impl Pacemaker {
 
     // --- timers
 
-    /// The earliest deadline.
+    /// Returns the earliest deadline.
     pub(crate) fn wake_at(&self) -> Option<Time> {
         self.deadlines.into_iter().min().filter(|earliest| *earliest < NEVER)
     }
@@ -213,7 +216,7 @@ impl Pacemaker {
         self.deadline(timer).is_some()
     }
 
-    /// Whether a timer's time is up; if so, it is no longer armed.
+    /// Returns whether a timer is due, and disarms it if so.
     pub(crate) fn take_due(&mut self, timer: Timer, now: Time) -> bool {
         let due = self.deadline(timer).is_some_and(|deadline| deadline <= now);
         if due {
@@ -230,7 +233,7 @@ impl Pacemaker {
         self.deadlines[timer as usize] = NEVER;
     }
 
-    /// A timer that rings a little late, as the host's do, does not make all later heartbeats late too.
+    /// Schedules the next heartbeat on a fixed cadence, so that late timers do not add up to drift.
     pub(crate) fn arm_heartbeat(&mut self, now: Time) {
         let on_beat = self.beat.after(self.heartbeat_interval);
         let rang = self.beat <= now && now < on_beat;
@@ -244,10 +247,10 @@ impl Pacemaker {
         self.arm_at(Timer::Election, now.after(delay));
     }
 
-    /// A campaign may be due soon: nobody leads as far as this replica knows.
+    /// Brings the election timer forward because no leader is known.
     pub(crate) fn hasten_election(&mut self, now: Time) {
-        // Candidates that outbid each other draw from a range that doubles each time, and in which a disk may
-        // write a promise.
+        // After being outbid, back off over a range that doubles each time and is long enough for a
+        // disk to write a promise.
         let doubled = 1 << self.outbid.min(OUTBID_MAX);
         let written = if self.outbid > 0 { self.wrote_in * doubled } else { Duration::ZERO };
         let range = self.election_jitter.max(self.heartbeat_interval) * doubled;
@@ -259,8 +262,8 @@ impl Pacemaker {
         }
     }
 
-    /// Rule E10: gives a voter that is preferred or far ahead, once, the time to campaign first. Returns false if there is
-    /// none, or if it had that time.
+    /// Lets a voter that has a higher priority or is far ahead campaign first, once. Returns
+    /// whether this replica defers. Rule E10.
     pub(crate) fn give_precedence(
         &mut self,
         now: Time,
@@ -279,18 +282,20 @@ impl Pacemaker {
         self.arm_at(Timer::Transfer, now.after(self.election_timeout));
     }
 
-    /// Whether a leader that makes way has waited long enough for what is in flight.
+    /// Returns whether half of the transfer timeout has passed, after which the leader stops
+    /// waiting for in-flight slots.
     pub(crate) fn transfer_is_urgent(&self, now: Time) -> bool {
         let due = self.deadline(Timer::Transfer);
         due.is_some_and(|due| due.since(now) <= self.election_timeout / 2)
     }
 
-    /// How long a reign lasts before it is given away by itself.
+    /// Returns the time that a leader waits before an automatic transfer.
     fn yield_after(&self) -> Duration {
         self.election_timeout * YIELD_AFTER * (1 << self.yields.min(YIELDS_MAX))
     }
 
-    /// A reign begins. Unless it came back soon, what was given away before is forgotten.
+    /// Schedules the first automatic transfer of a new leader. Resets the backoff unless the last
+    /// transfer was recent.
     pub(crate) fn begin_leadership(&mut self, now: Time) {
         let long_ago = now.before(self.yield_after() * 2);
         if self.yielded_at.is_none_or(|at| at < long_ago) {
@@ -299,12 +304,12 @@ impl Pacemaker {
         self.yield_at = now.after(self.yield_after());
     }
 
-    /// Rule E11: whether this leader may make way by itself.
+    /// Returns whether an automatic transfer may start. Rule E11.
     pub(crate) fn may_yield(&self, now: Time) -> bool {
         self.yield_at <= now
     }
 
-    /// It does. Whether or not that succeeds, the next time is twice as far away.
+    /// Records an automatic transfer and doubles the wait for the next, whether or not it succeeds.
     pub(crate) fn note_yield(&mut self, now: Time) {
         self.yielded_at = Some(now);
         self.yields = self.yields.saturating_add(1);
@@ -315,40 +320,40 @@ impl Pacemaker {
         self.arm_at(Timer::Retransmit, now.after(self.retransmit_interval));
     }
 
-    /// A round of Survey is repeated as a Prepare is, and given up when it is due.
+    /// Arms the quorum read timer for the next retransmission or for `due`, whichever is earlier.
     pub(crate) fn arm_survey(&mut self, due: Time, now: Time) {
         self.arm_at(Timer::Survey, due.min(now.after(self.retransmit_interval)));
     }
 
-    /// A campaign begins, or a promise came in.
+    /// Records that a campaign started or made progress.
     pub(crate) fn note_campaign(&mut self, now: Time) {
         self.campaigned_at = now;
     }
 
-    /// The promise of the campaign that began last is durable.
+    /// Records that the current campaign's own promise is durable.
     pub(crate) fn note_written(&mut self, now: Time) {
-        // What took longer was a pause, or a disk that has no part in elections.
+        // Anything longer was a pause, or a disk too slow to take part in elections.
         self.wrote_in = now.since(self.campaigned_at).min(self.disk_stall);
     }
 
-    /// How long ago this replica's campaign began or got on.
+    /// Returns the time since the campaign started or last made progress.
     pub(crate) fn campaigned_since(&self, now: Time) -> Duration {
         now.since(self.campaigned_at)
     }
 
-    /// Another candidate outbid this one.
+    /// Records that another candidate outbid this one.
     pub(crate) fn note_outbid(&mut self) {
         self.outbid = self.outbid.saturating_add(1);
     }
 
-    /// Somebody leads, or what this replica proposed was chosen: no duel is going on.
+    /// Resets the election backoff because there is a working leader.
     pub(crate) fn reset_backoff(&mut self) {
         self.outbid = 0;
         self.wrote_in = Duration::ZERO;
         self.deferred = false;
     }
 
-    /// Values that are on their way get half a heartbeat to arrive before they are asked for.
+    /// Gives in-flight values half a heartbeat interval to arrive before fetching them.
     pub(crate) fn arm_fetch_soon(&mut self, now: Time) {
         self.arm_at(Timer::Fetch, now.after(self.heartbeat_interval / 2));
     }
@@ -357,13 +362,13 @@ impl Pacemaker {
         self.arm_at(Timer::Fetch, now.after(self.fetch_timeout));
     }
 
-    /// Whether this replica was stopped for so long that what it believes about others is void.
-    /// Its heartbeat is always due sooner than that. Rule E5.
+    /// Returns whether the heartbeat is overdue by more than an election timeout. The process was
+    /// then paused, and its view of the peers is stale. Rule E5.
     pub(crate) fn was_paused(&self, now: Time) -> bool {
         self.deadline(Timer::Heartbeat).is_some_and(|due| now.since(due) > self.election_timeout)
     }
 
-    /// A random duration below `bound`: the generator is splitmix64 (Steele, Lea, Flood).
+    /// Returns a random duration below `bound`, using splitmix64 (Steele, Lea, Flood).
     fn draw(&mut self, bound: Duration) -> Duration {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.random;
@@ -376,7 +381,7 @@ impl Pacemaker {
 
     // --- heartbeats
 
-    /// The sequence and echoes of the next heartbeat.
+    /// Returns the sequence number and echoes of the next heartbeat.
     pub(crate) fn next_heartbeat(&mut self, now: Time) -> (u64, Vec<Echo>) {
         self.sequence += 1;
         self.sent.push_front(now);
@@ -391,7 +396,7 @@ impl Pacemaker {
         (self.sequence, echoes)
     }
 
-    /// Takes in a peer's heartbeat. Returns false if it is not newer than the last one.
+    /// Records a peer's heartbeat. Returns false if it is not newer than the last one.
     pub(crate) fn on_heartbeat(
         &mut self,
         from: ReplicaId,
@@ -434,13 +439,13 @@ impl Pacemaker {
         true
     }
 
-    /// When this heartbeat was sent, if that is recent.
+    /// Returns the send time of a heartbeat, if it is recent.
     fn sent_at(&self, sequence: u64) -> Option<Time> {
         let since = usize::try_from(self.sequence.checked_sub(sequence)?).ok()?;
         self.sent.get(since).copied()
     }
 
-    /// A ballot was heard of.
+    /// Records a ballot seen in a message.
     pub(crate) fn see(&mut self, ballot: Option<Ballot>) {
         self.seen = self.seen.max(ballot);
     }
@@ -451,82 +456,83 @@ impl Pacemaker {
 
     // --- leases
 
-    /// Leases for comparing, as of now.
+    /// Returns the lease state relative to `now`, for state comparison.
     pub(crate) fn leases(&self, now: Time) -> Leases {
         self.leases.normalized(now)
     }
 
-    /// Whether any membership that is known here, and may be needed, has leases.
+    /// Returns whether any retained membership has leases.
     pub(crate) fn has_leases(&self) -> bool {
         self.leases.are_granted()
     }
 
-    /// A round of Confirm begins, as this replica leads.
+    /// Records that this leader started a `Confirm` round.
     pub(crate) fn on_round_asked(&mut self, round: u64, now: Time) {
         self.leases.on_asked(round, now);
     }
 
-    /// Whether a lease wants a round though nobody reads.
+    /// Returns whether the lease needs a renewal round even without reads.
     pub(crate) fn wants_renewal(&self, now: Time) -> bool {
         self.leases.wants_renewal(self.heartbeat_interval, now)
     }
 
-    /// An accept quorum has granted a lease by confirming a round.
+    /// Records a lease that an accept quorum granted by confirming `round`.
     pub(crate) fn on_lease_granted(&mut self, granted: Granted, round: u64) {
         self.leases.on_granted(granted, round);
     }
 
-    /// Before when this replica may rely on what those of this epoch granted, as long as it leads.
+    /// Returns the expiry of the lease granted by the voters of epoch `by`.
     pub(crate) fn lease_until(&self, by: Epoch) -> Option<Time> {
         self.leases.held_until(by)
     }
 
-    /// Gives the lease up; the next heartbeat says so. Rule R8.
+    /// Releases the lease. The next heartbeat announces this. Rule R8.
     pub(crate) fn release_lease(&mut self) {
         self.leases.release();
     }
 
-    /// The highest round that this replica gave up.
+    /// Returns the highest round whose grants this replica has released.
     pub(crate) fn released(&self) -> u64 {
         self.leases.released()
     }
 
-    /// A peer gave up every round of its own up to this one.
+    /// Records that a peer released the grants of its rounds up to `through`.
     pub(crate) fn on_released(&mut self, by: ReplicaId, through: u64) {
         self.leases.on_released(by, through);
     }
 
-    /// This replica is to confirm a round of the leader of `ballot`. Returns whether it may.
+    /// Grants a lease to the leader of `ballot`, if allowed. Returns whether the round may be
+    /// confirmed.
     pub(crate) fn grant_lease(&mut self, ballot: Ballot, round: u64, now: Time) -> bool {
         self.leases.grant(ballot, round, now)
     }
 
-    /// Whether a promise to this candidate has to wait for the end of what was granted.
+    /// Returns whether a lease grant forbids a promise to this candidate.
     pub(crate) fn withholds_from(&self, candidate: ReplicaId, now: Time) -> bool {
         self.leases.withheld_until(candidate, now).is_some()
     }
 
-    /// A promise that this candidate asked for waits for the end of what was granted.
+    /// Records that a promise of `ballot` was withheld because of a lease grant.
     pub(crate) fn withhold(&mut self, ballot: Ballot) {
         self.withheld = self.withheld.max(Some(ballot));
     }
 
-    /// The highest ballot whose candidate had to wait so.
+    /// Returns the highest ballot whose promise was withheld.
     pub(crate) fn withheld(&self) -> Option<Ballot> {
         self.withheld
     }
 
-    /// Campaigns as soon as no grant of this replica forbids it.
+    /// Schedules a campaign for soon after this replica's grants expire.
     pub(crate) fn arm_election_after_grants(&mut self, now: Time) {
         let until = self.leases.withheld_until(self.own, now).unwrap_or(now);
-        // Several may wait for the same grant to end.
+        // Add jitter, because other replicas may be waiting for the same expiry.
         let at = until.after(self.draw(self.election_jitter.max(self.heartbeat_interval)));
         self.arm_at(Timer::Election, at);
     }
 
-    // --- what follows from them
+    // --- connectivity and leader detection
 
-    /// What happened then or later is recent.
+    /// Returns the earliest time that counts as recent.
     fn recently(&self, now: Time) -> Time {
         now.before(self.election_timeout)
     }
@@ -535,7 +541,7 @@ impl Pacemaker {
         at.is_some_and(|at| at >= self.recently(now))
     }
 
-    /// The peers connected in both directions. Rule E1.
+    /// Returns the peers that are connected in both directions. Rule E1.
     fn connected(&self, now: Time) -> impl Iterator<Item = &PeerState> {
         let recently = self.recently(now);
         self.peers.iter().filter(move |peer| peer.echoed.is_some_and(|at| at >= recently))
@@ -549,12 +555,12 @@ impl Pacemaker {
         self.connected(now).any(|peer| peer.id == id)
     }
 
-    /// Whether a connected peer says that it has promised this ballot, be it durable or not.
+    /// Returns whether a connected peer reports that it has promised `ballot`, durably or not.
     pub(crate) fn says_promised(&self, id: ReplicaId, ballot: Ballot, now: Time) -> bool {
         self.connected(now).any(|peer| peer.id == id && peer.promised == Some(ballot))
     }
 
-    /// The connected voters that could lead, as they say themselves.
+    /// Returns the connected voters that report reaching a quorum.
     fn eligible_voters(&self, now: Time) -> impl Iterator<Item = &PeerState> {
         self.connected(now).filter(move |peer| {
             peer.votes
@@ -567,7 +573,7 @@ impl Pacemaker {
         self.eligible_voters(now).any(|peer| peer.id == id)
     }
 
-    /// The connected voters that could lead, with their priorities.
+    /// Returns the connected voters that could lead, with their priorities.
     pub(crate) fn transfer_candidates(
         &self,
         now: Time,
@@ -575,7 +581,7 @@ impl Pacemaker {
         self.eligible_voters(now).map(|peer| (peer.priority, peer.id))
     }
 
-    /// A voter accepted this slot under a ballot of this replica's.
+    /// Records that a voter accepted `slot` under a ballot of this replica.
     pub(crate) fn note_vote(&mut self, id: ReplicaId, ballot: Ballot, slot: Slot) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.voted = peer.voted.max(Some((ballot, slot)));
@@ -586,7 +592,7 @@ impl Pacemaker {
         self.peers.iter().find(|peer| peer.id == id)?.voted
     }
 
-    /// The prefix that the peer's disk has a record of, as it said last.
+    /// Returns the durable committed prefix that a peer last reported.
     pub(crate) fn durable_committed(&self, id: ReplicaId) -> Slot {
         self.peers
             .iter()
@@ -594,7 +600,7 @@ impl Pacemaker {
             .map_or(Slot::ZERO, |peer| peer.durable_committed)
     }
 
-    /// The same of every peer, for comparing.
+    /// Returns every peer's durable committed prefix, for state comparison.
     pub(crate) fn peers_durable_committed(&self) -> Vec<(ReplicaId, Slot)> {
         self.peers.iter().map(|peer| (peer.id, peer.durable_committed)).collect()
     }
@@ -603,12 +609,12 @@ impl Pacemaker {
         self.priority
     }
 
-    /// Whether anything was heard from the peer recently.
+    /// Returns whether a heartbeat from the peer arrived recently.
     pub(crate) fn hears(&self, id: ReplicaId, now: Time) -> bool {
         self.peers.iter().any(|peer| peer.id == id && self.is_recent(peer.heard_at, now))
     }
 
-    /// Rule E2.
+    /// Returns whether this replica and its connected peers form both kinds of quorum. Rule E2.
     pub(crate) fn reaches(&self, membership: &Membership, now: Time) -> bool {
         let mut reached = VoterSet::EMPTY;
         for id in self.connected(now).map(|peer| peer.id).chain([self.own]) {
@@ -620,13 +626,13 @@ impl Pacemaker {
         quorums.is_prepare_quorum(reached) && quorums.is_accept_quorum(reached)
     }
 
-    /// The highest ballot of a quorum-connected leader that was itself heard recently.
+    /// Returns the highest ballot of a quorum-connected leader heard directly and recently.
     pub(crate) fn heard_leader(&self, now: Time) -> Option<Ballot> {
         self.leaders(now, self.election_timeout).max()
     }
 
-    /// The leader that this replica vouches for: heard so recently that its silence would not be
-    /// noticed before the next heartbeat.
+    /// Returns the leader to name in heartbeats: one heard recently enough that it will not time
+    /// out before the next heartbeat.
     pub(crate) fn vouches_for(&self, now: Time) -> Option<Ballot> {
         self.leaders(now, self.election_timeout.saturating_sub(self.heartbeat_interval)).max()
     }
@@ -636,7 +642,8 @@ impl Pacemaker {
         self.claims.iter().filter(move |(_, at)| *at >= recently).map(|(ballot, _)| *ballot)
     }
 
-    /// Whether a connected peer vouches for a leader that this replica does not hear itself.
+    /// Returns whether a connected peer names a third replica as leader, and that replica has not
+    /// denied it.
     pub(crate) fn is_vouched(&self, now: Time) -> bool {
         self.connected(now).any(|peer| {
             self.is_recent(peer.heard_at, now)
@@ -648,7 +655,8 @@ impl Pacemaker {
         })
     }
 
-    /// Whether the replica that is vouched for said itself, recently, that it does not lead.
+    /// Returns whether the owner of `ballot` recently reported that it does not lead or reaches no
+    /// quorum.
     fn denies(&self, ballot: Ballot, now: Time) -> bool {
         self.peers.iter().any(|peer| {
             peer.id == ballot.leader()
@@ -657,7 +665,7 @@ impl Pacemaker {
         })
     }
 
-    /// The committed prefix up to which a heartbeat of a leader is a watermark.
+    /// Returns the commit watermark in a heartbeat, if its sender is the leader.
     pub(crate) fn watermark(from: ReplicaId, heartbeat: &Heartbeat) -> Option<(Ballot, Slot)> {
         let ballot = heartbeat.leader.filter(|ballot| ballot.leader() == from)?;
         Some((ballot, heartbeat.committed))

@@ -1,15 +1,14 @@
-//! Something of each of a few peers.
+//! A small map keyed by `ReplicaId`.
 //!
-//! Owns: [`PeerMap`]. It answers as a `BTreeMap` does, which a test holds it to. Every message asks such maps about its
-//! sender, and a handful of entries is looked through faster than a tree is entered.
-//! Invariant: ids rise, so that maps with the same entries are equal.
+//! Every message causes lookups of its sender, and scanning a few entries is faster than searching
+//! a `BTreeMap`. Entries are sorted by id, so maps with the same entries are equal.
 
 use crate::ids::ReplicaId;
 
-/// So many entries are looked at one by one. There may be more: whoever was ever a member is remembered.
+/// Maps up to this size use a linear scan. Larger ones occur because past members are remembered.
 const FEW: usize = 8;
 
-/// At most one entry for each peer.
+/// A map from peer to `T`.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct PeerMap<T>(Vec<(ReplicaId, T)>);
 
@@ -38,7 +37,7 @@ impl<T> PeerMap<T> {
         self.place(peer).map(|place| &mut self.0[place].1)
     }
 
-    /// The entry of a peer, which is made if there is none.
+    /// Returns a peer's entry, inserting the default if there is none.
     pub(crate) fn or_default(&mut self, peer: ReplicaId) -> &mut T
     where
         T: Default,
@@ -54,7 +53,7 @@ impl<T> PeerMap<T> {
         }
     }
 
-    /// Returns the place of the new entry.
+    /// Inserts a new entry and returns its index.
     fn add(&mut self, peer: ReplicaId, item: T) -> usize {
         let place = self.0.partition_point(|(id, _)| *id < peer);
         self.0.insert(place, (peer, item));
@@ -69,7 +68,7 @@ impl<T> PeerMap<T> {
         self.0.retain(|(id, item)| stays(*id, item));
     }
 
-    /// In rising order of ids.
+    /// Iterates in ascending order of id.
     pub(crate) fn iter(&self) -> core::slice::Iter<'_, (ReplicaId, T)> {
         self.0.iter()
     }

@@ -1,9 +1,12 @@
-//! The ports that adapters implement: [`Storage`] and [`SnapshotStore`], [`Transport`], and for clients
-//! that are not replicas [`ClientListener`], [`ClientConnector`] and [`ClientLink`].
+//! The traits that storage and network adapters implement.
 //!
-//! Owns: the contract between the core and the outside. No protocol module imports this one; the
-//! host and the simulator do. An adapter depends on `paxos-core` alone.
-//! Source: protocol.md §6 and §10; quinn's `AsyncUdpSocket` for the poll-shaped receive.
+//! - [`Storage`] and [`SnapshotStore`] keep the log and the snapshots.
+//! - [`Transport`] connects replicas.
+//! - [`ClientListener`], [`ClientConnector`] and [`ClientLink`] connect remote clients.
+//!
+//! The host and the simulator use these traits; the protocol modules do not. An adapter needs to
+//! depend only on `paxos-core`. See protocol.md §6 and §10. The poll-based receive follows quinn's
+//! `AsyncUdpSocket`.
 
 use core::fmt;
 use core::future::Future;
@@ -26,25 +29,25 @@ pub use crate::stored::{Format, LoadRange, Loaded, Recovered, RecoveredVote, Sta
 // ---------------------------------------------------------------------------------------------
 // Storage
 
-/// Whether there is space for more.
+/// Whether the storage has disk space for new commands.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum DiskSpace {
-    /// Everything is welcome.
+    /// There is enough space.
     Ample,
-    /// New commands must be refused; promises, votes in flight and trims still fit.
+    /// New commands must be refused. Promises, in-flight votes and trims still fit.
     Full,
 }
 
-/// Where a storage may be called.
+/// Whether calls to a storage block.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Blocking {
-    /// Calls wait for a device and belong on a thread of their own.
+    /// Calls wait for a device and need a dedicated thread.
     Device,
-    /// Calls return at once.
+    /// Calls return immediately.
     Never,
 }
 
-/// Why storage failed. Always final: the adapter is poisoned, and the replica stops.
+/// A storage failure. It is always fatal: the adapter is poisoned and the replica stops.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StorageError {
@@ -53,46 +56,45 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
-    /// The directory was formatted before, or holds something else.
+    /// The directory is already formatted or holds other files.
     AlreadyFormatted {
         /// The directory.
         path: PathBuf,
     },
-    /// Another process, or another part of this one, uses the directory.
+    /// The directory is in use by this or another process.
     AlreadyOpen {
         /// The directory.
         path: PathBuf,
-        /// The id of the process that holds it, where the system tells.
+        /// The id of the process that holds it, if the operating system reports it.
         holder: Option<u32>,
     },
-    /// The directory, or a batch, belongs to another cluster, replica, group or life; the
-    /// directory was formatted for other voters or observers; the format version is another; or an
-    /// option is out of its bounds.
+    /// The directory or a batch belongs to another cluster, replica, group or incarnation; the
+    /// directory was formatted for other members or in another format version; or an option is out
+    /// of range.
     Mismatch {
-        /// What was found and what was expected.
+        /// A description of the actual and expected values.
         what: String,
     },
-    /// A peer remembers another life of this directory, or more of it, and it may have forgotten
-    /// votes.
+    /// A peer refused this directory because it may have lost votes.
     Refused {
         /// The peer.
         by: ReplicaId,
-        /// The life that it remembers.
+        /// The incarnation that the peer knows.
         remembered: Incarnation,
     },
-    /// What was acknowledged is damaged. The replica must not vote.
+    /// Acknowledged data is damaged. The replica must not vote.
     Corrupt {
-        /// Where, and how it was found.
+        /// The location of the damage and how it was detected.
         what: String,
     },
     /// Reading or writing failed.
     Io {
-        /// What was attempted, with the path.
+        /// The failed operation and its path.
         what: String,
         /// The cause.
         source: io::Error,
     },
-    /// An earlier failure poisoned this storage; nothing after it is durable.
+    /// An earlier failure poisoned this storage. No later write is durable.
     Poisoned,
 }
 
@@ -103,8 +105,8 @@ impl fmt::Display for StorageError {
                 write!(
                     f,
                     "{} was never formatted for a replica; format it only if this replica never \
-                     ran anywhere: for one that did, look whether its disk is mounted there; \
-                     otherwise {RECOVERY_ADVICE}",
+                     ran anywhere; if it did, check that its disk is mounted there; if the data \
+                     is gone, {RECOVERY_ADVICE}",
                     path.display()
                 )
             }
@@ -127,14 +129,14 @@ impl fmt::Display for StorageError {
             Self::Mismatch { what } | Self::Corrupt { what } => f.write_str(what),
             Self::Refused { by, remembered } => write!(
                 f,
-                "{by} refused this directory, because it remembers more of life {remembered} of this \
-                 replica: it was wiped, is an old copy or a backup, or ran in two processes, and may \
-                 have forgotten votes; {RECOVERY_ADVICE}"
+                "{by} refused this directory because it lacks data of this replica's incarnation \
+                 {remembered}: it was wiped, is an old copy or a backup, or ran in two processes, \
+                 and may have forgotten votes; {RECOVERY_ADVICE}"
             ),
             Self::Io { what, source } => write!(f, "{what}: {source}"),
-            Self::Poisoned => {
-                f.write_str("storage failed earlier and takes nothing more: see the first error")
-            }
+            Self::Poisoned => f.write_str(
+                "storage failed earlier and accepts no more requests: see the first error",
+            ),
         }
     }
 }
@@ -154,43 +156,52 @@ impl std::error::Error for StorageError {
     }
 }
 
-/// Stable storage of one replica process, shared by all its groups. Synchronous: the host calls it
-/// on a thread of its own.
+/// The stable storage of one replica process, shared by all its groups.
 ///
-/// Everything in a batch whose [`Durable`] was returned survives the loss of power. Batches of a
-/// group survive in order: never a later one without all earlier ones.
+/// Calls are synchronous; the host makes them on a dedicated thread. A batch whose [`Durable`] was
+/// returned must survive a power failure. A group's batches must survive in order: never a later
+/// one without all earlier ones.
 pub trait Storage: Send {
-    /// Reads back what earlier lives left, the newest snapshot's facts among it, and makes a new
-    /// incarnation durable: the first ([`Incarnation::first`]) of a directory that was never
-    /// started, else the one that follows the last ([`Incarnation::following`]). Called once, before
-    /// anything else. What it returns is itself durable when it returns. The snapshot is one whose
-    /// image was found whole; where the newest is damaged an older one takes its place, if the log
-    /// goes on from there, else it fails with [`StorageError::Corrupt`]. Fails with
-    /// [`StorageError::Refused`] if a [`crate::durable::Write::Refused`] was ever written.
+    /// Reads the stored state of every group and durably starts a new incarnation.
+    ///
+    /// Called once, before any other method. The incarnation is [`Incarnation::first`] for a
+    /// directory that was never started, and otherwise [`Incarnation::following`] the last one.
+    /// Everything returned must be durable.
+    ///
+    /// The returned snapshot is the newest one whose image is intact. An older one replaces a
+    /// damaged one only if the log continues from it.
+    ///
+    /// # Errors
+    ///
+    /// - [`StorageError::Corrupt`] if the newest snapshot is damaged and no older one can replace
+    ///   it.
+    /// - [`StorageError::Refused`] if a [`crate::durable::Write::Refused`] was ever written.
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError>;
 
-    /// Writes all batches, of however many groups, syncs them together where it can, and returns their
-    /// proofs in the same order. After an error nothing is proved, ever again.
+    /// Writes batches of any groups, with a single fsync if possible, and returns their proofs in
+    /// the same order. After an error it must never return a proof again.
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError>;
 
-    /// Reads back committed values: for each slot the one recorded as chosen, else the one last
-    /// accepted. Sees every batch that was given to [`Storage::persist`] before.
+    /// Reads committed values: for each slot the value recorded as chosen, or else the one last
+    /// accepted. Sees every batch passed to an earlier [`Storage::persist`] call.
     fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError>;
 
-    /// Whether there is space for more commands. Changes only within [`Storage::persist`]: while it
-    /// is [`Room::Full`], calling that without batches looks again.
+    /// Returns whether there is disk space for new commands. The answer changes only during
+    /// [`Storage::persist`]. While it is [`DiskSpace::Full`], calling that with no batches checks
+    /// again.
     fn room(&self) -> DiskSpace;
 
-    /// Roughly how much the log of a group holds, when a life begins: slots that are committed, and the bytes
-    /// of the values that stand above what is trimmed and up to each of them. Both rise, the bytes by `step`
-    /// at least, but for the last. A host that keeps so much and no more for peers that lag counts what
-    /// earlier lives left by this. A storage that does not know says nothing, which is the default: then it
-    /// counts in each life anew.
+    /// Estimates the size of a group's log at startup.
+    ///
+    /// Returns committed slots, each with the total bytes of untrimmed values up to that slot. Both
+    /// columns ascend, the bytes by at least `step` except in the last entry. The host uses this to
+    /// count existing data toward its limit on log retained for lagging peers. With the default, an
+    /// empty list, it counts from zero after each restart.
     fn log_bytes(&self, _group: GroupId, _step: u64) -> Vec<(Slot, u64)> {
         Vec::new()
     }
 
-    /// Whether calls wait for a device.
+    /// Returns whether calls block on a device.
     fn blocking(&self) -> Blocking;
 
     /// Gives the storage a flag that the node sets when it shuts down. A storage whose calls can wait
@@ -198,10 +209,8 @@ pub trait Storage: Send {
     /// set. Called after [`Storage::recover`]. The default ignores the flag.
     fn watch_shutdown(&mut self, _flag: Arc<AtomicBool>) {}
 
-    /// Where snapshots are kept, beside the log. Called after [`Storage::recover`], once for each group that
-    /// a node serves from it. A storage
-    /// without one, which is what this says unless an adapter says otherwise, has a log that is never
-    /// trimmed.
+    /// Returns the snapshot store. Called after [`Storage::recover`], once for each group that a
+    /// node serves. With the default, `None`, the log is never trimmed.
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
         None
     }
@@ -210,39 +219,41 @@ pub trait Storage: Send {
 // ---------------------------------------------------------------------------------------------
 // Snapshots
 
-/// Keeps snapshots of all groups of one replica. Used beside [`Storage`], from a thread of its own,
-/// so that a large image delays no vote. An error is final for the image that it struck, which is
-/// forgotten and gives its space back; others, and the log, go on.
+/// Stores the snapshots of all groups of one replica.
 ///
-/// Of each group one image of this replica's own is being made at most, and one of a peer's is being
-/// received: the writer of an earlier one fails with [`StorageError::Mismatch`].
+/// It runs on a different thread than [`Storage`], so that a large image does not delay votes. An
+/// error discards the affected image and frees its space; other images and the log are unaffected.
+///
+/// Each group has at most one image being created and one being received. Starting another makes
+/// the earlier writer fail with [`StorageError::Mismatch`].
 pub trait SnapshotStore: Send {
-    /// The finished snapshots of a group, oldest first, one of a slot. Reads no image.
+    /// Lists a group's finished snapshots, oldest first and one per slot, without reading images.
     fn list(&mut self, group: GroupId) -> Result<Vec<SnapshotMeta>, StorageError>;
 
-    /// Begins an image of this replica's own making. What is unfinished of earlier ones is gone.
+    /// Starts a locally created image, discarding any earlier unfinished one.
     fn create(&mut self, group: GroupId) -> Result<Box<dyn SnapshotWriter>, StorageError>;
 
-    /// Goes on with an image that comes from a peer, or begins it: what an earlier life received of
-    /// the same one is still there, as far as it was synced. What was received of another one is
-    /// gone. May read and write all that is held.
+    /// Starts or resumes receiving an image from a peer.
+    ///
+    /// Bytes of the same image that were fsynced earlier, even before a restart, are kept. Any
+    /// other partly received image is discarded. May read and rewrite all the bytes that it keeps.
     fn receive(&mut self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotWriter>, StorageError>;
 
-    /// What an earlier life, or this one, began to receive and did not finish: whoever asks peers for
-    /// this image again need not fetch what is held of it. It is forgotten once one that includes as
-    /// much is finished. A store that keeps nothing unfinished says `None`.
+    /// Returns the partly received snapshot, if any, so that its download can be resumed. It is
+    /// discarded once a snapshot of the same or a later slot is finished. The default returns
+    /// `None`.
     fn unfinished(&mut self, _group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {
         Ok(None)
     }
 
-    /// Opens a finished one, or `None` if it was removed meanwhile.
+    /// Opens a finished snapshot. Returns `None` if it has been removed.
     fn open(
         &mut self,
         meta: &SnapshotMeta,
     ) -> Result<Option<Box<dyn SnapshotReader>>, StorageError>;
 
-    /// Removes the finished snapshots of a group below this slot, but never the newest one. Those
-    /// that are open can be read to their end.
+    /// Removes a group's finished snapshots below `slot`, except the newest. Open readers can still
+    /// read them to the end.
     fn remove_below(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError>;
 
     /// Durably and atomically replaces the group's note: at most [`NOTE_BYTES_MAX`] opaque bytes in
@@ -263,30 +274,37 @@ pub trait SnapshotStore: Send {
 /// The largest note that a node passes to [`SnapshotStore::save_note`].
 pub const NOTE_BYTES_MAX: usize = 4096;
 
-/// An image that is being written. Dropped unfinished, it is no snapshot; what was received of it may
-/// be gone on with.
+/// Writes a snapshot image. Dropping it unfinished creates no snapshot, but a partly received image
+/// can be resumed.
 pub trait SnapshotWriter: Send {
-    /// How many bytes it holds, earlier lives' included. The next byte to be written is this one.
+    /// Returns the bytes written so far, including before a restart. This is the offset of the next
+    /// write.
     fn held(&self) -> u64;
 
-    /// Writes the next bytes, and syncs now and then. More than a peer offered is
-    /// [`StorageError::Corrupt`].
+    /// Appends bytes, with an occasional fsync. Fails with [`StorageError::Corrupt`] if the image
+    /// exceeds the length that the peer offered.
     fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError>;
 
-    /// Makes the image a snapshot: once this returns it survives the loss of power, as a whole, and
-    /// takes the place of another one of its slot. Fails with [`StorageError::Corrupt`], and forgets
-    /// what it holds, if length or digest are not those of `meta`; with [`StorageError::Mismatch`]
-    /// if `meta` is not what was received, or makes no sense. After an error it survives as a whole
-    /// or not at all, and is not listed.
+    /// Atomically and durably turns the image into a snapshot, replacing any other of the same
+    /// slot.
+    ///
+    /// # Errors
+    ///
+    /// - [`StorageError::Corrupt`] if the length or digest differs from `meta`. The image is
+    ///   discarded.
+    /// - [`StorageError::Mismatch`] if `meta` is invalid or is not that of the received image.
+    ///
+    /// After an error the snapshot is not listed, and survives a restart either whole or not at
+    /// all.
     fn finish(self: Box<Self>, meta: &SnapshotMeta) -> Result<(), StorageError>;
 
-    /// Length and digest of what it holds.
+    /// Returns the length and digest of the bytes written so far.
     fn image(&self) -> (u64, ImageDigest);
 }
 
-/// A finished image.
+/// Reads a finished snapshot image.
 pub trait SnapshotReader: Send {
-    /// The bytes from `offset` on, at most `bytes_max`; fewer only at the end. Damage is
+    /// Reads `bytes_max` bytes from `offset`, or fewer at the end of the image. Reports damage as
     /// [`StorageError::Corrupt`].
     fn read_at(&mut self, offset: u64, bytes_max: usize) -> Result<Bytes, StorageError>;
 }
@@ -294,104 +312,105 @@ pub trait SnapshotReader: Send {
 // ---------------------------------------------------------------------------------------------
 // Transport
 
-/// Which queue a frame waits in. No order is kept between lanes.
+/// The send queue of a frame. There is no ordering between lanes.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Lane {
-    /// Small and urgent: never behind the others. When full, the oldest frame is dropped.
+    /// Small, urgent frames that never wait behind other lanes. When full, the oldest is dropped.
     Control,
-    /// The log and forwarded commands. When full, the newest is refused with [`Sent::Full`].
+    /// Log replication and forwarded commands. When full, new frames get [`Sent::Full`].
     Log,
-    /// Deep catch-up and snapshots, on a connection of their own.
+    /// Long catch-ups and snapshots, on a separate connection.
     Bulk,
 }
 
-/// Which part of the receiving host a frame is for.
+/// The component of the receiving host that handles a frame.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Channel {
     /// A [`crate::message::Message`] for the replica.
     Core,
-    /// Between hosts: forwarded commands and read points.
+    /// Host-to-host traffic: forwarded commands and read index requests.
     Host,
-    /// Snapshots.
+    /// Snapshot transfer.
     Snapshot,
 }
 
-/// A frame still queued is replaced by a newer one with the same lane and key.
+/// A key for coalescing: a new frame replaces a queued one with the same lane and key.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct CoalesceKey(pub u64);
 
-/// What a transport carries: opaque bytes, in chunks that need not be copied together first.
+/// The unit that a transport carries: opaque bytes, in chunks to avoid copying.
 #[derive(Clone, Debug)]
 pub struct Frame {
-    /// Which queue it waits in.
+    /// The send queue.
     pub lane: Lane,
-    /// What it replaces.
+    /// The key of the queued frame that this one replaces, if any.
     pub key: Option<CoalesceKey>,
-    /// Whom it is for.
+    /// The receiving component.
     pub channel: Channel,
-    /// The bytes: the receiver gets them as one.
+    /// The content. The receiver gets the chunks concatenated.
     pub chunks: Vec<Bytes>,
 }
 
 impl Frame {
-    /// The number of bytes in all chunks.
+    /// Returns the total length of the chunks.
     pub fn len(&self) -> usize {
         self.chunks.iter().map(Bytes::len).sum()
     }
 
-    /// Whether there is no byte in it.
+    /// Returns whether the frame has no bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// What became of a frame handed to [`Transport::send`].
+/// The result of [`Transport::send`].
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Sent {
-    /// It is queued, and may still be lost.
+    /// The frame is queued. It may still be lost.
     Queued,
-    /// The lane is full and the frame is gone; [`TransportEvent::Drained`] will follow.
+    /// The frame was dropped because the lane is full. [`TransportEvent::Drained`] will follow.
     Full,
-    /// There is no link to the peer and the frame is gone.
+    /// The frame was dropped because there is no link to the peer.
     Down,
-    /// The frame exceeds the largest that this transport carries, and is gone.
+    /// The frame was dropped because it exceeds the maximum frame size.
     TooLarge,
 }
 
-/// What a transport reports.
+/// An event from a transport.
 #[derive(Clone, Debug)]
 pub enum TransportEvent {
     /// A frame arrived.
     Frame {
         /// The authenticated sender.
         from: ReplicaId,
-        /// Whom it is for.
+        /// The receiving component.
         channel: Channel,
-        /// Its bytes, in a buffer of their own.
+        /// The content, in a buffer that no other frame shares.
         bytes: Bytes,
     },
-    /// A link to the peer is up: both sides know who the other is.
+    /// A mutually authenticated link to the peer is up.
     Up {
         /// The authenticated peer.
         peer: ReplicaId,
-        /// Its life, as it said itself.
+        /// The incarnation that the peer announced.
         incarnation: Incarnation,
     },
-    /// The link to the peer is gone. Attempts go on.
+    /// The link to the peer is down. The transport keeps reconnecting.
     Down {
         /// The peer.
         peer: ReplicaId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// A peer, or somebody who claims to be one, was refused, or refused us.
+    /// A handshake was refused, by either side.
     Refused {
-        /// The peer, where it is known.
+        /// The peer, if known.
         peer: Option<ReplicaId>,
-        /// Why, for people: says which of key, id, cluster, version or incarnation was wrong.
+        /// A human-readable reason that names what was wrong: key, id, cluster, version or
+        /// incarnation.
         reason: String,
     },
-    /// A lane that was full has room.
+    /// A lane that was full has space again.
     Drained {
         /// The peer.
         peer: ReplicaId,
@@ -400,62 +419,66 @@ pub enum TransportEvent {
     },
 }
 
-/// Moves opaque frames between authenticated replicas of one cluster.
+/// Carries opaque frames between the authenticated replicas of one cluster.
 ///
-/// Frames may be lost, repeated, delayed and reordered. They are never forged or altered.
+/// Frames may be lost, duplicated, delayed and reordered, but never forged or altered.
 pub trait Transport: Send {
-    /// Whose end this is. A host compares it with the replica that its storage holds.
+    /// Returns the local replica's id. The host checks it against the id in its storage.
     fn replica(&self) -> ReplicaId;
 
-    /// Starts with this replica's life, told to every peer before the first frame. Called once,
-    /// inside the async runtime, before anything else.
+    /// Starts the transport. Each peer is told `incarnation` before the first frame. Called once,
+    /// inside the async runtime, before any frame is sent or polled.
     fn start(&mut self, incarnation: Incarnation);
 
     /// Queues a frame. Never blocks.
     fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent;
 
-    /// The next event. Pending until there is one; `None` when the transport has stopped for good.
-    /// Cancel safe: an event is returned or stays queued.
+    /// Polls for the next event. Returns `None` once the transport has stopped permanently. Cancel
+    /// safe: an event is either returned or stays queued.
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>>;
 
-    /// What the transport counted since it was made, for metrics.
+    /// Returns the counters since the transport was created, for metrics.
     fn counters(&self) -> TransportCounters;
 
-    /// With whom there are links from here on: these members, at these addresses and with these keys,
-    /// this replica among them. Links to others end, and so do those that were made with another key.
-    /// Called before the start with what the log knows, and whenever that changes. An adapter whose
-    /// links need neither addresses nor keys has nothing to do.
+    /// Sets the members to keep links with, including this replica.
+    ///
+    /// Closes links to other replicas, and links authenticated with a key that is no longer listed.
+    /// Called before [`Transport::start`] and whenever the members change. The default does
+    /// nothing, which suits adapters that need no addresses or keys.
     fn set_members(&mut self, members: &[Member]) {
         let _ = members;
     }
 
-    /// Who left the membership, and what each of them is told that still dials: this frame, as from this
-    /// replica. Whoever proves to be one of these gets that and no link, and nothing that it sends is
-    /// handed out. Holds until it is called again; a key of a member is that of a member. An adapter whose
-    /// links do not depend on the members has nothing to do. With one that does nothing though they do, who
-    /// was removed while it was away is refused for ever, and not told why.
+    /// Sets the removed members and the frame that notifies them of their removal.
+    ///
+    /// A peer that authenticates as one of `former` receives `notice` from this replica but gets no
+    /// link, and nothing it sends is delivered. A key that also belongs to a member counts as the
+    /// member's. The setting lasts until the next call.
+    ///
+    /// The default does nothing. If the adapter admits only members, a replica that was removed
+    /// while offline is then refused without learning why.
     fn set_former(&mut self, former: &[FormerMember], notice: &Frame) {
         let _ = (former, notice);
     }
 
-    /// Whether there could be links with these members, or in words why not. Asked before a change of
-    /// the membership is proposed: afterwards it would be too late.
+    /// Checks that links to these members are possible, or returns the reason why not. Called
+    /// before a membership change is proposed, while it can still be refused.
     fn admits(&self, members: &[Member]) -> Result<(), String> {
         let _ = members;
         Ok(())
     }
 
-    /// The replicas that these members would lock out: this replica if the key it uses now would no
-    /// longer authenticate it, and each linked peer for which the same holds of the key it proved.
-    /// Asked before a membership change is proposed. A transport without keys returns none.
+    /// Returns the replicas that these members would lock out: this replica and each linked peer
+    /// whose current key would no longer authenticate it. Called before a membership change is
+    /// proposed. A transport without keys returns none.
     fn locked_out_by(&self, members: &[Member]) -> Vec<ReplicaId> {
         let _ = members;
         Vec::new()
     }
 
-    /// The most bytes of a frame that this end takes: a host that may have larger ones to send does
-    /// not start. A peer may take less, and then says [`Sent::TooLarge`]. Unless an adapter says
-    /// otherwise there is no bound.
+    /// Returns the largest frame that this end accepts. A host that may send larger frames refuses
+    /// to start. If a peer's limit is lower, sending returns [`Sent::TooLarge`]. The default is
+    /// unlimited.
     fn frame_bytes_max(&self) -> usize {
         usize::MAX
     }
@@ -472,7 +495,7 @@ pub trait Transport: Send {
 /// Resolves when a transport or listener has closed its sockets. Dropping it cancels nothing.
 pub type Released = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What a transport counts.
+/// A transport's counters.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct TransportCounters {
@@ -501,51 +524,54 @@ pub struct TransportCounters {
 }
 
 // ---------------------------------------------------------------------------------------------
-// Clients that are not replicas
+// Remote clients
 
-/// A connection of a client and a node: bytes in both directions, in order, until it ends. Once
-/// there is one, each end has proved to the other what the adapter asks of it. Dropping it ends it.
+/// An ordered, bidirectional byte stream between a client and a node. Any authentication that the
+/// adapter requires is complete before a link exists. Dropping the link closes it.
 pub trait ClientLink: Send {
-    /// Reads into `into`, which is not empty: how many bytes, zero at the end. Cancel safe.
+    /// Reads into the non-empty buffer `into` and returns the number of bytes, or zero at the end
+    /// of the stream. Cancel safe.
     fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>>;
 
-    /// Takes bytes from the front of `bytes`, which is not empty: how many, one at least. What was
-    /// taken may be lost with the link. Cancel safe: nothing is taken where it is pending.
+    /// Writes at least one byte from the non-empty `bytes` and returns the number written. Written
+    /// bytes may be lost if the link fails. Cancel safe: nothing is written if it returns
+    /// `Pending`.
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>>;
 
-    /// Ends the link. Where the adapter can carry words, the other end reads an error with these;
-    /// what is under way may be lost.
+    /// Closes the link. If the adapter supports it, the other end reads an error with `reason`.
+    /// Bytes in flight may be lost.
     fn close(&mut self, reason: &str);
 
-    /// The key that the other end proved to have, if the adapter asks for one.
+    /// Returns the key that the other end authenticated with, if the adapter requires one.
     fn key(&self) -> Option<KeyPin>;
 
-    /// Where the other end is, for people.
+    /// Returns the other end's address, for display.
     fn remote(&self) -> String;
 }
 
-/// Where clients come in. It lets in whom its operator allows, and nobody as a replica.
+/// Accepts connections from the clients that the operator allows. It never admits a peer as a
+/// replica.
 pub trait ClientListener: Send {
-    /// The next client's link. Pending until there is one; `None` when the listener has stopped for
-    /// good. Cancel safe: a link is returned or stays queued.
+    /// Polls for the next client link. Returns `None` once the listener has stopped permanently.
+    /// Cancel safe: a link is either returned or stays queued.
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<dyn ClientLink>>>;
 
-    /// Stops listening, like [`Transport::release`]. The host has dropped the links that it took.
+    /// Stops listening, like [`Transport::release`]. The host has already dropped its links.
     fn release(&mut self) -> Released {
         Box::pin(core::future::ready(()))
     }
 }
 
-/// A link that is being made. Dropping it gives it up.
+/// A connection attempt. Dropping it cancels the attempt.
 pub type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn ClientLink>>> + Send>>;
 
-/// How a client reaches nodes.
+/// Connects a client to nodes.
 pub trait ClientConnector: Send + Sync {
-    /// The replicas whose nodes it can reach, in the order in which they are to be tried.
+    /// Returns the reachable replicas, in the order in which to try them.
     fn replicas(&self) -> Vec<ReplicaId>;
 
-    /// Connects to the node of this replica, and to no other. Takes a bounded time. Called within
-    /// the async runtime.
+    /// Connects to the node of exactly this replica. The attempt must finish in bounded time.
+    /// Called inside the async runtime.
     fn connect(&self, to: ReplicaId) -> Connecting;
 }
 

@@ -1,12 +1,15 @@
-//! The proposer: a campaign for promises, then a reign (Paxos, phases 1a and 2a; Leader and
-//! Followers).
+//! The proposer: candidate and leader state (Paxos phases 1a and 2a).
 //!
-//! Owns: the choice of values, and the next slot; what promises said is in a module of its own. Knows
-//! no clock and sends nothing; the replica routes.
-//! Invariants: the value of the highest ballot is adopted, holes become no-ops (P2); nothing is
-//! proposed at or below a reported prefix (P3); new commands come above everything named (P4); nothing
-//! is proposed before those who govern the slot have promised, and slots are taken in order (M2).
-//! Source: protocol.md §8; Lamport, "Paxos Made Simple", §2.2 (P2c) and §3.
+//! It picks the value and slot of each proposal. It uses no clock and sends nothing. See
+//! protocol.md §8 and Lamport, "Paxos Made Simple", §2.2 (P2c) and §3.
+//!
+//! # Invariants
+//!
+//! - In each slot the value with the highest ballot is adopted, and gaps become no-ops (P2).
+//! - Nothing is proposed within a committed prefix that a promise reported (P3).
+//! - New commands go above every slot named in a promise (P4).
+//! - Slots are proposed in order, each only after a prepare quorum of its membership has promised
+//!   (M2).
 
 mod promises;
 
@@ -22,27 +25,27 @@ use crate::membership_history::MembershipHistory;
 use crate::message::Promise;
 use crate::value::Value;
 
-/// What this replica does about leading.
+/// The proposer's state.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Proposer {
-    /// Nothing.
+    /// Neither candidate nor leader.
     Idle,
-    /// It asks for promises.
+    /// Collecting promises.
     Preparing(Campaign),
-    /// It has them.
+    /// Elected.
     Leading(LeaderState),
 }
 
 impl Proposer {
-    /// The same for comparing: with its writes numbered from `proved` on, and without who promised a
-    /// leader, unless others may come to vote.
+    /// Returns a copy for state comparison, with write sequences relative to `proved`. A leader's
+    /// set of promisers is kept only if the membership may change.
     #[must_use]
     pub(crate) fn normalized(&self, proved: WriteSequence, changes: bool) -> Self {
         let mut proposer = self.clone();
         match &mut proposer {
             Self::Preparing(campaign) => campaign.written = campaign.written.since(proved),
             Self::Leading(leadership) => {
-                // It goes with a timer.
+                // This field depends on a timer.
                 leadership.watched = None;
                 if !changes {
                     leadership.promises.forget_promisers();
@@ -53,7 +56,7 @@ impl Proposer {
         proposer
     }
 
-    /// The ballot of the campaign or reign.
+    /// Returns the ballot of the candidate or leader.
     pub(crate) fn ballot(&self) -> Option<Ballot> {
         match self {
             Self::Idle => None,
@@ -63,30 +66,31 @@ impl Proposer {
     }
 }
 
-/// The time in which a candidate gathers promises for one ballot.
+/// A candidate's attempt to collect promises for one ballot.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Campaign {
     promises: Promises,
-    /// The leader that makes way, if one does: its heartbeats do not make the campaign needless.
+    /// The ballot of the leader that is transferring leadership here, if any. That leader's
+    /// heartbeats do not cancel the campaign.
     after: Option<Ballot>,
-    /// The first slot asked for: after the candidate's committed prefix.
+    /// The first slot requested: the one after the candidate's committed prefix.
     from: Slot,
-    /// The write of the candidate's own promise: before it is durable, nobody is asked.
+    /// The batch with the candidate's own promise. No `Prepare` is sent before it is durable.
     written: WriteSequence,
 }
 
-/// What a page led to in a campaign.
+/// The effect of a promise page on a campaign.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Step {
-    /// It was of no use: repeated, or not the page that is missing.
+    /// The page is a duplicate or out of order.
     Stale,
-    /// The promiser has more pages, from this slot on.
+    /// The sender has more pages, from this slot on.
     NextPage(Slot),
-    /// The promiser is done; others are missing.
+    /// The sender's promise is complete, but more promises are needed.
     Waiting,
-    /// Enough promises.
+    /// The campaign is won.
     Won,
-    /// It contradicts itself or what others said.
+    /// The page contradicts itself or another promise.
     Invalid,
 }
 
@@ -110,23 +114,23 @@ impl Campaign {
         &self.promises
     }
 
-    /// Whether the leader of this ballot makes way for the campaign.
+    /// Returns whether this campaign takes over from `leader` by a leadership transfer.
     pub(crate) fn succeeds(&self, leader: Ballot) -> bool {
         self.after.is_some_and(|after| leader <= after)
     }
 
-    /// The write that has to be durable before anybody is asked.
+    /// Returns the batch that must be durable before any `Prepare` is sent.
     pub(crate) fn written(&self) -> WriteSequence {
         self.written
     }
 
-    /// The first slot asked for.
+    /// Returns the first slot requested.
     pub(crate) fn from(&self) -> Slot {
         self.from
     }
 
-    /// Takes in one page of a replica's promise. It is won once the slot after the committed prefix
-    /// may be proposed in. Rules P1, P5, Q2 and M2.
+    /// Handles one page of a promise. The campaign is won once a value may be proposed in the slot
+    /// after the committed prefix. Rules P1, P5, Q2 and M2.
     pub(crate) fn on_promise(
         &mut self,
         replica: ReplicaId,
@@ -153,8 +157,8 @@ impl Campaign {
             })
     }
 
-    /// What the new leader proposes before anything else is what its promises named, in rising order of
-    /// slots. Rules P2, P3 and P4.
+    /// Turns a won campaign into leader state. The leader first proposes the values named in its
+    /// promises, in slot order. Rules P2, P3 and P4.
     pub(crate) fn into_leader_state(self) -> LeaderState {
         let mut promises = self.promises;
         let reported = promises.reported();
@@ -166,7 +170,7 @@ impl Campaign {
     }
 }
 
-/// A value that a new leader has to propose.
+/// A value that a new leader must propose.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Adoption {
     pub(crate) slot: Slot,
@@ -174,39 +178,40 @@ pub(crate) struct Adoption {
     pub(crate) origin: AdoptedFrom,
 }
 
-/// Why a new leader proposes a value.
+/// The source of an adopted value.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum AdoptedFrom {
     /// A promise named it.
     Promise,
-    /// Nobody named the slot, and a later one is named.
+    /// It is a no-op for an empty slot below a named one.
     Gap,
 }
 
-/// The time in which this replica proposes.
+/// The state of an elected leader.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct LeaderState {
     promises: Promises,
-    /// The first slot above everything that was named or reported and not proposed by then.
+    /// The first slot above everything inherited from earlier leaders. Reads wait until the slots
+    /// below it are committed.
     begin: Slot,
-    /// The lowest slot in which nothing was proposed: every lower one was, or is reported as committed,
-    /// or was found to be chosen. Slots are proposed in rising order (M2).
+    /// The next slot to propose in. Every lower slot was proposed, reported as committed, or found
+    /// to be chosen (M2).
     next: Slot,
-    /// The highest committed prefix that a promise reported: to be fetched, not proposed.
+    /// The longest committed prefix reported in a promise. Its values are fetched, not proposed.
     reported: Slot,
-    /// Slots from `next` on that were named, and then found to be chosen.
+    /// Named slots from `next` on that have since been found to be chosen.
     settled: BTreeSet<Slot>,
-    /// The committed prefix when it was last looked at whether it grows.
+    /// The committed prefix at the last progress check.
     watched: Option<Slot>,
-    /// For whom this reign makes way.
+    /// The target of a leadership transfer in progress.
     target: Option<TransferTarget>,
 }
 
-/// Somebody who is to lead next.
+/// The replica to which leadership is being transferred.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 struct TransferTarget {
     replica: ReplicaId,
-    /// It was told so.
+    /// Whether `Transfer` has been sent to it.
     notified: bool,
 }
 
@@ -219,9 +224,8 @@ impl LeaderState {
         &self.promises
     }
 
-    /// Takes in one page of a promise that comes after the reign began; its sender was first asked for
-    /// the slots from `from` on. What it says of slots in which this reign has proposed was settled by
-    /// other promises.
+    /// Handles a promise page that arrives after the election. `from` is the first slot requested
+    /// of its sender. Entries for slots that this leader has already proposed in are ignored.
     pub(crate) fn on_promise(&mut self, replica: ReplicaId, from: Slot, promise: Promise) -> Page {
         let page = self.promises.on_page(replica, from, promise);
         if self.promises.reported() >= self.next {
@@ -233,18 +237,18 @@ impl LeaderState {
         page
     }
 
-    /// The first slot above everything that was named or reported, as far as it is not proposed.
+    /// Returns the first slot above the reported prefix and all named slots not yet proposed.
     fn top(&self) -> Slot {
         if self.promises.named() < self.next { Slot::ZERO } else { self.promises.named().next() }
             .max(self.reported.next())
     }
 
-    /// Begins to make way: no new slot is assigned (E7).
+    /// Starts a leadership transfer. No new slot is assigned during it (E7).
     pub(crate) fn begin_transfer(&mut self, replica: ReplicaId) {
         self.target = Some(TransferTarget { replica, notified: false });
     }
 
-    /// The heir has not taken over: this reign goes on.
+    /// Cancels the transfer and resumes leading.
     pub(crate) fn cancel_transfer(&mut self) {
         self.target = None;
     }
@@ -253,7 +257,7 @@ impl LeaderState {
         self.target.map(|target| target.replica)
     }
 
-    /// The heir, if it was not told yet.
+    /// Returns the transfer target if `Transfer` has not been sent yet.
     pub(crate) fn unnotified_target(&self) -> Option<ReplicaId> {
         self.target.filter(|target| !target.notified).map(|target| target.replica)
     }
@@ -264,13 +268,13 @@ impl LeaderState {
         }
     }
 
-    /// Whether everything that promises named is proposed.
+    /// Returns whether all named slots are proposed and the reported prefix is committed here.
     pub(crate) fn has_adopted(&self, committed: Slot) -> bool {
         self.promises.named() < self.next && !self.is_behind(committed)
     }
 
-    /// The next adopted value that may be proposed: not known to be chosen, within the window, with
-    /// the promises of those who govern its slot, and no longer than `bytes_max`.
+    /// Takes the next value to adopt, skipping slots known to be chosen. Returns `None` if its slot
+    /// is outside the window or lacks promises, or if the value exceeds `bytes_max`.
     pub(crate) fn next_adoption(
         &mut self,
         committed: Slot,
@@ -301,8 +305,8 @@ impl LeaderState {
             && self.promises.cover(slot, history.effective_at(slot))
     }
 
-    /// Whether a membership has said enough for every slot that it governs: as a quorum, and without those who
-    /// lost a vote that nobody else named. Rules M2 and P5.
+    /// Returns whether a prepare quorum of `membership` has promised, and covers each of its open
+    /// slots in which a vote was lost. Rules M2 and P5.
     pub(crate) fn has_promises_of(
         &self,
         membership: &Membership,
@@ -314,62 +318,64 @@ impl LeaderState {
             && lost_slots.all(|slot| slot < self.next || self.promises.cover(slot, membership))
     }
 
-    /// Whether something was chosen where this reign has proposed nothing: another leads.
+    /// Returns whether a slot was chosen beyond this leader's proposals, which implies another
+    /// leader.
     pub(crate) fn is_overtaken(&self, committed: Slot) -> bool {
         self.next.max(self.top()) <= committed
     }
 
-    /// Whether the values that promises reported as committed are still missing.
+    /// Returns whether values that promises reported as committed are still missing here.
     pub(crate) fn is_behind(&self, committed: Slot) -> bool {
         committed < self.reported
     }
 
-    /// Whether everything that was named or reported is committed here, and those who govern the next
-    /// slot have said all that they know. Rule R1.
+    /// Returns whether every inherited slot is committed here, and a prepare quorum of the next
+    /// slot's membership has promised. Rule R1.
     pub(crate) fn can_serve_reads(&self, history: &MembershipHistory, committed: Slot) -> bool {
         self.begin <= committed.next()
             && self.promises.is_quorum_of(history.effective_at(committed.next()))
     }
 
-    /// Whether nothing new can be chosen before others say more: the values that were reported as committed
-    /// are missing, or the promises of those who govern the next slot, who may have granted a lease.
+    /// Returns whether progress depends on peers: either the reported prefix is missing, or
+    /// promises for the next slot are missing and its voters may have granted a lease to another
+    /// leader.
     pub(crate) fn waits(&self, history: &MembershipHistory, committed: Slot) -> bool {
         let here = history.effective_at(committed.next());
         let may_refuse = history.longest_lease().is_some();
-        // Whoever lost a vote in the next slot leaves it open until others say more.
+        // A voter that lost its vote in the next slot does not count until others cover it.
         self.is_behind(committed) || may_refuse && !self.promises.cover(committed.next(), here)
     }
 
-    /// Progress is measured from this prefix on.
+    /// Sets the committed prefix from which progress is measured.
     pub(crate) fn watch(&mut self, committed: Slot) {
         self.watched = Some(committed);
     }
 
-    /// Looks at the progress of a reign that waits; returns whether there is none.
+    /// Returns whether this leader is waiting and has made no progress since the last check.
     pub(crate) fn is_stuck(&mut self, history: &MembershipHistory, committed: Slot) -> bool {
         self.waits(history, committed) && self.watched.replace(committed) == Some(committed)
     }
 
-    /// A slot that waits to be adopted turned out to be chosen.
+    /// Records that a slot awaiting adoption is already chosen.
     pub(crate) fn settle(&mut self, slot: Slot) {
         if (self.next..=self.promises.named()).contains(&slot) {
             self.settled.insert(slot);
         }
     }
 
-    /// The lowest slot in which nothing was proposed.
+    /// Returns the next slot to propose in.
     pub(crate) fn next(&self) -> Slot {
         self.next
     }
 
-    /// The slot for a new value, if the reported prefix is here, everything adopted is proposed, the
-    /// window allows it, and those who govern it have promised. Rules V1, P4, M2 and Q3.
+    /// Returns the slot for a new value, if adoption is complete, the window has space, and the
+    /// slot's membership has promised. Rules V1, P4, M2 and Q3.
     pub(crate) fn peek_next(&self, history: &MembershipHistory, committed: Slot) -> Option<Slot> {
         let may = self.has_adopted(committed) && self.may_propose(self.next, history, committed);
         may.then_some(self.next)
     }
 
-    /// Takes the slot that [`Reign::peek_next`] named.
+    /// Takes the slot that [`LeaderState::peek_next`] returned.
     pub(crate) fn take_next(&mut self) -> Slot {
         let slot = self.next;
         self.next = slot.next();
@@ -398,7 +404,7 @@ mod tests {
         MembershipHistory::recovered(&Membership::voters_only(voters).unwrap(), &[])
     }
 
-    /// The only page of a promise: a committed prefix, and what is said of some slots.
+    /// Returns a single-page promise with this committed prefix and these entries.
     fn tells(committed: u64, said: &[(u64, SlotState)]) -> Promise {
         let entry = |(slot, state): &(u64, SlotState)| PromiseEntry {
             slot: Slot::new(*slot),
@@ -412,7 +418,7 @@ mod tests {
         (slot, SlotState::Accepted(OLD, value(slot)))
     }
 
-    /// Replica 1 after these promises of replicas 1, 2 and so on.
+    /// Returns replica 1's campaign after these promises from replicas 1, 2 and so on.
     fn campaign(history: &MembershipHistory, told: Vec<Promise>) -> (Campaign, Step) {
         let written = WriteSequence::default();
         let mut campaign = Campaign::new(OWN, None, Slot::ZERO, history.window(), written);
@@ -423,14 +429,14 @@ mod tests {
         (campaign, step)
     }
 
-    /// The reign of replica 1 after such promises.
+    /// Returns replica 1's leader state after these promises.
     fn leadership(history: &MembershipHistory, told: Vec<Promise>) -> LeaderState {
         let (campaign, step) = campaign(history, told);
         assert_eq!(step, Step::Won);
         campaign.into_leader_state()
     }
 
-    /// Rules P3 and P5: a slot within a reported prefix is fetched, so that nobody's lost vote matters.
+    /// Rules P3 and P5: a slot in a reported prefix is fetched, so a lost vote there is harmless.
     #[test]
     fn a_vote_that_was_lost_in_a_reported_prefix_is_not_missed() {
         let history = voters(5);
@@ -438,11 +444,11 @@ mod tests {
             let lost = tells(0, &[(1, SlotState::Unknown(OLD))]);
             campaign(&history, vec![tells(0, &[]), lost, tells(committed, &[])]).1
         };
-        assert_eq!(after(0), Step::Waiting, "two of five know of no vote in slot 1");
+        assert_eq!(after(0), Step::Waiting, "only two of five report slot 1 as empty");
         assert_eq!(after(1), Step::Won);
     }
 
-    /// Rule P4, and R1 for what is named when the reign has begun.
+    /// Rule P4, and R1 for slots named after the election.
     #[test]
     fn what_was_named_comes_before_new_values_and_before_reads() {
         let history = voters(3);
@@ -464,7 +470,7 @@ mod tests {
         }
     }
 
-    /// Rule P2: one after the other, but for what is known to be chosen by then.
+    /// Rule P2: slots are adopted in order, except those already known to be chosen.
     #[test]
     fn what_was_named_is_adopted_in_order_unless_it_is_settled() {
         let history = voters(3);
@@ -483,7 +489,7 @@ mod tests {
         assert_eq!(next(4, usize::MAX), None);
     }
 
-    /// Rules M2 and P5, for a membership that comes into the window of a reign.
+    /// Rules M2 and P5, for a membership that enters the leader's window.
     #[test]
     fn a_new_voter_that_lost_a_vote_does_not_speak_for_its_slot() {
         let members =
@@ -505,7 +511,7 @@ mod tests {
         assert_eq!(leadership.on_promise(ReplicaId::new(4), Slot::new(9), lost), Page::Last);
         assert!(
             !leadership.has_promises_of(&next, &history),
-            "1 alone knows of no vote in slot 11"
+            "only replica 1 reports slot 11 as empty"
         );
         let none = tells(8, &[]);
         assert_eq!(leadership.on_promise(ReplicaId::new(5), Slot::new(9), none), Page::Last);

@@ -1,17 +1,19 @@
-//! Quorum arithmetic (the book's Majority Quorum, and Flexible Paxos).
+//! Quorum systems: majorities, flexible quorums, weights and explicit sets.
 //!
-//! Owns: [`QuorumSystem`] and [`VoterSet`]; [`QuorumRule`] and [`QuorumError`] in modules of their
-//! own. Knows no ballots, no messages, no replica ids: voters are numbered 0 to n − 1 by their
-//! place in the membership.
-//! Invariants: every prepare quorum intersects every accept quorum, and a pair that need not
-//! intersect cannot be built; more voters never make a quorum less of one.
-//! Source: Howard, Malkhi, Spiegelman, "Flexible Paxos"; protocol.md §4.
+//! Voters are identified by their index in the membership, from 0 to n − 1. See protocol.md §4 and
+//! Howard, Malkhi, Spiegelman, "Flexible Paxos".
 //!
-//! # What a choice costs
+//! # Invariants
 //!
-//! A replica leads only while it reaches both kinds of quorum (protocol.md §10, E2). So a cluster
-//! serves through *any* failures up to the smaller of the two numbers on the right. A smaller accept
-//! quorum makes a write wait for fewer disks and messages; what it costs is said here:
+//! - Every prepare quorum intersects every accept quorum. No [`QuorumSystem`] can be built
+//!   otherwise.
+//! - Every superset of a quorum is a quorum.
+//!
+//! # Choosing a rule
+//!
+//! A replica leads only while it reaches both kinds of quorum (protocol.md §10, E2), so a cluster
+//! tolerates *any* failures up to the smaller of the last two columns. A smaller accept quorum
+//! makes writes wait for fewer disks and messages, at this cost:
 //!
 //! | rule | voters | smallest prepare quorum | smallest accept quorum | any failures that prepare survives | that accept survives |
 //! |---|---|---|---|---|---|
@@ -31,11 +33,12 @@
 //! | weights(2, 1, 1) | 3 | 2 | 1 | 0 | 1 |
 //! | weights(3, 1, 1, 1, 1) | 5 | 2 | 2 | 1 | 1 |
 //!
-//! `accepting(a)` is [`QuorumRule::accepting`], `grid(rows, columns)` is [`QuorumRule::grid`]; the
-//! weights are read with thresholds of 3 and 2 of 4, and of 4 and 4 of 7. Four voters under
-//! `accepting(2)` write as fast as three and survive what three survive; four majority voters write
-//! slower and survive no more. A test computes the numbers anew.
-//! [`QuorumSystem::tolerates`] says them of any system.
+//! `accepting(a)` is [`QuorumRule::accepting`] and `grid(rows, columns)` is [`QuorumRule::grid`].
+//! The prepare and accept thresholds of the weighted rows are 3 and 2 (of 4), and 4 and 4 (of 7).
+//!
+//! Four voters under `accepting(2)` write as fast as three and tolerate as many failures. Four
+//! voters under majorities write more slowly and tolerate no more. [`QuorumSystem::tolerates`]
+//! computes the last two columns for any system.
 
 mod check;
 mod error;
@@ -47,26 +50,26 @@ pub(crate) use error::Named;
 pub use error::{Phase, QuorumError};
 pub use rule::QuorumRule;
 
-/// The most voters that a membership may have.
+/// Maximum voters in a membership.
 pub const VOTERS_MAX: usize = 31;
-/// The most explicit quorums of each kind: room for every rule of up to nine voters.
+/// Maximum explicit quorums of each kind. This is enough for any rule with up to nine voters.
 pub const QUORUM_SETS_MAX: usize = 128;
 
-/// A set of voters, each by its place in the membership.
+/// A set of voters, identified by their index in the membership.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct VoterSet(u32);
 
 impl VoterSet {
-    /// The set without members.
+    /// The empty set.
     pub const EMPTY: Self = Self(0);
 
-    /// The first `count` voters.
+    /// Returns the set of the first `count` voters.
     pub fn first(count: usize) -> Self {
         assert!(count <= VOTERS_MAX, "a membership has at most {VOTERS_MAX} voters");
         Self((1 << count) - 1)
     }
 
-    /// Adds a voter; returns whether it was not there before, so that nobody is counted twice.
+    /// Adds a voter and returns whether it was new.
     pub fn insert(&mut self, voter: usize) -> bool {
         assert!(voter < VOTERS_MAX, "a membership has at most {VOTERS_MAX} voters");
         let before = self.0;
@@ -74,38 +77,38 @@ impl VoterSet {
         self.0 != before
     }
 
-    /// Whether the voter is in the set.
+    /// Returns whether the voter is in the set.
     pub const fn contains(self, voter: usize) -> bool {
         voter < VOTERS_MAX && self.0 & (1 << voter) != 0
     }
 
-    /// Whether all of the other set's voters are in this one.
+    /// Returns whether this set is a superset of `other`.
     pub const fn contains_all(self, other: Self) -> bool {
         other.0 & !self.0 == 0
     }
 
-    /// Whether some voter is in both sets.
+    /// Returns whether the two sets intersect.
     pub const fn meets(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 
-    /// The voters that are in this set and not in the other.
+    /// Returns the voters that are in this set but not in `other`.
     #[must_use]
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// How many voters are in the set.
+    /// Returns the number of voters in the set.
     pub const fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// Whether nobody is in the set.
+    /// Returns whether the set is empty.
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// The voters in rising order.
+    /// Iterates over the voters in ascending order.
     pub fn iter(self) -> impl Iterator<Item = usize> {
         let mut left = self.0;
         core::iter::from_fn(move || {
@@ -115,12 +118,12 @@ impl VoterSet {
         })
     }
 
-    /// One bit for each voter, the lowest for voter 0.
+    /// Returns the set as a bit mask, with voter 0 in the lowest bit.
     pub(crate) const fn bits(self) -> u32 {
         self.0
     }
 
-    /// The set of these bits; nothing if they name more than [`VOTERS_MAX`] voters.
+    /// Converts a bit mask to a set. Returns `None` if it has a bit at or above [`VOTERS_MAX`].
     pub(crate) const fn from_bits(bits: u32) -> Option<Self> {
         if bits >> VOTERS_MAX == 0 { Some(Self(bits)) } else { None }
     }
@@ -137,19 +140,19 @@ impl FromIterator<usize> for VoterSet {
     }
 }
 
-/// Which sets of voters are prepare quorums, and which are accept quorums.
+/// A validated quorum rule that decides which sets of voters are prepare and accept quorums.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct QuorumSystem {
     voters: usize,
     rule: QuorumRule,
 }
 
-/// How many voters may fail, whichever they are, with a quorum of each kind left among the others.
+/// The number of arbitrary voter failures that each kind of quorum survives.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Tolerance {
-    /// After any so many failures a leader can still be elected. One more may be too many.
+    /// The most failures that always leave a prepare quorum.
     pub prepare: usize,
-    /// After any so many failures a value can still be chosen. One more may be too many.
+    /// The most failures that always leave an accept quorum.
     pub accept: usize,
 }
 
@@ -160,8 +163,8 @@ impl fmt::Display for Tolerance {
 }
 
 impl QuorumSystem {
-    /// The system of `voters` voters under `rule`, if its quorums intersect. Explicit sets are
-    /// brought into rising order, so that equal systems are equal values.
+    /// Creates the system of `voters` voters under `rule`, if its quorums intersect. Explicit sets
+    /// are sorted, so that equivalent systems compare equal.
     pub fn new(voters: usize, mut rule: QuorumRule) -> Result<Self, QuorumError> {
         if voters == 0 || voters > VOTERS_MAX {
             return Err(QuorumError::VoterCount(voters));
@@ -190,17 +193,17 @@ impl QuorumSystem {
         Ok(Self { voters, rule })
     }
 
-    /// How many voters there are.
+    /// Returns the number of voters.
     pub fn voters(&self) -> usize {
         self.voters
     }
 
-    /// The rule as written.
+    /// Returns the rule.
     pub fn rule(&self) -> &QuorumRule {
         &self.rule
     }
 
-    /// Whether promises of these voters suffice.
+    /// Returns whether promises from these voters elect a leader.
     pub fn is_prepare_quorum(&self, set: VoterSet) -> bool {
         match &self.rule {
             QuorumRule::Majority => self.count(set) > self.voters / 2,
@@ -210,7 +213,7 @@ impl QuorumSystem {
         }
     }
 
-    /// Whether acceptances of these voters suffice.
+    /// Returns whether votes from these voters choose a value.
     pub fn is_accept_quorum(&self, set: VoterSet) -> bool {
         match &self.rule {
             QuorumRule::Majority => self.count(set) > self.voters / 2,
@@ -220,8 +223,10 @@ impl QuorumSystem {
         }
     }
 
-    /// How many voters may fail, whichever they are. For operators and tests: with many explicit
-    /// sets it takes time that grows with their size to the power of the answer.
+    /// Returns how many arbitrary voter failures the system tolerates.
+    ///
+    /// Meant for operators and tests: with explicit sets, the running time is exponential in the
+    /// answer.
     ///
     /// ```
     /// use paxos_core::quorum::{QuorumRule, QuorumSystem};

@@ -1,12 +1,15 @@
-//! Reads that wait for what a prepare quorum knows, whoever leads (quorum reads).
+//! Quorum reads: linearizable reads that ask a prepare quorum instead of the leader.
 //!
-//! Owns: [`Surveys`]: which reads wait, the one round that is open, and the one read point that is
-//! named and not committed here yet. Knows no log, no peers and no timers: a read is a ticket, a read
-//! point is a slot.
-//! Invariants: a round serves the reads that were asked before it began, and no other (R10); it stands
-//! when a prepare quorum has answered it, each voter once; no number is used for two rounds of a
-//! life (R12); memory does not grow with the reads that wait.
-//! Source: protocol.md §12; Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads in Paxos".
+//! A round's read index is the highest slot that any answering voter reports. The reads complete
+//! once that slot is committed here. See protocol.md §12 and Charapko, Ailijiang, Demirbas,
+//! "Linearizable Quorum Reads in Paxos".
+//!
+//! # Invariants
+//!
+//! - A round serves only the reads requested before it started (R10).
+//! - A round succeeds when a prepare quorum has answered, counting each voter once.
+//! - Round numbers are not reused within an incarnation (R12).
+//! - Memory use does not grow with the number of pending reads.
 
 use core::time::Duration;
 
@@ -14,45 +17,45 @@ use crate::ids::{Epoch, Slot, Time};
 use crate::output::{QuorumReadLoss, ReadTicket};
 use crate::quorum::{QuorumSystem, VoterSet};
 
-/// The reads that wait, and what is to serve some of them.
+/// The pending quorum reads, the open round, and the read index awaiting commit.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct QuorumReads {
-    /// The last ticket given out in this life, and the last one settled.
+    /// The last ticket issued in this incarnation, and the last one resolved.
     asked: u64,
     settled: u64,
-    /// The number of the last round begun in this life.
+    /// The number of the last round started in this incarnation.
     rounds: u64,
     open: Option<Round>,
     unsettled: Option<Unsettled>,
-    /// Since when those wait that have to be asked for again.
+    /// The start time of a cancelled round, which the next round inherits.
     again: Option<Time>,
 }
 
-/// A round whose answers are awaited.
+/// A round that is waiting for answers.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct Round {
     /// The last ticket that it serves.
     through: u64,
     began_at: Time,
-    /// Whose voters are asked.
+    /// The epoch of the voters asked.
     epoch: Epoch,
     answered: VoterSet,
-    /// The highest slot that was named, or was committed here when it began.
+    /// The highest slot reported so far, or the local committed prefix if that was higher.
     highest: Slot,
 }
 
-/// What a round has named, above the committed prefix.
+/// A read index that is not yet committed here.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct Unsettled {
     through: u64,
     began_at: Time,
-    /// Whose voters have named it.
+    /// The epoch of the voters that reported it.
     epoch: Epoch,
     point: Slot,
 }
 
 impl QuorumReads {
-    /// The same for comparing when time does not matter.
+    /// Returns a copy without timestamps, for state comparison.
     #[must_use]
     pub(crate) fn normalized(&self) -> Self {
         let mut quorum_reads = self.clone();
@@ -63,51 +66,51 @@ impl QuorumReads {
         quorum_reads
     }
 
-    /// One more read waits.
+    /// Registers a read and returns its ticket.
     pub(crate) fn ask(&mut self) -> ReadTicket {
         self.asked += 1;
         ReadTicket::new(self.asked)
     }
 
-    /// How many reads wait.
+    /// Returns the number of pending reads.
     pub(crate) fn waiting(&self) -> u64 {
         self.asked - self.settled
     }
 
-    /// Whether reads wait that nothing serves.
+    /// Returns whether reads are pending and nothing is in progress.
     pub(crate) fn wants_round(&self) -> bool {
         self.open.is_none() && self.unsettled.is_none() && self.waiting() > 0
     }
 
-    /// Whether a round is open or a point is not settled.
+    /// Returns whether a round is open or a read index is awaiting commit.
     pub(crate) fn is_busy(&self) -> bool {
         self.open.is_some() || self.unsettled.is_some()
     }
 
-    /// Whether nobody waits for anything.
+    /// Returns whether no reads are pending and nothing is in progress.
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting() == 0 && !self.is_busy()
     }
 
-    /// The number of the open round.
+    /// Returns the number of the open round.
     pub(crate) fn open_round(&self) -> Option<u64> {
         self.open.is_some().then_some(self.rounds)
     }
 
-    /// Whether this voter has not answered the open round.
+    /// Returns whether the open round still awaits this voter.
     pub(crate) fn awaits(&self, voter: usize) -> bool {
         self.open.as_ref().is_some_and(|round| !round.answered.contains(voter))
     }
 
-    /// When the first of what is under way has taken too long.
+    /// Returns the time at which the oldest round in progress times out.
     pub(crate) fn due(&self, timeout: Duration) -> Option<Time> {
         let open = self.open.as_ref().map(|round| round.began_at);
         let began_at = self.unsettled.as_ref().map(|unsettled| unsettled.began_at).or(open)?;
         Some(began_at.after(timeout))
     }
 
-    /// Begins a round for all that wait, and returns its number; `epoch` is of those who are asked, and
-    /// the point is at or above the prefix committed here.
+    /// Starts a round for all pending reads with the voters of `epoch`, and returns its number. The
+    /// read index will be at least `committed`.
     pub(crate) fn begin(&mut self, now: Time, epoch: Epoch, committed: Slot) -> u64 {
         assert!(self.open.is_none(), "one round at a time");
         self.rounds += 1;
@@ -117,8 +120,8 @@ impl QuorumReads {
         self.rounds
     }
 
-    /// A voter named its highest slot. Returns false if that is of another round, or was counted.
-    /// [`Surveys::settle`] says what may be answered by then.
+    /// Counts a voter's highest slot. Returns false for a duplicate or another round's answer. Call
+    /// [`QuorumReads::settle`] afterwards.
     pub(crate) fn answer(
         &mut self,
         voter: usize,
@@ -137,10 +140,10 @@ impl QuorumReads {
         if quorums.is_prepare_quorum(open.answered)
             && let Some(Round { through, began_at, epoch, highest: point, .. }) = self.open.take()
         {
-            // The higher of two points serves later reads alone, which get another round.
+            // Keep the lower read index. Later reads that need the higher one get another round.
             let lower = self.unsettled.as_ref().is_none_or(|earlier| point < earlier.point);
             if lower {
-                // What waited for the earlier point does not wait longer for this one.
+                // Keep the earlier deadline.
                 let began_at = self.unsettled.take().map_or(began_at, |earlier| earlier.began_at);
                 self.unsettled = Some(Unsettled { through, began_at, epoch, point });
             }
@@ -148,25 +151,25 @@ impl QuorumReads {
         true
     }
 
-    /// Whose voters the open round asks.
+    /// Returns the epoch of the open round's voters.
     pub(crate) fn open_epoch(&self) -> Option<Epoch> {
         self.open.as_ref().map(|round| round.epoch)
     }
 
-    /// The point that is named and not settled, and whose voters have named it.
+    /// Returns the read index awaiting commit, and the epoch of the voters that reported it.
     pub(crate) fn named(&self) -> Option<(Slot, Epoch)> {
         self.unsettled.as_ref().map(|unsettled| (unsettled.point, unsettled.epoch))
     }
 
-    /// Those who were asked are not those who count: what waits is asked again, and waits no longer for
-    /// that.
+    /// Cancels the work in progress because the wrong voters were asked. The next round keeps the
+    /// original deadline.
     pub(crate) fn ask_again(&mut self) {
         let open = self.open.take().map(|round| round.began_at);
         let named = self.unsettled.take().map(|unsettled| unsettled.began_at);
         self.again = named.or(open);
     }
 
-    /// What may be answered now that the prefix up to this slot is committed here. Rule R10.
+    /// Returns the last ticket and read index of the reads that `committed` completes. Rule R10.
     pub(crate) fn settle(&mut self, committed: Slot) -> Option<(ReadTicket, Slot)> {
         let Unsettled { through, point, .. } =
             self.unsettled.take_if(|unsettled| unsettled.point <= committed)?;
@@ -174,7 +177,7 @@ impl QuorumReads {
         Some((ReadTicket::new(through), point))
     }
 
-    /// Gives up what began so long ago. Returns the last ticket of that, and why.
+    /// Fails the oldest round if it has timed out. Returns its last ticket and the reason.
     pub(crate) fn expire(
         &mut self,
         timeout: Duration,
@@ -191,13 +194,13 @@ impl QuorumReads {
         Some((ReadTicket::new(through), reason))
     }
 
-    /// A round that serves nobody any more must not keep another from beginning.
+    /// Resolves the reads up to `through`, and closes a round that has no reads left to serve.
     fn settled_through(&mut self, through: u64) {
         self.settled = through;
         self.open.take_if(|open| open.through <= through);
     }
 
-    /// This replica does nothing more.
+    /// Drops all reads when the replica halts.
     pub(crate) fn abandon(&mut self) {
         (self.open, self.unsettled) = (None, None);
         self.settled = self.asked;
@@ -244,7 +247,7 @@ mod tests {
         let late = quorum_reads.ask();
         assert!(quorum_reads.answer(0, round, slot(7), &quorums));
         assert!(!quorum_reads.answer(0, round, slot(9), &quorums), "each voter once");
-        assert_eq!(quorum_reads.settle(Slot::MAX), None, "one is no quorum");
+        assert_eq!(quorum_reads.settle(Slot::MAX), None, "one voter is not a quorum");
         assert!(quorum_reads.awaits(1) && !quorum_reads.awaits(0));
         assert!(quorum_reads.answer(1, round, slot(3), &quorums));
         assert_eq!(quorum_reads.settle(slot(6)), None);
@@ -252,7 +255,7 @@ mod tests {
         assert_eq!((quorum_reads.waiting(), quorum_reads.wants_round()), (1, true));
         let next = quorum_reads.begin(at(1), Epoch::FIRST, Slot::ZERO);
         assert!(next > round);
-        assert!(!quorum_reads.answer(2, round, slot(9), &quorums), "a round before");
+        assert!(!quorum_reads.answer(2, round, slot(9), &quorums), "an earlier round");
         quorum_reads.answer(1, next, slot(7), &quorums);
         quorum_reads.answer(2, next, slot(7), &quorums);
         assert_eq!(quorum_reads.settle(slot(7)), Some((late, slot(7))));
@@ -274,7 +277,7 @@ mod tests {
         round(&mut quorum_reads, 12, 10);
         assert_eq!(quorum_reads.due(TIMEOUT), Some(at(100)));
         round(&mut quorum_reads, 5, 20);
-        assert_eq!(quorum_reads.due(TIMEOUT), Some(at(100)), "nobody waits longer for that");
+        assert_eq!(quorum_reads.due(TIMEOUT), Some(at(100)), "the deadline is unchanged");
         assert_eq!(quorum_reads.settle(slot(5)), Some((second, slot(5))));
         assert_eq!(quorum_reads.due(TIMEOUT), None);
     }
@@ -313,6 +316,6 @@ mod tests {
             Some((second, QuorumReadLoss::Unreached))
         );
         assert_eq!((quorum_reads.waiting(), quorum_reads.is_busy()), (0, false));
-        assert!(!quorum_reads.answer(1, round, slot(1), &quorums), "nobody waits for it");
+        assert!(!quorum_reads.answer(1, round, slot(1), &quorums), "the round has expired");
     }
 }

@@ -1,12 +1,15 @@
-//! Reads that wait for a leader to know that it still leads (Follower Reads; the read point).
+//! Read index: linearizable reads that wait for the leader to confirm its leadership.
 //!
-//! Owns: [`Reads`]: which reads wait, and the one round that is open. Knows no time, no log and no
-//! machine that answers: a read is a ticket, a read point is a slot.
-//! Invariants: a round serves the reads that were asked before it began, and no other (R2); it
-//! stands when an accept quorum has confirmed it, each voter once; no number is used for two rounds
-//! of a life (R5); memory does not grow with the reads that wait.
-//! Source: protocol.md §12; Ongaro, "Consensus: Bridging Theory and Practice", §6.4, for rounds that
-//! serve many reads.
+//! A read is a ticket, and its result is the slot that the state machine must reach. One round
+//! serves many reads. See protocol.md §12 and Ongaro, "Consensus: Bridging Theory and Practice",
+//! §6.4.
+//!
+//! # Invariants
+//!
+//! - A round serves only the reads requested before it started (R2).
+//! - A round succeeds when an accept quorum has confirmed it, counting each voter once.
+//! - Round numbers are not reused within an incarnation (R5).
+//! - Memory use does not grow with the number of pending reads.
 
 use std::sync::Arc;
 
@@ -15,65 +18,65 @@ use crate::membership::{LeaseTerms, Membership};
 use crate::output::ReadTicket;
 use crate::quorum::VoterSet;
 
-/// The reads that wait, and the round that is to serve some of them.
+/// The pending reads and the open `Confirm` round.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct Reads {
-    /// The last ticket given out in this life, and the last one settled.
+    /// The last ticket issued in this incarnation, and the last one resolved.
     asked: u64,
     settled: u64,
-    /// The number of the last round begun in this life.
+    /// The number of the last round started in this incarnation.
     rounds: u64,
     open: Option<Round>,
 }
 
-/// A round whose answers are awaited.
+/// A round that is waiting for confirmations.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct Round {
     /// The last ticket that it serves.
     through: u64,
     point: Slot,
-    /// Who governs the slot after the point.
+    /// The membership in effect for the slot after `point`.
     asked: Arc<Membership>,
-    /// Those of them that grant a lease for as long as it says.
+    /// The voters that are known to honour that membership's lease terms.
     grantors: VoterSet,
     confirmed: VoterSet,
 }
 
 impl Reads {
-    /// One more read waits.
+    /// Registers a read and returns its ticket.
     pub(crate) fn ask(&mut self) -> ReadTicket {
         self.asked += 1;
         ReadTicket::new(self.asked)
     }
 
-    /// How many reads wait.
+    /// Returns the number of pending reads.
     pub(crate) fn waiting(&self) -> u64 {
         self.asked - self.settled
     }
 
-    /// Whether reads wait that no round serves, and none is open that would have to end first.
+    /// Returns whether reads are pending and no round is open.
     pub(crate) fn wants_round(&self) -> bool {
         self.is_idle() && self.waiting() > 0
     }
 
-    /// Whether no round is open.
+    /// Returns whether no round is open.
     pub(crate) fn is_idle(&self) -> bool {
         self.open.is_none()
     }
 
-    /// Serves all that wait, without a round. Returns the last ticket, if any waits.
+    /// Resolves all pending reads without a round. Returns the last ticket, if there were any.
     pub(crate) fn serve(&mut self) -> Option<ReadTicket> {
         let waits = self.waiting() > 0;
         self.settled = self.asked;
         waits.then_some(ReadTicket::new(self.asked))
     }
 
-    /// The number of the open round.
+    /// Returns the number of the open round.
     pub(crate) fn open_round(&self) -> Option<u64> {
         self.open.is_some().then_some(self.rounds)
     }
 
-    /// The voters that have not confirmed the open round.
+    /// Returns the voters that have not confirmed the open round.
     pub(crate) fn awaits(&self) -> impl Iterator<Item = ReplicaId> {
         let voters = |round: &Round| {
             let (asked, confirmed) = (&round.asked, round.confirmed);
@@ -83,9 +86,10 @@ impl Reads {
         self.open.as_ref().map(voters).unwrap_or_default().into_iter()
     }
 
-    /// Begins a round for all that wait, and returns its number. Rule R2: the point is the
-    /// committed prefix at this moment, and `asked` governs the slot after it. Those who confirm and are
-    /// among `grantors` grant a lease, if it has any.
+    /// Starts a round for all pending reads and returns its number. Rule R2.
+    ///
+    /// The read index is `committed`, and `asked` is in effect for the slot after it. If that
+    /// membership has leases, confirmations from `grantors` also count toward a lease.
     pub(crate) fn begin(
         &mut self,
         committed: Slot,
@@ -99,8 +103,7 @@ impl Reads {
         self.rounds
     }
 
-    /// A voter confirmed a round. Returns what may be answered once that is a quorum; nothing if it
-    /// is not, or if another round is open by now.
+    /// Counts a voter's confirmation of a round.
     pub(crate) fn confirm(&mut self, voter: ReplicaId, round: u64) -> Confirmation {
         let current = self.rounds;
         let Some(open) = self.open.as_mut().filter(|_| round == current) else {
@@ -119,47 +122,46 @@ impl Reads {
         let by = open.asked.epoch();
         let granted = terms.map(|terms| Granted { by, terms });
         self.open = None;
-        // Reads that a lease served meanwhile are not served again.
+        // Skip reads that a lease has served in the meantime.
         let serves = through > self.settled;
         self.settled = self.settled.max(through);
         Confirmation::Stands { granted, serves: serves.then_some(ReadTicket::new(through)), point }
     }
 
-    /// Those who were asked may be there no more: what waits is asked of others.
+    /// Cancels the open round after a membership change. The pending reads get a new round.
     pub(crate) fn ask_others(&mut self) {
         self.open = None;
     }
 
-    /// This replica leads no more: whatever waits is lost. Returns the last ticket, if any waits.
+    /// Fails all pending reads when leadership ends. Returns the last ticket, if there were any.
     pub(crate) fn abandon(&mut self) -> Option<ReadTicket> {
         self.open = None;
         self.serve()
     }
 }
 
-/// A lease of an accept quorum.
+/// A lease granted by an accept quorum.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Granted {
-    /// The membership whose voters they are.
+    /// The epoch of the granting membership.
     pub(crate) by: Epoch,
-    /// Its terms.
     pub(crate) terms: LeaseTerms,
 }
 
-/// What a voter's answer led to.
+/// The result of counting a confirmation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Confirmation {
-    /// It is of a round that is over, or repeats one that was counted.
+    /// It is a duplicate or belongs to an earlier round.
     Stale,
-    /// Others are missing.
+    /// It was counted, but there is no quorum yet.
     Counted,
-    /// The read point stands.
+    /// A quorum has confirmed the round.
     Stands {
-        /// The lease that came with it.
+        /// The lease granted with the round, if any.
         granted: Option<Granted>,
-        /// The last ticket that it serves, if any waits for it.
+        /// The last ticket served, if any reads were still pending.
         serves: Option<ReadTicket>,
-        /// The point.
+        /// The read index.
         point: Slot,
     },
 }
@@ -196,7 +198,7 @@ mod tests {
         assert_eq!((reads.waiting(), reads.wants_round()), (1, true));
         let next = reads.begin(Slot::new(9), asked, VoterSet::EMPTY);
         assert!(next > round);
-        assert_eq!(reads.confirm(id(2), round), Confirmation::Stale, "a round before");
+        assert_eq!(reads.confirm(id(2), round), Confirmation::Stale, "an earlier round");
         assert_eq!(reads.abandon(), Some(late));
         assert_eq!(reads.confirm(id(1), next), Confirmation::Stale);
         assert_eq!((reads.waiting(), reads.abandon()), (0, None));

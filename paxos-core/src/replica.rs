@@ -1,12 +1,14 @@
-//! The replica: a switchboard between the roles, the gate and the outside (Singular Update Queue).
+//! The replica: routes inputs to the protocol roles and collects their outputs.
 //!
-//! Owns: one of each part, and the order in which they hear of an input. Decides nothing that a
-//! part can decide: acceptor, proposer and learner know the rules, pacemaker knows the time, the
-//! outbox knows what must wait.
-//! Invariants: inputs are handled one at a time; nobody can make it fail, neither a peer's bytes
-//! (they raise a counter) nor an operating fault (the host's affair); proof that agreement is
-//! broken halts it.
-//! Source: protocol.md.
+//! The acceptor, proposer and learner implement the Paxos rules, the pacemaker keeps time, and the
+//! outbox enforces the write barrier. The submodules add methods to [`Replica`] by topic and hold
+//! no state. See protocol.md.
+//!
+//! # Invariants
+//!
+//! - Inputs are handled one at a time.
+//! - Handling a message never fails. An invalid message only increments a counter.
+//! - Evidence that agreement is broken halts the replica.
 
 mod deprecated;
 mod election;
@@ -58,16 +60,16 @@ use crate::retransmit::Retransmits;
 use crate::stored::Recovered;
 use crate::value::{Batch, Command, Value};
 
-/// One copy of the state, and participant in the protocol.
+/// One participant in the protocol, as a sans-IO state machine.
 ///
-/// Feed it inputs, in any number, then drain [`Replica::poll_output`] until [`Output::Idle`].
-/// Cloning makes an independent replica: for models and tests, never for production, where two
-/// replicas with one identity break every promise.
+/// Feed it any number of inputs, then call [`Replica::poll_output`] until it returns
+/// [`Output::Idle`]. Clone it only in models and tests: two live replicas with the same identity
+/// are unsafe.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Replica {
     config: Config,
     history: MembershipHistory,
-    /// Every member of a membership that is kept, but this replica.
+    /// The other members of all retained memberships.
     peers: Vec<ReplicaId>,
     /// Whether this replica votes in one of those memberships.
     is_voter: bool,
@@ -82,35 +84,35 @@ pub struct Replica {
     quorum_reads: QuorumReads,
     pacemaker: Pacemaker,
     outbox: Outbox,
-    /// The highest clock of any batch known; the next batch has it or a higher one (V1).
+    /// The highest clock of any known batch. The next batch's clock is at least this (V1).
     clock: LogClock,
-    /// The highest watermark heard from a leader, for votes that arrive after it.
+    /// The highest commit watermark from a leader, kept for `Accept`s that arrive after it.
     watermark: Option<(Ballot, Slot)>,
-    /// The committed prefix that the log has a record of.
+    /// The committed prefix written to the log, though perhaps not yet durable.
     recorded: Slot,
-    /// The slots in it whose values the disk lost, and that are not committed again.
+    /// Slots in that prefix whose values the disk lost and that are not yet repaired.
     missing: BTreeSet<Slot>,
-    /// Records of the committed prefix whose writes are not proved, and the highest that is. What was
-    /// lost is on record again when it is written again.
+    /// Records of the committed prefix that are not yet durable, and the highest one that is. A
+    /// lost slot counts again once it has been rewritten.
     recording: VecDeque<(WriteSequence, Slot)>,
     durable_committed: Slot,
     /// The slot of the newest snapshot that is durable here.
     snapshot: Slot,
-    /// The committed prefix that this leader has told its peers.
+    /// The committed prefix that this leader has announced to its peers.
     announced: Slot,
     retransmits: Retransmits,
     flows: Flows,
     counters: Counters,
-    /// Who was formatted differently, and in what (Q4).
+    /// Replicas with a different initial membership, and the difference (Q4).
     disagreeing: BTreeMap<ReplicaId, Disagreement>,
     now: Time,
     halted: bool,
 }
 
-/// How many replicas that disagree are named at most: as many as a membership has members.
+/// Maximum entries in `disagreeing`: the size of a full membership.
 const DISAGREEING_MAX: usize = VOTERS_MAX + OBSERVERS_MAX;
 
-/// Whether a replica can be part of a cluster with the membership that it was formatted with.
+/// Checks that the membership a replica was formatted with includes it and belongs to a cluster.
 fn check_member(own: ReplicaId, membership: &Membership) -> Result<(), RecoverError> {
     if !membership.contains(own) {
         return Err(RecoverError::NotAMember(own));
@@ -119,11 +121,13 @@ fn check_member(own: ReplicaId, membership: &Membership) -> Result<(), RecoverEr
 }
 
 impl Replica {
-    /// The only constructor: what storage remembers, and `applied`, the last slot that the state
-    /// machine's own durable state includes ([`Slot::ZERO`] for one in memory, which is then
-    /// rebuilt from the log). Where that is less than the newest snapshot, the host restores the
-    /// machine from the snapshot before anything is applied, and the slots after it are handed out.
-    /// `seed` feeds every random choice: the same inputs give the same outputs.
+    /// Creates a replica from its stored state.
+    ///
+    /// `applied` is the last slot in the state machine's own durable state. Pass [`Slot::ZERO`] for
+    /// an in-memory state machine, which is then rebuilt from the log. If `applied` is below the
+    /// newest snapshot, the host must restore that snapshot first, and delivery starts after it.
+    ///
+    /// `seed` determines every random choice, so the same inputs produce the same outputs.
     pub fn recover(
         config: Config,
         mut recovered: Recovered,
@@ -193,8 +197,8 @@ impl Replica {
 
     // --- inputs
 
-    /// A decoded message, from the peer that the transport authenticated. Infallible: what a peer
-    /// says can raise a counter, never an error. It may be lent: no value in it is copied.
+    /// Handles a decoded message from the authenticated peer `from`. An invalid message only
+    /// increments a counter. The message may be borrowed; its values are never copied.
     pub fn handle_message(&mut self, from: ReplicaId, message: impl Borrow<Message>, now: Time) {
         self.receive(from, message.borrow(), now);
     }
@@ -235,16 +239,16 @@ impl Replica {
                     self.counters.dropped_stale_life += 1;
                 }
             }
-            // Who removed this replica sends it no heartbeats; and it speaks of what is chosen,
-            // which is true whatever its sender forgot.
+            // A peer that removed this replica sends it no heartbeats. Its notice is about a chosen
+            // membership, so it is true even if the peer has lost data.
             Verdict::Unverified if matches!(message.body, Body::Removed(_)) => {
                 self.route(from, message);
             }
-            // Its heartbeat comes first, and again.
+            // Wait for a heartbeat, which shows the state of its disk.
             Verdict::Unverified => self.counters.dropped_stale_life += 1,
             Verdict::Regressed(remembered) => {
                 self.counters.dropped_stale_life += 1;
-                // A refusal is not answered with a refusal, or two wiped replicas never stop.
+                // Never answer a refusal with a refusal, or two wiped replicas loop forever.
                 if !matches!(message.body, Body::Refused(_)) {
                     let refused = theirs.incarnation;
                     self.outbox.send(Recipients::One(from), Refused { refused, remembered });
@@ -254,11 +258,11 @@ impl Replica {
         self.settle();
     }
 
-    /// Proof that writes reached stable storage.
+    /// Handles the proof that writes reached stable storage.
     ///
     /// # Panics
     ///
-    /// If the proof is not of a batch of this replica's life.
+    /// Panics if the proof is not for a batch from this replica's current incarnation.
     #[expect(clippy::needless_pass_by_value, reason = "a proof is used once")]
     pub fn handle_durable(&mut self, durable: Durable, now: Time) {
         self.advance_time(now);
@@ -271,7 +275,7 @@ impl Replica {
         self.settle();
     }
 
-    /// Time passed. Calls that come too early change nothing.
+    /// Runs the timers that are due. Calling it early is harmless.
     pub fn handle_timeout(&mut self, now: Time) {
         self.advance_time(now);
         if self.halted {
@@ -302,11 +306,11 @@ impl Replica {
         self.settle();
     }
 
-    /// The state machine has applied every slot up to this one.
+    /// Records that the state machine has applied every slot up to `through`.
     ///
     /// # Panics
     ///
-    /// If that is more than was handed out.
+    /// Panics if `through` has not been delivered yet.
     pub fn handle_applied(&mut self, through: Slot, now: Time) {
         self.advance_time(now);
         if self.halted {
@@ -316,9 +320,14 @@ impl Replica {
         self.deliver();
     }
 
-    /// Proposes one batch of commands, in the next slot. `clock` is the host's wall clock, raised to
-    /// [`Replica::log_clock`] if lower: a host keeps it advancing while the wall clock is behind. Commands
-    /// that are handed back were certainly not proposed.
+    /// Proposes one batch of commands in the next slot.
+    ///
+    /// `clock` is the host's wall clock, and is raised to [`Replica::log_clock`] if lower. The host
+    /// should keep it advancing while the wall clock is behind.
+    ///
+    /// # Errors
+    ///
+    /// Returns the commands with the reason. They were definitely not proposed.
     pub fn propose(
         &mut self,
         commands: Vec<Command>,
@@ -337,19 +346,20 @@ impl Replica {
         }
     }
 
-    /// The highest clock of any batch that this replica knows. Its next batch gets at least this.
+    /// Returns the highest clock of any batch that this replica knows. Its next batch gets at least
+    /// this.
     pub fn log_clock(&self) -> LogClock {
         self.clock
     }
 
-    /// Asks for a read point: [`Output::ReadsReady`] names one, or [`Output::ReadsLost`] says that
-    /// there will be none here. A read point is the last slot that a state must have applied to
-    /// include every write that anybody knew of when this was called.
+    /// Requests a read index: the slot that the state machine must apply to include every write
+    /// completed before this call. The result arrives as [`Output::ReadsReady`] or
+    /// [`Output::ReadsLost`].
     ///
-    /// Reads that are asked before the outputs are drained share one round trip to the voters;
-    /// those that are asked while it is under way share the next. While a lease is held no round is
-    /// needed: where the membership has leases, `now` must have been read after the read came in,
-    /// or a pause in between would make the answer stale.
+    /// Reads requested before the outputs are drained share one round trip to the voters, and reads
+    /// requested during that round share the next. A leader with a lease needs no round. If the
+    /// membership has leases, take `now` after the read arrived; otherwise a pause in between could
+    /// make the answer stale.
     pub fn read(&mut self, now: Time) -> Result<ReadTicket, ReadError> {
         self.advance_time(now);
         if self.halted {
@@ -364,9 +374,9 @@ impl Replica {
 
     // --- outputs
 
-    /// The next effect. Drain until [`Output::Idle`] after every input, or after several.
+    /// Returns the next effect. Call it until [`Output::Idle`] after each input or group of inputs.
     pub fn poll_output(&mut self) -> Output {
-        // What may still join others in one message, or one round, waits for those before it.
+        // Send queued messages first, so that reads and commit notices are batched.
         if !self.halted && !self.outbox.has_message() {
             self.serve_reads();
             self.serve_quorum_reads();
@@ -380,7 +390,7 @@ impl Replica {
         })
     }
 
-    /// What any step may have changed.
+    /// Returns the part of the status that any step may change, without allocating.
     #[inline]
     pub fn summary(&self) -> StatusSummary {
         StatusSummary {
@@ -397,7 +407,7 @@ impl Replica {
         }
     }
 
-    /// What can be seen from outside.
+    /// Returns the replica's full status.
     pub fn status(&self) -> Status {
         let summary = self.summary();
         Status {
@@ -433,7 +443,7 @@ impl Replica {
         }
     }
 
-    /// What this replica does at the moment.
+    /// Returns the replica's current role.
     pub fn role(&self) -> Role {
         match self.proposer {
             Proposer::Preparing(_) => Role::Candidate,
@@ -443,17 +453,17 @@ impl Replica {
         }
     }
 
-    /// The ballot of the leader that this replica is, or hears and follows.
+    /// Returns the ballot of the current leader: this replica, or the one it hears and follows.
     pub fn leader(&self) -> Option<Ballot> {
         self.leader_ballot().or_else(|| {
             let heard = self.pacemaker.heard_leader(self.now);
-            // No leader makes way for the promise of one that does not vote.
+            // A leader ignores an observer's higher promise, so the observer still follows it.
             let observes = || !self.history.is_voter(self.outbox.replica());
             heard.filter(|ballot| Some(*ballot) >= self.acceptor.promised() || observes())
         })
     }
 
-    /// The ballot at which this replica leads, if it does.
+    /// Returns this replica's ballot if it is the leader.
     pub(crate) fn leader_ballot(&self) -> Option<Ballot> {
         match &self.proposer {
             Proposer::Leading(leadership) => Some(leadership.ballot()),
@@ -461,39 +471,39 @@ impl Replica {
         }
     }
 
-    /// How many reads wait for a read point of this leader.
+    /// Returns the number of reads waiting for a read index from this leader.
     pub(crate) fn reads_waiting(&self) -> u64 {
         self.reads.waiting()
     }
 
-    /// The last slot of the committed prefix.
+    /// Returns the last slot of the committed prefix.
     pub fn committed(&self) -> Slot {
         self.learner.committed()
     }
 
-    /// What was counted in this life.
+    /// Returns the counters of this incarnation.
     pub fn counters(&self) -> Counters {
         self.counters
     }
 
-    /// Every other member of the memberships that are kept. Changes with them.
+    /// Returns the other members of all retained memberships.
     pub fn peers(&self) -> &[ReplicaId] {
         &self.peers
     }
 
-    /// The newest membership known.
+    /// Returns the newest known membership.
     pub fn membership(&self) -> &Membership {
         self.history.newest()
     }
 
-    /// This life.
+    /// Returns the current incarnation.
     pub fn incarnation(&self) -> Incarnation {
         self.outbox.origin().incarnation
     }
 
     // --- routing
 
-    /// Rule Q4: whatever epoch each side knows, the cluster had one first membership.
+    /// Returns false if a replica of this cluster has a different initial membership. Rule Q4.
     fn agrees(&mut self, from: ReplicaId, theirs: Origin) -> bool {
         let own = self.outbox.origin();
         if (theirs.cluster, theirs.group, theirs.replica) != (own.cluster, own.group, from) {
@@ -503,7 +513,7 @@ impl Replica {
             self.disagreeing.remove(&from);
             return true;
         };
-        // Strangers are named too, for they may have been meant to be members: up to a bound.
+        // List non-members too, up to a limit: they may have been intended as members.
         if self.disagreeing.len() < DISAGREEING_MAX || self.disagreeing.contains_key(&from) {
             self.disagreeing.insert(from, what);
         }
@@ -538,8 +548,8 @@ impl Replica {
         }
     }
 
-    /// Runs everything that became possible: messages of new lives that are durable, this
-    /// replica's own votes, values to adopt, values to apply.
+    /// Runs all work that has become possible: this replica's own votes, held messages from new
+    /// incarnations, adoptions and deliveries.
     fn settle(&mut self) {
         loop {
             if self.halted {
@@ -567,8 +577,8 @@ impl Replica {
         let own = self.incarnation();
         let remembered = refused.remembered;
         if refused.refused == own && remembered != own {
-            // The next start must fail too, or enough starts would outnumber the remembered life, and
-            // enough slots what it told.
+            // Persist the refusal. Otherwise enough restarts, or enough new slots, would make this
+            // directory look valid to the peer again.
             let last = Write::Refused { by: from, remembered };
             self.stop(Halt::Refused { by: from, remembered, own }, Some(last));
         }
@@ -586,7 +596,7 @@ impl Replica {
         self.outbox.halt(halt, last);
     }
 
-    /// Whether these commands may be proposed, and where.
+    /// Returns the slot and ballot for these commands, or the reason they cannot be proposed.
     fn may_propose(&self, commands: &[Command]) -> Result<(Slot, Ballot), NotProposed> {
         if self.halted {
             return Err(NotProposed::Halted);
@@ -617,7 +627,7 @@ impl Replica {
         }
     }
 
-    /// The last slot in which anything may be proposed. Rule Q3.
+    /// Returns the last slot of the proposal window. Rule Q3.
     fn window_end(&self) -> Slot {
         self.learner.committed().plus(self.history.window())
     }

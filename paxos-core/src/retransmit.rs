@@ -1,25 +1,23 @@
-//! Which Accepts a leader sends again, and when the next page of them may follow.
+//! Paces a leader's retransmission of `Accept` messages. See protocol.md §8.
 //!
-//! Owns: [`Repeats`]: what was in flight when the retransmission was last due, and for each voter the
-//! end of the page that it was sent again. Sees no time and no values.
-//! Invariants: what is sent again was in flight for a whole interval; a voter has one page of
-//! repetitions on its way, and the next follows when it answers the end of that one, or with the
-//! next interval.
-//! Source: protocol.md §8 (reign).
+//! # Invariants
+//!
+//! - Only slots that were in flight for a whole interval are retransmitted.
+//! - Each voter has at most one retransmitted page outstanding. The next page follows when the
+//!   voter acknowledges its last slot, or at the next interval.
 
 use std::collections::BTreeMap;
 
 use crate::ids::{ReplicaId, Slot};
 
-/// How far repetitions have come.
+/// Retransmission progress.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Retransmits {
-    /// Slots up to this one were in flight when the retransmission was due for the last time but
-    /// one: they may be sent again.
+    /// The last in-flight slot at the previous timer tick. Slots up to it may be retransmitted.
     old: Slot,
-    /// Those up to this one were when it was last due.
+    /// The last in-flight slot at the latest timer tick.
     recent: Slot,
-    /// For each voter, the last slot of the page that it was sent again and has not answered.
+    /// For each voter, the last slot of its unacknowledged retransmitted page.
     pages: BTreeMap<ReplicaId, Slot>,
 }
 
@@ -28,23 +26,23 @@ impl Retransmits {
         Self { old: Slot::ZERO, recent: Slot::ZERO, pages: BTreeMap::new() }
     }
 
-    /// A reign begins; nothing is in flight beyond `committed`.
+    /// Resets the state for a new leader, with nothing in flight beyond `committed`.
     pub(crate) fn begin(&mut self, committed: Slot) {
         (self.old, self.recent) = (committed, committed);
         self.pages.clear();
     }
 
-    /// An interval is over, with slots in flight up to `last`.
+    /// Records a timer tick, with slots in flight up to `last`.
     pub(crate) fn interval(&mut self, last: Slot) {
         self.old = core::mem::replace(&mut self.recent, last);
     }
 
-    /// The last slot that may be sent again.
+    /// Returns the last slot that may be retransmitted.
     pub(crate) fn through(&self) -> Slot {
         self.old
     }
 
-    /// A voter was sent a page that ends here, or has nothing to be sent again.
+    /// Records the last slot of a page retransmitted to a voter, or `None` if it needed none.
     pub(crate) fn sent(&mut self, voter: ReplicaId, last: Option<Slot>) {
         match last {
             Some(last) => self.pages.insert(voter, last),
@@ -52,12 +50,12 @@ impl Retransmits {
         };
     }
 
-    /// Whether a voter has not answered the page that it was sent again.
+    /// Returns whether the voter has an unacknowledged retransmitted page.
     pub(crate) fn is_unanswered(&self, voter: ReplicaId) -> bool {
         self.pages.contains_key(&voter)
     }
 
-    /// A voter accepted these slots. Returns whether the next page may follow.
+    /// Records a voter's acknowledgement. Returns whether the next page may be sent.
     pub(crate) fn answered(&mut self, voter: ReplicaId, first: Slot, last: Slot) -> bool {
         let done = self.pages.get(&voter).is_some_and(|end| (first..=last).contains(end));
         if done {

@@ -1,13 +1,12 @@
-//! A window of slots: a ring that holds something for some of the slots above a floor.
+//! A sparse map from slots to items, backed by a ring buffer.
 //!
-//! Owns: [`SlotRing`]. Invariants: nothing is held at or below the floor; the first and the last
-//! place of the ring are never empty, so an idle ring holds no memory's worth of slots.
+//! The first and last positions of the buffer are never empty, so it spans only the slots in use.
 
 use std::collections::VecDeque;
 
 use crate::ids::Slot;
 
-/// Items by slot, for the slots above a rising floor.
+/// Items indexed by slot, for a window of nearby slots.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct SlotRing<T> {
     /// The slot of `items[0]`.
@@ -38,13 +37,13 @@ impl<T> SlotRing<T> {
         self.items.get_mut(index)?.as_mut()
     }
 
-    /// The highest slot that holds something.
+    /// Returns the highest occupied slot.
     pub(crate) fn last(&self) -> Option<Slot> {
         let last = self.items.len().checked_sub(1)?;
         Some(self.first.plus(last as u64))
     }
 
-    /// Puts an item in a slot; returns what was there.
+    /// Inserts an item and returns the one it replaces.
     pub(crate) fn insert(&mut self, slot: Slot, item: T) -> Option<T> {
         if self.items.is_empty() {
             self.first = slot;
@@ -62,7 +61,7 @@ impl<T> SlotRing<T> {
         old
     }
 
-    /// Takes the item out of a slot.
+    /// Removes and returns a slot's item.
     pub(crate) fn remove(&mut self, slot: Slot) -> Option<T> {
         let index = self.index(slot)?;
         let item = self.items.get_mut(index)?.take()?;
@@ -87,7 +86,7 @@ impl<T> SlotRing<T> {
         self.count = 0;
     }
 
-    /// Items at or above `from`, in rising order of slots.
+    /// Iterates over the items from `from` on, in slot order.
     pub(crate) fn iter_from(&self, from: Slot) -> impl Iterator<Item = (Slot, &T)> {
         let skip = from.distance_from(self.first) as usize;
         self.items.iter().enumerate().skip(skip).filter_map(move |(index, item)| {

@@ -1,12 +1,15 @@
-//! Which requests are applied: the table of sessions (the book's Idempotent Receiver).
+//! The session table, which makes retried commands apply at most once.
 //!
-//! Owns: [`SessionTable`], part of the replicated state: whoever applies the log keeps one, feeds it
-//! every command of a session in the order of the log, and applies what it says. Knows no clients,
-//! no state machine, no time but that of batches.
-//! Invariants: (1) verdicts are a function of the log alone; (2) replies that are kept take no part
-//! in them; (3) everything is bounded by [`Bounds`], which all replicas share; (4) the work for
-//! a command is logarithmic in the number of sessions, and constant where requests come in order.
-//! Source: protocol.md §13; Ongaro, "Consensus: Bridging Theory and Practice", §6.3.
+//! The table is part of the replicated state. The code that applies the log passes it every session
+//! command in log order and follows its [`Verdict`]. Its only clock is that of the batches. See
+//! protocol.md §13 and Ongaro, "Consensus: Bridging Theory and Practice", §6.3.
+//!
+//! # Invariants
+//!
+//! - Verdicts depend only on the log, never on which replies are cached.
+//! - All memory use is limited by [`Bounds`], which is the same on every replica.
+//! - The work per command is logarithmic in the number of sessions, and constant within a session
+//!   whose requests arrive in order.
 
 mod bytes;
 mod reply;
@@ -19,20 +22,22 @@ use self::reply::Replies;
 use self::requests::Requests;
 use crate::ids::{LogClock, RequestNumber, SessionId, SessionTtl};
 
-/// How much a table remembers. All replicas of a cluster must have the same, as verdicts depend on the
-/// first two; so these are constants of a release, [`Bounds::default`], and not settings.
+/// The limits of a session table.
+///
+/// Verdicts depend on the first two, so they must match on all replicas. [`Bounds::default`] is
+/// therefore fixed for a release and not configurable.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Bounds {
-    /// Sessions at once. One more, and the least recently used one expires. Default 4,096.
+    /// Maximum open sessions. Opening another expires the least recently used. Default 4,096.
     pub sessions_max: usize,
-    /// Runs of consecutive numbers that were applied and are not acknowledged, in one session. A
-    /// request that would begin one more is refused. Default 4,096.
+    /// Maximum runs of consecutive applied, unacknowledged request numbers per session. A request
+    /// that would start another run is refused. Default 4,096.
     pub runs_max: usize,
-    /// Replies kept in one session. Default 65,536.
+    /// Maximum cached replies per session. Default 65,536.
     pub replies_max: usize,
-    /// Bytes of replies kept in one session, the table's own for each included. Default 8 MiB.
+    /// Maximum bytes of cached replies per session, including overhead. Default 8 MiB.
     pub reply_bytes_max: usize,
-    /// Bytes of replies kept in all sessions. Default 64 MiB.
+    /// Maximum bytes of cached replies in all sessions. Default 64 MiB.
     pub table_bytes_max: usize,
 }
 
@@ -48,27 +53,25 @@ impl Default for Bounds {
     }
 }
 
-/// What becomes of a request in the log.
+/// The table's decision on a request in the log.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Verdict {
-    /// It is to be applied: it is here for the first time.
+    /// Apply it: this is its first occurrence.
     Apply,
-    /// It was applied before, and is not again. [`SessionTable::reply`] may still have the reply.
+    /// Skip it: it was already applied. [`SessionTable::reply`] may still have the reply.
     Repeated,
-    /// It is not applied: its session has acknowledged its number. Whether it was before is not
-    /// remembered.
+    /// Skip it: the client has acknowledged its number. Whether it was applied is no longer known.
     Stale,
-    /// It is not applied: its session never was, has ended, or has expired.
+    /// Skip it: its session never existed, was closed or has expired.
     NoSession,
-    /// It is not applied, and was not before: the session has too many gaps between the numbers that
-    /// were applied, [`Bounds::runs_max`].
+    /// Skip it: it was never applied, but the session already has [`Bounds::runs_max`] runs.
     Crowded,
 }
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct Session {
     ttl: SessionTtl,
-    /// The table's clock at its last use.
+    /// The table's clock at the session's last use.
     used_at: LogClock,
     /// Orders sessions by their last use.
     used: u64,
@@ -77,28 +80,28 @@ struct Session {
 }
 
 impl Session {
-    /// The last reading of the clock at which it is still known.
+    /// Returns the last clock reading at which the session is still valid.
     fn lasts_until(&self) -> LogClock {
         LogClock::from_millis(self.used_at.millis().saturating_add(self.ttl.millis()))
     }
 }
 
-/// The sessions of a cluster after some slot.
+/// The sessions of a cluster as of some slot.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct SessionTable {
     bounds: Bounds,
-    /// The highest clock of a batch so far.
+    /// The highest batch clock so far.
     clock: LogClock,
-    /// No session expires before the clock is above this.
+    /// No session expires until the clock exceeds this.
     due: LogClock,
     uses: u64,
     sessions: BTreeMap<SessionId, Session>,
-    /// Of replies that are kept.
+    /// Total bytes of cached replies.
     reply_bytes: usize,
 }
 
 impl SessionTable {
-    /// A table before the first slot.
+    /// Creates an empty table.
     pub fn new(bounds: Bounds) -> Self {
         Self {
             bounds,
@@ -110,43 +113,42 @@ impl SessionTable {
         }
     }
 
-    /// How much it remembers.
+    /// Returns the table's limits.
     pub fn bounds(&self) -> Bounds {
         self.bounds
     }
 
-    /// How many sessions are known.
+    /// Returns the number of open sessions.
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether no session is known.
+    /// Returns whether there are no open sessions.
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// Whether this session is known.
+    /// Returns whether this session is open.
     pub fn contains(&self, session: SessionId) -> bool {
         self.sessions.contains_key(&session)
     }
 
-    /// The sessions that are known, in rising order.
+    /// Returns the ids of the open sessions in ascending order.
     pub fn ids(&self) -> impl Iterator<Item = SessionId> {
         self.sessions.keys().copied()
     }
 
-    /// The highest clock of a batch so far.
+    /// Returns the highest batch clock so far.
     pub fn clock(&self) -> LogClock {
         self.clock
     }
 
-    /// The bytes of the replies that are kept.
+    /// Returns the total bytes of cached replies.
     pub fn reply_bytes(&self) -> usize {
         self.reply_bytes
     }
 
-    /// The next batch of the log is applied, of which this is the clock. Returns how many sessions
-    /// expire by it. Rule S4.
+    /// Advances to the clock of the next batch and returns how many sessions expired. Rule S4.
     pub fn begin(&mut self, clock: LogClock) -> usize {
         self.clock = self.clock.max(clock);
         if self.clock <= self.due {
@@ -165,8 +167,8 @@ impl SessionTable {
         before - self.sessions.len()
     }
 
-    /// Opens a session, empty. One that is known already stays as it is, used once more. Returns
-    /// which session had to give way.
+    /// Opens a session, or refreshes it if it is already open. Returns the session that was evicted
+    /// to make space, if any.
     pub fn open(&mut self, session: SessionId, ttl: SessionTtl) -> Option<SessionId> {
         self.uses += 1;
         if let Some(known) = self.sessions.get_mut(&session) {
@@ -191,14 +193,14 @@ impl SessionTable {
         gone
     }
 
-    /// Ends a session, with everything that is remembered of it.
+    /// Closes a session and drops its state.
     pub fn close(&mut self, session: SessionId) {
         if let Some(closed) = self.sessions.remove(&session) {
             self.reply_bytes -= closed.replies.bytes();
         }
     }
 
-    /// What becomes of a request, which is remembered. Rules S1 to S3.
+    /// Decides whether to apply a request, and records it if so. Rules S1 to S3.
     pub fn decide(
         &mut self,
         session: SessionId,
@@ -216,9 +218,9 @@ impl SessionTable {
         known.requests.decide(request, self.bounds.runs_max)
     }
 
-    /// Keeps the reply of a request that was applied, as far as there is room: old ones give way.
+    /// Caches the reply to an applied request, evicting older replies to stay within the limits.
     pub fn keep(&mut self, session: SessionId, request: RequestNumber, reply: &[u8]) {
-        // The session may have ended in the same batch, and the request been acknowledged.
+        // The same batch may have closed the session or acknowledged the request.
         let Some(known) = self.sessions.get_mut(&session) else { return };
         if request < known.requests.acknowledged_below() {
             return;
@@ -235,12 +237,12 @@ impl SessionTable {
         }
     }
 
-    /// The reply of a request, if it is kept.
+    /// Returns the cached reply to a request.
     pub fn reply(&self, session: SessionId, request: RequestNumber) -> Option<&[u8]> {
         self.sessions.get(&session)?.replies.get(request)
     }
 
-    /// The same table without its replies: all on which verdicts depend.
+    /// Drops all cached replies, leaving only the state that verdicts depend on.
     #[must_use]
     pub fn without_replies(mut self) -> Self {
         for session in self.sessions.values_mut() {

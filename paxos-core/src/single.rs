@@ -1,14 +1,14 @@
-//! Paxos for one value, and for a register that changes: what the log is made of, by itself.
+//! Single-decree Paxos, and a compare-and-set register built on it.
 //!
-//! For learning, and for the few places that need one agreed value and no log. Owns the messages;
-//! [`Acceptor`], [`Proposer`] and [`Register`] are in modules of their own. Sans-IO like the rest:
-//! messages go in, messages come out, and what has to be durable first is a type (`gate`).
-//! The acceptor obeys the very rules of the log's acceptor, from the same code.
+//! Use it to learn the algorithm, or to agree on one value without a log. Like the rest of the
+//! crate it is sans-IO, and [`Gated`] enforces write-before-send. [`Acceptor`] shares its rules and
+//! their code with the log's acceptor.
 //!
-//! Not here: time. Who retries, and when, is the caller's choice; two that outbid each other should
-//! wait random times. Nor learners: a proposer that sees its value chosen tells whom it likes.
+//! There are no timers: the caller decides when to retry, and competing proposers should back off
+//! for random times. There are no learners either: a proposer that sees a value chosen informs
+//! whichever replicas it wants.
 //!
-//! # A walk through it
+//! # Example
 //!
 //! ```
 //! use paxos_core::ids::ReplicaId;
@@ -20,12 +20,12 @@
 //! let membership = Membership::voters_only(ids).unwrap();
 //! let mut alice = Proposer::new(ids[0], membership.clone(), "alice");
 //!
-//! // Phase 1. The ballot is written before anybody hears of it: no life uses it twice.
+//! // Phase 1. The ballot is persisted before it is sent, so a restart never reuses it.
 //! let (write, gated) = alice.prepare();
-//! assert_eq!(write.state().to_string(), "1.1"); // what to keep on the disk
+//! assert_eq!(write.state().to_string(), "1.1"); // the state to persist
 //! let prepare = gated.open(&write.into_durable()).unwrap();
 //!
-//! // Two of three promise. Each writes its promise, and only then is there a message to send.
+//! // Two of three acceptors promise. Each persists its promise before it can send it.
 //! let mut accept = None;
 //! for (id, acceptor) in ids.into_iter().zip(&mut acceptors).take(2) {
 //!     let Answer::Written(write, gated) = acceptor.prepare(prepare) else { panic!("refused") };
@@ -34,14 +34,14 @@
 //!     accept = alice.on_promise(id, promise);
 //! }
 //!
-//! // Phase 2. A prepare quorum has promised and named no value: alice may propose her own. The first
-//! // acceptor takes it, and then alice is gone.
+//! // Phase 2. No promise reported a vote, so alice proposes her own value. Only the first
+//! // acceptor accepts it before alice crashes.
 //! let accept = accept.expect("two of three are a quorum");
 //! assert_eq!(accept.value, "alice");
 //! let Answer::Written(write, _) = acceptors[0].accept(accept) else { panic!("refused") };
 //! drop(write.into_durable());
 //!
-//! // Another proposer, for whom the first acceptor is in the quorum, finds the value and adopts it.
+//! // Bob's quorum includes the first acceptor, so he finds alice's value and adopts it.
 //! let mut bob = Proposer::new(ids[1], membership, "bob");
 //! let (mut accept, mut chosen) = (None, None);
 //! for attempt in 0..2 {
@@ -57,7 +57,7 @@
 //!         }
 //!     }
 //! }
-//! let accept = accept.expect("the second attempt is above all that bob heard of");
+//! let accept = accept.expect("the second attempt is above every ballot bob has seen");
 //! assert_eq!(accept.value, "alice", "bob's own value is never proposed");
 //! for (id, acceptor) in ids.into_iter().zip(&mut acceptors).skip(1) {
 //!     let Answer::Written(write, gated) = acceptor.accept(accept) else { panic!("refused") };
@@ -67,23 +67,23 @@
 //! assert_eq!(chosen, Some("alice"));
 //! ```
 //!
-//! # Early messages do not compile
+//! # Sending early does not compile
 //!
-//! A promise cannot be taken out of its gate without a proof:
+//! A promise cannot be taken out of [`Gated`] without a durability proof:
 //!
 //! ```compile_fail,E0616
 //! use paxos_core::single::{Gated, Promise};
 //! fn early(gated: Gated<Promise<u8>>) -> Promise<u8> { gated.message }
 //! ```
 //!
-//! a proof cannot be made from nothing:
+//! A proof cannot be forged:
 //!
 //! ```compile_fail,E0451
 //! let id = paxos_core::ids::ReplicaId::new(1);
 //! let _ = paxos_core::single::Durable { writer: id, number: 1 };
 //! ```
 //!
-//! nor a write be proved twice:
+//! A write cannot be proved twice:
 //!
 //! ```compile_fail,E0382
 //! fn twice(write: paxos_core::single::Write<u8>) {
@@ -92,8 +92,8 @@
 //! }
 //! ```
 //!
-//! Source: protocol.md §1; Lamport, "The Part-Time Parliament" (the Synod); Rystsov, "`CASPaxos`" (the
-//! register).
+//! See protocol.md §1; Lamport, "The Part-Time Parliament" (the Synod); and Rystsov, "`CASPaxos`"
+//! (the register).
 
 mod acceptor;
 mod gate;
@@ -107,14 +107,14 @@ pub use register::Register;
 
 use crate::ballot::Ballot;
 
-/// Phase 1a: asks to accept nothing below this ballot.
+/// Phase 1a: asks for a promise to accept nothing below this ballot.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Prepare {
-    /// The ballot, which nobody has used before.
+    /// A ballot that was never used before.
     pub ballot: Ballot,
 }
 
-/// Phase 1b: nothing below this ballot will be accepted here.
+/// Phase 1b: the sender will accept nothing below this ballot.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Promise<V> {
     /// The ballot that is promised.
@@ -128,21 +128,21 @@ pub struct Promise<V> {
 pub struct Accept<V> {
     /// The ballot that a prepare quorum has promised.
     pub ballot: Ballot,
-    /// The one value that is proposed at it.
+    /// The only value proposed at this ballot.
     pub value: V,
 }
 
-/// Phase 2b: the value of this ballot is accepted here.
+/// Phase 2b: the sender accepted this ballot's value.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Accepted {
     /// The ballot.
     pub ballot: Ballot,
 }
 
-/// A higher ballot is promised, or this one was used for another value.
+/// A refusal: a higher ballot is promised, or this ballot was used for another value.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Reject {
-    /// The ballot that was asked for.
+    /// The refused ballot.
     pub refused: Ballot,
     /// The ballot that is promised.
     pub promised: Ballot,

@@ -1,10 +1,14 @@
-//! Snapshots: a state at a slot, in place of the log up to there (the book's Low-Water Mark).
+//! Snapshot metadata and image digests.
 //!
-//! Owns: [`SnapshotMeta`], what is known of an image without reading it, and [`ImageHasher`]. Knows no
-//! files, no state machine and no peers; the port that keeps images is [`crate::port::SnapshotStore`].
-//! Invariants: an image includes every slot up to its own and none above; images of one slot are equal
-//! byte by byte on all replicas that applied the same log, so length and digest name one.
-//! Source: protocol.md §14; Ongaro, "Consensus: Bridging Theory and Practice", §5.
+//! A snapshot replaces the log up to its slot. Its bytes, the *image*, are kept by a
+//! [`crate::port::SnapshotStore`]. See protocol.md §14 and Ongaro, "Consensus: Bridging Theory and
+//! Practice", §5.
+//!
+//! # Invariants
+//!
+//! - An image includes every slot up to its own and none above.
+//! - Replicas that applied the same log produce identical images of a slot, so length and digest
+//!   identify an image.
 
 use core::fmt;
 use core::hash::Hasher;
@@ -13,7 +17,7 @@ use crate::digest::Digest;
 use crate::ids::{Epoch, GroupId, LogClock, Slot};
 use crate::membership::Membership;
 
-/// 128 bits of an image's bytes: tells two images apart, and is no defence against malice.
+/// A 128-bit digest of a snapshot image. Not cryptographic.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct ImageDigest(pub u128);
 
@@ -23,22 +27,22 @@ impl fmt::Display for ImageDigest {
     }
 }
 
-/// Digests an image piece by piece, wherever it is cut.
+/// Computes an [`ImageDigest`] incrementally. The result does not depend on how the input is split.
 #[derive(Clone, Debug)]
 pub struct ImageHasher {
     digest: Digest,
-    /// The last bytes that do not fill a word yet.
+    /// Trailing bytes that do not yet fill a word.
     rest: [u8; 8],
     bytes: u64,
 }
 
 impl ImageHasher {
-    /// Of nothing yet.
+    /// Creates a hasher with no input.
     pub const fn new() -> Self {
         Self { digest: Digest::new(), rest: [0; 8], bytes: 0 }
     }
 
-    /// Takes the next bytes in.
+    /// Hashes the next bytes.
     pub fn update(&mut self, mut bytes: &[u8]) {
         let held = (self.bytes % 8) as usize;
         self.bytes += bytes.len() as u64;
@@ -56,17 +60,17 @@ impl ImageHasher {
         self.rest[..bytes.len() - whole].copy_from_slice(&bytes[whole..]);
     }
 
-    /// How many bytes were taken in.
+    /// Returns the number of bytes hashed.
     pub const fn len(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether nothing was taken in.
+    /// Returns whether no bytes have been hashed.
     pub const fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// The digest of all that was taken in.
+    /// Returns the digest of all bytes so far.
     pub fn finish(&self) -> ImageDigest {
         let mut digest = self.digest;
         let held = (self.bytes % 8) as usize;
@@ -84,37 +88,37 @@ impl Default for ImageHasher {
     }
 }
 
-/// A membership, and the first slot that it governs.
+/// A membership and the first slot for which it is in effect.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct EffectiveMembership {
     /// The first slot.
     pub from: Slot,
-    /// Who votes there and after it, until another one governs.
+    /// The membership, in effect until the next one takes over.
     pub membership: Membership,
 }
 
-/// What a snapshot is, without its image.
+/// The metadata of a snapshot.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct SnapshotMeta {
     /// The replicated log.
     pub group: GroupId,
-    /// The last slot that it includes.
+    /// The last slot included.
     pub slot: Slot,
-    /// The highest clock of a batch in those slots (V1).
+    /// The highest batch clock in the included slots (V1).
     pub clock: LogClock,
-    /// Who governs the slots above, in rising order: those whose memberships stand in slots that it
-    /// includes. Never empty; the first one governs the slot after `slot`.
+    /// The memberships that were chosen up to `slot` and are in effect above it, oldest first.
+    /// Never empty: the first covers the slot after `slot`.
     pub governs: Vec<EffectiveMembership>,
-    /// How many bytes its image has.
+    /// The length of the image.
     pub bytes: u64,
-    /// The digest of its image.
+    /// The digest of the image.
     pub digest: ImageDigest,
 }
 
 impl SnapshotMeta {
-    /// The epoch of the newest membership in it.
+    /// Returns the epoch of the snapshot's newest membership.
     pub fn epoch(&self) -> Epoch {
-        let newest = self.governs.last().expect("somebody governs every slot");
+        let newest = self.governs.last().expect("every slot has a membership");
         newest.membership.epoch()
     }
 }

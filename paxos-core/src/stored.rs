@@ -1,7 +1,7 @@
-//! What a storage remembers and gives back: the data that crosses the storage port.
+//! The plain data types that a [`crate::port::Storage`] takes and returns.
 //!
-//! Owns: [`Format`], [`Recovered`], [`LoadRange`], [`Loaded`]. Plain data; the port itself, which
-//! no protocol module imports, is [`crate::port::Storage`].
+//! They are separate from `port` so that protocol modules can use them without importing the
+//! traits.
 
 use crate::ballot::Ballot;
 use crate::ids::{ClusterId, GroupId, Incarnation, LogClock, ReplicaId, Slot};
@@ -9,25 +9,25 @@ use crate::membership::Membership;
 use crate::snapshot::{EffectiveMembership, SnapshotMeta};
 use crate::value::Value;
 
-/// What an explicit act of formatting writes into an empty directory.
+/// The identity written into an empty directory when it is formatted.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Format {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The replicated log within it.
+    /// The replicated log within the cluster.
     pub group: GroupId,
-    /// The replica whose directory it becomes.
+    /// The replica that owns the directory.
     pub replica: ReplicaId,
-    /// The first membership of the cluster.
+    /// The cluster's initial membership or, for a joining replica, the one that adds it.
     pub membership: Membership,
 }
 
-/// Whether a directory was used before.
+/// Whether a directory was started before.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Start {
     /// It was formatted and never started.
     First,
-    /// An earlier life left something, or at least counted itself.
+    /// It was started before, even if it holds no data.
     Again,
 }
 
@@ -36,20 +36,20 @@ pub enum Start {
 pub struct RecoveredVote {
     /// The slot.
     pub slot: Slot,
-    /// The ballot of the last [`crate::durable::Write::Accepted`] for it.
+    /// The ballot of the slot's last [`crate::durable::Write::Accepted`].
     pub ballot: Ballot,
-    /// The value accepted then.
+    /// The value accepted at that ballot.
     pub value: Value,
 }
 
-/// What storage remembers of one group, with a new incarnation that is durable already.
+/// The stored state of one group, with a new incarnation that is already durable.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Recovered {
-    /// What the directory was formatted with.
+    /// The identity that the directory was formatted with.
     pub format: Format,
-    /// Whether this is the first life.
+    /// Whether this is the first start.
     pub start: Start,
-    /// This life. Its boot counter is one above that of the last.
+    /// The new incarnation. Its boot counter is one above the previous one.
     pub incarnation: Incarnation,
     /// The highest ballot of any promise or vote.
     pub promised: Option<Ballot>,
@@ -57,28 +57,27 @@ pub struct Recovered {
     pub committed: Slot,
     /// Every slot up to this one was trimmed.
     pub trimmed: Slot,
-    /// The votes above `committed`, in rising order of slots.
+    /// The votes above `committed`, in slot order.
     pub votes: Vec<RecoveredVote>,
-    /// The values recorded as chosen above `committed`, in rising order of slots.
+    /// The values recorded as chosen above `committed`, in slot order.
     pub chosen: Vec<(Slot, Value)>,
-    /// The slots above `trimmed` of which damage took what was recorded, or may have been, and nothing was
-    /// recorded later; in rising order. Up to `committed` it is the chosen value, above that a vote at a
-    /// ballot up to `promised`.
+    /// The slots above `trimmed` whose latest record was, or may have been, lost to damage, in
+    /// ascending order. Up to `committed`, the chosen value is lost. Above it, a vote at a ballot
+    /// up to `promised` is lost.
     pub lost: Vec<Slot>,
     /// The highest clock of any batch in the log.
     pub clock: LogClock,
-    /// The newest life seen of each peer, in rising order of peers.
+    /// The newest known incarnation of each peer, in ascending order of id.
     pub peers: Vec<(ReplicaId, Incarnation)>,
-    /// Who governs the log beside the membership in `format`: what [`crate::durable::Write::Governs`]
-    /// recorded, in rising order of slots. Those that a later one replaced by the slot after the
-    /// trimmed prefix may be missing.
+    /// The memberships recorded by [`crate::durable::Write::Governs`], in slot order. Those that
+    /// cover only trimmed slots may be omitted.
     pub governs: Vec<EffectiveMembership>,
-    /// The newest snapshot. Whatever the log lacks up to its slot is in it.
+    /// The newest snapshot. It covers any slots up to its own that the log lacks.
     pub snapshot: Option<SnapshotMeta>,
 }
 
 impl Recovered {
-    /// What a directory gives that was formatted and holds nothing else yet.
+    /// Returns the state of a newly formatted directory.
     pub fn formatted(format: Format, incarnation: Incarnation) -> Self {
         Self {
             format,
@@ -107,16 +106,16 @@ pub struct LoadRange {
     pub from: Slot,
     /// The last slot wanted.
     pub through: Slot,
-    /// Stop before the values exceed this many bytes, but not before the first one.
+    /// The maximum bytes of values to return. The first value is returned even if it is larger.
     pub bytes_max: usize,
 }
 
 /// Values read back.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Loaded {
-    /// The values of consecutive slots from the first one wanted; empty where that one is gone or lost,
-    /// or was never written here.
+    /// The values of consecutive slots, starting at the first one requested. Empty if that slot was
+    /// trimmed, lost or never written.
     pub values: Vec<Value>,
-    /// Every slot up to this one was trimmed. Where the first one wanted is lost, at least that one.
+    /// The last trimmed slot. If the first requested slot is lost, at least that slot.
     pub trimmed: Slot,
 }

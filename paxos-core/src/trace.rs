@@ -1,13 +1,16 @@
-//! What happens at a replica, in one vocabulary: for people, as JSON, and to compare two runs.
+//! Trace events, for reading, for JSON export and for comparing runs.
 //!
-//! Owns: [`Event`], its words (`Display`) and its line of JSON ([`Event::write_json`]; the schema is
-//! docs/formats/traces.md). The simulator and the host fill it in from what goes through their hands; no
-//! protocol module knows of it.
-//! Invariants: an event is a copy and changes nothing; a message is kept as the bytes that
-//! travelled, and is put into words only when somebody reads it; no payload of a command stands in
-//! the JSON, only its length and a digest.
-//! Source: the trace of `TigerBeetle`'s simulator; the lines that trace validation reads
-//! (Cirstea, Kuppe, Loillier, Merz, "Validating Traces of Distributed Programs Against TLA+").
+//! The simulator and the host create an [`Event`] for each input and output of a replica; the
+//! protocol modules do not use them. An event prints as one line of text (`Display`) or of JSON
+//! ([`Event::write_json`], with the schema in docs/formats/traces.md). The design follows
+//! `TigerBeetle`'s simulator and Cirstea, Kuppe, Loillier, Merz, "Validating Traces of Distributed
+//! Programs Against TLA+".
+//!
+//! # Invariants
+//!
+//! - Recording an event never changes behaviour.
+//! - A message is kept as it was sent, and is formatted only on demand.
+//! - The JSON never contains a command's payload, only its length and digest.
 
 mod json;
 mod text;
@@ -28,26 +31,26 @@ use crate::message::Message;
 use crate::output::{Halt, NotProposed, QuorumReadLoss, Role};
 use crate::value::Value;
 
-/// Bytes on their way, with their digest, which stands for them wherever many are told apart.
+/// The shared bytes of a packet. They hash as a cached digest.
 #[derive(Clone, Debug)]
 pub struct PacketBytes(Arc<Contents>);
 
 #[derive(Debug)]
 struct Contents {
     bytes: Bytes,
-    /// Of the bytes, once somebody has asked for it.
+    /// The digest of the bytes, computed on first use.
     digest: OnceLock<u128>,
-    /// What they say, if they are a message of the protocol: one to several is decoded once.
+    /// The decoded protocol message, if the bytes are one. A broadcast is decoded only once.
     message: Option<Message>,
 }
 
 impl PacketBytes {
-    /// These bytes, which nobody reads on their way.
+    /// Wraps bytes without decoding them.
     pub fn new(bytes: Bytes) -> Self {
         Self(Arc::new(Contents { bytes, digest: OnceLock::new(), message: None }))
     }
 
-    /// The bytes.
+    /// Returns the bytes.
     pub fn bytes(&self) -> &Bytes {
         &self.0.bytes
     }
@@ -64,37 +67,37 @@ impl Hash for PacketBytes {
     }
 }
 
-/// A message on its way.
+/// A message in transit.
 #[derive(Clone, Debug, Hash)]
 pub enum Packet {
-    /// As bytes, and as what they say.
+    /// A protocol message, both encoded and decoded.
     Encoded(PacketBytes),
-    /// As it is, where nobody asks for its bytes.
+    /// A protocol message that was never encoded.
     Shared(Arc<Message>),
-    /// Between hosts, and no message of the protocol.
+    /// A host-to-host frame.
     Host(PacketBytes),
-    /// Between hosts too, on the channel of snapshots.
+    /// A frame on the snapshot channel.
     Snapshot(PacketBytes),
 }
 
 impl Packet {
-    /// A message as these bytes.
+    /// Creates a packet from an encoded message.
     ///
     /// # Panics
     ///
-    /// If they are none that a replica encoded.
+    /// Panics if the bytes are not a valid message.
     pub fn encoded(bytes: Bytes) -> Self {
         let message = codec::decode(&bytes);
-        Self::from_parts(bytes, message.expect("what one replica encodes every replica decodes"))
+        Self::from_parts(bytes, message.expect("an encoded message decodes"))
     }
 
-    /// The same of bytes that are known to say this.
+    /// Creates a packet from a message and its encoding.
     pub(crate) fn from_parts(bytes: Bytes, message: Message) -> Self {
         let message = Some(message);
         Self::Encoded(PacketBytes(Arc::new(Contents { bytes, digest: OnceLock::new(), message })))
     }
 
-    /// The message in it; none in what hosts say to each other.
+    /// Returns the protocol message, or `None` for host and snapshot frames.
     pub fn message(&self) -> Option<&Message> {
         match self {
             Self::Encoded(sealed) => sealed.0.message.as_ref(),
@@ -104,29 +107,29 @@ impl Packet {
     }
 }
 
-/// What became of a message when it left.
+/// The network's handling of a sent message.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Delivery {
-    /// It is on its way.
+    /// It is in transit.
     Sent,
-    /// It is on its way, and will arrive twice.
+    /// It is in transit and will arrive twice.
     Twice,
-    /// It is lost.
+    /// It was lost.
     Lost,
-    /// The way to the receiver is cut.
+    /// The link to the receiver is cut.
     Cut,
-    /// A script keeps it until it says otherwise.
+    /// A script holds it for later release.
     Held,
-    /// The transport had no room for it.
+    /// The transport's queue was full.
     Full,
 }
 
 impl Delivery {
-    /// Every way to fare.
+    /// All variants.
     pub const ALL: [Self; 6] =
         [Self::Sent, Self::Twice, Self::Lost, Self::Cut, Self::Held, Self::Full];
 
-    /// Its name.
+    /// Returns the name used in traces.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Sent => "sent",
@@ -139,86 +142,86 @@ impl Delivery {
     }
 }
 
-/// One thing that happened at a replica, or to the cluster.
+/// An event at one replica or in the whole cluster.
 #[derive(Clone, Debug, Hash)]
 #[non_exhaustive]
 pub enum Event {
     /// A replica started.
     Started {
-        /// The life that began.
+        /// The new incarnation.
         incarnation: Incarnation,
-        /// What its state machine holds.
+        /// The last slot in its state machine.
         applied: Slot,
     },
-    /// A replica lost its power.
+    /// A replica lost power.
     Crashed {
-        /// How many facts were not proved.
+        /// The number of records that were not yet durable.
         unproved: usize,
     },
-    /// The process stands still.
+    /// The process was paused.
     Paused {
-        /// Until then.
+        /// The time at which it resumes.
         until: Time,
     },
-    /// A message left.
+    /// A message was sent.
     Sent {
-        /// For whom.
+        /// The receiver.
         to: ReplicaId,
-        /// What became of it.
+        /// The network's handling of the message.
         delivery: Delivery,
         /// The message.
         packet: Packet,
     },
     /// A message arrived.
     Received {
-        /// From whom.
+        /// The sender.
         from: ReplicaId,
         /// The message.
         packet: Packet,
     },
-    /// A batch of facts was given to the disk.
+    /// A write batch was given to the disk.
     Persist {
-        /// Its number.
+        /// The batch's number.
         sequence: WriteSequence,
-        /// The facts.
+        /// The records.
         writes: Vec<Write>,
     },
-    /// The disk proved every batch up to this one.
+    /// Every batch up to this one became durable.
     Durable {
         /// The last batch.
         through: WriteSequence,
     },
     /// A timer was due.
     Timeout,
-    /// A value was handed to the state machine.
+    /// A value was delivered to the state machine.
     Apply {
         /// The slot.
         slot: Slot,
         /// The value.
         value: Value,
     },
-    /// The state machine said what it holds.
+    /// The state machine reported its progress.
     Applied {
-        /// The last slot.
+        /// The last applied slot.
         through: Slot,
     },
     /// Commands were proposed.
     Proposed {
-        /// In this slot.
+        /// The slot.
         slot: Slot,
-        /// Under this ballot.
+        /// The ballot.
         ballot: Ballot,
     },
     /// Commands were refused.
     NotProposed {
-        /// Why.
+        /// The reason.
         reason: NotProposed,
     },
-    /// The replica leads, follows or campaigns since this moment.
+    /// The replica's role or leader changed.
     Role {
-        /// What it does.
+        /// The role.
         role: Role,
-        /// The ballot of the leader that it is or follows.
+        /// The ballot of the current leader, which may be this replica.
         leader: Option<Ballot>,
     },
     /// The committed prefix grew.
@@ -226,29 +229,28 @@ pub enum Event {
         /// Its last slot.
         through: Slot,
     },
-    /// The observer saw that an accept quorum durably voted for a value: nobody in the cluster
-    /// knows it yet.
+    /// The simulator saw an accept quorum durably vote for a value. No replica knows this yet.
     Chosen {
         /// The slot.
         slot: Slot,
-        /// At this ballot first.
+        /// The first ballot at which it was chosen.
         ballot: Ballot,
         /// The value.
         value: Value,
     },
-    /// The log is read.
+    /// A log read started.
     Load {
-        /// From this slot on.
+        /// The first slot.
         from: Slot,
-        /// Up to this one.
+        /// The last slot.
         through: Slot,
     },
-    /// The log was read.
+    /// A log read completed.
     Loaded {
-        /// How many values it gave.
+        /// The number of values returned.
         values: usize,
     },
-    /// A read waits for its read point.
+    /// A read index was requested.
     ReadAsked {
         /// Its ticket.
         ticket: u64,
@@ -257,64 +259,64 @@ pub enum Event {
     ReadsReady {
         /// The last ticket.
         through: u64,
-        /// From a state that has applied this slot.
+        /// The read index.
         point: Slot,
     },
-    /// Reads are given up.
+    /// Reads failed.
     ReadsLost {
         /// The last ticket.
         through: u64,
     },
-    /// A read waits for what a prepare quorum knows.
+    /// A quorum read was requested.
     QuorumReadAsked {
-        /// Its ticket, of those of quorum reads.
+        /// Its quorum read ticket.
         ticket: u64,
     },
-    /// Such reads may be answered.
+    /// Quorum reads may be answered.
     QuorumReadsReady {
         /// The last ticket.
         through: u64,
-        /// From a state that has applied this slot.
+        /// The read index.
         point: Slot,
     },
-    /// Such reads are given up.
+    /// Quorum reads failed.
     QuorumReadsLost {
         /// The last ticket.
         through: u64,
-        /// Why.
+        /// The reason.
         reason: QuorumReadLoss,
     },
-    /// What the replica lacks is gone from its peers' logs.
+    /// The replica needs a snapshot because its peers trimmed slots that it lacks.
     SnapshotWanted {
-        /// The one that is to give a snapshot.
+        /// The peer to ask.
         from: ReplicaId,
         /// The committed prefix.
         above: Slot,
     },
-    /// A snapshot is durable here.
+    /// A snapshot became durable.
     SnapshotKept {
         /// Its slot.
         slot: Slot,
     },
-    /// A snapshot took the place of the log up to its slot.
+    /// A snapshot was installed.
     Installed {
         /// Its slot.
         slot: Slot,
     },
-    /// The replica stopped for good.
+    /// The replica stopped permanently.
     Halted {
-        /// Why.
+        /// The reason.
         reason: Halt,
     },
-    /// The network, or all of the cluster, changed.
+    /// The network or the whole cluster changed.
     Note {
-        /// How, in words.
+        /// A description of the change.
         text: String,
     },
 }
 
 impl Event {
-    /// The message that left or arrived.
+    /// Returns the packet of a `Sent` or `Received` event.
     pub fn packet(&self) -> Option<&Packet> {
         match self {
             Self::Sent { packet, .. } | Self::Received { packet, .. } => Some(packet),
@@ -347,7 +349,7 @@ impl Event {
         }
     }
 
-    /// Its name, as in docs/formats/traces.md.
+    /// Returns the event's name, as listed in docs/formats/traces.md.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Started { .. } => "started",

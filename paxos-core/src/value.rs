@@ -199,7 +199,7 @@ impl Batch {
     ///
     /// Panics if `commands` is empty. Use [`Value::Noop`] for an empty slot.
     pub fn new(clock: LogClock, commands: Vec<Command>) -> Self {
-        assert!(!commands.is_empty(), "a batch holds at least one command");
+        assert!(!commands.is_empty(), "a batch must hold at least one command");
         let encoded_len =
             encode::BATCH_HEADER_LEN + commands.iter().map(Command::encoded_len).sum::<usize>();
         Self(Arc::new(BatchBody { clock, commands, encoded_len, memo: Memo::default() }))

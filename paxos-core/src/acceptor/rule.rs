@@ -1,19 +1,22 @@
-//! The acceptor's rules for one slot (Paxos, phases 1b and 2b).
+//! The acceptor's rules for one slot (Paxos phases 1b and 2b).
 //!
-//! Owns what a promise and a vote permit. The acceptor of the log and that of a single value
-//! ([`crate::single`]) are these, with more or fewer votes kept.
-//! Invariants: the promise never goes back (A1); no vote is below it (A2); at one ballot there is
-//! one value (A3).
-//! Source: protocol.md §7; Lamport, "Paxos Made Simple", §2.2.
+//! The log's acceptor and the single-value acceptor ([`crate::single`]) both use these functions.
+//! See protocol.md §7 and Lamport, "Paxos Made Simple", §2.2.
+//!
+//! # Invariants
+//!
+//! - The promise never decreases (A1).
+//! - No vote is cast below the promise (A2).
+//! - A ballot has at most one value (A3).
 
 use crate::ballot::Ballot;
 
 /// The answer to a Prepare.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum PrepareAnswer {
-    /// Promised; the promise is new and has to be written.
+    /// A new promise, which must be persisted.
     Promised,
-    /// Promised before.
+    /// This ballot was already promised.
     PromisedBefore,
     /// This higher ballot is promised.
     Rejected(Ballot),
@@ -22,13 +25,13 @@ pub(crate) enum PrepareAnswer {
 /// The answer to a proposal for one slot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum AcceptAnswer {
-    /// Accepted; the vote is new and has to be written.
+    /// A new vote, which must be persisted.
     Accepted,
-    /// Accepted before, at this ballot.
+    /// This value was already accepted at this ballot.
     AcceptedBefore,
     /// This higher ballot is promised.
     Rejected(Ballot),
-    /// At this ballot another value was accepted in this slot: somebody broke P6.
+    /// A different value was accepted at this ballot: the proposer violated P6.
     Conflict,
 }
 
@@ -44,7 +47,7 @@ pub(crate) fn prepare(promise: &mut Option<Ballot>, ballot: Ballot) -> PrepareAn
     }
 }
 
-/// Phase 2b. Rules A2 and A3. `vote` is the last one in this slot; a new one is the caller's to keep.
+/// Phase 2b. Rules A2 and A3. `vote` is the slot's last vote. The caller stores a new one.
 pub(crate) fn accept<V: PartialEq>(
     promise: &mut Option<Ballot>,
     vote: Option<(Ballot, &V)>,

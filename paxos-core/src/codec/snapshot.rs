@@ -1,7 +1,7 @@
 //! Encodes and decodes snapshot metadata.
 //!
-//! Offers to peers and stored snapshots share this layout, which docs/formats/snapshot.md specifies.
-//! Decoding validates the whole record.
+//! Offers to peers and stored snapshots share this layout, which docs/formats/snapshot.md
+//! specifies. Decoding validates the whole record.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -17,12 +17,12 @@ pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
     out.put_u64_le(meta.clock.millis());
     out.put_u64_le(meta.bytes);
     out.put_u128_le(meta.digest.0);
-    let count = u16::try_from(meta.governs.len()).expect("a window of memberships is small");
+    let count = u16::try_from(meta.governs.len()).expect("a snapshot has few memberships");
     out.put_u16_le(count);
     for governs in &meta.governs {
         let membership = encode_membership(&governs.membership);
         out.put_u64_le(governs.from.number());
-        let len = u32::try_from(membership.len()).expect("members are few");
+        let len = u32::try_from(membership.len()).expect("a membership is far below 4 GiB");
         out.put_u32_le(len);
         out.put_slice(&membership);
     }
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(read(&SnapshotMeta { governs: Vec::new(), ..meta() }), field("governs"));
         let mut late = meta();
         late.governs[0].from = Slot::new(79);
-        assert_eq!(read(&late), field("governs"), "nobody would govern the next slot");
+        assert_eq!(read(&late), field("governs"), "the next slot has no membership");
         let mut twice = meta();
         twice.governs.push(twice.governs[0].clone());
         assert_eq!(read(&twice), field("governs"));

@@ -1,9 +1,11 @@
-//! What may be changed in a membership, and what it is then.
+//! Membership changes and the memberships they produce.
 //!
-//! Owns: [`Change`], and the membership that each gives. Knows no log, no leader and no time: whether a
-//! change may be proposed is for the replica to say.
-//! Invariants: epochs rise by one; the window stays; a new voter observes first, and is promoted.
-//! Source: protocol.md §4, M4 and M9.
+//! The replica decides whether a change may be proposed. See protocol.md §4, M4 and M9.
+//!
+//! # Invariants
+//!
+//! - Each change increments the epoch and keeps the window.
+//! - A new voter joins as an observer and is promoted later.
 
 use core::fmt;
 
@@ -11,52 +13,51 @@ use super::{FormerMember, Joining, LeaseTerms, Member, Membership, MembershipErr
 use crate::ids::ReplicaId;
 use crate::quorum::QuorumRule;
 
-/// A change of the membership. One is open at a time.
+/// A membership change. Only one can be in progress at a time.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum Change {
-    /// This replica is to vote. If it is not a member yet it observes from here on; the leader makes
-    /// it a voter, by a second change, once it has caught up.
+    /// Adds a voter. It joins as an observer, and the leader promotes it with a second change once
+    /// it has caught up.
     AddVoter(Member),
-    /// This replica observes: it receives everything and votes on nothing.
+    /// Adds an observer, which receives the log but does not vote.
     AddObserver(Member),
-    /// This replica is a member no longer, whether it votes or observes.
+    /// Removes a voter or an observer.
     Remove(ReplicaId),
-    /// A new replica is to vote in the place of an old one, once it has caught up.
+    /// Replaces a voter once its replacement has caught up.
     Replace {
-        /// The voter that leaves then.
+        /// The voter to remove.
         old: ReplicaId,
-        /// The one that takes its place. It observes until then.
+        /// The replacement, which is an observer until then.
         new: Member,
     },
-    /// A member has other addresses and keys.
+    /// Replaces a member's addresses and keys.
     Addresses(Member),
-    /// The same voters have other quorums. Places in the rule are those of [`Membership::voters`].
+    /// Replaces the quorum rule. Its indexes refer to [`Membership::voters`].
     Quorums(QuorumRule),
-    /// Leases have other terms, or there are none any more.
+    /// Replaces the lease terms, or disables leases.
     Leases(Option<LeaseTerms>),
-    /// These members, whoever they were before, in one step. Who votes must have been a member, and
-    /// have caught up.
+    /// Replaces all members in one step. Every voter must already be a member that has caught up.
     Set {
-        /// Those who vote.
+        /// The voters.
         voters: Vec<Member>,
-        /// Those who observe.
+        /// The observers.
         observers: Vec<Member>,
-        /// Their quorums, by the places of `voters`.
+        /// The quorum rule. Its indexes refer to `voters`.
         rule: QuorumRule,
     },
 }
 
-/// Why a change gives no membership.
+/// The reason a change does not produce a valid membership.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum ChangeError {
     /// No member has this id.
     Unknown(ReplicaId),
-    /// The replica is what the change would make it.
+    /// The replica is already a member, or already has the requested role.
     Already(ReplicaId),
-    /// Nobody would vote any more.
+    /// The change would remove the last voter.
     LastVoter(ReplicaId),
-    /// What it gives is no membership, or would be none once the new voter has caught up.
+    /// The result is invalid, or would be once a joining voter is promoted.
     Membership(MembershipError),
     /// The id belonged to a replica that was removed. A node refuses to add it again.
     Retired(ReplicaId),
@@ -66,7 +67,7 @@ impl fmt::Display for ChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unknown(id) => write!(f, "{id} is not a member"),
-            Self::Already(id) => write!(f, "{id} is that already"),
+            Self::Already(id) => write!(f, "{id} is already a member"),
             Self::LastVoter(id) => write!(f, "{id} is the last voter"),
             Self::Membership(error) => error.fmt(f),
             Self::Retired(id) => write!(
@@ -94,10 +95,10 @@ impl From<MembershipError> for ChangeError {
 }
 
 impl Membership {
-    /// The membership that this change makes of this one, with the next epoch.
+    /// Returns the membership that results from `change`, with the next epoch.
     pub fn changed(&self, change: Change) -> Result<Self, ChangeError> {
         let next = self.apply_change(change)?;
-        // Whoever joins has to be able to: nobody would wait for it to end otherwise.
+        // Check that every pending promotion is valid too, or it could never complete.
         let mut later = next.clone();
         while let Some(joining) = later.joining.first().copied() {
             later = later.promoted(joining)?;
@@ -156,8 +157,8 @@ impl Membership {
         }
     }
 
-    /// The membership in which this observer votes, in the place of the one that it replaces if that
-    /// one still votes.
+    /// Returns the membership in which this observer is a voter. It takes the place of the voter it
+    /// replaces, if that replica still votes.
     pub fn promoted(&self, joining: Joining) -> Result<Self, ChangeError> {
         let Some(member) = self.observers.iter().find(|member| member.id == joining.id) else {
             return Err(ChangeError::Unknown(joining.id));
@@ -171,7 +172,7 @@ impl Membership {
         self.following(voters, observers.collect(), self.quorums.rule().clone())
     }
 
-    /// A member that is to vote, and observes until it has caught up.
+    /// Returns the membership with `member` as an observer awaiting promotion.
     fn joined(&self, member: Member, replaces: Option<ReplicaId>) -> Result<Self, ChangeError> {
         let joining = Joining { id: member.id, replaces };
         if self.voter_index(member.id).is_some() || self.joining.contains(&joining) {

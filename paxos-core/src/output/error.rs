@@ -23,7 +23,9 @@ pub enum ReadError {
 impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { hint: Some(leader) } => write!(f, "not the leader; {leader} is"),
+            Self::NotLeader { hint: Some(leader) } => {
+                write!(f, "not the leader; {leader} is")
+            }
             Self::NotLeader { hint: None } => f.write_str("not the leader; none is known"),
             Self::Halted => f.write_str("the replica has halted"),
         }
@@ -97,40 +99,41 @@ pub enum Halt {
 }
 
 /// Operator advice for a data directory that may have lost votes.
-pub(crate) const RECOVERY_ADVICE: &str = "put back the newest directory of this replica if it still \
-     exists; otherwise replace this replica by one with a new id and an empty directory; the others \
-     go on while a majority is up";
+pub(crate) const RECOVERY_ADVICE: &str = "restore this replica's newest data directory if it \
+    still exists; otherwise replace this replica with one that has a new id and an empty \
+    directory; the other replicas keep serving while a majority is up";
 
 impl fmt::Display for Halt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused { by, remembered, own } if own.succeeds(*remembered) => write!(
                 f,
-                "{by} was told more by life {remembered} of this replica than is in the data \
-                 directory of life {own}: it is a backup or an old copy, or its disk lost what was \
-                 synced, and it may have forgotten votes; {RECOVERY_ADVICE}"
+                "{by} refused this replica: incarnation {remembered} reported more data than the \
+                 directory of incarnation {own} holds; it is a backup or an old copy, or the disk \
+                 lost fsynced data, and it may have forgotten votes; {RECOVERY_ADVICE}"
             ),
             Self::Refused { by, remembered, own } => write!(
                 f,
-                "{by} remembers life {remembered} of this replica, and this is life {own}: its \
-                 data directory was wiped, is an old copy, or runs in two processes, and it may have \
-                 forgotten votes; {RECOVERY_ADVICE}"
+                "{by} remembers incarnation {remembered} of this replica, but this is incarnation \
+                 {own}: its data directory was wiped, is an old copy, or runs in two processes, \
+                 and it may have forgotten votes; {RECOVERY_ADVICE}"
             ),
             Self::AgreementBroken { slot } => write!(
                 f,
-                "two different values were chosen in {slot}: a disk, an operator or a bug broke \
-                 the promises of this cluster; stop all replicas and keep their directories"
+                "two different values were chosen in {slot}: a disk fault, an operator error or a \
+                 bug broke agreement; stop all replicas and keep their directories"
             ),
             Self::OtherFoundation { slot } => write!(
                 f,
-                "the membership in {slot} cannot follow the one that this replica was formatted with, \
-                 which names another window of slots or another first membership: replace this replica \
-                 by one with a new id, formatted with what a member says of the members"
+                "the membership in {slot} cannot follow the one that this replica was formatted \
+                 with, because the window or the initial membership differs: replace this replica \
+                 with one that has a new id, formatted with the membership that a current member \
+                 reports"
             ),
             Self::Removed { epoch, from } => write!(
                 f,
-                "this replica was removed from the cluster: {epoch} governs from {from} on, and does \
-                 not name it; its directory is needed no more"
+                "this replica was removed from the cluster: {epoch}, in effect from {from}, does \
+                 not include it; its data directory is no longer needed"
             ),
             Self::LogLost { slot } => write!(
                 f,
@@ -173,21 +176,21 @@ impl fmt::Display for RecoverError {
             Self::NotAMember(id) => write!(f, "{id} is not in its own membership"),
             Self::Unfounded(epoch) => write!(
                 f,
-                "the directory was formatted with a membership of {epoch} that follows no other, \
-                 so that no member would hear this replica: make it by `Membership::changed` from the \
-                 one that the cluster has, and format an empty directory with it"
+                "the directory was formatted with a membership of {epoch} that was not derived \
+                 from an earlier one, so every member would ignore this replica: derive it from \
+                 the cluster's membership with `Membership::changed`, and format an empty \
+                 directory with it"
             ),
             Self::AppliedBelowTrim { applied, trimmed } => write!(
                 f,
                 "the log begins after {trimmed}, but the state machine and the newest snapshot \
-                 include only what is up to {applied}: put the snapshot files of this directory \
-                 back, or the newest state of the state machine; if both are lost, leave this \
-                 replica off and have another one take its place"
+                 end at {applied}: restore this directory's snapshot files or the state machine's \
+                 newest state; if both are lost, replace this replica with a new one"
             ),
             Self::SnapshotMembership { slot } => write!(
                 f,
-                "the newest snapshot, of {slot}, was made under another membership than the log's: \
-                 it belongs to another directory; put the snapshot files of this one back"
+                "the newest snapshot, of {slot}, has a different membership than the log, so it \
+                 belongs to another directory: restore this directory's own snapshot files"
             ),
         }
     }
@@ -252,11 +255,13 @@ impl fmt::Display for ProposeError {
             }
             NotProposed::NotLeader { hint: None } => f.write_str("not the leader; none is known"),
             NotProposed::Busy => f.write_str("the window of slots in flight is full"),
-            NotProposed::Transferring { to } => write!(f, "the leader makes way for {to}"),
-            NotProposed::TooLarge { bytes, bytes_max } => {
-                write!(f, "a batch of {bytes} bytes exceeds {bytes_max}")
+            NotProposed::Transferring { to } => {
+                write!(f, "leadership is being transferred to {to}")
             }
-            NotProposed::Empty => f.write_str("a batch holds at least one command"),
+            NotProposed::TooLarge { bytes, bytes_max } => {
+                write!(f, "a batch of {bytes} bytes exceeds the limit of {bytes_max}")
+            }
+            NotProposed::Empty => f.write_str("a batch must hold at least one command"),
             NotProposed::Halted => f.write_str("the replica has halted"),
         }
     }
@@ -300,9 +305,11 @@ pub enum ReconfigureError {
 impl fmt::Display for ReconfigureError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { hint: Some(leader) } => write!(f, "not the leader; {leader} is"),
+            Self::NotLeader { hint: Some(leader) } => {
+                write!(f, "not the leader; {leader} is")
+            }
             Self::NotLeader { hint: None } => f.write_str("not the leader; none is known"),
-            Self::Transferring { to } => write!(f, "the leader makes way for {to}"),
+            Self::Transferring { to } => write!(f, "leadership is being transferred to {to}"),
             Self::UnderWay { epoch } => {
                 write!(f, "another change is under way; {epoch} is the newest that was chosen")
             }
@@ -311,7 +318,9 @@ impl fmt::Display for ReconfigureError {
             Self::Behind(id) => {
                 write!(f, "{id} cannot vote yet: it is not connected, or has not caught up")
             }
-            Self::Unreachable => f.write_str("the leader reaches no quorums of the new membership"),
+            Self::Unreachable => {
+                f.write_str("the leader cannot reach a quorum of the new membership")
+            }
             Self::Config(error) => error.fmt(f),
             Self::Halted => f.write_str("the replica has halted"),
         }
@@ -375,15 +384,17 @@ pub enum TransferError {
 impl fmt::Display for TransferError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { hint: Some(leader) } => write!(f, "not the leader; {leader} is"),
+            Self::NotLeader { hint: Some(leader) } => {
+                write!(f, "not the leader; {leader} is")
+            }
             Self::NotLeader { hint: None } => f.write_str("not the leader; none is known"),
-            Self::AlreadyLeads => f.write_str("it leads already"),
+            Self::AlreadyLeads => f.write_str("the transfer target is already the leader"),
             Self::NotAVoter(id) => write!(f, "{id} does not vote"),
             Self::NotConnected(id) => write!(f, "{id} is not connected, or reaches no quorum"),
             Self::Behind { committed, wanted } => {
                 write!(f, "it has committed up to {committed} only, and needs {wanted}")
             }
-            Self::UnderWay { to } => write!(f, "the leader makes way for {to} already"),
+            Self::UnderWay { to } => write!(f, "leadership is already being transferred to {to}"),
             Self::Halted => f.write_str("the replica has halted"),
         }
     }
@@ -405,8 +416,8 @@ impl fmt::Display for TrimError {
         let Self { applied, snapshot } = self;
         write!(
             f,
-            "only what is applied, and in a durable snapshot, can be trimmed: {applied} is applied, \
-             and the newest snapshot is of {snapshot}"
+            "cannot trim beyond the last applied slot ({applied}) or the newest durable snapshot \
+             ({snapshot})"
         )
     }
 }
@@ -436,9 +447,13 @@ pub enum InstallError {
 impl fmt::Display for InstallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Old { committed } => write!(f, "everything up to {committed} is here already"),
-            Self::Foreign { group } => write!(f, "it is of another replicated log, {group:?}"),
-            Self::Membership => f.write_str("it was made under another membership"),
+            Self::Old { committed } => {
+                write!(f, "the snapshot is outdated: {committed} is already committed")
+            }
+            Self::Foreign { group } => {
+                write!(f, "the snapshot belongs to another group, {group:?}")
+            }
+            Self::Membership => f.write_str("the snapshot has a different membership"),
             Self::Halted => f.write_str("the replica has halted"),
         }
     }

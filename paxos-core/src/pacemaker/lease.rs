@@ -1,14 +1,16 @@
-//! Leases: the time for which a leader may give read points without asking (Lease; Clock-Bound Wait).
+//! Leader leases, which let a leader serve reads without a round trip.
 //!
-//! Owns: [`Leases`]: what this replica granted, and the lease that it holds itself. Part of the
-//! pacemaker, the only one that sees time; the acceptor learns of a grant as a Prepare that does not
-//! reach it.
-//! Invariants: a grant ends by this replica's own clock, or when its holder gave up the round it was
-//! for, and there is one at a time (R6, R8); a lease counts from the moment at which its round was first
-//! asked for, and for the membership that was asked (R7); a replica that starts waits as if it had granted
-//! just before (R9).
-//! Source: protocol.md §12; Gray, Cheriton, "Leases"; Chandra, Griesemer, Redstone, "Paxos Made Live",
-//! for leases of a master.
+//! Leases belong to the pacemaker because they depend on time. To the acceptor, a grant looks like
+//! a lost `Prepare`. See protocol.md §12; Gray, Cheriton, "Leases"; and Chandra, Griesemer,
+//! Redstone, "Paxos Made Live".
+//!
+//! # Invariants
+//!
+//! - A replica has at most one grant. It ends by the grantor's clock, or when its holder releases
+//!   the round (R6, R8).
+//! - A lease starts when its round was first sent, and applies only to the membership that was
+//!   asked (R7).
+//! - A starting replica waits as if it had just made a grant (R9).
 
 use core::time::Duration;
 
@@ -16,7 +18,7 @@ use crate::ballot::Ballot;
 use crate::ids::{Epoch, ReplicaId, Time};
 use crate::read::Granted;
 
-/// What was granted, and to which reign.
+/// A lease that this replica granted to a leader.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct Grant {
     ballot: Ballot,
@@ -24,26 +26,26 @@ struct Grant {
     until: Time,
 }
 
-/// What the voters of one membership granted this replica.
+/// A lease that the voters of one membership granted to this replica.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 struct Held {
     by: Epoch,
     until: Time,
 }
 
-/// Both sides of the leases of a replica.
+/// A replica's lease state, as grantor and as holder.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Leases {
-    /// For how long this replica grants.
+    /// The duration of this replica's grants.
     duration: Option<Duration>,
-    /// Nothing new is promised to anybody before.
+    /// No new promise is made before this time (R9).
     startup_wait_until: Time,
     grant: Option<Grant>,
-    /// The newest round asked for, and when that was first done.
+    /// The newest round and the time at which it was first sent.
     asked: Option<(u64, Time)>,
     /// This replica's own lease.
     held: Option<Held>,
-    /// The highest round that this replica no longer relies on.
+    /// The highest round whose grants this replica has released.
     released: u64,
 }
 
@@ -54,17 +56,18 @@ impl Leases {
         Self { duration, startup_wait_until, grant, asked, held, released: 0 }
     }
 
-    /// Whether this replica grants any.
+    /// Returns whether leases are enabled.
     pub(super) fn are_granted(&self) -> bool {
         self.duration.is_some()
     }
 
-    /// From here on this replica grants for so long. What was granted stays.
+    /// Sets the duration of future grants. The existing grant is unaffected.
     pub(super) fn set_duration(&mut self, duration: Option<Duration>) {
         self.duration = duration;
     }
 
-    /// The same for comparing: with times in whole seconds from `now` on, as far as they are not over.
+    /// Returns a copy for state comparison, with times in whole seconds relative to `now` and
+    /// without expired leases.
     pub(super) fn normalized(&self, now: Time) -> Self {
         let seconds = |span: Duration| (span + Duration::from_millis(500)).as_secs();
         let left = |until: Time| Time::from_nanos(seconds(until.since(now)));
@@ -85,17 +88,17 @@ impl Leases {
 
     // --- as a leader
 
-    /// A round begins.
+    /// Records the start of a round.
     pub(super) fn on_asked(&mut self, round: u64, now: Time) {
         self.asked = Some((round, now));
     }
 
-    /// Whether it is time for a round even if nobody reads.
+    /// Returns whether a renewal round is due even without reads.
     pub(super) fn wants_renewal(&self, interval: Duration, now: Time) -> bool {
         self.asked.is_none_or(|(_, at)| now.since(at) >= interval)
     }
 
-    /// An accept quorum has granted a lease by confirming a round. Rule R7.
+    /// Records a lease that an accept quorum granted by confirming `round`. Rule R7.
     pub(super) fn on_granted(&mut self, Granted { by, terms }: Granted, round: u64) {
         if let Some((asked, at)) = self.asked
             && asked == round
@@ -106,12 +109,12 @@ impl Leases {
         }
     }
 
-    /// Until when the lease lasts that the voters of this epoch granted.
+    /// Returns the expiry of the lease granted by the voters of epoch `by`.
     pub(super) fn held_until(&self, by: Epoch) -> Option<Time> {
         self.held.filter(|held| held.by == by).map(|held| held.until)
     }
 
-    /// This replica relies on no round that it has asked for. Rule R8.
+    /// Releases the grants of every round sent so far. Rule R8.
     pub(super) fn release(&mut self) {
         self.held = None;
         if let (Some(_), Some((round, _))) = (self.duration, self.asked) {
@@ -125,20 +128,19 @@ impl Leases {
 
     // --- as a voter
 
-    /// This replica is to confirm a round. Rule R6: not while it grants a lease to another leader, or to
-    /// a higher ballot. Returns whether it may.
+    /// Grants a lease for a round and returns true, unless a grant to another leader or to a higher
+    /// ballot is still running. Rule R6.
     pub(super) fn grant(&mut self, ballot: Ballot, round: u64, now: Time) -> bool {
-        // Where leases were turned off nothing new is granted, and what was granted binds as before.
+        // With leases disabled, a new grant expires at once, but a running one still binds.
         let until = now.after(self.duration.unwrap_or_default());
         let running = self.grant.as_mut().filter(|grant| now < grant.until);
         match running {
-            // Rounds may come out of their order; the time runs from the last that came, and terms that have
-            // become shorter take nothing back.
+            // Rounds can be reordered and terms can get shorter. Neither shortens the grant.
             Some(grant) if grant.ballot == ballot => {
                 grant.round = grant.round.max(round);
                 grant.until = grant.until.max(until);
             }
-            // Who leads at a higher ballot now gave up what it was granted at a lower one.
+            // Only the same leader at a higher ballot may replace a running grant.
             Some(grant) if grant.ballot.leader() != ballot.leader() || grant.ballot > ballot => {
                 return false;
             }
@@ -147,13 +149,14 @@ impl Leases {
         true
     }
 
-    /// A peer relies on no round of its own up to this one. Rule R8.
+    /// Ends the grant if its holder released the rounds up to `through`. Rule R8.
     pub(super) fn on_released(&mut self, by: ReplicaId, through: u64) {
         let ends = |grant: &mut Grant| grant.ballot.leader() == by && grant.round <= through;
         self.grant.take_if(ends);
     }
 
-    /// Until when nothing new may be promised to this candidate, if it must wait. Rules R6 and R9.
+    /// Returns the time until which no new promise may go to this candidate, if any. Rules R6 and
+    /// R9.
     pub(super) fn withheld_until(&self, candidate: ReplicaId, now: Time) -> Option<Time> {
         let granted = self.grant.as_ref().filter(|grant| grant.ballot.leader() != candidate);
         let granted = granted.map_or(Time::ZERO, |grant| grant.until);

@@ -1,4 +1,4 @@
-//! Timers and heartbeats, where a cluster shows no more than a slower election.
+//! Tests of timer behaviour that a cluster test would only see as a slower election.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -18,7 +18,7 @@ fn three() -> Membership {
     Membership::voters_only([OWN, PEER, THIRD]).unwrap()
 }
 
-/// With the default timers: heartbeats each 100 ms, elections after 500 to 750 ms.
+/// Uses the default timers: heartbeats every 100 ms, elections after 500 to 750 ms.
 fn start(membership: &Membership) -> Pacemaker {
     Pacemaker::new(
         &Config::default(),
@@ -30,7 +30,7 @@ fn start(membership: &Membership) -> Pacemaker {
     )
 }
 
-/// Of a peer that reaches a quorum, and has heard the first heartbeat.
+/// Returns the heartbeat of a peer that reaches a quorum and echoes heartbeat 1.
 fn heartbeat(sequence: u64) -> Heartbeat {
     Heartbeat {
         sequence,
@@ -46,7 +46,7 @@ fn heartbeat(sequence: u64) -> Heartbeat {
     }
 }
 
-/// The end of the range that hasty elections are drawn from, in milliseconds rounded up to 50.
+/// Returns the longest delay of a hastened election, rounded up to a multiple of 50 ms.
 fn longest_haste(pacemaker: &mut Pacemaker) -> u64 {
     let draw = |_| {
         pacemaker.disarm(Timer::Election);
@@ -61,7 +61,7 @@ fn candidates_that_are_outbid_leave_time_for_a_slow_disk() {
     let mut pacemaker = start(&three());
     pacemaker.note_campaign(at(0));
     pacemaker.note_written(at(600));
-    // The jitter; then the time of the disk, doubled each time, up to twice `disk_stall`.
+    // First the jitter, then the disk's write time, doubling up to twice `disk_stall`.
     for range in [250, 1200, 2400, 4000, 4000] {
         assert_eq!(longest_haste(&mut pacemaker), 100 + range);
         pacemaker.note_outbid();
@@ -119,7 +119,7 @@ fn nobody_vouches_for_a_leader_that_says_it_reaches_too_few() {
     assert!(!pacemaker.is_vouched(at(1)));
 }
 
-/// It has granted [`PEER`] a lease from 1,000 to 1,400 ms.
+/// Returns a pacemaker that has granted [`PEER`] a lease from 1,000 to 1,400 ms.
 fn grantor() -> Pacemaker {
     let terms = LeaseTerms::new(Duration::from_millis(400), 1000).unwrap();
     let mut pacemaker = start(&three().with_lease(terms));
@@ -134,8 +134,8 @@ fn a_grantor_campaigns_soon_after_its_grant() {
     assert_eq!([1399, 1650].map(|now| pacemaker.take_due(Timer::Election, at(now))), [false, true]);
 }
 
-/// A storm found a voter that confirmed the next leader within its grant, as leases had been turned off meanwhile.
-/// The lease was over by then (R13), so nothing stale could be read; but R6 makes no such exception.
+/// Regression: after leases were disabled, a voter confirmed the next leader during its grant. The
+/// lease had already ended (R13), so no read was stale, but R6 has no such exception.
 #[test]
 fn r6_a_grant_binds_after_leases_were_turned_off() {
     let mut pacemaker = grantor();

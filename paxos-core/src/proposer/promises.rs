@@ -1,11 +1,15 @@
-//! What promises said, and by whom a slot may be proposed in (Paxos, phase 1).
+//! The promises collected for one ballot (Paxos phase 1).
 //!
-//! Owns: [`Promises`]: for one ballot, whose pages cover everything, the best report of each slot, the
-//! highest reported prefix. Counts nobody: who is a quorum is asked slot by slot.
-//! Invariants: a promise counts when its pages cover everything (P1); a promiser that calls a slot
-//! Unknown counts there only where as much was named as it may have lost (P5); what was named is heeded
-//! whoever named it (P2).
-//! Source: protocol.md §8 and §4 (M2).
+//! Tracks which promises are complete, the best report for each slot, and the longest reported
+//! committed prefix. Quorums are evaluated per slot, because the membership can change within the
+//! window. See protocol.md §8 and §4 (M2).
+//!
+//! # Invariants
+//!
+//! - A promise counts only once its pages cover every slot (P1).
+//! - A promise that reports a slot as `Unknown` counts for that slot only if a chosen value, or a
+//!   vote at least as high as the lost one, was reported (P5).
+//! - Every reported vote is considered, whichever replica reported it (P2).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,20 +20,20 @@ use crate::membership::Membership;
 use crate::message::{Promise, SlotState};
 use crate::value::Value;
 
-/// What a page led to.
+/// The result of handling a promise page.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Page {
-    /// It was of no use: repeated, or not the page that is missing.
+    /// The page is a duplicate or out of order.
     Stale,
-    /// The promiser has more pages, from this slot on.
+    /// The sender has more pages, from this slot on.
     Next(Slot),
-    /// The promiser is done.
+    /// The sender's promise is complete.
     Last,
-    /// It contradicts itself or what others said.
+    /// The page contradicts itself or another promise.
     Invalid,
 }
 
-/// The best that is known about a slot. The order of the variants is the order of preference.
+/// The best report for a slot. `Chosen` beats `Accepted`, and a higher ballot beats a lower one.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 enum Best {
     Accepted(Ballot, Value),
@@ -40,18 +44,18 @@ enum Best {
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Promises {
     ballot: Ballot,
-    /// How far above its committed prefix an acceptor may have voted (A6).
+    /// The furthest that an acceptor may vote above its committed prefix (A6).
     reach: u64,
     /// For each replica that answered, the first slot that its pages do not cover yet.
     uncovered: BTreeMap<ReplicaId, Slot>,
-    /// The replicas whose pages cover everything.
+    /// The replicas whose promises are complete.
     complete: BTreeSet<ReplicaId>,
-    /// The highest committed prefix that was reported, this replica's own included.
+    /// The longest reported committed prefix, including this replica's own.
     reported: Slot,
-    /// The highest slot that was named.
+    /// The highest slot with an entry in any promise.
     named: Slot,
     best: BTreeMap<Slot, Best>,
-    /// Who lost what it may have accepted in a slot, and at most at which ballot.
+    /// For each slot, the replicas that may have lost a vote, with its highest possible ballot.
     unknown: BTreeMap<Slot, BTreeMap<ReplicaId, Ballot>>,
 }
 
@@ -73,30 +77,30 @@ impl Promises {
         self.ballot
     }
 
-    /// The highest committed prefix that was reported.
+    /// Returns the longest reported committed prefix.
     pub(super) fn reported(&self) -> Slot {
         self.reported
     }
 
-    /// The highest slot that was named.
+    /// Returns the highest slot with an entry in any promise.
     pub(super) fn named(&self) -> Slot {
         self.named
     }
 
-    /// What to ask of a replica that is first asked for the slots from `from` on: the first one not
-    /// covered, unless it is done.
+    /// Returns the next slot to request from a replica, initially `from`, or `None` if its promise
+    /// is complete.
     pub(crate) fn missing(&self, replica: ReplicaId, from: Slot) -> Option<Slot> {
         let uncovered = || self.uncovered.get(&replica).copied().unwrap_or(from);
         (!self.complete.contains(&replica)).then(uncovered)
     }
 
-    /// Those who have told everything.
+    /// Returns the replicas whose promises are complete.
     pub(crate) fn complete(&self) -> impl Iterator<Item = ReplicaId> {
         self.complete.iter().copied()
     }
 
-    /// Takes in one page of the promise of a replica that is first asked for the slots from `from` on.
-    /// What it says of slots below that is not needed. Rules P1, P5 and Q2.
+    /// Handles one page of a promise, ignoring entries below `from`, the first slot requested.
+    /// Rules P1, P5 and Q2.
     pub(super) fn on_page(&mut self, replica: ReplicaId, from: Slot, promise: Promise) -> Page {
         assert!(promise.ballot == self.ballot, "a promise counts for its own ballot");
         let Some(uncovered) = self.missing(replica, from) else {
@@ -157,13 +161,14 @@ impl Promises {
         }
     }
 
-    /// Whether a prepare quorum of this membership has promised.
+    /// Returns whether a prepare quorum of this membership has promised.
     pub(crate) fn is_quorum_of(&self, membership: &Membership) -> bool {
         let promised = membership.voters_where(|id| self.complete.contains(&id));
         membership.quorums().is_prepare_quorum(promised)
     }
 
-    /// Whether the promises tell what to propose in a slot that this membership governs. Rule P5.
+    /// Returns whether the promises determine what may be proposed in `slot` under `membership`.
+    /// Rule P5.
     pub(super) fn cover(&self, slot: Slot, membership: &Membership) -> bool {
         let lost = self.unknown.get(&slot);
         let is_named = |up_to: &Ballot| match self.best.get(&slot) {
@@ -176,12 +181,12 @@ impl Promises {
         membership.quorums().is_prepare_quorum(known)
     }
 
-    /// The slots of which somebody lost what it may have accepted.
+    /// Returns the slots in which some replica may have lost a vote.
     pub(super) fn lost_slots(&self) -> impl Iterator<Item = Slot> {
         self.unknown.keys().copied()
     }
 
-    /// What is to be proposed in this slot. Rule P2.
+    /// Returns the value to propose in `slot`. Rule P2.
     pub(super) fn adoption(&self, slot: Slot) -> Adoption {
         match self.best.get(&slot) {
             Some(Best::Chosen(value) | Best::Accepted(_, value)) => {
@@ -191,13 +196,13 @@ impl Promises {
         }
     }
 
-    /// For comparing: who promised is needed no more.
+    /// Forgets which replicas promised, for state comparison.
     pub(super) fn forget_promisers(&mut self) {
         self.uncovered.clear();
         self.complete.clear();
     }
 
-    /// What was said of the slots below this one is needed no more.
+    /// Drops the reports for slots below `slot`.
     pub(super) fn forget_below(&mut self, slot: Slot) {
         while self.best.first_entry().is_some_and(|entry| *entry.key() < slot) {
             self.best.pop_first();
@@ -229,7 +234,7 @@ mod tests {
         Promise { ballot: OWN, committed: Slot::ZERO, from, through, entries }
     }
 
-    /// Rule P1: pages follow each other, the last one says so, and may say again what was said.
+    /// Rule P1: pages must be contiguous and may overlap. The last one ends at `Slot::MAX`.
     #[test]
     fn a_page_counts_from_the_first_slot_that_is_missing_on() {
         let mut promises = Promises::new(OWN, Slot::ZERO, 8);
@@ -239,7 +244,7 @@ mod tests {
             (page, promises.missing(peer, Slot::new(3)).map(Slot::number))
         };
         assert_eq!(on(4, 9), (Page::Stale, Some(3)), "slot 3 is missing");
-        assert_eq!(on(1, 2), (Page::Stale, Some(3)), "nobody asked for these");
+        assert_eq!(on(1, 2), (Page::Stale, Some(3)), "these slots were not requested");
         assert_eq!(on(1, 3), (Page::Next(Slot::new(4)), Some(4)));
         assert_eq!(on(4, 6), (Page::Next(Slot::new(7)), Some(7)));
         let end = Slot::MAX.number();
@@ -248,7 +253,7 @@ mod tests {
         assert_eq!(on(7, end), (Page::Stale, None), "a promise is counted once");
     }
 
-    /// Rule P2, for all that two replicas may say of one slot.
+    /// Rule P2, for every pair of reports about one slot.
     #[test]
     fn the_best_report_of_a_slot_is_kept_and_two_that_cannot_both_be_true_are_seen() {
         let chosen = |number| SlotState::Chosen(value(number));
@@ -281,7 +286,7 @@ mod tests {
         }
     }
 
-    /// Rule A6, as the candidate knows it.
+    /// Rule A6, as checked by the candidate.
     #[test]
     fn a_vote_beyond_the_reach_of_its_voter_is_absurd() {
         for (slot, answer) in [(16, Page::Last), (17, Page::Invalid)] {
@@ -291,7 +296,7 @@ mod tests {
         }
     }
 
-    /// What is below the first slot asked for is not needed, and what was proposed is needed no more.
+    /// Entries below the first requested slot, and entries already proposed, are dropped.
     #[test]
     fn what_is_said_of_other_slots_is_not_kept() {
         let mut promises = Promises::new(OWN, Slot::ZERO, 8);

@@ -1,12 +1,12 @@
-//! Whether the quorums of a rule meet, and how many failures they survive.
+//! Validates quorum rules and computes their fault tolerance.
 //!
-//! Owns the searches; each refusal comes with a witness. Nothing here runs while votes are counted.
-//! Bound: two thresholds of weight that do not add up take a search over at most 2^16 sums, a few
-//! milliseconds, as 31 voters have at most 2^15 subsets in their first half and 2^16 in the other.
+//! Each rejection includes a counterexample. None of this runs while votes are counted. Weight
+//! thresholds whose sum does not exceed the total need a meet-in-the-middle search, which for 31
+//! voters covers 2^15 + 2^16 subsets and takes a few milliseconds.
 
 use super::{Phase, QUORUM_SETS_MAX, QuorumError, VOTERS_MAX, VoterSet};
 
-/// Each quorum needs something, and not more than there is.
+/// Checks that each threshold is between 1 and `total`.
 pub(super) fn thresholds((prepare, accept): (u64, u64), total: u64) -> Result<(), QuorumError> {
     for (phase, needs) in [(Phase::Prepare, prepare), (Phase::Accept, accept)] {
         if needs == 0 {
@@ -19,7 +19,7 @@ pub(super) fn thresholds((prepare, accept): (u64, u64), total: u64) -> Result<()
     Ok(())
 }
 
-/// The first few and the next few share nobody if there is room for both.
+/// Checks that two disjoint quorums do not fit among the voters.
 pub(super) fn counts(prepare: usize, accept: usize, voters: usize) -> Result<(), QuorumError> {
     if prepare + accept <= voters {
         let first = VoterSet::first(prepare);
@@ -29,7 +29,7 @@ pub(super) fn counts(prepare: usize, accept: usize, voters: usize) -> Result<(),
     Ok(())
 }
 
-/// A set that weighs enough to prepare and leaves enough to accept is a witness, with its rest.
+/// Searches for a prepare quorum whose complement is an accept quorum, and fails if one exists.
 pub(super) fn weights(weights: &[u16], prepare: u32, accept: u32) -> Result<(), QuorumError> {
     let total: u32 = weights.iter().map(|weight| u32::from(*weight)).sum();
     let (least, most) = (u64::from(prepare), u64::from(total).saturating_sub(u64::from(accept)));
@@ -45,7 +45,7 @@ pub(super) fn weights(weights: &[u16], prepare: u32, accept: u32) -> Result<(), 
             && weight + other <= most
         {
             let bits = voters | others << half;
-            let heavy = VoterSet::from_bits(bits).expect("there are at most as many weights");
+            let heavy = VoterSet::from_bits(bits).expect("each weight belongs to a voter");
             let rest = VoterSet::first(weights.len()).without(heavy);
             return Err(QuorumError::Apart { prepare: heavy, accept: rest });
         }
@@ -53,7 +53,7 @@ pub(super) fn weights(weights: &[u16], prepare: u32, accept: u32) -> Result<(), 
     Ok(())
 }
 
-/// Each subset of the voters, as bits, with its weight.
+/// Returns each subset of the voters as its weight and bit mask.
 fn sums(weights: &[u16]) -> impl Iterator<Item = (u64, u32)> {
     (0..1_u32 << weights.len()).map(|bits| {
         let weight =
@@ -62,7 +62,8 @@ fn sums(weights: &[u16]) -> impl Iterator<Item = (u64, u32)> {
     })
 }
 
-/// Explicit quorums: bounded, of known voters, the smallest alone, nobody idle, each meeting each.
+/// Checks that explicit quorums are within the limit, name only existing voters, intersect, are
+/// minimal, and together include every voter.
 pub(super) fn sets(
     prepare: &[VoterSet],
     accept: &[VoterSet],
@@ -104,7 +105,7 @@ pub(super) fn sets(
     }
 }
 
-/// How many of the heaviest voters may fail with enough weight left.
+/// Returns how many of the heaviest voters can fail and still leave a weight of `needs`.
 pub(super) fn spare_weight(weights: &[u16], needs: u32) -> usize {
     let mut heaviest: Vec<u32> = weights.iter().map(|weight| u32::from(*weight)).collect();
     heaviest.sort_unstable_by(|left, right| right.cmp(left));
@@ -120,13 +121,13 @@ pub(super) fn spare_weight(weights: &[u16], needs: u32) -> usize {
     spare
 }
 
-/// One less than the fewest voters that, failing together, break every quorum.
+/// Returns one less than the fewest failures that break every quorum.
 pub(super) fn spare_sets(sets: &[VoterSet]) -> usize {
     (1..=VOTERS_MAX).find(|count| can_break(sets, VoterSet::EMPTY, *count)).unwrap_or(1) - 1
 }
 
-/// Whether so many more failures can break every quorum that is whole: one of them has to be in the
-/// first of those.
+/// Returns whether `count` more failures can break every intact quorum. One of them must be in the
+/// first intact quorum, so only its voters are tried.
 fn can_break(sets: &[VoterSet], failed: VoterSet, count: usize) -> bool {
     let Some(whole) = sets.iter().find(|set| !set.meets(failed)) else {
         return true;

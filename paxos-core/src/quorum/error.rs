@@ -1,17 +1,15 @@
-//! Why a quorum rule is refused, in words that say what to change.
-//!
-//! Owns: [`QuorumError`] and [`Phase`]. Knows no replica ids: whoever knows them names the voters.
+//! Errors for invalid quorum rules.
 
 use core::fmt;
 
 use super::{QUORUM_SETS_MAX, VOTERS_MAX, VoterSet};
 
-/// Which of the two kinds of quorum is meant.
+/// A kind of quorum.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Phase {
-    /// Promises.
+    /// The quorum of promises that elects a leader (phase 1).
     Prepare,
-    /// Acceptances.
+    /// The quorum of votes that chooses a value (phase 2).
     Accept,
 }
 
@@ -24,32 +22,32 @@ impl fmt::Display for Phase {
     }
 }
 
-/// Why a quorum rule was refused. Voters are named by their places, from 0, in rising order of
-/// their ids; [`crate::membership::MembershipError`] names the replicas.
+/// The reason a quorum rule is invalid. It identifies voters by their index in id order, from 0.
+/// [`crate::membership::MembershipError`] adds the replica ids.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum QuorumError {
-    /// There is no voter, or more than [`VOTERS_MAX`].
+    /// The number of voters is zero or above [`VOTERS_MAX`].
     VoterCount(usize),
     /// The number of weights is not the number of voters.
     WeightCount {
-        /// How many weights there are.
+        /// The number of weights.
         weights: usize,
-        /// How many voters there are.
+        /// The number of voters.
         voters: usize,
     },
-    /// Nobody at all would be a quorum.
+    /// The empty set would be a quorum.
     Nobody(Phase),
-    /// All voters together are no quorum.
+    /// Even all voters together are not a quorum.
     Unreachable {
-        /// Of which kind.
+        /// The kind of quorum.
         phase: Phase,
-        /// What a quorum needs, in voters or in weight.
+        /// The threshold, in voters or weight.
         needs: u64,
-        /// What all voters are.
+        /// The total of all voters.
         total: u64,
     },
-    /// These two quorums share no voter, so that a leader could miss what was chosen.
+    /// These two quorums are disjoint, so a new leader could miss a chosen value.
     Apart {
         /// A prepare quorum.
         prepare: VoterSet,
@@ -58,50 +56,50 @@ pub enum QuorumError {
     },
     /// No explicit quorum of this kind is given.
     NoSets(Phase),
-    /// More explicit quorums of this kind than [`QUORUM_SETS_MAX`].
+    /// There are more than [`QUORUM_SETS_MAX`] explicit quorums of one kind.
     TooManySets {
-        /// Of which kind.
+        /// The kind of quorum.
         phase: Phase,
-        /// How many.
+        /// The number of sets.
         sets: usize,
     },
-    /// An explicit quorum names a voter that there is not.
+    /// An explicit quorum names a voter that does not exist.
     Stranger {
-        /// Of which kind the quorum is.
+        /// The kind of quorum.
         phase: Phase,
-        /// The place that it names, from 0.
+        /// The voter's index.
         voter: usize,
-        /// How many voters there are.
+        /// The number of voters.
         voters: usize,
     },
     /// An explicit quorum contains another of its kind, or is given twice.
     Redundant {
-        /// Of which kind.
+        /// The kind of quorum.
         phase: Phase,
-        /// The one that suffices.
+        /// The sufficient set.
         smaller: VoterSet,
-        /// The one that says nothing more.
+        /// The redundant set.
         larger: VoterSet,
     },
-    /// This voter stands in no explicit quorum.
+    /// This voter is in no explicit quorum.
     Idle(usize),
-    /// A grid of so many rows and columns has no voters, or more than [`VOTERS_MAX`].
+    /// The grid has no voters, or more than [`VOTERS_MAX`].
     Grid {
-        /// Its rows.
+        /// The number of rows.
         rows: usize,
-        /// Its columns.
+        /// The number of columns.
         columns: usize,
     },
 }
 
-/// An error whose voters have names.
+/// Displays a `QuorumError` with caller-supplied voter names.
 pub(crate) struct Named<'a> {
     pub(crate) error: &'a QuorumError,
     pub(crate) name: &'a dyn Fn(usize) -> String,
 }
 
 impl Named<'_> {
-    /// "2, 3 and 5".
+    /// Formats a set as "2, 3 and 5".
     fn all(&self, set: VoterSet) -> String {
         let names: Vec<String> = set.iter().map(self.name).collect();
         match names.split_last() {
@@ -122,11 +120,11 @@ impl fmt::Display for Named<'_> {
                 write!(f, "{weights} weights for {voters} voters: give each voter one")
             }
             QuorumError::Nobody(phase) => {
-                write!(f, "the {phase} quorum asks for nobody: it must need at least one voter")
+                write!(f, "the {phase} quorum is empty: it must need at least one voter")
             }
             QuorumError::Unreachable { phase, needs, total } => write!(
                 f,
-                "the {phase} quorum needs {needs} and all voters together are {total}: lower it"
+                "the {phase} quorum needs {needs}, but the voters total only {total}: lower it"
             ),
             QuorumError::Apart { prepare, accept } => write!(
                 f,
@@ -140,18 +138,19 @@ impl fmt::Display for Named<'_> {
             }
             QuorumError::TooManySets { phase, sets } => write!(
                 f,
-                "{sets} {phase} quorums are given and {QUORUM_SETS_MAX} are the most: leave out \
-                 those that contain others, or use counts or weights"
+                "{sets} {phase} quorums exceed the limit of {QUORUM_SETS_MAX}: leave out those \
+                 that contain others, or use counts or weights"
             ),
             QuorumError::Stranger { phase, voter, voters } => write!(
                 f,
-                "a set among the {phase} quorums names place {voter}, and the places of {voters} \
-                 voters are 0 to {}",
+                "one of the {phase} quorums names voter index {voter}, but the {voters} voters \
+                 have indexes 0 to {}",
                 voters.saturating_sub(1)
             ),
             QuorumError::Redundant { phase, smaller, larger } => write!(
                 f,
-                "the {phase} quorum of {} says nothing more than that of {}: leave it out",
+                "the {phase} quorum of {} is redundant because it contains that of {}: leave it \
+                 out",
                 self.all(larger),
                 self.all(smaller)
             ),

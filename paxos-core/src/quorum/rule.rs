@@ -1,58 +1,57 @@
-//! How quorums are written down.
+//! Quorum rules as plain data, with constructors for the common ones.
 //!
-//! Owns: [`QuorumRule`], plain data that says nothing until a [`super::QuorumSystem`] is built from
-//! it, and the constructors of rules that people ask for.
-//! Source: Howard, Malkhi, Spiegelman, "Flexible Paxos" (counts, grids); Gifford, "Weighted Voting
-//! for Replicated Data".
+//! See Howard, Malkhi, Spiegelman, "Flexible Paxos" (counts and grids), and Gifford, "Weighted
+//! Voting for Replicated Data".
 
 use super::{QUORUM_SETS_MAX, QuorumError, VOTERS_MAX, VoterSet};
 
-/// How quorums are recognised. Plain data, as written in a membership; only
-/// [`super::QuorumSystem::new`] turns it into something that counts votes.
+/// A description of a membership's quorums. [`super::QuorumSystem::new`] validates it.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum QuorumRule {
     /// More than half of the voters, in both phases.
     Majority,
-    /// At least so many voters in each phase; the two must add up to more than all voters.
+    /// A minimum number of voters for each phase. The two must add up to more than the number of
+    /// voters.
     Counts {
-        /// Enough promises.
+        /// The promises needed.
         prepare: u16,
-        /// Enough acceptances.
+        /// The votes needed.
         accept: u16,
     },
-    /// Voters with weights; at least so much weight in each phase. Two that add up to more than
-    /// the total always meet; others are searched for a pair that does not. A voter of weight 0
-    /// stores everything and decides nothing.
+    /// A minimum total weight for each phase. Thresholds that add up to more than the total weight
+    /// always intersect; others are checked by search. A voter of weight 0 stores the log but never
+    /// affects a decision.
     Weights {
         /// A weight for each voter, in the membership's order.
         weights: Vec<u16>,
-        /// Enough weight of promises.
+        /// The weight of promises needed.
         prepare: u32,
-        /// Enough weight of acceptances.
+        /// The weight of votes needed.
         accept: u32,
     },
-    /// The smallest quorums, one by one, at most [`QUORUM_SETS_MAX`] of each kind: whoever holds
-    /// all of one of them is a quorum. None may contain another of its kind, each has to meet all
-    /// of the other kind, and each voter stands in at least one.
+    /// Explicit minimal quorums, at most [`QUORUM_SETS_MAX`] of each kind. Any superset of one is a
+    /// quorum. No set may contain another of its kind, each must intersect every set of the other
+    /// kind, and every voter must be in at least one.
     Sets {
-        /// Enough promises.
+        /// The prepare quorums.
         prepare: Vec<VoterSet>,
-        /// Enough acceptances.
+        /// The accept quorums.
         accept: Vec<VoterSet>,
     },
 }
 
-const _: () = assert!(QUORUM_SETS_MAX >= VOTERS_MAX, "every grid has room");
+const _: () = assert!(QUORUM_SETS_MAX >= VOTERS_MAX, "every grid fits the limit");
 
 impl QuorumRule {
-    /// `accept` acceptances choose a value, and as few promises elect a leader as that allows.
+    /// Returns the rule in which `accept` votes choose a value, with the smallest safe prepare
+    /// quorum.
     ///
-    /// For small accept quorums, and for even numbers of voters:
+    /// Useful for small accept quorums and for even numbers of voters:
     ///
     /// ```
     /// use paxos_core::quorum::{QuorumRule, QuorumSystem};
     ///
-    /// // Four voters: a write waits for two, as with three voters; three elect.
+    /// // Four voters: a write waits for two, as with three voters; an election needs three.
     /// let even = QuorumSystem::new(4, QuorumRule::accepting(4, 2))?;
     /// // Five voters, of which two suffice for a write, and four are needed for an election.
     /// let small = QuorumSystem::new(5, QuorumRule::accepting(5, 2))?;
@@ -61,24 +60,23 @@ impl QuorumRule {
     /// # Ok::<(), paxos_core::quorum::QuorumError>(())
     /// ```
     ///
-    /// What is lost: after `accept` failures no leader can be elected, and one that leads steps
-    /// down, as it has to reach both kinds of quorum. An `accept` of 0 or above `voters` gives a
-    /// rule that no system can be built from.
+    /// The cost is that after `accept` failures no leader can be elected, and the current leader
+    /// steps down because it must reach both kinds of quorum. If `accept` is 0 or above `voters`,
+    /// the rule is invalid.
     pub fn accepting(voters: u16, accept: u16) -> Self {
         Self::Counts { prepare: voters.saturating_add(1).saturating_sub(accept), accept }
     }
 
-    /// Voters in rows and columns: a full row is a prepare quorum, a full column an accept quorum.
-    /// Each row crosses each column in one voter.
+    /// Returns a grid rule: a full row is a prepare quorum, and a full column is an accept quorum.
     ///
-    /// Voters are numbered along the rows, in the order in which a membership is given them: for
-    /// `grid(2, 3)` the rows are {0, 1, 2} and {3, 4, 5}, the columns {0, 3}, {1, 4} and {2, 5}. A
-    /// row for each data centre makes an election need one data centre, whichever it is, and a
-    /// write need one replica in each.
+    /// Voters are numbered row by row, in the order in which they are passed to the membership. For
+    /// `grid(2, 3)` the rows are {0, 1, 2} and {3, 4, 5}, and the columns are {0, 3}, {1, 4} and
+    /// {2, 5}. With one row per data centre, an election needs any one data centre and a write
+    /// needs one replica in each.
     ///
-    /// What is lost: one failure in each row leaves no full row, one in each column no full column.
-    /// So any `rows − 1` failures are survived by elections, any `columns − 1` by writes; more
-    /// only where they fall well.
+    /// One failure per row leaves no full row, and one per column no full column. Elections
+    /// therefore tolerate any `rows − 1` failures and writes any `columns − 1`. Beyond that it
+    /// depends on which voters fail.
     ///
     /// ```
     /// use paxos_core::quorum::{QuorumRule, QuorumSystem};
@@ -100,8 +98,8 @@ impl QuorumRule {
         Ok(Self::Sets { prepare, accept })
     }
 
-    /// The same rule for voters in another order: the voter at place `p` stands at `places[p]`
-    /// there. A rule that does not fit so many voters is returned as it is, to be refused.
+    /// Returns the rule with the voter at index `p` moved to `places[p]`. A rule that does not
+    /// match the number of voters is returned unchanged, for validation to reject.
     pub(crate) fn reordered(self, places: &[usize]) -> Self {
         match self {
             Self::Weights { weights, prepare, accept } if weights.len() == places.len() => {

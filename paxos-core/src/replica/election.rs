@@ -1,7 +1,6 @@
-//! The replica's part in elections: heartbeats, campaigns, stepping down.
+//! Elections: heartbeats, campaigns and stepping down.
 //!
-//! Owns no state of its own; reacts to time, heartbeats, promises and refusals.
-//! Source: protocol.md §8 (campaign) and §10; handing over is next door, in `transfer`.
+//! See protocol.md §8 and §10. Leadership transfer is in `transfer`.
 
 use super::Replica;
 use crate::acceptor::PrepareAnswer;
@@ -25,7 +24,7 @@ impl Replica {
         self.record_committed();
     }
 
-    /// Rule E4.
+    /// Steps down if the disk is stalled or no quorum is reachable. Rule E4.
     fn check_leadership(&mut self) {
         if !matches!(self.proposer, Proposer::Leading(_)) {
             return;
@@ -75,7 +74,7 @@ impl Replica {
     ) {
         let now = self.now;
         if !self.peers.contains(&from) {
-            // A member of a membership that is not known here yet: it may be asked for what says so.
+            // The sender is in a membership not yet known here, which can be fetched from it.
             self.note_committed(from, heartbeat.committed);
             return;
         }
@@ -90,7 +89,7 @@ impl Replica {
                 if let Proposer::Preparing(campaign) = &self.proposer
                     && !campaign.succeeds(ballot)
                 {
-                    // A live leader makes the campaign needless.
+                    // A live leader makes the campaign unnecessary.
                     self.step_down();
                 }
                 if matches!(self.proposer, Proposer::Idle) {
@@ -98,8 +97,8 @@ impl Replica {
                     self.pacemaker.reset_backoff();
                 }
             }
-            // A campaign that is under way needs no hurry: it has its own deadline. Nor is there any where a
-            // leader that still reaches its quorum stepped down for a candidate: that one has the time to win.
+            // The leader is gone. Hasten the election, unless that leader still reaches a quorum
+            // and stepped down for a candidate, which needs time to win.
             (Some(led), None) if matches!(self.proposer, Proposer::Idle) => {
                 let partial = heartbeat.connectivity == Connectivity::Partial;
                 if partial || !self.awaits_candidate_above(led) {
@@ -114,8 +113,8 @@ impl Replica {
         } else {
             self.note_committed(from, heartbeat.committed);
         }
-        // A voter that promised more than this reign's ballot will refuse its Accepts. One that is
-        // not connected would get none: it is no reason to disturb those that vote.
+        // A voter with a higher promise will reject this leader's `Accept`s. Ignore it if it is not
+        // connected, because it would receive none anyway.
         if let (Proposer::Leading(leadership), Some(promised)) =
             (&self.proposer, heartbeat.promised)
             && promised > leadership.ballot()
@@ -126,8 +125,8 @@ impl Replica {
         }
     }
 
-    /// Whether another replica asked for a promise of a ballot above this one, and got it, or gets it when no grant
-    /// forbids it any more.
+    /// Returns whether another replica's ballot above `ballot` was promised, or was withheld only
+    /// because of a lease grant.
     fn awaits_candidate_above(&self, ballot: Ballot) -> bool {
         let own = self.outbox.replica();
         let asked = self.acceptor.promised().max(self.pacemaker.withheld());
@@ -142,8 +141,8 @@ impl Replica {
                 (leadership.waits(&self.history, committed), leadership.is_behind(committed));
             let is_stuck = leadership.is_stuck(&self.history, committed);
             if is_stuck && (behind || !self.is_promised(ballot)) {
-                // Nobody can serve the prefix that was reported, and other promises may do without it; or
-                // those who govern the next slot stay with another leader.
+                // Either no peer can supply the reported prefix, which other promises may not need,
+                // or the next slot's voters are staying with another leader.
                 self.step_down();
             } else if waits {
                 self.pacemaker.arm_election(now);
@@ -152,19 +151,19 @@ impl Replica {
         }
         if self.is_being_promised() {
             if self.pacemaker.campaigned_since(now) > self.config.disk_stall {
-                // Others may reach voters with faster disks.
+                // Another candidate may reach voters with faster disks.
                 self.step_down();
             }
             self.pacemaker.arm_election(now);
             return;
         }
-        // A campaign that was not won by its deadline is given up; the next has a higher ballot.
+        // Abandon a campaign that missed its deadline. The next one uses a higher ballot.
         self.step_down();
         let connected = self.connectivity() == Connectivity::Quorum;
         if !self.may_campaign() || !connected || self.is_disk_stalled() {
             self.pacemaker.arm_election(now);
         } else if self.pacemaker.heard_leader(now).is_some() || self.pacemaker.is_vouched(now) {
-            // Rule E3. A leader that falls silent is noticed by those that hear it first.
+            // Rule E3: do not disturb a live leader. Its direct followers notice a failure first.
             self.pacemaker.hasten_election(now);
         } else if self.withholds_from(self.outbox.replica()) {
             self.pacemaker.arm_election_after_grants(now);
@@ -173,20 +172,21 @@ impl Replica {
         }
     }
 
-    /// Rule E10. Whoever needs a snapshot would win as well as any, and serve nobody until it has one.
+    /// Returns whether to let another voter campaign first. A replica that needs a snapshot could
+    /// win, but would serve no requests until it had one. Rule E10.
     fn gives_precedence(&mut self) -> bool {
         let committed = self.learner.committed();
         self.pacemaker.give_precedence(self.now, |peer| self.catchup.is_gone_at(peer, committed))
     }
 
-    /// Whether this replica campaigns and waits for disks alone. Rule E12.
+    /// Returns whether this replica's campaign is waiting only for disk writes. Rule E12.
     fn is_being_promised(&self) -> bool {
         let Proposer::Preparing(campaign) = &self.proposer else {
             return false;
         };
         let now = self.now;
         let led = self.pacemaker.heard_leader(now).is_some() || self.pacemaker.is_vouched(now);
-        // Where a quorum has answered and that was not enough, its disks are not what is missing.
+        // If a quorum has answered and that was not enough, slow disks are not the cause.
         let here = self.history.effective_at(self.learner.committed().next());
         !led && self.connectivity() == Connectivity::Quorum
             && !self.is_disk_stalled()
@@ -194,8 +194,8 @@ impl Replica {
             && (!self.outbox.is_durable(campaign.written()) || self.is_promised(campaign.ballot()))
     }
 
-    /// Whether enough of those who govern the next slot say that they have promised this ballot: what is
-    /// missing then waits for their disks.
+    /// Returns whether a prepare quorum for the next slot reports in its heartbeats that it has
+    /// promised `ballot`. The missing promises are then only waiting for disks.
     fn is_promised(&self, ballot: Ballot) -> bool {
         let here = self.history.effective_at(self.learner.committed().next());
         let (own, now) = (self.outbox.replica(), self.now);
@@ -203,7 +203,7 @@ impl Replica {
         here.quorums().is_prepare_quorum(here.voters_where(promised))
     }
 
-    /// Asks for promises; `after` is the ballot of a leader that makes way.
+    /// Starts a campaign. `after` is the ballot of a leader that is transferring leadership here.
     pub(super) fn campaign(&mut self, after: Option<Ballot>) {
         let seen = self.acceptor.promised().max(self.pacemaker.seen());
         let ballot = Ballot::above(seen, self.outbox.replica());
@@ -254,7 +254,7 @@ impl Replica {
             Step::NextPage(next) => {
                 let prepare = Prepare { ballot, from: next };
                 self.outbox.send_after_durable(Recipients::One(from), prepare);
-                // As long as pages arrive, a campaign gets on, and so does a reign that waits for them.
+                // Each page is progress, for a candidate and for a leader awaiting promises.
                 if campaigns || self.pacemaker.is_armed(Timer::Election) {
                     self.pacemaker.note_campaign(self.now);
                     self.pacemaker.arm_election(self.now);
@@ -298,7 +298,8 @@ impl Replica {
         self.send_heartbeat();
     }
 
-    /// This leader begins to wait for others: an election timeout later it looks whether it got on.
+    /// Starts a progress check for a leader that is waiting on peers. It runs after an election
+    /// timeout.
     pub(super) fn watch_progress(&mut self) {
         if let Proposer::Leading(leadership) = &mut self.proposer {
             leadership.watch(self.learner.committed());
@@ -306,8 +307,8 @@ impl Replica {
         }
     }
 
-    /// Asks again those voters whose promise is not complete. The others hear that the campaign goes on, and are
-    /// asked for no slot (E12).
+    /// Retransmits `Prepare` to voters whose promise is incomplete. The others get a `Prepare` for
+    /// no slots, which tells them that the campaign continues (E12).
     pub(super) fn retransmit_prepare(&mut self) {
         self.pacemaker.arm_retransmit(self.now);
         self.ask_promises();
@@ -323,8 +324,8 @@ impl Replica {
         self.pacemaker.see(Some(reject.promised));
         let leads = matches!(self.proposer, Proposer::Leading(_));
         if !self.history.is_voter(from) || leads && !self.pacemaker.is_connected(from, self.now) {
-            // It does not vote, or not for this leader, whose quorum does without it; what is left of
-            // it may have been said long ago.
+            // The sender is not a voter, or the leader has a quorum without it and the message may
+            // be old.
             self.counters.dropped_stale += 1;
         } else if self.proposer.ballot() == Some(reject.refused) && reject.promised > reject.refused
         {
@@ -334,11 +335,11 @@ impl Replica {
         }
     }
 
-    /// Somebody promised a higher ballot: stop, and try again soon unless another leads by then.
+    /// Steps down for a higher ballot, and campaigns again soon unless another leader appears.
     pub(super) fn on_outbid(&mut self, to: Ballot) {
         self.pacemaker.see(Some(to));
         if self.note_taken_over(to) {
-            // The one that was asked to is at work, and gets the time to win.
+            // The transfer target is campaigning. Give it time to win.
             self.step_down();
             self.pacemaker.arm_election(self.now);
             return;
@@ -349,8 +350,7 @@ impl Replica {
         self.pacemaker.hasten_election(self.now);
     }
 
-    /// Ends a reign or a campaign. What was proposed may still be chosen: the next leader settles
-    /// it.
+    /// Ends leadership or a campaign. In-flight proposals may still be chosen by the next leader.
     pub(super) fn step_down(&mut self) {
         let led = matches!(self.proposer, Proposer::Leading(_));
         self.proposer = Proposer::Idle;
@@ -375,8 +375,8 @@ impl Replica {
 
 #[cfg(feature = "sim")]
 impl Replica {
-    /// For simulations: campaigns whatever timers and heartbeats say, as safety rests on neither. Does nothing where
-    /// rule M8, X3, R6 or R9 forbids a campaign.
+    /// Starts a campaign regardless of timers and heartbeats, on which safety does not depend. For
+    /// simulations. Does nothing if rule M8, X3, R6 or R9 forbids a campaign.
     pub fn campaign_now(&mut self, now: crate::ids::Time) {
         self.advance_time(now);
         if !self.halted && self.may_campaign() && !self.withholds_from(self.outbox.replica()) {

@@ -1,7 +1,6 @@
-//! The replica as an acceptor among peers: Prepare and Accept, and what it answers.
+//! Handles `Prepare` and `Accept`, and queues the answers behind the write barrier.
 //!
-//! Owns no state of its own; puts the acceptor's answers into the outbox, behind the gate.
-//! Source: protocol.md §7.
+//! See protocol.md §7.
 
 use super::Replica;
 use crate::acceptor::{AcceptAnswer, PrepareAnswer};
@@ -22,13 +21,14 @@ impl Replica {
         }
         self.pacemaker.see(Some(ballot));
         if self.is_incomplete() {
-            // Rule X3. As if it were lost, too.
+            // Rule X3: a replica under repair drops the message.
             self.counters.prepares_withheld += 1;
             return;
         }
-        // A promise that an Accept raised was never given to those who asked.
+        // Check an equal ballot too: an `Accept` can raise the promise without any `Promise` being
+        // sent.
         if self.acceptor.promised() <= Some(ballot) {
-            // As if it were lost: the candidate asks again.
+            // Drop the message. The candidate retransmits it.
             if self.withholds_from(from) {
                 self.pacemaker.withhold(ballot);
                 self.counters.prepares_withheld += 1;
@@ -46,21 +46,21 @@ impl Replica {
             PrepareAnswer::Promised => {
                 self.outbox.write(Write::Promised(ballot));
                 self.step_down_if_outbid(ballot);
-                // The candidate gets the time to win.
+                // Give the candidate time to win.
                 self.pacemaker.arm_election(self.now);
             }
-            // The next page, or the same again: the candidate is at work.
+            // A request for the next page, or a retransmission: the candidate is still active.
             PrepareAnswer::PromisedBefore => self.pacemaker.arm_election(self.now),
         }
         if first == Slot::MAX {
-            // It was told everything, and says that it is at work (E12).
+            // The candidate has the whole promise and only signals that it is active (E12).
             return;
         }
         let promise = self.promise_page(ballot, first, self.config.page_bytes_max);
         self.outbox.send_after_durable(Recipients::One(from), promise);
     }
 
-    /// Rule P7: whoever promises a higher ballot stops leading under its own.
+    /// Stops leading or campaigning if `ballot` is above this replica's own. Rule P7.
     fn step_down_if_outbid(&mut self, ballot: Ballot) {
         if self.proposer.ballot().is_some_and(|own| own < ballot) {
             self.note_taken_over(ballot);
@@ -68,8 +68,8 @@ impl Replica {
         }
     }
 
-    /// One page of a promise: everything this replica knows of the slots from `first` on, up to a
-    /// bound of bytes but at least one slot. Rule A4.
+    /// Builds one page of a promise for the slots from `first` on. The page holds up to `bytes_max`
+    /// bytes, but its first entry may exceed that. Rule A4.
     pub(super) fn promise_page(&self, ballot: Ballot, first: Slot, bytes_max: usize) -> Promise {
         let committed = self.learner.committed();
         let begin = first.max(committed.next());
@@ -80,7 +80,7 @@ impl Replica {
         let mut ahead = self.learner.ahead_from(begin).peekable();
         let mut lost_votes = self.acceptor.lost_votes_from(begin).peekable();
         loop {
-            // All run in rising order of slots; where two know a slot, chosen says more.
+            // Merge three iterators in slot order. Within a slot, a chosen value takes precedence.
             let next = [
                 votes.peek().map(|(slot, _)| *slot),
                 ahead.peek().map(|(slot, _)| *slot),
@@ -96,7 +96,7 @@ impl Replica {
             } else if let Some(up_to) = lost_vote {
                 SlotState::Unknown(up_to)
             } else {
-                let vote = vote.expect("the slot came from one of the three");
+                let vote = vote.expect("one of the three iterators has the slot");
                 SlotState::Accepted(vote.ballot, vote.value.clone())
             };
             bytes += PROMISE_ENTRY_LEN + state.encoded_len();
@@ -123,11 +123,11 @@ impl Replica {
             return;
         }
         if self.acceptor.promised() < Some(ballot) && self.outbox.is_backlogged() {
-            // One ballot after the other could vote in the whole window again while the disk hangs.
+            // While the disk hangs, each new ballot could queue votes for the whole window again.
             return;
         }
         self.step_down_if_outbid(ballot);
-        // The watermark first: it makes room in the window.
+        // Apply the watermark first, because it advances the window.
         self.on_watermark(from, ballot, committed);
         if self.halted {
             return;
@@ -143,9 +143,9 @@ impl Replica {
         self.apply_watermark();
     }
 
-    /// Votes for a value, here or not at all. Returns false if the rest is of no use.
+    /// Votes for a value if the rules allow it. Returns false if later slots should be skipped too.
     pub(super) fn vote(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> bool {
-        // What is on record as committed is, whether or not its value is at hand (X3).
+        // A slot recorded as committed takes no votes, even if its value was lost (X3).
         if slot <= self.learner.committed().max(self.recorded) {
             return true;
         }
@@ -154,7 +154,7 @@ impl Replica {
             self.counters.dropped_beyond_window += 1;
             return false;
         }
-        // A disk that falls behind must not make memory grow: what is left out is fetched later.
+        // Backpressure: a slow disk must not grow memory. Skipped values are fetched later.
         let own = ballot.leader() == self.outbox.replica();
         if !own && self.outbox.bytes_waiting() > self.config.window_bytes_max {
             self.counters.dropped_beyond_window += 1;
@@ -186,7 +186,7 @@ impl Replica {
         }
     }
 
-    /// Rule A5: a leader that proposes in a committed slot is told what is chosen there.
+    /// Sends the chosen values to a leader that proposes in a committed slot. Rule A5.
     fn answer_with_chosen(&mut self, from: ReplicaId, first: Slot) {
         let committed = self.learner.committed();
         let values = self.log.run(first, committed, self.config.page_bytes_max);

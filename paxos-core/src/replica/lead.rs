@@ -1,7 +1,6 @@
-//! The replica as a leader: proposing, counting, repeating, telling the watermark.
+//! The leader: proposes, counts votes, retransmits and announces commits.
 //!
-//! Owns no state of its own.
-//! Source: protocol.md §8 (reign) and §9 (L1).
+//! See protocol.md §8 and §9 (L1).
 
 use super::Replica;
 use crate::ballot::Ballot;
@@ -15,17 +14,17 @@ use crate::proposer::{AdoptedFrom, Proposer};
 use crate::value::Value;
 
 impl Replica {
-    /// Proposes a new batch in the slot that the reign names next.
+    /// Proposes a new value in the leader's next slot.
     pub(super) fn propose_next(&mut self, slot: Slot, ballot: Ballot, value: Value) {
         let Proposer::Leading(leadership) = &mut self.proposer else {
             unreachable!("only a leader proposes");
         };
-        assert!(leadership.take_next() == slot, "the slot is the one that was looked up");
+        assert!(leadership.take_next() == slot, "the slot is the one that was peeked");
         self.open(slot, ballot, &value);
         self.send_proposals(ballot, slot, vec![value]);
     }
 
-    /// Votes for an own proposal and begins to count.
+    /// Opens a tally for this leader's proposal and votes for it.
     pub(super) fn open(&mut self, slot: Slot, ballot: Ballot, value: &Value) {
         self.learner.open(slot, ballot, value.clone());
         assert!(
@@ -40,8 +39,7 @@ impl Replica {
         self.outbox.send(to, Accept { ballot, committed, first, values });
     }
 
-    /// Sends what is proposed for the first time to the peers that are not held back. Rules F1
-    /// to F3.
+    /// Sends new proposals to the peers that flow control admits. Rules F1 to F3.
     pub(super) fn send_proposals(&mut self, ballot: Ballot, first: Slot, values: Vec<Value>) {
         if self.peers.is_empty() {
             return;
@@ -61,7 +59,7 @@ impl Replica {
                 slot = slot.next();
             }
         }
-        // Those that are held back learn of it by the next heartbeat.
+        // Peers that are held back learn the committed prefix from the next heartbeat.
         self.announced = self.learner.committed();
         if held_back.is_empty() {
             self.send_accept(Recipients::AllPeers, ballot, first, values);
@@ -73,8 +71,8 @@ impl Replica {
         }
     }
 
-    /// Proposes what promises named, as far as the window allows, in as few messages as the page
-    /// size allows. Returns whether there was anything. Rules P2 and Q3.
+    /// Proposes the next page of adopted values, as far as the window allows. Returns whether it
+    /// proposed any. Rules P2 and Q3.
     pub(super) fn propose_adopted(&mut self) -> bool {
         let committed = self.learner.committed();
         let Proposer::Leading(leadership) = &mut self.proposer else {
@@ -85,8 +83,8 @@ impl Replica {
         let mut run: Vec<(Slot, Value)> = Vec::new();
         let mut bytes = 0;
         loop {
-            // A value that does not fit any more begins the next message; one that is too long for
-            // any goes alone.
+            // A value that does not fit starts the next message. An oversized one is sent by
+            // itself.
             let room = if run.is_empty() { usize::MAX } else { page.saturating_sub(bytes) };
             let Some(adoption) = leadership.next_adoption(committed, &self.history, room) else {
                 break;
@@ -113,8 +111,8 @@ impl Replica {
         true
     }
 
-    /// A peer has asked for the rest of the prefix: if it was held back, what is in flight follows.
-    /// Rule F3.
+    /// Sends the in-flight proposals to a held-back peer that has fetched the rest of the committed
+    /// prefix. Rule F3.
     pub(super) fn resume_proposals(&mut self, peer: ReplicaId) {
         let Proposer::Leading(leadership) = &self.proposer else {
             return;
@@ -144,7 +142,7 @@ impl Replica {
             return;
         }
         self.flows.answered(from, first, last);
-        // A range is only looked at where something is in flight, however long it claims to be.
+        // Clamp the range to the window, however long the message claims it is.
         let first = first.max(self.learner.committed().next());
         let last = last.min(self.window_end());
         self.pacemaker.note_vote(from, ballot, last);
@@ -175,7 +173,7 @@ impl Replica {
         matches!(&self.proposer, Proposer::Leading(leadership) if leadership.ballot() == ballot)
     }
 
-    /// Tells the watermark, unless an Accept carried it.
+    /// Sends `Commit`, unless an `Accept` has already carried the committed prefix.
     pub(super) fn announce_committed(&mut self) {
         let Proposer::Leading(leadership) = &self.proposer else {
             return;
@@ -206,7 +204,8 @@ impl Replica {
         }
     }
 
-    /// Sends again what was in flight a whole interval ago, to the voters that have not answered.
+    /// Retransmits proposals that have been in flight for a whole interval to the voters that have
+    /// not acknowledged them.
     fn retransmit_accepts(&mut self, ballot: Ballot) {
         let in_flight = self.learner.tallies().last().map(|(slot, _)| slot);
         self.retransmits.interval(in_flight.unwrap_or_else(|| self.window_end()));
@@ -222,7 +221,7 @@ impl Replica {
         self.pacemaker.arm_retransmit(self.now);
     }
 
-    /// Sends a voter again as much as fits of what it has not accepted, and one value at least.
+    /// Retransmits up to `bytes_max` of a voter's unacknowledged values, but at least one.
     fn retransmit_page(&mut self, voter: ReplicaId, ballot: Ballot, bytes_max: usize) {
         if voter == self.outbox.replica() || !self.pacemaker.hears(voter, self.now) {
             return;
@@ -252,7 +251,8 @@ impl Replica {
     }
 }
 
-/// Splits values into runs of consecutive slots that take so many bytes at most; one that is longer goes alone.
+/// Splits values into runs of consecutive slots of at most `bytes_max` each. An oversized value
+/// forms its own run.
 fn consecutive(values: Vec<(Slot, Value)>, bytes_max: usize) -> Vec<(Slot, Vec<Value>)> {
     let mut runs: Vec<(Slot, Vec<Value>)> = Vec::new();
     let mut bytes = 0;

@@ -1,7 +1,6 @@
-//! The replica as a learner: watermarks, chosen values, catching up, handing out to apply.
+//! Learning: commit watermarks, catch-up and delivery to the state machine.
 //!
-//! Owns no state of its own.
-//! Source: protocol.md §9.
+//! See protocol.md §9.
 
 use super::Replica;
 use crate::ballot::Ballot;
@@ -17,7 +16,7 @@ use crate::proposer::Proposer;
 use crate::stored::{LoadRange, Loaded};
 use crate::value::Value;
 
-/// A replica that catches up asks for more only while its disk keeps up with what it was given.
+/// Catch-up pauses while more than this many write batches are waiting for the disk.
 const FETCH_WRITES_MAX: u64 = 4;
 
 impl Replica {
@@ -31,7 +30,7 @@ impl Replica {
         }
     }
 
-    /// The leader of `ballot` says how far its prefix reaches.
+    /// Handles the committed prefix announced by the leader of `ballot`.
     pub(super) fn on_watermark(&mut self, from: ReplicaId, ballot: Ballot, committed: Slot) {
         let newer = match self.watermark {
             Some((known, slot)) => (ballot, committed) > (known, slot),
@@ -41,14 +40,14 @@ impl Replica {
             self.watermark = Some((ballot, committed));
         }
         if self.proposer.ballot().is_some_and(|own| own < ballot) {
-            // Somebody leads above this replica's ballot.
+            // There is a leader with a higher ballot.
             self.on_outbid(ballot);
         }
         self.apply_watermark();
         self.note_committed(from, committed);
     }
 
-    /// Rule L3: what was accepted at exactly the watermark's ballot is chosen.
+    /// Marks as chosen the values accepted at exactly the watermark's ballot. Rule L3.
     pub(super) fn apply_watermark(&mut self) {
         let Some((ballot, through)) = self.watermark else {
             return;
@@ -74,7 +73,7 @@ impl Replica {
 
     // --- chosen values
 
-    /// A value is chosen, and this replica voted for it at the ballot that chose it.
+    /// Learns a value that this replica voted for at the ballot that chose it.
     pub(super) fn choose_voted(&mut self, slot: Slot, value: Value) {
         let vote = self.acceptor.vote(slot);
         let written = vote.map_or_else(|| self.outbox.after_writes(), |vote| vote.written);
@@ -83,7 +82,7 @@ impl Replica {
         }
     }
 
-    /// A value is chosen, says somebody else.
+    /// Learns a chosen value from a peer.
     fn choose_fetched(&mut self, slot: Slot, value: Value) {
         if slot <= self.learner.committed() {
             if self.log.get(slot).is_some_and(|known| *known != value) {
@@ -91,7 +90,7 @@ impl Replica {
             }
             return;
         }
-        // Rule P8: whoever proposed another value there was deposed without noticing.
+        // Rule P8: a leader that proposed a different value here has been deposed.
         if self.learner.tally(slot).is_some_and(|tally| tally.value != value) {
             self.step_down();
         }
@@ -114,7 +113,7 @@ impl Replica {
         }
     }
 
-    /// Moves every value that follows the committed prefix into the log.
+    /// Extends the committed prefix over all consecutive chosen values.
     pub(super) fn extend_committed(&mut self) {
         if self.halted {
             return;
@@ -132,7 +131,7 @@ impl Replica {
                         self.halt(Halt::OtherFoundation { slot });
                         return;
                     }
-                    // Rule M7: applied no earlier than that it governs is on record.
+                    // Rule M7: apply a membership only after its `Governs` record is durable.
                     let recorded = self.on_membership_committed(slot, &membership.clone());
                     recorded.map_or(chosen.written, |recorded| recorded.max(chosen.written))
                 }
@@ -154,15 +153,16 @@ impl Replica {
         }
     }
 
-    /// Rule A6 holds on disk too: no vote is written more than twice the window above the recorded
-    /// prefix, or a torn write could leave votes that no promise may name.
+    /// Records the committed prefix if `slot` is more than two windows above the recorded one. This
+    /// keeps rule A6 true on disk, where a torn write could otherwise leave votes that no promise
+    /// may report.
     pub(super) fn keep_record_near(&mut self, slot: Slot) {
         if slot.distance_from(self.recorded) > 2 * self.history.window() {
             self.record_committed();
         }
     }
 
-    /// Puts the committed prefix on record, with whatever else is written. Nobody waits for it.
+    /// Adds the committed prefix to the open write batch. No message waits for it.
     pub(super) fn record_committed(&mut self) {
         let committed = self.learner.committed();
         if self.recorded < committed {
@@ -172,9 +172,11 @@ impl Replica {
         }
     }
 
-    /// Puts the committed prefix on record, though nothing else is to be written, and returns it. For a host
-    /// that is about to stop: a life that finds less has to ask others for what this one knew. Nothing rests
-    /// on it; [`Replica::held`] tells when it is durable. Of a log that lost something it is what is whole.
+    /// Writes the committed prefix to the log now, and returns it.
+    ///
+    /// Call this before a clean shutdown, so that the next incarnation need not relearn the prefix
+    /// from its peers. Safety does not depend on it. [`Replica::durable_committed`] shows when the
+    /// write is durable. If the log is damaged, only the intact part of the prefix is returned.
     pub fn persist_committed(&mut self) -> Slot {
         if self.halted {
             return self.durable_committed;
@@ -183,14 +185,14 @@ impl Replica {
         self.recorded.min(self.learner.committed())
     }
 
-    /// The committed prefix that the log durably has a record of.
+    /// Returns the committed prefix that is durably recorded in the log.
     pub fn durable_committed(&self) -> Slot {
         self.durable_committed
     }
 
     // --- applying
 
-    /// Hands committed values to the state machine, as far as it has room. Rule L5.
+    /// Delivers committed values to the state machine, up to the apply window. Rule L5.
     pub(super) fn deliver(&mut self) {
         if self.halted {
             return;
@@ -214,7 +216,7 @@ impl Replica {
         LoadRange { group, from, through, bytes_max: self.config.page_bytes_max }
     }
 
-    /// A range of the log that was asked for with [`crate::output::Output::Load`].
+    /// Handles the values read for a [`crate::output::Output::Load`].
     pub fn handle_loaded(&mut self, ticket: LoadTicket, loaded: Loaded, now: Time) {
         self.advance_time(now);
         if self.halted {
@@ -248,7 +250,8 @@ impl Replica {
 
     // --- catching up
 
-    /// A peer's prefix is longer: what is missing may be on its way, or has to be fetched.
+    /// Records a peer's committed prefix. If it is ahead, fetches now or after a short wait for
+    /// in-flight values.
     pub(super) fn note_committed(&mut self, from: ReplicaId, committed: Slot) {
         if from == self.outbox.replica() {
             return;
@@ -261,7 +264,7 @@ impl Replica {
         }
         let lag = committed.distance_from(own);
         if lag > self.history.window() {
-            // Too much to be in flight.
+            // The gap is too large to be in flight.
             if !self.catchup.is_asked() {
                 self.fetch();
             }
@@ -280,7 +283,7 @@ impl Replica {
         }
         let near = target.distance_from(own) <= self.history.window();
         if self.catchup.notice(own) && near && !self.catchup.is_asked() {
-            // The prefix grows by itself.
+            // The prefix is advancing without help.
             self.pacemaker.arm_fetch_soon(self.now);
         } else {
             self.fetch();
@@ -296,12 +299,12 @@ impl Replica {
         }
         let now = self.now;
         if self.reads_back() {
-            // The log has what follows.
+            // The next slot is in the local log.
             self.catchup.settle();
             return;
         }
-        // Whoever is no peer reported something because it is a member of a later membership, and was heard:
-        // those known here may be gone for good.
+        // A non-peer that reported a prefix is in a later membership. Allow it, because all peers
+        // known here may be permanently gone.
         let usable = |peer| self.pacemaker.is_connected(peer, now) || !self.peers.contains(&peer);
         match self.catchup.choose(own, usable) {
             Some(Choice::Values(peer, through)) => {
@@ -316,7 +319,7 @@ impl Replica {
         }
     }
 
-    /// The disk has caught up: so may the log.
+    /// Resumes catch-up once the disk has drained.
     pub(super) fn continue_fetch(&mut self) {
         let lag = self.catchup.target().distance_from(self.learner.committed());
         if lag > self.history.window()
@@ -334,7 +337,7 @@ impl Replica {
             self.counters.dropped_stale += 1;
             return;
         }
-        // Whoever asks from there on has everything before.
+        // The peer has every slot before the first one it requests.
         self.flows.reported(from, first.previous());
         let trimmed = self.log.trimmed();
         if first <= trimmed {
@@ -364,7 +367,7 @@ impl Replica {
         let mut slot = first;
         for value in values {
             if slot > self.learner.committed().next() {
-                // A page out of turn: it leaves a gap, and is asked for again.
+                // An out-of-order page would leave a gap. It is requested again later.
                 self.counters.dropped_stale += 1;
                 break;
             }
@@ -386,11 +389,11 @@ impl Replica {
             && !self.catchup.is_asked()
             && self.outbox.writes_pending() <= FETCH_WRITES_MAX
         {
-            // The page was full: the rest follows at once.
+            // The page was full, so fetch the next one immediately.
             self.fetch();
         }
         if is_gone && own == before && self.catchup.awaits_values(from) {
-            // Another one may have it, or a snapshot.
+            // Try another peer, or a snapshot.
             self.fetch();
         }
     }

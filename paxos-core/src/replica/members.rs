@@ -1,9 +1,14 @@
-//! The replica among its members: who governs, whose words are heard, who is told to go.
+//! Applies committed memberships and retires old ones.
 //!
-//! Owns no state of its own; keeps peers, timers and flows in step with the roster.
-//! Invariants: a membership governs by the committed prefix alone (M1); what it is, is on record before
-//! anything rests on it (M7); nobody stops before the next membership's voters hold its slots (M6).
-//! Source: protocol.md §4. What a leader does about a change is next door, in `reconfigure`.
+//! Keeps the peers, timers and flows in step with the membership history. The leader's side of a
+//! change is in `reconfigure`. See protocol.md §4.
+//!
+//! # Invariants
+//!
+//! - Only the committed prefix determines which membership is in effect (M1).
+//! - A membership is recorded before anything depends on it (M7).
+//! - A removed replica halts only after an accept quorum of the next membership durably holds the
+//!   old membership's slots (M6).
 
 use std::sync::Arc;
 
@@ -18,34 +23,37 @@ use crate::proposer::Proposer;
 use crate::snapshot::EffectiveMembership;
 
 impl Replica {
-    /// Who governs the slots above this one, which is applied: what a snapshot of it says. Nothing if
-    /// this replica does not know, so that it can make no snapshot of that slot: a joiner before it has
-    /// committed the membership that made it known, and nobody else for a slot above its newest
-    /// durable snapshot.
+    /// Returns the memberships in effect above the applied slot `slot`, for a snapshot of that
+    /// slot.
+    ///
+    /// Returns `None` if they are unknown, in which case no snapshot of the slot can be made. For a
+    /// slot above the newest durable snapshot, this happens only on a joining replica that has not
+    /// yet committed the membership that added it.
     pub fn memberships_above(&self, slot: Slot) -> Option<Vec<EffectiveMembership>> {
         self.history.above(slot)
     }
 
-    /// The memberships that are needed, oldest first, each with the first slot that it governs: one, and
-    /// more from when a change is committed until the newest is all that is needed. A replica that joins
-    /// does not know that slot yet.
+    /// Returns the retained memberships, oldest first, each with its first slot.
+    ///
+    /// There is more than one from the commit of a change until the old membership is retired. The
+    /// slot is `None` on a joining replica that does not know it yet.
     pub fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
         self.history.memberships()
     }
 
-    /// The numbers of the oldest and the newest of them.
+    /// Returns the epochs of the oldest and newest retained memberships.
     pub fn epochs(&self) -> (Epoch, Epoch) {
         self.history.epochs()
     }
 
-    /// Whom this replica has to do with, itself included: the members of [`Replica::memberships`], at the
-    /// addresses and with the keys of all of them, the newest's first.
+    /// Returns the members of all [`Replica::memberships`], including this replica. Each has its
+    /// addresses and keys from all of them, newest first.
     pub fn members(&self) -> Vec<Member> {
         self.history.members()
     }
 
-    /// Who left, and what each of them is to be told that still calls (M6): that it is a member no longer.
-    /// Nothing as long as they may be needed, as far as this replica knows.
+    /// Returns the removed members and the message that notifies them of their removal (M6).
+    /// Returns `None` if there are none, or while they may still be needed.
     pub fn removal_notice(&self) -> Option<(&[FormerMember], Message)> {
         let (from, membership) = self.settled()?;
         let removed = Removed { epoch: membership.epoch(), from };
@@ -53,7 +61,7 @@ impl Replica {
         Some((membership.former(), message)).filter(|(former, _)| !former.is_empty())
     }
 
-    /// Those that are to vote once they have caught up, and how far their disks are as far as was heard.
+    /// Returns the observers awaiting promotion, with their last known progress.
     pub(super) fn joining(&self) -> Vec<JoiningStatus> {
         let joining = self.history.newest().joining().iter();
         let status = |joining: &Joining| {
@@ -76,13 +84,14 @@ impl Replica {
         }
     }
 
-    /// Whether this replica votes in any membership that is kept.
+    /// Returns whether this replica votes in any retained membership.
     pub(super) fn is_voter(&self) -> bool {
         debug_assert_eq!(self.is_voter, self.history.is_voter(self.outbox.replica()));
         self.is_voter
     }
 
-    /// Rule M8: only a voter of an open membership, and only if it knows what is open.
+    /// Returns whether this replica knows the memberships of the open slots, votes in one of them,
+    /// and is not under repair. Rule M8.
     pub(super) fn may_campaign(&self) -> bool {
         let own = self.outbox.replica();
         let committed = self.learner.committed();
@@ -92,7 +101,7 @@ impl Replica {
             && open.any(|membership| membership.voter_index(own).is_some())
     }
 
-    /// The voters of the memberships that govern the open slots, each once.
+    /// Returns the distinct voters of the memberships in effect for the open slots.
     pub(super) fn open_voters(&self) -> Vec<ReplicaId> {
         let mut voters = Vec::new();
         for membership in self.history.open(self.learner.committed()) {
@@ -105,8 +114,8 @@ impl Replica {
         voters
     }
 
-    /// Whether anything that this replica says is heard: a member, or one that may be a member of a
-    /// membership that is not known here yet. Others are told if they were removed. Rule M6.
+    /// Returns whether to process messages from `from`: it is a member, or claims a later epoch
+    /// than is known here. Any other sender is told if it was removed. Rule M6.
     pub(super) fn listens_to(&mut self, from: ReplicaId, theirs: Origin) -> bool {
         if self.peers.contains(&from) {
             return true;
@@ -129,15 +138,16 @@ impl Replica {
         false
     }
 
-    /// The only membership that is kept, if no earlier one is needed any more. Rule M6.
+    /// Returns the current membership and its first slot, if no earlier membership is still needed.
+    /// Rule M6.
     pub(super) fn settled(&self) -> Option<(Slot, &Arc<Membership>)> {
         let (from, membership) = self.history.oldest()?;
         let alone = membership.epoch() == self.history.newest().epoch();
         (alone && self.is_durable_at_quorum(from, membership)).then_some((from, membership))
     }
 
-    /// Whether an accept quorum of this membership will know, after any restart, of every slot before
-    /// the first that it governs. Rule M6.
+    /// Returns whether an accept quorum of `membership` has durably committed every slot before
+    /// `from`. Rule M6.
     fn is_durable_at_quorum(&self, from: Slot, membership: &Membership) -> bool {
         let own = self.outbox.replica();
         let held = |id| {
@@ -147,7 +157,7 @@ impl Replica {
         membership.quorums().is_accept_quorum(holding)
     }
 
-    /// A membership is committed. Returns the write that records from where it governs, if it does.
+    /// Handles a committed membership. If it takes effect, returns the batch that records this.
     /// Rules M1 and M7.
     pub(super) fn on_membership_committed(
         &mut self,
@@ -164,15 +174,16 @@ impl Replica {
         Some(self.outbox.open_batch())
     }
 
-    /// Whether this replica joined before it took in a membership. Whom it asked for read points until then
-    /// was a guess: another membership may have come in that epoch. Rule R10.
+    /// Restarts pending quorum reads if this replica has just finished joining. Until then it only
+    /// guessed the voters, and a different membership may have been chosen for that epoch. Rule
+    /// R10.
     pub(super) fn note_joined(&mut self, joined: bool) {
         if joined && !self.history.is_joining() && self.quorum_reads.is_busy() {
             self.quorum_reads.ask_again();
         }
     }
 
-    /// Peers are the members of the memberships that are kept.
+    /// Updates the peer lists from the retained memberships.
     pub(super) fn refresh_peers(&mut self) {
         let own = self.outbox.replica();
         let peers = self.history.peers(own);
@@ -183,7 +194,7 @@ impl Replica {
         (self.peers, self.is_voter) = (peers, self.history.is_voter(own));
     }
 
-    /// What the log's record says of the committed prefix has become durable.
+    /// Advances the durable committed prefix after a durability proof.
     pub(super) fn note_durable_committed(&mut self) {
         while let Some((written, slot)) = self.recording.front().copied()
             && self.outbox.is_durable(written)
@@ -193,12 +204,13 @@ impl Replica {
         }
     }
 
-    /// Gives up a membership whose slots others hold, and stops if this replica was a member of that
-    /// one alone. Rules M6 and M10.
+    /// Retires the old membership once the new voters hold its slots, and halts if this replica was
+    /// only in the old one. Rules M6 and M10.
     pub(super) fn review_members(&mut self) {
         let committed = self.learner.committed();
         if self.history.has_obsolete(committed) {
-            // This replica was away. Those who could say that they hold its slots may be gone, too.
+            // This replica missed several changes. The voters that could confirm them may be gone
+            // too.
             while self.history.has_obsolete(committed) {
                 self.history.retire_oldest();
             }
@@ -209,10 +221,10 @@ impl Replica {
             let own = self.outbox.replica();
             let leaves = !self.history.newest().contains(own);
             if leaves && (self.transferring().is_some() || self.transfer_to_best()) {
-                // The one that takes over has the time of the transfer to do so.
+                // Wait for the leadership transfer to complete or time out.
                 return;
             }
-            // One that joins may pass memberships of before it was named.
+            // A joining replica may pass through memberships from before it was added.
             let was_member = self.history.oldest().is_some_and(|(_, oldest)| oldest.contains(own));
             self.history.retire_oldest();
             self.reads.ask_others();
@@ -227,20 +239,20 @@ impl Replica {
         self.lead_change();
     }
 
-    /// Whether the leader that this replica hears and follows is a member no longer: it is listened to
-    /// until it has made way (M10).
+    /// Returns whether this replica follows a leader that has been removed. That leader remains a
+    /// peer until it has transferred leadership (M10).
     fn follows_removed_leader(&self) -> bool {
         let own = self.outbox.replica();
         let leader = self.leader().map(Ballot::leader).filter(|leader| *leader != own);
         leader.is_some_and(|leader| !self.history.newest().contains(leader))
     }
 
-    /// Rule M6: others go on without this replica.
+    /// Halts on a notice that this replica was removed. Rule M6.
     pub(super) fn on_removed(&mut self, removed: Removed) {
         let newest = self.history.newest();
         let of_now = removed.epoch == newest.epoch();
         if removed.epoch < newest.epoch() || of_now && newest.contains(self.outbox.replica()) {
-            // Said of an absence that is over, or late.
+            // The notice is outdated.
             self.counters.dropped_stale += 1;
             return;
         }

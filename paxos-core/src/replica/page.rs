@@ -1,8 +1,7 @@
-//! The replica's log as its own host reads it: pages of what was handed out to be applied.
+//! Lets the host read the replica's log in pages.
 //!
-//! Owns no state of its own. Changes nothing but the count of tickets.
-//! Invariant: what is read was handed out, so it is chosen, and durable in this replica's log (D6).
-//! Source: protocol.md §9.
+//! Only slots already delivered to the state machine can be read, so every value is chosen and
+//! durable here (D6). See protocol.md §9.
 
 use super::Replica;
 use crate::ids::Slot;
@@ -10,26 +9,26 @@ use crate::output::LoadTicket;
 use crate::stored::LoadRange;
 use crate::value::Value;
 
-/// What a replica has of its log from a slot on.
+/// The result of [`Replica::read_log`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum LogPage {
-    /// These values, of consecutive slots from the one asked for: at least one.
+    /// The values of one or more consecutive slots, starting at the requested slot.
     Values(Vec<Value>),
-    /// They have left memory: the storage has them, in this range. The ticket is of this reading
-    /// alone; giving it back to [`Replica::handle_loaded`] changes nothing.
+    /// The values are no longer in memory; load this range from the storage. Passing the ticket to
+    /// [`Replica::handle_loaded`] has no effect.
     Load(LoadTicket, LoadRange),
-    /// The slot was not handed out to be applied yet.
+    /// The slot has not been delivered to the state machine yet.
     NotYet,
-    /// It was trimmed, with every slot before this one.
+    /// The slot was trimmed.
     Trimmed {
-        /// The first slot that may still be read.
+        /// The first slot that can still be read.
         first: Slot,
     },
 }
 
 impl Replica {
-    /// A page of the log from this slot on, up to another at most and to what was handed out to be
-    /// applied: as many values as [`crate::config::Config::page_bytes_max`] allows.
+    /// Reads one page of the delivered slots in `from..=through`, limited by
+    /// [`crate::config::Config::page_bytes_max`].
     pub fn read_log(&mut self, from: Slot, through: Slot) -> LogPage {
         let through = through.min(self.log.delivered());
         if from <= self.log.trimmed() {

@@ -1,7 +1,6 @@
-//! The replica and quorum reads: asking the voters how far the log may reach, and answering others.
+//! Runs quorum reads and answers other replicas' `Survey` messages.
 //!
-//! Owns no state of its own.
-//! Source: protocol.md §12.
+//! See protocol.md §12.
 
 use std::sync::Arc;
 
@@ -12,19 +11,19 @@ use crate::message::{Survey, Surveyed};
 use crate::output::{ReadError, ReadTicket, Recipients};
 
 impl Replica {
-    /// Asks for a read point of a prepare quorum, whoever leads, at a replica of any role:
-    /// [`crate::output::Output::QuorumReadsReady`] names one, or
-    /// [`crate::output::Output::QuorumReadsLost`] says why there is none within twice
-    /// [`crate::config::Config::quorum_read_timeout`]. A read point is the last slot that a state must
-    /// have applied to include every write that anybody knew of when this was called.
+    /// Requests a read index from a prepare quorum. Works on a replica of any role.
     ///
-    /// Reads that are asked before the outputs are drained share one round of two messages for each
-    /// voter; those that are asked while it is under way share the next. The point may be a slot in
-    /// which something was accepted and nothing is chosen: it is named when it is committed here, for
-    /// which that slot needs a leader.
+    /// The read index is the slot that the state machine must apply to include every write
+    /// completed before this call. It arrives as [`crate::output::Output::QuorumReadsReady`].
+    /// Otherwise [`crate::output::Output::QuorumReadsLost`] follows within twice
+    /// [`crate::config::Config::quorum_read_timeout`].
     ///
-    /// Source: protocol.md §12 (R10 to R12); Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads
-    /// in Paxos".
+    /// Reads requested before the outputs are drained share one round trip to each voter, and reads
+    /// requested during that round share the next. The index may be a slot that has a vote but no
+    /// chosen value. The read then waits until that slot is committed here, which needs a leader.
+    ///
+    /// See protocol.md §12 (R10 to R12) and Charapko, Ailijiang, Demirbas, "Linearizable Quorum
+    /// Reads in Paxos".
     pub fn read_quorum(&mut self, now: Time) -> Result<ReadTicket, ReadError> {
         self.advance_time(now);
         if self.halted {
@@ -34,7 +33,7 @@ impl Replica {
         Ok(self.quorum_reads.ask())
     }
 
-    /// Answers what is settled, and begins a round for the rest if none is under way.
+    /// Completes the reads that are ready, and starts a round for the rest if none is in progress.
     pub(super) fn serve_quorum_reads(&mut self) {
         if self.quorum_reads.is_idle() {
             return;
@@ -51,12 +50,12 @@ impl Replica {
             && point <= committed
         {
             if !self.history.is_exact(committed) {
-                // One that joins does not know whom it would have had to ask.
+                // A joining replica cannot yet tell whether it asked the right voters.
                 return;
             }
             let governs = self.history.effective_at(point.next());
             if !self.history.is_exact(point) || governs.epoch() != epoch {
-                // Others govern from there on, and may have accepted more.
+                // Another membership is in effect after this slot, and may have accepted more.
                 self.quorum_reads.ask_again();
                 return;
             }
@@ -80,7 +79,7 @@ impl Replica {
         self.arm_survey();
     }
 
-    /// Asks those voters that have not answered the open round.
+    /// Sends `Survey` to the voters that have not answered the open round.
     fn retransmit_survey(&mut self) {
         let Some(round) = self.quorum_reads.open_round() else {
             return;
@@ -96,7 +95,7 @@ impl Replica {
         }
     }
 
-    /// Whose voters the open round asks, if they are needed yet.
+    /// Returns the membership of the open round, if it is still retained.
     fn surveyed(&self) -> Option<&Arc<Membership>> {
         self.quorum_reads.open_epoch().and_then(|epoch| self.history.find(epoch))
     }
@@ -107,7 +106,7 @@ impl Replica {
         }
     }
 
-    /// Time to ask again, or to give up.
+    /// Fails the reads that have timed out and retries the rest.
     pub(super) fn on_survey_due(&mut self) {
         let waiting = self.quorum_reads.waiting();
         while let Some((through, reason)) =
@@ -119,13 +118,14 @@ impl Replica {
         if self.quorum_reads.open_round().is_some() {
             self.retransmit_survey();
         } else if self.quorum_reads.is_busy() {
-            // What was named may have been forgotten in a crash before it was durable.
+            // Ask again: the vote behind the read index may have been lost in a crash before it was
+            // durable.
             self.begin_survey();
         }
         self.arm_survey();
     }
 
-    /// The highest slot that this replica has accepted in, durably or not, or knows to be chosen.
+    /// Returns the highest slot that this replica has voted in, durably or not, or knows is chosen.
     fn highest_known(&self) -> Slot {
         let ahead = self.acceptor.last_vote().max(self.learner.last_ahead());
         ahead.unwrap_or(Slot::ZERO).max(self.learner.committed()).max(self.recorded)
@@ -149,7 +149,7 @@ impl Replica {
         }
         let voters = self.surveyed().cloned();
         let voter = voters.as_ref().and_then(|asked| Some((asked.voter_index(from)?, asked)));
-        // Another life numbered its rounds as this one does.
+        // An earlier incarnation may have used the same round numbers.
         let counts = asker == self.incarnation()
             && voter.is_some_and(|(voter, asked)| {
                 self.quorum_reads.answer(voter, round, highest, asked.quorums())

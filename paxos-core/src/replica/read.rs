@@ -1,8 +1,6 @@
-//! The replica and reads: asking the voters whether this reign still stands, and answering others;
-//! what its lease allows without asking.
+//! Serves reads by a `Confirm` round or a lease, and answers a leader's `Confirm`.
 //!
-//! Owns no state of its own.
-//! Source: protocol.md §12.
+//! See protocol.md §12.
 
 use super::Replica;
 use crate::ballot::Ballot;
@@ -15,7 +13,7 @@ use crate::quorum::VoterSet;
 use crate::read::Confirmation;
 
 impl Replica {
-    /// Serves the reads that wait by the lease, or begins a round for them, if none is open. Rules R1,
+    /// Serves pending reads under the lease, or starts a round for them if none is open. Rules R1,
     /// R2 and R7.
     pub(super) fn serve_reads(&mut self) {
         let Proposer::Leading(leadership) = &self.proposer else {
@@ -34,7 +32,7 @@ impl Replica {
         if !leadership.can_serve_reads(&self.history, committed) {
             return;
         }
-        // A round would be granted another lease, which the heir would have to sit out.
+        // A round would grant a new lease, and the transfer target would have to wait it out.
         let transfer_sent =
             leadership.transfer_target().is_some() && leadership.unnotified_target().is_none();
         if transfer_sent && self.history.longest_lease().is_some() {
@@ -51,16 +49,15 @@ impl Replica {
         }
     }
 
-    /// Before when this leader may rely on its lease, if it has one of those who govern the slot after its
-    /// committed prefix. Rule R7.
+    /// Returns the expiry of this leader's lease from the membership of the next slot. Rule R7.
     pub(crate) fn lease_until(&self) -> Option<Time> {
         let here = self.history.effective_at(self.learner.committed().next());
         let leads = matches!(self.proposer, Proposer::Leading(_));
         self.pacemaker.lease_until(here.epoch()).filter(|_| leads)
     }
 
-    /// The voters whose disks know the terms of this membership, as they have said: whatever they confirm
-    /// from here on, they keep to them, after a restart too. Rule R13.
+    /// Returns the voters that have reported durably committing this membership. They honour its
+    /// lease terms even after a restart. Rule R13.
     fn grantors(&self, asked: &Membership) -> VoterSet {
         if asked.lease().is_none() {
             return VoterSet::EMPTY;
@@ -81,7 +78,7 @@ impl Replica {
         }
     }
 
-    /// Whether a grant forbids this replica to promise this candidate anything new. Rules R6 and R9.
+    /// Returns whether a lease grant forbids a new promise to this candidate. Rules R6 and R9.
     pub(super) fn withholds_from(&self, candidate: ReplicaId) -> bool {
         self.pacemaker.withholds_from(candidate, self.now)
     }
@@ -131,7 +128,7 @@ impl Replica {
         }
     }
 
-    /// Asks again those voters that have not confirmed the open round.
+    /// Retransmits `Confirm` to the voters that have not confirmed the open round.
     pub(super) fn retransmit_confirm(&mut self, ballot: Ballot) {
         let Some(round) = self.reads.open_round() else {
             return;

@@ -1,9 +1,11 @@
-//! The replica as a leader that changes the membership.
+//! The leader's side of a membership change.
 //!
-//! Owns no state of its own.
-//! Invariants: one change at a time (M4); nothing is proposed under a membership whose voters have not
-//! promised, the sitting leader's own ballot included (M2).
-//! Source: protocol.md §4; Lamport, Malkhi, Zhou, "Reconfiguring a State Machine".
+//! See protocol.md §4 and Lamport, Malkhi, Zhou, "Reconfiguring a State Machine".
+//!
+//! # Invariants
+//!
+//! - One change is in progress at a time (M4).
+//! - Even a sitting leader proposes under a membership only after its voters have promised (M2).
 
 use std::sync::Arc;
 
@@ -17,17 +19,17 @@ use crate::proposer::{Page, Proposer, Step};
 use crate::value::Value;
 
 impl Replica {
-    /// Changes the membership: who votes, who observes, where they are, by which quorums. What is
-    /// returned is where the change was proposed; it governs from a window of slots after that on, if it
-    /// is chosen there. The leader sees to it that this comes soon, without any command.
+    /// Proposes a membership change and returns the slot and ballot of the proposal.
     ///
-    /// One change is under way at a time, from its proposal until an accept quorum of the new membership
-    /// has all slots of the old one on record.
+    /// If chosen, the membership takes effect one window of slots later. The leader fills those
+    /// slots with no-ops, so the change needs no client traffic. A change is in progress from its
+    /// proposal until an accept quorum of the new membership has durably committed all slots of the
+    /// old one.
     ///
     /// # Errors
     ///
-    /// If this replica does not lead, another change is under way, or the change gives no membership
-    /// that could serve. Nothing has changed then.
+    /// Fails if this replica is not the leader, another change is in progress, or the new
+    /// membership is invalid or unreachable. Nothing has changed in that case.
     pub fn reconfigure(&mut self, change: Change, now: Time) -> Result<Proposed, ReconfigureError> {
         self.advance_time(now);
         if self.halted {
@@ -56,7 +58,7 @@ impl Replica {
             return Err(ReconfigureError::Busy);
         };
         let is_change = |value: &Value| matches!(value, Value::Membership(_));
-        // One that is chosen behind a gap is under way too.
+        // A change that is chosen beyond a gap is in progress too.
         let ahead = self.learner.ahead_from(committed.next()).map(|(_, value)| value);
         let proposed = self.learner.tallies().map(|(_, tally)| &tally.value);
         let is_open = ahead.chain(proposed).any(is_change);
@@ -80,16 +82,16 @@ impl Replica {
         Ok(Proposed { slot, ballot })
     }
 
-    /// Whether a replica that is to vote lacks more than a window of this leader's prefix on its disk.
-    /// Rule M9.
+    /// Returns whether a prospective voter is disconnected, or its durable committed prefix is more
+    /// than a window behind this leader's. Rule M9.
     fn lags(&self, id: ReplicaId) -> bool {
         let lag = self.durable_committed.distance_from(self.pacemaker.durable_committed(id));
         id != self.outbox.replica()
             && (lag > self.history.window() || !self.pacemaker.is_connected(id, self.now))
     }
 
-    /// What a leader sees to by itself: that whoever joins votes once it has caught up, and that it
-    /// makes way itself once it votes no more. Rules M9 and M10.
+    /// Promotes a joining observer that has caught up, or transfers leadership if this leader is no
+    /// longer a voter. Rules M9 and M10.
     pub(super) fn lead_change(&mut self) {
         if !matches!(&self.proposer, Proposer::Leading(leadership) if leadership.transfer_target().is_none())
         {
@@ -104,7 +106,7 @@ impl Replica {
         let newest = self.history.newest();
         let ready = |joining: &&Joining| !self.lags(joining.id);
         let ready = newest.joining().iter().find(ready).copied();
-        // Whether a change may be proposed at all is looked at where one is.
+        // `propose_membership` checks whether a change is allowed now.
         if let Some(next) = ready.and_then(|joining| newest.promoted(joining).ok())
             && self.propose_membership(next).is_ok()
         {
@@ -113,7 +115,7 @@ impl Replica {
         }
     }
 
-    /// Makes way, if this replica leads and somebody could take over.
+    /// Starts a transfer to the best candidate. Returns false if there is none.
     pub(super) fn transfer_to_best(&mut self) -> bool {
         let target = self.transfer_candidates().first().copied();
         if let Some(target) = target {
@@ -122,8 +124,8 @@ impl Replica {
         target.is_some()
     }
 
-    /// Fills the slots before a new membership with no-ops, so that it governs soon: in one message.
-    /// Returns whether there was anything to fill. Rule M5.
+    /// Fills the slots before a new membership with no-ops, in one message, so that it takes effect
+    /// soon. Returns whether any slot was filled. Rule M5.
     pub(super) fn fill_window(&mut self) -> bool {
         let committed = self.learner.committed();
         let end = self.history.newest_from().previous();
@@ -139,7 +141,7 @@ impl Replica {
             leadership.peek_next(&self.history, committed).filter(|slot| *slot <= end)
         {
             slots.push(leadership.take_next());
-            assert!(slots.last() == Some(&slot), "the slot is the one that was looked up");
+            assert!(slots.last() == Some(&slot), "the slot is the one that was peeked");
         }
         let Some(first) = slots.first().copied() else {
             return false;
@@ -152,8 +154,8 @@ impl Replica {
         true
     }
 
-    /// Asks those whose promise is missing: a candidate every voter of the open memberships, a leader
-    /// those of a membership that has come into the window. Rule M2.
+    /// Requests missing promises. A candidate asks every voter of the open memberships; a leader
+    /// asks those of a membership that has entered the window. Rule M2.
     pub(super) fn ask_promises(&mut self) {
         let committed = self.learner.committed();
         let (promises, from, leads) = match &self.proposer {
@@ -195,8 +197,8 @@ impl Replica {
         }
     }
 
-    /// A promise that comes after the reign began: heeded if it is of a membership that has come into
-    /// the window since, and has not promised yet. Rule M2.
+    /// Handles a promise that arrives after the election. It is used only if its sender votes in an
+    /// open membership that has not yet promised. Rule M2.
     pub(super) fn on_late_promise(&mut self, from: ReplicaId, promise: Promise) -> Step {
         let committed = self.learner.committed();
         // Rule P8.

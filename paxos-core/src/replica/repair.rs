@@ -1,10 +1,13 @@
-//! The replica and damage: slots on record as committed whose values the disk lost.
+//! Repairs committed slots whose values the disk lost.
 //!
-//! Owns no state of its own. Knows nothing of disks: storage said which slots are lost.
-//! Invariants: a replica whose committed prefix ends before the recorded one promises nothing, does not
-//! campaign, and votes in no slot of that record (X3); what the log still holds is read from it, and the
-//! rest fetched like any other value.
-//! Source: protocol.md §19. Votes that may be lost above the record are the acceptor's (X2).
+//! The storage reports the lost slots at recovery. Intact slots are reloaded from the local log,
+//! and lost ones are fetched from peers. Lost votes above the recorded prefix are the acceptor's
+//! concern (X2). See protocol.md §19.
+//!
+//! # Invariants
+//!
+//! - While its committed prefix is shorter than the recorded one, a replica does not promise,
+//!   campaign, or vote within the recorded prefix (X3).
 
 use core::mem::take;
 
@@ -19,7 +22,8 @@ use crate::stored::{Recovered, RecoveredVote};
 use crate::value::Value;
 
 impl StartState {
-    /// What acceptor and learner remember of the slots above the prefix. Takes it out of `recovered`.
+    /// Builds the acceptor and learner from the slots above the committed prefix, moving those
+    /// slots out of `recovered`.
     pub(super) fn roles(&self, recovered: &mut Recovered) -> (Acceptor, Learner) {
         let known = self.committed.max(recovered.committed);
         let votes = take(&mut recovered.votes).into_iter().filter(|vote| vote.slot > known);
@@ -30,7 +34,8 @@ impl StartState {
         let mut chosen = take(&mut recovered.chosen);
         let mut lost_votes = take(&mut recovered.lost);
         if self.committed < recovered.committed {
-            // So far above a prefix that ends early there is no room for values.
+            // These values may be too far above the shortened prefix to keep, so treat them as
+            // lost.
             lost_votes.extend(take(&mut chosen).into_iter().map(|(slot, _)| slot));
         }
         let lost_votes = lost_votes.into_iter().filter(|slot| *slot > known);
@@ -40,24 +45,24 @@ impl StartState {
 }
 
 impl Replica {
-    /// Whether slots are missing that the log has on record as committed.
+    /// Returns whether slots recorded as committed are still missing.
     pub(super) fn is_incomplete(&self) -> bool {
         self.learner.committed() < self.recorded
     }
 
-    /// Whether the value after the committed prefix is to be read from this replica's own log.
+    /// Returns whether the next slot must be reloaded from the local log.
     pub(super) fn reads_back(&self) -> bool {
         self.is_incomplete() && !self.missing.contains(&self.learner.committed().next())
     }
 
-    /// The last of the lost slots that follow the committed prefix.
+    /// Returns the last slot of the run of lost slots that follows the committed prefix.
     pub(super) fn end_of_loss(&self) -> Option<Slot> {
         let next = self.learner.committed().next();
         let run = self.missing.range(next..).zip(next.number()..);
         run.take_while(|(slot, number)| slot.number() == *number).map(|(slot, _)| *slot).last()
     }
 
-    /// Takes in again what the log holds after a slot that was lost.
+    /// Reloads the intact slots that follow a repaired slot.
     pub(super) fn read_back(&mut self) {
         let next = self.learner.committed().next();
         if !self.missing.is_empty() {
@@ -72,15 +77,15 @@ impl Replica {
         }
     }
 
-    /// Values of the recorded prefix, read from this replica's own log.
+    /// Handles values of the recorded prefix reloaded from the local log.
     pub(super) fn on_reloaded(&mut self, first: Slot, values: Vec<Value>) {
         if values.is_empty() && self.is_incomplete() && first > self.learner.committed() {
-            // The log knows better by now.
+            // The storage has since found that this slot is lost too.
             self.missing.insert(first);
         }
         let mut slot = first;
         for value in values {
-            // It is durable, whichever life wrote it.
+            // The value came from disk, so it is already durable.
             let written = WriteSequence::default();
             if slot <= self.recorded
                 && let Err(AgreementBroken(slot)) = self.learner.choose(slot, value, written)
@@ -95,15 +100,15 @@ impl Replica {
         self.settle();
     }
 
-    /// Slots of the record that were lost are committed again: they are held once what was written of
-    /// them is durable. Rule M6.
+    /// Records that lost slots are committed again. They count toward the durable committed prefix
+    /// once their writes are durable. Rule M6.
     pub(super) fn note_repaired(&mut self, committed: Slot) {
         let regained = committed.min(self.recorded);
         self.recording.push_back((self.outbox.after_writes(), regained));
         self.note_durable_committed();
     }
 
-    /// The first and the last slot of which something is lost.
+    /// Returns the first and last slot with a lost value or vote.
     pub(super) fn repairing(&self) -> Option<(Slot, Slot)> {
         let lost_votes = || self.acceptor.lost_votes_from(Slot::ZERO).map(|(slot, _)| slot);
         let first = self.missing.first().copied().or_else(|| lost_votes().next())?;

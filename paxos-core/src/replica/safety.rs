@@ -1,10 +1,10 @@
-//! What of a replica bears on what it will say: everything but time.
+//! A time-independent view of a replica, for model checking. See protocol.md §2.
 //!
-//! Owns: [`SafetyState`], a view for comparing. Reads every part and changes none.
-//! Invariant: of two replicas with equal views, the same input gets the same effects and leaves
-//! equal views, as long as the same timers are due, a leader's election timer is not among them,
-//! and no peer's flow is at its bound.
-//! Source: protocol.md §2.
+//! # Invariants
+//!
+//! - Given the same input, two replicas with equal views produce the same effects and still have
+//!   equal views. This holds if the same timers are due, a leader's election timer is not among
+//!   them, and no peer is at its flow control limit.
 
 use std::collections::BTreeSet;
 
@@ -24,27 +24,27 @@ use crate::quorum_read::QuorumReads;
 use crate::read::Reads;
 use crate::retransmit::Retransmits;
 
-/// What may still happen to the replicas that are compared. They need not differ in what would matter
-/// only to something that will not happen.
+/// The events that a model can still generate. [`SafetyState`] omits state that matters only for
+/// other events.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct ModelScope {
-    /// The membership may change. If not, a leader that has its prepare quorum asks nobody else (M2), and
-    /// it is left out who that was.
+    /// Whether the membership may change. If not, an elected leader requests no more promises (M2),
+    /// so the set of promisers is omitted.
     pub changes: bool,
-    /// The replica that may start again. What the others told of their disks is left out, as it is looked
-    /// at when another life of theirs is heard (D7), and at no other time.
+    /// The replica that may restart. Other replicas' disk reports are omitted, because they are
+    /// consulted only after a restart (D7).
     pub starts: Option<ReplicaId>,
 }
 
-/// A replica without the readings of its clock, its counters and its random numbers: of timers it
-/// says which are armed, of peers which prefix they hold, of what was heard the ballot that a campaign would outbid, of what is on its
-/// way to peers which of them are probed. Write batches are numbered from the last proof on, and a message that waits several times is named once.
+/// A view of a replica that a model checker can use to recognize equivalent states.
 ///
-/// Replicas compare whole, too, but two that took in one message twice, or at different times,
-/// then differ for ever. A model that visits every state compares by this.
+/// Comparing whole replicas is too strict: receiving a message twice, or at a different time, makes
+/// them differ permanently. This view omits clock readings, counters and random state. It keeps
+/// which timers are armed, each peer's durable prefix, the highest ballot seen and which peers are
+/// probed. Write batches are numbered from the last proof, and waiting messages are deduplicated.
 ///
-/// Where a membership has leases, time does matter: what is left of them is counted in whole seconds, for a
-/// model whose clocks go on by whole seconds, but for moments that do not add up to half of one.
+/// With leases, time matters. Their remaining time is rounded to whole seconds, so a model must
+/// advance its clocks in whole seconds, apart from small steps that total less than half a second.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct SafetyState<'a> {
     scope: ModelScope,
@@ -76,11 +76,11 @@ pub struct SafetyState<'a> {
 }
 
 impl Replica {
-    /// What to compare replicas by when time does not matter, and no more than this is to come.
+    /// Returns the view by which to compare replicas, given the events in `scope`.
     pub fn safety_state(&self, scope: ModelScope) -> SafetyState<'_> {
         let ModelScope { changes, starts } = scope;
         let (proved, committed) = (self.outbox.proved(), self.learner.committed());
-        // What it says of committed slots is needed no more.
+        // The watermark's slot is irrelevant once it is committed.
         let watermark = self
             .watermark
             .map(|(ballot, slot)| (ballot, if slot > committed { slot } else { Slot::ZERO }));

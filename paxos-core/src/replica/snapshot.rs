@@ -1,10 +1,12 @@
-//! The replica and snapshots: what may be trimmed, and a state that takes the place of a part of the log.
+//! Trims the log and installs snapshots.
 //!
-//! Owns no state of its own. Knows what a snapshot is and no image: the host makes, fetches and keeps
-//! images, and restores the state machine from them.
-//! Invariants: nothing is trimmed that no durable snapshot includes (N1); an install moves the committed
-//! prefix, what is applied and what is trimmed to one slot, at once (N4).
-//! Source: protocol.md §14.
+//! The replica sees only snapshot metadata. The host creates, fetches and stores the images, and
+//! restores the state machine from them. See protocol.md §14.
+//!
+//! # Invariants
+//!
+//! - Only slots in a durable snapshot are trimmed (N1).
+//! - An install moves the committed, applied and trimmed positions to one slot at once (N4).
 
 use std::collections::BTreeSet;
 
@@ -17,7 +19,7 @@ use crate::proposer::Proposer;
 use crate::snapshot::SnapshotMeta;
 use crate::stored::Recovered;
 
-/// How far a replica is that starts. Rule N3.
+/// A replica's log positions at startup. Rule N3.
 #[derive(Debug)]
 pub(super) struct StartState {
     pub(super) committed: Slot,
@@ -25,21 +27,21 @@ pub(super) struct StartState {
     pub(super) trimmed: Slot,
     /// The slot of the newest snapshot.
     pub(super) snapshot: Slot,
-    /// The slots on record as committed whose values are lost and not applied.
+    /// Unapplied slots that are recorded as committed and whose values are lost.
     pub(super) missing: BTreeSet<Slot>,
-    /// The highest slot of which the disk holds a vote or the value, or did.
+    /// The highest slot for which the disk holds, or once held, a vote or a value.
     pub(super) reach: Slot,
     pub(super) clock: LogClock,
-    /// The log lacks slots that the snapshot includes, or may hold others' values there.
+    /// Whether the snapshot is ahead of the log's committed prefix, and so replaces it.
     pub(super) skips: bool,
-    /// Who governs, as far as log and snapshot tell.
+    /// The memberships known from the log and the snapshot.
     pub(super) history: MembershipHistory,
-    /// What the snapshot alone tells of that.
+    /// The memberships known only from the snapshot.
     pub(super) learned: Vec<Span>,
 }
 
 impl StartState {
-    /// What storage remembers, and what the state machine's own durable state includes.
+    /// Computes the positions from the stored state and the state machine's last durable slot.
     pub(super) fn after(recovered: &Recovered, applied: Slot) -> Result<Self, RecoverError> {
         let (mut snapshot, mut clock) = (Slot::ZERO, recovered.clock);
         let mut history =
@@ -61,7 +63,7 @@ impl StartState {
         let voted = recovered.votes.last().map_or(Slot::ZERO, |vote| vote.slot);
         let chosen = recovered.chosen.last().map_or(Slot::ZERO, |(slot, _)| *slot);
         let lost = recovered.lost.last().copied().unwrap_or_default();
-        // What is applied was committed, whether or not that was recorded.
+        // Applied slots are committed, even if that was never recorded.
         let mut committed = recovered.committed.max(applied);
         let above = recovered.lost.iter().filter(|slot| **slot > applied);
         let missing: BTreeSet<_> = above.copied().take_while(|slot| *slot <= committed).collect();
@@ -87,8 +89,8 @@ impl StartState {
 }
 
 impl Replica {
-    /// A snapshot is durable, whether this replica's host made or received it: the log may be trimmed up
-    /// to its slot, as far as that is applied. Calls that come again, or late, change nothing.
+    /// Records that a created or received snapshot is durable. The log may then be trimmed up to
+    /// its slot, as far as it is applied. Duplicate and late calls have no effect.
     pub fn handle_snapshot(&mut self, meta: &SnapshotMeta) {
         if meta.group == self.outbox.origin().group {
             self.snapshot = self.snapshot.max(meta.slot);
@@ -96,9 +98,12 @@ impl Replica {
         }
     }
 
-    /// Forgets every slot up to this one; one that is forgotten already changes nothing. Fails
-    /// beyond what is applied, and beyond the newest durable snapshot: the one that was recovered,
-    /// installed, or told with [`Replica::handle_snapshot`]. Rule N1.
+    /// Trims every slot up to `through`. Slots that are already trimmed are ignored. Rule N1.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `through` is beyond the applied slot, or beyond the newest snapshot that was
+    /// recovered, installed or passed to [`Replica::handle_snapshot`].
     pub fn trim(&mut self, through: Slot) -> Result<(), TrimError> {
         let (applied, snapshot) = (self.log.applied(), self.snapshot);
         if through > applied || through > snapshot {
@@ -112,8 +117,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether [`Replica::install`] would take this snapshot: to be asked before one is fetched, and
-    /// before the state machine is restored from it. Changes nothing.
+    /// Checks whether [`Replica::install`] would accept this snapshot. Call it before fetching the
+    /// snapshot and before restoring the state machine from it.
     pub fn accepts_snapshot(&self, meta: &SnapshotMeta) -> Result<(), InstallError> {
         if self.halted {
             return Err(InstallError::Halted);
@@ -131,13 +136,16 @@ impl Replica {
         Ok(())
     }
 
-    /// The state machine was restored from this snapshot, which is durable here: its slots take the
-    /// place of the log up to there. What was handed out to be applied and was not is in the state;
-    /// the slots after the snapshot's are handed out next.
+    /// Replaces the log up to a snapshot's slot with that snapshot.
     ///
-    /// Fails, and changes nothing, if everything in it is committed here ([`InstallError::Old`]):
-    /// what is applied goes on from the log, and never back. Whether the image is equal to the
-    /// state that this replica had at that slot is not looked at here.
+    /// The snapshot must be durable here, and the state machine must already be restored from it.
+    /// Values that were delivered but not applied are superseded, and delivery resumes after the
+    /// snapshot's slot. The image's contents are not checked.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Replica::accepts_snapshot`] does. In particular it returns [`InstallError::Old`]
+    /// if the slot is already committed, because the state machine never moves backwards.
     pub fn install(&mut self, meta: &SnapshotMeta, now: Time) -> Result<(), InstallError> {
         self.advance_time(now);
         let accepted = self.accepts_snapshot(meta);
@@ -146,7 +154,7 @@ impl Replica {
         }
         accepted?;
         self.skip_to(meta);
-        // What was accepted or learned above it may follow at once, also where no leader was heard.
+        // Values accepted or learned above the snapshot may commit now, even without a leader.
         self.extend_committed();
         self.apply_watermark();
         if self.catchup.target() > self.learner.committed() {
@@ -158,7 +166,7 @@ impl Replica {
 
     fn skip_to(&mut self, meta: &SnapshotMeta) {
         let through = meta.slot;
-        // Rule N5: which of its proposals the snapshot includes, nobody can say here.
+        // Rule N5: the leader cannot tell which of its proposals the snapshot includes.
         if self.learner.tallies().next().is_some_and(|(slot, _)| slot <= through) {
             self.step_down();
         }
@@ -184,19 +192,18 @@ impl Replica {
         self.ask_promises();
     }
 
-    /// The log has no record of these memberships, of which a snapshot tells. Rule M7.
+    /// Writes the memberships learned from a snapshot to the log. Rule M7.
     pub(super) fn record_memberships(&mut self, learned: Vec<Span>) {
         for Span { from, membership } in learned {
             self.outbox.write(Write::Governs { from, membership });
         }
     }
 
-    /// The log lacks slots up to this one, which a snapshot includes. That they are gone is written
-    /// before that they are committed: of a write that is torn, nothing may say that the log holds
-    /// them. Rule N3.
+    /// Records that a snapshot replaces the slots up to `through`. `Trimmed` is written before
+    /// `Committed`, so that a torn write never claims that the log holds those slots. Rule N3.
     pub(super) fn record_skip(&mut self, through: Slot) {
         self.outbox.write(Write::Trimmed(through));
-        // A replica that lost a slot may have more on record.
+        // A replica under repair may already have a longer prefix on record.
         if through > self.recorded {
             self.recorded = through;
             self.recording.push_back((self.outbox.open_batch(), through));
@@ -206,8 +213,8 @@ impl Replica {
         }
     }
 
-    /// The connected peers (E1), and how far each said last that its committed prefix reaches: who
-    /// would need what is trimmed.
+    /// Returns the connected peers (E1) with their last reported committed prefixes. This shows
+    /// which peers still need slots that are about to be trimmed.
     pub fn peer_prefixes(&self) -> impl Iterator<Item = (ReplicaId, Slot)> {
         let connected = self.pacemaker.connected_peers(self.now);
         connected.into_iter().map(|peer| (peer, self.catchup.reported(peer)))

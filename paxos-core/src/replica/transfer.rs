@@ -1,10 +1,13 @@
-//! The replica and its successor: a leader that makes way, and the voter that takes over.
+//! Leadership transfer, on the old leader and on the target.
 //!
-//! Owns no state of its own; the reign remembers for whom it makes way, the pacemaker for how long.
-//! Invariants: while a leader makes way it assigns no slot (E7); a Transfer begins at most one
-//! campaign, as that outbids its ballot (E9).
-//! Source: protocol.md §10; Ongaro, "Consensus: Bridging Theory and Practice", §3.10, for leadership
-//! that is handed over. No log has to be equal here first: phase 1 brings what is missing.
+//! Unlike in Raft, the target's log need not match the leader's first, because phase 1 supplies the
+//! missing values. See protocol.md §10 and Ongaro, "Consensus: Bridging Theory and Practice",
+//! §3.10.
+//!
+//! # Invariants
+//!
+//! - A leader assigns no slots during a transfer (E7).
+//! - A `Transfer` starts at most one campaign, because that campaign outbids its ballot (E9).
 
 use super::Replica;
 use crate::ballot::Ballot;
@@ -14,13 +17,16 @@ use crate::output::{Recipients, TransferError};
 use crate::proposer::Proposer;
 
 impl Replica {
-    /// Makes way for another voter: this leader proposes nothing new until the other one leads, or
-    /// until an election timeout has passed, when it goes on as before. What becomes of it is seen
-    /// from [`Replica::transferring`] and [`Replica::leader`].
+    /// Starts transferring leadership to the voter `to`.
+    ///
+    /// This leader proposes nothing new until the target takes over, or until an election timeout
+    /// passes and it resumes leading. Watch [`Replica::transferring`] and [`Replica::leader`] for
+    /// the outcome.
     ///
     /// # Errors
     ///
-    /// If this replica does not lead, or that one could not lead soon.
+    /// Fails if this replica is not the leader, a transfer is in progress, or the target is not
+    /// ready to lead.
     pub fn transfer(&mut self, to: ReplicaId, now: Time) -> Result<(), TransferError> {
         self.advance_time(now);
         if self.halted {
@@ -38,7 +44,7 @@ impl Replica {
         Ok(())
     }
 
-    /// For whom this leader makes way.
+    /// Returns the target of the leadership transfer in progress, if any.
     pub fn transferring(&self) -> Option<ReplicaId> {
         match &self.proposer {
             Proposer::Leading(leadership) => leadership.transfer_target(),
@@ -46,8 +52,8 @@ impl Replica {
         }
     }
 
-    /// Whom this leader could make way for, the best first: those of higher priority before others,
-    /// and of these the one that has committed most.
+    /// Returns the voters to which this leader could transfer leadership, best first: by priority,
+    /// then by progress.
     pub fn transfer_candidates(&self) -> Vec<ReplicaId> {
         if !matches!(self.proposer, Proposer::Leading(_)) {
             return Vec::new();
@@ -59,7 +65,7 @@ impl Replica {
         fit.into_iter().map(|(_, _, id)| id).collect()
     }
 
-    /// Rule E8.
+    /// Checks that `to` can take over. Rule E8.
     fn check_transfer_target(&self, to: ReplicaId) -> Result<(), TransferError> {
         if to == self.outbox.replica() {
             return Err(TransferError::AlreadyLeads);
@@ -84,9 +90,9 @@ impl Replica {
         self.history.effective_at(next).voter_index(to).is_some()
     }
 
-    /// How far a voter is at least: what it said of its prefix, or a slot that it accepted under this
-    /// leader. Under load its last heartbeat is many slots old; and whoever votes in a slot lacks no more
-    /// than twice the window before it (A6).
+    /// Estimates a voter's progress from its reported prefix and its last vote for this leader.
+    /// Under load a heartbeat is many slots old, whereas a vote is at most two windows above the
+    /// voter's prefix (A6).
     fn progress(&self, peer: ReplicaId) -> Slot {
         let reported = self.catchup.reported(peer);
         let voted = self.pacemaker.voted(peer).filter(|(at, _)| self.is_leading_at(*at));
@@ -95,14 +101,14 @@ impl Replica {
 
     pub(super) fn begin_transfer(&mut self, to: ReplicaId) {
         let Proposer::Leading(leadership) = &mut self.proposer else {
-            unreachable!("only a leader makes way");
+            unreachable!("only a leader starts a transfer");
         };
         leadership.begin_transfer(to);
         self.counters.transfers_begun += 1;
         self.pacemaker.arm_transfer(self.now);
     }
 
-    /// Tells the heir as soon as nothing is in flight, or when half of the time is over.
+    /// Sends `Transfer` once no slot is in flight, or half of the transfer timeout has passed.
     pub(super) fn notify_transfer_target(&mut self) {
         let Proposer::Leading(leadership) = &self.proposer else {
             return;
@@ -117,28 +123,28 @@ impl Replica {
         }
     }
 
-    /// From here on the heir may lead at any moment. Whatever this leader could answer without asking
-    /// a quorum has ended before this leaves.
+    /// Releases the lease and sends `Transfer`. The target may lead at any moment afterwards, so
+    /// this leader must first stop serving reads without a quorum.
     fn send_transfer(&mut self, target: ReplicaId) {
         if !self.votes_next(target) {
-            // What was in flight included the last slot that it votes in.
+            // The target stopped being a voter while the in-flight slots drained.
             return self.on_transfer_due();
         }
         let Proposer::Leading(leadership) = &mut self.proposer else {
-            unreachable!("only a leader hands over");
+            unreachable!("only a leader sends Transfer");
         };
         leadership.note_notified();
         let (ballot, committed) = (leadership.ballot(), self.learner.committed());
         self.pacemaker.release_lease();
         if self.history.longest_lease().is_some() {
-            // The heir's Prepare has to wait for nobody's grant.
+            // Announce the release, so that no voter's grant delays the target's `Prepare`.
             self.send_heartbeat();
         }
         let released = self.pacemaker.released();
         self.outbox.send(Recipients::One(target), Transfer { ballot, committed, released });
     }
 
-    /// What was said may be lost, and saying it twice does no harm.
+    /// Retransmits `Transfer`. A duplicate is harmless.
     pub(super) fn retransmit_transfer(&mut self) {
         if let Some(target) = self.transferring()
             && matches!(&self.proposer, Proposer::Leading(leadership) if leadership.unnotified_target().is_none())
@@ -147,7 +153,7 @@ impl Replica {
         }
     }
 
-    /// The heir has not taken over in time, or could not lead any more. Rule E7.
+    /// Cancels a transfer whose target did not take over in time or can no longer lead. Rule E7.
     pub(super) fn on_transfer_due(&mut self) {
         if let Proposer::Leading(leadership) = &mut self.proposer
             && leadership.transfer_target().is_some()
@@ -157,7 +163,8 @@ impl Replica {
         }
     }
 
-    /// Whether this ballot is of the one that this leader makes way for, which ends its reign.
+    /// Returns whether `by` is a ballot of the transfer target, and if so counts the transfer as
+    /// done.
     pub(super) fn note_taken_over(&mut self, by: Ballot) -> bool {
         let done = self.transferring() == Some(by.leader());
         self.counters.transfers_done += u64::from(done);
@@ -173,7 +180,7 @@ impl Replica {
         }
         let now = self.now;
         self.pacemaker.on_released(from, released);
-        // Before the watermark, which is no heartbeat, is taken in.
+        // Evaluate these before the watermark changes them.
         let leads = self.leader() == Some(ballot);
         let went_on = committed < self.learner.committed();
         self.pacemaker.see(Some(ballot));
@@ -194,7 +201,7 @@ impl Replica {
         }
     }
 
-    /// Rule E11: a leader makes way by itself for a voter that is preferred.
+    /// Transfers leadership to a voter of higher priority, if one is ready. Rule E11.
     pub(super) fn transfer_to_preferred(&mut self) {
         let now = self.now;
         if !matches!(&self.proposer, Proposer::Leading(leadership) if leadership.transfer_target().is_none())

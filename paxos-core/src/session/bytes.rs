@@ -1,8 +1,12 @@
-//! The table of sessions as bytes, for snapshots. Little-endian, versioned, drawn in docs/formats/log.md.
+//! Encodes and decodes the session table for snapshots.
 //!
-//! Owns: [`SessionTable::encode`] and [`SessionTable::decode`].
-//! Invariants: equal tables have equal bytes; decoding never panics, never allocates by a claimed
-//! length, and takes nothing that breaks an invariant of the table or a bound.
+//! The format is little-endian and versioned, and is specified in docs/formats/log.md.
+//!
+//! # Invariants
+//!
+//! - Equal tables have equal encodings.
+//! - Decoding never panics and never allocates based on an unchecked length.
+//! - Decoding rejects any input that violates the table's invariants or limits.
 
 use core::fmt;
 use std::collections::{BTreeSet, VecDeque};
@@ -14,18 +18,18 @@ use super::requests::{Requests, Run};
 use super::{Bounds, Session, SessionTable};
 use crate::ids::{LogClock, RequestNumber, SessionId, SessionTtl};
 
-/// The version of the table's bytes.
+/// The version of the encoding.
 const VERSION: u16 = 1;
 
-/// Why bytes are not a table.
+/// The reason a session table could not be decoded.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum TableError {
-    /// Another release wrote it, in this version.
+    /// Another release wrote it in this format version.
     Version(u16),
-    /// The bytes end before what they claim to hold, or go on after it.
+    /// The input is truncated or has trailing bytes.
     Length,
-    /// A field has a value that no table has, or one beyond a bound.
+    /// The named field is invalid or exceeds a limit.
     Field(&'static str),
 }
 
@@ -33,10 +37,13 @@ impl fmt::Display for TableError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Version(version) => {
-                write!(f, "table of sessions of version {version}, this release reads {VERSION}")
+                write!(
+                    f,
+                    "unsupported session table version {version}: this release reads {VERSION}"
+                )
             }
-            Self::Length => f.write_str("table of sessions of another length than it claims"),
-            Self::Field(name) => write!(f, "impossible value in field {name} of a session"),
+            Self::Length => f.write_str("the session table is truncated or has trailing bytes"),
+            Self::Field(name) => write!(f, "invalid value in field {name} of the session table"),
         }
     }
 }
@@ -44,13 +51,13 @@ impl fmt::Display for TableError {
 impl std::error::Error for TableError {}
 
 impl SessionTable {
-    /// The bytes of the table; its bounds are not among them.
+    /// Encodes the table. Its limits are not included.
     pub fn encode(&self) -> Bytes {
         self.put(true)
     }
 
-    /// The bytes of the same table without its replies: what [`SessionTable::without_replies`] encodes to,
-    /// without a copy of them. Equal on all replicas that applied the same slots.
+    /// Encodes the table as [`SessionTable::without_replies`] would leave it, without cloning it.
+    /// The result is the same on all replicas that applied the same slots.
     pub fn encode_without_replies(&self) -> Bytes {
         self.put(false)
     }
@@ -87,7 +94,7 @@ impl SessionTable {
         out.into()
     }
 
-    /// Reads what [`SessionTable::encode`] wrote under the same bounds.
+    /// Decodes a table that [`SessionTable::encode`] wrote under the same limits.
     pub fn decode(mut bytes: Bytes, bounds: Bounds) -> Result<Self, TableError> {
         let rest = &mut bytes;
         let version = rest.try_get_u16_le().map_err(|_| TableError::Length)?;
@@ -190,7 +197,7 @@ fn read_replies(
 }
 
 fn put_len(out: &mut Vec<u8>, len: usize) {
-    out.put_u32_le(u32::try_from(len).expect("bounds are far below 4 Gi"));
+    out.put_u32_le(u32::try_from(len).expect("table limits are far below 2^32"));
 }
 
 fn len(rest: &mut Bytes) -> Result<usize, TableError> {

@@ -1,16 +1,15 @@
-//! The replies that one session keeps.
+//! The cached replies of one session.
 //!
-//! Owns: [`Replies`]. Says nothing about what is applied.
-//! Invariants: in the order of their numbers; `bytes` is the cost of all of them; what gives way
-//! first is the lowest number, as it was asked for first.
+//! Replies are sorted by request number, and the lowest number is evicted first. They never affect
+//! which requests are applied.
 
 use std::collections::VecDeque;
 
 use crate::ids::RequestNumber;
 
-/// What each reply costs beside its bytes.
+/// The overhead counted for each reply.
 const ENTRY_LEN: usize = 40;
-/// Replies up to so many bytes stand in the table itself: most do, and cost no allocation.
+/// Replies up to this length are stored inline, which avoids an allocation for most of them.
 const SHORT_LEN: usize = 22;
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -48,7 +47,7 @@ impl Reply {
     }
 }
 
-/// Replies by the numbers of their requests.
+/// Replies keyed by request number.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub(super) struct Replies {
     entries: VecDeque<(RequestNumber, Reply)>,
@@ -56,7 +55,7 @@ pub(super) struct Replies {
 }
 
 impl Replies {
-    /// What they cost.
+    /// Returns the total cost of the replies in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -65,15 +64,15 @@ impl Replies {
         self.entries.iter().map(|(number, reply)| (*number, reply.bytes()))
     }
 
-    /// Adds the reply of a request, which has none yet; but not one above the bound, which would drive all others out
-    /// and have no room itself.
+    /// Adds the reply to a request that has none. Skips a reply above `bytes_max`, which would
+    /// evict all others and still not fit.
     pub(super) fn keep(&mut self, request: RequestNumber, bytes: &[u8], bytes_max: usize) {
         let reply = Reply::new(bytes);
         if reply.cost() > bytes_max {
             return;
         }
         self.bytes += reply.cost();
-        // Most come in order.
+        // Fast path: most replies arrive in order.
         if self.entries.back().is_none_or(|(last, _)| *last < request) {
             self.entries.push_back((request, reply));
             return;
@@ -87,7 +86,7 @@ impl Replies {
         Some(self.entries[found].1.bytes())
     }
 
-    /// Drops the lowest until the rest is within these bounds.
+    /// Evicts the lowest-numbered replies until the rest fit these limits.
     pub(super) fn shrink(&mut self, count_max: usize, bytes_max: usize) {
         while self.entries.len() > count_max || self.bytes > bytes_max {
             let Some((_, reply)) = self.entries.pop_front() else { return };
@@ -95,17 +94,17 @@ impl Replies {
         }
     }
 
-    /// Drops those below, and says what they cost.
+    /// Drops the replies below `below` and returns the bytes freed.
     pub(super) fn forget_below(&mut self, below: RequestNumber) -> usize {
         let before = self.bytes;
         while self.entries.front().is_some_and(|(number, _)| *number < below) {
-            let (_, reply) = self.entries.pop_front().expect("the front was just seen");
+            let (_, reply) = self.entries.pop_front().expect("the front exists");
             self.bytes -= reply.cost();
         }
         before - self.bytes
     }
 
-    /// Drops all, and says what they cost.
+    /// Drops all replies and returns the bytes freed.
     pub(super) fn forget_all(&mut self) -> usize {
         self.entries = VecDeque::new();
         core::mem::take(&mut self.bytes)

@@ -1,21 +1,21 @@
-//! Which requests of one session were applied.
+//! Tracks which requests of one session were applied.
 //!
-//! Owns: [`Requests`]: what is acknowledged, and runs of consecutive numbers above that.
-//! Invariants: runs are in order, apart by a number at least, and at or above what is acknowledged.
+//! They are stored as an acknowledged prefix and runs of consecutive numbers above it. Runs are
+//! sorted and separated by at least one number.
 
 use std::collections::VecDeque;
 
 use super::Verdict;
 use crate::ids::RequestNumber;
 
-/// Consecutive numbers, both ends included.
+/// An inclusive range of request numbers.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) struct Run {
     pub(super) first: u64,
     pub(super) last: u64,
 }
 
-/// Numbers that were applied.
+/// The applied request numbers.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub(super) struct Requests {
     pub(super) acknowledged_below: u64,
@@ -27,7 +27,7 @@ impl Requests {
         RequestNumber::new(self.acknowledged_below)
     }
 
-    /// Numbers below this are never asked again; whether that is more than was known.
+    /// Records that numbers below `below` are never retried. Returns whether the prefix grew.
     pub(super) fn acknowledge(&mut self, below: RequestNumber) -> bool {
         let below = below.number();
         if below <= self.acknowledged_below {
@@ -44,13 +44,13 @@ impl Requests {
         true
     }
 
-    /// What becomes of a request, which is remembered if it is applied.
+    /// Decides whether to apply a request, and records it if so.
     pub(super) fn decide(&mut self, request: RequestNumber, runs_max: usize) -> Verdict {
         let number = request.number();
         if number < self.acknowledged_below {
             return Verdict::Stale;
         }
-        // Most come in order.
+        // Fast path: most requests arrive in order.
         let place = match self.runs.back() {
             Some(last) if number > last.last => self.runs.len(),
             _ => self.runs.partition_point(|run| run.last < number),

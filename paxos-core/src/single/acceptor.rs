@@ -1,8 +1,7 @@
-//! An acceptor of one value: a promise and a vote.
+//! The acceptor of a single value.
 //!
-//! Owns [`Acceptor`]. Knows no time, no peers, no quorums. The rules are those of the log's acceptor
-//! (`crate::acceptor::rule`): A1, A2 and A3.
-//! Source: protocol.md §1 and §7.
+//! It uses the same rules A1 to A3 as the log's acceptor (`crate::acceptor::rule`). See protocol.md
+//! §1 and §7.
 
 use super::gate::Writer;
 use super::{Accept, Accepted, Gated, Prepare, Promise, Reject, Write};
@@ -10,7 +9,7 @@ use crate::acceptor::{AcceptAnswer, PrepareAnswer, rule};
 use crate::ballot::Ballot;
 use crate::ids::ReplicaId;
 
-/// What an acceptor must find again after a crash.
+/// The acceptor state that must survive a crash.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Remembered<V> {
     /// The highest ballot promised.
@@ -19,36 +18,37 @@ pub struct Remembered<V> {
     pub accepted: Option<(Ballot, V)>,
 }
 
-/// A promise and a vote, and the rules by which they change.
+/// An acceptor for one value. It holds a promise and a vote.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Acceptor<V> {
     writer: Writer,
     state: Remembered<V>,
 }
 
-/// What an acceptor has to say.
+/// An acceptor's answer.
 #[derive(Debug)]
 pub enum Answer<M, V> {
-    /// The write has to be durable, which opens the gate before the message.
+    /// A write to persist, and the message that may be sent once it is durable.
     Written(Write<Remembered<V>>, Gated<M>),
-    /// Asserts nothing about the disk, and may be sent at once.
+    /// A refusal, which needs no write and may be sent immediately.
     Refused(Reject),
 }
 
 impl<V: Clone + PartialEq> Acceptor<V> {
-    /// An acceptor that never promised anything. Never for an id that was in use: it would forget.
+    /// Creates an acceptor with no promise. For an id that was used before, call
+    /// [`Acceptor::recover`] instead, or its promises are lost.
     pub fn new(id: ReplicaId) -> Self {
         Self::recover(id, Remembered { promised: None, accepted: None })
     }
 
-    /// An acceptor as its disk remembers it.
+    /// Restores an acceptor from its stored state.
     pub fn recover(id: ReplicaId, mut state: Remembered<V>) -> Self {
         let voted = state.accepted.as_ref().map(|(ballot, _)| *ballot);
         state.promised = state.promised.max(voted);
         Self { writer: Writer::new(id), state }
     }
 
-    /// What it remembers, durable or not.
+    /// Returns the current state, which may not be durable yet.
     pub fn remembered(&self) -> &Remembered<V> {
         &self.state
     }

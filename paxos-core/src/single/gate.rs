@@ -1,12 +1,16 @@
-//! Write before send, for one value: a message stays behind its gate until its write is proved.
+//! The write barrier for single-decree Paxos: a message is held until its write is durable.
 //!
-//! Owns [`Write`], [`Durable`] and [`Gated`]; the log's own are in [`crate::durable`]. Invariants: a
-//! proof is made from the write that it proves, once; a gate opens by a proof of its own writer for
-//! its own write or a later one, as each write holds all that its writer remembers.
+//! The log's equivalents are in [`crate::durable`].
+//!
+//! # Invariants
+//!
+//! - A proof can only be made by consuming its write.
+//! - A message is released by a proof of its own write or of a later one by the same writer,
+//!   because each write holds the writer's entire state.
 
 use crate::ids::ReplicaId;
 
-/// All that its writer has to remember, to be written in place of what was written before.
+/// A writer's entire state, to be stored in place of the previous one.
 #[derive(Debug)]
 pub struct Write<S> {
     writer: ReplicaId,
@@ -15,13 +19,13 @@ pub struct Write<S> {
 }
 
 impl<S> Write<S> {
-    /// What to write.
+    /// Returns the state to store.
     pub fn state(&self) -> &S {
         &self.state
     }
 
-    /// To be called when the state is on stable storage, and never otherwise. Where a write fails,
-    /// the writer must stop: what its disk holds is not known.
+    /// Declares that the state is on stable storage. If the write fails, the writer must stop
+    /// instead, because the disk's contents are unknown.
     pub fn into_durable(self) -> Durable {
         Durable { writer: self.writer, number: self.number }
     }
@@ -34,7 +38,7 @@ pub struct Durable {
     number: u64,
 }
 
-/// A message that may leave once its write is durable.
+/// A message that may be sent once its write is durable.
 #[derive(Debug)]
 pub struct Gated<M> {
     writer: ReplicaId,
@@ -43,7 +47,7 @@ pub struct Gated<M> {
 }
 
 impl<M> Gated<M> {
-    /// The message, or the gate as it was if the proof is of another writer or an earlier write.
+    /// Returns the message, or `Err(self)` if the proof is for another writer or an earlier write.
     pub fn open(self, proof: &Durable) -> Result<M, Self> {
         if proof.writer == self.writer && proof.number >= self.number {
             Ok(self.message)
@@ -53,7 +57,7 @@ impl<M> Gated<M> {
     }
 }
 
-/// Numbers the writes of one life of a writer.
+/// Numbers the writes of one incarnation of a writer.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) struct Writer {
     pub(super) id: ReplicaId,
@@ -65,7 +69,7 @@ impl Writer {
         Self { id, last: 0 }
     }
 
-    /// A write of this state, and this message behind it.
+    /// Returns a write of `state`, and `message` gated on that write.
     pub(super) fn gate<S, M>(&mut self, state: S, message: M) -> (Write<S>, Gated<M>) {
         self.last += 1;
         let (writer, number) = (self.id, self.last);

@@ -1,10 +1,10 @@
-//! The proposer of one value.
+//! The proposer of a single value. See protocol.md §1 and §8.
 //!
-//! Owns [`Proposer`], and [`Attempt`], which it shares with the register: one ballot, from its
-//! Prepare to the votes. Invariants: a ballot is durable before anybody hears of it, and above all
-//! that this proposer used or heard of; a promise and a vote count for exactly this ballot, once for
-//! each voter (Q2); one value is proposed at it (P6), picked when a prepare quorum has promised.
-//! Source: protocol.md §1 and §8.
+//! # Invariants
+//!
+//! - A ballot is durable before it is sent, and is above every ballot this proposer has seen.
+//! - Promises and votes count only for the current ballot, once per voter (Q2).
+//! - One value is proposed per ballot (P6), picked once a prepare quorum has promised.
 
 use super::gate::Writer;
 use super::{Accept, Accepted, Gated, Prepare, Promise, Reject, Write};
@@ -13,7 +13,7 @@ use crate::ids::ReplicaId;
 use crate::membership::Membership;
 use crate::quorum::VoterSet;
 
-/// Gets one value chosen: its own, or that of whoever may have succeeded before.
+/// Gets one value chosen: its own, or an earlier one that may already be chosen.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Proposer<V> {
     value: V,
@@ -21,52 +21,52 @@ pub struct Proposer<V> {
 }
 
 impl<V: Clone> Proposer<V> {
-    /// A proposer that never used a ballot, with the value that it would like. `id` is its own: no
-    /// other proposer of this value may have it.
+    /// Creates a proposer for `value` that has never used a ballot. `id` must be unique among the
+    /// proposers.
     pub fn new(id: ReplicaId, membership: Membership, value: V) -> Self {
         Self { value, attempt: Attempt::new(id, membership, None) }
     }
 
-    /// A proposer that remembers the last ballot that it wrote.
+    /// Restores a proposer from the last ballot that it wrote.
     pub fn recover(id: ReplicaId, membership: Membership, value: V, last: Option<Ballot>) -> Self {
         Self { value, attempt: Attempt::new(id, membership, last) }
     }
 
-    /// Begins a new attempt, above every ballot heard of, and gives up the one before.
+    /// Abandons the current attempt and starts one above every ballot seen.
     pub fn prepare(&mut self) -> (Write<Ballot>, Gated<Prepare>) {
         self.attempt.prepare()
     }
 
-    /// Counts a promise. With the one that completes a prepare quorum comes the proposal, to be sent
-    /// to all acceptors, again if need be. It waits for no disk.
+    /// Counts a promise. Returns the proposal when a prepare quorum is complete. Send it to all
+    /// acceptors, retransmitting as needed; it requires no disk write.
     pub fn on_promise(&mut self, from: ReplicaId, promise: Promise<V>) -> Option<Accept<V>> {
         let own = &self.value;
         self.attempt.on_promise(from, promise, |adopted| adopted.unwrap_or_else(|| own.clone()))
     }
 
-    /// Counts a vote. With the one that completes an accept quorum comes the value: it is chosen, and
-    /// so it stays.
+    /// Counts a vote. Returns the chosen value when an accept quorum is complete.
     pub fn on_accepted(&mut self, from: ReplicaId, accepted: Accepted) -> Option<V> {
         self.attempt.on_accepted(from, accepted)
     }
 
-    /// Heeds a higher ballot: the next attempt will be above it. Only speed depends on this.
+    /// Records a higher ballot, so that the next attempt exceeds it. Safety does not depend on
+    /// this.
     pub fn on_reject(&mut self, reject: Reject) {
         self.attempt.on_reject(reject);
     }
 }
 
-/// One ballot at a time.
+/// The state of one ballot, from `Prepare` to the votes. The register uses it too.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(super) struct Attempt<V> {
     writer: Writer,
     membership: Membership,
-    /// The highest ballot used or heard of.
+    /// The highest ballot used or seen.
     seen: Option<Ballot>,
     /// The ballot of this attempt.
     own: Option<Ballot>,
     promised_by: VoterSet,
-    /// The highest vote among those that were named.
+    /// The highest vote reported in a promise.
     highest: Option<(Ballot, V)>,
     proposed: Option<V>,
     accepted_by: VoterSet,
@@ -94,7 +94,8 @@ impl<V: Clone> Attempt<V> {
         self.writer.gate(ballot, Prepare { ballot })
     }
 
-    /// `pick` is asked once: what to propose, given the value of the highest ballot named.
+    /// Counts a promise. Calls `pick` once per ballot, with the value of the highest reported vote,
+    /// to get the value to propose.
     pub(super) fn on_promise(
         &mut self,
         from: ReplicaId,

@@ -1,21 +1,25 @@
-//! A register that changes: one value after another, without a log (`CASPaxos`).
+//! A replicated register without a log (`CASPaxos`).
 //!
-//! Owns [`Register`], the side that proposes; the acceptors are those of one value, unchanged. The
-//! Synod proposes again what it finds; a register proposes a *change* of what it finds, under a new
-//! ballot each time.
+//! It uses the single-value acceptors unchanged. Where single-decree Paxos proposes the value it
+//! finds, a register proposes a *function* of that value, under a new ballot each time. See
+//! protocol.md §1 and Rystsov, "`CASPaxos`: Replicated State Machines without logs".
 //!
-//! Why it is safe. Let a proposal's parent be the proposal whose value it was given. If a value was
-//! chosen at ballot `a`, every proposal at a ballot `b > a` descends from it: its prepare quorum meets
-//! the accept quorum of `a`, so the highest vote named is of a ballot from `a` up to below `b`, and is
-//! that proposal or, by induction, descends from it. So the chosen values are a chain, each made of
-//! the one before by changes, and a change that its proposer saw chosen is in all that follow. That is
-//! protocol.md §1 with "descends from" where one value has "is equal to".
+//! # Why it is safe
 //!
-//! What that means for a caller. A change whose outcome is unknown may yet be found and built upon, so
-//! a retry may apply it twice, unless it says what it expects: compare a version, then set. To read is
-//! to change nothing, and takes a ballot and both phases like any change: what a promise names may be
-//! overtaken, or never chosen. There is no history: each value replaces the one before.
-//! Source: Rystsov, "`CASPaxos`: Replicated State Machines without logs"; protocol.md §1.
+//! Call the proposal whose value a proposer found the *parent* of its proposal. If a value was
+//! chosen at ballot `a`, every proposal at a ballot `b > a` descends from it. The prepare quorum of
+//! `b` intersects the accept quorum of `a`, so the highest reported vote has a ballot in `a..b`,
+//! and is either that proposal or, by induction, a descendant. The chosen values therefore form a
+//! chain, and a change that was seen chosen is part of all later values. This is the proof in
+//! protocol.md §1 with "descends from" in place of "equals".
+//!
+//! # Using it
+//!
+//! - A change with an unknown outcome may still take effect, so a retry can apply it twice. Make
+//!   changes conditional, for example on a version number.
+//! - A read is a change that keeps the value, and needs both phases: a value in a promise may be
+//!   outdated or never chosen.
+//! - There is no history. Each value replaces the previous one.
 
 use super::proposer::Attempt;
 use super::{Accept, Accepted, Gated, Prepare, Promise, Reject, Write};
@@ -23,28 +27,28 @@ use crate::ballot::Ballot;
 use crate::ids::ReplicaId;
 use crate::membership::Membership;
 
-/// Changes a register, one change at a time.
+/// A proposer of changes to a register, one at a time.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Register<V>(Attempt<V>);
 
 impl<V: Clone> Register<V> {
-    /// A proposer of changes, with the last ballot that it wrote, if it ever did. `id` is its own: no
-    /// other proposer of this register may have it.
+    /// Creates a proposer from the last ballot that it wrote, if any. `id` must be unique among the
+    /// register's proposers.
     pub fn recover(id: ReplicaId, membership: Membership, last: Option<Ballot>) -> Self {
         Self(Attempt::new(id, membership, last))
     }
 
-    /// Begins a change, above every ballot heard of, and gives up the one before: whether that was
-    /// applied is not known.
+    /// Starts a change above every ballot seen. Any previous change is abandoned with an unknown
+    /// outcome.
     pub fn prepare(&mut self) -> (Write<Ballot>, Gated<Prepare>) {
         self.0.prepare()
     }
 
-    /// Counts a promise. With the one that completes a prepare quorum, `change` is asked once what
-    /// becomes of the present value, which is nothing at first, and the proposal comes back.
+    /// Counts a promise. When a prepare quorum is complete, calls `change` with the current value
+    /// (`None` initially) and returns the proposal.
     ///
-    /// A `change` that finds what it did not expect returns the value as it was, and remembers that
-    /// it did; that answer too is good only when [`Register::on_accepted`] says so.
+    /// If its condition fails, `change` should return the value unchanged. That result, too, is
+    /// valid only once [`Register::on_accepted`] returns a value.
     pub fn on_promise(
         &mut self,
         from: ReplicaId,
@@ -54,13 +58,13 @@ impl<V: Clone> Register<V> {
         self.0.on_promise(from, promise, change)
     }
 
-    /// Counts a vote. With the one that completes an accept quorum comes the register's value as this
-    /// change left it, and its caller may be answered.
+    /// Counts a vote. Returns the register's new value when an accept quorum is complete; the
+    /// change may then be acknowledged.
     pub fn on_accepted(&mut self, from: ReplicaId, accepted: Accepted) -> Option<V> {
         self.0.on_accepted(from, accepted)
     }
 
-    /// Heeds a higher ballot: the next attempt will be above it.
+    /// Records a higher ballot, so that the next attempt exceeds it.
     pub fn on_reject(&mut self, reject: Reject) {
         self.0.on_reject(reject);
     }

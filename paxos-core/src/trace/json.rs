@@ -1,7 +1,7 @@
-//! An event as one JSON object on one line.
+//! Formats an event as one line of JSON.
 //!
-//! Owns: [`Event::write_json`]. The schema, field by field, is docs/formats/traces.md; a test holds the two
-//! together. Numbers that may exceed 2^53 are strings, as most readers would round them.
+//! docs/formats/traces.md has the schema. Numbers that may exceed 2^53 are written as strings,
+//! because most parsers would round them.
 
 use core::fmt::Write as _;
 use core::hash::Hasher;
@@ -46,7 +46,7 @@ impl Json<'_> {
     }
 
     fn slot(&mut self, key: &str, slot: Slot) {
-        // The end of a page that covers everything is no number that a reader could hold.
+        // `Slot::MAX` marks an open-ended range and is too large for most parsers.
         if slot == Slot::MAX { self.null(key) } else { self.number(key, slot.number()) }
     }
 
@@ -114,7 +114,8 @@ fn quote(out: &mut String, text: &str) {
 }
 
 impl Event {
-    /// Appends this event, at this replica or in the whole cluster, as one line of JSON.
+    /// Appends this event to `out` as one line of JSON. `replica` is `None` for cluster-wide
+    /// events.
     pub fn write_json(&self, at: Time, replica: Option<ReplicaId>, out: &mut String) {
         object(out, |json| {
             json.number("at", at.nanos());
@@ -198,7 +199,6 @@ fn fields(json: &mut Json<'_>, event: &Event) {
     }
 }
 
-/// The name of why quorum reads got no point.
 const fn loss(reason: QuorumReadLoss) -> &'static str {
     match reason {
         QuorumReadLoss::Unreached => "unreached",
@@ -206,7 +206,6 @@ const fn loss(reason: QuorumReadLoss) -> &'static str {
     }
 }
 
-/// The name of a refusal.
 const fn refusal(reason: &NotProposed) -> &'static str {
     match reason {
         NotProposed::NotLeader { .. } => "not_leader",
@@ -218,7 +217,6 @@ const fn refusal(reason: &NotProposed) -> &'static str {
     }
 }
 
-/// The name of a reason to stop for good.
 const fn halt(reason: &Halt) -> &'static str {
     match reason {
         Halt::Refused { .. } => "refused",

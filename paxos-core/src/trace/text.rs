@@ -1,8 +1,8 @@
-//! Events in words, one short line each.
+//! Formats an event as one short line of text. Golden files pin this output.
 //!
-//! Owns: the `Display` of [`Event`] and of what is in it, [`Said`]. Replicas are `r1`, ballots
-//! `round.leader`, a life its boot counter, a command is its payload where that is a plain word, otherwise its client and
-//! request.
+//! Replicas print as `r1`, ballots as `round.leader`, and incarnations as their boot counter. A
+//! command prints as its payload if that is a plain word, and otherwise as its client and request
+//! number.
 
 use core::fmt;
 
@@ -19,14 +19,14 @@ use crate::value::{Command, CommandKind, Value};
 
 /// A payload longer than this is not shown.
 const WORD_MAX: usize = 24;
-/// So many values of a message, facts of a batch, or commands of a value are told one by one.
+/// Maximum values, records or commands listed individually.
 const LIST_MAX: usize = 6;
 
-/// A message in words.
+/// Displays a message body as one line of text.
 #[derive(Debug)]
 pub struct DisplayBody<'a>(pub &'a Body);
 
-/// A replica, shortly.
+/// Displays a replica as `r1`.
 struct ShortId(ReplicaId);
 
 impl fmt::Display for ShortId {
@@ -35,7 +35,7 @@ impl fmt::Display for ShortId {
     }
 }
 
-/// A ballot, or that there is none.
+/// Displays a ballot or "none".
 struct OptionalBallot(Option<Ballot>);
 
 impl fmt::Display for OptionalBallot {
@@ -47,7 +47,7 @@ impl fmt::Display for OptionalBallot {
     }
 }
 
-/// One slot, or a range of them.
+/// Displays one slot or a range of slots.
 struct Range(Slot, Slot);
 
 impl fmt::Display for Range {
@@ -60,7 +60,7 @@ impl fmt::Display for Range {
     }
 }
 
-/// Several things with commas between them, and a word if there are too many to tell.
+/// Writes a comma-separated list, ending in "and N more" if it is too long.
 fn list<T>(
     f: &mut fmt::Formatter<'_>,
     items: impl ExactSizeIterator<Item = T>,

@@ -10,7 +10,7 @@
 //!
 //! | setting | LAN | WAN | reason |
 //! |---|---|---|---|
-//! | `heartbeat_interval` | 100 ms | 500 ms | several round trips, so a late heartbeat is not lost |
+//! | `heartbeat_interval` | 100 ms | 500 ms | a few round trips, so late is not taken for lost |
 //! | `election_timeout` | 500 ms | 3000 ms | tolerates two lost heartbeats and a slow third |
 //! | `election_jitter` | 250 ms | 1500 ms | above a round trip, or candidates keep colliding |
 //! | `disk_stall` | 2000 ms | 6000 ms | replacing a leader costs more when elections are slow |

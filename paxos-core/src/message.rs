@@ -310,7 +310,7 @@ pub struct Surveyed {
     pub round: u64,
     /// The sender's committed prefix, from which the receiver may fetch.
     pub committed: Slot,
-    /// The highest slot that the sender has accepted in, or knows to be chosen; at least `committed`.
+    /// The highest slot that the sender has voted in or knows is chosen; at least `committed`.
     pub highest: Slot,
 }
 

@@ -204,9 +204,9 @@ pub trait Storage: Send {
     /// Returns whether calls block on a device.
     fn blocking(&self) -> Blocking;
 
-    /// Gives the storage a flag that the node sets when it shuts down. A storage whose calls can wait
-    /// indefinitely (for a free file descriptor, say) fails them once the flags of all its nodes are
-    /// set. Called after [`Storage::recover`]. The default ignores the flag.
+    /// Gives the storage a flag that the node sets when it shuts down. A storage whose calls can
+    /// wait indefinitely (for a free file descriptor, say) fails them once the flags of all its
+    /// nodes are set. Called after [`Storage::recover`]. The default ignores the flag.
     fn watch_shutdown(&mut self, _flag: Arc<AtomicBool>) {}
 
     /// Returns the snapshot store. Called after [`Storage::recover`], once for each group that a

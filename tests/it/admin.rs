@@ -561,8 +561,8 @@ async fn change(cluster: &Cluster, endpoints: &Endpoints, change: &ChangeRequest
                         "under way",
                         "not the leader",
                         "cannot vote yet",
-                        "no quorums",
-                        "makes way",
+                        "cannot reach a quorum",
+                        "being transferred",
                     ];
                     assert!(passing.iter().any(|part| reason.contains(part)), "{reason}");
                     tokio::time::sleep(cluster.config.heartbeat_interval).await;

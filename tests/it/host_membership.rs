@@ -207,7 +207,7 @@ async fn one_change_is_under_way_at_a_time_and_what_cannot_be_is_refused() {
     assert!(matches!(refused, ReconfigureError::Refused(Refusal::UnderWay { .. })), "{refused:?}");
     assert!(refused.to_string().contains("another change is under way"), "{refused}");
     for (change, words) in [
-        (observer(4), "replica 4 is that already"),
+        (observer(4), "replica 4 is already a member"),
         (Change::Remove(ReplicaId::new(9)), "replica 9 is not a member"),
     ] {
         let refused = soon("an answer", node.reconfigure(change)).await.unwrap_err();

@@ -12,7 +12,8 @@ use crate::cluster::{Cluster, Process, copy_dir, edit, free_base_port, run, sett
 use crate::examples::wait_for;
 
 /// What leads out of a refusal.
-const WAY_BACK: [&str; 2] = ["put back the newest directory", "replace this replica"];
+const WAY_BACK: [&str; 2] =
+    ["restore this replica's newest data directory", "replace this replica"];
 
 fn follower_of(cluster: &Cluster, leader: u16) -> u16 {
     cluster.ids().find(|id| *id != leader).unwrap()

@@ -52,7 +52,8 @@ fn change(cluster: &Cluster, order: &str) {
     wait_for(order, || {
         let output = paxosctl(&format!("{order} {}", place(cluster)));
         let errors = String::from_utf8(output.stderr.clone()).unwrap();
-        let done = ["is that already", "is not a member"].iter().any(|had| errors.contains(had));
+        let done =
+            ["is already a member", "is not a member"].iter().any(|had| errors.contains(had));
         (output.status.success() || done).then_some(())
     });
 }
@@ -312,7 +313,7 @@ fn a_replica_that_comes_back_long_after_it_was_removed_is_told_so_and_stops() {
     assert_ne!(cluster.process(gone).wait(), 0);
     let output = cluster.process(gone).output();
     assert!(
-        output.contains("this replica was removed from the cluster: epoch 2 governs"),
+        output.contains("this replica was removed from the cluster: epoch 2, in effect"),
         "{output}"
     );
     wait_for_voters(&cluster, &others);
@@ -353,7 +354,7 @@ fn mistakes_about_members_are_told_and_change_nothing() {
         (format!("move --replica 3 {c}"), 2, "move needs --address"),
         (format!("remove --replica 9 {c}"), 1, "replica 9 is not a member"),
         (format!("promote --replica 9 {c}"), 1, "replica 9 is not a member"),
-        (format!("promote --replica 2 {c}"), 1, "replica 2 is that already"),
+        (format!("promote --replica 2 {c}"), 1, "replica 2 is already a member"),
         (format!("add --replica 4 --address nowhere --key {key} {c}"), 1, "HOST:PORT, not nowhere"),
         (format!("add --replica 4 --address a:1 --key beef {c}"), 1, "64 hexadecimal digits"),
         (

@@ -101,7 +101,7 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
     let voters = members(voters)?;
     let observers = members(observers)?;
     let former = decode_former(&mut reader)?;
-    let initial_digest = match epoch {
+    let initial = match epoch {
         Epoch::FIRST => MembershipDigest::default(),
         _ => MembershipDigest::from_bytes(reader.array()?),
     };
@@ -123,8 +123,7 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
     if membership.joining() != joining {
         return Err(DecodeError::Field("joining"));
     }
-    let membership =
-        membership.with_former(former.iter().cloned()).with_initial_digest(initial_digest);
+    let membership = membership.with_former(former.iter().cloned()).with_initial_digest(initial);
     if membership.former() != former {
         return Err(DecodeError::Field("former"));
     }

@@ -93,7 +93,7 @@ impl Replica {
     /// Promotes a joining observer that has caught up, or transfers leadership if this leader is no
     /// longer a voter. Rules M9 and M10.
     pub(super) fn lead_change(&mut self) {
-        if !matches!(&self.proposer, Proposer::Leading(leadership) if leadership.transfer_target().is_none())
+        if !matches!(&self.proposer, Proposer::Leading(state) if state.transfer_target().is_none())
         {
             return;
         }

@@ -147,7 +147,7 @@ impl Replica {
     /// Retransmits `Transfer`. A duplicate is harmless.
     pub(super) fn retransmit_transfer(&mut self) {
         if let Some(target) = self.transferring()
-            && matches!(&self.proposer, Proposer::Leading(leadership) if leadership.unnotified_target().is_none())
+            && matches!(&self.proposer, Proposer::Leading(own) if own.unnotified_target().is_none())
         {
             self.send_transfer(target);
         }
@@ -204,7 +204,7 @@ impl Replica {
     /// Transfers leadership to a voter of higher priority, if one is ready. Rule E11.
     pub(super) fn transfer_to_preferred(&mut self) {
         let now = self.now;
-        if !matches!(&self.proposer, Proposer::Leading(leadership) if leadership.transfer_target().is_none())
+        if !matches!(&self.proposer, Proposer::Leading(state) if state.transfer_target().is_none())
             || !self.pacemaker.may_yield(now)
         {
             return;

@@ -147,16 +147,16 @@ fn a_rule_that_does_not_fit_names_the_replicas() {
     );
     assert_eq!(
         sets(&[&[0, 1, 2], &[0, 1]], &[&[0, 1]]),
-        "the prepare quorum of replica 3, replica 5 and replica 7 says nothing more than that of \
-         replica 3 and replica 7: leave it out"
+        "the prepare quorum of replica 3, replica 5 and replica 7 is redundant because it \
+         contains that of replica 3 and replica 7: leave it out"
     );
     assert_eq!(
         sets(&[&[0, 5]], &[&[0, 1, 2]]),
-        "a set among the prepare quorums names place 5, and the places of 3 voters are 0 to 2"
+        "one of the prepare quorums names voter index 5, but the 3 voters have indexes 0 to 2"
     );
     assert_eq!(
         sets(&[&[0, 3]], &[&[0, 1, 2]]),
-        "a set among the prepare quorums names place 3, and the places of 3 voters are 0 to 2"
+        "one of the prepare quorums names voter index 3, but the 3 voters have indexes 0 to 2"
     );
     let rule = QuorumRule::Weights { weights: vec![1, 1], prepare: 2, accept: 2 };
     let refused = Membership::new(Epoch::FIRST, ids(&[7, 3, 5]), Vec::new(), rule, 8);

@@ -398,15 +398,15 @@ fn a_refusal_says_what_to_change() {
     );
     assert_eq!(
         words(3, QuorumRule::Counts { prepare: 0, accept: 2 }),
-        "the prepare quorum asks for nobody: it must need at least one voter"
+        "the prepare quorum is empty: it must need at least one voter"
     );
     assert_eq!(
         words(3, QuorumRule::accepting(3, 4)),
-        "the prepare quorum asks for nobody: it must need at least one voter"
+        "the prepare quorum is empty: it must need at least one voter"
     );
     assert_eq!(
         words(3, QuorumRule::Weights { weights: vec![1, 1, 1], prepare: 2, accept: 4 }),
-        "the accept quorum needs 4 and all voters together are 3: lower it"
+        "the accept quorum needs 4, but the voters total only 3: lower it"
     );
     assert_eq!(
         QuorumRule::grid(4, 8).unwrap_err().to_string(),
@@ -415,7 +415,7 @@ fn a_refusal_says_what_to_change() {
     let many = QuorumRule::Sets { prepare: vec![VoterSet::first(1); 129], accept: Vec::new() };
     assert_eq!(
         words(1, many),
-        "129 prepare quorums are given and 128 are the most: leave out those that contain others, \
+        "129 prepare quorums exceed the limit of 128: leave out those that contain others, \
          or use counts or weights"
     );
     let none = QuorumRule::Sets { prepare: vec![VoterSet::first(1)], accept: Vec::new() };

@@ -225,7 +225,7 @@ fn a_table_at_its_bounds_is_read_and_one_beyond_is_not() {
         [Bounds { reply_bytes_max: less, ..TIGHT }, Bounds { table_bytes_max: less, ..TIGHT }]
     {
         let error = SessionTable::decode(table.encode(), bounds).unwrap_err();
-        assert_eq!(error.to_string(), "impossible value in field replies of a session");
+        assert_eq!(error.to_string(), "invalid value in field replies of the session table");
     }
 }
 

@@ -156,7 +156,7 @@ fn n3_p26_r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
     let refused = recover(5, Some(4), 3).err();
     let expected = RecoverError::AppliedBelowTrim { applied: slot(4), trimmed: slot(5) };
     assert_eq!(refused, Some(expected.clone()));
-    assert!(expected.to_string().contains("put the snapshot files of this directory back"));
+    assert!(expected.to_string().contains("restore this directory's snapshot files"));
     assert!(recover(5, None, 4).is_err());
     assert!(recover(5, Some(4), 5).is_ok(), "the state machine keeps its own state");
     // Slots below the newest snapshot are kept if the log recorded them as committed.
@@ -206,7 +206,7 @@ fn p17_a_snapshot_that_names_other_voters_is_refused() {
     let refused =
         Replica::recover(Config::default(), recovered, Slot::ZERO, 7, Time::ZERO).err().unwrap();
     assert_eq!(refused, RecoverError::SnapshotMembership { slot: slot(4) });
-    assert!(refused.to_string().contains("put the snapshot files of this one back"));
+    assert!(refused.to_string().contains("restore this directory's own snapshot files"));
     let mut bed = Bed::new(1, 3);
     let others = snapshot(4, &members(3, 9));
     assert_eq!(install(&mut bed, &others), Err(InstallError::Membership));

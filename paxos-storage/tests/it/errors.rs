@@ -134,5 +134,8 @@ fn a_refused_directory_is_put_back_or_replaced() {
     log.write(vec![Write::Refused { by: ReplicaId::new(3), remembered }]).unwrap();
     drop(log);
     let error = open(&fs).map(|log| log.recovered).unwrap_err();
-    assert_says(&error, &["replica 3", "put back the newest directory", "with a new id"]);
+    assert_says(
+        &error,
+        &["replica 3", "restore this replica's newest data directory", "has a new id"],
+    );
 }

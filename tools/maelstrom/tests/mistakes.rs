@@ -121,5 +121,7 @@ fn a_node_that_a_peer_refuses_ends_and_says_why() {
     let body = wire::paxos(chunks.iter().map(|chunk| &chunk[..]));
     node.process.write(wire::line("n2", "n1", &body).trim_end().as_bytes());
     assert_eq!(node.process.end(), Some(1));
-    wait_for("the reason", || node.process.errors().contains("remembers life").then_some(()));
+    wait_for("the reason", || {
+        node.process.errors().contains("remembers incarnation").then_some(())
+    });
 }

@@ -1,9 +1,7 @@
-//! The ambient inputs: monotonic time, wall clock, timers, randomness. The only module that reads
-//! them.
+//! A node's only source of time, timers and randomness.
 //!
-//! Owns: the trait [`Clock`], by which everything else in a node sees time, and [`SystemClock`],
-//! which reads the system's. Another clock makes the same node run in simulated time.
-//! Invariant: the monotonic time of one clock never goes back.
+//! The rest of the node uses the [`Clock`] trait, so the simulator can replace [`SystemClock`]. A
+//! clock's monotonic time never decreases.
 
 use core::fmt::Debug;
 use core::task::{Context, Poll};
@@ -15,27 +13,27 @@ use paxos_core::ids::{LogClock, Time};
 
 mod alarm;
 
-/// Time as the parts of one node see it.
+/// The clocks, timers and random seeds of one node.
 pub(crate) trait Clock: Debug + Send + Sync + 'static {
-    /// Monotonic time since the node's start, or earlier.
+    /// Returns the monotonic time since an origin at or before the node's start.
     fn now(&self) -> Time;
 
-    /// The wall clock. The core never lets it go back in the log.
+    /// Returns the wall-clock time. It may go backwards; the core keeps the log's clock monotonic.
     fn wall(&self) -> LogClock;
 
-    /// A new alarm, which rings at once.
+    /// Returns a new alarm that has already expired.
     fn alarm(&self) -> Box<dyn Alarm>;
 
-    /// A number that differs from call to call.
+    /// Returns a fresh random seed.
     fn seed(&self) -> u64;
 }
 
-/// A timer of one task.
+/// A resettable timer owned by one task.
 pub(crate) trait Alarm: Debug + Send {
-    /// Lets it ring at this time, and not at the one set before.
+    /// Sets the deadline, replacing the previous one.
     fn set(&mut self, at: Time);
 
-    /// Ready once the time has come, again and again until it is set anew.
+    /// Returns `Ready` from the deadline until the alarm is set again.
     fn poll_ring(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
@@ -46,14 +44,14 @@ pub(crate) struct SystemClock {
 }
 
 impl SystemClock {
-    /// Its monotonic time begins at zero.
+    /// Creates a clock whose monotonic time starts at zero.
     pub(crate) fn start() -> Self {
         Self { origin: Instant::now() }
     }
 
-    /// The same moment, for tokio's timers.
+    /// Converts `time` to a tokio instant.
     pub(crate) fn instant(self, time: Time) -> tokio::time::Instant {
-        // A reading beyond what the system can name is as good as the far future.
+        // Treat a time that `Instant` cannot represent as the far future.
         let far = Duration::from_secs(3600);
         let since = time.since(Time::ZERO);
         let instant = self.origin.checked_add(since);
@@ -66,7 +64,7 @@ impl Clock for SystemClock {
         Time::ZERO.after(self.origin.elapsed())
     }
 
-    /// Before 1970 it reads zero.
+    /// Returns zero if the system time is before 1970.
     fn wall(&self) -> LogClock {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         LogClock::from_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

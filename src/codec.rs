@@ -1,9 +1,8 @@
-//! How a command becomes bytes.
+//! Command serialization: the [`CommandCodec`] trait and its default, [`Postcard`].
 //!
-//! Owns: [`CommandCodec`] and the default, [`Postcard`]. The protocol never looks into the bytes.
-//! Invariant: what one replica encodes every replica decodes to the same command, in every release
-//! that shares a cluster. Bytes that do not decode stop a node, as applying something else would
-//! part the replicas.
+//! The protocol treats commands as opaque bytes. Every replica, in every release that shares a
+//! cluster, must decode them to the same command. A node stops at a command that it cannot decode,
+//! because applying anything else would make replicas diverge.
 
 pub(crate) mod checked;
 mod limits;
@@ -19,12 +18,12 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use self::limits::DEFAULT_NESTING_MAX;
 pub(crate) use self::limits::Limits;
 
-/// Turns commands into bytes, on the caller's task, and back, on the task that applies.
+/// Encodes commands on the caller's task and decodes them on the apply task.
 pub trait CommandCodec<C>: Send + Sync + 'static {
-    /// The bytes of a command.
+    /// Encodes a command.
     fn encode(&self, command: &C) -> Result<Bytes, CodecError>;
 
-    /// Appends the same bytes to others. A codec that writes there at once saves an allocation.
+    /// Appends the encoded command to `out`. Override it to save an allocation.
     fn encode_to(&self, command: &C, out: &mut Vec<u8>) -> Result<(), CodecError> {
         self.encode(command).map(|bytes| out.extend_from_slice(&bytes))
     }
@@ -33,9 +32,9 @@ pub trait CommandCodec<C>: Send + Sync + 'static {
     /// [`Encoded::nesting_max`], or a remote client can overflow the node's stack.
     fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError>;
 
-    /// Whether bytes that were just encoded can be read back. Asked before a command is proposed,
-    /// because one that cannot would stand in the log for ever and stop every node. A codec that is
-    /// known to read whatever it writes may answer without looking.
+    /// Checks that freshly encoded bytes can be decoded. Runs before a command is proposed, because
+    /// an undecodable command would stay in the log and stop every node. A codec that always
+    /// round-trips may return `Ok` without decoding.
     fn check(&self, encoded: Encoded<'_>) -> Result<(), CodecError> {
         self.decode(encoded).map(drop)
     }
@@ -53,7 +52,7 @@ pub trait CommandCodec<C>: Send + Sync + 'static {
     }
 }
 
-/// The bytes of a command, which are shared with the log.
+/// An encoded command, borrowed from a buffer that is shared with the log.
 #[derive(Clone, Copy, Debug)]
 pub struct Encoded<'a> {
     bytes: &'a [u8],
@@ -62,7 +61,7 @@ pub struct Encoded<'a> {
 }
 
 impl<'a> Encoded<'a> {
-    /// All of these.
+    /// Wraps the whole of `bytes`.
     pub fn new(bytes: &'a Bytes) -> Self {
         Self { bytes, within: bytes, nesting_max: None }
     }
@@ -78,19 +77,19 @@ impl<'a> Encoded<'a> {
         self.nesting_max
     }
 
-    /// Some of these bytes.
+    /// Returns a subrange of the bytes.
     ///
     /// # Panics
     ///
-    /// If there are fewer.
+    /// Panics if `range` is out of bounds.
     #[must_use]
     pub fn slice(self, range: impl RangeBounds<usize>) -> Self {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         Self { bytes: &self.bytes[bounds], ..self }
     }
 
-    /// The bytes, to be kept for any time. They are not copied: what is kept keeps the batch in memory that they
-    /// came with.
+    /// Returns an owned handle to the bytes without copying. The handle keeps the command's whole
+    /// batch in memory.
     pub fn share(self) -> Bytes {
         self.within.slice_ref(self.bytes)
     }
@@ -104,7 +103,7 @@ impl Deref for Encoded<'_> {
     }
 }
 
-/// Why a command was not encoded or decoded, in the codec's words.
+/// A codec's message explaining why a command could not be encoded or decoded.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CodecError(pub String);
 

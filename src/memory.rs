@@ -1,10 +1,14 @@
-//! Frames within one process, for tests and first steps (the book's Single-Socket Channel, without
-//! the socket).
+//! An in-process transport for tests and experiments.
 //!
-//! Owns: [`MemoryNetwork`], the links and their faults, and [`MemoryTransport`], one end of it.
-//! Invariants: lanes keep the transport's contract: control drops its oldest, log and bulk refuse
-//! the newest with `Full` and say `Drained` once half is free, a frame of the same key is replaced;
-//! nothing arrives over a link that is cut; what was queued on it is lost.
+//! A [`MemoryNetwork`] holds the links and injects faults. Each node gets a [`MemoryTransport`].
+//!
+//! # Invariants
+//!
+//! - A full control lane drops its oldest frame.
+//! - A full log or bulk lane returns `Full`, and reports `Drained` once the receiver has emptied
+//!   it.
+//! - A frame replaces a queued frame with the same key.
+//! - A cut link delivers nothing, and the frames queued on it are lost.
 
 use core::fmt;
 use core::task::{Context, Poll, Waker};
@@ -17,27 +21,27 @@ use paxos_core::port::{
     Channel, CoalesceKey, Frame, Lane, Sent, Transport, TransportCounters, TransportEvent,
 };
 
-/// The most bytes that wait in one lane of one link.
+/// Maximum bytes queued in one lane of one link.
 pub const LANE_BYTES_MAX: usize = 64 << 20;
-/// The most frames that wait in one lane of one link.
+/// Maximum frames queued in one lane of one link.
 pub const LANE_FRAMES_MAX: usize = 4096;
-/// The largest frame.
+/// Maximum size of a frame in bytes.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 
-/// How frames are mistreated, each with this chance in a hundred.
+/// Fault probabilities, in percent per frame.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct MemoryFaults {
-    /// Frames that vanish.
+    /// Probability that a frame is lost.
     pub loss: u8,
-    /// Frames that arrive twice.
+    /// Probability that a frame is delivered twice.
     pub duplication: u8,
-    /// Frames that overtake those before them.
+    /// Probability that a frame overtakes those queued before it.
     pub reorder: u8,
-    /// What the draws are made from.
+    /// Seed of the random number generator.
     pub seed: u64,
 }
 
-/// Joins the nodes of one process. Cheap to clone; all clones are one network.
+/// A network that connects nodes in one process. Clones are cheap and share the network.
 #[derive(Clone, Default)]
 pub struct MemoryNetwork {
     state: Arc<Mutex<State>>,
@@ -50,10 +54,10 @@ struct State {
     faults: MemoryFaults,
 }
 
-/// What waits for one replica.
+/// One replica's inbox.
 struct End {
     life: Incarnation,
-    /// Tells this end from a later one of the same replica.
+    /// Distinguishes this endpoint from later ones of the same replica.
     serial: u64,
     links: VecDeque<TransportEvent>,
     lanes: BTreeMap<(Lane, ReplicaId), Queue>,
@@ -79,13 +83,13 @@ impl fmt::Debug for MemoryNetwork {
 }
 
 impl MemoryNetwork {
-    /// A network without nodes and without faults.
+    /// Creates an empty network without faults.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The end of this replica. It joins when its node starts and leaves when it is dropped; a new
-    /// one may take its place then.
+    /// Returns a transport for `replica`. It joins the network when its node starts and leaves when
+    /// dropped, after which a new one may replace it.
     pub fn transport(&self, replica: ReplicaId) -> MemoryTransport {
         MemoryTransport { network: self.clone(), replica, serial: None, arrived: VecDeque::new() }
     }
@@ -113,11 +117,11 @@ impl MemoryNetwork {
         }
     }
 
-    /// From this call on frames are mistreated so.
+    /// Injects `faults` into all frames sent from now on.
     pub fn set_faults(&self, faults: MemoryFaults) {
         let mut state = self.lock();
         state.faults = faults;
-        // A generator of this kind never leaves zero.
+        // Xorshift needs a nonzero seed.
         state.faults.seed |= 1;
     }
 
@@ -162,7 +166,7 @@ impl State {
         }
     }
 
-    /// Whether something happens that happens so many times in a hundred.
+    /// Returns `true` with a probability of `percent` percent.
     fn draw(&mut self, percent: u8) -> bool {
         if percent == 0 {
             return false;
@@ -189,7 +193,7 @@ impl End {
 }
 
 impl Queue {
-    /// Queues a frame under the rules of its lane; how many old ones were dropped for it.
+    /// Queues a frame, applying its lane's coalescing and overflow rules.
     fn push(&mut self, frame: &Frame, bytes: Bytes, counters: &mut TransportCounters) -> Sent {
         if let Some(key) = frame.key
             && let Some(old) = self.frames.iter_mut().find(|old| old.0 == Some(key))
@@ -218,13 +222,13 @@ impl Queue {
     }
 }
 
-/// One replica's end of a [`MemoryNetwork`].
+/// One replica's endpoint on a [`MemoryNetwork`].
 pub struct MemoryTransport {
     network: MemoryNetwork,
     replica: ReplicaId,
     /// Set once started.
     serial: Option<u64>,
-    /// Taken from the network and not yet from here: one lock for many events.
+    /// Events fetched but not yet returned. Fetching in bulk takes the lock once for many events.
     arrived: VecDeque<TransportEvent>,
 }
 
@@ -235,7 +239,8 @@ impl fmt::Debug for MemoryTransport {
 }
 
 impl MemoryTransport {
-    /// Takes over everything that waits, control first, and tells senders of lanes with room.
+    /// Fetches all queued events, control lane first, and reports `Drained` to blocked senders.
+    /// Returns `false` if this endpoint is not on the network.
     fn fetch(&mut self, cx: &Context<'_>) -> bool {
         let mut state = self.network.lock();
         let Some(end) = state.ends.get_mut(&self.replica) else {
@@ -285,9 +290,9 @@ impl Transport for MemoryTransport {
         let mut state = self.network.lock();
         assert!(
             !state.ends.contains_key(&self.replica),
-            "a replica has one end at a time: drop the old one first"
+            "this replica is already on the network: drop its old transport first"
         );
-        // Lives of one replica differ, so that its bits tell the ends apart.
+        // Incarnations of a replica are unique, so they can identify its endpoints.
         let serial = incarnation.bits();
         self.serial = Some(serial);
         let end = End {

@@ -1,8 +1,8 @@
-//! What a node's replica does, event by event, for whoever asks to see it.
+//! Event tracing for a node's replica.
 //!
-//! Owns: [`TraceSink`], which a node's options name, and [`TraceFile`], which writes the events as
-//! JSON, one object a line (docs/formats/traces.md). Off unless asked for, and then one comparison an event.
-//! Invariants: a sink sees events and changes none; the node never waits for it.
+//! Set a [`TraceSink`] in the node's options to enable it. [`TraceFile`] writes one JSON object per
+//! line (docs/formats/traces.md). When disabled, tracing costs one comparison per event. It never changes
+//! events or blocks the node.
 
 use core::fmt::Debug;
 use std::fs::{self, File};
@@ -17,28 +17,28 @@ use std::time::{Duration, Instant};
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::trace::Event;
 
-/// So many lines may wait for the disk; what comes beyond them is counted and left out.
+/// Maximum lines queued for writing. Further events are counted and dropped.
 const LINES_MAX: usize = 65_536;
-/// Lines that were written reach the file within this time.
+/// Idle time after which buffered lines are flushed.
 const FLUSH_WITHIN: Duration = Duration::from_millis(100);
 /// How long dropping a trace waits for the reader of a pipe or a terminal.
 const READER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Is shown every event of a node.
+/// A receiver of a node's trace events.
 pub trait TraceSink: Debug + Send + Sync {
-    /// Something happened, at this reading of the node's monotonic clock. Called in the node's task:
-    /// it must return at once, and wait for nothing.
+    /// Records an event that occurred at `at` on the node's monotonic clock. Runs on the driver
+    /// task and must not block.
     fn event(&self, at: Time, replica: ReplicaId, event: &Event);
 }
 
-/// Writes events into a file by a thread of its own. Dropping it writes what is left.
+/// A sink that writes events to a file from a background thread. Dropping it flushes the queue.
 ///
-/// The path may name a pipe. Its reader is not waited for at the start, and for two seconds at most
-/// when this is dropped.
+/// The path may name a pipe. Creating the sink does not wait for the pipe's reader, and dropping it
+/// waits for at most two seconds.
 #[derive(Debug)]
 pub struct TraceFile {
     lines: Option<SyncSender<String>>,
-    /// Left out since the last line that found room.
+    /// Events dropped since the last queued line.
     lost: AtomicU64,
     writer: Mutex<Option<JoinHandle<()>>>,
     /// Whether the path is a pipe or a device, whose reader may stall.
@@ -46,11 +46,11 @@ pub struct TraceFile {
 }
 
 impl TraceFile {
-    /// A new file at this path; what was there is gone.
+    /// Creates the file at `path`, truncating an existing one.
     ///
     /// # Errors
     ///
-    /// If the file cannot be made, or no thread can be started.
+    /// Fails if the file cannot be created or the thread cannot be spawned.
     pub fn create(path: &Path) -> io::Result<Self> {
         let is_stream = fs::metadata(path).is_ok_and(|meta| !meta.is_file() && !meta.is_dir());
         // Opening a named pipe blocks until it has a reader, so the thread does that.
@@ -60,7 +60,7 @@ impl TraceFile {
         let writer = thread::Builder::new().name("paxos-trace".into()).spawn(move || {
             let file = file.map_or_else(|| File::create(&path), Ok);
             if let Err(error) = file.and_then(|file| write_all(BufWriter::new(file), &waiting)) {
-                tracing::warn!(path = %path.display(), %error, "the trace ends here");
+                tracing::warn!(path = %path.display(), %error, "cannot write the trace file; tracing has stopped");
             }
         })?;
         let (lost, writer) = (AtomicU64::new(0), Mutex::new(Some(writer)));
@@ -95,7 +95,7 @@ impl TraceSink for TraceFile {
 
 impl Drop for TraceFile {
     fn drop(&mut self) {
-        // Without a sender the thread writes what waits, and ends.
+        // Dropping the sender makes the thread write the queued lines and exit.
         self.lines = None;
         let Some(writer) = self.writer.get_mut().ok().and_then(Option::take) else { return };
         let deadline = Instant::now() + READER_TIMEOUT;

@@ -1,11 +1,8 @@
-//! The system's alarms.
+//! Alarms backed by system timers. An alarm never fires early.
 //!
-//! Owns: the kernel's own timer as an alarm, on Linux; tokio's as one elsewhere, and where the process may open
-//! no more files.
-//! Invariant: no alarm rings before its time.
-//!
-//! Tokio's timers ring up to two milliseconds late, differently each time, which is as much as a heartbeat may be
-//! late altogether (docs/adr/0017).
+//! Linux uses a timerfd, because tokio's timers fire up to 2 ms late, which is a heartbeat's whole
+//! jitter budget (docs/adr/0017). Tokio's timer is the fallback on other systems and when the
+//! process is out of file descriptors.
 
 use core::future::Future;
 use core::pin::Pin;
@@ -16,13 +13,13 @@ use tokio::time::Sleep;
 
 use crate::clock::{Alarm, SystemClock};
 
-/// The best one that there is. It rings at once.
+/// Returns the most precise alarm available, already expired.
 pub(crate) fn of(clock: SystemClock) -> Box<dyn Alarm> {
     #[cfg(target_os = "linux")]
     match precise::Precise::new(clock) {
         Ok(alarm) => return Box::new(alarm),
         Err(error) => {
-            tracing::warn!(%error, "no timer of the kernel: heartbeats may be late by 2 ms");
+            tracing::warn!(%error, "cannot create a timerfd: heartbeats may be up to 2 ms late");
         }
     }
     Box::new(Coarse::new(clock))
@@ -68,21 +65,21 @@ mod precise {
     use crate::clock::Clock;
     use crate::clock::SystemClock;
 
-    /// The kernel's timer, as a file that is readable when it rang.
+    /// A timerfd, which becomes readable when it expires.
     #[derive(Debug)]
     pub(super) struct Precise {
         clock: SystemClock,
         timer: AsyncFd<OwnedFd>,
-        /// When the alarm is to ring.
+        /// The deadline.
         at: Time,
-        /// Whether the kernel's timer is set to that.
+        /// Whether the timerfd is armed for `at`.
         armed: bool,
     }
 
     impl Precise {
         #[allow(
             deprecated,
-            reason = "what replaces it is unsafe, as a type may lie about its file, which an OwnedFd does not"
+            reason = "the replacement is unsafe to guard against unstable descriptors; an OwnedFd is stable"
         )]
         pub(super) fn new(clock: SystemClock) -> io::Result<Self> {
             let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
@@ -91,7 +88,7 @@ mod precise {
             Ok(Self { clock, timer, at: Time::ZERO, armed: false })
         }
 
-        /// Lets the kernel's timer ring after what is left.
+        /// Arms the timerfd for the time remaining until the deadline.
         fn arm(&mut self, now: Time) -> io::Result<()> {
             let left = self.at.since(now);
             let it_value = Timespec {
@@ -117,15 +114,16 @@ mod precise {
                     return Poll::Ready(());
                 }
                 if !self.armed {
-                    self.arm(now).expect("the time that is left is one that a timer can have");
+                    self.arm(now).expect("the remaining time is a valid timer value");
                 }
-                // There is no error but that the runtime ends, and nobody waits then.
+                // This fails only when the runtime shuts down, and then no task is waiting.
                 let Ok(mut guard) = ready!(self.timer.poll_read_ready(cx)) else {
                     return Poll::Pending;
                 };
                 let mut rings = [0; 8];
                 let read = guard.try_io(|timer| Ok(rustix::io::read(timer, &mut rings)?));
-                // What is left of a ring for another time is gone since the timer was set anew.
+                // Arming clears earlier expirations, so a successful read means that this one
+                // fired.
                 self.armed = read.is_err();
             }
         }
@@ -157,8 +155,8 @@ mod tests {
             assert!(early.is_pending() || clock.now() >= first);
             alarm.set(then);
             let rings = tokio::time::timeout(Duration::from_secs(30), ring(&mut *alarm)).await;
-            assert!(rings.is_ok(), "it rings for the time that was set first");
-            assert!(clock.now() >= then, "it rang too early");
+            assert!(rings.is_ok(), "the alarm kept its first deadline");
+            assert!(clock.now() >= then, "the alarm fired early");
             ring(&mut *alarm).await;
         }
     }
@@ -170,14 +168,14 @@ mod tests {
         moves(clock, of(clock)).await;
     }
 
-    /// Tokio's timers need more than a millisecond for each.
+    /// Tokio's timers would take more than a millisecond per expiry.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn it_rings_within_less_than_a_millisecond() {
         let clock = SystemClock::start();
         let mut alarm = of(clock);
         let mut quickest = Duration::MAX;
-        // Others may need the processor at any time, and not each time.
+        // Take the best of many runs, since other processes may be using the CPU.
         for _ in 0..50 {
             let since = clock.now();
             for _ in 0..20 {

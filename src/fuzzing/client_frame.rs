@@ -1,8 +1,8 @@
-//! Frames between a node and clients that are not replicas: src/remote/wire.rs.
+//! Fuzzes the client protocol's frames (src/remote/wire.rs).
 //!
-//! The bytes are a stream, cut as the first of them say. However it is cut, the same frames come out
-//! of it; what decodes must encode to bytes that decode to the same, and to the same bytes where it is no
-//! greeting, of which a later version may say more.
+//! The first input bytes choose the frame size limit and how the stream is split. Every split must
+//! yield the same frames, and each frame must round-trip. Re-encoding must give the same bytes,
+//! except for handshake frames, which later versions may extend.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,15 +36,15 @@ pub fn run(data: &[u8]) {
         let mut again = BytesMut::new();
         wire::encode(&mut again, &frame);
         let encoded = again.freeze().slice(LENGTH_BYTES..);
-        assert_eq!(wire::decode(encoded.clone()).as_ref(), Ok(&frame), "written and read");
+        assert_eq!(wire::decode(encoded.clone()).as_ref(), Ok(&frame), "round trip");
         let shorter = wire::decode(encoded.slice(..encoded.len() - 1));
-        assert_ne!(shorter.as_ref(), Ok(&frame), "no byte is for nothing");
+        assert_ne!(shorter.as_ref(), Ok(&frame), "a truncated frame must decode differently");
         let longer = wire::decode(Bytes::from([&encoded[..], &[0]].concat()));
         if matches!(frame, Frame::Hello(_) | Frame::Welcome(_)) {
-            assert_eq!(longer, Ok(frame), "a later version may add to a greeting");
+            assert_eq!(longer, Ok(frame), "a later version may extend a handshake frame");
         } else {
-            assert_eq!(encoded, body, "in the same bytes");
-            assert_ne!(longer.as_ref(), Ok(&frame), "no other bytes mean the same");
+            assert_eq!(encoded, body, "the encoding is canonical");
+            assert_ne!(longer.as_ref(), Ok(&frame), "an extended frame must decode differently");
         }
     }
 }
@@ -64,7 +64,7 @@ fn assembled<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, frame_max: usize) -
     (bodies, None)
 }
 
-/// The whole bodies at the front of a stream, and what is wrong after them.
+/// Reference parser: returns the complete frame bodies and the error that follows them, if any.
 fn reading(mut rest: &[u8], bytes_max: usize) -> Bodies {
     let mut bodies = Vec::new();
     while let Some((length, after)) = rest.split_first_chunk::<LENGTH_BYTES>() {
@@ -81,7 +81,7 @@ fn reading(mut rest: &[u8], bytes_max: usize) -> Bodies {
     (bodies, None)
 }
 
-/// A stream of one frame of each kind, and of each alone, in pieces of 8 bytes.
+/// Returns one stream per frame and one with all frames, each split into 8-byte pieces.
 pub fn seeds() -> Seeds {
     let request = |number, wanted| {
         let timeout = Duration::from_millis(1500);
@@ -150,5 +150,5 @@ pub fn assert_complete(corpus: &[(String, Vec<u8>)]) {
             wire::decode(body).ok().and(kind)
         })
         .collect();
-    assert_eq!(kinds, (1..=7).collect(), "every frame of clients");
+    assert_eq!(kinds, (1..=7).collect(), "the corpus must cover every client frame");
 }

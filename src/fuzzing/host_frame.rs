@@ -1,6 +1,6 @@
-//! Frames between hosts: src/frame.rs.
+//! Fuzzes host frames (src/wire/frame.rs).
 //!
-//! What decodes must encode to the same bytes, and must be refused in any other group.
+//! A decoded frame must re-encode to the same bytes and be rejected by any other group.
 
 use bytes::Bytes;
 use paxos_core::ballot::Ballot;
@@ -19,11 +19,15 @@ pub fn run(data: &[u8]) {
     let Some(decoded) = frame::decode(GROUP, bytes.clone()) else {
         return;
     };
-    assert_eq!(frame::encode(GROUP, &decoded).concat(), data, "it is written as it was read");
-    assert_eq!(frame::decode(GroupId::new(1), bytes.clone()), None, "it is for one group");
-    assert_eq!(frame::decode(GROUP, bytes.slice(1..)), None, "nothing may be missing");
+    assert_eq!(frame::encode(GROUP, &decoded).concat(), data, "the encoding is canonical");
+    assert_eq!(
+        frame::decode(GroupId::new(1), bytes.clone()),
+        None,
+        "another group must reject the frame"
+    );
+    assert_eq!(frame::decode(GROUP, bytes.slice(1..)), None, "a truncated frame must be rejected");
     let longer = Bytes::from([data, &[0]].concat());
-    assert_eq!(frame::decode(GROUP, longer), None, "nothing may follow");
+    assert_eq!(frame::decode(GROUP, longer), None, "trailing bytes must be rejected");
 }
 
 /// The initial corpus.

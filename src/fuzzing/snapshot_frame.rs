@@ -1,7 +1,8 @@
-//! Frames about snapshots between hosts: src/snapshot/frame.rs.
+//! Fuzzes snapshot frames (src/snapshot/frame.rs).
 //!
-//! The first byte says whether a chunk's length and checksum are made right first, which no fuzzer would
-//! guess. What decodes must encode to the same bytes, and must be refused in any other group.
+//! The first input byte selects whether to fix up a chunk's length and checksum, which a fuzzer
+//! would not guess. A decoded frame must re-encode to the same bytes and be rejected by any other
+//! group.
 
 use std::collections::BTreeSet;
 
@@ -29,16 +30,24 @@ pub fn run(data: &[u8]) {
         return;
     };
     if let SnapshotFrame::Chunk { bytes: image, .. } = &decoded {
-        assert_eq!(image.len(), bytes.len() - CHUNK_HEAD_LEN, "a chunk is what follows its head");
+        assert_eq!(
+            image.len(),
+            bytes.len() - CHUNK_HEAD_LEN,
+            "a chunk's data is everything after its header"
+        );
     }
-    assert_eq!(frame::encode(GROUP, &decoded).concat(), bytes, "written as it was read");
-    assert_eq!(frame::decode(GroupId::new(1), bytes.clone()), None, "it is for one group");
-    assert_eq!(frame::decode(GROUP, bytes.slice(1..)), None, "nothing may be missing");
+    assert_eq!(frame::encode(GROUP, &decoded).concat(), bytes, "the encoding is canonical");
+    assert_eq!(
+        frame::decode(GroupId::new(1), bytes.clone()),
+        None,
+        "another group must reject the frame"
+    );
+    assert_eq!(frame::decode(GROUP, bytes.slice(1..)), None, "a truncated frame must be rejected");
     let longer = Bytes::from([&bytes[..], &[0]].concat());
-    assert_eq!(frame::decode(GROUP, longer), None, "nothing may follow");
+    assert_eq!(frame::decode(GROUP, longer), None, "trailing bytes must be rejected");
 }
 
-/// Gives a chunk the length and the checksum of its bytes.
+/// Sets a chunk's length and checksum to match its data.
 fn sign(frame: &mut [u8]) {
     let Some((head, image)) = frame.split_at_mut_checked(CHUNK_HEAD_LEN) else {
         return;
@@ -47,7 +56,7 @@ fn sign(frame: &mut [u8]) {
     head[CHUNK_HEAD_LEN - 8..].copy_from_slice(fields.as_flattened());
 }
 
-/// As they are sent, and a chunk whose digest the target makes right.
+/// Returns a frame of each kind, plus a chunk whose checksum the target fixes up.
 pub fn seeds() -> Seeds {
     let name = Name { slot: Slot::new(7), digest: ImageDigest(1 << 90) };
     let voters = [1, 2, 3].map(ReplicaId::new);
@@ -88,5 +97,5 @@ pub fn assert_complete(corpus: &[(String, Vec<u8>)]) {
             frame::decode(GroupId::new(0), frame).and(kind)
         })
         .collect();
-    assert_eq!(kinds, (1..=6).collect(), "every frame about snapshots");
+    assert_eq!(kinds, (1..=6).collect(), "the corpus must cover every snapshot frame");
 }

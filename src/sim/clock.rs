@@ -1,10 +1,10 @@
-//! Time as the simulator sets it.
+//! The simulated clock and alarms of one incarnation of a node.
 //!
-//! Owns: [`SimClock`], one for each life of a simulated node, and the alarms of its tasks. Reads no
-//! clock of the system.
-//! Invariants: an alarm wakes its task only when the simulator says that the time has come; a reading in a turn is that
-//! of the turn before until the node looks at what came, so that one that it takes too early is as old as a pause could
-//! make it.
+//! # Invariants
+//!
+//! - An alarm wakes its task only when simulated time reaches the deadline.
+//! - The clock shows the previous turn's time until the node polls its input. A reading taken too
+//!   early is therefore as stale as a process pause could make it.
 
 use core::task::{Context, Poll, Waker};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +14,7 @@ use paxos_core::sim::{ClockReadings, Rng};
 
 use crate::clock::{Alarm, Clock};
 
-/// A clock that stands still between two turns, and a little longer.
+/// A clock that only advances when the simulator says so.
 #[derive(Clone, Debug)]
 pub(super) struct SimClock {
     state: Arc<Mutex<State>>,
@@ -22,7 +22,7 @@ pub(super) struct SimClock {
 
 #[derive(Debug)]
 struct State {
-    /// What it shows.
+    /// The monotonic time currently shown.
     local: Time,
     wall: LogClock,
     /// The time of this turn.
@@ -48,13 +48,13 @@ impl SimClock {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Shows the time of this turn from here on.
+    /// Advances the time shown to that of the current turn.
     pub(super) fn show(&self) {
         let mut state = self.state();
         (state.local, state.wall) = (state.turn.local, state.turn.wall);
     }
 
-    /// Another turn begins at this time. Wakes whoever waits for it.
+    /// Starts a turn at `moment` and wakes the tasks whose alarms have expired.
     pub(super) fn set(&self, moment: ClockReadings) {
         let mut state = self.state();
         state.turn = moment;
@@ -69,7 +69,7 @@ impl SimClock {
         woken.into_iter().for_each(Waker::wake);
     }
 
-    /// The first time for which somebody waits.
+    /// Returns the earliest deadline that a task is waiting for.
     pub(super) fn next(&self) -> Option<Time> {
         let state = self.state();
         let waits = state.alarms.iter().filter(|ring| ring.waker.is_some());

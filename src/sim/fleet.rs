@@ -1,11 +1,13 @@
-//! The nodes of one seed, and their clients.
+//! The nodes and simulated clients of one seed.
 //!
-//! Owns: [`SimFleet`]: clients that call the real [`Client`], one request at a time each, and the
-//! history of what they were told. What is unknown stays unknown; some commands are sent in the
-//! session of their node, which sends them again by itself, some are not, and some clients have
-//! sessions of their own, in which they ask one node after the other.
-//! Invariants: (1) whatever a client does depends on the seed and on what it was told; (2) an answer
-//! is written down at the time of the turn in which it was given.
+//! Each client calls the real [`Client`], one request at a time, and [`SimFleet`] records the
+//! history. Unknown outcomes stay unknown. Commands are sent at most once, in the node's session
+//! with automatic retries, or in a client's own session with retries on other nodes.
+//!
+//! # Invariants
+//!
+//! 1. A client's behaviour depends only on the seed and on the responses it received.
+//! 2. A response is recorded with the time of the turn that produced it.
 
 use core::fmt;
 use core::future::Future;
@@ -37,67 +39,66 @@ use crate::sim::turn::Flag;
 use crate::sim::watched::Watched;
 use crate::sim::{Answer, HistoryOf, Question};
 
-/// A request whose answer matters to nobody is given up after so many election timeouts at most.
+/// Maximum request timeout, in election timeouts.
 const PATIENCE_MAX: u64 = 10;
-/// How often a client shuts its node down while there are faults, of a thousand of its acts.
+/// Chance per thousand client actions of shutting a node down during the fault phase.
 const SHUTDOWN: u32 = 30;
-/// Nodes are shut down early, so that they are back when progress is demanded.
+/// Latest time for a shutdown, so that the node is back before the liveness check.
 const CLOSE_BEFORE: Time = Time::from_nanos(800_000_000);
-/// How many of a thousand clients have sessions of their own.
+/// Chance per thousand that a client has its own session.
 const ROAMERS: u32 = 250;
-/// How many of a thousand seeds have groups of commands, how many of a thousand commands are such there, and
-/// how many more there are in one at most.
+/// Chance per thousand that a seed uses command groups; chance that a command in such a seed starts
+/// a group; maximum number of additional commands in a group.
 const GROUPS: u32 = 300;
 const GROUPED: u32 = 250;
 const GROUP_MAX: u64 = 3;
-/// The client that asks whether the cluster serves again.
+/// Id of the client that checks whether the cluster is available again.
 const PROBE: u64 = 1_000_000;
 
-/// A workload that never asks for a command is not asked for one more often than this.
+/// Maximum attempts to draw a command for a probe, in case the workload only yields queries.
 const DRAWS_MAX: u32 = 1000;
 
-/// Why something is asked for.
+/// The reason for a request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Purpose {
-    /// A client wants it.
+    /// Part of the workload.
     Work,
-    /// It is a command, and its answer shows that the cluster serves.
+    /// A command whose reply shows that the cluster is available.
     Probe,
 }
 
 type AnswerOf<M> = Answer<<M as StateMachine>::Reply, <M as StateMachine>::Answer>;
 
-/// One answer to each thing that was asked for at once.
+/// The result of a request, with one answer per operation.
 type Told<M> = Result<Vec<AnswerOf<M>>, ClientError>;
 
-/// A node that is up.
+/// A running node.
 struct Place<M: StateMachine> {
     client: Client<Watched<M>>,
     shared: Arc<Shared>,
 }
 
-/// A request on its way.
+/// A request in flight.
 struct Pending<M: StateMachine> {
     future: Pin<Box<dyn Future<Output = Told<M>> + Send>>,
     flag: Arc<Flag>,
-    /// Its place in the history; those of a group's commands.
+    /// The request's operations in the history: several for a command group.
     operations: Vec<OperationId>,
-    /// Why it was asked.
     purpose: Purpose,
-    /// The number of the command, or of the first of a group; none for a query.
+    /// Ledger number of the first command, or `None` for a query.
     number: Option<u64>,
-    /// Who was asked.
+    /// The node that received the request.
     at: ReplicaId,
-    /// When.
+    /// Time at which the request was sent.
     asked: Time,
-    /// Whether it is an attempt of a roaming client at the request in its hands.
+    /// Whether this is an attempt in a roaming client's session.
     roams: bool,
 }
 
 struct SimClient<M: StateMachine> {
     left: u64,
     pending: Option<Pending<M>>,
-    /// One that has a session of its own.
+    /// Set if the client has its own session.
     roamer: Option<Roamer<M::Command>>,
 }
 
@@ -108,28 +109,28 @@ impl<M: StateMachine> SimClient<M> {
     }
 }
 
-/// Makes the nodes of one seed and speaks for their clients.
+/// Starts the nodes of one seed and runs their clients.
 pub(super) struct SimFleet<M: StateMachine> {
     setting: Arc<Setting<M>>,
     common: Common<M>,
     election_timeout: Duration,
     temper: Temper,
-    /// Whom clients can ask.
+    /// Nodes that clients may contact.
     reached: Vec<ReplicaId>,
-    /// What is asked for, apart from when and where.
+    /// Draws the requests. Their timing comes from the simulator's generator.
     rng: Rng,
-    /// Draws groups of commands, in the seeds that have such.
+    /// Draws command groups, in seeds that use them.
     groups: Option<Rng>,
     places: Vec<Option<Place<M>>>,
     clients: Vec<SimClient<M>>,
     probes: Vec<Pending<M>>,
     raiser: Raiser,
-    /// The longest pause between two requests while there are faults, in milliseconds.
+    /// Maximum pause between requests during the fault phase, in milliseconds.
     pause_max: u64,
-    /// When the newest command was asked for that was a probe and was answered.
+    /// Send time of the latest successful probe.
     newest_served: Option<Time>,
     history: HistoryOf<M>,
-    /// The number of each command in the history; none for queries.
+    /// Ledger number of each operation in the history, or `None` for a query.
     numbers: Vec<Option<u64>>,
     tally: RequestCounts,
 }
@@ -142,13 +143,13 @@ impl<M: StateMachine> fmt::Debug for SimFleet<M> {
 
 type Counted = fn(&Meters) -> &Cell;
 
-/// A roaming client asks a node for what it asked another.
+/// Counts retries by a roaming client on another node.
 const SENT_ELSEWHERE: &str = "command sent again to another node";
 
-/// A client is told what became of several commands that it sent as one.
+/// Counts replies to command groups.
 const GROUP_ANSWERED: &str = "group of commands answered";
 
-/// What nodes count that a long run must have met.
+/// Node metrics that a long run must exercise.
 const MET: [(&str, Counted); 9] = [
     ("command sent again in its session", |meters| &meters.requests_again),
     ("repeated command answered by the reply that was kept", |meters| &meters.replies_recalled),
@@ -161,7 +162,7 @@ const MET: [(&str, Counted); 9] = [
     ("state compared with that of a peer", |meters| &meters.digests_compared),
 ];
 
-/// How a request can end, as far as nodes of one release and valid commands go.
+/// Possible outcomes of a valid request when all nodes run the same release.
 const ENDINGS: [&str; 17] = [
     "answered",
     "no leader",
@@ -220,7 +221,7 @@ fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
     }
 }
 
-/// Bounds of a node, some of them tiny.
+/// Draws node options, some with tiny limits.
 fn draw_options(rng: &mut Rng) -> NodeOptions {
     let usual = NodeOptions::default();
     let tiny = |rng: &mut Rng, high, usual| {
@@ -244,7 +245,7 @@ fn draw_options(rng: &mut Rng) -> NodeOptions {
         },
         trim_tail_slots: rng.below(20),
         trim_reserve_bytes: if rng.chance(500) { 1 } else { usual.trim_reserve_bytes },
-        // A few bytes in each round trip would keep a quorum waiting for longer than any bound on elections.
+        // With smaller chunks a transfer could stall a quorum beyond any election deadline.
         snapshot_chunk_bytes: tiny(rng, 300, usual.snapshot_chunk_bytes).max(32),
         digest_slots: if rng.chance(800) { rng.between(1, 9) } else { usual.digest_slots },
         snapshot_receive_bytes_per_second: if rng.chance(300) {
@@ -256,8 +257,8 @@ fn draw_options(rng: &mut Rng) -> NodeOptions {
     }
 }
 
-/// How much is remembered of sessions, some of it little: those of all nodes that are up and of all
-/// roaming clients at least, or they would drive each other out for ever.
+/// Draws session limits, sometimes tiny. Every node and roaming client must fit, or they would
+/// evict each other forever.
 fn draw_bounds(rng: &mut Rng, replicas: u16, roamers: usize) -> Bounds {
     let usual = Bounds::default();
     let few = usize::from(replicas) + roamers + rng.below(3) as usize;
@@ -274,7 +275,7 @@ where
     M::Command: Clone,
     M::Query: Clone,
 {
-    /// With `usual` bounds and lanes, or with some that are drawn.
+    /// Creates the fleet. With `usual`, nodes have default options and lanes never reject frames.
     pub(super) fn new(
         setting: Arc<Setting<M>>,
         options: &Options,
@@ -289,7 +290,7 @@ where
             drawn.session_ttl = rng.duration(Duration::from_millis(40), Duration::from_millis(200));
         }
         let node_options = if usual { NodeOptions::default() } else { drawn };
-        // With few clients nothing ever waits for another; with many, queues and windows fill.
+        // Few clients never contend; many clients fill the queues and windows.
         let count = setting.limits.clients.max(1) * *rng.pick(&[1, 1, 2, 4, 8]);
         let pause_max = *rng.pick(&[10, 50, 250]);
         let clients: Vec<_> = (0..count)
@@ -346,7 +347,7 @@ where
         }
     }
 
-    /// A client of this node, if it is up, that waits for some time.
+    /// Returns a client with a random timeout for node `at`, if the node is running.
     fn door(&mut self, at: ReplicaId) -> Option<Client<Watched<M>>> {
         let place = self.places[usize::from(at.number()) - 1].as_ref()?;
         let most = if self.temper == Temper::Hurried { 2 } else { PATIENCE_MAX };
@@ -356,7 +357,7 @@ where
         Some(client)
     }
 
-    /// Sends a request to this node, if it is up.
+    /// Draws a request and sends it to node `at`, if the node is running.
     fn ask(&mut self, by: u64, at: ReplicaId, now: Time, purpose: Purpose) -> Option<Pending<M>> {
         let client = self.door(at)?;
         let mut question = (self.setting.workload)(&mut self.rng);
@@ -370,7 +371,7 @@ where
         self.put(question, by, (client, at), now, purpose)
     }
 
-    /// Asks a node's client this.
+    /// Sends `question` through `client`. Returns the request unless it completed at once.
     fn put(
         &mut self,
         question: Question<M::Command, M::Query>,
@@ -419,7 +420,7 @@ where
         Some(pending)
     }
 
-    /// Makes a group of a command now and then.
+    /// Occasionally extends a single command into a group.
     fn join_others(
         &mut self,
         commands: &mut Vec<M::Command>,
@@ -440,7 +441,7 @@ where
         }
     }
 
-    /// What the request came to, if it did.
+    /// Polls the request if it was woken, and returns its result once complete.
     fn poll(pending: &mut Pending<M>) -> Option<Told<M>> {
         if !pending.flag.lower() {
             return None;
@@ -487,7 +488,7 @@ where
         if !ENDINGS.contains(&ending) && !["too large", "of a level too high"].contains(&ending) {
             ledger.unexpected(ending);
         }
-        // Whatever became of a query, it changed nothing.
+        // A query has no effect, whatever its outcome.
         let is_void = pending.number.is_none() || matches!(error, ClientError::Rejected(_));
         let is_rejected = matches!(error, ClientError::Rejected(_));
         *(if is_rejected { &mut self.tally.rejected } else { &mut self.tally.unknown }) += count;
@@ -505,8 +506,8 @@ where
         }
     }
 
-    /// Lets a client with a session of its own do what comes next: open one, ask again for what it
-    /// has in hand, or ask for something new. Whom it asked.
+    /// Runs a roaming client's next step: opening a session, retrying its request or sending a new
+    /// one. Returns the node contacted.
     fn roam(
         &mut self,
         index: usize,
@@ -533,7 +534,7 @@ where
             self.tally.asked_under_faults += u64::from(under_faults);
             let (by, question) = (index as u64 + 1, (self.setting.workload)(&mut self.rng));
             let Question::Command(command) = question.clone() else {
-                // What changes nothing needs no session.
+                // Queries need no session.
                 let pending = self.put(question, by, (door, at), now, Purpose::Work);
                 self.clients[index].pending = pending;
                 return Some(at);
@@ -568,7 +569,7 @@ where
         Some(at)
     }
 
-    /// An attempt of a roaming client ended: the request may go on.
+    /// Handles the result of a roaming client's attempt, which may lead to a retry.
     fn attempt_is_told(&mut self, index: usize, pending: &Pending<M>, told: Told<M>, now: Time) {
         let Some(roamer) = &mut self.clients[index].roamer else { return };
         self.raiser.on_outcome(&told);
@@ -587,7 +588,7 @@ where
         self.common.ledger.place_of(self.numbers[index]?)
     }
 
-    /// The operations that stand in the log, in its order.
+    /// Returns the history indexes of the applied commands, in log order.
     fn log(&self) -> Vec<usize> {
         let place = |index| Some((self.place_of(index)?, index));
         let mut log: Vec<_> = (0..self.numbers.len()).filter_map(place).collect();
@@ -595,7 +596,7 @@ where
         log.into_iter().map(|(_, index)| index).collect()
     }
 
-    /// Commands that were answered before others were asked for stand before them in the log.
+    /// Checks that a command answered before another was sent precedes it in the log.
     fn check_order(&self) -> Result<(), String> {
         let slot = |index: usize| Some(self.place_of(index)?.0);
         let operations = self.history.operations();
@@ -608,7 +609,7 @@ where
         ends.sort_unstable();
         let mut ends = ends.into_iter().peekable();
         let mut highest = Slot::ZERO;
-        // Operations are kept in the order in which they were asked for.
+        // The history is ordered by invocation time.
         for (index, operation) in operations.iter().enumerate() {
             while let Some((_, slot)) = ends.next_if(|(at, _)| *at < operation.invoked) {
                 highest = highest.max(slot);
@@ -617,7 +618,7 @@ where
                 && slot <= highest
             {
                 return Err(format!(
-                    "a command that was asked for after one in {highest} was answered is in {slot}"
+                    "a command in {slot} was sent after the reply to one in {highest}"
                 ));
             }
         }
@@ -683,10 +684,10 @@ where
     fn reach(&mut self, ids: &[ReplicaId]) {
         self.reached = ids.to_vec();
         self.raiser.reach(ids);
-        // Lanes that refuse by chance are a fault, and faults end here: in the run that showed it, a
-        // replica lost every fifth page of what it fetched, and each cost it a fetch timeout.
+        // Randomly full lanes are a fault, so they end with the fault phase. Otherwise each lost
+        // catch-up page would cost a replica a fetch timeout.
         self.common.full.store(0, Ordering::Relaxed);
-        // Whoever is still about to close does it before progress is demanded.
+        // Finish shutdowns in progress before the liveness check.
         for place in self.places.iter().flatten() {
             if place.shared.closing() != Closing::No {
                 place.shared.close(Closing::AtOnce);
@@ -705,7 +706,7 @@ where
             }
             self.tally.unknown += 1;
             if pending.number.is_none() {
-                // A query changed nothing, whatever became of it.
+                // A query has no effect, whatever its outcome.
                 pending.operations.iter().for_each(|operation| self.history.reject(*operation));
             }
         }

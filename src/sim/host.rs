@@ -1,9 +1,13 @@
-//! A whole node at a place of a simulated cluster.
+//! Runs one real node inside the simulator.
 //!
-//! Owns: [`SimHost`]: the node's own driver and applier, polled here instead of by a runtime, and
-//! the simulated ground beneath them. Decides nothing that a node decides.
-//! Invariants: the driver runs in every turn until nobody wakes it; the applier runs in turns of its
-//! own, as on another thread; what the driver tells the applier is seen on its way.
+//! [`SimHost`] polls the node's driver and apply task in place of a runtime, and simulates their
+//! environment. It makes no decisions for the node.
+//!
+//! # Invariants
+//!
+//! - Every turn polls the driver until it is no longer woken.
+//! - The apply task runs in separate turns, as if on another thread.
+//! - The host observes every message from the driver to the apply task.
 
 use core::fmt;
 use core::future::Future;
@@ -45,35 +49,35 @@ use crate::worker::apply::ReplyTo;
 use crate::worker::journal::{Job, Journal};
 use crate::worker::snapshot::SnapshotWorker;
 
-/// The applier's name in [`Effect::Later`].
+/// Id of the apply task in [`Effect::Later`].
 const APPLIER: u32 = 1;
-/// And that of the snapshots' thread.
+/// Id of the snapshot thread in [`Effect::Later`].
 const SHELF: u32 = 2;
-/// More polls than this in one turn mean that they never end.
+/// More polls than this in one turn count as a livelock.
 const POLLS_MAX: usize = 10_000;
 
 type Request<M> = ReplyTo<Watched<M>>;
 
-/// A node, and what the simulator puts beneath it.
+/// A node and its simulated environment.
 pub(super) struct SimHost<M: StateMachine> {
-    /// Dropping it closes the node, so it goes with it.
+    /// Kept because dropping it shuts the node down.
     _node: Node<Watched<M>>,
     shared: Arc<Shared>,
     driver: Driver<Request<M>>,
     driver_flag: Arc<Flag>,
     applier: Pin<Box<dyn Future<Output = ()> + Send>>,
     applier_flag: Arc<Flag>,
-    /// Its turn was asked for.
+    /// Whether a turn is scheduled for the apply task.
     applier_waits: bool,
     applier_ended: bool,
-    /// What the driver tells the applier, on its way.
+    /// Intercepted messages from the driver to the apply task.
     items: mpsc::UnboundedReceiver<ApplyMsg<Request<M>>>,
     to_applier: mpsc::UnboundedSender<ApplyMsg<Request<M>>>,
     jobs: std_mpsc::Receiver<Job>,
     done: mpsc::UnboundedSender<WorkerEvent>,
-    /// What the applier tells the driver, on its way.
+    /// Intercepted events from the apply task to the driver.
     told: mpsc::UnboundedReceiver<WorkerEvent>,
-    /// The snapshot that the driver was told of last that the state machine jumped to.
+    /// The last snapshot that the apply task reported as restored.
     restored: Option<SnapshotMeta>,
     installed: u64,
     snapshots: Aside,
@@ -91,18 +95,18 @@ impl<M: StateMachine> fmt::Debug for SimHost<M> {
     }
 }
 
-/// What the thread of the snapshots is in a real node.
+/// The simulated snapshot thread.
 struct Aside {
     shelf: Option<SnapshotWorker>,
     jobs_tx: std_mpsc::Receiver<SnapshotJob>,
-    /// What it does in its next turn; none: it writes one more piece of an image.
+    /// The job for the next turn. With `None`, the turn writes the next piece of an image.
     job: Option<SnapshotJob>,
-    /// Its turn was asked for.
+    /// Whether a turn is scheduled.
     waits: bool,
 }
 
 impl Aside {
-    /// Whether it is to have a turn, and has not asked for one.
+    /// Returns whether there is work for which no turn is scheduled yet.
     fn wants_turn(&mut self) -> bool {
         let Some(place) = self.shelf.as_ref().filter(|_| !self.waits) else { return false };
         self.job = self.jobs_tx.try_recv().ok();
@@ -110,32 +114,33 @@ impl Aside {
         self.waits
     }
 
-    /// Does one thing with the store.
+    /// Performs one store operation.
     fn turn(&mut self) -> Option<SnapshotEvent> {
         self.waits = false;
         let place = self.shelf.as_mut()?;
         match self.job.take() {
             Some(job) => place.work(job),
             None => place.step(|image| {
-                poll_to_end(image.next()).expect("an image waits for nothing outside")
+                poll_to_end(image.next())
+                    .expect("a snapshot stream must not wait for external events")
             }),
         }
     }
 }
 
-/// What hosts of one seed have in common.
+/// State shared by all hosts of one seed.
 pub(super) struct Common<M: StateMachine> {
     pub(super) codec: Arc<dyn CommandCodec<M::Command>>,
     pub(super) options: NodeOptions,
-    /// How much the nodes remember of sessions.
+    /// Limits of the session table.
     pub(super) sessions: Bounds,
     pub(super) ledger: Arc<Ledger<M>>,
-    /// How many of a thousand frames a lane refuses; none after the faults.
+    /// Chance per thousand that a lane rejects a frame as full. Zero after the fault phase.
     pub(super) full: Arc<AtomicU32>,
 }
 
 impl<M: StateMachine> SimHost<M> {
-    /// Starts a node, and gives a client of it.
+    /// Starts a node and returns it with a client and its shared state.
     pub(super) fn start(
         birth: HostInit,
         machine: M,
@@ -173,7 +178,7 @@ impl<M: StateMachine> SimHost<M> {
         };
         let parts = assemble(environment, machine, codec, config, common.options.clone());
         let Parts { node, mut driver, mut applier, shared } =
-            parts.expect("what storage gave back is what was written");
+            parts.expect("the recovered state is valid");
         let looks = Arc::clone(&ledger);
         applier.observer = Some(Box::new(move |slot, table| looks.passed(id, slot, table)));
         let (tap, items) = mpsc::unbounded_channel();
@@ -207,7 +212,7 @@ impl<M: StateMachine> SimHost<M> {
         (host, client, shared)
     }
 
-    /// Restores the machine as a real node does, and shows what came of it.
+    /// Restores the state machine as a real node does, and reports the result to the ledger.
     fn restore_at_startup(
         snapshots: Option<Box<dyn SnapshotStore>>,
         recovered: &mut Recovered,
@@ -218,8 +223,8 @@ impl<M: StateMachine> SimHost<M> {
         ledger.begins(id);
         let restored =
             restore_at_startup(snapshots, recovered, machine, sessions, image::Place::Here);
-        let restored = poll_to_end(restored).expect("it waits for nothing outside");
-        let restored = restored.expect("the storage gave back a snapshot that is whole");
+        let restored = poll_to_end(restored).expect("`restore` must not wait for external events");
+        let restored = restored.expect("the stored snapshot can be restored");
         if let Some(meta) = &recovered.snapshot {
             ledger.passed(id, meta.slot, &restored.kept.table);
         }
@@ -250,7 +255,7 @@ impl<M: StateMachine> SimHost<M> {
                 self.applier_waits = false;
                 self.poll_applier();
             }
-            // Nobody waits for what comes of it.
+            // The result is not needed.
             Stimulus::Transfer(to) => drop(self.shared.request_transfer(Some(to))),
             Stimulus::Moved(member) => self.moves(member),
             Stimulus::Campaign => {
@@ -262,7 +267,7 @@ impl<M: StateMachine> SimHost<M> {
         }
     }
 
-    /// Has the membership say that a member is elsewhere now.
+    /// Proposes a membership change that gives member `id` a new address.
     fn moves(&self, id: ReplicaId) {
         let memberships = self.shared.memberships();
         let newest = memberships.last().map(|(_, membership)| membership);
@@ -273,13 +278,13 @@ impl<M: StateMachine> SimHost<M> {
             Some(Member { addresses, ..member.clone() })
         });
         if let Some(member) = moved {
-            // Nobody waits for what comes of it.
+            // The result is not needed.
             drop(self.shared.request_reconfigure(Change::Addresses(member)));
         }
     }
 
     fn is_done(&self, done: WorkerEvent) {
-        // A driver that is gone has said why.
+        // A driver that has stopped has already reported why.
         let _ = self.done.send(done);
     }
 
@@ -292,7 +297,7 @@ impl<M: StateMachine> SimHost<M> {
         self.applier_ended = self.applier.as_mut().poll(&mut cx).is_ready();
     }
 
-    /// The thread of the snapshots has its turn.
+    /// Runs one turn of the snapshot thread.
     fn go_aside(&mut self, effects: &mut Vec<Effect>) {
         let event = self.snapshots.turn();
         if let Some(SnapshotEvent::Made(Ok(meta)) | SnapshotEvent::Finished(meta, Ok(()))) = &event
@@ -304,7 +309,7 @@ impl<M: StateMachine> SimHost<M> {
         }
     }
 
-    /// Passes on what the applier told the driver.
+    /// Forwards the apply task's events to the driver.
     fn relay(&mut self) {
         while let Ok(done) = self.told.try_recv() {
             if let WorkerEvent::Restored(meta) = &done {
@@ -314,17 +319,17 @@ impl<M: StateMachine> SimHost<M> {
         }
     }
 
-    /// What was handed out, or is in a snapshot that was jumped to, is not on its way into the log any more:
-    /// it must not count against whoever sent it.
+    /// Asserts that no slot that was delivered, or covered by an installed snapshot, still counts
+    /// against its sender's in-flight limit.
     fn require_landed(&self) {
         let (lowest, delivered) = (self.driver.oldest_in_flight(), self.driver.delivered());
         assert!(
             lowest.is_none_or(|slot| slot > delivered),
-            "what was proposed in {lowest:?} has landed, and {delivered} was handed out"
+            "{lowest:?} still counts as in flight, but {delivered} was delivered"
         );
     }
 
-    /// Polls the driver until nobody wakes it; why it stopped, if it did.
+    /// Polls the driver until it is no longer woken. Returns the reason if it stopped.
     fn poll_driver(&mut self, effects: &mut Vec<Effect>) -> Option<StopReason> {
         let waker = Arc::clone(&self.driver_flag).into();
         let mut cx = Context::from_waker(&waker);
@@ -342,12 +347,12 @@ impl<M: StateMachine> SimHost<M> {
                 Err(panic) => return Some(StopReason::Panicked(panic_message(panic.as_ref()))),
             }
         }
-        Some(StopReason::Panicked("the node's task never rests".to_owned()))
+        Some(StopReason::Panicked("the driver task never becomes idle".to_owned()))
     }
 
-    /// Takes what the driver did to where it can be seen.
+    /// Converts the driver's output to simulator effects.
     fn collect(&mut self, effects: &mut Vec<Effect>) {
-        // The replica jumps before it does anything else in the same turn.
+        // The replica installs a snapshot before anything else in the same turn.
         let installed = self.driver.replica().counters().snapshots_installed;
         if installed > self.installed
             && let Some(meta) = self.restored.take()
@@ -372,14 +377,14 @@ impl<M: StateMachine> SimHost<M> {
                     effects.push(Effect::Apply(*slot, value.clone()));
                 }
             }
-            // An applier that ended has said why.
+            // An apply task that has ended has already reported why.
             let _ = self.to_applier.send(item);
         }
     }
 
     fn stop(&mut self, reason: StopReason, effects: &mut Vec<Effect>) {
         self.stopped = true;
-        // Whatever the reason, the applier finishes what it was given and answers who waits.
+        // The apply task always finishes its queue and answers waiting clients.
         for _ in 0..POLLS_MAX {
             self.poll_applier();
         }
@@ -440,7 +445,7 @@ impl<M: StateMachine> Host for SimHost<M> {
 
     fn glance(&self) -> StatusSummary {
         let delivered = self.driver.delivered();
-        // As the node's own status: its task hears of it when it wakes next.
+        // Use the shared value, as the node's status does: the driver sees it only when polled.
         let applied = self.shared.applied().min(delivered);
         let slots_being_applied = delivered.distance_from(applied) as usize;
         StatusSummary { applied, slots_being_applied, ..self.driver.replica().summary() }

@@ -1,6 +1,4 @@
-//! A state machine as its own specification.
-//!
-//! Owns: [`AsItself`]. Applies one command at a time, in a batch of its own.
+//! Uses a state machine as its own sequential specification.
 
 use core::fmt::Debug;
 use core::hash::Hash;
@@ -13,7 +11,7 @@ use super::turn::poll_to_end;
 use super::{Answer, Question};
 use crate::machine::{Batch, StateMachine};
 
-/// What a machine does that is asked by one caller at a time, and that looks at no slot and no clock.
+/// Applies one command per batch. Valid for machines that ignore the batch's slot and clock.
 pub(super) struct AsItself<M> {
     pub(super) make: Arc<dyn Fn() -> M + Send + Sync>,
 }

@@ -1,12 +1,18 @@
-//! What clients asked for, what was chosen, and what a machine without replicas makes of it.
+//! Checks nodes and clients against a reference state machine that never crashes.
 //!
-//! Owns: [`Ledger`], the memory of one seed that its nodes and clients share; [`Numbered`], the
-//! codec that gives each command a number of its own, which it keeps when it is sent again.
-//! Invariants, each checked as things happen: (1) what is applied was asked for, byte for byte;
-//! (2) it is applied in one slot and once in it, however often it is sent; (3) what was rejected is
-//! not applied, before or after; (4) every replica's replies and digest after a slot are those of the
-//! reference, a machine that is given what is to be applied of each chosen batch and never crashes,
-//! and all hold equal tables of sessions; (5) what a client is told is the reference's reply.
+//! The [`Ledger`] records the submitted and chosen commands of one seed. The [`Numbered`] codec
+//! gives each command a unique number, which retries keep.
+//!
+//! # Invariants
+//!
+//! These are checked as the simulation runs.
+//!
+//! 1. Every applied command was submitted, byte for byte.
+//! 2. A command is applied at most once, however often it is retried.
+//! 3. A rejected command is never applied, before or after the rejection.
+//! 4. After each slot, every replica's replies and digest equal the reference's, and all session
+//!    tables are equal.
+//! 5. A client receives the reference's reply.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,33 +30,33 @@ use crate::sim::turn::poll_to_end;
 use crate::sim::{Digest, digest_of};
 use crate::wire::payload;
 
-/// The bytes of a command's number, before the command.
+/// Length of the number that prefixes each command.
 const NUMBER_LEN: usize = 8;
 
-/// A command, from its client to its end.
+/// The record of one command.
 #[derive(Debug, Default)]
 struct Entry {
     payload: Bytes,
     slot: Option<Slot>,
-    /// Counts the commands of the log.
+    /// Position among all applied commands.
     place: usize,
     rejected: bool,
     /// The reference's reply, encoded.
     reply: Option<Vec<u8>>,
 }
 
-/// What is true after a slot.
+/// The expected results of a slot.
 #[derive(Debug)]
 struct Truth {
     replies: Vec<Vec<u8>>,
     digest: Option<u64>,
-    /// Of the table of sessions of whoever was the first to apply the slot, without its replies.
+    /// Digest of the session table, without replies, of the first replica to apply the slot.
     table: Option<u64>,
-    /// The same with its replies, of whoever was the first of those that were never restored.
+    /// The same digest with replies, from the first replica that was not restored from a snapshot.
     replies_kept: Option<u64>,
 }
 
-/// The memory of one seed.
+/// The record of one seed, shared by its nodes and clients.
 pub(super) struct Ledger<M: StateMachine> {
     state: Mutex<State<M>>,
 }
@@ -62,7 +68,7 @@ struct State<M: StateMachine> {
     referee: Referee,
     /// The last slot whose commands a replica's machine applied.
     applied: BTreeMap<ReplicaId, Slot>,
-    /// Those that were restored from a snapshot in this life, which holds no replies.
+    /// Replicas restored in their current incarnation. Snapshots hold no cached replies.
     restored: BTreeSet<ReplicaId>,
     /// The log's level, and the slot that first raised it.
     level: Level,
@@ -70,13 +76,13 @@ struct State<M: StateMachine> {
     /// Restored machines that have not been told their snapshot's level yet, with its slot.
     restoring: BTreeMap<ReplicaId, Slot>,
     entries: BTreeMap<u64, Entry>,
-    /// The sessions that were ever opened.
+    /// Every session opened so far.
     opened: BTreeSet<SessionId>,
-    /// The highest number given, and that of the next command to be encoded.
+    /// The highest command number assigned, and the number of the next command to be encoded.
     last: u64,
     current: u64,
     reached: Slot,
-    /// How many commands were chosen.
+    /// Number of commands applied.
     count: usize,
     truths: BTreeMap<Slot, Truth>,
     wrong: Option<String>,
@@ -101,18 +107,19 @@ impl<M: StateMachine> State<M> {
         (entry.payload == *payload).then_some((number, entry))
     }
 
-    /// A command is to be applied in this slot: its number, and what it is.
+    /// Records that a command is applied in `slot`. Returns its number and the decoded command.
     fn take(&mut self, slot: Slot, payload: &Bytes) -> Result<(u64, M::Command), String> {
-        let found = self.find(payload).ok_or("it holds what no client asked for")?;
+        let found =
+            self.find(payload).ok_or("the slot holds a command that no client submitted")?;
         let (number, entry) = found;
         if let Some(before) = entry.slot.replace(slot) {
-            return Err(format!("command {number} is in {before} too"));
+            return Err(format!("command {number} was already applied in {before}"));
         }
         if entry.rejected {
             return Err(format!("command {number} was rejected"));
         }
         let command = self.codec.decode(Encoded::new(payload).slice(NUMBER_LEN..));
-        Ok((number, command.map_err(|error| format!("it does not decode: {error}"))?))
+        Ok((number, command.map_err(|error| format!("cannot decode a command: {error}"))?))
     }
 
     /// Tells the reference if this batch raises the log, before its commands, as a node does.
@@ -129,7 +136,7 @@ impl<M: StateMachine> State<M> {
         }
     }
 
-    /// The reference takes the next batch.
+    /// Applies the next batch to the reference.
     fn follow(&mut self, slot: Slot, batch: &paxos_core::value::Batch) {
         let (mut numbers, mut commands) = (Vec::new(), Vec::new());
         self.raise(slot, batch);
@@ -166,7 +173,7 @@ impl<M: StateMachine> State<M> {
         if !commands.is_empty() {
             let batch = Batch { slot, clock: batch.clock(), commands };
             let Some(given) = poll_to_end(self.reference.apply(batch)) else {
-                return self.fail(|| "the state machine waits for something outside".to_owned());
+                return self.fail(|| "`apply` waits for an external event".to_owned());
             };
             replies = given.iter().map(encoded).collect();
         }
@@ -214,19 +221,19 @@ impl<M: StateMachine> Ledger<M> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first thing that was wrong.
+    /// Returns the first violation found.
     pub(super) fn wrong(&self) -> Option<String> {
         self.state().wrong.clone()
     }
 
-    /// A query has no answer, whoever is asked.
+    /// Fails the seed because no node can answer a query.
     pub(super) fn unanswerable(&self, what: &str) {
         self.state().fail(|| format!("in a query: {what}"));
     }
 
-    /// A request ended as none does among nodes of one release.
+    /// Fails the seed because a request had an outcome that is impossible within one release.
     pub(super) fn unexpected(&self, ending: &str) {
-        self.state().fail(|| format!("a request ended as \"{ending}\""));
+        self.state().fail(|| format!("unexpected request outcome \"{ending}\""));
     }
 
     /// Whether the state machine knows `level`. Fails the seed if it does not.
@@ -239,7 +246,7 @@ impl<M: StateMachine> Ledger<M> {
         level <= known
     }
 
-    /// So many commands that are encoded next have numbers of their own, of which the first is returned.
+    /// Reserves numbers for the next `count` commands to be encoded and returns the first.
     pub(super) fn next(&self, count: usize) -> u64 {
         let mut state = self.state();
         state.current = state.last + 1;
@@ -247,12 +254,12 @@ impl<M: StateMachine> Ledger<M> {
         state.current
     }
 
-    /// The next command that is encoded is one that was encoded before.
+    /// Marks the next command to be encoded as a retry of command `number`.
     pub(super) fn again(&self, number: u64) {
         self.state().current = number;
     }
 
-    /// Whether a client asked for exactly this.
+    /// Returns whether a client submitted exactly this command.
     pub(super) fn is_submitted(&self, command: &Command) -> bool {
         match command.kind {
             CommandKind::Apply | CommandKind::InSession { .. } => {
@@ -267,7 +274,7 @@ impl<M: StateMachine> Ledger<M> {
         }
     }
 
-    /// A replica hands this to its state machine.
+    /// Records a value that a replica delivers to its state machine.
     pub(super) fn chosen(&self, slot: Slot, value: &Value) {
         let mut state = self.state();
         if slot <= state.reached {
@@ -279,19 +286,19 @@ impl<M: StateMachine> Ledger<M> {
         }
     }
 
-    /// A replica's state machine applied the batch of a slot.
+    /// Checks a replica's replies and digest after it applied `slot`.
     pub(super) fn applied(&self, by: ReplicaId, slot: Slot, replies: &[M::Reply], machine: &M) {
         let mut state = self.state();
         state.applied.insert(by, slot);
         let digest = state.digest.as_ref().map(|digest| digest(machine));
         let Some(truth) = state.truths.get(&slot) else {
-            return state.fail(|| format!("{by} applies {slot}, which is not handed out"));
+            return state.fail(|| format!("{by} applied {slot}, which was never delivered"));
         };
         let same = truth.replies.len() == replies.len()
             && truth.replies.iter().zip(replies).all(|(truth, reply)| *truth == encoded(reply));
         let expected = truth.digest;
         if !same {
-            state.fail(|| format!("{by} gives other replies than another machine in {slot}"));
+            state.fail(|| format!("the replies of {by} in {slot} differ from the reference"));
         } else if digest != expected {
             state.fail(|| {
                 format!("after {slot} the state of {by} has digest {digest:?}, not {expected:?}")
@@ -299,7 +306,7 @@ impl<M: StateMachine> Ledger<M> {
         }
     }
 
-    /// A life of a replica begins.
+    /// Records the start of a replica's new incarnation.
     pub(super) fn begins(&self, id: ReplicaId) {
         let mut state = self.state();
         state.restored.remove(&id);
@@ -307,7 +314,7 @@ impl<M: StateMachine> Ledger<M> {
         state.applied.remove(&id);
     }
 
-    /// A replica's state machine was restored from a snapshot of this slot.
+    /// Checks a replica's state after it restored a snapshot of `slot`.
     pub(super) fn restored(&self, by: ReplicaId, slot: Slot, machine: &M) {
         let is_raised = self.state().first_raise.is_some_and(|first| first <= slot);
         if is_raised {
@@ -345,7 +352,7 @@ impl<M: StateMachine> Ledger<M> {
         }
     }
 
-    /// A replica is done with a slot, and has this table of sessions.
+    /// Checks a replica's session table after it finished `slot`.
     pub(super) fn passed(&self, by: ReplicaId, slot: Slot, table: &SessionTable) {
         let mut state = self.state();
         let whole = (!state.restored.contains(&by)).then(|| digest_of(table));
@@ -357,45 +364,47 @@ impl<M: StateMachine> Ledger<M> {
         let kept = whole.is_none_or(|whole| *truth.replies_kept.get_or_insert(whole) == whole);
         let to_apply = truth.replies.len();
         if applied != (to_apply > 0) {
-            state.fail(|| format!("{by} applied {slot}, {applied}, with {to_apply} to apply"));
+            state.fail(|| {
+                format!("{by} in {slot}: applied={applied}, expected {to_apply} commands")
+            });
         } else if known != table {
-            state.fail(|| format!("after {slot} {by} has another table of sessions"));
+            state.fail(|| format!("the session table of {by} diverged after {slot}"));
         } else if !kept {
-            state.fail(|| format!("after {slot} {by} keeps other replies"));
+            state.fail(|| format!("the cached replies of {by} diverged after {slot}"));
         }
     }
 
-    /// A client was told that its command is certainly not applied.
+    /// Records that a client's command was rejected.
     pub(super) fn rejected(&self, number: u64) {
         let mut state = self.state();
         let entry = state.entries.entry(number).or_default();
         entry.rejected = true;
         if let Some(slot) = entry.slot {
-            state.fail(|| format!("command {number} was rejected and is in {slot}"));
+            state.fail(|| format!("command {number} was rejected but applied in {slot}"));
         }
     }
 
-    /// A client was told this reply.
+    /// Checks the reply that a client received.
     pub(super) fn answered(&self, number: u64, reply: &M::Reply) {
         let mut state = self.state();
         let known = state.entries.get(&number).and_then(|entry| entry.reply.as_ref());
         match known.map(|known| *known == encoded(reply)) {
             Some(true) => {}
-            Some(false) => state.fail(|| format!("command {number} was answered wrongly")),
-            None => state.fail(|| format!("command {number} was answered and is not applied")),
+            Some(false) => state.fail(|| format!("command {number} got the wrong reply")),
+            None => state.fail(|| format!("command {number} was answered but never applied")),
         }
     }
 
-    /// A client was told that its command is applied by this slot.
+    /// Checks a node's claim that a command was applied at or before slot `by`.
     pub(super) fn is_applied(&self, number: u64, by: Slot) {
         let mut state = self.state();
         let slot = state.entries.get(&number).and_then(|entry| entry.slot);
         if slot.is_none_or(|slot| slot > by) {
-            state.fail(|| format!("command {number} is said to be applied by {by}: {slot:?}"));
+            state.fail(|| format!("command {number} reported applied by {by}, but is in {slot:?}"));
         }
     }
 
-    /// The slot in which a command is applied, and its place among all commands of the log.
+    /// Returns a command's slot and its position among all applied commands.
     pub(super) fn place_of(&self, number: u64) -> Option<(Slot, usize)> {
         let state = self.state();
         let entry = state.entries.get(&number)?;
@@ -407,12 +416,12 @@ fn number_of(payload: &Bytes) -> Option<u64> {
     Some(u64::from_le_bytes(*payload.first_chunk::<NUMBER_LEN>()?))
 }
 
-/// What tells two replies apart.
+/// Serializes a reply for comparison.
 fn encoded<T: serde::Serialize>(reply: &T) -> Vec<u8> {
     postcard::to_stdvec(reply).unwrap_or_else(|error| error.to_string().into_bytes())
 }
 
-/// Gives each command its number, before the bytes of the user's codec.
+/// A codec that prefixes the user's encoding with the command's number.
 pub(super) struct Numbered<M: StateMachine> {
     pub(super) codec: Arc<dyn CommandCodec<M::Command>>,
     pub(super) ledger: Arc<Ledger<M>>,
@@ -423,13 +432,13 @@ impl<M: StateMachine> CommandCodec<M::Command> for Numbered<M> {
         let inner = self.codec.encode(command)?;
         let mut state = self.ledger.state();
         let number = state.current;
-        // Those of a group follow each other.
+        // The commands of a group are numbered consecutively.
         state.current += 1;
         let mut payload = BytesMut::with_capacity(NUMBER_LEN + inner.len());
         payload.put_u64_le(number);
         payload.put_slice(&inner);
         let payload = payload.freeze();
-        // One that is sent again is the same, and may have been applied.
+        // A retry keeps the existing entry, since the command may already be applied.
         let entry = state.entries.entry(number).or_default();
         entry.payload = payload.clone();
         Ok(payload)
@@ -437,7 +446,7 @@ impl<M: StateMachine> CommandCodec<M::Command> for Numbered<M> {
 
     fn decode(&self, bytes: Encoded<'_>) -> Result<M::Command, CodecError> {
         if bytes.len() < NUMBER_LEN {
-            return Err(CodecError("a command without its number".to_owned()));
+            return Err(CodecError("command is missing its ledger number".to_owned()));
         }
         self.codec.decode(bytes.slice(NUMBER_LEN..))
     }

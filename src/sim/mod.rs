@@ -1,18 +1,21 @@
-//! The deterministic simulator of whole nodes: test a state machine of your own.
+//! Deterministic simulation of whole nodes, for testing your state machine.
 //!
-//! Owns: nothing; each module beneath owns one noun. The nodes are the real ones: driver, applier,
-//! forwarding, clients, and the log; beneath them are the network, disks, clocks and faults of
-//! [`paxos_core::sim`], and everything runs in one thread from one seed.
+//! The driver, apply task, forwarding, clients and log are the real ones. They run on the simulated
+//! network, disks and clocks of [`paxos_core::sim`], on one thread, from one seed.
 //!
-//! Each seed draws a cluster and what goes wrong in it. While it runs, every invariant of the
-//! protocol is checked, and of the state machine: what was asked for is applied in one slot at most
-//! and what was rejected never; each replica replies and ends up as a machine does that is given the
-//! chosen batches without any fault. A machine that is not a function of its commands, such as one
-//! that reads a local clock or iterates over a hash map, fails there. Histories of what clients were
-//! told go to checks of yours, and to a checker of linearizability.
+//! Each seed picks a cluster and a fault schedule. The simulator checks the protocol's invariants,
+//! and also that:
 //!
-//! Machines are rebuilt from the log in each life; what a machine makes durable by itself is not
-//! simulated. Futures of a state machine must not wait for a runtime: there is none.
+//! - a command is applied in at most one slot, and a rejected command is never applied;
+//! - every replica's replies and state match those of a reference machine that applies the chosen
+//!   batches without faults.
+//!
+//! A nondeterministic state machine, such as one that reads a local clock or iterates over a hash
+//! map, fails the second check. Client histories can also be passed to your own checks and to a
+//! linearizability checker.
+//!
+//! State machines are rebuilt after every restart; storage that they manage themselves is not
+//! simulated. There is no async runtime, so their futures must not depend on one.
 //!
 //! ```
 //! use paxos::sim::{Question, Simulation, digest_of};
@@ -79,32 +82,31 @@ use crate::machine::StateMachine;
 
 type Digest<M> = Arc<dyn Fn(&M) -> u64 + Send + Sync>;
 
-/// What a client asks for.
+/// A client request.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum Question<C, Q> {
-    /// By [`crate::Client::execute`].
+    /// A command, sent with [`crate::Client::execute`].
     Command(C),
-    /// By [`crate::Client::query`].
+    /// A query, sent with [`crate::Client::query`].
     Query(Q),
 }
 
-/// What it was told.
+/// The response to a [`Question`].
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum Answer<R, A> {
-    /// To a command.
+    /// The reply to a command.
     Reply(R),
-    /// To a query.
+    /// The answer to a query.
     Answer(A),
 }
 
-/// What clients of a state machine asked and were told, with the simulation's true time in
-/// nanoseconds.
+/// The requests and responses of all clients, timestamped in nanoseconds of simulated time.
 pub type HistoryOf<M> = History<
     Question<<M as StateMachine>::Command, <M as StateMachine>::Query>,
     Answer<<M as StateMachine>::Reply, <M as StateMachine>::Answer>,
 >;
 
-/// A digest that is the same for equal values, in every build for one kind of machine.
+/// Hashes `value`. Equal values have equal digests in every build for the same platform.
 pub fn digest_of(value: &impl Hash) -> u64 {
     let mut digest = paxos_core::trace::Digest::new();
     value.hash(&mut digest);

@@ -1,8 +1,7 @@
-//! What sessions must do, said as simply as it can be.
+//! A minimal reference model of sessions (protocol.md §13, rules S1 to S4).
 //!
-//! Owns: [`Referee`], which decides what is to be applied of each batch. Shares no code with the table
-//! that nodes decide by; remembers every number for as long as its session is known.
-//! Source: protocol.md §13, rules S1 to S4.
+//! [`Referee`] shares no code with the nodes' session table. It remembers every request number for
+//! as long as the session exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +17,7 @@ struct Known {
     applied: BTreeSet<u64>,
 }
 
-/// Decides by the log alone.
+/// Decides from the log which commands must be applied.
 #[derive(Debug)]
 pub(super) struct Referee {
     sessions_max: usize,
@@ -32,14 +31,14 @@ impl Referee {
         Self { sessions_max, clock: 0, uses: 0, sessions: BTreeMap::new() }
     }
 
-    /// The next batch, with this clock.
+    /// Starts the next batch and expires sessions by its clock.
     pub(super) fn begin(&mut self, clock: LogClock) {
         self.clock = self.clock.max(clock.millis());
         let now = self.clock;
         self.sessions.retain(|_, known| now - known.used_at <= known.ttl);
     }
 
-    /// Whether this command of it goes to the state machine.
+    /// Processes the batch's next command and returns whether the state machine must apply it.
     pub(super) fn applies(&mut self, command: &Command) -> bool {
         self.uses += 1;
         let (now, uses) = (self.clock, self.uses);

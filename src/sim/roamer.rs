@@ -1,9 +1,10 @@
-//! A client with a session of its own, which asks one node after the other.
+//! The state of a simulated client that has its own session and retries on different nodes.
 //!
-//! Owns: [`Roamer`]: what such a client knows of its session and of the request in its hands. Plain state:
-//! asks nobody itself.
-//! Invariants: (1) a request keeps its name as long as it may have been applied; (2) an id is asked for
-//! once; (3) a request is let go when it is answered, or can never be.
+//! # Invariants
+//!
+//! 1. A request keeps its session and number as long as it may have been applied.
+//! 2. Each session id is opened at most once.
+//! 3. A request is dropped only when it is answered or can never be.
 
 use core::task::{Context, Poll};
 use core::time::Duration;
@@ -17,11 +18,11 @@ use super::turn::Flag;
 use crate::error::{ClientError, Rejection};
 use crate::request::SessionRequest;
 
-/// A request that was asked, and is asked again until something is known of it.
+/// The current request, which is retried until its outcome is known.
 #[derive(Clone, Debug)]
 pub(super) struct Held<C> {
     pub(super) command: C,
-    /// Its place in the history.
+    /// The request's operation in the history.
     pub(super) operation: OperationId,
     /// The command's number.
     pub(super) number: u64,
@@ -29,14 +30,14 @@ pub(super) struct Held<C> {
     doubt: bool,
 }
 
-/// What is to be done about a request after an attempt.
+/// The next step for a request after an attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Verdict {
-    /// It has its end.
+    /// The outcome is final.
     Done,
-    /// It is asked again.
+    /// Retry the request.
     Again,
-    /// Nobody can ever say what became of it.
+    /// The outcome can never be determined.
     Lost,
 }
 
@@ -48,7 +49,7 @@ struct Opening {
     flag: Arc<Flag>,
 }
 
-/// What a roaming client knows.
+/// A roaming client's session and current request.
 pub(super) struct Roamer<C> {
     by: u64,
     pub(super) ttl: Duration,
@@ -64,18 +65,18 @@ impl<C> Roamer<C> {
         Self { by, ttl, ids: 0, opening: None, session: None, next: 1, held: None }
     }
 
-    /// Whether it has something to do.
+    /// Returns whether a session is being opened or a request is unfinished.
     pub(super) fn is_busy(&self) -> bool {
         self.opening.is_some() || self.held.is_some()
     }
 
-    /// The next id to be opened, if the client has no session.
+    /// Returns a new session id to open, if the client needs a session.
     pub(super) fn wants_session(&mut self) -> Option<SessionId> {
         if self.session.is_some() || self.opening.is_some() {
             return None;
         }
         self.ids += 1;
-        // No node's: those have the client's number of a life above.
+        // The high bits keep this distinct from the ids of the nodes' own sessions.
         Some(SessionId::new(u128::from(self.by) << 120 | u128::from(self.ids)))
     }
 
@@ -83,7 +84,7 @@ impl<C> Roamer<C> {
         self.opening = Some(Opening { id, future, flag: Flag::raised() });
     }
 
-    /// Looks whether the session is open.
+    /// Polls the pending request to open a session.
     pub(super) fn poll(&mut self) {
         let Some(opening) = &mut self.opening else { return };
         if !opening.flag.lower() {
@@ -97,31 +98,31 @@ impl<C> Roamer<C> {
         }
     }
 
-    /// Nobody that was asked for the session will answer.
+    /// Abandons opening a session, because the node may never answer.
     pub(super) fn give_up_opening(&mut self) {
         self.opening = None;
     }
 
-    /// Takes a request in hand.
+    /// Sets the current request.
     pub(super) fn takes(&mut self, command: C, operation: OperationId, number: u64) {
         self.held = Some(Held { command, operation, number, doubt: false });
     }
 
-    /// The name of the request in hand, or of the next one; none without a session.
+    /// Returns the id of the current or next request, or `None` without a session.
     pub(super) fn name(&self) -> Option<SessionRequest> {
         let request = RequestNumber::new(self.next);
         let session = self.session?;
         Some(SessionRequest { session, request, acknowledged_below: request })
     }
 
-    /// An attempt will have no answer.
+    /// Records an attempt whose outcome will stay unknown.
     pub(super) fn doubts(&mut self) {
         if let Some(held) = &mut self.held {
             held.doubt = true;
         }
     }
 
-    /// An attempt at the request in hand ended so.
+    /// Handles the result of an attempt.
     pub(super) fn is_told<T>(&mut self, told: &Result<T, ClientError>) -> Verdict {
         let Some(held) = &mut self.held else { return Verdict::Done };
         let verdict = match told {
@@ -132,10 +133,10 @@ impl<C> Roamer<C> {
             }
             Err(ClientError::Rejected(Rejection::SessionUnknown)) => {
                 self.session = None;
-                // What no attempt can have applied gets a new name in the next session.
+                // A request that was certainly not applied can be retried in the next session.
                 if held.doubt { Verdict::Lost } else { Verdict::Again }
             }
-            // It is no smaller the next time.
+            // A retry would be just as large.
             Err(ClientError::Rejected(Rejection::TooLarge { .. })) => {
                 if held.doubt {
                     Verdict::Lost

@@ -1,6 +1,4 @@
-//! Many seeds of one state machine under test.
-//!
-//! Owns: [`Simulation`], what is tested and how; [`Report`] and [`Failure`], what came of it.
+//! Configures and runs a [`Simulation`] over a range of seeds.
 
 use core::fmt;
 use core::hash::Hash;
@@ -21,11 +19,11 @@ use super::{Answer, Digest, HistoryOf, Question};
 use crate::codec::{CommandCodec, Postcard};
 use crate::machine::StateMachine;
 
-/// A failed seed is replayed to show so many of its last events.
+/// Number of final events shown when a failed seed is replayed.
 const EVENTS_SHOWN: usize = 60;
 
-/// Where the log explains nothing, a short search tells whether something else might: there should
-/// be nothing, so that a longer one is a waste.
+/// Budget for finding another linearization when log order fails. None is expected to exist, so the
+/// search is short.
 const SEARCH: Budget = Budget { steps: 300_000, configurations: 50_000 };
 
 type Make<M> = Arc<dyn Fn() -> M + Send + Sync>;
@@ -34,11 +32,11 @@ type Workload<M> = Arc<
         + Send
         + Sync,
 >;
-/// Is given a history, and which of its operations stand in the log, in the order of the log.
+/// A check that takes a history and the indexes of its logged operations, in log order.
 type HistoryCheck<M> = Arc<dyn Fn(&HistoryOf<M>, &[usize]) -> Result<(), String> + Send + Sync>;
 type MakeStorage = Arc<dyn Fn(Format) -> Box<dyn CrashStorage> + Send + Sync>;
 
-/// What is the same for every node and client of every seed.
+/// Settings shared by all seeds.
 pub(super) struct Setting<M: StateMachine> {
     pub(super) make: Make<M>,
     pub(super) workload: Workload<M>,
@@ -66,8 +64,9 @@ impl<M: StateMachine> Clone for Setting<M> {
     }
 }
 
-/// A test of a state machine: clusters of whole nodes that run it, each from a seed, with faults of
-/// every kind, and clients that ask. Begin with [`Simulation::new`], end with [`Simulation::run`].
+/// A test that runs a state machine on simulated clusters with faults and concurrent clients.
+///
+/// Create it with [`Simulation::new`] and run it with [`Simulation::run`].
 pub struct Simulation<M: StateMachine> {
     setting: Setting<M>,
     seeds: Range<u64>,
@@ -98,9 +97,11 @@ where
     M::Command: Clone,
     M::Query: Clone,
 {
-    /// A test of the machines that `make` makes, each like the other, with clients that ask what
-    /// `workload` draws. Ten seeds, up to five replicas, and a hundred requests of three clients
-    /// in each, on the real log (with feature `wal`), unless something else is said.
+    /// Creates a simulation. `make` must return identical machines, and `workload` draws each
+    /// client request.
+    ///
+    /// The defaults are ten seeds, each with up to five replicas and a hundred requests from three
+    /// clients. With the `wal` feature, nodes use the real write-ahead log.
     pub fn new(
         make: impl Fn() -> M + Send + Sync + 'static,
         workload: impl Fn(&mut Rng) -> Question<M::Command, M::Query> + Send + Sync + 'static,
@@ -118,21 +119,21 @@ where
         Self { setting, seeds: 0..10 }
     }
 
-    /// Runs these seeds.
+    /// Sets the seeds to run.
     #[must_use]
     pub fn seeds(mut self, seeds: Range<u64>) -> Self {
         self.seeds = seeds;
         self
     }
 
-    /// How large each seed is.
+    /// Sets the size of each seed's run.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.setting.limits = limits;
         self
     }
 
-    /// How commands become bytes, where it is not [`Postcard`].
+    /// Sets the command codec. The default is [`Postcard`].
     #[must_use]
     pub fn codec(mut self, codec: impl CommandCodec<M::Command>) -> Self {
         self.setting.codec = Arc::new(codec);
@@ -149,7 +150,7 @@ where
         self
     }
 
-    /// On which simulated storage the nodes run.
+    /// Sets the simulated storage on which nodes run.
     #[must_use]
     pub fn storage(
         mut self,
@@ -159,15 +160,15 @@ where
         self
     }
 
-    /// Compares the states of all replicas by this digest, after each slot that holds commands.
-    /// [`super::digest_of`] makes one of anything that can be hashed.
+    /// Compares all replicas' states by `digest` after each slot that holds commands.
+    /// [`super::digest_of`] computes a digest of any hashable value.
     #[must_use]
     pub fn digest(mut self, digest: impl Fn(&M) -> u64 + Send + Sync + 'static) -> Self {
         self.setting.digest = Some(Arc::new(digest));
         self
     }
 
-    /// Judges the history of each seed, once nothing more is asked.
+    /// Adds a check that runs on each seed's history after the last request.
     #[must_use]
     pub fn check(
         mut self,
@@ -177,8 +178,7 @@ where
         self
     }
 
-    /// Requires of each history that it is linearizable: that some order of the requests, each
-    /// between its question and its answer, gives these answers by this specification.
+    /// Checks that each history is linearizable with respect to `specification`.
     #[must_use]
     pub fn linearizable<S>(mut self, specification: S) -> Self
     where
@@ -190,8 +190,8 @@ where
             + 'static,
     {
         let judge = move |history: &HistoryOf<M>, log: &[usize]| {
-            // The log is the order that should explain the history. Another one might, but to look
-            // for it takes time that grows exponentially with the requests of unknown outcome.
+            // Try log order first. Searching for another order takes time exponential in the number
+            // of requests with unknown outcome.
             let Err(why) = explains(&specification, history, log) else {
                 return Ok(());
             };
@@ -202,9 +202,9 @@ where
         self
     }
 
-    /// Requires of each history that it is linearizable, with the machine itself as specification:
-    /// given one command at a time, in batches of one. For machines that look neither at the slot
-    /// nor at the clock of a batch, and whose replies do not depend on when the log is raised.
+    /// Checks that each history is linearizable, using the machine itself as the specification, one
+    /// command per batch. The machine must ignore a batch's slot and clock, and its replies must
+    /// not depend on when the level is raised.
     #[must_use]
     pub fn linearizable_as_itself(self) -> Self
     where
@@ -218,7 +218,7 @@ where
         self.linearizable(AsItself { make })
     }
 
-    /// Runs one seed. The same seed gives the same outcome, to the last event.
+    /// Runs one seed. The same seed always produces the same events and outcome.
     pub fn run_seed(&self, seed: u64, limits: &Limits) -> Outcome {
         let setting = Setting { limits: limits.clone(), ..self.setting.clone() };
         let setting = Arc::new(setting);
@@ -228,7 +228,7 @@ where
             limits,
             |format| storage(format),
             |options| {
-                // A user's command is as large as it is.
+                // Keep the default size limits, since user commands can be large.
                 let usual = paxos_core::config::Config::default();
                 options.config.batch_bytes_max = usual.batch_bytes_max;
                 options.config.window_bytes_max = usual.window_bytes_max;
@@ -237,8 +237,7 @@ where
         )
     }
 
-    /// Measures how long a cluster does not serve when links break as the case says, and whether
-    /// its leader stays then.
+    /// Measures downtime and leader stability under the link failures of `case`.
     pub fn run_preset(&self, seed: u64, case: Case, limits: &Limits) -> Measured {
         let setting = Arc::new(Setting { limits: limits.clone(), ..self.setting.clone() });
         let storage = Arc::clone(&setting.storage);
@@ -251,7 +250,11 @@ where
         )
     }
 
-    /// Runs all seeds, up to the first that fails, which is run again to show its last events.
+    /// Runs the seeds in order.
+    ///
+    /// # Errors
+    ///
+    /// Stops at the first seed that fails, and replays it to capture its last events.
     pub fn run(&self) -> Result<Report, Box<Failure>> {
         let mut totals = Totals::default();
         for seed in self.seeds.clone() {
@@ -268,11 +271,11 @@ where
     }
 }
 
-/// What seeds saw that all passed.
+/// The result of a simulation in which every seed passed.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Report {
-    /// Counts of all seeds: which faults there were, and what became of the requests.
+    /// Counts of faults and request outcomes, summed over all seeds.
     pub totals: Totals,
 }
 
@@ -282,12 +285,12 @@ impl fmt::Display for Report {
     }
 }
 
-/// A seed that failed. Its text gives the verdict on the first line, then the last events.
+/// A failed seed. It displays as the violation followed by the last events.
 #[non_exhaustive]
 pub struct Failure {
-    /// The seed: [`Simulation::run_seed`] shows it again.
+    /// The seed. Pass it to [`Simulation::run_seed`] to reproduce the failure.
     pub seed: u64,
-    /// What was broken.
+    /// The violated invariant.
     pub violation: Violation,
     /// The last events.
     pub trace: Trace,
@@ -300,7 +303,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// As its text, for tests that end with the error.
+/// Same as `Display`, so that a test that returns this error prints it readably.
 impl fmt::Debug for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -1,8 +1,7 @@
-//! What every transport must do, whatever it is made of, as tests that any adapter can run.
+//! Conformance tests for implementations of [`Transport`].
 //!
-//! Owns: nothing; written against the port [`Transport`] alone. What the port cannot do, to make an impostor or to
-//! silence a replica, the caller does.
-//! Source: the promises in the documentation of the port.
+//! The tests check the trait's documented contract and use only the trait. The caller supplies
+//! anything else, such as an impostor or a way to silence a replica.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a test names what it waits for")]
 
@@ -16,24 +15,31 @@ use bytes::Bytes;
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::port::{Channel, CoalesceKey, Frame, Lane, Sent, Transport, TransportEvent};
 
-/// Anything that is promised happens within this time.
+/// Timeout for every expected event.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What may be lost is sent again after this time.
+/// Retry interval for frames that may be lost.
 const AGAIN: Duration = Duration::from_millis(20);
-/// Frames of this size fill a lane.
+/// Size of the frames used to fill a lane.
 const FILLING: usize = 16 << 10;
-/// A lane that takes so many bytes, while nobody reads, has no bound.
+/// A lane that accepts this many unread bytes counts as unbounded.
 const UNBOUNDED: usize = 256 << 20;
-/// A frame of more bytes is not tried.
+/// Size of the largest frame tested.
 const LARGE: usize = 64 << 20;
 const LANES: [Lane; 3] = [Lane::Control, Lane::Log, Lane::Bulk];
 
-/// Holds a transport against what a node cannot do without, and panics with the promise that is broken: who
-/// is linked, in which life, and once, though both dial at the same moment; that frames arrive unaltered, from whom they say; that the end of a link is noticed
-/// and a new life is told; and that a frame beyond the bound is refused. Frames may be lost and disordered.
+/// Checks the behaviour that a node requires of every transport:
 ///
-/// `make` gives the end of a replica of one cluster, not started yet. It is asked for those of the replicas 1
-/// and 2, and again for that of 2 after its first one was dropped. Runs inside a tokio runtime.
+/// - a link comes up once, with the peer's id and incarnation, even if both sides dial at once;
+/// - frames arrive unaltered and with the right sender, though they may be lost or reordered;
+/// - a lost link and a peer's new incarnation are reported;
+/// - oversized frames are rejected.
+///
+/// `make` returns an unstarted transport for a replica of one cluster. It is called for replicas 1
+/// and 2, and again for replica 2 after its first transport is dropped. Needs a tokio runtime.
+///
+/// # Panics
+///
+/// Panics with a description of the first violated requirement.
 pub async fn transport<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
     let mut pair = Pair::linked(&mut make).await;
     for from in [ONE, TWO] {
@@ -44,18 +50,22 @@ pub async fn transport<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) 
     let max = pair.end(ONE).frame_bytes_max();
     if max <= LARGE {
         let sent = pair.send(ONE, Lane::Log, &vec![7; max + 1]);
-        assert_eq!(sent, Sent::TooLarge, "a frame has a bound");
+        assert_eq!(sent, Sent::TooLarge, "an oversized frame must be rejected");
     }
     let stranger = pair.end(ONE).send(ReplicaId::new(999), frame(Lane::Log, None, vec![]));
-    assert_eq!(stranger, Sent::Down, "there is no link to a replica that nobody knows");
+    assert_eq!(stranger, Sent::Down, "sending to an unknown replica must return Down");
     pair.begin_again(&mut make).await;
     pair.something_arrives(ONE, Lane::Control).await;
     pair.something_arrives(TWO, Lane::Control).await;
 }
 
-/// The same, and what makes a cluster fast: as long as a link stays up, nothing queued is lost or overtaken
-/// within its lane, whatever its size; a full lane refuses what is new, holds up no other and tells when it has
-/// room; what was queued when a link ended does not come out of the next. For adapters on top of streams; takes about a second.
+/// Runs [`transport`], then checks the behaviour that makes a cluster fast:
+///
+/// - while a link is up, each lane delivers frames of any size in order and without loss;
+/// - a full lane rejects new frames, does not block other lanes and reports when it has drained;
+/// - frames queued on a lost link are not delivered on the next one.
+///
+/// Intended for stream-based transports. Takes about a second.
 pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
     transport(&mut make).await;
     let mut pair = Pair::linked(&mut make).await;
@@ -65,15 +75,24 @@ pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
     pair.a_key_keeps_its_newest().await;
     pair.a_full_lane_says_so().await;
     for lane in LANES {
-        assert_eq!(pair.send(ONE, lane, b"for the old life"), Sent::Queued, "there is room");
+        assert_eq!(
+            pair.send(ONE, lane, b"for the old life"),
+            Sent::Queued,
+            "the lane must accept the frame"
+        );
     }
     pair.begin_again(&mut make).await;
     pair.order_is_kept(ONE).await;
 }
 
-/// A link that is half open is given up, and made anew when it can be. `make` is as for [`transport`]. After
-/// `silence(true)` nothing of replica 2 is heard, and nothing is closed, as when its cable is pulled; `silence(false)`
-/// ends that. Panics unless each is noticed within 20 seconds.
+/// Checks that a half-open link is detected and later re-established.
+///
+/// `make` is as for [`transport`]. `silence(true)` must drop all traffic from replica 2 without
+/// closing anything, like an unplugged cable, and `silence(false)` must restore it.
+///
+/// # Panics
+///
+/// Panics unless the transport notices each change within 20 seconds.
 pub async fn half_open<T: Transport>(
     mut make: impl AsyncFnMut(ReplicaId) -> T,
     mut silence: impl FnMut(bool),
@@ -82,26 +101,32 @@ pub async fn half_open<T: Transport>(
     silence(true);
     let silent = pair.ends[TWO].take();
     let event = pair.next(ONE, "the end of a silent link").await;
-    assert!(matches!(event, TransportEvent::Down { .. }), "a silent link ends: {event:?}");
+    assert!(matches!(event, TransportEvent::Down { .. }), "a silent link must go down: {event:?}");
     pair.ends[TWO] = silent;
     silence(false);
     let begin = Instant::now();
-    // Links may come and go until both sides have understood.
+    // The link may flap until both sides have recovered.
     while !matches!(pair.soon(TWO, AGAIN).await, Some(TransportEvent::Frame { .. })) {
-        assert!(begin.elapsed() < PATIENCE, "waited in vain for a link after the silence");
+        assert!(begin.elapsed() < PATIENCE, "timed out waiting for the link to recover");
         let _sent = pair.send(ONE, Lane::Control, b"again");
     }
 }
 
-/// For adapters that authenticate: `impostor` calls itself replica 2 and cannot prove it. Panics unless `honest`, which
-/// is replica 1, tells of a refusal within 20 seconds, and of nothing before. Neither is started yet.
+/// Checks that an authenticating transport rejects an impostor.
+///
+/// `honest` is replica 1, and `impostor` claims to be replica 2 without valid credentials. Both
+/// must be unstarted.
+///
+/// # Panics
+///
+/// Panics unless the first event from `honest` is a refusal, within 20 seconds.
 pub async fn identity<T: Transport>(honest: T, impostor: T) {
     let mut pair = Pair::of(honest, impostor);
     pair.start(ONE);
     pair.start(TWO);
     let event = pair.next(ONE, "the refusal of an impostor").await;
-    assert!(matches!(event, TransportEvent::Refused { .. }), "an impostor is refused: {event:?}");
-    assert_eq!(pair.send(ONE, Lane::Log, b"secret"), Sent::Down, "an impostor is sent nothing");
+    assert!(matches!(event, TransportEvent::Refused { .. }), "expected a refusal: {event:?}");
+    assert_eq!(pair.send(ONE, Lane::Log, b"secret"), Sent::Down, "the link must stay down");
 }
 
 const ONE: usize = 0;
@@ -115,7 +140,7 @@ fn life(boot: u32) -> Incarnation {
     Incarnation::new(boot, boot)
 }
 
-/// A receiver tells the lanes apart by the channels of their frames.
+/// Gives each lane its own channel, so that the receiver can tell the lanes apart.
 fn channel_of(lane: Lane) -> Channel {
     match lane {
         Lane::Control => Channel::Core,
@@ -132,7 +157,7 @@ fn frame(lane: Lane, key: Option<CoalesceKey>, chunks: Vec<Bytes>) -> Frame {
 struct Pair<T> {
     ends: [Option<T>; 2],
     boots: [u32; 2],
-    /// What each end told while the other one was listened to.
+    /// Buffered events of each end.
     events: [VecDeque<TransportEvent>; 2],
 }
 
@@ -145,19 +170,23 @@ impl<T: Transport> Pair<T> {
         let mut pair = Self::of(make(id(ONE)).await, make(id(TWO)).await);
         pair.start(ONE);
         let early = pair.send(ONE, Lane::Log, b"early");
-        assert_eq!(early, Sent::Down, "before a link is up there is none");
+        assert_eq!(early, Sent::Down, "sending before Up must return Down");
         pair.start(TWO);
         pair.are_up().await;
         pair
     }
 
     fn end(&mut self, end: usize) -> &mut T {
-        self.ends[end].as_mut().expect("both ends are there, but while one is made anew")
+        self.ends[end].as_mut().expect("an end is only absent during a restart")
     }
 
     fn start(&mut self, end: usize) {
         let boot = self.boots[end];
-        assert_eq!(self.end(end).replica(), id(end), "an end says whose it is");
+        assert_eq!(
+            self.end(end).replica(),
+            id(end),
+            "`replica` must return the transport's own id"
+        );
         self.end(end).start(life(boot));
     }
 
@@ -166,26 +195,30 @@ impl<T: Transport> Pair<T> {
             let other = (id(1 - end), life(self.boots[1 - end]));
             match self.next(end, "a link").await {
                 TransportEvent::Up { peer, incarnation } => {
-                    assert_eq!((peer, incarnation), other, "who is linked, in which life");
+                    assert_eq!(
+                        (peer, incarnation),
+                        other,
+                        "Up must name the peer and its incarnation"
+                    );
                 }
-                event => panic!("nothing comes before the link is up: {event:?}"),
+                event => panic!("expected Up as the first event: {event:?}"),
             }
         }
     }
 
-    /// Replica 2 goes, and comes back in another life.
+    /// Restarts replica 2 with a new incarnation.
     async fn begin_again(&mut self, make: &mut impl AsyncFnMut(ReplicaId) -> T) {
         self.ends[TWO] = None;
         self.events = Default::default();
         loop {
-            match self.next(ONE, "the end of a link whose other side is gone").await {
+            match self.next(ONE, "Down after the peer was dropped").await {
                 TransportEvent::Down { peer, .. } => break assert_eq!(peer, id(TWO)),
-                TransportEvent::Frame { .. } => {} // It was under way.
-                event => panic!("a link ends before anything else happens to it: {event:?}"),
+                TransportEvent::Frame { .. } => {} // Already in flight.
+                event => panic!("expected Down: {event:?}"),
             }
         }
         let late = self.send(ONE, Lane::Log, b"late");
-        assert_eq!(late, Sent::Down, "after the end of a link there is none");
+        assert_eq!(late, Sent::Down, "sending after Down must return Down");
         self.ends[TWO] = Some(make(id(TWO)).await);
         self.boots[TWO] += 1;
         self.start(TWO);
@@ -197,8 +230,8 @@ impl<T: Transport> Pair<T> {
         self.end(from).send(id(1 - from), frame)
     }
 
-    /// The next event of an end, if there is one soon. Both are listened to: a transport may do its work
-    /// while it is asked.
+    /// Returns the next event of `end`, or `None` after `patience`. Polls both ends, because a
+    /// transport may only make progress while polled.
     async fn soon(&mut self, end: usize, patience: Duration) -> Option<TransportEvent> {
         let Self { ends, events, .. } = self;
         let next = poll_fn(|cx| {
@@ -206,7 +239,7 @@ impl<T: Transport> Pair<T> {
                 while let Some(end) = end
                     && let Poll::Ready(event) = end.poll_event(cx)
                 {
-                    events.push_back(event.expect("a transport that runs has events"));
+                    events.push_back(event.expect("a running transport must not end its events"));
                 }
             }
             events[end].pop_front().map_or(Poll::Pending, Poll::Ready)
@@ -216,36 +249,40 @@ impl<T: Transport> Pair<T> {
 
     async fn next(&mut self, end: usize, what: &str) -> TransportEvent {
         let next = self.soon(end, PATIENCE).await;
-        next.unwrap_or_else(|| panic!("waited in vain for {what}"))
+        next.unwrap_or_else(|| panic!("timed out waiting for {what}"))
     }
 
-    /// The next frame at an end, which is the next event.
+    /// Returns the next event of `end`, which must be a frame.
     async fn frame(&mut self, end: usize) -> (Channel, Bytes) {
         match self.next(end, "a frame").await {
             TransportEvent::Frame { from, channel, bytes } => {
-                assert_eq!(from, id(1 - end), "a frame comes with its sender");
+                assert_eq!(from, id(1 - end), "a frame must name its sender");
                 (channel, bytes)
             }
-            event => panic!("frames flow, and nothing else happens: {event:?}"),
+            event => panic!("expected a frame: {event:?}"),
         }
     }
 
-    /// What is sent often enough arrives.
+    /// Retransmits a frame until it arrives.
     async fn something_arrives(&mut self, from: usize, lane: Lane) {
         let sent = format!("from {from} over {lane:?}, with every byte: \0\u{ff}\r\n");
         let begin = Instant::now();
         loop {
-            assert!(begin.elapsed() < PATIENCE, "waited in vain for a frame over {lane:?}");
-            assert_eq!(self.send(from, lane, sent.as_bytes()), Sent::Queued, "there is room");
+            assert!(begin.elapsed() < PATIENCE, "timed out waiting for a frame on {lane:?}");
+            assert_eq!(
+                self.send(from, lane, sent.as_bytes()),
+                Sent::Queued,
+                "the lane must accept the frame"
+            );
             match self.soon(1 - from, AGAIN).await {
                 Some(TransportEvent::Frame { from: sender, channel, bytes }) => {
-                    assert_eq!(sender, id(from), "a frame comes with its sender");
-                    // One that was sent before this lane's turn may come late.
+                    assert_eq!(sender, id(from), "a frame must name its sender");
+                    // Ignore late frames from an earlier lane.
                     if channel == channel_of(lane) {
-                        break assert_eq!(bytes, sent.as_bytes(), "a frame is not altered");
+                        break assert_eq!(bytes, sent.as_bytes(), "a frame must arrive unaltered");
                     }
                 }
-                Some(event) => panic!("frames flow, and nothing else happens: {event:?}"),
+                Some(event) => panic!("expected a frame: {event:?}"),
                 None => {}
             }
         }
@@ -256,14 +293,14 @@ impl<T: Transport> Pair<T> {
         for number in 0..each {
             for lane in LANES {
                 let sent = self.send(from, lane, &number.to_le_bytes());
-                assert_eq!(sent, Sent::Queued, "an empty lane has room");
+                assert_eq!(sent, Sent::Queued, "an empty lane must accept a frame");
             }
         }
         let mut counts: BTreeMap<Channel, u32> = BTreeMap::new();
         while counts.values().sum::<u32>() < 3 * each {
             let (channel, bytes) = self.frame(1 - from).await;
             let count = counts.entry(channel).or_default();
-            assert_eq!(&bytes[..], &count.to_le_bytes(), "frames of a lane keep their order");
+            assert_eq!(&bytes[..], &count.to_le_bytes(), "a lane must preserve frame order");
             *count += 1;
         }
     }
@@ -280,9 +317,9 @@ impl<T: Transport> Pair<T> {
             let chunks: Vec<_> = fills.map(|(size, fill)| vec![fill; *size].into()).collect();
             let expected = chunks.concat();
             let sent = self.end(ONE).send(id(TWO), frame(Lane::Log, None, chunks));
-            assert_eq!(sent, Sent::Queued, "an empty lane has room for chunks of {sizes:?} bytes");
+            assert_eq!(sent, Sent::Queued, "an empty lane must accept chunks of {sizes:?} bytes");
             let arrived = self.frame(TWO).await.1;
-            assert!(arrived == expected[..], "chunks of {sizes:?} bytes arrive as one frame");
+            assert!(arrived == expected[..], "chunks of {sizes:?} bytes must arrive as one frame");
         }
     }
 
@@ -291,53 +328,68 @@ impl<T: Transport> Pair<T> {
         for number in 1..=last {
             let bytes = Bytes::copy_from_slice(&number.to_le_bytes());
             let frame = frame(Lane::Control, Some(CoalesceKey(5)), vec![bytes]);
-            assert_eq!(self.end(ONE).send(id(TWO), frame), Sent::Queued, "a key has its place");
+            assert_eq!(
+                self.end(ONE).send(id(TWO), frame),
+                Sent::Queued,
+                "a keyed frame must be accepted"
+            );
         }
         let mut before = 0;
         while before < last {
             let (_, bytes) = self.frame(TWO).await;
             let number = bytes[..].try_into().map(u32::from_le_bytes);
-            let number = number.expect("a frame is not altered");
-            assert!(number > before, "a frame gives way to a newer one of its key alone");
+            let number = number.expect("a frame must arrive unaltered");
+            assert!(number > before, "only a newer frame with the same key may replace a frame");
             before = number;
         }
     }
 
     async fn a_full_lane_says_so(&mut self) {
         let mut sent = 0_u32;
-        // Nobody listens at the other side.
+        // The receiver is not polled, so the lane fills up.
         loop {
             let mut bytes = vec![0; FILLING];
             bytes[..4].copy_from_slice(&sent.to_le_bytes());
             match self.send(ONE, Lane::Log, &bytes) {
                 Sent::Queued => sent += 1,
                 Sent::Full => break,
-                other => panic!("a lane without room is full: {other:?}"),
+                other => panic!("expected Queued or Full: {other:?}"),
             }
-            assert!((sent as usize) * FILLING < UNBOUNDED, "a lane to a slow reader has a bound");
-            // Whoever carries the frames has its turn.
+            assert!(
+                (sent as usize) * FILLING < UNBOUNDED,
+                "a lane to a slow reader must be bounded"
+            );
+            // Let the transport's tasks run.
             tokio::task::yield_now().await;
         }
         let urgent = self.send(ONE, Lane::Control, b"now");
-        assert_eq!(urgent, Sent::Queued, "a full lane holds up no other");
+        assert_eq!(urgent, Sent::Queued, "a full lane must not block other lanes");
         let (mut read, mut overtook) = (0_u32, false);
         while read < sent {
             let (channel, bytes) = self.frame(TWO).await;
             if channel == channel_of(Lane::Control) {
                 overtook = true;
             } else {
-                assert_eq!(bytes[..4], read.to_le_bytes(), "what was queued arrives, in order");
+                assert_eq!(bytes[..4], read.to_le_bytes(), "queued frames must arrive in order");
                 read += 1;
             }
         }
-        assert!(overtook, "what is urgent does not wait for all of the log");
-        match self.next(ONE, "room in a lane that was full").await {
+        assert!(overtook, "a control frame must overtake the log backlog");
+        match self.next(ONE, "Drained from a full lane").await {
             TransportEvent::Drained { peer, lane } => {
-                assert_eq!((peer, lane), (id(TWO), Lane::Log), "which lane has room");
+                assert_eq!(
+                    (peer, lane),
+                    (id(TWO), Lane::Log),
+                    "Drained must name the peer and lane"
+                );
             }
-            event => panic!("who was refused hears of room first: {event:?}"),
+            event => panic!("expected Drained: {event:?}"),
         }
-        assert_eq!(self.send(ONE, Lane::Log, b"again"), Sent::Queued, "there is room again");
-        assert_eq!(self.frame(TWO).await.1, b"again"[..], "a lane that was full carries on");
+        assert_eq!(
+            self.send(ONE, Lane::Log, b"again"),
+            Sent::Queued,
+            "a drained lane must accept frames"
+        );
+        assert_eq!(self.frame(TWO).await.1, b"again"[..], "a drained lane must deliver frames");
     }
 }

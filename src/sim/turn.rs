@@ -1,8 +1,7 @@
-//! Futures without a runtime: who was woken, and one poll at a time.
+//! Polls futures without a runtime.
 //!
-//! Owns: [`Flag`], the waker of everything that the simulator polls.
-//! Invariant: whoever was woken since its last poll is polled again, and in an order that does not
-//! depend on who woke it.
+//! Every simulated task uses a [`Flag`] as its waker. Woken tasks are polled in an order that does
+//! not depend on what woke them.
 
 use core::future::Future;
 use core::pin::pin;
@@ -11,15 +10,15 @@ use core::task::{Context, Poll, Waker};
 use std::sync::Arc;
 use std::task::Wake;
 
-/// A future that is ready at once may still ask for some polls, as one that yields does.
+/// A future that never blocks may still need several polls, for example if it yields.
 const POLLS_MAX: usize = 1000;
 
-/// Set by a wake-up.
+/// A waker that records whether it was woken.
 #[derive(Debug)]
 pub(super) struct Flag(AtomicBool);
 
 impl Flag {
-    /// One that is set: what was never polled is to be.
+    /// Returns a flag that is already set, so that a new future gets its first poll.
     pub(super) fn raised() -> Arc<Self> {
         Arc::new(Self(AtomicBool::new(true)))
     }
@@ -28,7 +27,7 @@ impl Flag {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Whether it was set; it is not afterwards.
+    /// Clears the flag and returns whether it was set.
     pub(super) fn lower(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }
@@ -40,7 +39,7 @@ impl Wake for Flag {
     }
 }
 
-/// The output of a future that waits for nothing outside of itself; `None` if it does wait.
+/// Polls `future` to completion. Returns `None` if it waits for an external event.
 pub(super) fn poll_to_end<T>(future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut cx = Context::from_waker(Waker::noop());

@@ -1,6 +1,4 @@
-//! The user's state machine under observation.
-//!
-//! Owns: [`Watched`], which passes everything on and reports what came of it. Changes nothing.
+//! Wraps the user's state machine to report its results to the ledger.
 
 use std::sync::Arc;
 
@@ -12,7 +10,7 @@ use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMac
 use crate::node::machine_checks::implements_restore;
 use crate::sim::ledger::Ledger;
 
-/// A state machine of one life of one node.
+/// The state machine of one incarnation of a node. Forwards every call unchanged.
 pub(super) struct Watched<M: StateMachine> {
     pub(super) id: ReplicaId,
     pub(super) machine: M,

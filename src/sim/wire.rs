@@ -1,9 +1,12 @@
-//! The simulated end of a node's links.
+//! A node's endpoint on the simulated network.
 //!
-//! Owns: [`SimTransport`], which implements the port, and [`Wire`], by which the simulator gives it
-//! what arrived and takes what left. Decides no frame's fate: the simulator's network does.
-//! Invariants: a frame leaves only over a link that is up at this end; a lane that refused a frame
-//! says that it has room again.
+//! The node uses [`SimTransport`]. The simulator uses [`Wire`] to deliver events and collect sent
+//! frames, and its network decides whether they arrive.
+//!
+//! # Invariants
+//!
+//! - A frame is sent only over a link that is up at this end.
+//! - A lane that rejects a frame later reports `Drained`.
 
 use core::task::{Context, Poll, Waker};
 use std::collections::{BTreeSet, VecDeque};
@@ -29,7 +32,7 @@ struct State {
     linked: BTreeSet<ReplicaId>,
     waker: Option<Waker>,
     rng: Rng,
-    /// How many of a thousand frames for a lane that may refuse are refused.
+    /// Chance per thousand that a log or bulk lane rejects a frame as full.
     full: Arc<AtomicU32>,
     counters: TransportCounters,
 }
@@ -39,12 +42,12 @@ struct State {
 pub(super) struct SimTransport {
     wire: Wire,
     replica: ReplicaId,
-    /// Shows the time of a turn once the node looks at what came in it.
+    /// Advanced to the current turn's time when the node polls for events.
     clock: SimClock,
 }
 
 impl Wire {
-    /// The two sides of one end.
+    /// Creates both sides of an endpoint.
     pub(super) fn new(
         replica: ReplicaId,
         clock: SimClock,
@@ -68,7 +71,7 @@ impl Wire {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Something arrives.
+    /// Delivers an event to the node.
     pub(super) fn arrive(&self, event: TransportEvent) {
         let mut state = self.state();
         match &event {
@@ -91,7 +94,7 @@ impl Wire {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// What left since the last call, in order.
+    /// Takes the frames sent since the last call, in order.
     pub(super) fn take(&self) -> Vec<(ReplicaId, Frame)> {
         core::mem::take(&mut self.state().left)
     }

@@ -1,9 +1,8 @@
-//! The order of the log as the explanation of a history.
+//! Checks whether log order is a linearization of a history.
 //!
-//! Owns: [`explains`]. A search for any order that explains a history takes time exponential in the
-//! requests of unknown outcome; the log is one order, and whoever serves from it is explained by it.
-//! Invariant: whatever this accepts is linearizable: the order respects real time, and gives each
-//! answer that was given. What it refuses may be linearizable still.
+//! A general search is exponential in the number of requests with unknown outcome, but the log
+//! already supplies the expected order. [`explains`] is sound: an accepted order respects real time
+//! and reproduces every response. A history that it rejects may still be linearizable.
 
 use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
@@ -12,16 +11,16 @@ use paxos_core::sim::linear::{History, Operation, Outcome, Specification};
 
 type Operations<'a, S> = &'a [Operation<<S as Specification>::Call, <S as Specification>::Reply>];
 
-/// What was asked of one object.
+/// The operations on one object.
 struct Object {
-    /// Those that stand in the log, in its order.
+    /// Logged operations, in log order.
     logged: Vec<usize>,
-    /// Those that were answered and do not: they changed nothing.
+    /// Operations that were answered but are not in the log, and so must have had no effect.
     asked: Vec<usize>,
 }
 
-/// Whether the log explains the history. `log` names the operations that stand in the log, by their
-/// places in the history, in the order of the log.
+/// Checks that log order linearizes `history`. `log` lists the history indexes of the logged
+/// operations, in log order.
 pub(super) fn explains<S: Specification>(
     specification: &S,
     history: &History<S::Call, S::Reply>,
@@ -48,7 +47,7 @@ pub(super) fn explains<S: Specification>(
     })
 }
 
-/// When an operation was answered.
+/// Returns the time at which an operation was answered.
 fn end<C, R>(operation: &Operation<C, R>) -> Option<u64> {
     match operation.outcome {
         Outcome::Returned { at, .. } => Some(at),
@@ -68,7 +67,7 @@ impl Object {
         Self { logged: Vec::new(), asked: Vec::new() }
     }
 
-    /// The states before, between and after what is in the log.
+    /// Returns the initial state and the state after each logged operation.
     fn replay<S: Specification>(
         &self,
         specification: &S,
@@ -80,29 +79,32 @@ impl Object {
         for index in &self.logged {
             let operation = &operations[*index];
             if end(operation).is_some_and(|end| end < asked_last) {
-                return Err(format!("{:?} follows what was asked after it", operation.call));
+                return Err(format!(
+                    "{:?} is logged after a request sent after its reply",
+                    operation.call
+                ));
             }
             asked_last = asked_last.max(operation.invoked);
-            let state = states.last().expect("there is one before everything");
+            let state = states.last().expect("`states` starts with the initial state");
             let next = specification.step(state, &operation.call, reply(operation));
             let next = next.ok_or_else(|| {
                 let (call, reply) = (&operation.call, reply(operation));
-                format!("in the order of the log {call:?} is not answered {reply:?}")
+                format!("in log order, {call:?} would not return {reply:?}")
             })?;
             states.push(next);
         }
         Ok(states)
     }
 
-    /// Finds a state for each answer that is not in the log. The earliest that fits leaves the most
-    /// to those that were asked later.
+    /// Finds a state that explains each unlogged response. Choosing the earliest leaves the most
+    /// options for later operations.
     fn place<S: Specification>(
         &self,
         specification: &S,
         operations: Operations<'_, S>,
         states: &[S::State],
     ) -> Result<(), String> {
-        // Operations are kept in the order in which they were asked.
+        // The history is ordered by invocation time.
         let mut placed: Vec<(u64, usize)> = Vec::new();
         for index in &self.asked {
             let operation = &operations[*index];
@@ -116,14 +118,15 @@ impl Object {
             };
             let (Some(at), Some(end)) = (range.find(fits), end(operation)) else {
                 let (call, reply) = (&operation.call, reply(operation));
-                return Err(format!("at no time was {call:?} to be answered {reply:?}"));
+                return Err(format!("no state during {call:?} would return {reply:?}"));
             };
             placed.push((end, at));
         }
         Ok(())
     }
 
-    /// After how many of those in the log an operation may have seen the object.
+    /// Returns the lengths of the log prefixes that real-time order allows the operation to
+    /// observe.
     fn between<C, R>(&self, operations: &[Operation<C, R>], index: usize) -> RangeInclusive<usize> {
         let operation = &operations[index];
         let places = || self.logged.iter().map(|index| &operations[*index]).enumerate();
@@ -146,7 +149,7 @@ mod tests {
 
     type Log = (History<RegisterCall<u64>, RegisterReply<u64>>, Vec<usize>);
 
-    /// Two writes, the second of which nobody saw answered, and a read.
+    /// Builds a history with one answered write, one unanswered write and a read.
     fn history(read: u64, asked: u64, told: u64) -> Log {
         let mut history = History::new();
         let one = history.invoke(1, RegisterCall::Write(1), 10);
@@ -166,15 +169,15 @@ mod tests {
         assert!(explained(&history(1, 30, 40)), "the second write may come later");
         assert!(explained(&history(2, 30, 40)));
         assert!(!explained(&history(0, 30, 40)), "the first write was answered");
-        assert!(explained(&history(0, 18, 40)), "it was not answered yet");
-        assert!(!explained(&history(7, 30, 40)), "nobody wrote that");
+        assert!(explained(&history(0, 18, 40)), "the first write was still pending");
+        assert!(!explained(&history(7, 30, 40)), "7 was never written");
     }
 
     #[test]
     fn what_was_asked_after_an_answer_does_not_come_before_it() {
         let (history, _) = history(1, 30, 40);
         let turned = vec![1, 0];
-        // The other order has the read see the first write, which is answered last.
+        // In the reverse order the answered write comes last, and the read sees it.
         assert!(explains(&Register::new(0), &history, &turned).is_ok());
         let mut late = History::new();
         let one = late.invoke(1, RegisterCall::Write(1), 10);

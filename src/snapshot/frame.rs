@@ -1,20 +1,23 @@
-//! What nodes say to each other about snapshots: questions, offers and chunks.
+//! Encoding of [`SnapshotFrame`], the messages of a snapshot transfer.
 //!
-//! Owns: [`SnapshotFrame`] and its bytes. Little-endian, versioned; drawn in docs/formats/snapshot.md.
-//! Invariants: decoding never panics and never allocates by a claimed length; chunks stay slices of
-//! the received buffer; whatever a chunk claims, its bytes are those that its sender read.
+//! The format is little-endian and versioned; see docs/formats/snapshot.md.
+//!
+//! # Invariants
+//!
+//! - Decoding never panics and never allocates based on a length field.
+//! - Decoded chunks are slices of the received buffer.
+//! - A chunk decodes only if its length and checksum match its data.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use paxos_core::codec::{decode_snapshot_meta, encode_snapshot_meta};
 use paxos_core::ids::{GroupId, Slot};
 use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 
-/// The version of these frames.
 const VERSION: u8 = 4;
-/// The bytes of a frame around those of a chunk.
+/// Length of a chunk frame's header.
 pub(crate) const CHUNK_HEAD_LEN: usize = 56;
 
-/// Which snapshot: replicas that applied the same log name equal images alike.
+/// Identifies a snapshot. Equal images have the same name on all replicas.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Name {
     pub(crate) slot: Slot,
@@ -27,28 +30,28 @@ impl Name {
     }
 }
 
-/// A frame of the channel of snapshots.
+/// A message on the snapshot channel.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum SnapshotFrame {
-    /// The sender needs what is above this slot, and the log has it no more.
+    /// Requests a snapshot of a slot above `above`, because the log has been trimmed.
     Ask {
         above: Slot,
-        /// The one that it holds a part of.
+        /// The snapshot that the requester has partly downloaded.
         wanted: Option<Name>,
     },
-    /// This one can be read.
+    /// Offers a snapshot for download.
     Offer(SnapshotMeta),
-    /// There is none above this slot, or too many read already.
+    /// Declines an `Ask`: there is no such snapshot, or too many peers are downloading.
     Nothing { above: Slot },
-    /// The sender wants these bytes.
+    /// Requests a byte range of an image.
     Read { name: Name, offset: u64, len: u32 },
-    /// Here they are.
+    /// Answers a `Read`.
     Chunk { name: Name, offset: u64, bytes: Bytes },
-    /// That one cannot be read here, or not any more.
+    /// Reports that the snapshot is not, or no longer, available from this node.
     Gone { name: Name },
 }
 
-/// The bytes of a frame, in chunks.
+/// Encodes a frame as a list of buffers.
 pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
     let kind = match frame {
         SnapshotFrame::Ask { .. } => 1,
@@ -83,8 +86,12 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
         SnapshotFrame::Chunk { name, offset, bytes } => {
             put_name(&mut head, name);
             head.put_u64_le(*offset);
-            head.put_u32_le(u32::try_from(bytes.len()).expect("no more than a Read asked for"));
-            // Both ends do this between two heartbeats, so it has to be quick. The whole image has a digest.
+            head.put_u32_le(
+                u32::try_from(bytes.len())
+                    .expect("a chunk is no longer than the requested u32 length"),
+            );
+            // Both ends compute this between heartbeats, so it must be fast. The whole image is
+            // also covered by a digest.
             head.put_u32_le(crc32c::crc32c(bytes));
             return vec![head.freeze(), bytes.clone()];
         }
@@ -93,8 +100,7 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
     vec![head.freeze()]
 }
 
-/// Reads a frame; `None` if it is not one of this version and group, or its bytes are not those that
-/// were sent.
+/// Decodes a frame. Returns `None` if it is corrupt or has another version or group.
 pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> {
     let rest = &mut bytes;
     let [version, kind, zeros @ ..] = take::<8>(rest)?;
@@ -123,7 +129,7 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> 
             let (name, offset) = (name(rest)?, number(rest)?);
             let (len, check) = (u32::from_le_bytes(take(rest)?), u32::from_le_bytes(take(rest)?));
             let bytes = core::mem::take(rest);
-            // The checksum alone does not say where the bytes end: zeros can leave it as it is.
+            // Check the length too: trailing zeros can leave the checksum unchanged.
             if bytes.len() != len as usize || crc32c::crc32c(&bytes) != check {
                 return None;
             }
@@ -197,7 +203,7 @@ mod tests {
         }
     }
 
-    /// Found by fuzzing: after four bytes of ones a CRC-32C is the same whatever zeros follow.
+    /// After four `0xff` bytes, trailing zeros do not change a CRC-32C.
     #[test]
     fn zeros_that_the_checksum_does_not_see_are_no_part_of_a_chunk() {
         let (group, image) = (GroupId::new(6), Bytes::from_static(b"\xff\xff\xff\xff\0\0"));

@@ -1,10 +1,13 @@
-//! The bytes of a snapshot: a head, then what the state machine wrote.
+//! The snapshot image format: a [`Head`] followed by the state machine's bytes.
 //!
-//! Owns: the layout, drawn in docs/formats/snapshot.md; [`Head`]; [`stream`], an image read back piece by
-//! piece. Knows no files and no peers.
-//! Invariants: equal states at one slot have equal images on all replicas, so replies that are kept take
-//! no part (S5); nothing is allocated by a claimed length; a stream that ends without an error gave
-//! exactly the bytes of its snapshot.
+//! See docs/formats/snapshot.md for the layout.
+//!
+//! # Invariants
+//!
+//! - Equal states at one slot have equal images on all replicas, so cached replies are left out
+//!   (S5).
+//! - Nothing is allocated based on a length field.
+//! - A [`stream`] that ends without an error yielded exactly the snapshot's bytes.
 
 use std::io;
 
@@ -19,26 +22,25 @@ use paxos_core::value::Level;
 use crate::machine::{SnapshotError, SnapshotStream};
 
 const MAGIC: [u8; 8] = *b"PAXIMAGE";
-/// The version of the layout.
 const VERSION: u16 = 1;
-/// Magic, version, level, slot, clock, and the length of the table.
+/// Length of the fixed header: magic, version, level, slot, clock and session table length.
 const HEAD_LEN: usize = 40;
-/// How much is read at once: while the state machine takes it in, other tasks may wait for the same thread.
+/// Bytes per read. Kept small because consuming them can block other tasks on the same thread.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// What an image holds beside the state machine's own bytes.
+/// The part of an image that precedes the state machine's bytes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Head {
     pub(crate) slot: Slot,
     pub(crate) clock: LogClock,
-    /// What must be known to read the log up to here.
+    /// The level needed to read the log up to `slot`.
     pub(crate) level: Level,
-    /// The table of sessions, without replies.
+    /// The encoded session table, without replies.
     pub(crate) table: Bytes,
 }
 
 impl Head {
-    /// Of the state after this slot, with this table, at this level.
+    /// Builds the head for the state after `slot`.
     pub(crate) fn of(slot: Slot, table: &SessionTable, level: Level) -> Self {
         Self { slot, clock: table.clock(), level, table: table.encode_without_replies() }
     }
@@ -56,23 +58,23 @@ impl Head {
         out.freeze()
     }
 
-    /// The table, if it is one under these bounds.
+    /// Decodes the session table and checks it against `bounds`.
     pub(crate) fn table(&self, bounds: Bounds) -> Result<SessionTable, SnapshotError> {
         SessionTable::decode(self.table.clone(), bounds).map_err(|error| wrong(error.to_string()))
     }
 }
 
-/// The bytes are no image of this release, or not the one that is expected.
+/// Returns the error for an invalid or unexpected image.
 fn wrong(what: impl Into<String>) -> SnapshotError {
     SnapshotError::Io(io::Error::new(io::ErrorKind::InvalidData, what.into()))
 }
 
-/// Bytes of an image are missing.
+/// Returns the error for a truncated image.
 fn ends() -> SnapshotError {
     wrong("the image ends too early")
 }
 
-/// Takes the head off an image: what follows is the state machine's.
+/// Splits an image into its head and a stream of the state machine's bytes.
 pub(crate) async fn open(
     mut image: SnapshotStream,
     meta: &SnapshotMeta,
@@ -87,43 +89,43 @@ pub(crate) async fn open(
     Ok((Head { slot, clock, level, table }, first.chain(image).boxed()))
 }
 
-/// What the first bytes of an image say of its level and of the length of its table, if the image is the one
-/// of `meta`.
+/// Checks the fixed header against `meta`. Returns the level and the session table's length.
 fn fixed_part(mut fixed: BytesMut, meta: &SnapshotMeta) -> Result<(Level, usize), SnapshotError> {
     let mut magic = [0; 8];
     fixed.copy_to_slice(&mut magic);
     let version = fixed.get_u16_le();
     if magic != MAGIC {
-        return Err(wrong("no image of a snapshot"));
+        return Err(wrong("not a snapshot image: wrong magic number"));
     }
     if version != VERSION {
-        return Err(wrong(format!("image of version {version}, this release reads {VERSION}")));
+        return Err(wrong(format!(
+            "snapshot image has version {version}, but this release reads {VERSION}"
+        )));
     }
     let level = Level { library: fixed.get_u16_le(), machine: fixed.get_u32_le() };
     let slot = Slot::new(fixed.get_u64_le());
     let clock = LogClock::from_millis(fixed.get_u64_le());
     let len = fixed.get_u64_le();
     if (slot, clock) != (meta.slot, meta.clock) || len > meta.bytes {
-        return Err(wrong("the image of another snapshot"));
+        return Err(wrong("snapshot image header does not match the snapshot's metadata"));
     }
     Ok((level, len as usize))
 }
 
-/// Reads the head of an image that goes by, and keeps nothing of the rest.
+/// Parses the head of an image that is fed in pieces, and discards the rest.
 pub(crate) struct HeadReader {
     meta: SnapshotMeta,
     held: BytesMut,
-    /// The level, and how long the table is, once that is known; or what is wrong with the image.
+    /// The result of [`fixed_part`], once enough bytes have arrived.
     fixed: Option<Result<(Level, usize), SnapshotError>>,
 }
 
 impl HeadReader {
-    /// Of the image of this snapshot.
     pub(crate) fn new(meta: &SnapshotMeta) -> Self {
         Self { meta: meta.clone(), held: BytesMut::new(), fixed: None }
     }
 
-    /// The next bytes of the image.
+    /// Consumes the next bytes of the image.
     pub(crate) fn feed(&mut self, mut bytes: &[u8]) {
         if self.fixed.is_none() {
             let taken = bytes.len().min(HEAD_LEN - self.held.len());
@@ -139,7 +141,7 @@ impl HeadReader {
         }
     }
 
-    /// The head, when the image has gone by.
+    /// Returns the head. Call it after feeding the whole image.
     pub(crate) fn finish(self) -> Result<Head, SnapshotError> {
         let (level, len) = self.fixed.unwrap_or_else(|| Err(ends()))?;
         if self.held.len() != len {
@@ -150,7 +152,7 @@ impl HeadReader {
     }
 }
 
-/// Reads until so many bytes are held.
+/// Reads from `image` until `held` has at least `bytes` bytes.
 async fn fill(
     held: &mut BytesMut,
     image: &mut SnapshotStream,
@@ -165,12 +167,12 @@ async fn fill(
     Ok(())
 }
 
-/// Where an image is read.
+/// The thread on which an image is read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Place {
-    /// By whoever polls the stream: reading waits for nothing.
+    /// The thread that polls the stream. Reads must not block.
     Here,
-    /// On tokio's threads for work that blocks.
+    /// Tokio's blocking pool.
     Aside,
 }
 
@@ -183,7 +185,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// The next piece; none at the end.
+    /// Returns the next piece, or `None` at the end.
     fn next(&mut self) -> Option<io::Result<Bytes>> {
         if self.over {
             return None;
@@ -192,7 +194,8 @@ impl Reading {
         if left == 0 {
             self.over = true;
             let whole = self.hasher.finish() == self.meta.digest;
-            return (!whole).then(|| Err(io::Error::other("the image has another digest")));
+            return (!whole)
+                .then(|| Err(io::Error::other("snapshot image does not match its digest")));
         }
         let most = left.min(PIECE_BYTES as u64) as usize;
         let read = self.reader.read_at(self.offset, most);
@@ -213,7 +216,7 @@ impl Reading {
     }
 }
 
-/// The bytes of a snapshot, in order. Ends with an error where they are not those of `meta`.
+/// Streams a snapshot's image. The stream ends with an error if the image does not match `meta`.
 pub(crate) fn stream(
     reader: Box<dyn SnapshotReader>,
     meta: &SnapshotMeta,
@@ -228,11 +231,11 @@ pub(crate) fn stream(
             return Some((piece, Some(reading)));
         }
         let read = tokio::task::spawn_blocking(move || (reading.next(), reading)).await;
-        // The state machine has taken in the piece before, and others may wait for this processor.
+        // The state machine has just consumed a piece; let other threads have the CPU.
         std::thread::yield_now();
         match read {
             Ok((piece, reading)) => Some((piece?, Some(reading))),
-            // The task cannot be cancelled while it is waited for: it panicked, or the runtime ends.
+            // The task panicked or the runtime is shutting down. Nothing else cancels it.
             Err(error) => Some((Err(io::Error::other(error)), None)),
         }
     })
@@ -293,7 +296,7 @@ mod tests {
         read.map_err(|error| error.to_string())
     }
 
-    /// S5: one replica keeps a reply, another has let it go, or was restored: their images are equal.
+    /// S5: images are equal whether a replica has cached a reply, evicted it, or was restored.
     #[test]
     fn s5_replies_that_are_kept_are_in_no_image() {
         let (session, request) = (SessionId::new(3), RequestNumber::new(1));

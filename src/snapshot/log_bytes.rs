@@ -1,36 +1,35 @@
-//! How many bytes the log took, slot by slot, roughly.
+//! Estimates the size of the log above a slot.
 //!
-//! Owns: [`LogBytes`]. Knows no log.
-//! Invariant: so many marks at most; what is said of a slot between two of them is what the log took up
-//! to the lower one.
+//! [`LogBytes`] keeps at most [`MARKS_MAX`] samples (marks) of the log's cumulative size. A slot
+//! between two marks is rounded down to the lower one.
 
 use std::collections::VecDeque;
 
 use paxos_core::ids::Slot;
 
-/// Two marks are so many bytes apart at least.
+/// Minimum distance between two marks.
 pub(crate) const STEP_BYTES: u64 = 64 << 10;
 const MARKS_MAX: usize = 4096;
 
-/// Bytes of the values that were handed out in this life, and of those before them that the log holds.
+/// Cumulative size of the values recovered at startup and delivered since.
 #[derive(Debug, Default)]
 pub(crate) struct LogBytes {
     total: u64,
     step: u64,
-    /// Slots, and the bytes of all up to them.
+    /// Pairs of a slot and the cumulative size up to it.
     marks: VecDeque<(Slot, u64)>,
 }
 
 impl LogBytes {
-    /// Of a log that holds this when a life begins: slots, and its bytes up to them, both rising. Without
-    /// it, whoever starts again and again would keep a reserve for each life.
+    /// Starts from the recovered log, given as ascending pairs of slot and cumulative size.
+    /// Otherwise a node that restarts often would retain one trim reserve per incarnation.
     pub(crate) fn recalled(held: &[(Slot, u64)]) -> Self {
         let mut log = Self::default();
         for (slot, total) in held {
             let bytes = total.saturating_sub(log.total);
             log.add(*slot, usize::try_from(bytes).unwrap_or(usize::MAX));
         }
-        // What comes from here on is told apart from all of it.
+        // Mark the end of the recovered log, so that new values are counted exactly from there.
         let last = log.marks.back().map(|(slot, _)| *slot);
         log.marks.extend(
             held.last().filter(|(slot, _)| Some(*slot) != last).map(|(slot, _)| (*slot, log.total)),
@@ -46,7 +45,7 @@ impl LogBytes {
         }
         self.marks.push_back((slot, self.total));
         if self.marks.len() > MARKS_MAX {
-            // Every other one goes, and those to come are further apart.
+            // Drop every other mark and double the spacing.
             let mut place = 0;
             self.marks.retain(|_| {
                 place += 1;
@@ -56,14 +55,14 @@ impl LogBytes {
         }
     }
 
-    /// How many bytes the slots above this one took, a step too many at most.
+    /// Returns the size of the slots above `slot`, overestimated by at most one step.
     pub(crate) fn above(&self, slot: Slot) -> u64 {
         let known = self.marks.partition_point(|(mark, _)| *mark <= slot);
         let below = known.checked_sub(1).map_or(0, |place| self.marks[place].1);
         self.total - below
     }
 
-    /// The lowest slot above which the log took no more than this.
+    /// Returns the lowest slot above which the log holds at most `bytes` bytes.
     pub(crate) fn within(&self, bytes: u64) -> Slot {
         let place = self.marks.partition_point(|(_, below)| self.total - below > bytes);
         if self.total <= bytes {
@@ -72,7 +71,7 @@ impl LogBytes {
         self.marks.get(place).or(self.marks.back()).map_or(Slot::ZERO, |(slot, _)| *slot)
     }
 
-    /// Nobody asks for what stands up to this slot any more.
+    /// Drops the marks that are only needed for slots up to `through`.
     pub(crate) fn forget(&mut self, through: Slot) {
         while self.marks.get(1).is_some_and(|(slot, _)| *slot <= through) {
             self.marks.pop_front();

@@ -17,7 +17,7 @@ pub(crate) mod tests {
     use paxos_core::membership::Membership;
     use paxos_core::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 
-    /// A snapshot of this slot, with an image of so many bytes.
+    /// Returns the metadata of a snapshot at `slot` with an image of `bytes` bytes.
     pub(crate) fn meta(slot: u64, bytes: u64) -> SnapshotMeta {
         let membership = Membership::voters_only([1, 2].map(ReplicaId::new)).unwrap();
         SnapshotMeta {

@@ -1,17 +1,16 @@
-//! So many bytes per second, and no faster.
+//! Limits the byte rate of snapshot transfers.
 //!
-//! Owns: [`RateLimiter`]. Reads no clock.
-//! Invariant: in any span of time at most one burst more passes than the span allows.
+//! Over any interval, at most one burst passes in excess of the rate.
 
 use core::time::Duration;
 
 use paxos_core::ids::Time;
 
-/// Lets bytes pass at a rate, as soon as what passed before is paid for.
+/// Admits a burst once the previous bursts have been paid for at the configured rate.
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
     bytes_per_second: u64,
-    /// When all that passed is paid for.
+    /// Earliest time of the next burst.
     free_at: Time,
 }
 
@@ -20,17 +19,17 @@ impl RateLimiter {
         Self { bytes_per_second, free_at: Time::from_nanos(0) }
     }
 
-    /// Whether something may pass at this time.
+    /// Returns whether a burst may pass at `now`.
     pub(crate) fn is_free(&self, now: Time) -> bool {
         self.free_at <= now
     }
 
-    /// When something may pass again.
+    /// Returns the earliest time of the next burst.
     pub(crate) fn free_at(&self) -> Time {
         self.free_at
     }
 
-    /// So many bytes pass.
+    /// Records a burst of `bytes` bytes.
     pub(crate) fn pass(&mut self, bytes: usize, now: Time) {
         let nanos = bytes as u128 * 1_000_000_000 / u128::from(self.bytes_per_second.max(1));
         let nanos = u64::try_from(nanos).unwrap_or(u64::MAX);
@@ -59,7 +58,7 @@ mod tests {
         assert_eq!(
             pace.free_at(),
             now.after(Duration::from_millis(1)),
-            "an idle time saves nothing"
+            "idle time earns no credit"
         );
     }
 }

@@ -1,11 +1,14 @@
-//! Fetching a snapshot from a peer, because its log does not have what this replica lacks.
+//! Downloads a snapshot from a peer whose log no longer has the slots this replica needs.
 //!
-//! Owns: [`Receiver`]: whom it asked, what it holds, what is on its way. Plain state: does no I/O, knows
-//! no transport, reads no clock; what is to be done is said as [`Act`]s.
-//! Invariants: (1) one snapshot at a time, and what is held of it is given up only for another that can
-//! be had when this one cannot; (2) the receiver sets the pace: so many chunks are on their way, and no
-//! more than its rate; (3) bytes are written in order, each once, and none that was not asked for;
-//! (4) the state machine and the replica are told of a snapshot after it is durable as a whole.
+//! [`Receiver`] does no I/O and reads no clock. It emits [`Act`]s for the driver to perform.
+//!
+//! # Invariants
+//!
+//! 1. One snapshot is downloaded at a time. A partial download is replaced only when its snapshot
+//!    is unavailable and another one is available.
+//! 2. The receiver controls the flow: it limits both the chunks in flight and the byte rate.
+//! 3. Only requested bytes are written, in order and once each.
+//! 4. A snapshot is installed only after all of it is durable.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -19,44 +22,44 @@ use crate::snapshot::rate_limit::RateLimiter;
 use crate::snapshot::retry::Retry;
 use crate::snapshot::status::Receiving;
 
-/// So many chunks are on their way: they keep a link busy while one is written.
+/// Maximum chunks in flight. Several keep the link busy while one is being written.
 const CHUNKS_MAX: usize = 4;
-/// While the state machine has slots to apply that are in the log, a byte counts as so many: both at full speed would leave
-/// heartbeats no processor of a small machine.
+/// Divisor of the download rate while the state machine is applying slots from the log. On a small
+/// machine, doing both at full speed would starve heartbeats of CPU.
 const WEIGHT_BESIDE_LOG: usize = 4;
-/// After so many patiences without a byte the peer is taken for one that gives no more.
+/// Number of request timeouts (`patience`) without data before another peer is tried.
 const SILENCES: u32 = 3;
 
-/// What is to be done.
+/// An action for the driver to perform.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Act {
     Send(ReplicaId, SnapshotFrame),
-    /// The store is to go on with this one, or begin it, and says how much it holds.
+    /// Start or resume storing this snapshot. The store reports how many bytes it has.
     Hold(SnapshotMeta),
-    /// The store is to write these, and says how much it holds.
+    /// Append these bytes. The store reports how many bytes it has.
     Write(Bytes),
-    /// The store is to make it durable, as a whole.
+    /// Make the complete snapshot durable.
     Finish(SnapshotMeta),
-    /// The store is to let go of the one that it receives; what it holds of it stays.
+    /// Close the download but keep the partial image.
     LetGo,
-    /// It is durable: state machine and replica are to jump to it.
+    /// Install this durable snapshot in the state machine and the replica.
     Restore(SnapshotMeta),
 }
 
 #[derive(Debug)]
 enum State {
     Idle,
-    /// This peer was asked for one.
+    /// Waiting for an offer from `from`.
     Asking {
         from: ReplicaId,
         above: Slot,
         until: Time,
     },
-    /// The store was told of it.
+    /// Waiting for the store to report how much of the image it has.
     Holding {
         from: ReplicaId,
         meta: SnapshotMeta,
-        /// When the peer heard last that it is wanted.
+        /// Time of the last `Ask` sent to the peer.
         said: Time,
     },
     Pulling(Pulling),
@@ -74,33 +77,34 @@ enum State {
 struct Pulling {
     from: ReplicaId,
     meta: SnapshotMeta,
-    /// What the store holds.
+    /// Bytes that the store has written.
     held: u64,
-    /// What it holds once it has written what it was given.
+    /// Bytes passed to the store, including the write in progress.
     given: u64,
-    /// Everything below was asked for.
+    /// Offset up to which chunks have been requested.
     asked: u64,
-    /// On its way: how much, and when it was asked for.
+    /// Requests in flight, by offset: length and time sent.
     on_way: BTreeMap<u64, (usize, Time)>,
-    /// Came before what stands before it.
+    /// Chunks received but not yet passed to the store, by offset.
     early: BTreeMap<u64, Bytes>,
     heard: Time,
-    /// Another one was asked for the same, as this one is silent.
+    /// The fallback peer that was asked because `from` stopped responding.
     other: Option<ReplicaId>,
 }
 
-/// What is fetched.
+/// The receiving side of snapshot transfers.
 #[derive(Debug)]
 pub(crate) struct Receiver {
     state: State,
-    /// What a store holds a part of, from an earlier life or a peer that is silent.
+    /// The snapshot that was partly downloaded in an earlier incarnation or from an unresponsive
+    /// peer.
     part: Option<Name>,
     chunk_bytes: usize,
     patience: Duration,
     pace: RateLimiter,
-    /// The state machine has slots to apply.
+    /// Whether the state machine has committed slots left to apply.
     is_applying: bool,
-    /// The store failed: nothing is fetched before its time.
+    /// Backoff after store failures.
     retry: Retry,
     acts: Vec<Act>,
 }
@@ -119,26 +123,26 @@ impl Receiver {
         }
     }
 
-    /// The store holds a part of this one.
+    /// Records that the store has a partial image of `meta`.
     pub(crate) fn holds(&mut self, meta: &SnapshotMeta) {
         self.part = Some(Name::of(meta));
     }
 
-    /// What is to be done, in order.
+    /// Takes the pending actions, in order.
     pub(crate) fn take_acts(&mut self) -> Vec<Act> {
         core::mem::take(&mut self.acts)
     }
 
-    /// The replica needs one from this peer, of a slot above this one. It says so again and again,
-    /// each time of another peer.
+    /// Handles the replica's request for a snapshot above `above` from `from`. The replica repeats
+    /// the request, rotating through its peers.
     pub(crate) fn wanted(&mut self, from: ReplicaId, above: Slot, now: Time) {
         let silence = self.patience * SILENCES;
         match &mut self.state {
             State::Idle if self.retry.is_due(now) => {}
             State::Asking { from: silent, until, .. } if *until <= now => {
                 if *silent == from {
-                    // Whoever is named next has its turn: the replica's round and this patience might fit each other
-                    // so that it is this one each time.
+                    // Wait for the next peer in the rotation. Otherwise, if the rotation's period
+                    // matches the timeout, the unresponsive peer would be asked every time.
                     self.state = State::Idle;
                     return;
                 }
@@ -160,7 +164,7 @@ impl Receiver {
         self.acts.push(Act::Send(from, SnapshotFrame::Ask { above, wanted: self.part }));
     }
 
-    /// A peer offers one. `is_welcome` says whether the replica would take it.
+    /// Handles a peer's offer. `is_welcome` returns whether the replica would install the snapshot.
     pub(crate) fn offered(
         &mut self,
         from: ReplicaId,
@@ -179,8 +183,9 @@ impl Receiver {
                     pulling.begin_again(from, now);
                     return self.pull(now);
                 }
-                // Who had the other one is silent, and this one does not have it. An older one will do: each replica
-                // makes its own, and who had the newer one may never come back.
+                // The original sender is unresponsive and this peer offers a different snapshot.
+                // Accept even an older one: replicas take snapshots independently, and the original
+                // sender may never return.
                 if !is_welcome(&meta) {
                     return;
                 }
@@ -197,14 +202,14 @@ impl Receiver {
         self.state = State::Holding { from, meta, said: now };
     }
 
-    /// A peer has none.
+    /// Handles a peer's reply that it has no snapshot to offer.
     pub(crate) fn refused(&mut self, from: ReplicaId) {
         if matches!(self.state, State::Asking { from: asked, .. } if asked == from) {
             self.state = State::Idle;
         }
     }
 
-    /// A peer cannot give more of this one.
+    /// Handles a peer's reply that the snapshot is no longer available.
     pub(crate) fn gone(&mut self, from: ReplicaId, name: Name) {
         if let State::Pulling(pulling) = &self.state
             && pulling.from == from
@@ -215,11 +220,12 @@ impl Receiver {
         }
     }
 
-    /// The link to this peer fell.
+    /// Handles the loss of the link to `peer`.
     pub(crate) fn on_down(&mut self, peer: ReplicaId) {
         match &mut self.state {
             State::Asking { from, .. } if *from == peer => self.state = State::Idle,
-            // Another one may go on, or this one once it is back.
+            // Expire the timeouts, so that another peer, or this one after reconnecting, can resume
+            // at once.
             State::Pulling(pulling) if pulling.from == peer => {
                 pulling.heard = Time::from_nanos(0);
                 for (_, asked) in pulling.on_way.values_mut() {
@@ -235,7 +241,7 @@ impl Receiver {
         }
     }
 
-    /// The store goes on with this one, of which it holds so many bytes.
+    /// Starts downloading after the store reports that it already has `held` bytes.
     pub(crate) fn began(&mut self, name: Name, held: u64, now: Time) {
         let State::Holding { from, meta, .. } = &self.state else { return };
         if Name::of(meta) != name {
@@ -256,7 +262,7 @@ impl Receiver {
         self.pull(now);
     }
 
-    /// The store wrote what it was given: it holds so many bytes of this one.
+    /// Handles a completed write, after which the store has `held` bytes.
     pub(crate) fn written(&mut self, name: Name, held: u64, now: Time) {
         if let State::Pulling(pulling) = &mut self.state
             && Name::of(&pulling.meta) == name
@@ -267,7 +273,7 @@ impl Receiver {
         }
     }
 
-    /// A chunk came.
+    /// Handles a received chunk.
     pub(crate) fn chunk(&mut self, name: Name, offset: u64, bytes: Bytes, now: Time) {
         let State::Pulling(pulling) = &mut self.state else { return };
         let Some((expected, _)) = pulling.on_way.get(&offset).copied() else { return };
@@ -276,7 +282,7 @@ impl Receiver {
         }
         pulling.on_way.remove(&offset);
         if bytes.len() < expected {
-            // Its sender gives less at once than this one asks for. The rest is asked for at once.
+            // The sender uses a smaller chunk size. Request the remainder at once.
             let rest = (expected - bytes.len(), Time::from_nanos(0));
             pulling.on_way.insert(offset + bytes.len() as u64, rest);
         }
@@ -286,7 +292,7 @@ impl Receiver {
         self.pull(now);
     }
 
-    /// Gives the store what comes next, if it waits for that; the end is made durable.
+    /// Passes the next chunk to an idle store, or finishes the snapshot if it is complete.
     fn write(&mut self) {
         let State::Pulling(pulling) = &mut self.state else { return };
         if pulling.held < pulling.given {
@@ -304,7 +310,7 @@ impl Receiver {
         }
     }
 
-    /// Asks for what comes next, and again for what does not come.
+    /// Retries timed-out requests and requests further chunks.
     fn pull(&mut self, now: Time) {
         let (patience, chunk_bytes) = (self.patience, self.chunk_bytes);
         let weight = if self.is_applying { WEIGHT_BESIDE_LOG } else { 1 };
@@ -334,7 +340,7 @@ impl Receiver {
         }
     }
 
-    /// Whether it is durable; if not, what is held of it is of no use.
+    /// Handles the result of [`Act::Finish`]. After a failure the download cannot be resumed.
     pub(crate) fn finished(&mut self, name: Name, is_durable: bool, now: Time) {
         if let State::Finishing { from, meta } = &self.state
             && Name::of(meta) == name
@@ -352,8 +358,8 @@ impl Receiver {
         }
     }
 
-    /// The store could not go on with this one: another attempt may do better, later. All of it may have to
-    /// be fetched again.
+    /// Handles a store failure by backing off. The next attempt may have to start from the
+    /// beginning.
     pub(crate) fn failed(&mut self, name: Name, now: Time) {
         let (State::Holding { meta, .. } | State::Pulling(Pulling { meta, .. })) = &self.state
         else {
@@ -366,15 +372,15 @@ impl Receiver {
         }
     }
 
-    /// State machine and replica have jumped, or had no need to.
+    /// Records that the snapshot was installed or was no longer needed.
     pub(crate) fn restored(&mut self) {
         if matches!(self.state, State::Restoring { .. }) {
             self.state = State::Idle;
         }
     }
 
-    /// Time has passed. What is fetched of slots that are committed here by now is of no use: whoever
-    /// had it may never answer, and nobody else will be named for it.
+    /// Runs the timers, and cancels the download if the replica has committed the snapshot's slot
+    /// meanwhile. The sender may never answer, and the replica would not name another peer.
     pub(crate) fn tend(&mut self, committed: Slot, applied: Slot, now: Time) {
         self.is_applying = applied < committed;
         if let State::Holding { meta, .. } | State::Pulling(Pulling { meta, .. }) = &self.state
@@ -386,7 +392,7 @@ impl Receiver {
         if let State::Holding { from, meta, said } = &mut self.state
             && now.since(*said) >= self.patience
         {
-            // The store may take minutes to look at what it holds, and the peer forgets the silent.
+            // Keep the sender's session alive: checking a partial image can take the store minutes.
             *said = now;
             let wanted = Some(Name::of(meta));
             self.acts.push(Act::Send(*from, SnapshotFrame::Ask { above: committed, wanted }));
@@ -394,7 +400,7 @@ impl Receiver {
         self.pull(now);
     }
 
-    /// When something is due.
+    /// Returns when `tend` should next be called.
     pub(crate) fn wake_at(&self) -> Option<Time> {
         if let State::Holding { said, .. } = &self.state {
             return Some(said.after(self.patience));
@@ -407,7 +413,7 @@ impl Receiver {
         again.into_iter().chain(next).min()
     }
 
-    /// What is fetched, from whom, and how far that is.
+    /// Returns the progress of the download, if there is one.
     pub(crate) fn status(&self) -> Option<Receiving> {
         let (from, meta, held) = match &self.state {
             State::Idle | State::Asking { .. } => return None,
@@ -423,7 +429,7 @@ impl Receiver {
 }
 
 impl Pulling {
-    /// All that is on its way is asked of another peer.
+    /// Switches to `from` and marks all requests in flight for retry.
     fn begin_again(&mut self, from: ReplicaId, now: Time) {
         (self.from, self.other, self.heard) = (from, None, now);
         for (_, asked) in self.on_way.values_mut() {
@@ -451,7 +457,7 @@ mod tests {
         Receiver::new(10, 1 << 40, PATIENCE)
     }
 
-    /// A receiver that pulls this one from the first peer, and holds so much already.
+    /// Returns a receiver that is downloading `meta` from peer 1 and already has `held` bytes.
     fn pulling(meta: &SnapshotMeta, held: u64) -> Receiver {
         let mut receiver = receiver();
         receiver.wanted(ONE, Slot::new(2), at(0));
@@ -477,7 +483,7 @@ mod tests {
         let name = Name::of(&meta);
         let mut receiver = pulling(&meta, 0);
         let four = [0, 10, 20, 30].map(|offset| read(ONE, &meta, offset, 10));
-        assert_eq!(receiver.take_acts(), four, "so many are on their way");
+        assert_eq!(receiver.take_acts(), four, "four chunks are in flight");
         receiver.chunk(name, 10, bytes(10), at(1));
         receiver.chunk(name, 40, bytes(5), at(1));
         receiver.chunk(name, 0, bytes(11), at(1));
@@ -486,7 +492,7 @@ mod tests {
         assert_eq!(
             receiver.take_acts(),
             [],
-            "out of turn, not asked for, too long, empty, of another"
+            "out of order, unrequested, too long, empty, wrong snapshot"
         );
         receiver.chunk(name, 0, bytes(10), at(1));
         assert_eq!(receiver.take_acts(), [Act::Write(bytes(10)), read(ONE, &meta, 40, 5)]);
@@ -519,24 +525,24 @@ mod tests {
         let meta = meta(9, 30);
         let mut receiver = pulling(&meta, 15);
         let two = |from| [read(from, &meta, 15, 10), read(from, &meta, 25, 5)];
-        assert_eq!(receiver.take_acts(), two(ONE), "what is held is not fetched again");
+        assert_eq!(receiver.take_acts(), two(ONE), "stored bytes are not fetched again");
         assert_eq!(receiver.wake_at(), Some(at(100)));
         receiver.tend(Slot::new(8), Slot::new(8), at(99));
         assert_eq!(receiver.take_acts(), []);
         receiver.tend(Slot::new(8), Slot::new(8), at(100));
         assert_eq!(receiver.take_acts(), two(ONE));
         receiver.wanted(TWO, Slot::new(2), at(299));
-        assert_eq!(receiver.take_acts(), [], "it may answer yet");
+        assert_eq!(receiver.take_acts(), [], "the first peer has not timed out yet");
         receiver.wanted(TWO, Slot::new(2), at(300));
         let wanted = Some(Name::of(&meta));
         let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted };
         assert_eq!(receiver.take_acts(), [Act::Send(TWO, ask)]);
         receiver.offered(TWO, meta.clone(), |_| true, at(301));
-        assert_eq!(receiver.take_acts(), two(TWO), "the other has the same one");
+        assert_eq!(receiver.take_acts(), two(TWO), "the second peer resumes the same snapshot");
     }
 
-    /// A mute peer was asked again and again: three were named in turn, and its own turn came whenever the patience
-    /// with it was over.
+    /// The replica names three peers in rotation, and each peer's turn coincides with its own
+    /// timeout.
     #[test]
     fn one_that_is_silent_gives_way_to_the_next_that_is_named() {
         let three = ReplicaId::new(3);
@@ -552,8 +558,7 @@ mod tests {
         assert_eq!(asked, [ONE, TWO, three]);
     }
 
-    /// r36, p27: what a peer has no more is fetched from another, and a newer one takes its place only
-    /// then.
+    /// r36, p27: the receiver switches snapshots only when the current one becomes unavailable.
     #[test]
     fn a_newer_one_takes_the_place_of_one_that_cannot_be_had() {
         let (old, new) = (meta(9, 30), meta(12, 30));
@@ -561,7 +566,7 @@ mod tests {
         receiver.take_acts();
         receiver.offered(TWO, new.clone(), |_| true, at(1));
         receiver.offered(ONE, new.clone(), |_| true, at(1));
-        assert_eq!(receiver.take_acts(), [], "the old one can be had");
+        assert_eq!(receiver.take_acts(), [], "the old snapshot is still available");
         receiver.gone(TWO, Name::of(&old));
         receiver.gone(ONE, Name::of(&new));
         assert_eq!(receiver.take_acts(), []);
@@ -571,7 +576,7 @@ mod tests {
         let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted: Some(Name::of(&old)) };
         assert_eq!(receiver.take_acts(), [Act::Send(TWO, ask)]);
         receiver.offered(TWO, new.clone(), |_| false, at(3));
-        assert_eq!(receiver.take_acts(), [], "the replica would not take it");
+        assert_eq!(receiver.take_acts(), [], "the replica rejects the snapshot");
         receiver.offered(TWO, new.clone(), |_| true, at(3));
         assert_eq!(receiver.take_acts(), [Act::Hold(new.clone())]);
 
@@ -582,18 +587,18 @@ mod tests {
         silent.offered(TWO, new.clone(), |_| true, at(5));
         assert_eq!(silent.take_acts(), [Act::LetGo, Act::Hold(new.clone())]);
 
-        // The only one who had the newest is gone for good: the others' older ones are all there is.
+        // The only peer with the newest snapshot never returns, so an older one must be accepted.
         let mut bereft = pulling(&new, 20);
         bereft.on_down(ONE);
         bereft.wanted(TWO, Slot::new(2), at(4));
         bereft.take_acts();
         bereft.offered(TWO, old.clone(), |_| false, at(5));
-        assert_eq!(bereft.take_acts(), [], "what is committed here is not fetched");
+        assert_eq!(bereft.take_acts(), [], "an already committed slot is not fetched");
         bereft.offered(TWO, old.clone(), |_| true, at(5));
         assert_eq!(bereft.take_acts(), [Act::LetGo, Act::Hold(old)]);
     }
 
-    /// A sender whose chunks are shorter was asked for the same one again and again, for ever.
+    /// Short chunks must advance the download, or the same range is requested forever.
     #[test]
     fn a_sender_that_gives_less_at_once_than_is_asked_for_gives_the_rest() {
         let meta = meta(9, 10);
@@ -612,8 +617,8 @@ mod tests {
         assert_eq!(receiver.take_acts(), [Act::Finish(meta)]);
     }
 
-    /// A replica that started again with a large part was forgotten while its store read that, and the part was thrown
-    /// away.
+    /// Checking a large partial image after a restart can outlast the sender's session, which would
+    /// waste the partial image.
     #[test]
     fn whoever_looks_at_what_it_holds_is_not_silent() {
         let meta = meta(9, 30);
@@ -628,10 +633,10 @@ mod tests {
         let ask = SnapshotFrame::Ask { above: Slot::new(3), wanted };
         assert_eq!(receiver.take_acts(), [Act::Send(ONE, ask)]);
         receiver.offered(ONE, meta, |_| true, at(102));
-        assert_eq!(receiver.take_acts(), [], "it is at it");
+        assert_eq!(receiver.take_acts(), [], "a repeated offer is ignored");
     }
 
-    /// Its peer went away, and the log of another gave what was missing: nobody is named any more.
+    /// The sender disappears and another peer's log fills the gap, so the replica stops asking.
     #[test]
     fn what_is_needed_no_more_is_asked_for_no_more() {
         let meta = meta(9, 30);
@@ -644,7 +649,7 @@ mod tests {
         assert_eq!((receiver.status(), receiver.wake_at()), (None, None));
     }
 
-    /// Heartbeats were late while a state machine went through its log and a snapshot came, on two processors.
+    /// On two cores, applying the log during a full-speed download delays heartbeats.
     #[test]
     fn one_comes_slowly_while_the_state_machine_has_slots_to_apply() {
         let meta = meta(9, 100);
@@ -668,7 +673,7 @@ mod tests {
             Act::Send(to, SnapshotFrame::Ask { above: Slot::new(2), wanted })
         };
         receiver.wanted(ONE, Slot::new(2), at(0));
-        assert_eq!(receiver.take_acts(), [ask(ONE)], "an earlier life held a part");
+        assert_eq!(receiver.take_acts(), [ask(ONE)], "asks for the partly stored snapshot");
         receiver.wanted(TWO, Slot::new(2), at(50));
         assert_eq!(receiver.take_acts(), []);
         receiver.refused(TWO);
@@ -678,7 +683,7 @@ mod tests {
         receiver.wanted(TWO, Slot::new(2), at(50));
         assert_eq!(receiver.take_acts(), [ask(TWO)]);
         receiver.offered(TWO, meta(2, 10), |_| true, at(51));
-        assert_eq!(receiver.take_acts(), [], "it is not above what is held");
+        assert_eq!(receiver.take_acts(), [], "the offered snapshot is too old");
         receiver.wanted(ONE, Slot::new(2), at(150));
         assert_eq!(receiver.take_acts(), [ask(ONE)]);
     }
@@ -687,18 +692,21 @@ mod tests {
     fn what_is_not_what_it_should_be_is_fetched_anew() {
         let meta = meta(9, 10);
         let mut receiver = pulling(&meta, 10);
-        assert_eq!(receiver.take_acts(), [Act::Finish(meta.clone())], "all of it is held");
+        assert_eq!(
+            receiver.take_acts(),
+            [Act::Finish(meta.clone())],
+            "the image is already complete"
+        );
         receiver.finished(Name::of(&meta), false, at(0));
         assert_eq!(receiver.take_acts(), []);
         receiver.wanted(ONE, Slot::new(2), at(99));
-        assert_eq!(receiver.take_acts(), [], "not at once");
+        assert_eq!(receiver.take_acts(), [], "the receiver is backing off");
         receiver.wanted(ONE, Slot::new(2), at(100));
         let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted: None };
         assert_eq!(receiver.take_acts(), [Act::Send(ONE, ask)]);
     }
 
-    /// On a full disk a receiver fetched an image again each time that its peers' logs were looked at, as
-    /// far as it fitted, for as long as there was no room.
+    /// Without backoff, a receiver with a full disk would download the image over and over.
     #[test]
     fn each_failure_of_the_store_doubles_the_wait_for_the_next_attempt() {
         let meta = meta(9, 30);

@@ -1,17 +1,15 @@
-//! When an attempt that failed is made again.
-//!
-//! Owns: [`Retry`]. Reads no clock.
-//! Invariant: each failure in a row doubles the wait, up to [`DOUBLINGS_MAX`] times.
+//! Exponential backoff for failed snapshot operations.
 
 use core::time::Duration;
 
 use paxos_core::ids::Time;
 
-/// The longest wait is 64 times the first.
+/// Caps the delay at 64 times the initial delay.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// Attempts that failed in a row. An image on a full disk costs as much writing each time as one that
-/// fits, and takes the room that the log needs until it is given back.
+/// Doubles the delay after each consecutive failure.
+///
+/// On a full disk every attempt costs a lot of I/O and temporarily takes space that the log needs.
 #[derive(Debug)]
 pub(crate) struct Retry {
     first: Duration,
@@ -20,12 +18,12 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    /// After the first failure the next attempt waits so long.
+    /// Creates a backoff whose initial delay is `first`.
     pub(crate) fn new(first: Duration) -> Self {
         Self { first, failures: 0, at: Time::ZERO }
     }
 
-    /// An attempt failed: how long the next one waits.
+    /// Records a failure and returns the delay before the next attempt.
     pub(crate) fn failed(&mut self, now: Time) -> Duration {
         let wait = self.first * (1 << self.failures.min(DOUBLINGS_MAX));
         self.failures = self.failures.saturating_add(1);
@@ -33,17 +31,17 @@ impl Retry {
         wait
     }
 
-    /// One succeeded.
+    /// Resets the backoff.
     pub(crate) fn succeeded(&mut self) {
         (self.failures, self.at) = (0, Time::ZERO);
     }
 
-    /// Whether an attempt may be made.
+    /// Returns whether the delay has elapsed.
     pub(crate) fn is_due(&self, now: Time) -> bool {
         self.at <= now
     }
 
-    /// When the next one may be made.
+    /// Returns the earliest time of the next attempt.
     pub(crate) fn at(&self) -> Time {
         self.at
     }

@@ -1,11 +1,15 @@
-//! Giving snapshots to peers that ask for them.
+//! Serves snapshots to peers that request them.
 //!
-//! Owns: [`Senders`]: who reads which snapshot and what it asked for. Plain state: does no I/O, knows no
-//! transport, reads no clock.
-//! Invariants: (1) so many peers at once read, and of each so many chunks wait; one more is told that
-//! there is nothing, or not heard; (2) what leaves is paced; (3) whatever a peer asks for, only bytes of
-//! a finished snapshot are read, and at most a chunk at once; (4) a snapshot that a peer reads is kept
-//! until that peer has been silent for long: [`SILENCE_MIN`] at least.
+//! [`Senders`] does no I/O and reads no clock.
+//!
+//! # Invariants
+//!
+//! 1. Concurrent downloads, and queued reads per download, are limited. An excess `Ask` is answered
+//!    with `Nothing`; an excess `Read` is ignored.
+//! 2. Outgoing data is rate limited.
+//! 3. Whatever a peer requests, only finished snapshots are read, at most one chunk at a time.
+//! 4. A snapshot being downloaded is kept until the peer has been idle for at least
+//!    [`SILENCE_MIN`].
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,15 +22,14 @@ use crate::snapshot::frame::{Name, SnapshotFrame};
 use crate::snapshot::rate_limit::RateLimiter;
 use crate::snapshot::status::Sending;
 
-/// A peer that asks for nothing for so long reads no more: it has all of it, or comes back later. Long
-/// enough for one that restarts.
+/// Minimum idle time before a peer's session expires. Long enough for the peer to restart.
 const SILENCE_MIN: Duration = Duration::from_secs(30);
-/// And so many patiences at least, within each of which a receiver asks for something.
+/// The same minimum in request timeouts. An active receiver sends a request within each timeout.
 const SILENCES: u32 = 4;
-/// Of one peer so many questions wait; a receiver has fewer.
+/// Maximum queued reads per peer. A receiver has fewer than this in flight.
 const READS_MAX: usize = 8;
 
-/// A piece of a snapshot that is to be read.
+/// A chunk to read from the store for a peer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Wanted {
     pub(crate) to: ReplicaId,
@@ -38,27 +41,27 @@ pub(crate) struct Wanted {
 #[derive(Debug)]
 struct Session {
     meta: SnapshotMeta,
-    /// What it asked for.
+    /// Queued reads: offset and length.
     reads: VecDeque<(u64, usize)>,
-    /// Whether one of them is being read.
+    /// Whether the store is reading a chunk for this peer.
     under_way: bool,
-    /// What is to leave.
+    /// Frames waiting to be sent.
     ready: VecDeque<SnapshotFrame>,
-    /// The end of what it was given.
+    /// Highest end offset read for this peer.
     reached: u64,
     heard: Time,
 }
 
-/// Who reads what.
+/// The sending side of snapshot transfers, with one session per downloading peer.
 #[derive(Debug)]
 pub(crate) struct Senders {
     sessions: BTreeMap<ReplicaId, Session>,
     sessions_max: usize,
     chunk_bytes: usize,
     pace: RateLimiter,
-    /// Who is silent for so long reads no more.
+    /// Idle time after which a session expires.
     silence: Duration,
-    /// Who was served last, so that they take turns.
+    /// The peer served last, for round-robin scheduling.
     last: ReplicaId,
 }
 
@@ -79,8 +82,7 @@ impl Senders {
         }
     }
 
-    /// A peer asks for a snapshot: what it is told. `known` are those that are finished, in rising
-    /// order of slots.
+    /// Returns the reply to an `Ask`. `known` lists the finished snapshots in ascending slot order.
     pub(crate) fn ask(
         &mut self,
         from: ReplicaId,
@@ -98,7 +100,7 @@ impl Senders {
         }
     }
 
-    /// Whether this peer may read that one.
+    /// Opens or refreshes the peer's session for `meta`. Returns `false` at the session limit.
     fn admit(&mut self, from: ReplicaId, meta: &SnapshotMeta, now: Time) -> bool {
         self.forget_silent(now);
         if let Some(session) = self.sessions.get_mut(&from)
@@ -123,7 +125,7 @@ impl Senders {
         true
     }
 
-    /// A peer wants bytes: what it is told at once, if anything.
+    /// Queues a `Read`. Returns a reply only if the snapshot is unavailable.
     pub(crate) fn read(
         &mut self,
         from: ReplicaId,
@@ -139,7 +141,7 @@ impl Senders {
             return None;
         }
         let chunk_bytes = self.chunk_bytes;
-        let session = self.sessions.get_mut(&from).expect("it was just admitted");
+        let session = self.sessions.get_mut(&from).expect("the session was just admitted");
         let left = meta.bytes - offset;
         let len = (len as usize).min(chunk_bytes).min(left.min(usize::MAX as u64) as usize);
         let waits = session.reads.iter().any(|(waits, _)| *waits == offset);
@@ -149,7 +151,7 @@ impl Senders {
         None
     }
 
-    /// What is to be read next. A peer whose frames do not leave is not read for.
+    /// Returns the next chunk to read, skipping peers that still have unsent frames.
     pub(crate) fn next(&mut self, now: Time) -> Option<Wanted> {
         if !self.pace.is_free(now) {
             return None;
@@ -168,10 +170,10 @@ impl Senders {
         Some(Wanted { to, meta: session.meta.clone(), offset, len })
     }
 
-    /// What was read; none where it cannot be.
+    /// Queues the reply for a completed read. `bytes` is `None` if the read failed.
     pub(crate) fn was_read(&mut self, wanted: &Wanted, bytes: Option<Bytes>) {
         let Some(session) = self.sessions.get_mut(&wanted.to) else { return };
-        // The peer may have gone on to another one meanwhile.
+        // The peer may have switched to another snapshot meanwhile.
         if session.meta != wanted.meta {
             return;
         }
@@ -187,7 +189,7 @@ impl Senders {
         session.ready.push_back(frame);
     }
 
-    /// Gives what is to leave to `send`, which says whether it did.
+    /// Passes queued frames to `send`, which returns whether it accepted the frame.
     pub(crate) fn flush(&mut self, mut send: impl FnMut(ReplicaId, &SnapshotFrame) -> bool) {
         for (to, session) in &mut self.sessions {
             while session.ready.front().is_some_and(|frame| send(*to, frame)) {
@@ -196,7 +198,7 @@ impl Senders {
         }
     }
 
-    /// The link to this peer fell: what was to leave is of no use. It may come back and go on.
+    /// Drops the peer's queued reads and frames. Its session stays so that it can resume.
     pub(crate) fn on_down(&mut self, peer: ReplicaId) {
         if let Some(session) = self.sessions.get_mut(&peer) {
             session.reads.clear();
@@ -204,18 +206,18 @@ impl Senders {
         }
     }
 
-    /// Forgets those that read no more: of whom.
+    /// Removes expired sessions.
     pub(crate) fn forget_silent(&mut self, now: Time) {
         let silence = self.silence;
         self.sessions.retain(|_, session| now.since(session.heard) < silence);
     }
 
-    /// The lowest slot of a snapshot that is being read.
+    /// Returns the lowest slot of any snapshot being downloaded.
     pub(crate) fn lowest(&self) -> Option<Slot> {
         self.sessions.values().map(|session| session.meta.slot).min()
     }
 
-    /// When the next one may be read, if one waits.
+    /// Returns when the rate limit allows the next read, if one is queued.
     pub(crate) fn wake_at(&self) -> Option<Time> {
         let waits = self.sessions.values().any(|session| {
             !session.reads.is_empty() && !session.under_way && session.ready.is_empty()
@@ -223,7 +225,7 @@ impl Senders {
         waits.then(|| self.pace.free_at())
     }
 
-    /// Who reads, and how far it is.
+    /// Returns the progress of each download.
     pub(crate) fn status(&self) -> Vec<Sending> {
         let of = |(to, session): (&ReplicaId, &Session)| Sending {
             to: *to,
@@ -263,7 +265,7 @@ mod tests {
         assert_eq!(ask(&mut senders, 9, None), SnapshotFrame::Nothing { above: Slot::new(9) });
         let gone = Some(Name::of(&meta(7, 100)));
         assert_eq!(ask(&mut senders, 3, gone), SnapshotFrame::Offer(known[1].clone()));
-        // What it holds a part of is of no use any more, and the newest is.
+        // The partly downloaded snapshot is now too old, so the newest is offered.
         assert_eq!(ask(&mut senders, 6, part), SnapshotFrame::Offer(known[1].clone()));
     }
 
@@ -276,7 +278,7 @@ mod tests {
             matches!(reply, SnapshotFrame::Offer(_))
         };
         assert!(ask(&mut senders, ONE, at(0)));
-        assert!(!ask(&mut senders, TWO, at(1)), "one at once");
+        assert!(!ask(&mut senders, TWO, at(1)), "the session limit is one");
         assert!(ask(&mut senders, ONE, at(2)));
         assert!(ask(&mut senders, TWO, at(2).after(SILENCE_MIN)));
         assert_eq!(senders.status().len(), 1);
@@ -296,7 +298,7 @@ mod tests {
         for _ in 0..40 {
             if let Some(wanted) = senders.next(now) {
                 given.push((now, wanted.offset, wanted.len));
-                assert_eq!(senders.next(now.after(SILENCE_MIN)), None, "one is under way");
+                assert_eq!(senders.next(now.after(SILENCE_MIN)), None, "a read is in progress");
                 senders.was_read(&wanted, Some(Bytes::from(vec![0; wanted.len])));
                 senders
                     .flush(|to, frame| to == ONE && matches!(frame, SnapshotFrame::Chunk { .. }));
@@ -330,6 +332,6 @@ mod tests {
         }
         assert_eq!(given, [ONE, TWO, TWO, TWO]);
         senders.on_down(ONE);
-        assert_eq!(senders.next(at(20)), None, "what it asked for went with the link");
+        assert_eq!(senders.next(at(20)), None, "queued reads are dropped with the link");
     }
 }

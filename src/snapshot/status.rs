@@ -5,15 +5,15 @@ use core::time::Duration;
 use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 
-/// A snapshot that is durable.
+/// A durable snapshot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct SnapshotInfo {
-    /// The last slot that it includes.
+    /// The last slot that the snapshot includes.
     pub slot: Slot,
-    /// The bytes of its image.
+    /// Size of the image in bytes.
     pub bytes: u64,
-    /// The digest of its image: the same on all replicas at one slot, or one of them went astray.
+    /// Digest of the image. Replicas whose digests differ at the same slot have diverged.
     pub digest: ImageDigest,
 }
 
@@ -23,51 +23,52 @@ impl SnapshotInfo {
     }
 }
 
-/// A snapshot on its way to a peer.
+/// Progress of a snapshot transfer to a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Sending {
-    /// The peer.
+    /// The receiving peer.
     pub to: ReplicaId,
     /// The snapshot's slot.
     pub slot: Slot,
-    /// The end of what was sent.
+    /// Offset of the end of the data sent so far.
     pub sent_bytes: u64,
-    /// All of its bytes.
+    /// Size of the image in bytes.
     pub bytes: u64,
 }
 
-/// A snapshot on its way from a peer.
+/// Progress of a snapshot transfer from a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Receiving {
-    /// The peer.
+    /// The sending peer.
     pub from: ReplicaId,
     /// The snapshot's slot.
     pub slot: Slot,
-    /// How many bytes are written here.
+    /// Bytes written to local storage so far.
     pub held_bytes: u64,
-    /// All of its bytes.
+    /// Size of the image in bytes.
     pub bytes: u64,
 }
 
-/// What can be seen of a node's snapshots.
+/// The state of a node's snapshots and snapshot transfers.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct SnapshotStatus {
-    /// Whether state machine and storage know snapshots. If not, the log is never trimmed.
+    /// Whether both the state machine and the storage support snapshots. If not, the log is never
+    /// trimmed.
     pub supported: bool,
-    /// The newest durable one.
+    /// The newest durable snapshot.
     pub last: Option<SnapshotInfo>,
-    /// How long the last one of this replica's own making took, from asking the state machine until it
+    /// Duration of the last snapshot taken locally, from calling the state machine until the image
     /// was durable.
     pub last_duration: Duration,
-    /// Whether one is being made.
+    /// Whether a snapshot is being taken.
     pub making: bool,
-    /// Why the last attempt to make one failed; none once one succeeded.
+    /// The error of the last attempt to take a snapshot. A success clears it.
     pub failed: Option<String>,
-    /// To whom one is being sent.
+    /// Outgoing transfers.
     pub sending: Vec<Sending>,
-    /// What is being received.
+    /// The incoming transfer, if any.
     pub receiving: Option<Receiving>,
 }

@@ -7,7 +7,7 @@ use paxos_core::config::Config;
 use paxos_core::ids::{ClientId, LogClock, ReplicaId, RequestNumber, Slot};
 use paxos_core::message::{Body, Fetch, Fetched};
 use paxos_core::output::{NotProposed, PeerFlow, Recipients};
-use paxos_core::sim::{Options, Script, Shape, LinkQuality};
+use paxos_core::sim::{LinkQuality, Options, Script, Shape};
 use paxos_core::value::Command;
 
 use crate::bed::{Bed, accepted, blank, command, id, members, slot, value};

@@ -8,7 +8,7 @@ use std::env;
 
 use paxos_core::config::Config;
 use paxos_core::ids::ReplicaId;
-use paxos_core::sim::{Options, Rng, Script, LinkQuality};
+use paxos_core::sim::{LinkQuality, Options, Rng, Script};
 
 const fn id(number: u16) -> ReplicaId {
     ReplicaId::new(number)
@@ -64,7 +64,11 @@ fn comes_back(seed: u64, away_for: Option<Duration>) {
     script.run_timeouts(4);
     let leader = script.leader().expect("nothing disturbs it");
     let (delay_min, delay_max) = (ms(1), rng.duration(ms(2), heartbeat / 4));
-    script.cluster().network().set_quality(LinkQuality { delay_min, delay_max, ..LinkQuality::CALM });
+    script.cluster().network().set_quality(LinkQuality {
+        delay_min,
+        delay_max,
+        ..LinkQuality::CALM
+    });
     script.commit(leader, b"before", 2);
     script.run_timeouts(2);
     let reign = script.status(leader).leader;

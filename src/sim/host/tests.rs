@@ -1,4 +1,4 @@
-//! One node, turn by turn.
+//! Tests that drive a single node turn by turn.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -29,7 +29,7 @@ impl StateMachine for Nothing {
     async fn query(&self, (): ()) {}
 }
 
-/// By which readings of the clock the replica was asked for read points.
+/// Records the clock reading of each read index request.
 #[derive(Debug, Default)]
 struct Readings(Mutex<Vec<Time>>);
 
@@ -41,7 +41,8 @@ impl TraceSink for Readings {
     }
 }
 
-/// The node stands still for a minute just before it looks for requests. By a reading from before, a lease would last.
+/// The node pauses for a minute just before it polls for requests. A clock reading from before the
+/// pause would make an expired lease look valid.
 #[test]
 fn r7_the_clock_is_read_after_a_read_came_in() {
     let at = |now| ClockReadings { now, local: now, wall: LogClock::default() };

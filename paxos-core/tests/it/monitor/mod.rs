@@ -9,8 +9,8 @@ mod members;
 mod snapshots;
 
 use paxos_core::sim::monitor::{
-    Acceptor, Ballot, Entry, Event, Invariant, Kind, Incarnation, Membership, Message, Monitor, Quorums,
-    Recovered, Report, Rule, Snapshot, Value, Verdict,
+    Acceptor, Ballot, Entry, Event, Incarnation, Invariant, Kind, Membership, Message, Monitor,
+    Quorums, Recovered, Report, Rule, Snapshot, Value, Verdict,
 };
 
 type Step = Event<'static>;

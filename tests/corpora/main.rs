@@ -1,8 +1,7 @@
-//! The committed corpora of the fuzz targets, run without a fuzzer on any toolchain.
+//! Replays the fuzz corpora without a fuzzer, on any toolchain.
 //!
-//! A finding of the fuzzer is pinned by putting its input into fuzz/corpus under a name that tells
-//! its story. To run some alone: `CORPUS=<target>/<file> cargo test --test corpora`, or
-//! the beginning of such a name.
+//! To pin a fuzzer finding, add its input to fuzz/corpus under a descriptive name. To run a subset,
+//! use `CORPUS=<target>/<file> cargo test --test corpora`; a prefix also works.
 
 #[path = "../../examples/kv/limits.rs"]
 #[allow(dead_code, reason = "only the parser is fuzzed")]

@@ -1,4 +1,4 @@
-//! Every input of every corpus, as it is and with a few changes.
+//! Runs every corpus input, both unchanged and with a few mutations.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,14 +9,14 @@ use paxos_core::sim::Rng;
 
 use crate::targets::{self, Target};
 
-/// Corpora are for reading: what is found twice is kept once.
+/// Keeps each corpus small enough to review.
 const CORPUS_BYTES_MAX: u64 = 24 << 10;
 
 pub(crate) fn fuzz_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz")
 }
 
-/// The inputs of a target with their names, in order.
+/// Returns a target's inputs, sorted by name.
 pub(crate) fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
     let dir = fuzz_dir().join("corpus").join(target);
     names(&dir)
@@ -34,19 +34,18 @@ fn names(dir: &Path) -> BTreeSet<String> {
     entries.map(|entry| name(entry.expect("a directory is read to its end"))).collect()
 }
 
-/// Runs a target, with what it was given in the message of the panic.
+/// Runs a target and includes the input in the panic message on failure.
 fn run(target: Target, name: &str, input: &[u8]) {
     let outcome = catch_unwind(|| target(input));
     let shown = input.escape_ascii();
     assert!(outcome.is_ok(), "{name} fails, for the reason above; its bytes: {shown}");
 }
 
-/// Whether `CORPUS` asks for this input, or for none in particular.
+/// Returns whether `CORPUS` is unset or selects this input.
 fn is_wanted(name: &str) -> bool {
     std::env::var("CORPUS").map_or(true, |wanted| name.starts_with(&wanted))
 }
 
-/// Nothing that was found comes back.
 #[test]
 fn every_input_of_every_corpus_passes() {
     let mut ran = 0;
@@ -58,16 +57,17 @@ fn every_input_of_every_corpus_passes() {
             }
         }
     }
-    assert!(ran > 0, "no input has a name that begins as CORPUS says");
+    assert!(ran > 0, "no input matches CORPUS");
 }
 
-/// What a fuzzer would try first, where there is none.
+/// A cheap substitute for fuzzing.
 #[test]
 fn every_input_with_a_few_changes_passes() {
     for (target_name, target) in targets::ALL {
         let inputs = corpus(target_name);
         let changes = match target_name {
-            // A run of the simulator, or of the log, for each.
+            // These targets run a simulation or a log recovery per input, so they get fewer
+            // mutations.
             "schedule" => 1,
             "log_recovery" => 10,
             _ => 100,
@@ -99,7 +99,7 @@ fn changed(input: &[u8], other: &[u8], rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-/// A target that is not listed in all three places would never run in one of them.
+/// A target missing from any of the three lists would silently not run there.
 #[test]
 fn targets_binaries_and_corpora_are_the_same() {
     let known: BTreeSet<_> = targets::ALL.iter().map(|(name, _)| (*name).to_owned()).collect();
@@ -107,13 +107,13 @@ fn targets_binaries_and_corpora_are_the_same() {
     let binaries = names(&fuzz_dir().join("fuzz_targets"));
     let expected: BTreeSet<_> = known.iter().map(|name| format!("{name}.rs")).collect();
     assert_eq!(binaries, expected, "a binary for each target");
-    let manifest = fs::read_to_string(fuzz_dir().join("Cargo.toml")).expect("it is there");
+    let manifest = fs::read_to_string(fuzz_dir().join("Cargo.toml")).expect("the file exists");
     for name in &known {
         assert!(manifest.contains(&format!("\nname = \"{name}\"\n")), "{name} is a binary");
         let path = fuzz_dir().join("fuzz_targets").join(format!("{name}.rs"));
-        let text = fs::read_to_string(path).expect("it is there");
+        let text = fs::read_to_string(path).expect("the file exists");
         assert!(text.contains(&format!("run(\"{name}\", data)")), "{name} runs its target");
-        assert!(targets::named(name).is_some(), "and finds it");
+        assert!(targets::named(name).is_some(), "the target can be found by name");
     }
 }
 

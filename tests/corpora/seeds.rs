@@ -1,7 +1,7 @@
-//! The inputs that fuzzing begins with: one of each kind of thing that a target reads.
+//! The initial fuzzing inputs: one of each kind that a target parses.
 //!
-//! `CORPUS_WRITE=1 cargo test --test corpora seeds` writes them to fuzz/corpus, each under a name
-//! that begins with `seed-`, after a format has changed.
+//! After a format change, `CORPUS_WRITE=1 cargo test --test corpora seeds` rewrites the `seed-*`
+//! files in fuzz/corpus.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,7 +18,7 @@ use crate::replay::{corpus, fuzz_dir};
 use crate::resp::Parser;
 use crate::targets;
 
-/// The protocol's messages and values, from the file that pins their bytes.
+/// Returns the protocol's messages and values from the golden file.
 fn core_codec() -> Seeds {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("paxos-core/tests/golden/codec.txt");
     let text = fs::read_to_string(path).expect("the golden file is there");
@@ -63,7 +63,7 @@ fn log_recovery() -> Seeds {
         ("zeroed", &[0, 2, 0, 17, 0, 3, 0, 4]),
         ("misdirected", &[0, 1, 0, 17, 0, 4, 2, 9, 0, 0]),
         ("removed", &[1, 0, 0, 0, 0, 5]),
-        // A record's length, and a whole header, with good checksums.
+        // A forged record length and a forged header, both with valid checksums.
         ("forged", &[4, 1, 1, 4, 16, 0, 4, 0xff, 0xff, 0xff, 0xff]),
         ("nothing-but", b"\x06\x01PAXOSWAL\x01\0\x02\0\x02\0\0\0"),
     ];
@@ -71,7 +71,7 @@ fn log_recovery() -> Seeds {
 }
 
 fn schedule() -> Seeds {
-    // The cluster, and then for each fault: when, which, and its parts.
+    // The cluster, then each fault's time, kind and parameters.
     let inputs: [(&str, &[u8]); 6] = [
         ("calm", &[7, 0]),
         ("crashes", &[1, 0, 90, 0, 0, 7, 40, 1, 5, 60, 0, 2, 1, 8]),
@@ -124,7 +124,7 @@ fn the_seeds_are_in_the_corpora() {
     }
 }
 
-/// A corpus of refused inputs would exercise the first check alone.
+/// A corpus of only invalid inputs would exercise just the first validation check.
 #[test]
 fn the_corpora_hold_one_of_each_kind() {
     let kinds: BTreeSet<_> = corpus("core_codec")

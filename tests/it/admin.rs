@@ -1,4 +1,4 @@
-//! The admin endpoint: what it answers, whom it lets in, and what it bears.
+//! Tests of the admin endpoint's replies, access control and limits.
 
 #![allow(
     clippy::wildcard_enum_match_arm,
@@ -22,7 +22,7 @@ use tokio::net::UnixStream;
 
 use crate::support::{Cluster, config, id, mark, soon};
 
-/// Patient elections: nobody takes over but who is asked to, on any machine.
+/// Returns a config with long election timeouts, so that leadership only changes on request.
 fn patient() -> Config {
     Config {
         election_timeout: Duration::from_secs(2),
@@ -64,7 +64,7 @@ impl Endpoints {
     }
 }
 
-/// The other end of an endpoint.
+/// A client connection to an endpoint.
 struct Operator(BufReader<UnixStream>);
 
 impl Operator {
@@ -76,7 +76,7 @@ impl Operator {
         self.0.write_all(bytes).await.unwrap();
     }
 
-    /// The next line; empty at the end.
+    /// Reads the next line, which is empty at end of stream.
     async fn line(&mut self) -> String {
         let mut line = String::new();
         soon("a line", self.0.read_line(&mut line)).await.unwrap();
@@ -128,7 +128,7 @@ async fn status_and_members_say_what_the_node_says() {
         assert_eq!(report.voters, (0..3).map(id).collect::<Vec<_>>());
         assert_eq!((report.observers, report.stopped), (vec![], None));
     }
-    // The state machine's own progress, not that of the last heartbeat.
+    // This is the state machine's current progress, not that of the last heartbeat.
     assert_eq!(
         endpoints.status(leader).await.applied,
         cluster.node(leader).status().replica.applied
@@ -154,7 +154,7 @@ async fn one_connection_asks_many_times_and_is_answered_in_order() {
     let requests = [Request::Members, Request::Status, Request::Metrics];
     let lines: String = requests.iter().map(Request::to_line).collect();
     operator.say(lines.as_bytes()).await;
-    // Whoever says no more is answered all the same.
+    // A client that has closed its write half still gets its replies.
     operator.0.shutdown().await.unwrap();
     assert!(matches!(operator.answer().await, Answer::Members(_)));
     assert!(matches!(operator.answer().await, Answer::Status(_)));
@@ -162,7 +162,7 @@ async fn one_connection_asks_many_times_and_is_answered_in_order() {
     assert_eq!(operator.line().await, "");
 }
 
-/// What Prometheus asks of a text, and this library of its names.
+/// Checks the Prometheus text format and this library's metric naming rules.
 fn check_exposition(text: &str) {
     let mut described: Vec<(String, String)> = Vec::new();
     let mut values = 0;
@@ -268,7 +268,7 @@ async fn connections_are_bounded_and_one_that_ends_makes_room() {
     let serving = cluster.node(0).serve_admin(options).await.unwrap();
     let mut first = Operator::connect(serving.path()).await;
     let mut second = Operator::connect(serving.path()).await;
-    // Answered, so that both are known to have a place.
+    // The replies prove that both connections were admitted.
     assert!(matches!(first.ask(Request::Status).await, Answer::Status(_)));
     assert!(matches!(second.ask(Request::Watch).await, Answer::Leadership(_)));
     let mut third = Operator::connect(serving.path()).await;
@@ -296,16 +296,16 @@ async fn the_silent_and_those_who_do_not_listen_are_closed() {
         ..AdminOptions::socket(scratch.path().join("s"))
     };
     let serving = cluster.node(0).serve_admin(options).await.unwrap();
-    // Whoever watches has nothing to say, and is not taken for silent.
+    // A watcher sends nothing but is exempt from the idle timeout.
     let mut watch = Operator::connect(serving.path()).await;
     assert!(matches!(watch.ask(Request::Watch).await, Answer::Leadership(_)));
-    // Half a line is no request, and does not make up for silence.
+    // A partial line does not reset the idle timeout.
     let mut silent = Operator::connect(serving.path()).await;
     silent.say(b"{\"v\":1,").await;
     let fault = silent.fault().await;
     assert_eq!(fault.code, FaultCode::Idle, "{fault}");
     assert_eq!(silent.line().await, "");
-    // One that asks and never listens: the answers fill the socket, and it is closed.
+    // A client that never reads is disconnected once the replies fill its socket.
     let mut deaf = Operator::connect(serving.path()).await;
     let line = Request::Metrics.to_line();
     let cut = soon("the end of a connection", async {
@@ -318,7 +318,7 @@ async fn the_silent_and_those_who_do_not_listen_are_closed() {
     assert_eq!(cut.await.kind(), io::ErrorKind::BrokenPipe);
     let still = watch.0.get_ref().try_read(&mut [0; 1]).unwrap_err();
     assert_eq!(still.kind(), io::ErrorKind::WouldBlock);
-    // The node has served its clients meanwhile.
+    // The node still serves its clients.
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(1));
 }
 
@@ -342,7 +342,7 @@ async fn a_leader_makes_way_for_the_one_asked_for_or_for_the_best() {
     assert_eq!((leads, ballot.leader()), (id(next), id(next)));
     assert!(took < Duration::from_secs(30), "{took:?}");
     assert_eq!(cluster.leader().await, next);
-    // Nobody is named: one of the others leads.
+    // Without a target, the leader picks one.
     let Answer::Transferred(report) = endpoints.ask(next, Request::Transfer { to: None }).await
     else {
         panic!("nobody took over");
@@ -360,7 +360,7 @@ async fn a_status_says_how_old_it_is() {
     let wait = async |holds: fn(&StatusReport) -> bool| {
         soon("a status", async { while !holds(&endpoints.status(0).await) {} }).await;
     };
-    // A task that runs writes it down again and again; one that has ended does not.
+    // A running driver keeps refreshing the status; a stopped one does not.
     wait(|report| report.uptime.as_millis() > 1000 && report.age.as_millis() < 500).await;
     cluster.nodes[0].take().unwrap().shutdown().await;
     wait(|report| report.age.as_millis() > 1000).await;
@@ -374,7 +374,7 @@ async fn who_has_no_other_voter_makes_way_for_none() {
     let endpoints = Endpoints::open(&cluster).await;
     let reason = failed(endpoints.ask(0, Request::Transfer { to: None }).await);
     assert_eq!(reason, "no other voter is connected and sufficiently caught up to take over");
-    // And leads on.
+    // The node is still the leader.
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(1));
 }
 
@@ -394,7 +394,7 @@ async fn a_watch_tells_of_each_change_and_of_the_end() {
     let Answer::Transferred(done) = answer else {
         panic!("{answer:?}");
     };
-    // In between it may have known of nobody.
+    // The node may report an unknown leader in between.
     loop {
         match watch.answer().await {
             Answer::Leadership(report) if report.leader.is_none() => {}
@@ -416,7 +416,7 @@ async fn a_watch_tells_of_each_change_and_of_the_end() {
     };
     assert_eq!((fault.code, &*fault.reason), (FaultCode::Stopped, "the node was shut down"));
     assert_eq!(watch.line().await, "");
-    // The endpoint outlives the node, and says why it is no more.
+    // The endpoint outlives the node and reports why it stopped.
     let report = endpoints.status(leader).await;
     assert_eq!(report.stopped.as_deref(), Some("the node was shut down"));
     let Answer::Error(fault) = endpoints.ask(leader, Request::Transfer { to: None }).await else {
@@ -435,7 +435,7 @@ async fn the_socket_is_its_owners_alone_and_goes_with_the_endpoint() {
     let file = fs::symlink_metadata(&path).unwrap();
     assert!(file.file_type().is_socket());
     assert_eq!(file.permissions().mode() & 0o777, 0o600);
-    // What it was made in is gone.
+    // The temporary directory in which the socket was created is gone.
     assert_eq!(fs::read_dir(endpoints.scratch.path()).unwrap().count(), 1);
     let Endpoints { scratch, serving } = endpoints;
     drop(serving);
@@ -450,7 +450,7 @@ async fn only_a_socket_that_nobody_listens_on_is_replaced() {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("s");
     let open = || cluster.node(0).serve_admin(AdminOptions::socket(&path));
-    // One that a killed process left.
+    // A stale socket left by a killed process.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     let serving = open().await.unwrap();
     assert!(matches!(open().await, Err(AdminError::InUse { .. })));
@@ -458,7 +458,7 @@ async fn only_a_socket_that_nobody_listens_on_is_replaced() {
         Operator::connect(serving.path()).await.ask(Request::Members).await,
         Answer::Members(_)
     ));
-    // Another's file under the same name is not removed at the end.
+    // Closing the endpoint does not remove a different file at the same path.
     fs::remove_file(&path).unwrap();
     fs::write(&path, "kept").unwrap();
     drop(serving);
@@ -490,7 +490,7 @@ fn the_document_shows_lines_that_are_understood() {
     let answers = text.lines().filter_map(|line| line.strip_prefix("< "));
     for line in answers {
         let answer = Answer::from_line(line.as_bytes()).expect(line);
-        // Nothing is missing, and nothing has another name.
+        // The round trip shows that no field is missing or renamed.
         assert_eq!(answer.to_line().trim_end(), line);
     }
     for code in [
@@ -549,7 +549,8 @@ async fn a_node_is_told_to_make_snapshots_to_trim_and_to_write_a_backup() {
     assert!(failed(endpoints.ask(0, export(&nowhere)).await).contains("cannot create"));
 }
 
-/// Asks the leader for a change until it is made: the one before may not be over, and leaders change.
+/// Retries a membership change until it succeeds. The previous change may still be in progress, and
+/// the leader may change.
 async fn change(cluster: &Cluster, endpoints: &Endpoints, change: &ChangeRequest) -> ChangeReport {
     soon("a change", async {
         loop {
@@ -587,7 +588,7 @@ async fn quorums_and_the_whole_membership_are_set_in_one_step_each() {
     let report = members(cluster.leader().await).await;
     assert_eq!(report.quorums.text, "of 4 voters 3 elect, and 2 store");
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(1));
-    // Two of the voters observe from here on, and the rule has to fit the others.
+    // Two voters become observers, and the quorum rule must fit the remaining ones.
     let ids = |ids: [usize; 2]| ids.map(id).to_vec();
     let quorums = Some("weights:1=2,2=1".parse().unwrap());
     let set = ChangeRequest::Set { voters: ids([0, 1]), observers: ids([2, 3]), quorums };
@@ -597,7 +598,7 @@ async fn quorums_and_the_whole_membership_are_set_in_one_step_each() {
     assert_eq!(report.quorums.text, "weight 2 elects, and 2 stores (replica 1: 2, replica 2: 1)");
     assert_eq!(report.observers.len(), 2);
     assert_eq!(mark(&cluster.node(3).client(), 1).await, Ok(2));
-    // What names the voters one by one does not outlive them by itself.
+    // A rule that names individual voters must be replaced explicitly when they change.
     let set = |voters, quorums| ChangeRequest::Set { voters, observers: vec![], quorums };
     let leader = cluster.leader().await;
     let refused = endpoints.ask(leader, Request::Change(set(ids([0, 2]), None))).await;

@@ -1,4 +1,4 @@
-//! Streams of applied slots: from memory, from the log, as they come, and to the end of what is kept.
+//! Tests of streams of applied slots, served from memory and from the log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,14 +47,14 @@ async fn a_stream_tells_of_every_slot_in_order_on_every_node() {
             all
         }));
     }
-    // The rest is told as it comes.
+    // Later slots are streamed as they are applied.
     for name in 20..40 {
         assert_eq!(mark(&cluster.node(1).client(), name).await, Ok(1));
     }
     for told in told {
         assert_eq!(soon("all slots", told).await.unwrap(), (0..40).collect::<Vec<_>>());
     }
-    // From the middle on, as a stream of the futures crate.
+    // Start in the middle, using the `futures::Stream` adapter.
     let applied = cluster.node(0).status().replica.applied;
     let stream = cluster.node(0).applied_from(applied.previous()).into_stream();
     let slots: Vec<_> = soon("two slots", stream.take(2).collect::<Vec<_>>()).await;
@@ -92,7 +92,7 @@ async fn a_stream_waits_is_cancel_safe_and_ends_with_its_node() {
         assert!(poll!(&mut waits).is_pending(), "it is not applied yet");
     }
     assert_eq!(mark(&client, 2).await, Ok(1));
-    // What was asked for and not waited for is not lost.
+    // Cancelling `next` does not lose a slot.
     until("the slot to be applied", || cluster.node(0).status().replica.applied >= next).await;
     let asked = poll!(Box::pin(stream.next()));
     let slot = match asked {
@@ -102,11 +102,11 @@ async fn a_stream_waits_is_cancel_safe_and_ends_with_its_node() {
     assert_eq!(slot.unwrap().slot(), next);
     let node = cluster.nodes[0].take().unwrap();
     let waits = tokio::spawn(async move { stream.next().await });
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     assert_eq!(soon("the end of the stream", waits).await.unwrap(), Err(StreamEnd::Stopped));
 }
 
-/// What is known of a snapshot whose files are lost.
+/// Returns metadata for a snapshot whose files do not exist.
 fn lost_snapshot(slot: Slot) -> SnapshotMeta {
     let membership = Membership::voters_only([id(0)]).unwrap();
     SnapshotMeta {
@@ -119,7 +119,7 @@ fn lost_snapshot(slot: Slot) -> SnapshotMeta {
     }
 }
 
-/// A log of ten commands, of which the first are trimmed, and what a state machine made of all.
+/// Returns a log of ten commands trimmed through `through`, and the state after all ten.
 fn trimmed_log(through: Slot) -> (MemoryStorage, Arc<Kept>) {
     let kept = Arc::new(Kept::default());
     let disk = storage(0, 1);
@@ -157,7 +157,7 @@ fn trimmed_log(through: Slot) -> (MemoryStorage, Arc<Kept>) {
                 replica.handle_timeout(now);
             }
             Output::Send { .. } | Output::Load { .. } => {
-                panic!("it is alone, and all is in memory")
+                panic!("unexpected output from a single in-memory replica")
             }
             Output::ReadsReady { .. }
             | Output::ReadsLost { .. }
@@ -169,8 +169,8 @@ fn trimmed_log(through: Slot) -> (MemoryStorage, Arc<Kept>) {
     }
 }
 
-/// r33: what sessions had applied stood in a snapshot, and its files are lost: that the state machine
-/// has a state of its own does not help.
+/// r33: the session table was lost with the snapshot files, so even a persistent state machine
+/// cannot start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
     let (disk, kept) = trimmed_log(Slot::new(4));
@@ -186,7 +186,7 @@ async fn r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
     assert!(error.contains("begins after slot 4") && error.contains("snapshot files"), "{error}");
 }
 
-/// Reads what it wrote until it is told to stop.
+/// A codec that can be told to fail decoding.
 #[derive(Debug, Default)]
 struct Moody(Arc<AtomicU64>);
 
@@ -218,6 +218,6 @@ async fn a_stream_says_which_slot_it_cannot_read() {
     let slot = node.client().execute_at(Op::Mark(1)).await.unwrap().slot;
     mood.store(1, Ordering::SeqCst);
     let what = "not today".to_owned();
-    let end = soon("an end", node.applied_from(slot).next()).await;
+    let end = soon("an outcome", node.applied_from(slot).next()).await;
     assert_eq!(end, Err(StreamEnd::Undecodable { slot, what }));
 }

@@ -1,4 +1,4 @@
-//! Backups of nodes, and clusters that begin with them: protocol.md §17, with state machines.
+//! Tests of backups and of bootstrapping clusters from them (protocol.md §17).
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::support::{Cluster, Marks, Op, config, id, mark, marked, soon, until};
 
 const NEW: ClusterId = ClusterId::new(8);
 
-/// Snapshots on demand alone, and no trim without being told.
+/// Returns options that disable automatic snapshots and trimming.
 fn on_demand() -> NodeOptions {
     NodeOptions { snapshot_slots: u64::MAX, trim_tail_slots: u64::MAX, ..NodeOptions::default() }
 }
@@ -34,7 +34,7 @@ fn format(cluster: ClusterId, place: usize, replicas: usize) -> Format {
     }
 }
 
-/// A cluster in memory that begins with a backup.
+/// Bootstraps an in-memory cluster from `backup`.
 async fn begun_with(backup: &Backup, replicas: usize) -> Cluster {
     let mut cluster = Cluster {
         network: paxos::MemoryNetwork::new(),
@@ -57,7 +57,7 @@ async fn begun_with(backup: &Backup, replicas: usize) -> Cluster {
     cluster
 }
 
-/// A node of its own on a directory.
+/// Starts a single node on `dir`.
 async fn node_on(dir: &Path, format: &Format) -> Node<Marks> {
     let network = paxos::MemoryNetwork::new();
     Node::builder()
@@ -107,12 +107,12 @@ async fn a_cluster_begins_with_the_backup_of_another_that_ran() {
     soon("a session", client.open_session(SessionId::new(77), ttl)).await.unwrap();
     assert_eq!(attempt(&client, 1).await, Ok(1));
     let info = soon("a backup", old.node(0).export(&file)).await.unwrap();
-    let made = soon("the same", old.node(0).snapshot()).await.unwrap();
+    let made = soon("the same snapshot", old.node(0).snapshot()).await.unwrap();
     assert_eq!((info.snapshot, info.last, info.values), (Some(made), made.slot, 0));
     assert_eq!((info.origin.source, info.origin.replica), (BackupSource::Running, id(0)));
     let again = soon("an error", old.node(0).export(&file)).await;
     assert!(matches!(again, Err(BackupError::Exists { .. })), "{again:?}");
-    // What comes later is not in it.
+    // Later commands are not in the backup.
     assert_eq!(mark(&client, 0).await, Ok(2));
 
     let backup = Backup::open(&file).unwrap();
@@ -124,12 +124,12 @@ async fn a_cluster_begins_with_the_backup_of_another_that_ran() {
         for (name, count) in [(0, 1), (29, 1), (30, 0), (500, 1)] {
             assert_eq!(marked(&client, name).await, count);
         }
-        // Whoever comes with a session of the old cluster is told so, and nothing is applied.
+        // A request in a session of the old cluster is rejected and not applied.
         let refused = Err(ClientError::Rejected(Rejection::SessionUnknown));
         assert_eq!(attempt(&client, 1).await, refused);
         assert_eq!(attempt(&client, 2).await, refused);
         assert_eq!(marked(&client, 500).await, 1);
-        // Slots go on above the snapshot's.
+        // Slots continue above the snapshot's.
         let applied = soon("a slot", client.execute_at(Op::Mark(0))).await.unwrap();
         assert!(applied.slot > made.slot && applied.reply == 2, "{applied:?}");
         for place in 0..replicas {
@@ -137,10 +137,10 @@ async fn a_cluster_begins_with_the_backup_of_another_that_ran() {
             until("a follower", || node.status().replica.applied >= applied.slot).await;
             assert_eq!(marked(&node.client(), 0).await, 2);
         }
-        // And so does a member that starts again.
+        // A restarted member has the state too.
         let mut new = new;
         let node = new.nodes[replicas - 1].take().unwrap();
-        soon("the end", node.shutdown()).await;
+        soon("the node to stop", node.shutdown()).await;
         new.start_node(replicas - 1, Marks::default()).await;
         assert_eq!(marked(&new.node(replicas - 1).client(), 29).await, 1);
     }
@@ -163,7 +163,7 @@ async fn a_storage_that_was_used_or_is_called_the_same_does_not_begin_with_a_bac
     assert!(matches!(error, BackupError::Founding(_)), "{error}");
 }
 
-/// What a stopped directory gives: the snapshot in it, and all that is committed after it.
+/// A backup of a stopped directory holds its snapshot and every later committed slot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_begins_with_the_backup_of_a_stopped_directory() {
     for snapshot in [false, true] {
@@ -186,10 +186,10 @@ async fn a_cluster_begins_with_the_backup_of_a_stopped_directory() {
         assert_eq!(attempt(&client, 1).await, Ok(1));
         let made = if snapshot { Some(soon("one", node.snapshot()).await.unwrap()) } else { None };
         if let Some(made) = made {
-            // The log before it is gone.
+            // Trim the log up to the snapshot.
             assert_eq!(soon("a trim", node.trim(None)).await, Ok(made.slot));
         }
-        // In the session, behind the snapshot: applied once more, as the log of the new cluster.
+        // A session request after the snapshot, which the new cluster replays from its log.
         assert_eq!(attempt(&client, 2).await, Ok(2));
         for name in 5..15 {
             assert_eq!(mark(&client, name).await, Ok(1 + u64::from(name < 10)));
@@ -197,7 +197,7 @@ async fn a_cluster_begins_with_the_backup_of_a_stopped_directory() {
         let running = backup::export_stopped(&dir, &file);
         let locked = matches!(running, Err(BackupError::Storage(StorageError::AlreadyOpen { .. })));
         assert!(locked, "{running:?}");
-        soon("the end", node.shutdown()).await;
+        soon("the node to stop", node.shutdown()).await;
         let info = backup::export_stopped(&dir, &file).unwrap();
         assert_eq!((info.snapshot, info.origin.source), (made, BackupSource::Stopped));
         assert!(info.values >= 11, "{info:?}");
@@ -220,7 +220,7 @@ async fn a_log_is_trimmed_on_order_as_far_as_a_snapshot_reaches() {
     let cluster = Cluster::with(3, on_demand()).await;
     let node = cluster.node(0);
     let trim = async |through: Option<u64>| soon("a trim", node.trim(through.map(Slot::new))).await;
-    assert_eq!(trim(None).await, Ok(Slot::ZERO), "there is nothing that could be");
+    assert_eq!(trim(None).await, Ok(Slot::ZERO), "nothing can be trimmed yet");
     let refused = TrimLogError::NotIncluded { asked: Slot::new(1), snapshot: Slot::ZERO };
     assert_eq!(
         refused.to_string(),
@@ -236,16 +236,16 @@ async fn a_log_is_trimmed_on_order_as_far_as_a_snapshot_reaches() {
     let refused = TrimLogError::NotIncluded { asked: beyond, snapshot: made.slot };
     assert_eq!(trim(Some(beyond.number())).await, Err(refused));
     assert_eq!(trim(Some(5)).await, Ok(Slot::new(5)));
-    assert_eq!(trim(Some(3)).await, Ok(Slot::new(5)), "it begins later already");
+    assert_eq!(trim(Some(3)).await, Ok(Slot::new(5)), "the log is already trimmed further");
     assert_eq!(trim(None).await, Ok(made.slot));
-    until("the news", || node.status().replica.trimmed == made.slot).await;
+    until("the status update", || node.status().replica.trimmed == made.slot).await;
     assert_eq!(marked(&node.client(), 0).await, 2);
 }
 
-/// The whole of a disaster, but for processes: three directories, of which one is left.
+/// A disaster recovery fixture: three data directories, of which one survives.
 struct Lost {
     scratch: TempDir,
-    /// Marked by somebody who was answered.
+    /// Number of acknowledged marks.
     answered: u64,
 }
 
@@ -254,7 +254,7 @@ impl Lost {
         self.scratch.path().join("1")
     }
 
-    /// Names in the directory of them all.
+    /// Lists the parent of the data directories.
     fn names(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.scratch.path()).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned());
@@ -285,13 +285,13 @@ impl Lost {
                 soon("a snapshot", nodes[0].snapshot()).await.unwrap();
             }
         }
-        // The survivor has them all: it is the last that is missed.
+        // Wait until the survivor has applied everything.
         let last = nodes[1].status().replica.applied;
         until("the survivor", || nodes[0].status().replica.applied >= last).await;
         for node in nodes.into_iter().rev() {
             drop(node);
         }
-        // Their storages end a moment after them.
+        // The storages close shortly after their nodes.
         for place in 1..=3 {
             let dir = scratch.path().join(place.to_string());
             let free = || paxos::storage::inspect::Inspection::open(&dir).is_ok();
@@ -300,7 +300,8 @@ impl Lost {
         Self { scratch, answered }
     }
 
-    /// Starts what was recovered, and looks for all that was answered; and for the mark of each check before.
+    /// Starts the recovered node and checks that it has every acknowledged mark, plus one per
+    /// earlier check.
     async fn check(&self, recovery: &Recovery, before: u64) {
         let format = format(recovery.cluster, 0, 1);
         assert_ne!(recovery.cluster, ClusterId::new(7));
@@ -310,7 +311,7 @@ impl Lost {
             assert_eq!(marked(&client, name).await, 1);
         }
         assert_eq!(mark(&client, 0).await, Ok(2 + before));
-        soon("the end", node.shutdown()).await;
+        soon("the node to stop", node.shutdown()).await;
     }
 }
 
@@ -336,21 +337,21 @@ async fn what_a_survivor_has_is_brought_back_under_another_name() {
     assert_eq!(founded.snapshot, facts.snapshot);
     lost.check(&recovery, 0).await;
 
-    // The old directory is as it was, and of the old cluster; the new one is not a member of that.
+    // The old directory is unchanged and belongs to the old cluster; the new directory does not.
     let old = format(ClusterId::new(7), 0, 3);
     drop(Wal::open(lost.scratch.path().join(aside), &old, small()).unwrap());
     let error = Wal::open(lost.home(), &old, small()).unwrap_err().to_string();
     assert!(error.contains("belongs to cluster") && error.contains("expected cluster"), "{error}");
-    // It could be done to the new one again, and then its old directory would be in nobody's way.
+    // Recovering again works and does not collide with the directory set aside earlier.
     let second = backup::survey(lost.home()).unwrap().recover(small()).unwrap();
     assert_ne!(second.cluster, recovery.cluster);
     lost.check(&second, 1).await;
 }
 
-/// Killed between any two of its steps, it leaves what is run again to its end.
+/// A recovery killed between any two steps can be run again to completion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_that_was_cut_short_is_run_again() {
-    // While the new directory was being made.
+    // Killed while creating the new directory.
     let lost = Lost::new().await;
     let recovering = lost.scratch.path().join("1.recovering");
     std::fs::create_dir_all(recovering.join("wal")).unwrap();
@@ -360,7 +361,7 @@ async fn a_recovery_that_was_cut_short_is_run_again() {
     assert!(!recovering.exists());
     lost.check(&recovery, 0).await;
 
-    // After the old directory gave its name up, and before the new one had it.
+    // Killed after moving the old directory aside, before renaming the new one.
     let done = lost.home();
     std::fs::rename(&done, &recovering).unwrap();
     let unfinished = backup::survey(&done);
@@ -371,7 +372,7 @@ async fn a_recovery_that_was_cut_short_is_run_again() {
     assert!(done.exists() && !recovering.exists());
     assert_eq!(Recovery::resume(&done).unwrap(), None);
 
-    // While it is used, nothing is done to it; nor is anything written over.
+    // Recovery refuses a directory that is in use and never overwrites anything.
     let node = node_on(&done, &format(recovery.cluster, 0, 1)).await;
     let used = backup::survey(&done);
     let locked = matches!(
@@ -379,7 +380,7 @@ async fn a_recovery_that_was_cut_short_is_run_again() {
         Err(RecoveryError::Backup(BackupError::Storage(StorageError::AlreadyOpen { .. })))
     );
     assert!(locked, "{used:?}");
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     let taken = format!("1.of-cluster-{}", recovery.cluster);
     std::fs::create_dir(lost.scratch.path().join(taken)).unwrap();
     let refused = backup::survey(&done).unwrap().recover(small());
@@ -387,7 +388,8 @@ async fn a_recovery_that_was_cut_short_is_run_again() {
     assert!(exists, "{refused:?}");
 }
 
-/// A lost vote would become a no-op, and a lost committed value cannot be made up: whoever decides is told.
+/// A lost vote would become a no-op and a lost committed value is unrecoverable, so the operator is
+/// told first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn b6_what_the_disk_of_a_survivor_lost_is_told_first() {
     let lost = Lost::new().await;
@@ -397,9 +399,9 @@ async fn b6_what_the_disk_of_a_survivor_lost_is_told_first() {
     for entry in std::fs::read_dir(lost.home().join("wal")).unwrap() {
         let path = entry.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
-        // The records with its value, as docs/formats/log.md draws them.
+        // Find the records that hold the slot's value (layout in docs/formats/log.md).
         let accepts = |at: &usize| {
-            // Its kind, its group and its slot.
+            // Match the record's kind, group and slot.
             matches!(bytes[at + 8], 2 | 3)
                 && bytes[at + 32..at + 40] == [0; 8]
                 && bytes[at + 40..at + 48] == slot.to_le_bytes()
@@ -416,5 +418,9 @@ async fn b6_what_the_disk_of_a_survivor_lost_is_told_first() {
     assert_eq!(facts.damaged + facts.missing.len() as u64, 1, "{facts:?}");
     assert!(survey.words().contains("its disk lost"), "{}", survey.words());
     let is_missing = !facts.missing.is_empty();
-    assert_eq!(survey.recover(small()).is_err(), is_missing, "nothing is made up");
+    assert_eq!(
+        survey.recover(small()).is_err(),
+        is_missing,
+        "recovery fails if a committed value is lost"
+    );
 }

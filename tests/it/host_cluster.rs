@@ -1,4 +1,4 @@
-//! What works while nothing fails, and across restarts.
+//! Tests of normal operation and clean restarts.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,7 +49,7 @@ async fn many_clients_share_batches_and_each_gets_its_own_reply() {
     }
     let metrics = cluster.node(leader).metrics();
     assert!(metrics.batch_commands.mean() > 4, "{metrics}");
-    until("nobody waiting", || {
+    until("no waiting requests", || {
         (0..3).all(|place| cluster.node(place).metrics().requests_waiting <= 1)
     })
     .await;
@@ -73,7 +73,7 @@ async fn a_restart_with_the_same_storage_continues() {
     }
     for place in 0..3 {
         let node = cluster.nodes[place].take().unwrap();
-        let reason = soon("the end", node.shutdown()).await;
+        let reason = soon("the node to stop", node.shutdown()).await;
         assert!(matches!(reason, StopReason::Shutdown), "{reason}");
     }
     let stopped = Err(ClientError::Rejected(Rejection::Stopped));
@@ -102,7 +102,7 @@ async fn a_state_machine_that_keeps_its_state_is_given_each_slot_once() {
             assert_eq!(marked, Ok(5 * life + count));
         }
         let node = cluster.nodes[0].take().unwrap();
-        soon("the end", node.shutdown()).await;
+        soon("the node to stop", node.shutdown()).await;
     }
     let slots = kept.slots.lock().unwrap().clone();
     assert!(slots.is_sorted_by(|a, b| a < b), "{slots:?}");
@@ -127,7 +127,7 @@ async fn shutdown_finishes_what_was_asked_for() {
     }
     assert!(!all.is_empty(), "all were answered before the shutdown");
     let node = cluster.nodes[1].take().unwrap();
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     for asked in all {
         assert_eq!(soon("a reply", asked).await, Ok(1));
     }
@@ -158,7 +158,7 @@ async fn too_many_requests_are_refused_and_too_late_ones_are_certain() {
         assert_eq!(answer, Err(ClientError::Rejected(Rejection::NoLeader)));
     }
     assert_eq!(alone.metrics().requests_busy, 1);
-    // The places are free again.
+    // The expired requests no longer count against the limit.
     let answer = soon("an answer", client.execute(Op::Mark(9))).await;
     assert_eq!(answer, Err(ClientError::Rejected(Rejection::NoLeader)));
 }
@@ -177,7 +177,7 @@ async fn a_command_beyond_a_batch_is_refused_and_one_at_the_bound_is_not() {
         let client = cluster.node(place).client();
         let single = client.execute_with(Delivery::AtMostOnce, Op::Weight(vec![1; len]));
         assert_eq!(soon("a reply", single).await.unwrap().reply, len as u64);
-        // In a session it bears its name and number.
+        // A command in a session also carries the session id and request number.
         let refused = soon("an answer", client.execute(Op::Weight(vec![1; len - 23]))).await;
         assert!(matches!(refused, Err(ClientError::Rejected(Rejection::TooLarge { .. }))));
         let answer = soon("a reply", client.execute(Op::Weight(vec![1; len - 24]))).await;
@@ -185,8 +185,8 @@ async fn a_command_beyond_a_batch_is_refused_and_one_at_the_bound_is_not() {
     }
 }
 
-/// A leader whose bound for waiting commands of peers was below one frame refused every frame as
-/// busy, for ever, though nothing waited. Found by the simulator of whole nodes.
+/// A leader whose limit on queued forwarded bytes is below one frame must not reject every frame as
+/// busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frame_above_the_bound_for_waiting_ones_is_taken_when_none_waits() {
     let options = NodeOptions { forwarded_bytes_max: 1, ..NodeOptions::default() };

@@ -1,5 +1,4 @@
-//! What must agree and what must fit: nodes that were formatted differently, and frames that are too
-//! small for the config.
+//! Tests of mismatched memberships, incompatible settings and frame size limits.
 
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -16,7 +15,7 @@ use crate::support::{Cluster, Marks, Op, config, id, mark, soon, storage, until}
 
 const MAJORITY: QuorumRule = QuorumRule::Majority;
 
-/// Three voters, as one of them was told.
+/// Returns a membership of three voters with the given rule and window.
 fn told(rule: QuorumRule, window: u32) -> Membership {
     let voters = (0..3).map(|place| Member::new(id(place))).collect();
     Membership::new(Epoch::FIRST, voters, Vec::new(), rule, window).unwrap()
@@ -34,13 +33,13 @@ async fn start(network: &MemoryNetwork, place: usize, membership: Membership) ->
         .unwrap()
 }
 
-/// Whom the node names, and why.
+/// Returns the peers that the node reports as disagreeing, with the reasons.
 fn named(node: &Node<Marks>) -> Vec<(ReplicaId, Disagreement)> {
     node.status().replica.disagreeing
 }
 
-/// The third was formatted with write quorums of one: by its own rule it could choose what the others
-/// never hear of. They serve without it, it serves nobody, and all say why.
+/// The third node is formatted with a write quorum of one, so it could choose values that the
+/// others never learn. The others serve without it, it serves no one, and all report why.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_formatted_differently_is_left_alone_and_named() {
     let network = MemoryNetwork::new();
@@ -60,10 +59,10 @@ async fn a_node_that_was_formatted_differently_is_left_alone_and_named() {
     let alone = three.client().with_timeout(Duration::from_millis(500));
     let refused = soon("a refusal", alone.execute(Op::Mark(1))).await;
     assert_eq!(refused, Err(ClientError::Rejected(Rejection::NoLeader)));
-    assert_eq!(three.status().replica.applied.number(), 0, "nor was it told what is chosen");
+    assert_eq!(three.status().replica.applied.number(), 0, "it learned no chosen value");
 }
 
-/// Three that were told three windows: each finds a quorum that disagrees, and nobody leads.
+/// Each node is formatted with a different window, so no quorum agrees.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn where_no_quorum_agrees_nobody_leads() {
     let network = MemoryNetwork::new();
@@ -72,7 +71,7 @@ async fn where_no_quorum_agrees_nobody_leads() {
         nodes.push(start(&network, place, told(MAJORITY, window)).await);
     }
     until("names", || nodes.iter().all(|node| named(node).len() == 2)).await;
-    // Long enough for an election several times over.
+    // Long enough for several elections.
     let begin = Instant::now();
     let long = 4 * (config().election_timeout + config().election_jitter);
     until("nobody to lead for long", || {
@@ -87,13 +86,13 @@ async fn where_no_quorum_agrees_nobody_leads() {
     .await;
 }
 
-/// Another life of the second node, by the configuration of now.
+/// Restarts the second node with the cluster's current config.
 async fn start_again(cluster: &mut Cluster) {
-    soon("the end", cluster.nodes[1].take().unwrap().shutdown()).await;
+    soon("the node to stop", cluster.nodes[1].take().unwrap().shutdown()).await;
     cluster.start_node(1, Marks::default()).await;
 }
 
-/// What differs and hurts is named by the node that it hurts, as long as it does.
+/// The affected node reports a harmful mismatch for as long as it lasts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tunables_that_do_not_go_together_are_named_where_they_hurt() {
     let mut cluster = Cluster::start(2).await;
@@ -105,8 +104,8 @@ async fn tunables_that_do_not_go_together_are_named_where_they_hurt() {
     let usual = core::mem::replace(&mut cluster.config, slow);
     start_again(&mut cluster).await;
     let found = [(id(1), Mismatch::Elections { timeout, interval })];
-    until("its name", || cluster.node(0).status().mismatches == found).await;
-    assert_eq!(cluster.node(1).status().mismatches, [], "it is patient enough");
+    until("the mismatch report", || cluster.node(0).status().mismatches == found).await;
+    assert_eq!(cluster.node(1).status().mismatches, [], "its timeout is long enough");
     let words = found[0].1.to_string();
     assert!(words.contains("heartbeat_interval is 150ms"), "{words}");
     cluster.config = usual;
@@ -114,7 +113,7 @@ async fn tunables_that_do_not_go_together_are_named_where_they_hurt() {
     until("peace", || cluster.node(0).status().mismatches.is_empty()).await;
 }
 
-/// Carries less than it could.
+/// A transport with a reduced frame size limit.
 struct Narrow {
     inner: MemoryTransport,
     frame_bytes_max: usize,
@@ -146,7 +145,7 @@ impl Transport for Narrow {
     }
 }
 
-/// A batch that could never be sent is refused at the start, and not when it is there.
+/// A batch limit that exceeds the frame limit fails at startup, not at the first large batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_config_whose_messages_no_frame_carries_does_not_start() {
     let network = MemoryNetwork::new();
@@ -165,7 +164,7 @@ async fn a_config_whose_messages_no_frame_carries_does_not_start() {
     let small = Config { batch_bytes_max: 4096, page_bytes_max: 4096, ..usual.clone() };
     let node = begin(small, 8192).await.unwrap();
     drop(node);
-    // What the default allows at most fits the transports that are here.
+    // The largest allowed limits fit the bundled transports.
     let most = paxos::core::config::PAGE_BYTES_LIMIT;
     let largest = Config { batch_bytes_max: most, page_bytes_max: most, ..usual };
     assert!(largest.message_bytes_max() <= network.transport(id(0)).frame_bytes_max());

@@ -1,4 +1,4 @@
-//! Storages that wait for a device: the journal's thread, a wedged sync, a full disk.
+//! Tests of the journal thread with stalled, failing and full disks.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -13,7 +13,7 @@ use paxos::{
 
 use crate::support::{Marks, Op, PATIENCE, config, id, mark, marked, soon, storage, until};
 
-/// A storage on a device that a test can wedge, break and fill.
+/// A storage whose device a test can stall, break or fill.
 struct Device {
     inner: MemoryStorage,
     hand: Arc<Hand>,
@@ -24,7 +24,7 @@ struct Hand {
     wedged: Mutex<bool>,
     freed: Condvar,
     full: AtomicBool,
-    /// Values written.
+    /// Number of values written.
     values: AtomicU64,
     broken: AtomicBool,
 }
@@ -47,7 +47,7 @@ impl Storage for Device {
         let writes = batches.iter().flat_map(WriteBatch::writes);
         let values = writes.filter(|w| matches!(w, Write::Accepted { .. } | Write::Chosen { .. }));
         let values = values.count() as u64;
-        // What a node notes between two commands goes through, so that it is a command that meets the error.
+        // Let the node's own bookkeeping writes succeed, so that a command hits the error.
         if values > 0 && self.hand.broken.load(Ordering::SeqCst) {
             return Err(StorageError::Poisoned);
         }
@@ -81,7 +81,7 @@ async fn node(
     builder.start(Marks::default()).await.unwrap()
 }
 
-/// Three nodes, each on a device of its own.
+/// Starts three nodes, each on its own device.
 async fn three() -> (Vec<Arc<Hand>>, Vec<Node<Marks>>) {
     let network = MemoryNetwork::new();
     let hands: Vec<_> = (0..3).map(|_| Arc::new(Hand::default())).collect();
@@ -104,7 +104,7 @@ async fn nothing_is_acknowledged_before_the_sync_returns() {
     let outcome = soon("an answer", hasty.execute(Op::Mark(2))).await;
     assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::Timeout)));
     hand.wedge(false);
-    // What is proposed later is committed later.
+    // Commands commit in proposal order.
     assert_eq!(mark(&client, 3).await, Ok(1));
     assert_eq!(marked(&client, 2).await, 1);
 }
@@ -124,13 +124,13 @@ async fn a_leader_whose_sync_is_wedged_makes_way_and_its_node_still_ends() {
     let other = nodes[(leader + 1) % 3].client();
     assert_eq!(mark(&other, 3).await, Ok(1));
     assert!(nodes[leader].metrics().core.step_downs > 0);
-    // The others may have chosen it, but the wedged node applies only what its own disk holds: its
-    // client is told, long before its time is over, that it may be applied or not.
+    // The others may have chosen the command, but the stalled node applies only what is on its own
+    // disk. Its client gets an unknown outcome long before the timeout.
     let unknown = Err(ClientError::Unknown(Uncertainty::LeaderChanged));
     assert_eq!(soon("an answer", asked).await.unwrap(), unknown);
     let seen = marked(&other, 2).await;
     assert!(seen <= 1, "{seen}");
-    let reason = soon("the end", nodes.remove(leader).shutdown()).await;
+    let reason = soon("the node to stop", nodes.remove(leader).shutdown()).await;
     assert!(matches!(reason, StopReason::Shutdown), "{reason}");
     hands[leader].wedge(false);
 }
@@ -144,7 +144,7 @@ async fn a_sync_that_fails_stops_the_node_and_answers_nobody() {
     hand.broken.store(true, Ordering::SeqCst);
     let outcome = soon("an answer", client.execute(Op::Mark(2))).await;
     assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::Stopped)));
-    let reason = soon("the end", node.stopped()).await;
+    let reason = soon("the node to stop", node.stopped()).await;
     assert!(matches!(reason, StopReason::Storage(_)), "{reason}");
     assert!(reason.to_string().starts_with("storage failed: "));
 }
@@ -157,19 +157,19 @@ async fn a_full_disk_refuses_commands_until_there_is_space() {
     assert_eq!(mark(&client, 1).await, Ok(1));
     hand.full.store(true, Ordering::SeqCst);
     let full = Err(ClientError::Rejected(Rejection::StorageFull));
-    // The write of this one brings the news, unless one of the node's own does before.
+    // This write discovers the full disk, unless one of the node's own writes does first.
     let first = soon("an answer", client.execute(Op::Mark(1))).await;
     assert!(first == Ok(2) || first == full, "{first:?}");
-    until("the news", || node.status().room == Room::Full).await;
+    until("the status update", || node.status().room == Room::Full).await;
     assert_eq!(soon("an answer", client.execute(Op::Mark(1))).await, full);
     hand.full.store(false, Ordering::SeqCst);
     until("space", || node.status().room == Room::Ample).await;
-    // What was refused was not applied.
+    // Rejected commands were not applied.
     assert_eq!(mark(&client, 1).await, Ok(first.unwrap_or(1) + 1));
 }
 
-/// A leader whose disk is full refuses every command for as long as it leads, although the others have
-/// space: it makes way instead, and commands wait for the next leader.
+/// A leader with a full disk would reject every command. It transfers leadership instead, and
+/// commands wait for the next leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_is_full_makes_way_for_one_that_has_space() {
     let (hands, nodes) = three().await;
@@ -177,19 +177,19 @@ async fn a_leader_whose_disk_is_full_makes_way_for_one_that_has_space() {
     let leads = |node: &Node<Marks>| node.watch().borrow().is_leader;
     let leader = nodes.iter().position(leads).unwrap();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    // One of the others is full too, and does not take over.
+    // A follower whose disk is also full must not take over.
     hands[others[0]].full.store(true, Ordering::SeqCst);
     assert_eq!(mark(&nodes[others[1]].client(), 1).await, Ok(2));
-    until("the news", || nodes[others[0]].status().room == Room::Full).await;
+    until("the status update", || nodes[others[0]].status().room == Room::Full).await;
     let client = nodes[others[1]].client();
     hands[leader].full.store(true, Ordering::SeqCst);
-    // The write of this one brings the news. Where one of the node's own does before, it waits for a quorum, or is
-    // refused if the lead is offered to the other full one first.
+    // This write discovers the full disk. If one of the node's own writes does first, the command
+    // waits for a quorum, or is rejected if leadership is first offered to the other full node.
     let asking = client.clone();
     let news = tokio::spawn(async move { mark(&asking, 1).await });
     until("the one with space to lead", || leads(&nodes[others[1]])).await;
-    until("the news of it", || nodes[leader].metrics().core.transfers_done > 0).await;
-    // Two disks are full: nothing is chosen, and nothing is refused either.
+    until("the status update", || nodes[leader].metrics().core.transfers_done > 0).await;
+    // With two full disks, nothing is chosen until one has space again.
     hands[others[0]].full.store(false, Ordering::SeqCst);
     let news = soon("an answer", news).await.unwrap();
     let refused = news == Err(ClientError::Rejected(Rejection::StorageFull));
@@ -199,7 +199,7 @@ async fn a_leader_whose_disk_is_full_makes_way_for_one_that_has_space() {
     assert_eq!(mark(&nodes[others[0]].client(), 1).await, Ok(times + 2));
 }
 
-/// Where nobody has space nobody takes over: the leader stays, and says so to whoever asks.
+/// If every disk is full, the leader stays and rejects commands with the reason.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn where_every_disk_is_full_the_leader_stays_and_refuses() {
     let (hands, nodes) = three().await;
@@ -209,9 +209,9 @@ async fn where_every_disk_is_full_the_leader_stays_and_refuses() {
         hand.full.store(true, Ordering::SeqCst);
     }
     let leader = nodes.iter().position(|node| node.watch().borrow().is_leader).unwrap();
-    // Each write brings the news to one that takes it.
+    // A node discovers that its disk is full when it next writes.
     let _ = soon("an answer", client.execute(Op::Mark(1))).await;
-    until("the news", || nodes[leader].status().room == Room::Full).await;
+    until("the status update", || nodes[leader].status().room == Room::Full).await;
     let full = Err(ClientError::Rejected(Rejection::StorageFull));
     let mut refused = 0;
     soon("refusals", async {
@@ -220,7 +220,7 @@ async fn where_every_disk_is_full_the_leader_stays_and_refuses() {
         }
     })
     .await;
-    // One that has not noticed yet that its disk is full may take over first.
+    // A node that has not yet noticed its full disk may take over first.
     let gave_up = |node: &Node<Marks>| node.metrics().core.transfers_given_up > 0;
     until("one gives up", || nodes.iter().any(gave_up)).await;
     for hand in &hands {
@@ -231,8 +231,7 @@ async fn where_every_disk_is_full_the_leader_stays_and_refuses() {
     assert_eq!(mark(&nodes[leader].client(), 1).await, Ok(times + 1));
 }
 
-/// A follower whose disk was full went on voting until its last reserve was gone, and could not even
-/// be started again.
+/// A follower that kept voting on a full disk would use up its reserve and be unable to restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_whose_disk_is_full_takes_no_values_until_there_is_space() {
     let (hands, nodes) = three().await;
@@ -242,15 +241,16 @@ async fn a_follower_whose_disk_is_full_takes_no_values_until_there_is_space() {
     let (full, client) = ((leader + 1) % 3, nodes[leader].client());
     hands[full].full.store(true, Ordering::SeqCst);
     assert_eq!(mark(&client, 1).await, Ok(2));
-    until("the news", || nodes[full].status().room == Room::Full).await;
+    until("the status update", || nodes[full].status().room == Room::Full).await;
     let before = hands[full].values.load(Ordering::SeqCst);
     for times in 3..=20 {
         assert_eq!(mark(&client, 1).await, Ok(times));
     }
-    // What was handed to the journal before the news is still written: one command was under way at a time.
+    // Writes already queued for the journal still complete. Only one command was in flight at a
+    // time.
     let after = hands[full].values.load(Ordering::SeqCst);
     assert!(after - before <= 2, "{} values of 18", after - before);
-    until("one that it did not take", || nodes[full].metrics().dropped_no_room > 0).await;
+    until("a dropped value", || nodes[full].metrics().dropped_no_room > 0).await;
     hands[full].full.store(false, Ordering::SeqCst);
     let applied = nodes[leader].status().replica.applied;
     until("it has caught up", || nodes[full].status().replica.applied >= applied).await;

@@ -1,4 +1,4 @@
-//! States that differ: who notices, who stops, and who goes on (docs/protocol.md, Equal states).
+//! Tests of state divergence detection (docs/protocol.md, Equal states).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use crate::support::{Cluster, Kept, Marks, config, id, mark, marked, soon, stora
 /// Digests are compared often, so that a test needs few commands.
 const SLOTS: u64 = 4;
 
-/// A cluster, and the strings by which a test leads its machines astray.
+/// Returns a cluster and the handles with which a test makes its machines diverge.
 async fn cluster(replicas: usize) -> (Cluster, Vec<Arc<Kept>>) {
     let mut cluster = Cluster {
         network: MemoryNetwork::new(),
@@ -32,21 +32,21 @@ fn is_stopped(cluster: &Cluster, place: usize) -> bool {
     cluster.node(place).status().stopped.is_some()
 }
 
-/// Marks names through this place until it holds, with a slot for each.
+/// Sends commands through node `place`, one per slot, until `holds` returns `true`.
 async fn mark_until(cluster: &Cluster, place: usize, what: &str, mut holds: impl FnMut() -> bool) {
     let client = cluster.node(place).client();
     for name in 0..2000 {
         if holds() {
             return;
         }
-        // What happens to it matters to nobody: the node may stop meanwhile.
+        // Ignore the outcome: the node may stop meanwhile.
         let _ = mark(&client, name).await;
     }
     until(what, holds).await;
 }
 
-/// Rule H2 among nodes: the one whose state is another stops, with both digests and the slot, and its
-/// clients are refused; the others go on.
+/// H2: the diverged node stops, reports the slot and both digests, and rejects its clients. The
+/// others continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_odd_one_out_stops_and_the_others_go_on() {
     let (cluster, strings) = cluster(3).await;
@@ -58,8 +58,8 @@ async fn the_odd_one_out_stops_and_the_others_go_on() {
     let odd = (leader + 1) % 3;
     let client = cluster.node(odd).client();
     strings[odd].astray.store(true, Ordering::SeqCst);
-    mark_until(&cluster, leader, "the end", || is_stopped(&cluster, odd)).await;
-    let reason = soon("the end", cluster.node(odd).stopped()).await;
+    mark_until(&cluster, leader, "the node to stop", || is_stopped(&cluster, odd)).await;
+    let reason = soon("the node to stop", cluster.node(odd).stopped()).await;
     let StopReason::Diverged { slot, own, others, ref holders } = reason else {
         panic!("stopped for another reason: {reason}");
     };
@@ -77,21 +77,21 @@ async fn the_odd_one_out_stops_and_the_others_go_on() {
     }
 }
 
-/// A leader whose state is another stops like any other, and the rest elects the next one.
+/// A diverged leader stops like any other node, and the rest elect a new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_went_astray_stops_and_another_leads() {
     let (cluster, strings) = cluster(3).await;
     let leader = cluster.leader().await;
     strings[leader].astray.store(true, Ordering::SeqCst);
-    mark_until(&cluster, leader, "the end", || is_stopped(&cluster, leader)).await;
-    let reason = soon("the end", cluster.node(leader).stopped()).await;
+    mark_until(&cluster, leader, "the node to stop", || is_stopped(&cluster, leader)).await;
+    let reason = soon("the node to stop", cluster.node(leader).stopped()).await;
     assert!(matches!(reason, StopReason::Diverged { .. }), "{reason}");
     let others: Vec<_> = (0..3).filter(|place| *place != leader).collect();
     let next = cluster.leader_among(&others).await;
     assert!(mark(&cluster.node(next).client(), 1_000_000).await.is_ok());
 }
 
-/// Rule H3 among nodes: of two, nobody can tell which one is right.
+/// H3: with two nodes, neither can tell which is right.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_that_differ_both_say_so_and_go_on() {
     let (cluster, strings) = cluster(2).await;
@@ -109,7 +109,7 @@ async fn two_that_differ_both_say_so_and_go_on() {
     assert!(mark(&cluster.node(leader).client(), 1_000_000).await.is_ok());
 }
 
-/// One that was away finds the others' digests of the slots that it makes up for.
+/// A node that catches up compares the slots it missed with its peers' digests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_that_is_behind_is_compared_when_it_gets_there() {
     let (cluster, strings) = cluster(3).await;
@@ -124,8 +124,8 @@ async fn one_that_is_behind_is_compared_when_it_gets_there() {
     assert!(cluster.node(leader).status().replica.applied.number() > before.number() + SLOTS * 10);
     strings[odd].astray.store(true, Ordering::SeqCst);
     cluster.network.heal();
-    // Nothing more is asked: what it makes up for is enough.
-    until("the end", || is_stopped(&cluster, odd)).await;
-    let reason = soon("the end", cluster.node(odd).stopped()).await;
+    // No new commands are needed: catching up triggers the comparison.
+    until("the node to stop", || is_stopped(&cluster, odd)).await;
+    let reason = soon("the node to stop", cluster.node(odd).stopped()).await;
     assert!(matches!(reason, StopReason::Diverged { .. }), "{reason}");
 }

@@ -1,4 +1,4 @@
-//! A network that brings an old read point in the place of each new one.
+//! Tests reads over a network that replaces new read index replies with an old one.
 
 use core::task::{Context, Poll};
 use std::sync::{Arc, Mutex};
@@ -9,14 +9,14 @@ use paxos::{Bytes, Config, Incarnation, MemoryTransport, Node, NodeOptions, Repl
 
 use crate::support::{Cluster, Marks, PATIENCE, config, id, mark, marked, until};
 
-/// The second byte of a host's frame that names a read point.
+/// The kind byte (offset 1) of a host frame that carries a read index.
 const POINT: u8 = 5;
 
 #[derive(Default)]
 struct Echo {
-    /// The last read point that came as it was sent.
+    /// The last read index reply delivered unchanged.
     last: Bytes,
-    /// How many more are replaced by it.
+    /// Number of further replies to replace with `last`.
     left: u32,
 }
 
@@ -57,10 +57,10 @@ impl Transport for Echoing {
     }
 }
 
-/// p14: a read that was asked again took the answer of an older round (etcd).
+/// p14: in etcd, a retried read accepted the reply from an older round.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_a_read_waits_for_the_point_that_was_asked_for_it() {
-    // Whoever leads stays, on a busy machine too: a leader asks nobody for a point.
+    // Keep the leader stable on a busy machine: a node that became leader would not ask a peer.
     let patient = Config { election_timeout: Duration::from_secs(2), ..config() };
     let mut cluster = Cluster::tuned(3, patient.clone(), NodeOptions::default()).await;
     cluster.nodes[2].take().unwrap().shutdown().await;
@@ -75,5 +75,5 @@ async fn p14_a_read_waits_for_the_point_that_was_asked_for_it() {
     assert_eq!(mark(&cluster.node(leader).client(), 1).await, Ok(1));
     echo.lock().unwrap().left = 2;
     assert_eq!(marked(&client, 1).await, 1);
-    assert_eq!(echo.lock().unwrap().left, 0, "it asked again after each old one");
+    assert_eq!(echo.lock().unwrap().left, 0, "each stale reply caused a retry");
 }

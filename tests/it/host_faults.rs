@@ -1,4 +1,4 @@
-//! What clients are told while the network misbehaves, against what was applied.
+//! Compares clients' outcomes under network faults with what was applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use paxos::{ClientError, Config, MemoryFaults, NodeOptions, Rejection, Uncertain
 
 use crate::support::{Cluster, Op, config, id, mark, marked, soon, until};
 
-/// What each name's one command ended with.
+/// The outcome of each name's single command.
 type Outcomes = BTreeMap<u64, Result<u64, ClientError>>;
 
-/// Marks names, each once, from all nodes at a time, while `disturb` runs.
+/// Marks each name once, from all nodes concurrently, while `disturb` runs.
 async fn mark_names(
     cluster: &Cluster,
     names: u64,
@@ -106,8 +106,8 @@ async fn the_loss_of_the_leader_loses_nothing_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_whose_slot_went_to_another_is_superseded() {
-    // Enough time between hearing of the next leader and giving up on the old one to learn what
-    // was chosen in the slot.
+    // Leave enough time between seeing the new leader and giving up on the old one to learn the
+    // slot's chosen value.
     let election_timeout = Duration::from_secs(1);
     let config = Config { election_timeout, ..config() };
     let cluster = Cluster::tuned(3, config, NodeOptions::default()).await;
@@ -132,7 +132,7 @@ async fn a_command_whose_slot_went_to_another_is_superseded() {
     let client = cluster.node(next).client();
     assert_eq!(mark(&client, 3).await, Ok(1));
     cluster.network.heal();
-    let outcome = soon("its fate", asked).await.unwrap();
+    let outcome = soon("the outcome", asked).await.unwrap();
     assert_eq!(outcome, Err(ClientError::Rejected(Rejection::Superseded)));
     assert_eq!(marked(&client, 2).await, 0);
 }
@@ -151,7 +151,7 @@ async fn a_proposed_command_whose_time_is_over_is_unknown_and_may_apply_later() 
     cluster.network.heal();
     let seen = marked(&client, 2).await;
     assert!(seen <= 1, "{seen}");
-    until("nobody waiting", || cluster.node(leader).metrics().requests_waiting == 0).await;
+    until("no waiting requests", || cluster.node(leader).metrics().requests_waiting == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -162,8 +162,8 @@ async fn commands_of_a_follower_survive_a_change_of_leader() {
     let client = cluster.node(others[0]).client().with_timeout(Duration::from_secs(20));
     assert_eq!(mark(&client, 1).await, Ok(1));
     cluster.network.isolate(id(leader));
-    // It waits for the next leader, as no frame can have left for the old one. If that is this
-    // node and it is succeeded at once, its proposal may certainly be lost, and is made again.
+    // The command waits for the next leader, since it cannot have been sent to the old one. If this
+    // node leads briefly and its proposal is superseded, `mark` retries.
     assert_eq!(mark(&client, 2).await, Ok(1));
     cluster.network.heal();
     let back = cluster.node(leader).client().with_timeout(Duration::from_secs(20));

@@ -1,5 +1,5 @@
-//! Fairness between the clients of a node: counted in slots and commands, so that the machine's speed
-//! does not matter.
+//! Tests of fairness between a node's clients. Latency is measured in slots and commands, so that
+//! machine speed does not matter.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,16 +8,16 @@ use paxos::{Client, ClientError, Config, Node, NodeOptions, Rejection};
 
 use crate::support::{Cluster, Marks, Op, PATIENCE, config, soon, until};
 
-/// What one client has outstanding.
+/// Number of commands that the flooding client has outstanding.
 const FLOOD: usize = 10_000;
-/// Some two hundred commands share a slot, and no more are in flight.
+/// Fits about 200 commands per slot, and also limits the bytes in flight.
 const BATCH: usize = 16 << 10;
-/// What a command takes alone, in slots.
+/// Maximum latency without contention, in slots.
 const ALONE_MAX: u64 = 2;
-/// How often the other is measured.
+/// Number of latency samples.
 const TIMES: usize = 21;
 
-/// Many tasks of one client, each of which asks one command after the other.
+/// Many tasks that share one client, each sending commands in a loop.
 struct Flood {
     ended: Arc<AtomicBool>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
@@ -50,7 +50,7 @@ impl Flood {
     }
 }
 
-/// How many slots pass from the last applied one to that of the answer, in the middle of many.
+/// Returns the median number of slots from the last applied slot to that of the reply.
 async fn slots_p50(cluster: &Cluster, at: usize) -> u64 {
     let client = cluster.node(at).client().with_timeout(PATIENCE);
     let mut passed = Vec::new();
@@ -63,15 +63,14 @@ async fn slots_p50(cluster: &Cluster, at: usize) -> u64 {
     passed[TIMES / 2]
 }
 
-/// One client with ten thousand commands outstanding does not raise another's median above three
-/// times what it is alone.
+/// A client with 10,000 outstanding commands at most triples another client's median latency.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_client_with_ten_thousand_outstanding_does_not_hold_up_another() {
     let config = Config { batch_bytes_max: BATCH, window_bytes_max: BATCH, ..config() };
     let cluster = Cluster::tuned(3, config, NodeOptions::default()).await;
     let leader = cluster.leader().await;
     let alone = slots_p50(&cluster, leader).await;
-    // A reply may be given before its slot is said to be applied: one slot or two.
+    // A reply may arrive before the status shows its slot as applied, so allow two slots.
     assert!((1..=ALONE_MAX).contains(&alone), "{alone} slots without anybody else");
     let flood = Flood::begin(cluster.node(leader));
     until("a flood", || cluster.node(leader).metrics().requests_pending > FLOOD as u64 / 2).await;
@@ -80,8 +79,8 @@ async fn one_client_with_ten_thousand_outstanding_does_not_hold_up_another() {
     flood.end().await;
 }
 
-/// While two ask, neither has more under way than fills a round, wherever their nodes are: what is
-/// applied between a question and its answer is a part of what the other one has outstanding, and not all.
+/// Under contention each client has at most one round's worth in flight, whichever node it uses.
+/// Only part of the flood is therefore applied between another client's request and its reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_under_way_of_one_client_is_little_while_another_asks() {
     let cluster = Cluster::start(3).await;
@@ -98,7 +97,7 @@ async fn what_is_under_way_of_one_client_is_little_while_another_asks() {
         let mut passed = Vec::new();
         for _ in 0..TIMES {
             let before = applied();
-            // Its own place tells: when this task gets to see the answer, a busy machine decides.
+            // Use the command's position in the log, which does not depend on task scheduling.
             let place = soon("a reply", client.execute(Op::Place)).await.unwrap();
             passed.push(place.saturating_sub(before));
         }
@@ -112,7 +111,7 @@ async fn what_is_under_way_of_one_client_is_little_while_another_asks() {
     }
 }
 
-/// One client cannot have all places of a node: another's command is taken.
+/// One client cannot use up a node's request limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_client_cannot_take_the_places_of_the_others() {
     let options = NodeOptions { requests_max: 90, ..NodeOptions::default() };
@@ -128,18 +127,18 @@ async fn one_client_cannot_take_the_places_of_the_others() {
     };
     let asked: Vec<_> = (0..100).map(|_| ask(&greedy)).collect();
     until("refusals", || alone.metrics().requests_busy == 20).await;
-    until("those who wait", || alone.metrics().requests_waiting == 80).await;
+    until("the requests to queue", || alone.metrics().requests_waiting == 80).await;
     let other = alone.client().with_timeout(core::time::Duration::from_millis(100));
     let answer = soon("an answer", other.execute(Op::Mark(2))).await;
-    assert_eq!(answer, Err(ClientError::Rejected(Rejection::NoLeader)), "it had a place");
+    assert_eq!(answer, Err(ClientError::Rejected(Rejection::NoLeader)), "the command was admitted");
     assert_eq!(alone.metrics().requests_busy, 20);
     for asked in asked {
         asked.abort();
     }
 }
 
-/// The others' commands were numbered between those that wait, and beyond 4,096 gaps in the session's numbers they
-/// were refused as busy.
+/// If requests were numbered on arrival, overtaking would leave more than 4,096 gaps in the
+/// session's numbers, and other clients would be rejected as busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_commands_of_one_client_get_no_other_refused() {
     let config = Config { batch_bytes_max: BATCH, ..config() };

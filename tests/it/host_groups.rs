@@ -1,4 +1,4 @@
-//! Nodes of several groups in one process, on one log.
+//! Tests several groups that share one write-ahead log in a process.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const GROUPS: u64 = 3;
 const CLIENTS: u64 = 8;
 const EACH: u64 = 25;
 
-/// A device whose writes take a while, as those of a disk do.
+/// A storage with disk-like write latency.
 struct Slow(Wal<SimFs>);
 
 impl Storage for Slow {
@@ -69,7 +69,7 @@ async fn start(fs: &SimFs) -> Vec<Node<Marks>> {
     nodes
 }
 
-/// Each node has its own log, as far as it can tell, and the device syncs less often than they ask for it.
+/// Each node sees a separate log, and the shared log issues fewer fsyncs than the nodes request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nodes_of_several_groups_share_the_syncs_of_one_log() {
     let fs = SimFs::new();

@@ -1,4 +1,4 @@
-//! A member that breaks the rules of forwarding: the test plays its node.
+//! Tests a leader against a member that breaks the forwarding rules. The test plays that member.
 
 use std::future::poll_fn;
 
@@ -9,17 +9,17 @@ use paxos::{Bytes, CommandCodec as _, Incarnation, LogClock, MemoryTransport, Po
 
 use crate::support::{Cluster, Op, id, marked, soon};
 
-/// Replica 3 in strange hands, and the leader that it talks to.
+/// The test acting as replica 3, and the leader that it talks to.
 struct Guest {
     cluster: Cluster,
     leader: usize,
-    /// The leader's life.
+    /// The leader's incarnation.
     target: Incarnation,
     transport: MemoryTransport,
     own: Incarnation,
 }
 
-/// What a frame says.
+/// The fields of a forward frame.
 #[derive(Clone, Copy)]
 struct Forward {
     target: Incarnation,
@@ -52,14 +52,14 @@ impl Guest {
         Self { cluster, leader, target, transport, own }
     }
 
-    /// A forwarded command as it should be; its client is named by replica and life.
+    /// Builds a valid forwarded command. The client id derives from the replica and incarnation.
     fn honest(&self, sequence: u64, name: u64) -> Forward {
         let (boot, nonce) = (u64::from(self.own.boot()), u64::from(self.own.nonce()));
         let client = ClientId::new(3 << 48 | nonce << 16 | boot);
         Forward { target: self.target, origin: self.own, sequence, client, name }
     }
 
-    /// Sends a frame, written by hand from the picture in the frame's module.
+    /// Encodes and sends a frame, independently of the library's encoder.
     fn send(&mut self, forward: Forward) {
         let Forward { target, origin, sequence, client, name } = forward;
         let payload = Postcard.encode(&Op::Mark(name)).unwrap();
@@ -81,13 +81,14 @@ async fn a_forwarded_command_is_taken_once_for_this_life_and_in_the_senders_own_
     let mut guest = Guest::new().await;
     let honest = guest.honest(1, 10);
     guest.send(honest);
-    // Again; for an earlier life of the leader; in the name of a client of the leader itself.
+    // Send a duplicate, one for the leader's previous incarnation, and one with the leader's client
+    // id.
     guest.send(honest);
     let earlier = Incarnation::new(guest.target.boot() - 1, 0);
     guest.send(Forward { target: earlier, ..guest.honest(2, 11) });
     let client = ClientId::new((guest.leader as u64 + 1) << 48);
     guest.send(Forward { client, ..guest.honest(3, 12) });
-    // What comes last is looked at last.
+    // Frames are handled in order, so once this one is applied the others have been handled.
     guest.send(guest.honest(4, 13));
     let node = guest.cluster.node(guest.leader);
     let client = node.client();

@@ -1,4 +1,4 @@
-//! Members that come and go while nodes run: what whoever asks is told, and what becomes of each node.
+//! Tests of membership changes on running nodes.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use paxos::{
 
 use crate::support::{Cluster, Marks, id, mark, marked, soon, until};
 
-/// The node of these places that leads by its own word.
+/// Returns the index of a node that considers itself the leader.
 fn leads(cluster: &Cluster) -> Option<usize> {
     (0..cluster.nodes.len()).find(|place| {
         let node = cluster.nodes[*place].as_ref();
@@ -21,8 +21,7 @@ fn leads(cluster: &Cluster) -> Option<usize> {
     })
 }
 
-/// Makes a change, asked again where that is of use: leaders change, and the change before it may need
-/// some time to end.
+/// Makes a change, retrying while the leader changes or the previous change is in progress.
 async fn make(cluster: &Cluster, change: Change) -> Changed {
     soon("a change", async {
         loop {
@@ -56,7 +55,7 @@ fn ids(members: &[Member]) -> BTreeSet<u16> {
     members.iter().map(|member| member.id.number()).collect()
 }
 
-/// Starts the node of a new place, formatted with the membership that makes it a member.
+/// Starts a new node, formatted with the membership that adds it.
 async fn start_new(cluster: &mut Cluster, membership: Membership) -> usize {
     let place = cluster.storages.len();
     let format = Format { replica: id(place), membership, ..format_of(cluster) };
@@ -75,7 +74,7 @@ fn format_of(cluster: &Cluster) -> Format {
     }
 }
 
-/// The membership that the leader knows by now.
+/// Waits for the leader to report the membership of `epoch`.
 async fn known(cluster: &Cluster, epoch: Epoch) -> Membership {
     let mut membership = None;
     until("the membership to be shown", || {
@@ -113,7 +112,7 @@ async fn r46_one_node_grows_to_three_that_vote() {
         start_new(&mut cluster, membership).await;
         until_voters(&cluster, &(1..=new).collect::<Vec<_>>()).await;
     }
-    // Two of three are enough now, and the first is one like the others.
+    // Any two of the three now form a quorum, even without the original node.
     cluster.nodes[0] = None;
     let client = cluster.node(1).client();
     until("another leader", || leads(&cluster).is_some()).await;
@@ -121,7 +120,7 @@ async fn r46_one_node_grows_to_three_that_vote() {
     assert_eq!(marked(&client, 1).await, 4);
 }
 
-/// Leases come and go by a change, and move to whoever votes.
+/// A membership change can enable or disable leases, and leases follow the set of voters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_begin_move_and_end_while_members_change() {
     let mut cluster = Cluster::start(3).await;
@@ -157,7 +156,7 @@ async fn r47_a_leader_that_is_removed_makes_way_and_its_node_stops() {
     let changed = changed.unwrap();
     assert_eq!(changed.epoch, Epoch::new(2));
     assert!(changed.from > Slot::FIRST);
-    let reason = soon("the end", cluster.node(leader).stopped()).await;
+    let reason = soon("the node to stop", cluster.node(leader).stopped()).await;
     let StopReason::Halt(Halt::Removed { epoch, from }) = &reason else {
         panic!("stopped for another reason: {reason}");
     };
@@ -176,7 +175,7 @@ async fn p04_a_dead_voter_is_replaced_and_its_directory_is_heard_no_more() {
     let client = cluster.node(leader).client();
     assert_eq!(mark(&client, 1).await, Ok(1));
     let node = cluster.nodes[dead].take().unwrap();
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     let change = Change::Replace { old: id(dead), new: Member::new(ReplicaId::new(4)) };
     let changed = make(&cluster, change).await;
     let membership = known(&cluster, changed.epoch).await;
@@ -187,9 +186,9 @@ async fn p04_a_dead_voter_is_replaced_and_its_directory_is_heard_no_more() {
     until_voters(&cluster, &voters).await;
     let outcome = mark(&client, 1).await;
     assert!(matches!(outcome, Ok(2)), "{outcome:?}");
-    // The old one comes back with everything that it had, and is told that nobody needs it.
+    // The replaced node restarts with its old data and learns that it was removed.
     cluster.start_node(dead, Marks::default()).await;
-    let reason = soon("the end", cluster.node(dead).stopped()).await;
+    let reason = soon("the node to stop", cluster.node(dead).stopped()).await;
     assert!(matches!(reason, StopReason::Halt(Halt::Removed { .. })), "{reason}");
 }
 
@@ -199,7 +198,7 @@ async fn one_change_is_under_way_at_a_time_and_what_cannot_be_is_refused() {
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
     let observer = |number| Change::AddObserver(Member::new(ReplicaId::new(number)));
-    // No earlier membership is needed before heartbeats tell what disks hold.
+    // A change stays in progress until heartbeats report what each disk holds.
     let both = join(node.reconfigure(observer(4)), node.reconfigure(observer(5)));
     let (first, second) = soon("two answers", both).await;
     assert_eq!(first.map(|changed| changed.epoch), Ok(Epoch::new(2)));
@@ -256,18 +255,18 @@ async fn a_member_that_moved_is_one_like_before() {
     assert_eq!(mark(&client, 1).await, Ok(1));
 }
 
-/// A node starts with what its log knows of members, whatever it was formatted with.
+/// The membership in the log overrides the one that a node was formatted with.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_knows_the_members_from_its_log() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let gone = (leader + 1) % 3;
     let changed = make(&cluster, Change::Remove(id(gone))).await;
-    let reason = soon("the end", cluster.node(gone).stopped()).await;
+    let reason = soon("the node to stop", cluster.node(gone).stopped()).await;
     assert!(matches!(reason, StopReason::Halt(Halt::Removed { .. })), "{reason}");
     for place in 0..3 {
         let node = cluster.nodes[place].take().unwrap();
-        soon("the end", node.shutdown()).await;
+        soon("the node to stop", node.shutdown()).await;
     }
     for place in (0..3).filter(|place| *place != gone) {
         cluster.start_node(place, Marks::default()).await;

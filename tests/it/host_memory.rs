@@ -117,7 +117,7 @@ fn faults_are_as_frequent_as_they_are_asked_for() {
         let _ = a.send(B, frame(Lane::Log, None, &number.to_string()));
         if number % 1000 == 999 {
             let arrived = events(&mut b);
-            // 1,000 less a fifth, and a third more: 1,040.
+            // Expect 1,000 * 0.8 * 1.3 = 1,040.
             assert!((950..1130).contains(&arrived.len()), "{}", arrived.len());
             let numbers: Vec<u32> = arrived.iter().map(|text| text.parse().unwrap()).collect();
             assert!(!numbers.is_sorted());

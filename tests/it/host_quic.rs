@@ -1,4 +1,4 @@
-//! Nodes with everything that a deployment has: logs in directories, and QUIC between sockets.
+//! Tests of nodes with on-disk logs and QUIC over real sockets.
 
 use std::net::UdpSocket;
 use std::path::PathBuf;
@@ -20,10 +20,10 @@ const REPLICAS: usize = 3;
 struct Deployment {
     scratch: TempDir,
     membership: Membership,
-    /// What the directories of those that came later were formatted with.
+    /// The membership used to format nodes that join later.
     joined: Option<Membership>,
     nodes: Vec<Option<Node<Marks>>>,
-    /// The count that was answered last, and the highest that there may be.
+    /// Lower and upper limits of the counter: the last acknowledged value and the highest possible.
     acknowledged: u64,
     possible: u64,
 }
@@ -31,7 +31,7 @@ struct Deployment {
 impl Deployment {
     async fn start() -> Self {
         let scratch = tempfile::tempdir().unwrap();
-        // All are held until the last is known, so that they differ.
+        // Keep all sockets open until the last is bound, so that the ports differ.
         let sockets: Vec<_> =
             (0..REPLICAS).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
         let members = sockets.iter().enumerate().map(|(place, socket)| {
@@ -55,7 +55,7 @@ impl Deployment {
         deployment
     }
 
-    /// A member with a key and a port of its own, that nobody was told of.
+    /// Returns a member with a new key and port that the cluster does not know yet.
     fn newcomer(&self) -> Member {
         let place = self.nodes.len();
         std::fs::create_dir(self.home(place)).unwrap();
@@ -93,7 +93,7 @@ impl Deployment {
         Ok(())
     }
 
-    /// A transport on the socket of this place, once its former owner has let go of it.
+    /// Binds a transport for node `place`, waiting for the previous owner to release the port.
     async fn transport(&self, place: usize, format: &Format) -> QuicTransport {
         let begin = Instant::now();
         loop {
@@ -109,7 +109,7 @@ impl Deployment {
         }
     }
 
-    /// Counts once more at this place, and checks the count against what is known of it.
+    /// Increments the counter through node `place` and checks the result against the known limits.
     async fn mark(&mut self, place: usize) {
         let client = self.nodes[place].as_ref().unwrap().client();
         loop {
@@ -120,10 +120,10 @@ impl Deployment {
                     (self.acknowledged, self.possible) = (count, count);
                     return;
                 }
-                // While leaders change; certainly not applied.
+                // Rejected during a leader change, so certainly not applied.
                 Err(ClientError::Rejected(_)) => {}
-                // It was sent to a leader that was just shut down, or over a link of which nobody
-                // knew yet that its other end was gone.
+                // Sent to a leader that was just shut down, or over a link not yet known to be
+                // dead.
                 Err(ClientError::Unknown(Uncertainty::LeaderChanged | Uncertainty::LinkLost)) => {
                     self.possible += 1;
                 }
@@ -132,7 +132,7 @@ impl Deployment {
         }
     }
 
-    /// Makes a change, asked again while leaders and the change before it take their time.
+    /// Makes a change, retrying while the leader changes or the previous change is in progress.
     async fn change(&self, change: &Change) {
         soon("a change", async {
             loop {
@@ -151,7 +151,7 @@ impl Deployment {
     }
 
     async fn shut_down(&mut self, place: usize) {
-        let reason = soon("the end", self.nodes[place].take().unwrap().shutdown()).await;
+        let reason = soon("the node to stop", self.nodes[place].take().unwrap().shutdown()).await;
         assert!(matches!(reason, StopReason::Shutdown), "{reason}");
     }
 }
@@ -162,14 +162,14 @@ async fn three_nodes_over_quic_and_logs_keep_everything_over_restarts_and_refuse
     for place in [0, 1, 2, 0, 1, 2] {
         deployment.mark(place).await;
     }
-    // One is away, and finds what it missed.
+    // One node restarts and catches up.
     deployment.shut_down(1).await;
     for place in [0, 2] {
         deployment.mark(place).await;
     }
     deployment.start_node(1).await.unwrap();
     deployment.mark(1).await;
-    // All are away, and find what they knew.
+    // All nodes restart and recover their state.
     for place in 0..REPLICAS {
         deployment.shut_down(place).await;
     }
@@ -179,11 +179,11 @@ async fn three_nodes_over_quic_and_logs_keep_everything_over_restarts_and_refuse
     for place in 0..REPLICAS {
         deployment.mark(place).await;
     }
-    // One forgets everything, and is told so; so does its next start.
+    // A wiped node is stopped with an explanation, and its next start fails too.
     deployment.shut_down(2).await;
     std::fs::remove_dir_all(deployment.home(2).join("log")).unwrap();
     deployment.start_node(2).await.unwrap();
-    let reason = soon("the end", deployment.nodes[2].as_ref().unwrap().stopped()).await;
+    let reason = soon("the node to stop", deployment.nodes[2].as_ref().unwrap().stopped()).await;
     assert!(matches!(reason, StopReason::Halt(_)), "{reason}");
     assert!(reason.to_string().contains("its data directory was wiped"), "{reason}");
     drop(deployment.nodes[2].take());
@@ -192,13 +192,13 @@ async fn three_nodes_over_quic_and_logs_keep_everything_over_restarts_and_refuse
     deployment.mark(0).await;
 }
 
-/// Addresses and keys of new members reach the transports of the old ones by the log, and nowhere else.
+/// Existing nodes learn a new member's addresses and keys only from the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_joins_is_linked_by_what_the_log_says_and_one_that_left_is_not() {
     let mut deployment = Deployment::start().await;
     deployment.mark(0).await;
     let new = deployment.newcomer();
-    // A key that is another member's proves nothing, and is refused before anything is proposed.
+    // Reusing another member's key is rejected before anything is proposed.
     let thief = Member { keys: deployment.membership.voters()[0].keys.clone(), ..new.clone() };
     soon("a refusal", async {
         loop {
@@ -226,9 +226,10 @@ async fn a_node_that_joins_is_linked_by_what_the_log_says_and_one_that_left_is_n
     };
     until("its vote", || (0..4).all(|place| votes(&deployment, place))).await;
     deployment.mark(3).await;
-    // One leaves, and it and all others go on from their logs: who was formatted with it knows it no more.
+    // Remove a member and restart the nodes. Those formatted with it learn of the removal from
+    // their logs.
     deployment.change(&Change::Remove(id(0))).await;
-    let reason = soon("the end", deployment.nodes[0].as_ref().unwrap().stopped()).await;
+    let reason = soon("the node to stop", deployment.nodes[0].as_ref().unwrap().stopped()).await;
     assert!(matches!(reason, StopReason::Halt(Halt::Removed { .. })), "{reason}");
     drop(deployment.nodes[0].take());
     let gone = |node: &Node<Marks>| !node.membership().contains(id(0));

@@ -1,4 +1,4 @@
-//! Reads by read points: which state answers them, and what they cost.
+//! Tests of the consistency and cost of reads.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::support::{Cluster, Marks, Op, config, id, mark, marked, soon, until};
 const HOUR: Duration = Duration::from_secs(3600);
 const SOON: Duration = Duration::from_millis(1500);
 
-/// The reading is refused, and nothing old is told.
+/// Asserts that the read is rejected instead of returning stale data.
 async fn refused(client: &Client<Marks>, consistency: Consistency) {
-    let outcome = soon("an end", client.read(consistency, 5)).await;
+    let outcome = soon("an outcome", client.read(consistency, 5)).await;
     let rejections = [Rejection::TimedOut, Rejection::NoLeader].map(ClientError::Rejected);
     assert!(rejections.iter().any(|known| outcome.as_ref() == Err(known)), "{outcome:?}");
 }
@@ -33,8 +33,7 @@ async fn every_node_reads_what_any_node_was_told() {
             assert_eq!(marked(&cluster.node(place).client(), 5).await, round);
         }
     }
-    // They wrote nothing: so many slots were filled as there were commands, and as a change of
-    // leader may have added.
+    // Reads write nothing: the log holds only the commands and any slots from a leader change.
     let committed = cluster.node(0).status().replica.committed;
     assert!(committed <= Slot::new(30), "{committed}");
 }
@@ -63,7 +62,7 @@ async fn reads_that_wait_together_share_a_round() {
     assert!(reads >= 2 * 256 * 20 && rounds * 20 < reads, "{rounds} rounds for {reads} reads");
     let asked = cluster.node((leader + 1) % 3).metrics().read_points_asked;
     assert!(asked > 0 && asked * 20 < reads, "{asked} questions");
-    until("nobody waiting", || {
+    until("no waiting requests", || {
         (0..3).all(|place| cluster.node(place).metrics().requests_waiting == 0)
     })
     .await;
@@ -82,7 +81,7 @@ async fn a_node_that_is_cut_off_reads_no_more_than_it_may() {
     cluster.leader_among(&others).await;
     assert_eq!(mark(&cluster.node(others[0]).client(), 5).await, Ok(2));
 
-    // It may still believe that it leads, and nobody confirms it.
+    // The node may still consider itself the leader, but no quorum confirms that.
     refused(&old, Consistency::Linearizable).await;
     refused(&old, Consistency::Stale { lag_max: Duration::from_nanos(1) }).await;
     refused(&old, Consistency::AtLeast(held.next())).await;
@@ -96,8 +95,8 @@ async fn a_node_that_is_cut_off_reads_no_more_than_it_may() {
     assert_eq!(soon("an answer", cluster.node(leader).client().read(newer, 5)).await, Ok(2));
 }
 
-/// The leader and one follower are cut off, and both are patient: they know of no other while the others
-/// elect one and write.
+/// The leader and one follower are partitioned. Their long timeouts keep them unaware that the
+/// others elect a new leader and write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_deposed_names_no_point_to_who_still_follows_it() {
     let mut cluster = Cluster::start(0).await;
@@ -110,7 +109,7 @@ async fn a_leader_that_was_deposed_names_no_point_to_who_still_follows_it() {
         cluster.start_node(place, Marks::default()).await;
     }
     until("the patient leader", || {
-        // As often as it is refused because the other is not known to be well yet, or somebody else leads.
+        // Retry: the target may not be known to be healthy yet, or another node may be leading.
         for node in cluster.nodes.iter().flatten() {
             let _answer = node.transfer(id(0)).now_or_never();
         }
@@ -131,14 +130,13 @@ async fn a_leader_that_was_deposed_names_no_point_to_who_still_follows_it() {
     assert_eq!(marked(&cluster.node(1).client(), 5).await, 2);
 }
 
-/// The reading ends so.
+/// Asserts that a quorum read fails with `rejection`.
 async fn ends(client: &Client<Marks>, rejection: Rejection) {
-    let outcome = soon("an end", client.read(Consistency::Quorum, 5)).await;
+    let outcome = soon("an outcome", client.read(Consistency::Quorum, 5)).await;
     assert_eq!(outcome, Err(ClientError::Rejected(rejection)));
 }
 
-/// By a quorum, whoever leads: at every node what any node was told, and without a question to the
-/// leader.
+/// A quorum read on any node sees every acknowledged write, without asking the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_reads_by_a_quorum_what_any_node_was_told() {
     let cluster = Cluster::start(3).await;
@@ -161,7 +159,7 @@ async fn every_node_reads_by_a_quorum_what_any_node_was_told() {
     assert!(committed <= Slot::new(30), "{committed}: they wrote nothing");
 }
 
-/// One round for all that wait, as for the leader's reads.
+/// Concurrent quorum reads share a round, as read index requests do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quorum_reads_that_wait_together_share_a_round() {
     let cluster = Cluster::start(3).await;
@@ -183,11 +181,11 @@ async fn quorum_reads_that_wait_together_share_a_round() {
     let metrics = cluster.node(place).metrics();
     let (reads, rounds) = (metrics.reads, metrics.core.surveys);
     assert!(reads >= 256 * 20 && rounds * 20 < reads, "{rounds} rounds for {reads} reads");
-    until("nobody waiting", || cluster.node(place).metrics().requests_waiting == 0).await;
+    until("no waiting requests", || cluster.node(place).metrics().requests_waiting == 0).await;
 }
 
-/// A node that reaches nobody says so within its bound, or within the read's own; and reads again
-/// when it may.
+/// An isolated node fails the read within its own or the read's timeout, and recovers once
+/// reconnected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_cut_off_reaches_no_quorum() {
     let quick = Config { quorum_read_timeout: Duration::from_millis(400), ..config() };
@@ -203,15 +201,15 @@ async fn a_node_that_is_cut_off_reaches_no_quorum() {
     assert_eq!(mark(&cluster.node(others[0]).client(), 5).await, Ok(2));
     ends(&old, Rejection::NoQuorum).await;
     cluster.network.heal();
-    let mut outcome = soon("an end", old.read(Consistency::Quorum, 5)).await;
+    let mut outcome = soon("an outcome", old.read(Consistency::Quorum, 5)).await;
     while outcome == Err(ClientError::Rejected(Rejection::NoQuorum)) {
-        outcome = soon("an end", old.read(Consistency::Quorum, 5)).await;
+        outcome = soon("an outcome", old.read(Consistency::Quorum, 5)).await;
     }
     assert_eq!(outcome, Ok(2), "what it missed is fetched first");
-    until("nobody waiting", || cluster.node(leader).metrics().requests_waiting == 0).await;
+    until("no waiting requests", || cluster.node(leader).metrics().requests_waiting == 0).await;
 }
 
-/// Reads whose point is applied come as fast as they are answered, and the log waits for none.
+/// A continuous stream of reads must not starve the application of commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_do_not_keep_the_state_machine_from_the_log() {
     let cluster = Cluster::start(1).await;
@@ -236,7 +234,7 @@ async fn reads_do_not_keep_the_state_machine_from_the_log() {
     }
 }
 
-/// The leader alone decides, for as long as its lease lasts; what a round would confirm is known.
+/// While its lease lasts, the leader serves reads without a confirmation round.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_lease_reads_without_asking() {
     let terms = LeaseTerms::new(Duration::from_millis(400), 100_000).unwrap();
@@ -266,7 +264,7 @@ async fn a_leader_with_a_lease_reads_without_asking() {
         reads += 1;
         assert!(reads < 5000, "leases serve reads");
     }
-    // Cut off, it reads no more once the lease is over.
+    // An isolated leader stops serving reads when its lease expires.
     cluster.network.isolate(id(leader));
     until("the end of the lease", || cluster.node(leader).status().replica.lease_until.is_none())
         .await;

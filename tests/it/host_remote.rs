@@ -1,4 +1,4 @@
-//! Clients that are not replicas: the rules of docs/formats/client.md, over pipes in memory.
+//! Tests of remote clients against the rules of docs/formats/client.md, over in-memory pipes.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -57,7 +57,7 @@ impl Served {
     }
 }
 
-/// The codec of a release that knows no weights.
+/// The codec of an older release that cannot decode `Op::Weight`.
 struct Weightless;
 
 impl CommandCodec<Op> for Weightless {
@@ -79,7 +79,7 @@ fn options() -> RemoteOptions {
     RemoteOptions::new(ClusterId::new(7))
 }
 
-/// Marks a name, again while leaders change.
+/// Marks a name, retrying during leader changes.
 async fn remote_mark(client: &RemoteClient<Marks>, name: u64) -> Result<u64, ClientError> {
     soon("a reply", async {
         loop {
@@ -114,21 +114,21 @@ async fn a_remote_client_executes_and_reads_as_one_in_the_process() {
         let answer = soon("an answer", client.read(consistency, 1)).await;
         assert_eq!(answer, Ok(count), "{consistency:?}");
     }
-    // Many at once, over one link, each with its own reply.
+    // Concurrent requests on one link each get their own reply.
     let marks = (100..400).map(|name| remote_mark(&client, name));
     assert!(join_all(marks).await.into_iter().all(|reply| reply == Ok(1)));
     assert_eq!(served.serving.iter().map(|serving| serving.status().links).sum::<u64>(), 1);
-    // Errors are those of the node.
+    // The node's errors are passed through.
     let hasty = client.clone().with_timeout(SOON);
     let far = hasty.read(Consistency::AtLeast(Slot::new(1 << 40)), 1);
-    assert_eq!(soon("an end", far).await, Err(ClientError::Rejected(Rejection::TimedOut)));
+    assert_eq!(soon("an outcome", far).await, Err(ClientError::Rejected(Rejection::TimedOut)));
     let large = client.execute(Op::Weight(vec![1; 1 << 20]));
-    let outcome = soon("an end", large).await;
+    let outcome = soon("an outcome", large).await;
     assert!(
         matches!(outcome, Err(ClientError::Rejected(Rejection::TooLarge { .. }))),
         "{outcome:?}"
     );
-    // Less the heads of a batch, of a command, of its place in a session, and of its bytes.
+    // Subtract the batch header, command header, session fields and length prefix.
     let len = (1 << 20) - 12 - 32 - 24 - 4;
     let largest = client.execute(Op::Weight(vec![1; len]));
     assert_eq!(soon("a reply", largest).await, Ok(len as u64));
@@ -150,7 +150,8 @@ async fn a_client_goes_to_the_leader_and_stays_where_it_is_told_to() {
     assert_eq!(served.pipes.laid(), [other, id(leader), other]);
 }
 
-/// A leader without a place for one more client was gone back to for ever, because the others said that it leads.
+/// The other nodes keep naming the leader, but the client must not keep returning to it while it is
+/// at its link limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_the_leader_does_not_take_is_served_by_another_node() {
     let served = Served::start(3, ServeOptions { links_max: 1, ..ServeOptions::default() }).await;
@@ -168,7 +169,7 @@ async fn c3_what_was_sent_is_sent_again_in_a_session_alone_and_a_read_anyhow() {
     let leader = served.cluster.leader().await;
     let client = served.client().await;
     assert_eq!(remote_mark(&client, 1).await, Ok(1));
-    // The leader proposes what no quorum accepts, and its client's link falls.
+    // The leader proposes without reaching a quorum, and then the client's link is cut.
     served.network().isolate(id(leader));
     let requests = || served.serving[leader].status().requests;
     let before = requests();
@@ -182,13 +183,14 @@ async fn c3_what_was_sent_is_sent_again_in_a_session_alone_and_a_read_anyhow() {
     let read = tokio::spawn(async move { asker.query(1).await });
     until("all are taken", || requests() >= before + 3).await;
     served.pipes.cut();
-    let outcome = soon("an end", plain).await.unwrap();
+    let outcome = soon("an outcome", plain).await.unwrap();
     assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::LinkLost)));
     served.network().heal();
     assert_eq!(soon("an answer", read).await.unwrap(), Ok(1));
     let applied = soon("a reply", once).await.unwrap().unwrap();
     assert_eq!(applied.reply, 1);
-    // What was sent once may be applied, but once at most; the other is, wherever it is looked for.
+    // The at-most-once command may or may not be applied. The session command is visible on any
+    // node.
     let seen = client.read(Consistency::AtLeast(applied.slot), 4);
     assert_eq!(soon("an answer", seen).await, Ok(1));
     assert!(soon("an answer", client.query(2)).await.unwrap() <= 1);
@@ -200,37 +202,38 @@ async fn c4_what_no_node_can_serve_is_rejected_and_certainly_not_applied() {
     let leader = served.cluster.leader().await;
     let client = served.client().await.with_timeout(SOON);
     assert_eq!(remote_mark(&client, 1).await, Ok(1));
-    // Its node finds no leader: others are asked, while the time lasts.
+    // The client's node has no leader, so the client tries others until its timeout.
     served.network().isolate(id(leader));
     until("a leader that gave up", || !served.cluster.node(leader).watch().borrow().is_leader)
         .await;
     let patient = client.clone().with_timeout(Duration::from_secs(20));
     assert_eq!(soon("an answer", patient.query(1)).await, Ok(1));
     served.network().heal();
-    // Nothing is reached: what was not sent certainly is not applied, then or later.
+    // With no node reachable, a command that was never sent is never applied.
     let doors: Vec<_> = (0..3).map(|place| served.pipes.listener(id(place))).collect();
     drop(doors);
     served.pipes.cut();
-    let lost = soon("an end", client.execute(Op::Mark(5))).await;
+    let lost = soon("an outcome", client.execute(Op::Mark(5))).await;
     let known = [
         Err(ClientError::Rejected(Rejection::Unreachable)),
         // It was sent before the client saw the cut.
         Err(ClientError::Unknown(Uncertainty::Timeout)),
     ];
     assert!(known.contains(&lost), "{lost:?}");
-    let outcome = soon("an end", client.execute(Op::Mark(6))).await;
+    let outcome = soon("an outcome", client.execute(Op::Mark(6))).await;
     assert_eq!(outcome, Err(ClientError::Rejected(Rejection::Unreachable)));
     let again: Vec<_> = (0..3).map(|place| served.serve(place, ServeOptions::default())).collect();
     let patient = client.clone().with_timeout(Duration::from_secs(20));
     assert_eq!(soon("an answer", patient.query(6)).await, Ok(0));
-    // It may have tried others before: those links end.
+    // The client may have tried other nodes first; those links are closed.
     until("one link", || again.iter().map(|serving| serving.status().links).sum::<u64>() == 1)
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c4_what_one_node_may_have_proposed_is_not_called_rejected_by_the_next() {
-    // Of two, neither can have anything chosen alone, and the client stays with the one that it finds.
+    // With two nodes, neither can commit without the other, and the client stays on the one it
+    // reaches.
     let patient = Config { election_timeout: 3 * SOON, ..config() };
     let cluster = Cluster::tuned(2, patient, NodeOptions::default()).await;
     let mut served = Served::by(cluster, &ServeOptions::default());
@@ -245,13 +248,13 @@ async fn c4_what_one_node_may_have_proposed_is_not_called_rejected_by_the_next()
     until("it is taken", || served.serving[leader].status().requests > before).await;
     drop(served.pipes.listener(id(leader)));
     served.pipes.cut();
-    // The only node that is reached from here on does not read that command.
+    // The only reachable node from now on cannot decode that command.
     served.cluster.nodes[other].take().unwrap().shutdown().await;
     let builder = Node::builder().storage(served.cluster.storages[other].clone());
     let builder = builder.transport(served.network().transport(id(other))).codec(Weightless);
     served.cluster.nodes[other] = Some(builder.start(Marks::default()).await.unwrap());
     let serving = served.serve(other, ServeOptions::default());
-    let outcome = soon("an end", sent).await.unwrap();
+    let outcome = soon("an outcome", sent).await.unwrap();
     assert!(serving.status().requests > 0, "it was sent again");
     assert!(matches!(outcome, Err(ClientError::Unknown(_))), "{outcome:?}");
 }
@@ -280,7 +283,8 @@ async fn a_client_changes_nodes_as_they_stop() {
     let marks = join_all((0..200).map(|_| client.execute(Op::Mark(1))));
     let node = served.cluster.nodes[other].take().unwrap();
     let (outcomes, _) = futures::join!(marks, node.shutdown());
-    // What the node had taken it finished; the rest went elsewhere, once.
+    // The node finished the requests it had accepted. The rest were applied once through other
+    // nodes.
     let mut replies: Vec<_> = outcomes.into_iter().map(Result::unwrap).collect();
     replies.sort_unstable();
     assert_eq!(replies, (2..=201).collect::<Vec<_>>());
@@ -292,29 +296,30 @@ async fn connecting_says_of_each_node_why_it_is_not_reached() {
     let served = Served::start(3, ServeOptions::default()).await;
     let pipes = Pipes::default();
     let connect = |pipes: &Pipes, options| RemoteClient::<Marks>::connect(pipes.clone(), options);
-    let error = soon("an end", connect(&pipes, options())).await.unwrap_err();
+    let error = soon("an outcome", connect(&pipes, options())).await.unwrap_err();
     assert_eq!(error, ConnectError::NoNodes);
     pipes.set_order(&[id(0), id(2)]);
-    let error = soon("an end", connect(&pipes, options())).await.unwrap_err();
+    let error = soon("an outcome", connect(&pipes, options())).await.unwrap_err();
     let ConnectError::Unreachable(tried) = &error else { panic!("{error}") };
     assert_eq!(tried.iter().map(|(replica, _)| *replica).collect::<Vec<_>>(), [id(0), id(2)]);
     let mut none = options();
     none.requests_max = 0;
-    let error = soon("an end", connect(&served.pipes, none)).await.unwrap_err();
+    let error = soon("an outcome", connect(&served.pipes, none)).await.unwrap_err();
     assert!(matches!(error, ConnectError::Options(_)), "{error}");
     let mut strangers = options();
     strangers.cluster = ClusterId::new(8);
-    let error = soon("an end", connect(&served.pipes, strangers)).await.unwrap_err();
+    let error = soon("an outcome", connect(&served.pipes, strangers)).await.unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable(_)), "{error}");
     let cut: u64 = served.serving.iter().map(|serving| serving.status().links_cut).sum();
     assert_eq!(cut, 3, "each node said that it is of another cluster");
 }
 
-/// How many commands are sent while leaders are killed and links cut, and how many at once.
+/// Total and concurrent commands sent while leaders are killed and links are cut.
 const MARKS: u64 = 600;
 const AT_ONCE: u64 = 12;
 
-/// C3: with a retry and without a session, what was applied before its link fell is applied twice.
+/// C3: without a session, retrying a command that was applied before its link failed would apply it
+/// twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c3_every_command_is_applied_once_while_leaders_are_killed_and_links_cut() {
     let mut served = Served::start(3, ServeOptions::default()).await;
@@ -350,7 +355,7 @@ async fn c3_every_command_is_applied_once_while_leaders_are_killed_and_links_cut
     for sender in senders {
         replies.extend(sender.await.unwrap().into_iter().map(Result::unwrap));
     }
-    // Each count was replied to one command.
+    // Each count is the reply to exactly one command.
     replies.sort_unstable();
     assert_eq!(replies, (1..=MARKS).collect::<Vec<_>>());
     assert_eq!(soon("an answer", client.query(1)).await, Ok(MARKS));
@@ -358,16 +363,15 @@ async fn c3_every_command_is_applied_once_while_leaders_are_killed_and_links_cut
     assert!(kills == 4 && links > 20, "{kills} kills, {links} links");
     let again: u64 =
         (0..3).map(|place| served.cluster.node(place).metrics().commands_repeated).sum();
-    assert!(again > 0, "no command came twice: nothing was shown");
+    assert!(again > 0, "no command was retried, so the test is vacuous");
 }
 
-// ---------------------------------------------------------------------------------------------
-// By hand
+// Tests that send raw bytes.
 
-/// A client that says what it likes.
+/// A client that sends arbitrary bytes.
 struct Hand {
     link: PipeLink,
-    /// What the node closed its end with.
+    /// The reason with which the node closed the link.
     closed: Arc<Mutex<Option<String>>>,
 }
 
@@ -416,7 +420,7 @@ impl Hand {
         self.exactly(length as usize).await
     }
 
-    /// Reads to the end, and returns why the node ended it.
+    /// Reads until the node closes the link, and returns its reason.
     async fn ended(&mut self) -> String {
         let mut buffer = [0; 1024];
         while self.read(&mut buffer).await > 0 {}
@@ -449,14 +453,14 @@ fn linearizable(number: u64, name: u8) -> Vec<u8> {
     request(4, number, &[&[0; 8][..], &[name]].concat())
 }
 
-/// C2: a command that no codec reads would be chosen, and stop every node at its slot.
+/// C2: an undecodable command would be chosen and stop every node at its slot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c2_bytes_that_the_codec_does_not_read_are_not_proposed() {
     let served = Served::start(3, ServeOptions::default()).await;
     let client = served.client().await;
     assert_eq!(remote_mark(&client, 1).await, Ok(1));
     let mut hand = Hand::greeted(&served.pipes, id(0), 1).await;
-    // No variant 9; a variant without its field; bytes behind the end; no such query.
+    // An unknown variant, a missing field, trailing bytes and an invalid query.
     let wrong: [(u8, &[u8]); 4] =
         [(3, &[9]), (3, &[0]), (3, &[0, 1, 0]), (4, &[0, 0, 0, 0, 0, 0, 0, 0, 1, 1])];
     for (number, (kind, payload)) in (1..).zip(wrong) {
@@ -465,12 +469,12 @@ async fn c2_bytes_that_the_codec_does_not_read_are_not_proposed() {
         assert_eq!(answer[..2], [6, 8], "rejected by the codec: {answer:?}");
         assert_eq!(answer[8..16], number.to_le_bytes());
     }
-    // Of a group, the first command is as it should be, and the second is not.
+    // A group whose first command is valid and whose second is not.
     let mut group = request(3, 5, &[2, 0, 0, 0, 0, 1, 1, 0, 0, 0, 9]);
     group[4 + 2] = 1;
     hand.say(&group).await;
     assert_eq!(hand.frame().await[..2], [6, 8], "rejected by the codec");
-    // The same link goes on, and so do all nodes.
+    // The link and all nodes keep working.
     hand.say(&request(3, 9, &[0, 1])).await;
     let answer = hand.frame().await;
     assert_eq!((answer[0], &answer[8..16], &answer[24..]), (5, &9_u64.to_le_bytes()[..], &[2][..]));
@@ -479,7 +483,7 @@ async fn c2_bytes_that_the_codec_does_not_read_are_not_proposed() {
     }
 }
 
-/// C1: the session of a node's own clients has a name that a remote client could work out.
+/// C1: a remote client could guess the id of the node's own session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c1_no_client_gets_into_the_session_of_a_nodes_own() {
     let served = Served::start(1, ServeOptions::default()).await;
@@ -488,7 +492,7 @@ async fn c1_no_client_gets_into_the_session_of_a_nodes_own() {
     let life = served.cluster.node(0).status().replica.incarnation;
     let own = 1_u64 << 48 | u64::from(life.nonce()) << 16 | u64::from(life.boot());
     let mut hand = Hand::greeted(&served.pipes, id(0), 1).await;
-    // The node's next request, before the node sends it.
+    // Forge the node's next request before the node sends it.
     let session = u128::from(own) << 64 | 1;
     let name = [&session.to_le_bytes()[..], &[2, 0, 0, 0, 0, 0, 0, 0], &[0; 8], &[0, 9]].concat();
     let mut body = vec![3, 1, 0, 0];
@@ -501,7 +505,7 @@ async fn c1_no_client_gets_into_the_session_of_a_nodes_own() {
     assert_eq!(marked(&local, 9).await, 0);
 }
 
-/// C5: sessions that are opened and not used would push others' out of the table.
+/// C5: opening many unused sessions would evict other clients' sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c5_sessions_are_bounded_for_each_key() {
     let options = ServeOptions { sessions_per_minute_max: 3, ..ServeOptions::default() };
@@ -515,7 +519,7 @@ async fn c5_sessions_are_bounded_for_each_key() {
         framed(&body)
     };
     for round in 0..2 {
-        // Another link is no way around it.
+        // A second link shares the limit.
         let mut hand = Hand::greeted(&served.pipes, id(0), 1).await;
         for number in 0..2 {
             hand.say(&open(number, 100 + u128::from(round * 2 + number))).await;
@@ -567,7 +571,7 @@ async fn c6_bytes_that_are_not_allowed_end_their_link_with_a_reason_and_nothing_
     }
     let status = served.serving[0].status();
     assert_eq!(status.links_cut, (before.len() + after.len()) as u64);
-    until("their seats are free", || served.serving[0].status().links == 1).await;
+    until("the links to close", || served.serving[0].status().links == 1).await;
     assert!(remote_mark(&client, 1).await.is_ok());
 }
 
@@ -584,7 +588,7 @@ async fn c5_a_client_that_takes_no_answers_is_not_read_and_then_cut_and_others_a
     assert_eq!(remote_mark(&client, 1).await, Ok(1));
     let before = served.serving[0].status().requests;
     let mut hand = Hand::greeted(&served.pipes, id(0), 1).await;
-    // As much as the pipes and the node take without an answer being taken.
+    // Send as much as the pipes and the node accept, without reading any reply.
     let flood: Vec<u8> = (0..20_000).flat_map(|number| linearizable(number, 1)).collect();
     let flooding = tokio::spawn(async move {
         let mut rest = &flood[..];
@@ -603,7 +607,7 @@ async fn c5_a_client_that_takes_no_answers_is_not_read_and_then_cut_and_others_a
     let mut hand = soon("the end of the flood", flooding).await.unwrap();
     assert_eq!(hand.ended().await, "answers are not taken");
     let taken = served.serving[0].status().requests - before;
-    // What fits into the pipes on the way back, and the bounds.
+    // Limited by the return pipe's capacity and the node's limits.
     assert!(taken < 1000, "{taken} requests were taken");
     assert_eq!(served.cluster.node(0).metrics().requests_busy, 0);
 }
@@ -617,7 +621,7 @@ async fn c5_unanswered_requests_are_bounded_by_number_and_by_bytes() {
     for options in bounds {
         let mut served = Served::start(2, options).await;
         served.cluster.leader().await;
-        // Nobody answers while one is away.
+        // With one node down there is no quorum, so requests stay pending.
         drop(served.cluster.nodes[1].take());
         let alone = served.cluster.node(0);
         until("loneliness", || alone.watch().borrow().leader.is_none()).await;
@@ -633,13 +637,13 @@ async fn c5_unanswered_requests_are_bounded_by_number_and_by_bytes() {
     }
 }
 
-/// All remote clients of a node had the places of one, and its turns: whoever flooded the node held up the others.
+/// Each remote client has its own share of a node's request limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c5_a_client_that_floods_a_node_leaves_places_to_others() {
     let few = NodeOptions { requests_max: 18, ..NodeOptions::default() };
     let mut served = Served::by(Cluster::with(2, few).await, &ServeOptions::default());
     served.cluster.leader().await;
-    // Nobody answers while one is away.
+    // With one node down there is no quorum, so requests stay pending.
     drop(served.cluster.nodes[1].take());
     let alone = served.cluster.node(0);
     until("loneliness", || alone.watch().borrow().leader.is_none()).await;
@@ -648,12 +652,12 @@ async fn c5_a_client_that_floods_a_node_leaves_places_to_others() {
     for number in 0..20 {
         greedy.say(&request(3, number, &mark)).await;
     }
-    // Eight ninths of all are the most that one gets.
+    // One client gets at most eight ninths of the limit.
     until("its share", || served.serving[0].status().requests == 20).await;
     until("its share", || alone.metrics().requests_pending == 16).await;
     let mut modest = Hand::greeted(&served.pipes, id(0), 2).await;
     modest.say(&request(3, 1, &mark)).await;
-    until("a place for another", || alone.metrics().requests_pending == 17).await;
+    until("the other client's request", || alone.metrics().requests_pending == 17).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -669,9 +673,9 @@ async fn c5_links_are_bounded_altogether_and_for_each_key() {
     assert!(another.ended().await.contains("too many links"));
     let status = served.serving[0].status();
     assert_eq!((status.links, status.links_refused), (3, 2));
-    // A seat that is left is free.
+    // Closing a link makes room for another.
     drop(one);
-    until("a free seat", || served.serving[0].status().links == 2).await;
+    until("the link to close", || served.serving[0].status().links == 2).await;
     Hand::greeted(&served.pipes, id(0), 3).await;
 }
 
@@ -694,12 +698,12 @@ async fn serving_ends_with_the_node_and_when_it_is_dropped() {
     drop(served.serving.pop());
     let mut buffer = [0; 64];
     assert_eq!(hand.read(&mut buffer).await, 0);
-    assert!(served.pipes.lay(id(0), None).is_err(), "nobody takes links");
+    assert!(served.pipes.lay(id(0), None).is_err(), "the listener is closed");
     let serving = served.serve(0, ServeOptions::default());
     let mut hand = Hand::greeted(&served.pipes, id(0), 1).await;
     assert_eq!(mark(&served.cluster.node(0).client(), 1).await, Ok(1));
     let node = served.cluster.nodes[0].take().unwrap();
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     assert_eq!(hand.ended().await, "the node has stopped");
     until("no link", || serving.status().links == 0).await;
     let nobody = ServeOptions { links_max: 0, ..ServeOptions::default() };
@@ -708,8 +712,8 @@ async fn serving_ends_with_the_node_and_when_it_is_dropped() {
     assert_eq!(refused.unwrap_err().to_string(), "option links_max must be above zero");
 }
 
-/// The rules, word for word, each with what tests it: the rest of this file, `clients` of the QUIC
-/// transport's tests, and the units of src/remote.
+/// The rules, verbatim. They are tested in this file, in the QUIC transport's `clients` tests and
+/// in the unit tests of src/remote.
 const RULES: [&str; 6] = [
     "**C1** A remote client can request only what a client in the node's process can, and only in \
      its own sessions. Its key gives no access to a replica port, and no port serves both clients \

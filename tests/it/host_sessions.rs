@@ -1,4 +1,4 @@
-//! Exactly once: commands in the session of their node, while leaders come and go.
+//! Tests of exactly-once execution across leader changes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,10 +14,10 @@ use crate::support::{Cluster, Marks, Op, id, mark, marked, soon, until};
 const COUNTER: u64 = 7;
 const INCREMENTS: u64 = 10_000;
 const WORKERS: u64 = 20;
-/// Clients ask at these; the others are killed when they lead.
+/// Number of nodes that serve clients. The others are killed when they lead.
 const ASKED: usize = 2;
 
-/// How the increments ended.
+/// Counts of the increments' outcomes.
 #[derive(Debug, Default)]
 struct Ends {
     acknowledged: u64,
@@ -25,14 +25,14 @@ struct Ends {
     unknown: u64,
 }
 
-/// What all workers count as they go.
+/// Counters shared by all workers.
 #[derive(Debug, Default)]
 struct Progress {
     done: AtomicU64,
     unknown: AtomicU64,
 }
 
-/// Has the counter incremented several times by one group: nobody comes between.
+/// Increments the counter with a group of commands and checks that nothing is interleaved.
 async fn mark_together(client: &Client<Marks>, together: u64) -> Result<(), ClientError> {
     let marks = vec![Op::Mark(COUNTER); together as usize];
     let counts = client.execute_all(marks).await?;
@@ -41,7 +41,7 @@ async fn mark_together(client: &Client<Marks>, together: u64) -> Result<(), Clie
     Ok(())
 }
 
-/// Has the counter incremented so often, some at a time: what was certainly not applied is asked for again.
+/// Sends increments in groups of `together`, retrying those that were rejected.
 async fn work(
     client: Client<Marks>,
     delivery: Delivery,
@@ -74,7 +74,7 @@ async fn work(
     ends
 }
 
-/// Kills the leader where nobody asks it, and cuts it off where somebody does.
+/// Kills the leader, or isolates it if it serves clients.
 async fn depose(cluster: &mut Cluster) {
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..5).filter(|place| *place != leader).collect();
@@ -89,16 +89,16 @@ async fn depose(cluster: &mut Cluster) {
     }
 }
 
-/// Cuts a link as soon as commands are on it, until a reply is lost that would have come over it.
+/// Repeatedly cuts a link that has commands in flight, until a reply is lost.
 async fn lose_replies(cluster: &Cluster, progress: &Progress) {
     let leader = cluster.leader().await;
     let asked = usize::from(leader == 0);
     let metrics = || cluster.node(asked).metrics();
     let lost = || metrics().replies_recalled + progress.unknown.load(Ordering::SeqCst);
     let before = lost();
-    // One cut in fifteen or so comes between a command and its reply.
+    // About one cut in fifteen falls between a command and its reply.
     for _ in 0..40 {
-        // A node that lost its leader sends nothing until it hears of one again.
+        // A node that lost its leader sends nothing until it finds one again.
         let sent = metrics().forwards_sent;
         while metrics().forwards_sent == sent && progress.done.load(Ordering::SeqCst) < INCREMENTS {
             tokio::task::yield_now().await;
@@ -112,8 +112,7 @@ async fn lose_replies(cluster: &Cluster, progress: &Progress) {
     }
 }
 
-/// Has the counter incremented from two nodes of five, while leaders are killed where nobody asks, and
-/// cut off where somebody does, and links fall over which replies would come.
+/// Increments the counter through two of five nodes while leaders are deposed and links are cut.
 async fn increment(delivery: Delivery, blows: u64) -> (Cluster, Ends) {
     let mut cluster = Cluster::start(5).await;
     cluster.leader().await;
@@ -122,7 +121,7 @@ async fn increment(delivery: Delivery, blows: u64) -> (Cluster, Ends) {
     for worker in 0..WORKERS {
         let client = cluster.node(worker as usize % ASKED).client();
         let client = client.with_timeout(Duration::from_secs(60));
-        // In a session every other worker sends groups.
+        // With sessions, half of the workers send groups.
         let together = if delivery == Delivery::ExactlyOnce && worker % 4 < 2 { 5 } else { 1 };
         workers.push(tokio::spawn(work(client, delivery, together, Arc::clone(&progress))));
     }
@@ -156,9 +155,9 @@ async fn ten_thousand_increments_in_a_session_are_ten_thousand() {
     for place in 0..5 {
         assert_eq!(marked(&cluster.node(place).client(), COUNTER).await, INCREMENTS);
     }
-    assert!(again(&cluster) > 0, "no leader was lost with something in its hands");
+    assert!(again(&cluster) > 0, "no leader failed with commands in flight");
     let recalled = |place| cluster.node(place).metrics().replies_recalled;
-    assert!((0..ASKED).map(recalled).sum::<u64>() > 0, "nothing was applied whose reply was lost");
+    assert!((0..ASKED).map(recalled).sum::<u64>() > 0, "no applied command lost its reply");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -168,19 +167,19 @@ async fn ten_thousand_increments_without_a_session_are_as_many_as_were_acknowled
     let total = marked(&cluster.node(0).client(), COUNTER).await;
     let possible = ends.acknowledged..=ends.acknowledged + ends.unknown;
     assert!(possible.contains(&total), "{total} after {ends:?}");
-    assert!(ends.unknown > 0, "no leader was lost with something in its hands");
+    assert!(ends.unknown > 0, "no leader failed with commands in flight");
     assert_eq!(again(&cluster), 0);
 }
 
-/// Clients of the nodes that are up, or were.
+/// The latest client of each node, which may have stopped.
 type Doors = Arc<Mutex<Vec<Client<Marks>>>>;
 
 fn door(cluster: &Cluster, place: usize) -> Client<Marks> {
     cluster.node(place).client().with_timeout(Duration::from_secs(2))
 }
 
-/// Increments so often in a session of its own, each time until it is known to be done, by whichever
-/// node. Returns how many replies were lost, and how often a request was sent again.
+/// Increments `times` times in its own session, retrying on any node until each succeeds. Returns
+/// the numbers of lost replies and of retries.
 async fn increment_anywhere(doors: Doors, own: u64, times: u64) -> (u64, u64) {
     let mut place = own as usize;
     let mut next = || {
@@ -207,7 +206,7 @@ async fn increment_anywhere(doors: Doors, own: u64, times: u64) -> (u64, u64) {
                 }
                 Err(error) => {
                     let unknown = ClientError::Rejected(Rejection::SessionUnknown);
-                    assert_ne!(error, unknown, "nobody closed it");
+                    assert_ne!(error, unknown, "the session was never closed");
                     again += 1;
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
@@ -218,7 +217,7 @@ async fn increment_anywhere(doors: Doors, own: u64, times: u64) -> (u64, u64) {
     (lost, again)
 }
 
-/// The node that is asked may be killed as well: the request is sent again by another.
+/// The client's node may be killed too; the request is then retried on another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_of_the_programs_own_outlives_the_nodes_that_it_asks() {
     const TIMES: u64 = 150;
@@ -245,11 +244,11 @@ async fn a_session_of_the_programs_own_outlives_the_nodes_that_it_asks() {
     let mut again = 0;
     for worker in workers {
         let (lost, more) = soon("its increments", worker).await.unwrap();
-        // Machines in memory give every reply again.
+        // In-memory machines replay the log, which rebuilds every cached reply.
         assert_eq!(lost, 0);
         again += more;
     }
-    assert!(again > 0, "nothing was lost on its way");
+    assert!(again > 0, "no request was retried");
     for place in 0..3 {
         assert_eq!(marked(&door(&cluster, place), COUNTER).await, WORKERS * TIMES);
     }
@@ -279,7 +278,7 @@ async fn a_group_that_is_sent_again_has_the_replies_of_the_first_time() {
     let next =
         soon("two replies", clients[1].execute_all_in_session(name(2), marks(2))).await.unwrap();
     assert_eq!(next.reply, [4, 5]);
-    // Each command counts as much as if it was sent alone.
+    // The size limit counts each command of a group at its full size.
     let many = clients[0].execute_all(marks(100_000)).await;
     assert!(matches!(many, Err(ClientError::Rejected(Rejection::TooLarge { .. }))), "{many:?}");
     assert_eq!(clients[0].execute_all(Vec::new()).await, Ok(Vec::new()));
@@ -317,7 +316,7 @@ async fn what_is_not_in_a_session_or_stale_is_refused_with_the_reason() {
     assert_eq!((metrics.commands_astray, metrics.commands_refused), (2, 2));
 }
 
-/// The clock of the log is the wall clock of whoever leads, in milliseconds.
+/// Sessions expire by the log's clock, which follows the leader's wall clock in milliseconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_that_expired_is_followed_by_another_and_nobody_notices() {
     let options = NodeOptions { session_ttl: Duration::from_millis(5), ..NodeOptions::default() };
@@ -348,7 +347,7 @@ async fn all_clients_of_a_node_share_one_session() {
     for place in 0..3 {
         let client = cluster.node(place).client();
         assert_eq!(marked(&client, 5).await, 2);
-        // One of each node, unless the first was not heard of in time.
+        // One per node, plus any reopened because the first attempt timed out.
         let sessions = cluster.node(place).metrics().sessions;
         assert!((3..10).contains(&sessions), "{sessions}");
     }

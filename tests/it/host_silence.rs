@@ -1,5 +1,6 @@
-//! A leader that falls silent while its links stay up, as a paused process does: who waits for it
-//! is answered once another leads, and whoever was not sent to it goes to that one.
+//! Tests with a leader that goes silent while its links stay up, like a paused process.
+//!
+//! Requests sent to it are resolved once another node leads. Unsent requests go to the new leader.
 
 use core::task::{Context, Poll};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use paxos::{
 
 use crate::support::{Marks, Op, PATIENCE, config, id, mark, marked, soon, storage, until};
 
-/// A transport that a test can silence: nothing leaves, nothing arrives, and nobody is told.
+/// A transport that a test can make drop all traffic without reporting it.
 struct Muffled {
     inner: MemoryTransport,
     silent: Arc<AtomicBool>,
@@ -48,7 +49,7 @@ impl Transport for Muffled {
     }
 }
 
-/// Three nodes that agree on a leader, and its place.
+/// Starts three nodes and waits for them to agree on a leader, whose index is returned.
 async fn cluster() -> (Vec<Node<Marks>>, Vec<Arc<AtomicBool>>, usize) {
     cluster_on(&MemoryNetwork::new()).await
 }
@@ -91,12 +92,12 @@ async fn what_was_sent_to_a_silent_leader_is_unknown_once_another_leads() {
         let client = client.clone();
         tokio::spawn(async move { once(&client, 2).await })
     };
-    until("its departure", || follower.metrics().forwards_sent > sent).await;
+    until("the command to be sent", || follower.metrics().forwards_sent > sent).await;
     let unknown = Err(ClientError::Unknown(Uncertainty::LeaderChanged));
     assert_eq!(soon("an answer", lost).await.unwrap(), unknown);
     assert_eq!(follower.metrics().forwards_unanswered, 0);
     assert_eq!(mark(&client, 3).await, Ok(1));
-    // Nothing of it comes back with the leader.
+    // The command is not applied when the old leader returns.
     silences[leader].store(false, Ordering::SeqCst);
     let back = nodes[leader].client();
     assert_eq!(mark(&back, 3).await, Ok(2));
@@ -117,13 +118,13 @@ async fn what_was_sent_over_a_link_that_fell_is_unknown_and_never_sent_again() {
         let client = client.clone();
         tokio::spawn(async move { once(&client, 2).await })
     };
-    until("its departure", || follower.metrics().forwards_sent > sent).await;
+    until("the command to be sent", || follower.metrics().forwards_sent > sent).await;
     network.cut(id(place), id(leader));
     let answer = soon("an answer", lost).await.unwrap();
-    // On a slow machine another may lead before the cut, which says the same.
+    // On a slow machine the leader may change before the cut. The outcome is unknown either way.
     let fell = [Uncertainty::LinkLost, Uncertainty::LeaderChanged].map(ClientError::Unknown);
     assert!(answer.as_ref().is_err_and(|error| fell.contains(error)), "{answer:?}");
-    // The next leader takes commands, and was not given this one.
+    // The next leader accepts commands but never receives this one.
     assert_eq!(mark(&client, 3).await, Ok(1));
     assert_eq!(marked(&client, 2).await, 0);
 }
@@ -141,18 +142,18 @@ async fn a_silent_leader_answers_its_own_clients_when_it_hears_of_another() {
     until("another leader", || others.iter().any(|place| nodes[*place].watch().borrow().is_leader))
         .await;
     silences[leader].store(false, Ordering::SeqCst);
-    // No slot of the new leader need ever reach that of the old one.
+    // The new leader may never fill the slot that the old leader proposed in.
     let outcome = soon("an answer", asked).await.unwrap();
     let seen = marked(&nodes[others[0]].client(), 2).await;
     match outcome {
         Err(ClientError::Rejected(Rejection::Superseded)) => assert_eq!(seen, 0),
-        // Its vote is in one log: one more change of leader may choose it after all.
+        // One log holds a vote for it, so another leader change could still choose it.
         Err(ClientError::Unknown(Uncertainty::LeaderChanged)) => assert!(seen <= 1, "{seen}"),
         other => panic!("{other:?}"),
     }
 }
 
-/// In a session what may be lost is sent again, and applied once whatever became of it before.
+/// In a session, a possibly lost command is retried and applied exactly once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_a_session_what_a_silent_leader_was_sent_goes_to_the_next_one_as_well() {
     for asks_leader in [false, true] {
@@ -167,14 +168,14 @@ async fn in_a_session_what_a_silent_leader_was_sent_goes_to_the_next_one_as_well
             let client = client.clone();
             tokio::spawn(async move { client.execute_at(Op::Mark(2)).await })
         };
-        until("its departure", || count() > before).await;
+        until("the command to be sent", || count() > before).await;
         let others = [(leader + 1) % 3, (leader + 2) % 3];
         let leads = |place: &usize| nodes[*place].watch().borrow().is_leader;
         until("another leader", || others.iter().any(leads)).await;
         silences[leader].store(false, Ordering::SeqCst);
         let answer = soon("an answer", asked).await.unwrap();
         if answer == Err(ClientError::Rejected(Rejection::Superseded)) {
-            // The first attempt certainly was not applied, and there was no other.
+            // The only attempt was certainly not applied.
             assert_eq!(marked(&client, 2).await, 0);
             continue;
         }
@@ -183,7 +184,7 @@ async fn in_a_session_what_a_silent_leader_was_sent_goes_to_the_next_one_as_well
         for node in &nodes {
             let reader = node.client().with_timeout(PATIENCE);
             let read = reader.read(Consistency::AtLeast(slot), 2);
-            assert_eq!(soon("a read", read).await, Ok(1), "whoever has applied {slot}");
+            assert_eq!(soon("a read", read).await, Ok(1), "a node that has applied {slot}");
         }
         assert!(asks_leader || node.metrics().requests_again > 0);
     }
@@ -195,7 +196,10 @@ async fn what_no_leader_was_sent_goes_to_the_next_one() {
     let follower = &nodes[(leader + 1) % 3];
     silences[leader].store(true, Ordering::SeqCst);
     let old = Some(id(leader));
-    until("its loss", || follower.watch().borrow().leader.map(Ballot::leader) != old).await;
+    until("the follower to drop the old leader", || {
+        follower.watch().borrow().leader.map(Ballot::leader) != old
+    })
+    .await;
     let client = follower.client().with_timeout(3 * PATIENCE);
     assert_eq!(mark(&client, 1).await, Ok(1));
 }

@@ -1,4 +1,4 @@
-//! Snapshots of whole nodes: made, trimmed behind, gone on from, sent and received.
+//! Tests of taking, restoring and transferring snapshots, and of trimming the log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use paxos::{
 
 use crate::support::{Cluster, Kept, Marks, Op, PATIENCE, config, id, mark, marked, soon, until};
 
-/// A snapshot each few slots, and no log below it.
+/// Returns options that snapshot every few slots and trim the whole log below.
 fn eager() -> NodeOptions {
     NodeOptions {
         snapshot_slots: 5,
@@ -23,7 +23,7 @@ fn eager() -> NodeOptions {
     }
 }
 
-/// Snapshots on demand alone, and no log below them.
+/// Returns options that snapshot only on request and trim the whole log below.
 fn on_demand() -> NodeOptions {
     NodeOptions { snapshot_slots: u64::MAX, ..eager() }
 }
@@ -40,15 +40,15 @@ fn installed(node: &Node<Marks>) -> u64 {
     node.metrics().snapshots_restored
 }
 
-/// Has every node but this one trim its log beyond what this one has, while this one is away.
+/// Stops node `place` and makes the others trim their logs beyond its last slot.
 async fn leave_behind(cluster: &mut Cluster, place: usize, names: std::ops::Range<u64>) {
-    soon("the end", cluster.nodes[place].take().unwrap().shutdown()).await;
+    soon("the node to stop", cluster.nodes[place].take().unwrap().shutdown()).await;
     let others: Vec<_> = (0..cluster.nodes.len()).filter(|other| *other != place).collect();
     let client = cluster.node(others[0]).client();
     for name in names {
         assert_eq!(mark(&client, name).await, Ok(1));
     }
-    // It was away when this slot was proposed.
+    // A slot that the stopped node has certainly missed.
     let missed = loop {
         if let Ok(applied) = soon("a slot", client.execute_at(Op::Mark(1_000_000))).await {
             break applied.slot;
@@ -62,7 +62,7 @@ async fn leave_behind(cluster: &mut Cluster, place: usize, names: std::ops::Rang
     }
 }
 
-/// The snapshot of a state that all nodes hold.
+/// Snapshots all nodes at one slot and checks that the snapshots are equal.
 async fn same_snapshot(cluster: &Cluster) -> SnapshotInfo {
     let last = cluster.nodes.len() - 1;
     let applied = |place: usize| cluster.node(place).status().replica.applied;
@@ -72,7 +72,7 @@ async fn same_snapshot(cluster: &Cluster) -> SnapshotInfo {
         for place in 0..=last {
             all.push(soon("a snapshot", cluster.node(place).snapshot()).await.unwrap());
         }
-        // What was asked twice, or fills a gap, may still have come between.
+        // A retry or a no-op may still have been committed in between.
         if all.iter().all(|info| info.slot == all[0].slot) {
             assert!(all.iter().all(|info| *info == all[0]), "{all:?}");
             return all[0];
@@ -89,16 +89,16 @@ async fn a_node_goes_on_from_its_snapshot_and_applies_the_rest_alone() {
         assert_eq!(mark(&client, name).await, Ok(1));
     }
     let made = soon("a snapshot", cluster.node(0).snapshot()).await.unwrap();
-    assert_eq!(soon("the same", cluster.node(0).snapshot()).await, Ok(made));
+    assert_eq!(soon("the same snapshot", cluster.node(0).snapshot()).await, Ok(made));
     let status = cluster.node(0).status().snapshots;
     assert!(status.supported && status.failed.is_none());
     until("a trimmed log", || trimmed(cluster.node(0)) == made.slot).await;
-    until("the news", || cluster.node(0).status().snapshots.last == Some(made)).await;
+    until("the status update", || cluster.node(0).status().snapshots.last == Some(made)).await;
     for name in 0..5 {
         assert_eq!(mark(&client, name).await, Ok(2));
     }
     let node = cluster.nodes[0].take().unwrap();
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     let kept = Arc::new(Kept::default());
     cluster.start_node(0, machine(&kept)).await;
     assert_eq!(*kept.restored.lock().unwrap(), [made.slot]);
@@ -111,20 +111,20 @@ async fn a_node_goes_on_from_its_snapshot_and_applies_the_rest_alone() {
     assert_eq!(stream, Err(StreamEnd::Trimmed { first: made.slot.next() }));
 }
 
-/// p35: a machine with a state of its own that is newer than the snapshot keeps it, and is given
-/// nothing twice.
+/// p35: a persistent machine that is ahead of the snapshot keeps its state and applies nothing
+/// twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p35_a_machine_that_is_ahead_of_the_snapshot_keeps_its_state() {
     let mut cluster = Cluster::with(1, on_demand()).await;
     let node = cluster.nodes[0].take().unwrap();
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     let kept = Arc::new(Kept::default());
     cluster.start_keeping(&kept).await;
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(1));
     let made = soon("a snapshot", cluster.node(0).snapshot()).await.unwrap();
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(2));
     let node = cluster.nodes[0].take().unwrap();
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     assert!(kept.applied.load(Ordering::SeqCst) > made.slot.number());
     cluster.start_keeping(&kept).await;
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(3));
@@ -157,7 +157,7 @@ async fn lwm_1_the_log_is_trimmed_again_and_again_without_being_asked() {
 async fn a_machine_without_snapshots_keeps_its_whole_log() {
     let mut cluster = Cluster::with(1, eager()).await;
     let node = cluster.nodes[0].take().unwrap();
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     let kept = Arc::new(Kept::default());
     kept.mute.store(true, Ordering::SeqCst);
     cluster.start_node(0, machine(&kept)).await;
@@ -170,8 +170,7 @@ async fn a_machine_without_snapshots_keeps_its_whole_log() {
     assert!(!node.status().snapshots.supported);
 }
 
-/// r36, p24, p37, L6: what it lacks is in no log any more, and nobody writes: it is sent a snapshot all
-/// the same, and takes part.
+/// r36, p24, p37, L6: a node behind every log gets a snapshot and rejoins, even with no writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn r36_a_node_behind_all_logs_is_sent_a_snapshot_in_an_idle_cluster() {
     let mut cluster = Cluster::with(3, on_demand()).await;
@@ -188,13 +187,13 @@ async fn r36_a_node_behind_all_logs_is_sent_a_snapshot_in_an_idle_cluster() {
     }
     let made = same_snapshot(&cluster).await;
     assert!(made.bytes > 31 * 16);
-    // It votes: without it there is no majority.
+    // Show that it votes, by making it necessary for a majority.
     let gone = cluster.nodes[1].take().unwrap();
-    soon("the end", gone.shutdown()).await;
+    soon("the node to stop", gone.shutdown()).await;
     assert_eq!(mark(&cluster.node(2).client(), 100).await, Ok(2));
 }
 
-/// A request of a session, asked once more when nobody could say.
+/// Sends a session request, retrying while the outcome is unknown.
 async fn attempt(client: &Client<Marks>, request: u64) -> Result<u64, ClientError> {
     let name = SessionRequest {
         session: SessionId::new(77),
@@ -212,8 +211,8 @@ async fn attempt(client: &Client<Marks>, request: u64) -> Result<u64, ClientErro
     .await
 }
 
-/// LWM-3: what a session has applied is in the snapshot, so a request that is sent again is not applied
-/// again: not by a node that goes on from its own, and not by one that was sent another's.
+/// LWM-3: snapshots include the session table, so a retry is not applied again after restoring a
+/// local or a received snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lwm_3_sessions_survive_in_snapshots() {
     let mut cluster = Cluster::with(3, on_demand()).await;
@@ -226,10 +225,10 @@ async fn lwm_3_sessions_survive_in_snapshots() {
     leave_behind(&mut cluster, 2, 1000..1020).await;
     cluster.start_node(2, Marks::default()).await;
     until("a snapshot", || installed(cluster.node(2)) == 1).await;
-    // All others start again from their own.
+    // The other nodes restart from their own snapshots.
     for place in [0, 1] {
         let node = cluster.nodes[place].take().unwrap();
-        soon("the end", node.shutdown()).await;
+        soon("the node to stop", node.shutdown()).await;
         cluster.start_node(place, Marks::default()).await;
     }
     for place in 0..3 {
@@ -262,8 +261,8 @@ async fn an_image_is_written_no_faster_than_its_pace() {
     assert!(took >= least, "{took:?}");
 }
 
-/// p27: frames are lost, doubled and out of order, the receiver is killed again and again, and each
-/// sender in turn: it ends with the same state.
+/// p27: a transfer completes despite lost, duplicated and reordered frames and repeated kills of
+/// the receiver and of each sender.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p27_a_transfer_that_is_cut_and_disturbed_again_and_again_ends_well() {
     let slow = NodeOptions {
@@ -277,13 +276,13 @@ async fn p27_a_transfer_that_is_cut_and_disturbed_again_and_again_ends_well() {
     cluster.network.set_faults(faults);
     let mut cuts = 0;
     cluster.start_node(2, Marks::default()).await;
-    // A life that was cut off may have had it durably, and left it to the next one to restore.
+    // A killed incarnation may have made the snapshot durable, leaving the next one to restore it.
     let has_it = |node: &Node<Marks>| installed(node) > 0 || node.status().snapshots.last.is_some();
     while !has_it(cluster.node(2)) {
         let node = cluster.node(2);
         let is_receiving = || node.status().snapshots.receiving.is_some() || has_it(node);
         until("a transfer", is_receiving).await;
-        // Long enough for a part of it.
+        // Long enough to transfer part of the image.
         tokio::time::sleep(Duration::from_millis(150)).await;
         if has_it(node) {
             break;
@@ -293,14 +292,14 @@ async fn p27_a_transfer_that_is_cut_and_disturbed_again_and_again_ends_well() {
             0 => {
                 let place = usize::from(cuts % 2 == 0);
                 let node = cluster.nodes[place].take().unwrap();
-                soon("the end", node.shutdown()).await;
+                soon("the node to stop", node.shutdown()).await;
                 cluster.start_node(place, Marks::default()).await;
             }
             1 => {
-                // It can write nothing any more.
+                // No further write succeeds.
                 cluster.storages[2].crash();
                 let node = cluster.nodes[2].take().unwrap();
-                soon("the end", node.shutdown()).await;
+                soon("the node to stop", node.shutdown()).await;
                 cluster.start_node(2, Marks::default()).await;
             }
             _ => {
@@ -309,7 +308,7 @@ async fn p27_a_transfer_that_is_cut_and_disturbed_again_and_again_ends_well() {
                 cluster.network.heal();
             }
         }
-        assert!(cuts < 100, "it never ends");
+        assert!(cuts < 100, "the transfer never completes");
     }
     cluster.network.set_faults(MemoryFaults::default());
     assert!(cuts >= 3, "it was cut {cuts} times");
@@ -317,10 +316,8 @@ async fn p27_a_transfer_that_is_cut_and_disturbed_again_and_again_ends_well() {
     same_snapshot(&cluster).await;
 }
 
-/// N8, r33: the state machine of one node cannot read what a peer sent, and had its own snapshot before: it
-/// goes on from that, votes, and does not fetch the same again; what it can read it takes.
-///
-/// Each start ended with the same error, as long as nobody took the newer snapshot away by hand.
+/// N8, r33: a node that cannot restore a peer's snapshot restarts from its own older one and votes.
+/// It does not download the same snapshot again, but installs a later readable one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn n8_r33_an_older_snapshot_serves_where_the_newest_cannot_be_read() {
     let mut cluster = Cluster::with(3, on_demand()).await;
@@ -331,7 +328,7 @@ async fn n8_r33_an_older_snapshot_serves_where_the_newest_cannot_be_read() {
     kept.readable.store(own.slot.number(), Ordering::SeqCst);
     cluster.start_node(2, machine(&kept)).await;
     let node = cluster.nodes[2].take().unwrap();
-    let reason = soon("the end", node.stopped()).await;
+    let reason = soon("the node to stop", node.stopped()).await;
     assert!(matches!(reason, StopReason::Restore { slot, .. } if slot > own.slot), "{reason}");
     drop(node);
 
@@ -339,17 +336,21 @@ async fn n8_r33_an_older_snapshot_serves_where_the_newest_cannot_be_read() {
     kept.readable.store(own.slot.number(), Ordering::SeqCst);
     cluster.start_node(2, machine(&kept)).await;
     assert_eq!(*kept.restored.lock().unwrap(), [own.slot]);
-    // It votes: without it there is no majority.
+    // Show that it votes, by making it necessary for a majority.
     let gone = cluster.nodes[1].take().unwrap();
-    soon("the end", gone.shutdown()).await;
+    soon("the node to stop", gone.shutdown()).await;
     assert_eq!(mark(&cluster.node(0).client(), 7).await, Ok(2));
     let node = cluster.node(2);
     let wanted = |node: &Node<Marks>| node.metrics().core.snapshots_wanted;
     let before = wanted(node);
-    until("some more questions", || wanted(node) > before + 5).await;
-    assert_eq!(node.metrics().snapshots_received, 0, "the one that it cannot read");
+    until("further snapshot requests", || wanted(node) > before + 5).await;
+    assert_eq!(
+        node.metrics().snapshots_received,
+        0,
+        "the unreadable snapshot is not fetched again"
+    );
     assert_eq!(node.status().snapshots.last, Some(own));
-    // The next one it can read.
+    // The next snapshot is readable.
     kept.readable.store(0, Ordering::SeqCst);
     soon("a snapshot", cluster.node(0).snapshot()).await.unwrap();
     until("a snapshot", || installed(node) == 1).await;
@@ -357,7 +358,7 @@ async fn n8_r33_an_older_snapshot_serves_where_the_newest_cannot_be_read() {
     assert_eq!(marked(&node.client(), u64::MAX).await, 0);
 }
 
-/// N8: nothing serves: what there is to do is said.
+/// N8: if no snapshot can be restored, the error says what to do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn n8_a_snapshot_that_cannot_be_read_is_named_with_the_way_out() {
     let whole = NodeOptions { trim_tail_slots: 1000, trim_reserve_bytes: 1 << 20, ..on_demand() };
@@ -373,27 +374,27 @@ async fn n8_a_snapshot_that_cannot_be_read_is_named_with_the_way_out() {
             until("a trimmed log", || trimmed(node) == made.slot).await;
         }
         let node = cluster.nodes[0].take().unwrap();
-        soon("the end", node.shutdown()).await;
+        soon("the node to stop", node.shutdown()).await;
         let kept = Arc::new(Kept::default());
         kept.readable.store(1, Ordering::SeqCst);
         let refused = cluster.try_node(0, machine(&kept)).await.unwrap_err();
         assert!(matches!(refused, StartError::Restore { slot, .. } if slot == made.slot));
         let told = refused.to_string();
         assert!(told.contains("a field of another release") && told.contains(words), "{told}");
-        // It was only the release.
+        // The data is intact: a release that can read it starts.
         cluster.start_node(0, Marks::default()).await;
         assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(2));
     }
 }
 
-/// p24: whoever starts again and again keeps one reserve of the log, and not one for each life.
+/// p24: a node that restarts repeatedly keeps one trim reserve, not one per incarnation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p24_what_earlier_lives_left_counts_as_reserve() {
     let reserve = 200 << 10;
     let options =
         NodeOptions { trim_tail_slots: 1_000_000, trim_reserve_bytes: reserve, ..on_demand() };
     let mut cluster = Cluster::with(1, options).await;
-    // A mark of what the log took stands every 64 KiB.
+    // The log's size is sampled every 64 KiB.
     let most = (reserve + (64 << 10)) / (16 << 10) + 5;
     let least = reserve / (16 << 10) - 5;
     for life in 0..5 {
@@ -406,19 +407,21 @@ async fn p24_what_earlier_lives_left_counts_as_reserve() {
         let made = soon("a snapshot", cluster.node(0).snapshot()).await.unwrap();
         let kept = |node: &Node<Marks>| told.distance_from(trimmed(node));
         until("a log of one reserve", || kept(cluster.node(0)) <= most).await;
-        // A life that ends before its log knows what its snapshot includes leaves the next one no log (N3).
+        // Wait for the commit record: if the node stops before its log reaches the snapshot, the
+        // next incarnation discards the log (N3).
         let group = GroupId::default();
         let recorded = || cluster.storages[0].log_bytes(group, u64::MAX).last().map(|mark| mark.0);
         until("a record of it", || recorded() >= Some(made.slot)).await;
         let node = cluster.nodes[0].take().unwrap();
-        soon("the end", node.shutdown()).await;
+        soon("the node to stop", node.shutdown()).await;
         cluster.start_node(0, Marks::default()).await;
         let kept = kept(cluster.node(0));
         assert!((least..=most).contains(&kept), "the reserve stays: {kept}");
     }
 }
 
-/// Whoever took such an image for that of the log's last slot would apply the later ones twice.
+/// Such an image would be labelled with the log's last slot, so a node restoring it would apply the
+/// later slots twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p35_no_snapshot_is_made_of_a_machine_that_is_ahead_of_the_log() {
     // Two voters: the leader's vote below cannot be chosen without the other, nor lost.
@@ -444,13 +447,14 @@ async fn p35_no_snapshot_is_made_of_a_machine_that_is_ahead_of_the_log() {
     assert_eq!(marked(&cluster.node(behind).client(), 1).await, 2);
 }
 
-/// S5: a machine that keeps its state is given no slot again, and its node still learns from them what was applied.
+/// S5: a persistent machine skips replayed slots, but its node still rebuilds the session table
+/// from them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_survive_beside_a_machine_that_keeps_its_state() {
     let mut cluster = Cluster::with(1, on_demand()).await;
     let kept = Arc::new(Kept::default());
     for request in 1..=2 {
-        soon("the end", cluster.nodes[0].take().unwrap().shutdown()).await;
+        soon("the node to stop", cluster.nodes[0].take().unwrap().shutdown()).await;
         cluster.start_keeping(&kept).await;
         let client = cluster.node(0).client().with_timeout(PATIENCE);
         client.open_session(SessionId::new(77), Duration::from_secs(3600)).await.unwrap();
@@ -462,13 +466,13 @@ async fn sessions_survive_beside_a_machine_that_keeps_its_state() {
     }
 }
 
-/// r35: the installation of a snapshot raced with applying (openraft). One peer sends its snapshot, and while that is
-/// restored the other one sends the same slots from its log.
+/// r35: in openraft, installing a snapshot raced with applying. Here one peer sends the same slots
+/// from its log while another's snapshot is being restored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn r35_what_comes_from_a_log_during_a_restore_is_not_applied_again() {
     let mut cluster = Cluster::with(3, on_demand()).await;
-    soon("the end", cluster.nodes[2].take().unwrap().shutdown()).await;
-    // Outside a session, which would hide it.
+    soon("the node to stop", cluster.nodes[2].take().unwrap().shutdown()).await;
+    // Use no session, since deduplication would hide a second application.
     let client = cluster.node(0).client().with_timeout(PATIENCE);
     for name in 1..=3 {
         let ask = || client.execute_with(Delivery::AtMostOnce, Op::Mark(name));

@@ -1,4 +1,4 @@
-//! A state machine that stands still: its node goes on voting (docs/patterns.md, Singular Update Queue).
+//! Tests that a node keeps voting while its state machine is stalled.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::support::{config, id, soon, storage, until};
 
-/// Counts commands, while its gate is open.
+/// A state machine that counts commands and blocks while its gate is closed.
 struct Gated {
     open: watch::Receiver<bool>,
     count: Arc<AtomicU64>,
@@ -33,7 +33,7 @@ impl StateMachine for Gated {
     }
 }
 
-/// Three nodes with a gate each, and who of them leads.
+/// Three nodes with their gates, and the leader's index.
 struct Hall {
     network: MemoryNetwork,
     nodes: Vec<Node<Gated>>,
@@ -65,8 +65,8 @@ async fn hall(config: Config) -> Hall {
     Hall { network, nodes, gates, counts, leader: leader.unwrap() }
 }
 
-/// What the others had forwarded counted as on its way until it was applied at the leader. Once that stood still they were
-/// refused for good, though everything was chosen and they would have applied it.
+/// Forwarded commands must stop counting as in flight without being applied on the leader.
+/// Otherwise a stalled leader would reject its followers forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn others_are_served_while_the_leaders_state_machine_stands_still() {
     let Hall { nodes, gates, leader, .. } = hall(Config { apply_slots_max: 4, ..config() }).await;
@@ -76,7 +76,7 @@ async fn others_are_served_while_the_leaders_state_machine_stands_still() {
         let client = client.clone();
         async move { client.execute(vec![7; 50_000]).await }
     };
-    // Those that are held back have their turn once a second.
+    // Throttled requests are released once a second.
     soon("all answers", async {
         for _ in 0..100 {
             let (one, other) = tokio::join!(ask(&clients[0]), ask(&clients[1]));
@@ -96,13 +96,13 @@ async fn a_node_goes_on_voting_while_its_state_machine_stands_still() {
     assert_eq!(soon("a reply", client.execute(Vec::new())).await, Ok(1));
     until("the same everywhere", || applied() == 1).await;
 
-    // From here on nothing is chosen without the vote of the one that stands still.
+    // From here on, every quorum needs the stalled node's vote.
     gates[still].send_replace(false);
     network.isolate(id(gone));
     for count in 2..=100 {
         assert_eq!(soon("a reply", client.execute(Vec::new())).await, Ok(count));
     }
-    assert_eq!(applied(), 1, "it stands still");
+    assert_eq!(applied(), 1, "the state machine is stalled");
     gates[still].send_replace(true);
     until("all of it", || applied() == 100).await;
 }

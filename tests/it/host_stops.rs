@@ -1,4 +1,4 @@
-//! What stops a node, and what is said then.
+//! Tests of the failures that stop a node and of the reasons it reports.
 
 use std::time::Duration;
 
@@ -25,13 +25,13 @@ async fn a_panic_in_apply_stops_the_nodes_that_apply_it_and_names_the_slot() {
     assert_eq!(soon("a reply", client.execute(Op::Mark(1))).await, Ok(1));
     let outcome = soon("an answer", client.execute(Op::Trap)).await;
     assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::Stopped)));
-    // The other two find the command and choose it anew. Whichever applies it first stops, and may
-    // leave the last one alone, without a quorum to learn from.
+    // The other two recover the command and choose it again. The first to apply it stops, which may
+    // leave the last one without a quorum to learn from.
     let stopped = |place: &usize| cluster.node(*place).status().stopped.is_some();
-    until("two ends", || (0..3).filter(stopped).count() >= 2).await;
+    until("two nodes to stop", || (0..3).filter(stopped).count() >= 2).await;
     let mut slots = Vec::new();
     for place in (0..3).filter(stopped) {
-        let reason = soon("the end", cluster.node(place).stopped()).await;
+        let reason = soon("the node to stop", cluster.node(place).stopped()).await;
         let StopReason::Apply { slot, what } = &reason else {
             panic!("stopped for another reason: {reason}");
         };
@@ -48,7 +48,7 @@ async fn replies_that_do_not_match_the_commands_stop_the_node() {
     let client = cluster.node(0).client();
     let outcome = soon("an answer", client.execute(Op::Mute)).await;
     assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::Stopped)));
-    let reason = soon("the end", cluster.node(0).stopped()).await;
+    let reason = soon("the node to stop", cluster.node(0).stopped()).await;
     assert!(reason.to_string().contains("0 replies to 1 commands"));
 }
 
@@ -59,22 +59,22 @@ async fn a_failed_write_stops_the_node_and_nothing_is_acknowledged() {
     assert_eq!(soon("a reply", client.execute(Op::Mark(1))).await, Ok(1));
     cluster.storages[0].lose_next(0);
     let outcome = soon("an answer", client.execute(Op::Mark(1))).await;
-    // A write of the node's own may be the one that fails, before it takes the command.
+    // One of the node's own writes may fail before it accepts the command.
     let refused = Err(ClientError::Rejected(Rejection::Stopped));
     assert!(
         outcome == Err(ClientError::Unknown(Uncertainty::Stopped)) || outcome == refused,
         "{outcome:?}"
     );
-    let reason = soon("the end", cluster.node(0).stopped()).await;
+    let reason = soon("the node to stop", cluster.node(0).stopped()).await;
     assert!(matches!(reason, StopReason::Storage(_)), "{reason}");
     assert!(reason.to_string().starts_with("storage failed: "));
-    // The next life finds nothing of it.
+    // After a restart the command is not there.
     cluster.nodes[0] = None;
     cluster.start_node(0, Marks::default()).await;
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(2));
 }
 
-/// Panics where it is told to.
+/// A state machine that panics in the selected method.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Touchy {
     Skipped,
@@ -107,20 +107,20 @@ async fn alone(machine: Touchy) -> Node<Touchy> {
     node.config(config()).start(machine).await.unwrap()
 }
 
-/// The task that applies ended, and the node led on without it.
+/// The node must not keep leading after its apply task has died.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_outside_apply_stops_the_node_as_well() {
     let node = alone(Touchy::Skipped).await;
     let watch = node.watch();
-    // Before its first command a client's session is opened, of which the state machine hears as a slot that is skipped.
+    // The first command opens a session, which the state machine sees as a skipped slot.
     let outcome = soon("an answer", node.client().execute(())).await;
     assert!(outcome.is_err(), "{outcome:?}");
-    let reason = soon("the end", node.stopped()).await;
+    let reason = soon("the node to stop", node.stopped()).await;
     assert!(matches!(&reason, StopReason::Panicked(what) if what.contains("no place")), "{reason}");
-    assert!(!watch.borrow().is_leader, "nobody takes it for a leader");
+    assert!(!watch.borrow().is_leader, "a stopped node is not the leader");
 }
 
-/// A query that panicked stopped the node, and a client that asked the next one stopped that too.
+/// Otherwise a client that retried the query would stop one node after another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_in_a_query_is_told_to_whoever_asked_and_stops_nobody() {
     let node = alone(Touchy::Asked).await;
@@ -134,7 +134,7 @@ async fn a_panic_in_a_query_is_told_to_whoever_asked_and_stops_nobody() {
     assert_eq!(soon("a reply", client.execute(())).await, Ok(()));
 }
 
-/// Encodes as postcard does, and decodes nothing.
+/// A codec that encodes like postcard but fails to decode.
 struct Newer;
 
 impl CommandCodec<Op> for Newer {
@@ -151,7 +151,7 @@ impl CommandCodec<Op> for Newer {
         Err(CodecError("unheard of".to_owned()))
     }
 
-    /// The newer release reads what it writes.
+    /// Passes, as it would on the newer release that encoded the command.
     fn check(&self, _: Encoded<'_>) -> Result<(), CodecError> {
         Ok(())
     }
@@ -167,7 +167,7 @@ async fn a_command_that_does_not_decode_stops_the_node() {
     assert!(matches!(refused, Err(ClientError::Rejected(_))), "{refused:?}");
     let outcome = soon("an answer", node.client().execute(Op::Mark(1))).await;
     assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::Stopped)));
-    let reason = soon("the end", node.stopped()).await;
+    let reason = soon("the node to stop", node.stopped()).await;
     assert!(matches!(reason, StopReason::Undecodable { .. }), "{reason}");
     assert!(reason.to_string().contains("unheard of"));
 }
@@ -180,10 +180,10 @@ async fn a_directory_that_lost_its_memory_is_refused_by_its_peers() {
     let client = cluster.node(leader).client();
     assert_eq!(soon("a reply", client.execute(Op::Mark(1))).await, Ok(1));
     let node = cluster.nodes[place].take().unwrap();
-    soon("the end", node.shutdown()).await;
+    soon("the node to stop", node.shutdown()).await;
     cluster.storages[place] = storage(place, 3);
     cluster.start_node(place, Marks::default()).await;
-    let reason = soon("the end", cluster.node(place).stopped()).await;
+    let reason = soon("the node to stop", cluster.node(place).stopped()).await;
     assert!(matches!(reason, StopReason::Halt(_)), "{reason}");
     assert!(reason.to_string().contains("wiped"), "{reason}");
 }
@@ -224,8 +224,8 @@ async fn a_start_that_cannot_be_says_why() {
     );
 }
 
-/// What a replica knows to be chosen is recorded with other writes, so the last of it would not be: the next
-/// life would have to ask others for what it has.
+/// The committed prefix is normally persisted along with other writes. Without a final write at
+/// shutdown, a restarted node would have to ask its peers about slots that it already has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_orderly_end_leaves_on_record_all_that_is_committed() {
     let mut cluster = Cluster::start(3).await;
@@ -238,8 +238,8 @@ async fn an_orderly_end_leaves_on_record_all_that_is_committed() {
     let last = committed(&cluster, leader);
     until("the follower to know", || committed(&cluster, follower) >= last).await;
     let node = cluster.nodes[follower].take().unwrap();
-    assert!(matches!(soon("the end", node.shutdown()).await, StopReason::Shutdown));
-    // Nobody else is there.
+    assert!(matches!(soon("the node to stop", node.shutdown()).await, StopReason::Shutdown));
+    // Restart it with no peers running.
     cluster.nodes.fill_with(|| None);
     cluster.start_node(follower, Marks::default()).await;
     assert!(committed(&cluster, follower) >= last, "without asking");

@@ -1,4 +1,4 @@
-//! Nodes that make way: asked to, to stop, or because their disk is full; and who is told of it.
+//! Tests of leadership transfer and of leadership notifications.
 
 use futures::FutureExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,7 +14,8 @@ use tokio::task::JoinHandle;
 
 use crate::support::{Cluster, Marks, Op, config, id, mark, marked, soon, until};
 
-/// Patient elections, so that a measured time far below their timeout says something on any machine.
+/// Returns a config with long election timeouts, so that a transfer is clearly faster on any
+/// machine.
 fn patient() -> Config {
     Config {
         election_timeout: Duration::from_secs(2),
@@ -23,7 +24,7 @@ fn patient() -> Config {
     }
 }
 
-/// When a node said what of who leads.
+/// Timestamped leadership reports from each node.
 type Sightings = Arc<Mutex<Vec<(Instant, ReplicaId, Leadership)>>>;
 
 fn watch(cluster: &Cluster) -> Sightings {
@@ -40,7 +41,7 @@ fn watch(cluster: &Cluster) -> Sightings {
     sightings
 }
 
-/// How long nobody led: from the end of this reign to the beginning of the next.
+/// Returns the time from the end of `old`'s leadership to the start of ballot `next`.
 async fn leaderless(sightings: &Sightings, old: ReplicaId, next: Ballot) -> Duration {
     let mut gap = None;
     until("both to be seen", || {
@@ -58,13 +59,13 @@ const fn is_lead(state: Leadership) -> bool {
     matches!(state, Leadership::Leads(_))
 }
 
-/// Clients that mark names, each its own, again and again, and expect to be served each time.
+/// Clients that each mark their own name in a loop and expect every command to succeed.
 struct Load {
     running: Arc<AtomicBool>,
     marked: Arc<AtomicU64>,
-    /// When a command was answered last, and the longest time between two answers.
+    /// Time of the last reply, and the longest gap between replies.
     answers: Arc<Mutex<(Instant, Duration)>>,
-    /// How many times each name was marked; or what a client was told instead.
+    /// Each client's name and count, or the error that stopped it.
     clients: Vec<JoinHandle<Result<(u64, u64), ClientError>>>,
 }
 
@@ -95,7 +96,7 @@ impl Load {
         Self { running, marked, answers, clients }
     }
 
-    /// Waits until so many more were served.
+    /// Waits for 500 more commands to be served.
     async fn goes_on(&self) {
         let target = self.marked.load(Ordering::Relaxed) + 500;
         until("commands being served", || self.marked.load(Ordering::Relaxed) >= target).await;
@@ -136,13 +137,13 @@ async fn r17_the_lead_goes_round_under_load_and_nobody_is_refused() {
     let timeout = patient().election_timeout;
     assert!(
         longest < timeout / 4,
-        "nobody led for {longest:?}, the election timeout is {timeout:?}"
+        "no leader for {longest:?}, the election timeout is {timeout:?}"
     );
     load.goes_on().await;
     let pause = load.longest_pause();
-    assert!(pause < timeout / 2, "nobody was answered for {pause:?}");
+    assert!(pause < timeout / 2, "no reply for {pause:?}");
     for end in load.stop().await {
-        let (name, times) = end.expect("nobody is refused, and nobody left in doubt");
+        let (name, times) = end.expect("every command succeeds");
         assert_eq!(marked(&cluster.node(0).client(), name).await, times);
     }
     let campaigns: u64 = (0..3).map(|place| cluster.node(place).metrics().core.campaigns).sum();
@@ -156,7 +157,7 @@ async fn a_leader_that_is_shut_down_under_load_makes_way_and_nobody_is_refused()
     let leader = cluster.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let sightings = watch(&cluster);
-    // Those of the other nodes, which forward to the leader, and those of the leader itself.
+    // Load the followers, which forward to the leader, and the leader itself.
     let (load, own) = (Load::start(&cluster, &others), cluster.node(leader).client());
     let running = Arc::new(AtomicBool::new(true));
     let own = tokio::spawn({
@@ -176,7 +177,7 @@ async fn a_leader_that_is_shut_down_under_load_makes_way_and_nobody_is_refused()
     load.goes_on().await;
     let node = cluster.nodes[leader].take().unwrap();
     let begin = Instant::now();
-    let reason = soon("the end", node.shutdown()).await;
+    let reason = soon("the node to stop", node.shutdown()).await;
     let took = begin.elapsed();
     assert!(matches!(reason, StopReason::Shutdown), "{reason}");
     load.goes_on().await;
@@ -184,15 +185,15 @@ async fn a_leader_that_is_shut_down_under_load_makes_way_and_nobody_is_refused()
     let ballot = cluster.node(next).status().replica.leader.unwrap();
     let gap = leaderless(&sightings, id(leader), ballot).await;
     let timeout = patient().election_timeout;
-    assert!(gap < timeout / 4, "nobody led for {gap:?}, the election timeout is {timeout:?}");
+    assert!(gap < timeout / 4, "no leader for {gap:?}, the election timeout is {timeout:?}");
     assert!(took < timeout, "the end took {took:?}");
     let pause = load.longest_pause();
-    assert!(pause < timeout / 2, "nobody was answered for {pause:?}");
+    assert!(pause < timeout / 2, "no reply for {pause:?}");
     for end in load.stop().await {
-        let (name, times) = end.expect("nobody is refused, and nobody left in doubt");
+        let (name, times) = end.expect("every command succeeds");
         assert_eq!(marked(&cluster.node(next).client(), name).await, times);
     }
-    // What this node's own client asked for before it closed was carried out, what came later was not.
+    // The leader's own client had its commands applied up to the shutdown, and none after it.
     running.store(false, Ordering::Relaxed);
     let (times, last) = soon("the end of the client", own).await.unwrap();
     assert_eq!(last, Err(ClientError::Rejected(Rejection::Stopped)));
@@ -202,7 +203,7 @@ async fn a_leader_that_is_shut_down_under_load_makes_way_and_nobody_is_refused()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn r17_a_transfer_that_cannot_be_says_why_and_the_leader_leads_on() {
-    // The third node must not take a busy machine for a leader that is gone.
+    // Keep the third node from starting an election on a busy machine.
     let cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
     let leader = cluster.leader().await;
     let (next, third) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -216,14 +217,14 @@ async fn r17_a_transfer_that_cannot_be_says_why_and_the_leader_leads_on() {
     let hint = Some(id(leader));
     assert_eq!(ask(next, id(third)).await, refused(Refusal::NotLeader { hint }));
     let before = node.status().replica.leader;
-    // Out of reach at once, and still counted as connected. A node that is dropped could yet take over
-    // with its last step, and leave the lead to anybody.
+    // Isolate the target so that it is unreachable but still counts as connected. A dropped node
+    // could still take over in its last step, leaving the next leader unpredictable.
     cluster.network.isolate(id(next));
     let (gone, client) = (soon("an answer", node.transfer(id(next))).await, node.client());
     let unheard = TransferError::Refused(Refusal::NotConnected(id(next)));
     assert!(gone == Err(TransferError::GivenUp) || gone == Err(unheard), "{gone:?}");
     assert_eq!(mark(&client, 1).await, Ok(1));
-    assert_eq!(node.status().replica.leader, before, "the same reign");
+    assert_eq!(node.status().replica.leader, before, "the ballot is unchanged");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -232,8 +233,8 @@ async fn a_transfer_goes_on_when_nobody_waits_for_it() {
     let leader = cluster.leader().await;
     let next = (leader + 1) % 3;
     until("the next leader", || {
-        // It is asked for, as often as it is refused because the other is not known to be well yet, and
-        // never waited for.
+        // Request the transfer without awaiting it. Repeat, since the target may not be known to be
+        // healthy yet.
         let _answer = cluster.node(leader).transfer(id(next)).now_or_never();
         cluster.node(next).watch().borrow().is_leader
     })
@@ -251,21 +252,26 @@ async fn who_is_preferred_leads_in_the_end_and_then_nobody_else() {
     }
     let client = cluster.node(0).client();
     assert_eq!(mark(&client, 1).await, Ok(1));
-    // A machine that is busy may cost a leader its reign once; who is disturbed loses each.
+    // Retry, because a busy machine may depose a leader once. A real fault would depose it every
+    // time.
     for rounds in 1.. {
         until("the preferred leader", || cluster.node(2).watch().borrow().is_leader).await;
         let reign = *cluster.node(2).leadership().borrow();
-        // Longer than a reign must last before a leader makes way by itself.
+        // Longer than a leader waits before transferring leadership on its own.
         let end = Instant::now() + config().election_timeout * 6;
         while Instant::now() < end {
             let times = marked(&client, 1).await;
             assert_eq!(mark(&client, 1).await, Ok(times + 1));
         }
-        assert_eq!(cluster.node(2).metrics().core.transfers_begun, 0, "it makes way for nobody");
+        assert_eq!(
+            cluster.node(2).metrics().core.transfers_begun,
+            0,
+            "the preferred leader starts no transfer"
+        );
         if *cluster.node(2).leadership().borrow() == reign {
             break;
         }
-        assert!(rounds < 3, "each reign ended");
+        assert!(rounds < 3, "the preferred leader was deposed in every round");
     }
 }
 
@@ -283,9 +289,9 @@ async fn gen_the_watch_tells_of_each_reign_by_its_ballot() {
     let later = soon("the transfer", cluster.node(leader).transfer(id(next))).await.unwrap();
     assert!(later > ballot, "a fencing token that is higher than those before");
     let follows = of_leader.wait_for(|state| *state == Leadership::Follows(later));
-    soon("the news", follows).await.unwrap();
-    until("the news", || state(next) == Leadership::Leads(later)).await;
-    // A node without a quorum knows no leader; one that has stopped knows none either.
+    soon("the status update", follows).await.unwrap();
+    until("the status update", || state(next) == Leadership::Leads(later)).await;
+    // Neither a node without a quorum nor a stopped node reports a leader.
     let mut alone = cluster.node(leader).leadership();
     cluster.network.isolate(id(leader));
     soon("no leader", alone.wait_for(|state| *state == Leadership::Unknown)).await.unwrap();
@@ -293,6 +299,6 @@ async fn gen_the_watch_tells_of_each_reign_by_its_ballot() {
     let mut stopped = node.leadership();
     let end = tokio::spawn(node.shutdown());
     let ended = stopped.wait_for(|state| *state == Leadership::Unknown).await.map(|_| ());
-    soon("the end", end).await.unwrap();
+    soon("the node to stop", end).await.unwrap();
     drop(ended);
 }

@@ -1,8 +1,7 @@
-//! A rolling upgrade: two releases in one cluster, a command that only the newer one knows, and the way back
-//! that there is not (docs/protocol.md, Releases).
+//! Tests of rolling upgrades: mixed releases, new commands and refused downgrades
+//! (docs/protocol.md, Releases).
 //!
-//! p42: an upgrade met an older format and crashed in a loop (`TigerBeetle` 0.16.26, hashicorp 1.6.0).
-//! Source: other-peers-and-literature.md §5, S42.
+//! p42: upgrades met an older format and failed in `TigerBeetle` 0.16.26 and hashicorp/raft 1.6.0.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -22,15 +21,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::support::{config, id, soon, storage, until};
 
-/// Frames between hosts of kinds from this one on are unknown to the older release.
+/// The first host frame kind that the older release does not know.
 const FIRST_NEW_KIND: u8 = 7;
-/// The kind of those in which a release says what it knows.
+/// The kind of the frame in which a node announces its level.
 const ANNOUNCE: u8 = 8;
 
-/// The end of a node of an older release: it neither sends nor understands what came later.
+/// A transport that imitates an older release by dropping newer frame kinds in both directions.
 struct Older {
     end: MemoryTransport,
-    /// The kinds of later frames that it was sent.
+    /// The newer frame kinds that peers sent to it.
     met: Arc<Mutex<BTreeSet<u8>>>,
 }
 
@@ -82,7 +81,7 @@ enum Command {
     Double,
 }
 
-/// How the older release reads commands: it knows one.
+/// The older release's codec, which knows only one command.
 struct OlderCodec;
 
 impl CommandCodec<Command> for OlderCodec {
@@ -98,14 +97,14 @@ impl CommandCodec<Command> for OlderCodec {
     }
 }
 
-/// What a machine was told and holds, for the test to see.
+/// A machine's state and the levels it was raised to, shared with the test.
 #[derive(Debug, Default)]
 struct Seen {
     raised: Vec<u32>,
     numbers: Vec<u64>,
 }
 
-/// A list of numbers, of a release that knows commands up to a level.
+/// A list of numbers that supports commands up to level `knows`.
 struct Numbers {
     knows: u32,
     held: Vec<u64>,
@@ -176,9 +175,9 @@ impl StateMachine for Numbers {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Release {
-    /// Says nothing of itself, and knows one command.
+    /// Announces no level and knows one command.
     Old,
-    /// Says what it knows, which is one command.
+    /// Announces its level and knows one command.
     Middle,
     /// Knows both commands.
     New,
@@ -229,21 +228,21 @@ impl Cluster {
 
     async fn stop_node(&mut self, place: usize) {
         let node = self.nodes[place].take().unwrap();
-        soon("the end", node.shutdown()).await;
+        soon("the node to stop", node.shutdown()).await;
     }
 
     fn node(&self, place: usize) -> &Node<Numbers> {
         self.nodes[place].as_ref().unwrap()
     }
 
-    /// Waits until these hold the same numbers.
+    /// Waits until the nodes in `places` all hold `numbers`.
     async fn all_hold(&self, places: &[usize], numbers: &[u64]) {
         let holds = |place: &usize| self.seen[*place].lock().unwrap().numbers == numbers;
         until("equal states", || places.iter().all(holds)).await;
     }
 }
 
-/// Sends a command again while leaders change: a rejected one is certainly not applied.
+/// Sends a command, retrying rejections during leader changes.
 async fn send(client: &Client<Numbers>, command: Command) -> Result<u64, ClientError> {
     soon("a reply", async {
         loop {
@@ -256,12 +255,12 @@ async fn send(client: &Client<Numbers>, command: Command) -> Result<u64, ClientE
     .await
 }
 
-/// Raises the log again until every member was heard.
+/// Raises the level, retrying until every member has announced its own.
 async fn raise(node: &Node<Numbers>) -> Result<Level, RaiseError> {
     soon("a level", async {
         loop {
             match node.raise_level(1).await {
-                // What it said in an earlier life, or not yet in this one.
+                // A member's current incarnation may not have announced its level yet.
                 Err(RaiseError::Members(_)) => tokio::time::sleep(Duration::from_millis(2)).await,
                 Err(RaiseError::Client(ClientError::Rejected(_))) => {}
                 outcome => return outcome,
@@ -287,7 +286,7 @@ async fn p42_releases_mix_until_the_last_member_knows_the_level() {
     assert_eq!(send(&client, Command::Push(1)).await, Ok(1));
     assert_eq!(send(&cluster.node(2).client(), Command::Push(2)).await, Ok(2));
     cluster.all_hold(&[0, 1, 2], &[1, 2]).await;
-    // The newer ones heard each other, and nothing of the older one.
+    // The newer nodes compare digests with each other but not with the older one.
     until("an equal state", || {
         cluster.node(0).metrics().digests_compared + cluster.node(1).metrics().digests_compared > 0
     })
@@ -298,18 +297,22 @@ async fn p42_releases_mix_until_the_last_member_knows_the_level() {
     assert_eq!(client.execute(Command::Double).await, refused);
     let group = client.execute_all(vec![Command::Push(3), Command::Double]).await;
     assert_eq!(group, refused.map(|reply| vec![reply]));
-    assert_eq!(*cluster.met.lock().unwrap(), BTreeSet::from([ANNOUNCE]), "only the question");
+    assert_eq!(
+        *cluster.met.lock().unwrap(),
+        BTreeSet::from([ANNOUNCE]),
+        "only announcements were sent"
+    );
 
-    // It says what it knows, and that is not enough.
+    // This release announces its level, which is too low.
     cluster.stop_node(2).await;
     cluster.start_node(2, Release::Middle).await.unwrap();
     until_raise_says(cluster.node(0), &told(2, Some(Level { library: 0, machine: 0 }))).await;
     assert_eq!(
         cluster.node(2).raise_level(1).await,
         Err(RaiseError::NotKnown { known: 0 }),
-        "it does not know it itself"
+        "the node's own level is too low"
     );
-    // One that is down holds the level back as well.
+    // A member that is down also blocks the raise.
     cluster.stop_node(2).await;
     assert!(matches!(cluster.node(0).raise_level(1).await, Err(RaiseError::Members(_))));
 
@@ -323,7 +326,7 @@ async fn p42_releases_mix_until_the_last_member_knows_the_level() {
     }
 }
 
-/// Asks until the answer is this one: what a peer says takes its time.
+/// Retries the raise until it fails with `expected`, since announcements take time to arrive.
 async fn until_raise_says(node: &Node<Numbers>, expected: &RaiseError) {
     soon("this answer", async {
         while node.raise_level(1).await.as_ref() != Err(expected) {
@@ -347,7 +350,7 @@ async fn u2_there_is_no_way_back_and_nothing_is_passed_over() {
 
     cluster.stop_node(2).await;
     cluster.start_node(2, Release::Middle).await.unwrap();
-    let reason = soon("the end", cluster.node(2).stopped()).await;
+    let reason = soon("the node to stop", cluster.node(2).stopped()).await;
     let StopReason::Level { needed, known, .. } = reason else {
         panic!("stopped for another reason: {reason}");
     };

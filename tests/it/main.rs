@@ -1,4 +1,4 @@
-//! The library as a program sees it: nodes over the in-memory transport.
+//! Integration tests of the public API, mostly over the in-memory transport.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

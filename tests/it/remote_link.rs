@@ -1,4 +1,4 @@
-//! The client ports over pipes in memory, for tests that cut links, count them, and speak by hand.
+//! Client links over in-memory pipes, which tests can cut, count and write raw bytes to.
 
 use std::io;
 use std::pin::Pin;
@@ -11,14 +11,14 @@ use paxos::core::port::{ClientConnector, ClientLink, ClientListener, Connecting}
 use tokio::io::{AsyncRead as _, AsyncWrite as _, DuplexStream, ReadBuf, duplex};
 use tokio::sync::mpsc;
 
-/// How much a pipe holds.
+/// Capacity of a pipe.
 const PIPE_BYTES: usize = 4096;
 
 /// One end of a pipe.
 pub(crate) struct PipeLink {
     pipe: Option<DuplexStream>,
     key: Option<KeyPin>,
-    /// What this end was closed with.
+    /// The reason with which this end was closed.
     pub(crate) closed: Arc<Mutex<Option<String>>>,
 }
 
@@ -50,7 +50,7 @@ impl ClientLink for PipeLink {
     }
 }
 
-/// Where pipes to one node come in.
+/// Accepts the pipes to one node.
 pub(crate) struct PipeListener(mpsc::UnboundedReceiver<PipeLink>);
 
 impl ClientListener for PipeListener {
@@ -65,21 +65,21 @@ struct Door {
     links: mpsc::UnboundedSender<PipeLink>,
 }
 
-/// The pipes of a cluster, and whoever lays them.
+/// A cluster's pipes, and the connector that creates them.
 #[derive(Clone, Default)]
 pub(crate) struct Pipes(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     doors: Vec<Door>,
-    /// Relays between the ends of pipes that are laid; ending one cuts its pipe.
+    /// The task that relays each open pipe. Aborting it cuts the pipe.
     relays: Vec<(ReplicaId, tokio::task::AbortHandle)>,
     laid: Vec<ReplicaId>,
     order: Vec<ReplicaId>,
 }
 
 impl Pipes {
-    /// The door of a node, which replaces the one before.
+    /// Creates a listener for `replica`, replacing any previous one.
     pub(crate) fn listener(&self, replica: ReplicaId) -> PipeListener {
         let (links, taken) = mpsc::unbounded_channel();
         let mut state = self.0.lock().unwrap();
@@ -91,7 +91,7 @@ impl Pipes {
         PipeListener(taken)
     }
 
-    /// A pipe to the door of a node: the client's end, and what the node closes its end with.
+    /// Connects to a node. Returns the client's end and a handle to the node's close reason.
     pub(crate) fn lay(
         &self,
         to: ReplicaId,
@@ -113,19 +113,19 @@ impl Pipes {
         Ok((PipeLink { pipe: Some(ours), key: None, closed: Arc::default() }, closed))
     }
 
-    /// Cuts every pipe that is laid: what is under way in it is lost.
+    /// Cuts every open pipe, losing the data in flight.
     pub(crate) fn cut(&self) {
         for (_, relay) in self.0.lock().unwrap().relays.drain(..) {
             relay.abort();
         }
     }
 
-    /// To which nodes pipes were laid, in order.
+    /// Returns the nodes connected to so far, in order.
     pub(crate) fn laid(&self) -> Vec<ReplicaId> {
         self.0.lock().unwrap().laid.clone()
     }
 
-    /// Tries the nodes in this order from here on.
+    /// Sets the order in which clients try the nodes.
     pub(crate) fn set_order(&self, order: &[ReplicaId]) {
         self.0.lock().unwrap().order = order.to_vec();
     }

@@ -1,4 +1,4 @@
-//! Remote clients over QUIC and over TCP, with keys and ports, while the node that they are linked to is lost.
+//! Tests of remote clients over real QUIC and TCP sockets while their nodes are killed.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::support::{Cluster, Marks, Op, PATIENCE, id, soon};
 
 const REPLICAS: usize = 3;
 
-/// A cluster whose nodes talk in memory, and to their clients over this carrier.
+/// A cluster with in-memory peer links that serves clients over a real carrier.
 struct Ports {
     cluster: Cluster,
     over: Carrier,
@@ -46,7 +46,7 @@ impl Ports {
         ports
     }
 
-    /// Has a node serve at this address, once its former owner has let go of it.
+    /// Serves clients at `address`, waiting for the previous owner to release the port.
     async fn serve(&mut self, place: usize, address: &str) -> SocketAddr {
         let format = Format {
             cluster: ClusterId::new(7),
@@ -89,7 +89,7 @@ impl Ports {
         soon("a link", RemoteClient::connect(connector, options)).await
     }
 
-    /// Kills the node that leads, and starts it again.
+    /// Kills and restarts the leader.
     async fn kill_leader(&mut self) {
         let leader = self.cluster.leader().await;
         drop(self.serving[leader].take());
@@ -145,7 +145,7 @@ async fn a_client_with_another_key_is_told_by_every_node() {
     }
 }
 
-/// The example runs alone, as its reader would run it.
+/// Runs the example as a separate process, as a user would.
 #[test]
 fn the_example_runs() {
     let program = crate::programs::built(&["remote_client"]).join("remote_client");

@@ -1,4 +1,4 @@
-//! The simulator of whole nodes, on machines that are right and on machines that are wrong.
+//! Tests the node simulator with correct and faulty state machines.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::RandomState;
@@ -9,23 +9,23 @@ use paxos::sim::linear::Specification;
 use paxos::sim::{Answer, Failure, Limits, Question, Rng, Simulation, digest_of};
 use paxos::{Batch, StateDigest, StateMachine, async_trait};
 
-/// What makes a machine of this test wrong.
+/// The bug injected into a state machine.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 enum Fault {
     Nothing,
-    /// Replies by the order of a hash map.
+    /// Replies depend on hash map iteration order.
     Unordered,
-    /// Keeps what a clock of its own shows.
+    /// Stores readings of a local clock.
     OwnClock,
     /// Panics at the tenth command.
     Panics,
     /// Panics in a query.
     Asked,
-    /// Answers a query by what it answered the first time in its life.
+    /// Caches the first query answer of each incarnation.
     Remembers,
-    /// Waits for what never comes.
+    /// Waits forever.
     Hangs,
-    /// Keeps something else, which no reply shows.
+    /// Diverges in a way that no reply reveals.
     Astray,
 }
 
@@ -111,7 +111,7 @@ impl StateMachine for Adder {
     }
 }
 
-/// What an adder is to do.
+/// The sequential specification of [`Adder`].
 struct Adding;
 
 impl Specification for Adding {
@@ -151,7 +151,7 @@ fn simulation(fault: Fault) -> Simulation<Adder> {
 }
 
 fn failure(fault: Fault) -> Failure {
-    *simulation(fault).seeds(0..50).run().expect_err("it is wrong, and that is seen")
+    *simulation(fault).seeds(0..50).run().expect_err("the simulation must catch the fault")
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn a_machine_that_is_a_function_of_its_commands_passes() {
 #[test]
 fn a_machine_that_replies_by_the_order_of_a_hash_map_is_caught() {
     let failure = failure(Fault::Unordered).to_string();
-    assert!(failure.contains("gives other replies than another machine"), "{failure}");
+    assert!(failure.contains("differ from the reference"), "{failure}");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_machine_that_keeps_what_its_own_clock_shows_is_caught() {
     assert!(failure.contains("has digest"), "{failure}");
 }
 
-/// Nothing but the nodes compares states here: every fourth machine goes astray, in a way that no reply shows.
+/// Only the nodes' own digest comparison is active here. Every fourth machine diverges.
 #[test]
 fn nodes_catch_a_state_that_no_reply_shows() {
     let count = AtomicU64::new(0);
@@ -186,7 +186,7 @@ fn nodes_catch_a_state_that_no_reply_shows() {
     };
     let limits = Limits { commands: 40, ..Limits::default() };
     let simulation = Simulation::new(make, draw).limits(limits).linearizable(Adding);
-    let failure = simulation.seeds(0..50).run().expect_err("it is wrong, and that is seen");
+    let failure = simulation.seeds(0..50).run().expect_err("the simulation must catch the fault");
     let words = failure.to_string();
     assert!(words.contains("state diverged") || words.contains("different states"), "{words}");
 }
@@ -206,7 +206,7 @@ fn a_machine_that_panics_in_a_query_is_caught() {
 #[test]
 fn a_machine_that_waits_for_something_outside_is_caught() {
     let failure = failure(Fault::Hangs).to_string();
-    assert!(failure.contains("waits for something outside"), "{failure}");
+    assert!(failure.contains("waits for an external event"), "{failure}");
 }
 
 #[test]
@@ -215,11 +215,11 @@ fn a_machine_that_answers_queries_from_an_old_state_is_caught() {
     assert!(failure.contains("client replies are consistent with one history"), "{failure}");
 }
 
-/// The last events of a failed seed come with it, and the seed shows them again.
+/// A failure includes its last events, and rerunning the seed reproduces them.
 #[test]
 fn a_failure_is_replayed_to_the_last_event() {
     let simulation = simulation(Fault::Remembers);
-    let failure = simulation.seeds(0..50).run().expect_err("it is wrong");
+    let failure = simulation.seeds(0..50).run().expect_err("the simulation must fail");
     assert!(failure.trace.to_string().lines().count() >= 50);
     let again = self::simulation(Fault::Remembers);
     let limits = Limits { commands: 40, trace_capacity: Some(60), ..Limits::default() };
@@ -235,7 +235,7 @@ fn hashes() -> BTreeMap<u64, String> {
     (100..102).map(hash).collect()
 }
 
-/// Where the child of the next test looks whether it is one.
+/// The environment variable that marks the next test's child process.
 const CHILD: &str = "PAXOS_SIM_PRINT_HASHES";
 
 #[test]

@@ -1,4 +1,4 @@
-//! A cluster in one process, and a state machine that remembers what it was told.
+//! An in-process test cluster and the [`Marks`] state machine.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,30 +15,30 @@ use paxos::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Everything here is done after this, or never.
+/// Timeout for every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Op {
-    /// Counts this name once more.
+    /// Increments this name's counter.
     Mark(u64),
-    /// Carries weight.
+    /// Carries a payload.
     Weight(Vec<u8>),
     /// Panics.
     Trap,
     /// Returns no reply.
     Mute,
-    /// Counts itself, and returns how many commands were counted.
+    /// Returns the number of `Place` commands applied so far, including this one.
     Place,
 }
 
-/// How often each name was marked, and what a test may see of that.
+/// A state machine that counts how often each name was marked.
 #[derive(Default)]
 pub(crate) struct Marks {
     pub(crate) counts: BTreeMap<u64, u64>,
-    /// What survives this machine, where a test keeps it.
+    /// State shared with the test, which can outlive this machine.
     pub(crate) kept: Arc<Kept>,
-    /// What it included when it was made.
+    /// The last slot that the initial state includes.
     pub(crate) included: u64,
 }
 
@@ -47,15 +47,15 @@ pub(crate) struct Kept {
     pub(crate) applied: AtomicU64,
     pub(crate) counts: Mutex<BTreeMap<u64, u64>>,
     pub(crate) slots: Mutex<Vec<Slot>>,
-    /// The snapshots that it was restored from.
+    /// Slots of the snapshots restored so far.
     pub(crate) restored: Mutex<Vec<Slot>>,
-    /// Whether it makes no snapshots.
+    /// Disables snapshot support.
     pub(crate) mute: AtomicBool,
-    /// Whether it goes astray: its state changes in a way that no command asked for and no reply shows.
+    /// Makes the state diverge without affecting any reply.
     pub(crate) astray: AtomicBool,
-    /// It cannot be restored from snapshots above this slot, if it is not zero.
+    /// If nonzero, restoring a snapshot above this slot fails.
     pub(crate) readable: AtomicU64,
-    /// Whether it began to be restored, and what it waits for then.
+    /// Set when a restore starts. The restore then waits for `restore_gate`.
     pub(crate) restoring: AtomicBool,
     pub(crate) restore_gate: tokio::sync::Mutex<()>,
 }
@@ -131,7 +131,7 @@ impl StateMachine for Marks {
         drop(self.kept.restore_gate.lock().await);
         let readable = self.kept.readable.load(Ordering::SeqCst);
         if readable > 0 && slot.number() > readable {
-            // Whoever goes on from here goes astray.
+            // Corrupt the state, so that using it after the failed restore is detected.
             self.counts = BTreeMap::from([(u64::MAX, 1)]);
             return Err(SnapshotError::Io(std::io::Error::other("a field of another release")));
         }
@@ -151,7 +151,7 @@ pub(crate) struct Cluster {
     pub(crate) options: NodeOptions,
 }
 
-/// Quick, but patient enough that nodes which share a busy machine keep their leader.
+/// Returns a config that is fast but keeps its leader on a busy machine.
 pub(crate) fn config() -> Config {
     Config {
         heartbeat_interval: Duration::from_millis(40),
@@ -199,10 +199,10 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node as soon as its former life, if there was one, has left the network.
+    /// Starts a node once its previous incarnation, if any, has left the network.
     pub(crate) async fn start_node(&mut self, place: usize, machine: Marks) {
         let own = format!("{:?}", id(place));
-        until("the former life's end", || {
+        until("the previous incarnation to stop", || {
             let network = format!("{:?}", self.network);
             network.split("cuts").next().is_some_and(|started| !started.contains(&own))
         })
@@ -224,7 +224,7 @@ impl Cluster {
             .await
     }
 
-    /// Starts the first node with a machine that goes on from what was kept.
+    /// Starts the first node with a machine that resumes from `kept`.
     pub(crate) async fn start_keeping(&mut self, kept: &Arc<Kept>) {
         let machine = Marks {
             counts: kept.counts.lock().unwrap().clone(),
@@ -238,7 +238,7 @@ impl Cluster {
         self.nodes[place].as_ref().unwrap()
     }
 
-    /// Waits for one of these places to lead, and the others of them to follow it.
+    /// Waits until one of `places` leads and the rest of them follow it.
     pub(crate) async fn leader_among(&self, places: &[usize]) -> usize {
         let mut leader = None;
         until("a leader", || {
@@ -258,22 +258,22 @@ impl Cluster {
     }
 }
 
-/// Waits for something to become true.
+/// Waits until `holds` returns `true`. Panics on timeout.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !holds() {
-        assert!(begin.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(begin.elapsed() < PATIENCE, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-/// The future's result, which comes in time.
+/// Awaits `future`. Panics on timeout.
 pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     let result = tokio::time::timeout(PATIENCE, future).await;
-    result.unwrap_or_else(|_| panic!("waited in vain for {what}"))
+    result.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
-/// Marks a name, again while leaders change: a rejected command is certainly not applied.
+/// Marks a name, retrying rejections during leader changes.
 pub(crate) async fn mark(client: &Client<Marks>, name: u64) -> Result<u64, ClientError> {
     soon("a reply", async {
         loop {
@@ -288,7 +288,7 @@ pub(crate) async fn mark(client: &Client<Marks>, name: u64) -> Result<u64, Clien
     .await
 }
 
-/// How often a name was marked, asked again while leaders change: a query changes nothing.
+/// Returns a name's count, retrying during leader changes.
 pub(crate) async fn marked(client: &Client<Marks>, name: u64) -> u64 {
     soon("an answer", async {
         loop {

@@ -1,4 +1,4 @@
-//! The example `three_machines` by its own instructions, with a directory for each machine.
+//! Runs the `three_machines` example by its instructions, with one directory per machine.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::programs::{built, wait_for};
 
-/// Ends with the test.
+/// A child process that is killed on drop.
 struct Process(Child);
 
 impl Drop for Process {
@@ -45,7 +45,7 @@ fn three_programs_with_one_list_count_together() {
         let last = text.lines().rev().find_map(|line| line.split_once(" counted "));
         last.and_then(|(_, count)| count.parse::<u64>().ok())
     };
-    // More than one of them asks for: each counts what the others did.
+    // A count above any one process's own increments shows that the state is shared.
     wait_for("a common count", || {
         let counts = [1, 2, 3].map(|id| counted(&machine(id)));
         counts.iter().all(|count| count.is_some_and(|count| count >= 6)).then_some(())

@@ -1,4 +1,4 @@
-//! Every line of a trace is as docs/formats/traces.md says: from the simulator, and from a node.
+//! Checks simulator and node traces against the schema in docs/formats/traces.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,14 +21,14 @@ use serde_json::{Map, Value};
 
 use crate::support::{Cluster, Op, soon};
 
-/// The tables of the page.
+/// The schema, parsed from the page's tables.
 #[derive(Debug, Default)]
 struct Schema {
     events: BTreeMap<String, Fields>,
     messages: BTreeMap<String, Fields>,
     /// By part and form.
     parts: BTreeMap<(String, String), Fields>,
-    /// What was met.
+    /// The schema entries seen in traces so far.
     seen: BTreeSet<String>,
 }
 
@@ -71,10 +71,10 @@ impl Schema {
         schema
     }
 
-    /// One line of a trace.
+    /// Checks one line of a trace.
     fn line(&mut self, line: &str) {
         let value: Value = serde_json::from_str(line).unwrap_or_else(|e| panic!("{line}: {e}"));
-        // Nothing was lost or rounded by reading: written again it is as long.
+        // An equal length after re-serializing shows that parsing lost or rounded nothing.
         assert_eq!(value.to_string().len(), line.len(), "{line}");
         let mut object = value.as_object().unwrap().clone();
         assert!(object.remove("at").unwrap().is_u64(), "{line}");
@@ -86,7 +86,7 @@ impl Schema {
         self.object(&object, &fields, line);
     }
 
-    /// Exactly these fields, each of its type.
+    /// Checks that `object` has exactly `fields`, with the right types.
     fn object(&mut self, object: &Map<String, Value>, fields: &Fields, line: &str) {
         let (there, documented): (Vec<_>, Vec<_>) =
             (object.keys().collect(), fields.keys().collect());
@@ -154,7 +154,7 @@ impl Schema {
         self.object(&object, &fields, line);
     }
 
-    /// What the page names and no line had.
+    /// Returns the documented entries that no line contained.
     fn unseen(&self) -> Vec<String> {
         let events = self.events.keys().map(|name| format!("event {name}"));
         let messages = self.messages.keys().map(|kind| format!("message {kind}"));
@@ -164,7 +164,7 @@ impl Schema {
     }
 }
 
-/// What few runs have, and what none has, as nothing makes it yet.
+/// Returns trace lines for events that runs rarely or never produce.
 fn rarities() -> String {
     let ballot = Ballot::new(1, ReplicaId::new(1));
     let session = SessionId::new(u128::MAX);
@@ -230,7 +230,7 @@ fn every_line_of_a_simulated_run_is_as_the_page_says_and_the_page_names_nothing_
         assert_eq!(json.lines().count() as u64, outcome.trace.events(), "seed {seed}");
         json.lines().for_each(|line| schema.line(line));
     }
-    // A wiped directory is refused, which writes what no other run does.
+    // Rejecting a wiped directory produces events that no other run does.
     let mut script =
         Script::with(Options { trace_capacity: Some(usize::MAX), ..Options::new(3, 3) });
     script.elect(1);
@@ -257,9 +257,9 @@ async fn a_node_writes_its_events_into_a_file_as_the_page_says() {
         soon("a mark", client.execute(Op::Mark(name))).await.unwrap();
     }
     for node in cluster.nodes.iter_mut().filter_map(Option::take) {
-        let _reason = soon("the end", node.shutdown()).await;
+        let _reason = soon("the node to stop", node.shutdown()).await;
     }
-    // The last holder of the file writes what is left.
+    // Dropping the last owner flushes the file.
     drop(cluster);
     let mut schema = Schema::read();
     let mut lines = 0;

@@ -1,4 +1,4 @@
-//! Every transport keeps the promises of the port, and the suite notices one that does not.
+//! Runs the conformance suite on every transport, and checks that it catches faulty ones.
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
@@ -33,7 +33,7 @@ async fn frames_within_a_process_keep_every_promise() {
 }
 
 #[tokio::test]
-#[should_panic(expected = "an impostor is refused")]
+#[should_panic(expected = "expected a refusal")]
 async fn a_transport_that_asks_for_no_proof_lets_an_impostor_in() {
     let network = MemoryNetwork::new();
     suite::identity(network.transport(ONE), network.transport(TWO)).await;
@@ -55,7 +55,7 @@ impl Sockets {
         Self { carrier, replicas: replicas.into() }
     }
 
-    /// The end of one of them, whose tasks run there.
+    /// Binds a replica's transport, with its tasks on `runtime`.
     async fn end(&self, replica: ReplicaId, runtime: &Handle) -> QuicTransport {
         let members = self.replicas.iter().map(|(id, (address, identity))| Member {
             id: *id,
@@ -71,7 +71,7 @@ impl Sockets {
                 QuicOptions::new(&format, self.replicas[&replica].1.clone()).carrier(self.carrier);
             match runtime.spawn(async { QuicTransport::new(options) }).await.unwrap() {
                 Ok(transport) => return transport,
-                // The one before has not let go of the port yet.
+                // The previous transport has not released the port yet.
                 Err(QuicError::InUse { .. }) if begin.elapsed() < PATIENCE => {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
@@ -86,7 +86,7 @@ async fn sockets(carrier: Carrier) {
     let (pair, here) = (Sockets::new(carrier), Handle::current());
     suite::lanes(async |replica| pair.end(replica, &here).await).await;
 
-    // Replica 2 has a thread of its own, and is silent while that is held up.
+    // Replica 2 runs on its own thread, and blocking that thread silences it.
     let apart = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let turn = Arc::new(Barrier::new(2));
     let silence = |on| {
@@ -108,7 +108,7 @@ async fn sockets(carrier: Carrier) {
     }
 }
 
-/// On one thread nothing is written between the frame's being queued and the end of its link.
+/// On a single thread, nothing is written between queueing the frame and closing its link.
 #[tokio::test]
 async fn what_is_queued_when_a_link_ends_is_counted() {
     let (pair, here) = (Sockets::new(Carrier::Quic), Handle::current());
@@ -149,11 +149,11 @@ async fn the_transport_of_the_documentation_keeps_what_a_node_needs() {
     let addresses: BTreeMap<_, _> = ids.map(address).into();
     let make = async |replica| UdpTransport::new(replica, addresses.clone()).await.unwrap();
     suite::transport(make).await;
-    // It says nothing unless it is polled, and the suite leaves a silent end alone.
+    // This transport sends nothing unless polled, and the suite does not poll a silenced end.
     suite::half_open(make, |_| {}).await;
 }
 
-/// What is wrong with a transport.
+/// The bug injected into a transport.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Flaw {
     AltersFrames,
@@ -210,17 +210,17 @@ impl Transport for Flawed {
     }
 }
 
-/// The suite says which promise is broken.
+/// The suite's panic message names the violated requirement.
 #[tokio::test]
 async fn a_transport_that_breaks_a_promise_does_not_pass() {
     for (flaw, words) in [
-        (Flaw::AltersFrames, "a frame is not altered"),
-        (Flaw::TellsAnotherLife, "who is linked, in which life"),
-        (Flaw::TakesFramesOfAnySize, "a frame has a bound"),
-        (Flaw::SendsToNobody, "before a link is up there is none"),
-        (Flaw::OvertakesWithinALane, "frames of a lane keep their order"),
-        (Flaw::NeverSaysFull, "a lane to a slow reader has a bound"),
-        (Flaw::SaysThatAnotherLaneHasRoom, "which lane has room"),
+        (Flaw::AltersFrames, "a frame must arrive unaltered"),
+        (Flaw::TellsAnotherLife, "Up must name the peer and its incarnation"),
+        (Flaw::TakesFramesOfAnySize, "an oversized frame must be rejected"),
+        (Flaw::SendsToNobody, "sending before Up must return Down"),
+        (Flaw::OvertakesWithinALane, "a lane must preserve frame order"),
+        (Flaw::NeverSaysFull, "a lane to a slow reader must be bounded"),
+        (Flaw::SaysThatAnotherLaneHasRoom, "Drained must name the peer and lane"),
     ] {
         let network = MemoryNetwork::new();
         let reorder = if flaw == Flaw::OvertakesWithinALane { 50 } else { 0 };

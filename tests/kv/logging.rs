@@ -20,7 +20,7 @@ fn control_characters_are_escaped() {
     cluster.start_with(1, &["--trace-out", trace.to_str().unwrap()]);
     let line = wait_for("the warning", || {
         let output = cluster.process(1).output();
-        output.lines().find(|line| line.contains("the trace ends here")).map(str::to_owned)
+        output.lines().find(|line| line.contains("tracing has stopped")).map(str::to_owned)
     });
     assert!(line.contains(r"a\nforged\u{1b}[2J"), "{line}");
 }

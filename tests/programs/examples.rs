@@ -1,31 +1,31 @@
-//! The programs that a test starts: where they are, and waiting for what they do.
+//! Helpers to build example programs and wait for their effects.
 //!
-//! Cargo builds examples before it runs all tests, but not before it runs one target alone, and an
-//! old program must not pass for the present one.
+//! Cargo does not rebuild examples when it runs a single test target, so tests build them here to
+//! avoid running stale binaries.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long anything may take before it counts as never. The machine may be busy with other tests.
+/// Timeout for every wait. Generous, because other tests may be loading the machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// How often a condition is looked at.
+/// Polling interval.
 const GLANCE: Duration = Duration::from_millis(10);
 
-/// Waits until something is there.
+/// Polls `look` until it returns a value.
 pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "never happened: {what}");
+        assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
         thread::sleep(GLANCE);
     }
 }
 
-/// Builds examples in the profile of the running test, and says where they are.
+/// Builds examples with the running test's profile and returns their directory.
 pub(crate) fn built(names: &[&str]) -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let profile = tests.parent().and_then(Path::parent).unwrap();
@@ -39,7 +39,7 @@ pub(crate) fn built(names: &[&str]) -> PathBuf {
     if profile.ends_with("release") {
         cargo.arg("--release");
     }
-    // What Cargo tells a test of its package, build scripts take for a change of theirs.
+    // Inheriting these variables would make build scripts rerun.
     for (name, _) in std::env::vars()
         .filter(|(name, _)| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
     {

@@ -1,4 +1,4 @@
-//! What a node goes on from.
+//! Tests of how a starting node picks its snapshot and client id.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -17,12 +17,12 @@ use crate::machine::{Batch, SnapshotStream};
 use crate::snapshot::image::Head;
 
 use super::*;
-/// Holds the bytes of an image, and cannot read those of some slots.
+/// A state machine that fails to restore the snapshots of some slots.
 #[derive(Default)]
 struct Picky {
     state: Vec<u8>,
     refuses: Vec<u64>,
-    /// What it remembers by itself.
+    /// The slot that the machine itself has persisted.
     applied: u64,
 }
 
@@ -59,7 +59,7 @@ impl StateMachine for Picky {
     }
 }
 
-/// A replica with snapshots of slots 3, 5 and 9, whose log begins after `trimmed`.
+/// Returns storage with snapshots of slots 3, 5 and 9, and a log trimmed through `trimmed`.
 fn kept(trimmed: u64) -> (Box<dyn SnapshotStore>, Recovered) {
     let membership = Membership::voters_only([ReplicaId::new(1)]).unwrap();
     let (cluster, group, replica) = (ClusterId::new(1), GroupId::default(), ReplicaId::new(1));
@@ -85,7 +85,7 @@ fn kept(trimmed: u64) -> (Box<dyn SnapshotStore>, Recovered) {
     (store, recovered)
 }
 
-/// From which snapshot a machine goes on that cannot read some; or what is said.
+/// Returns the slot of the snapshot restored by a machine that cannot read those in `refuses`.
 async fn goes_on(trimmed: u64, refuses: &[u64]) -> Result<u64, StartError> {
     goes_on_from(0, trimmed, refuses).await
 }
@@ -100,13 +100,18 @@ async fn goes_on_from(applied: u64, trimmed: u64, refuses: &[u64]) -> Result<u64
     assert_eq!(machine.state, [slot.number() as u8; 4]);
     let known: Vec<_> = restored.shelf.known.iter().map(|meta| meta.slot.number()).collect();
     let expected = [3, 5, 9].into_iter().filter(|known| *known <= slot.number());
-    assert_eq!(known, expected.collect::<Vec<_>>(), "nobody is given what cannot be read");
+    assert_eq!(
+        known,
+        expected.collect::<Vec<_>>(),
+        "unreadable snapshots are not offered to peers"
+    );
     let unfit: Vec<_> = restored.shelf.unfit.iter().map(|name| name.slot.number()).collect();
     assert_eq!(unfit.len(), [5, 9].iter().filter(|newer| **newer > slot.number()).count());
     Ok(slot.number())
 }
 
-/// A machine that remembered more than the older snapshot includes kept what the attempt with the newer one had left of it.
+/// A failed restore corrupts the machine's state, so the older snapshot must be restored even if
+/// the machine was ahead of it.
 #[tokio::test]
 async fn n8_a_state_that_an_attempt_spoilt_is_replaced_whatever_it_included() {
     assert_eq!(goes_on_from(8, 3, &[9]).await.unwrap(), 5);
@@ -122,13 +127,13 @@ async fn n8_an_older_snapshot_serves_where_the_log_has_every_slot_above_it() {
     let StartError::Restore { slot, trimmed, why } = error else { panic!("{error}") };
     assert_eq!((slot, trimmed), (Slot::new(9), Slot::new(6)), "slot 6 is in no log");
     assert!(why.to_string().contains("not that of slot 9"), "{why}");
-    // Of several the newest is named: what is wrong with it is the question.
+    // If several fail, the error names the newest.
     let error = goes_on(0, &[3, 5, 9]).await.unwrap_err();
     assert!(matches!(error, StartError::Restore { slot, .. } if slot == Slot::new(9)), "{error}");
 }
 
-/// A replica whose directory was wiped began its first life again, and once in 65,536 times with the same client id: what
-/// it asked for was taken for what it had asked before (seed 8102913 at depth node).
+/// A wiped replica starts again at its first incarnation. If it reused a client id, its new
+/// requests would be taken for retries of old ones.
 #[test]
 fn each_life_of_each_directory_is_another_client() {
     let life = |boot, nonce| client_id(ReplicaId::new(4), Incarnation::new(boot, nonce));

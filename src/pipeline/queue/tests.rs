@@ -19,7 +19,7 @@ fn queue(bytes_max: usize) -> Queue<u32> {
     Queue::new(CLIENT, bytes_max, session, Arc::new(Admission::new(10_000)))
 }
 
-/// A client asks for a command of so many bytes.
+/// Queues a command of `len` bytes from `client`.
 fn ask(queue: &mut Queue<u32>, client: u64, name: u32, len: usize, deadline: Time) {
     let asked = RequestKind::Command(SessionTag::Single, Payload::one(vec![0; len].into()));
     let request = Request { asked, deadline, waiter: name, lane: ClientBucket::of(client) };
@@ -29,7 +29,7 @@ fn ask(queue: &mut Queue<u32>, client: u64, name: u32, len: usize, deadline: Tim
     queue.push(stamp, payload, waiting, NOW);
 }
 
-/// A request that gives up after as many nanoseconds as its name says.
+/// Queues a request whose deadline is `name` nanoseconds away.
 fn push(queue: &mut Queue<u32>, name: u32, len: usize) {
     let deadline = NOW.after(Duration::from_nanos(u64::from(name)));
     ask(queue, 1, name, len, deadline);
@@ -101,27 +101,27 @@ fn while_others_ask_a_client_has_a_window_under_way_and_alone_all_it_asks_for() 
         ask(&mut queue, 1, name, 100, far);
     }
     let alone = queue.next(NOW).unwrap();
-    assert_eq!(alone.numbers.count, 1000, "nobody else asks");
+    assert_eq!(alone.numbers.count, 1000, "no window applies without contention");
     for name in 0..1000 {
         ask(&mut queue, 1, name, 100, far);
     }
     ask(&mut queue, 2, 2000, 100, far);
-    // What was under way before counts as well: the other one alone gets through.
+    // Bytes already in flight count too, so only the other client's command goes out.
     assert_eq!(names(queue.next(NOW).unwrap().waiting), [2000]);
     assert!(queue.next(NOW).is_none() && queue.pending() == 1000);
     let admission = Arc::clone(queue.limits.admission());
     let land = |bytes: usize| admission.land(ClientBucket::of(1), bytes as u64);
     land(1000 * command);
-    assert!(admission.take_awaited(), "the node's task is to be woken");
+    assert!(admission.take_awaited(), "the driver must be woken");
     let proposal = queue.next(NOW).unwrap();
     assert_eq!(proposal.waiting.len(), fitting);
     land(command);
     assert_eq!(queue.next(NOW).unwrap().waiting.len(), 1);
-    // Whoever has nothing under way gets one through, whatever its size.
+    // A client with nothing in flight may send one command of any size.
     ask(&mut queue, 3, 3000, 2 * WINDOW_MIN, far);
     ask(&mut queue, 3, 3001, 1, far);
     assert_eq!(names(queue.next(NOW).unwrap().waiting), [3000]);
-    // After a time in which nobody else asked all of it goes.
+    // Once contention has ended, the window no longer applies.
     let later = NOW.after(RECENT * 2);
     ask(&mut queue, 1, 9, 100, far);
     queue.limits.asks(Owner::client(1), later);
@@ -172,12 +172,12 @@ fn frames_for_another_node_are_small_by_client_and_grow_where_the_way_is_long() 
         let bytes = frame(&mut queue, eighths).bytes;
         assert!((FORWARD_BYTES - command..=FORWARD_BYTES).contains(&bytes), "{bytes}");
     }
-    // A leader may take less.
+    // The leader may have a lower size limit.
     let bytes = queue.next_forward(4, 5000, NOW).unwrap().bytes;
     assert!((5000 - command..=5000).contains(&bytes), "{bytes}");
     let bytes = frame(&mut queue, 5).bytes;
     assert!((4 * FORWARD_BYTES - command..=4 * FORWARD_BYTES).contains(&bytes), "{bytes}");
-    // Many that ask for little share a frame.
+    // Small requests from many clients share a frame.
     drop(queue.drain_pending());
     for client in 2..50 {
         ask(&mut queue, client, 1, 1000, deadline);
@@ -202,7 +202,7 @@ fn a_peer_has_its_windows_under_way_and_another_peer_has_its_own() {
     };
     let (first, second) = (of(&proposal, 2), of(&proposal, 3));
     assert!(second > 0 && first > 0 && first <= 4 * WINDOW_MIN, "{first} {second}");
-    assert!(queue.next(NOW).is_none(), "the rest waits until that stands in the log");
+    assert!(queue.next(NOW).is_none(), "the rest waits for the window to free up");
     for forwarded in &proposal.forwards {
         queue.land(forwarded.from, forwarded.bytes);
     }
@@ -271,21 +271,21 @@ fn push_stamped(queue: &mut Queue<u32>, client: u64, name: u32, stamp: SessionTa
     queue.push(stamp, Payload::default(), waiting, NOW);
 }
 
-/// A request that is to be sent in the session for the first time.
+/// Queues the first attempt of a request in the node's session.
 fn push_own(queue: &mut Queue<u32>, name: u32, lost: Option<u32>) {
     push_stamped(queue, 1, name, SessionTag::Next { lost });
 }
 
-/// One that is sent again.
+/// Queues a retry.
 fn push_again(queue: &mut Queue<u32>, name: u32, session: u32) {
     let place = Place { session, number: u64::from(name) };
     push_stamped(queue, 1, name, SessionTag::Own(place, RequestNumber::new(1)));
 }
 
-/// The id of the session that a parcel opens.
+/// Returns the id of the session that `proposal` opens.
 fn opened(proposal: &PendingBatch<u32>) -> u64 {
     assert_eq!((proposal.commands.len(), proposal.numbers.count), (1, 1));
-    assert!(proposal.waiting.is_empty(), "nobody waits for it");
+    assert!(proposal.waiting.is_empty(), "no client waits for the open command");
     opens(&proposal.commands[0], CLIENT).unwrap()
 }
 
@@ -298,9 +298,9 @@ fn what_is_to_be_sent_in_the_session_waits_until_it_is_open() {
     assert_eq!((opened(&proposal), proposal.numbers.first), (1, 1));
     assert!(queue.is_opening(&proposal));
     assert_eq!(Batch::new(LogClock::default(), proposal.commands).encoded_len(), proposal.bytes);
-    assert!(queue.next(NOW).is_none() && !queue.is_empty(), "it is asked for once");
+    assert!(queue.next(NOW).is_none() && !queue.is_empty(), "the session is opened only once");
     let late = NOW.after(PATIENCE);
-    assert_eq!(opened(&queue.next(late).unwrap()), 2, "nobody can say what came of the first");
+    assert_eq!(opened(&queue.next(late).unwrap()), 2, "the first attempt's outcome is unknown");
     queue.session_opened(1);
     let proposal = queue.next(late).unwrap();
     assert_eq!((proposal.numbers.first, proposal.numbers.count), (3, 2));
@@ -325,15 +325,19 @@ fn what_was_to_be_sent_in_a_session_that_is_lost_goes_astray() {
     assert_eq!(names(queue.take_orphaned()), [3]);
     queue.session_opened(1);
     let proposal = queue.next(NOW).unwrap();
-    assert_eq!(proposal.commands[0].kind, CommandKind::Apply, "that one is of no session");
+    assert_eq!(
+        proposal.commands[0].kind,
+        CommandKind::Apply,
+        "this command is outside the session"
+    );
     assert_eq!(opened(&queue.next(NOW).unwrap()), 2);
     assert_eq!(names(queue.drain_unopened()), [2]);
     assert!(queue.is_empty());
 }
 
-/// One client has 10,000 commands waiting, and others, who asked in between, have their turns before them. A
-/// session remembers 4,096 runs of numbers: with those of the order in which clients asked, the others would be
-/// refused as busy, for nothing that they did.
+/// One client has 10,000 commands queued, and others overtake them. A session tracks at most 4,096
+/// ranges of numbers, so numbering requests on arrival would get the other clients rejected as
+/// busy.
 #[test]
 fn whoever_overtakes_a_long_queue_leaves_no_gaps_in_the_session() {
     let mut queue = queue(64 << 10);

@@ -1,4 +1,4 @@
-//! The applier alone, given what is chosen.
+//! Tests of the apply task in isolation.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -32,7 +32,7 @@ use super::*;
 use crate::pipeline::waiters::Numbers;
 type Log = Arc<Mutex<Vec<(Slot, u64)>>>;
 
-/// Writes down what it is given, and replies with how much that is.
+/// A state machine that records its commands and replies with their count.
 struct Scribe {
     applied: Slot,
     log: Log,
@@ -83,7 +83,7 @@ impl StateMachine for Scribe {
 const OWN: ClientId = ClientId::new(9);
 const SESSION: SessionId = SessionId::new(5);
 
-/// An applier over a machine, and what it applies.
+/// Test fixture around an applier.
 struct Bed {
     applier: Applier<Scribe>,
     items: mpsc::UnboundedSender<ApplyMsg<ReplyTo<Scribe>>>,
@@ -97,7 +97,7 @@ impl Bed {
         Self::every(NodeOptions::default().digest_slots, included, log)
     }
 
-    /// One that gives digests after every so many slots.
+    /// Creates a fixture that computes a digest every `digest_slots` slots.
     fn every(digest_slots: u64, included: u64, log: &Log) -> Self {
         let id = ReplicaId::new(1);
         let format = Format {
@@ -124,7 +124,7 @@ impl Bed {
         Self { applier, items, told, log: Arc::clone(log), slot: Slot::ZERO }
     }
 
-    /// The next slot, with these commands.
+    /// Applies `commands` in the next slot.
     async fn apply(&mut self, commands: Vec<Command>) {
         self.try_apply(commands).await.unwrap();
     }
@@ -136,13 +136,13 @@ impl Bed {
         self.applier.apply_all().await
     }
 
-    /// Gives the work to the applier, and has it done.
+    /// Queues `work` and runs the applier until it is done.
     async fn work(&mut self, work: impl IntoIterator<Item = Work>) {
         self.applier.inbox.work.extend(work);
         self.applier.apply_all().await.unwrap();
     }
 
-    /// The snapshot of the present state, as another node gets it.
+    /// Returns a snapshot of the current state, as a peer would receive it.
     async fn snapshot(&mut self) -> (SnapshotMeta, Image) {
         self.work([Work::Image { above: Slot::ZERO }]).await;
         let Ok(WorkerEvent::Given(ImageResult::Image(head, image))) = self.told.try_recv() else {
@@ -160,7 +160,7 @@ impl Bed {
         self.log.lock().unwrap().iter().map(|(_, command)| *command).collect()
     }
 
-    /// Waits for the request with this number.
+    /// Registers a waiter for request `number`.
     fn wait(&mut self, number: u64) -> Told {
         let (answer, told) = oneshot::channel();
         let deadline = Time::from_nanos(u64::MAX);
@@ -171,7 +171,7 @@ impl Bed {
     }
 }
 
-/// What whoever waits for a request is told.
+/// The receiver of a request's outcome.
 struct Told(oneshot::Receiver<Result<Applied<u64>, Failed>>);
 
 impl Told {
@@ -186,7 +186,7 @@ fn open() -> Command {
     Command { kind, ..Command::apply(ClientId::new(1), RequestNumber::new(1), Bytes::new()) }
 }
 
-/// A request of the session, sent by this node's clients under `number`.
+/// Builds a session request that this node's clients sent as `number`.
 fn request(number: u64, request: u64, below: u64, command: u64) -> Command {
     Command {
         kind: CommandKind::InSession { session: SESSION, request: RequestNumber::new(request) },
@@ -198,8 +198,8 @@ fn request(number: u64, request: u64, below: u64, command: u64) -> Command {
     }
 }
 
-/// S5: a machine with a memory of its own is given no slot again, and the table is given all of them:
-/// so it decides as one that was never restarted.
+/// S5: after a restart, a persistent state machine skips the slots it has applied, but the session
+/// table replays them all and so matches a peer's.
 #[tokio::test]
 async fn a_machine_that_remembers_decides_as_its_peers_after_a_restart() {
     let (peer_log, own_log) = (Log::default(), Log::default());
@@ -215,7 +215,7 @@ async fn a_machine_that_remembers_decides_as_its_peers_after_a_restart() {
     for commands in first {
         own.apply(commands).await;
     }
-    assert_eq!(own.written(), [100, 300], "nothing is given to it again");
+    assert_eq!(own.written(), [100, 300], "no slot is applied twice");
     let mut told = own.wait(7);
     let rest = [
         vec![request(3, 1, 1, 100), request(4, 2, 2, 200), request(5, 1, 2, 100)],
@@ -235,14 +235,18 @@ async fn a_machine_that_remembers_decides_as_its_peers_after_a_restart() {
         let reply = bed.applier.dedup.table().reply(SESSION, RequestNumber::new(number));
         reply.map(|bytes| postcard::from_bytes::<u64>(bytes).unwrap())
     };
-    assert_eq!((kept(&peer, 3), kept(&own, 3)), (Some(2), None), "that reply went with its life");
+    assert_eq!(
+        (kept(&peer, 3), kept(&own, 3)),
+        (Some(2), None),
+        "the restart lost the cached reply"
+    );
     assert_eq!((kept(&peer, 4), kept(&own, 4)), (Some(4), Some(4)));
     let slot = Slot::new(4);
     assert_eq!(told.try_recv().unwrap(), Err(ClientError::ReplyNotKept { slot }));
     drop(own.items);
 }
 
-/// S1 to S3: what whoever waits for a request is told.
+/// S1 to S3: the outcome reported for each kind of request.
 #[tokio::test]
 async fn each_request_is_answered_by_its_fate() {
     let mut bed = Bed::new(0, &Log::default());
@@ -266,7 +270,7 @@ async fn each_request_is_answered_by_its_fate() {
     assert_eq!(bed.written(), [100, 200]);
 }
 
-/// A value of one command, which a client of another node sent.
+/// Builds a value with one command from another node's client.
 fn value(slot: u64, command: u64) -> Work {
     let payload = postcard::to_stdvec(&command).unwrap();
     let command = Command::apply(ClientId::new(1), RequestNumber::new(command), payload.into());
@@ -274,7 +278,7 @@ fn value(slot: u64, command: u64) -> Work {
     Work::Value(Slot::new(slot), Value::Batch(batch))
 }
 
-/// A clock that goes on by a turn whenever it is read.
+/// A clock that advances by one time slice on every reading.
 #[derive(Debug)]
 struct Hasty(AtomicU64);
 
@@ -296,7 +300,7 @@ impl Clock for Hasty {
     }
 }
 
-/// A node that applies what it missed still hears its peers: its own task may wait for the same thread.
+/// A node that is catching up must keep serving its peers, and the driver may share its thread.
 #[tokio::test]
 async fn whoever_applies_for_long_gives_way() {
     let mut bed = Bed::new(0, &Log::default());
@@ -312,11 +316,11 @@ async fn whoever_applies_for_long_gives_way() {
         seen
     });
     bed.work((1..=5).map(|slot| value(slot, slot))).await;
-    assert_eq!(other.await.unwrap(), [1, 2, 3, 4, 5], "it had its turn after each");
+    assert_eq!(other.await.unwrap(), [1, 2, 3, 4, 5], "the other task ran after each slot");
 }
 
-/// r35: a snapshot is restored in its turn among the values; those that were on their way and are in it
-/// are not applied again, and those after it are.
+/// r35: a restore is ordered with the queued values. Values that the snapshot includes are skipped,
+/// and later ones are applied.
 #[tokio::test]
 async fn r35_a_snapshot_takes_its_turn_and_what_it_includes_is_not_applied_again() {
     let (peer_log, own_log) = (Log::default(), Log::default());
@@ -338,13 +342,13 @@ async fn r35_a_snapshot_takes_its_turn_and_what_it_includes_is_not_applied_again
     assert_eq!(own.applier.applied, Slot::new(7));
     assert_eq!(told.try_recv().unwrap(), Err(ClientError::Unknown(Uncertainty::Skipped)));
     assert!(matches!(own.told.try_recv(), Ok(WorkerEvent::Restored(restored)) if restored == meta));
-    // One that comes late changes nothing.
+    // A stale snapshot changes nothing.
     let (meta, image) = peer.snapshot().await;
     own.work([Work::Restore(meta, image)]).await;
     assert_eq!((own.written().len(), own.applier.applied), (7, Slot::new(7)));
 }
 
-/// The state of a machine that is ahead of the table of sessions is no state of the log's.
+/// A machine that is ahead of the session table matches no single slot of the log.
 #[tokio::test]
 async fn p35_no_image_is_given_of_a_machine_that_is_ahead() {
     let log = Log::default();
@@ -374,7 +378,7 @@ async fn h1_a_digest_is_that_of_the_slot_that_it_names() {
         let mut marks = Vec::new();
         while let Ok(done) = bed.told.try_recv() {
             let WorkerEvent::Digest(SlotDigest { slot, digest }) = done else {
-                panic!("another word")
+                panic!("unexpected event")
             };
             marks.push((slot.number(), digest.0));
         }
@@ -405,14 +409,14 @@ async fn u4_the_level_never_falls() {
     }
     let reached = Level { library: 2, machine: 3 };
     assert_eq!(bed.applier.inbox.shared.level(), reached);
-    assert!(bed.written().is_empty(), "none of them is the state machine's");
-    // A snapshot of this state says so, and one of an earlier state changes nothing.
+    assert!(bed.written().is_empty(), "raises do not reach the state machine");
+    // A snapshot records the level, and restoring an older snapshot does not lower it.
     let (meta, image) = bed.snapshot().await;
     let (head, _) = image::open(image.0, &meta).await.unwrap();
     assert_eq!(head.level, reached);
 }
 
-/// Wherever it stands in its slot: to apply the others would be to differ from a peer that understands all.
+/// Applying only the slot's other commands would diverge from a peer that understands them all.
 #[tokio::test]
 async fn nothing_is_applied_of_a_slot_that_is_not_understood() {
     let empty = Command::apply(OWN, RequestNumber::new(9), Bytes::new());

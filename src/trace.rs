@@ -1,8 +1,8 @@
 //! Event tracing for a node's replica.
 //!
 //! Set a [`TraceSink`] in the node's options to enable it. [`TraceFile`] writes one JSON object per
-//! line (docs/formats/traces.md). When disabled, tracing costs one comparison per event. It never changes
-//! events or blocks the node.
+//! line (docs/formats/traces.md). When disabled, tracing costs one comparison per event. It never
+//! changes events or blocks the node.
 
 use core::fmt::Debug;
 use std::fs::{self, File};

@@ -79,7 +79,7 @@ mod precise {
     impl Precise {
         #[allow(
             deprecated,
-            reason = "the replacement is unsafe to guard against unstable descriptors; an OwnedFd is stable"
+            reason = "the replacement needs unsafe, and an OwnedFd meets its contract anyway"
         )]
         pub(super) fn new(clock: SystemClock) -> io::Result<Self> {
             let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;

@@ -1,7 +1,7 @@
 //! Raises the log's command level during a seed, as an operator would.
 //!
 //! All simulated nodes run the same state machine, so the check that every member knows the level
-//! is skipped: it would never pass in seeds that lose a member for good.
+//! is skipped: it would never pass in seeds that permanently lose a member.
 //!
 //! # Invariants
 //!

@@ -345,7 +345,7 @@ async fn a_leader_makes_way_for_the_one_asked_for_or_for_the_best() {
     // Without a target, the leader picks one.
     let Answer::Transferred(report) = endpoints.ask(next, Request::Transfer { to: None }).await
     else {
-        panic!("nobody took over");
+        panic!("the transfer failed");
     };
     assert_ne!(report.leader, id(next));
     assert!(report.ballot > ballot);

@@ -162,8 +162,8 @@ fn trimmed_log(through: Slot) -> (MemoryStorage, Arc<Kept>) {
             Output::ReadsReady { .. }
             | Output::ReadsLost { .. }
             | Output::QuorumReadsReady { .. }
-            | Output::QuorumReadsLost { .. } => panic!("nobody reads"),
-            Output::SnapshotWanted { .. } => panic!("nobody trims a log"),
+            | Output::QuorumReadsLost { .. } => panic!("unexpected read output"),
+            Output::SnapshotWanted { .. } => panic!("unexpected snapshot request"),
             Output::Halt(why) => panic!("{why}"),
         }
     }

@@ -74,7 +74,7 @@ async fn where_no_quorum_agrees_nobody_leads() {
     // Long enough for several elections.
     let begin = Instant::now();
     let long = 4 * (config().election_timeout + config().election_jitter);
-    until("nobody to lead for long", || {
+    until("a long period without a leader", || {
         for node in &nodes {
             let status = node.status().replica;
             assert_eq!(status.leader, None, "{status:?}");

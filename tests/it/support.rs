@@ -28,7 +28,7 @@ pub(crate) enum Op {
     Trap,
     /// Returns no reply.
     Mute,
-    /// Returns the number of `Place` commands applied so far, including this one.
+    /// Counts itself and returns the sum of all counters, which gives its position in the log.
     Place,
 }
 

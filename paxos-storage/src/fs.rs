@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::meta::META;
+use crate::layout::META;
 use crate::private;
 
 /// A directory tree with explicit durability. Cheap to clone.
@@ -334,9 +334,9 @@ impl FileSystem for RealFs {
     }
 
     fn free_bytes(&self, dir: &Path) -> Option<u64> {
-        let told = rustix::fs::statvfs(dir).ok()?;
+        let stats = rustix::fs::statvfs(dir).ok()?;
         // Some file systems count nothing, and say that all of nothing is free.
-        (told.f_blocks > 0).then(|| told.f_bavail.saturating_mul(told.f_frsize))
+        (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     fn background(&self, job: Box<dyn FnOnce() + Send>) {

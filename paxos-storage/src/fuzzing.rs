@@ -1,6 +1,6 @@
 //! Access to the private record format for fuzz targets and benchmarks. Not part of the public API.
 
-use crate::layout::{self, Kind, RecordHead, SegmentHead, Told};
+use crate::layout::{self, Kind, Progress, RecordHead, SegmentHead};
 
 /// The size of a segment's header, which holds two copies of its contents.
 pub const SEGMENT_HEADER_LEN: usize = layout::SEGMENT_HEADER_LEN as usize;
@@ -26,7 +26,7 @@ pub fn put_record(out: &mut Vec<u8>, salt: u32, payload: &[u8]) -> u32 {
         facts: 1,
         group: 0,
         slot: 7,
-        told: Told::default(),
+        progress: Progress::default(),
         previous: None,
         boot: 1,
     };

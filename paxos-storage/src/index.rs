@@ -12,8 +12,8 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{GroupId, Incarnation, LogClock, ReplicaId, Slot};
 use paxos_core::snapshot::Governs;
 
-use crate::layout::{GroupCheckpoint, Told};
-use crate::places::{Holds, Place, Places};
+use crate::layout::{GroupCheckpoint, Progress};
+use crate::locations::{Holds, Location, Locations};
 
 /// What the log says of one group.
 #[derive(Debug, Default)]
@@ -31,12 +31,12 @@ pub(crate) struct Group {
     /// The peer that refused this directory, and the life that it remembers.
     pub(crate) refused: Option<(ReplicaId, Incarnation)>,
     /// What is read back for each slot above `trimmed`.
-    places: Places,
+    locations: Locations,
     /// Votes that a chosen value hides in `places`. Needed until the slot is committed.
-    hidden: BTreeMap<Slot, Place>,
+    hidden: BTreeMap<Slot, Location>,
     /// Votes that stand behind the chosen value of their slot, in the log. If that value were written again and
     /// its copy lost, such a vote would be taken for it.
-    later_votes: BTreeMap<Slot, Place>,
+    later_votes: BTreeMap<Slot, Location>,
     /// How many records of the group were read. Whoever writes counts on by itself.
     pub(crate) records: u64,
 }
@@ -49,9 +49,9 @@ impl Group {
     }
 
     /// What the log has come to.
-    pub(crate) fn told(&self) -> Told {
+    pub(crate) fn progress(&self) -> Progress {
         let Self { promised, committed, top, clock, records, .. } = *self;
-        Told { promised, committed, top, clock, records }
+        Progress { promised, committed, top, clock, records }
     }
 
     /// A membership governs from a slot on.
@@ -68,63 +68,63 @@ impl Group {
     /// Takes note of a record with the value of a slot.
     #[expect(clippy::inline_always, reason = "the place stays in registers")]
     #[inline(always)]
-    pub(crate) fn place(&mut self, slot: Slot, place: Place, segments: &mut Segments) {
+    pub(crate) fn insert(&mut self, slot: Slot, location: Location, segments: &mut Segments) {
         self.top = self.top.max(slot);
         if slot <= self.trimmed {
             return;
         }
-        let entry = self.places.entry(slot);
-        segments.gain(place);
+        let entry = self.locations.entry(slot);
+        segments.gain(location);
         if entry.holds == Holds::Nothing {
-            *entry = place;
+            *entry = location;
         } else {
-            self.place_again(slot, place, segments);
+            self.replace_entry(slot, location, segments);
         }
     }
 
     /// The same where something was noted of the slot before.
     #[cold]
-    fn place_again(&mut self, slot: Slot, place: Place, segments: &mut Segments) {
-        let entry = self.places.entry(slot);
+    fn replace_entry(&mut self, slot: Slot, location: Location, segments: &mut Segments) {
+        let entry = self.locations.entry(slot);
         let old = *entry;
-        if (old.holds, place.holds) == (Holds::Chosen, Holds::Accepted) {
-            self.later_votes.insert(slot, place);
+        if (old.holds, location.holds) == (Holds::Chosen, Holds::Accepted) {
+            self.later_votes.insert(slot, location);
         } else {
             self.later_votes.remove(&slot);
         }
-        match (old.holds, place.holds) {
+        match (old.holds, location.holds) {
             (Holds::Chosen, Holds::Accepted) if slot > self.committed => {
-                if let Some(vote) = self.hidden.insert(slot, place) {
+                if let Some(vote) = self.hidden.insert(slot, location) {
                     segments.lose(vote);
                 }
             }
             // The chosen value stays what is read, and nobody asks for votes down there.
-            (Holds::Chosen, Holds::Accepted) => segments.lose(place),
+            (Holds::Chosen, Holds::Accepted) => segments.lose(location),
             (Holds::Accepted, Holds::Chosen) if slot > self.committed => {
                 self.hidden.insert(slot, old);
-                *entry = place;
+                *entry = location;
             }
             (Holds::Nothing | Holds::Accepted | Holds::Chosen | Holds::Lost, _) => {
                 segments.lose(old);
-                *entry = place;
+                *entry = location;
             }
         }
     }
 
     /// The values up to this segment that are still needed, as far as they can be read.
-    pub(crate) fn values_through(&self, sequence: u64) -> impl Iterator<Item = (Slot, Place)> {
-        let hidden = self.hidden.iter().map(|(slot, place)| (*slot, *place));
-        let held = self.places.from(Slot::ZERO).chain(hidden);
-        held.filter(move |(_, place)| place.holds.is_value() && place.sequence <= sequence)
+    pub(crate) fn values_through(&self, sequence: u64) -> impl Iterator<Item = (Slot, Location)> {
+        let hidden = self.hidden.iter().map(|(slot, location)| (*slot, *location));
+        let held = self.locations.from(Slot::ZERO).chain(hidden);
+        held.filter(move |(_, location)| location.holds.is_value() && location.sequence <= sequence)
     }
 
     /// What is needed of a slot, in the order in which it is to be read again: a vote before the chosen value.
-    pub(crate) fn needed(&self, slot: Slot) -> Vec<Place> {
+    pub(crate) fn needed(&self, slot: Slot) -> Vec<Location> {
         self.hidden.get(&slot).copied().into_iter().chain(self.find(slot)).collect()
     }
 
     /// The vote that stands behind the chosen value of a slot, if there is one.
-    pub(crate) fn later_vote(&self, slot: Slot) -> Option<Place> {
+    pub(crate) fn later_vote(&self, slot: Slot) -> Option<Location> {
         self.later_votes.get(&slot).copied()
     }
 
@@ -132,12 +132,13 @@ impl Group {
     pub(crate) fn relocate(
         &mut self,
         slot: Slot,
-        (from, to): (Place, Place),
+        (from, to): (Location, Location),
         segments: &mut Segments,
     ) {
-        let mut entries = [self.places.entry(slot)].into_iter().chain(self.hidden.get_mut(&slot));
+        let mut entries =
+            [self.locations.entry(slot)].into_iter().chain(self.hidden.get_mut(&slot));
         let entry = entries.find(|entry| **entry == from);
-        *entry.expect("nothing is noted while a segment begins") = to;
+        *entry.expect("the index does not change during a roll") = to;
         if to.holds == Holds::Chosen {
             self.later_votes.remove(&slot);
         }
@@ -147,16 +148,22 @@ impl Group {
 
     /// Damage took the records of these slots, or may have; `place` is where. What is known to be chosen
     /// stays so. Committed slots of which nothing is known are not noted: they are lost as they are.
-    pub(crate) fn lose(&mut self, first: Slot, last: Slot, place: Place, segments: &mut Segments) {
+    pub(crate) fn lose(
+        &mut self,
+        first: Slot,
+        last: Slot,
+        location: Location,
+        segments: &mut Segments,
+    ) {
         let end = last.min(self.committed);
-        let noted = self.places.from(first).map(|(slot, _)| slot);
+        let noted = self.locations.from(first).map(|(slot, _)| slot);
         let noted: Vec<_> = noted.take_while(|slot| *slot <= end).collect();
         let above = first.max(self.committed.next()).number()..=last.number();
         for slot in noted.into_iter().chain(above.map(Slot::new)) {
             if let Some(vote) = self.hidden.remove(&slot) {
                 segments.lose(vote);
             } else if self.find(slot).is_none_or(|known| known.holds != Holds::Chosen) {
-                self.place(slot, place, segments);
+                self.insert(slot, location, segments);
             }
         }
     }
@@ -167,28 +174,28 @@ impl Group {
         &mut self,
         (first, last): (Slot, Slot),
         parted: Option<Slot>,
-        place: Place,
+        location: Location,
         segments: &mut Segments,
     ) {
         let above = first.max(self.committed.next()).number()..=last.number();
         let unknown = above.map(Slot::new).filter(|slot| self.find(*slot).is_none());
         let doubtful: Vec<_> = unknown.chain(parted).collect();
         for slot in doubtful {
-            self.place(slot, place, segments);
+            self.insert(slot, location, segments);
         }
     }
 
     /// Takes in what a later record says that the log had come to, where records before it are lost.
-    pub(crate) fn hear(&mut self, told: Told, segments: &mut Segments) {
-        self.promised = self.promised.max(told.promised);
-        self.top = self.top.max(told.top);
-        self.saw_clock(told.clock);
-        self.commit(told.committed, segments);
+    pub(crate) fn observe(&mut self, progress: Progress, segments: &mut Segments) {
+        self.promised = self.promised.max(progress.promised);
+        self.top = self.top.max(progress.top);
+        self.saw_clock(progress.clock);
+        self.commit(progress.committed, segments);
     }
 
     /// Whether what was recorded of a slot is lost. Of a committed slot something was recorded.
     pub(crate) fn is_lost(&self, slot: Slot) -> bool {
-        match self.places.get(slot).holds {
+        match self.locations.get(slot).holds {
             Holds::Lost => true,
             Holds::Nothing => self.trimmed < slot && slot <= self.committed,
             Holds::Accepted | Holds::Chosen => false,
@@ -197,15 +204,15 @@ impl Group {
 
     /// The slots of which something is lost, in rising order.
     pub(crate) fn lost(&self) -> Vec<Slot> {
-        let mut noted = self.places.from(self.trimmed.next()).peekable();
+        let mut noted = self.locations.from(self.trimmed.next()).peekable();
         // Of a committed slot something was recorded.
         let is_lost = |slot: &Slot| {
             let noted = noted.next_if(|(at, _)| at == slot);
-            noted.is_none_or(|(_, place)| place.holds == Holds::Lost)
+            noted.is_none_or(|(_, location)| location.holds == Holds::Lost)
         };
         let committed = self.trimmed.next().number()..=self.committed.number();
         let mut lost: Vec<_> = committed.map(Slot::new).filter(is_lost).collect();
-        let above = noted.filter(|(_, place)| place.holds == Holds::Lost);
+        let above = noted.filter(|(_, location)| location.holds == Holds::Lost);
         lost.extend(above.map(|(slot, _)| slot));
         lost
     }
@@ -231,12 +238,13 @@ impl Group {
         self.later_votes = self.later_votes.split_off(&through.next());
         // What may be forgotten was chosen.
         self.commit(through, segments);
-        self.places.forget(through, |place| segments.lose(place));
+        self.locations.forget(through, |location| segments.lose(location));
     }
 
     /// The first and the last slot that a value is read back for.
     pub(crate) fn kept(&self) -> Option<(Slot, Slot)> {
-        let held = self.places.from(Slot::ZERO).filter(|(_, place)| place.holds.is_value());
+        let held =
+            self.locations.from(Slot::ZERO).filter(|(_, location)| location.holds.is_value());
         let mut slots = held.map(|(slot, _)| slot);
         let first = slots.next()?;
         Some((first, slots.next_back().unwrap_or(first)))
@@ -248,46 +256,46 @@ impl Group {
         let mut marks: Vec<(Slot, u64)> = Vec::new();
         let mut begin = None;
         let mut last = None;
-        let committed = |(slot, _): &(Slot, Place)| *slot <= self.committed;
-        for (slot, place) in self.places.from(Slot::ZERO).take_while(committed) {
-            let position = segments.before(place.sequence) + place.offset();
+        let committed = |(slot, _): &(Slot, Location)| *slot <= self.committed;
+        for (slot, location) in self.locations.from(Slot::ZERO).take_while(committed) {
+            let position = segments.before(location.sequence) + location.offset();
             let begin = *begin.get_or_insert(position);
             // What was fetched late stands behind what follows it.
             let bytes = position.saturating_sub(begin);
-            let told = marks.last().map_or(0, |(_, told)| *told);
-            if bytes >= told + step {
+            let progress = marks.last().map_or(0, |(_, progress)| *progress);
+            if bytes >= progress + step {
                 marks.push((slot.previous(), bytes));
             }
-            last = Some((slot, bytes.max(told)));
+            last = Some((slot, bytes.max(progress)));
         }
         marks.extend(last);
         marks
     }
 
     /// What is read back for a slot.
-    pub(crate) fn find(&self, slot: Slot) -> Option<Place> {
-        Some(self.places.get(slot)).filter(|place| place.holds.is_value())
+    pub(crate) fn find(&self, slot: Slot) -> Option<Location> {
+        Some(self.locations.get(slot)).filter(|location| location.holds.is_value())
     }
 
     /// The vote of a slot above the committed prefix.
-    pub(crate) fn find_vote(&self, slot: Slot) -> Option<Place> {
+    pub(crate) fn find_vote(&self, slot: Slot) -> Option<Location> {
         self.hidden
             .get(&slot)
             .copied()
-            .or_else(|| self.find(slot).filter(|place| place.holds == Holds::Accepted))
+            .or_else(|| self.find(slot).filter(|location| location.holds == Holds::Accepted))
     }
 
     /// The slots above the committed prefix that the log says something of, in rising order.
     pub(crate) fn undecided(&self) -> Vec<Slot> {
-        let noted = self.places.from(self.committed.next());
-        noted.filter(|(_, place)| place.holds.is_value()).map(|(slot, _)| slot).collect()
+        let noted = self.locations.from(self.committed.next());
+        noted.filter(|(_, location)| location.holds.is_value()).map(|(slot, _)| slot).collect()
     }
 
     /// All that the log says but for values, with the number of the group's records.
     pub(crate) fn checkpoint(&self, group: GroupId, records: u64) -> GroupCheckpoint {
         GroupCheckpoint {
             group,
-            told: Told { records, ..self.told() },
+            progress: Progress { records, ..self.progress() },
             trimmed: self.trimmed,
             refused: self.refused,
             peers: self.peers.iter().map(|(peer, incarnation)| (*peer, *incarnation)).collect(),
@@ -297,16 +305,16 @@ impl Group {
 
     /// Takes in what a checkpoint says. It was true when it was written, so it only moves forward.
     pub(crate) fn restore(&mut self, checkpoint: &GroupCheckpoint, segments: &mut Segments) {
-        let told = checkpoint.told;
-        self.promised = self.promised.max(told.promised);
-        self.top = self.top.max(told.top);
-        self.saw_clock(told.clock);
+        let progress = checkpoint.progress;
+        self.promised = self.promised.max(progress.promised);
+        self.top = self.top.max(progress.top);
+        self.saw_clock(progress.clock);
         self.peers.extend(checkpoint.peers.iter().copied());
         self.refused = checkpoint.refused.or(self.refused);
         // Of what was recorded before it, something may be lost.
         self.governs.clone_from(&checkpoint.governs);
         self.trim(checkpoint.trimmed, segments);
-        self.commit(told.committed, segments);
+        self.commit(progress.committed, segments);
     }
 }
 
@@ -397,23 +405,23 @@ impl Segments {
     }
 
     #[inline]
-    fn gain(&mut self, place: Place) {
-        let segment = self.get(place.sequence);
+    fn gain(&mut self, location: Location) {
+        let segment = self.get(location.sequence);
         segment.live += 1;
-        segment.live_bytes += place.bytes();
+        segment.live_bytes += location.bytes();
     }
 
-    fn lose(&mut self, place: Place) {
-        if place.holds == Holds::Nothing {
+    fn lose(&mut self, location: Location) {
+        if location.holds == Holds::Nothing {
             return;
         }
-        let segment = self.get(place.sequence);
-        segment.live = segment.live.checked_sub(1).expect("a place is counted once");
-        segment.live_bytes -= place.bytes();
+        let segment = self.get(location.sequence);
+        segment.live = segment.live.checked_sub(1).expect("a location is counted once");
+        segment.live_bytes -= location.bytes();
     }
 
     fn get(&mut self, sequence: u64) -> &mut SegmentInfo {
-        let at = sequence.checked_sub(self.oldest()).expect("a place is in a segment that is kept");
+        let at = sequence.checked_sub(self.oldest()).expect("a location is in a retained segment");
         &mut self.list[at as usize]
     }
 }
@@ -424,8 +432,8 @@ mod tests {
 
     use super::*;
 
-    fn told(ballot: Ballot) -> Told {
-        Told { promised: Some(ballot), ..Told::default() }
+    fn progress(ballot: Ballot) -> Progress {
+        Progress { promised: Some(ballot), ..Progress::default() }
     }
 
     #[test]
@@ -435,10 +443,10 @@ mod tests {
             let [mut written, mut heard, mut restored] = [(); 3].map(|()| Group::default());
             for ballot in ballots {
                 written.promise(ballot);
-                heard.hear(told(ballot), &mut Segments::default());
+                heard.observe(progress(ballot), &mut Segments::default());
                 let checkpoint = GroupCheckpoint {
                     group: GroupId::default(),
-                    told: told(ballot),
+                    progress: progress(ballot),
                     trimmed: Slot::ZERO,
                     refused: None,
                     peers: Vec::new(),

@@ -13,14 +13,15 @@ use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot};
 use paxos_core::port::{Format, LoadRange, Loaded, Recovered, SnapshotReader, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 
+use crate::error::failed;
 use crate::fs::{FileSystem, ReadOnlyFs};
 use crate::index::Group;
-use crate::layout::{End, SegmentHead};
-use crate::log::{Chunk, failed, read_value, segment_name};
-use crate::meta::{Founded, Meta};
-use crate::places::Place;
+use crate::layout::{End, SegmentHead, segment_name};
+use crate::locations::Location;
+use crate::log::{Chunk, read_value};
+use crate::meta::{Meta, MetaGroup};
 use crate::replay::{self, Found};
-use crate::snapshots::{self, SNAPSHOTS_DIR, Stock};
+use crate::snapshots::{self, Inventory, SNAPSHOTS_DIR};
 use crate::wal::{LOG_DIR, lock, read_meta};
 
 /// A segment of a log.
@@ -52,7 +53,7 @@ pub struct Inspection<F: FileSystem = ReadOnlyFs> {
     dir: PathBuf,
     meta: Meta,
     found: Found,
-    stocks: BTreeMap<GroupId, Stock>,
+    inventories: BTreeMap<GroupId, Inventory>,
     /// The group that is being looked at.
     group: GroupId,
     /// The segment that was read from last.
@@ -77,7 +78,7 @@ impl<F: FileSystem> Inspection<F> {
     pub fn open_on(fs: F, dir: impl AsRef<Path>) -> Result<Self, StorageError> {
         let dir = dir.as_ref();
         let not_formatted = || StorageError::NotFormatted { path: dir.to_owned() };
-        if !fs.exists(dir).map_err(failed("cannot look for", dir))? {
+        if !fs.exists(dir).map_err(failed("cannot access", dir))? {
             return Err(not_formatted());
         }
         // A directory of something else is not locked: that would leave a file in it.
@@ -94,9 +95,9 @@ impl<F: FileSystem> Inspection<F> {
         let meta = read_meta(&fs, dir)?.ok_or_else(not_formatted)?;
         let found = replay::look(&fs, &dir.join(LOG_DIR), &meta)?;
         let trimmed = found.trimmed();
-        let stocks = snapshots::read(&fs, &dir.join(SNAPSHOTS_DIR), meta.owner(), &trimmed)?;
+        let inventories = snapshots::read(&fs, &dir.join(SNAPSHOTS_DIR), meta.owner(), &trimmed)?;
         let (dir, group) = (dir.to_owned(), meta.format().group);
-        Ok(Self { fs, dir, meta, found, stocks, group, open: None, _lock: lock })
+        Ok(Self { fs, dir, meta, found, inventories, group, open: None, _lock: lock })
     }
 
     /// The groups that the directory knows, in the order in which they were founded.
@@ -120,19 +121,25 @@ impl<F: FileSystem> Inspection<F> {
         &self.founded().format
     }
 
-    fn founded(&self) -> &Founded {
+    fn founded(&self) -> &MetaGroup {
         let mut groups = self.meta.groups.iter();
         let founded = groups.find(|founded| founded.format.group == self.group);
-        founded.expect("only a group that META names is turned to")
+        founded.expect("the selected group is in META")
     }
 
-    fn stock(&self) -> &Stock {
-        &self.stocks[&self.group]
+    fn inventory(&self) -> &Inventory {
+        &self.inventories[&self.group]
     }
 
     /// The last life that began in it, if any did.
-    pub fn life(&self) -> Option<Incarnation> {
+    pub fn incarnation(&self) -> Option<Incarnation> {
         self.meta.last
+    }
+
+    /// The former name of [`Inspection::incarnation`].
+    #[deprecated(note = "renamed to `incarnation`")]
+    pub fn life(&self) -> Option<Incarnation> {
+        self.incarnation()
     }
 
     /// The peer that refused the directory, and the life that it remembers: the directory can never be
@@ -177,12 +184,12 @@ impl<F: FileSystem> Inspection<F> {
 
     /// What a start would be given, but of the last life and not of a new one.
     pub fn recovered(&mut self) -> Result<Recovered, StorageError> {
-        let life = self.meta.last.unwrap_or(Incarnation::new(0, 0));
-        let life = (self.founded().start(life.boot()), life);
-        let (mut recovered, places) = replay::outline(self.group(), self.founded(), life);
-        recovered.snapshot = self.stock().newest().cloned();
-        replay::fill_in(&mut recovered, places, |slot, place, chunk| {
-            self.read(slot, place, chunk)
+        let incarnation = self.meta.last.unwrap_or(Incarnation::new(0, 0));
+        let incarnation = (self.founded().start(incarnation.boot()), incarnation);
+        let (mut recovered, locations) = replay::outline(self.group(), self.founded(), incarnation);
+        recovered.snapshot = self.inventory().newest().cloned();
+        replay::fill_in(&mut recovered, locations, |slot, location, chunk| {
+            self.read(slot, location, chunk)
         })?;
         Ok(recovered)
     }
@@ -192,8 +199,8 @@ impl<F: FileSystem> Inspection<F> {
         let mut loaded = Loaded { values: Vec::new(), trimmed: self.group().trimmed };
         let (mut slot, mut bytes, mut chunk) = (range.from, 0, Chunk::default());
         while slot <= range.through {
-            let Some(place) = self.group().find(slot) else { break };
-            let (_, value) = self.read(slot, place, &mut chunk)?;
+            let Some(location) = self.group().find(slot) else { break };
+            let (_, value) = self.read(slot, location, &mut chunk)?;
             bytes += value.encoded_len();
             if bytes > range.bytes_max && !loaded.values.is_empty() {
                 break;
@@ -206,17 +213,17 @@ impl<F: FileSystem> Inspection<F> {
 
     /// The finished snapshots, oldest first. The newest was read and is whole.
     pub fn snapshots(&self) -> Vec<SnapshotMeta> {
-        self.stock().all().cloned().collect()
+        self.inventory().all().cloned().collect()
     }
 
     /// The snapshot that was being received from a peer, if there is one.
     pub fn unfinished_snapshot(&self) -> Option<&SnapshotMeta> {
-        self.stock().unfinished()
+        self.inventory().unfinished()
     }
 
     /// The slots of the snapshots that were found damaged, and that the replica does without.
     pub fn damaged_snapshots(&self) -> Vec<Slot> {
-        self.stock().damaged().collect()
+        self.inventory().damaged().collect()
     }
 
     /// Opens the image of a finished snapshot; `None` if there is no such.
@@ -224,7 +231,7 @@ impl<F: FileSystem> Inspection<F> {
         &self,
         meta: &SnapshotMeta,
     ) -> Result<Option<Box<dyn SnapshotReader>>, StorageError> {
-        self.stock().open(&self.fs, &self.dir.join(SNAPSHOTS_DIR), meta)
+        self.inventory().open(&self.fs, &self.dir.join(SNAPSHOTS_DIR), meta)
     }
 
     fn group(&self) -> &Group {
@@ -234,18 +241,18 @@ impl<F: FileSystem> Inspection<F> {
     fn read(
         &mut self,
         slot: Slot,
-        place: Place,
+        location: Location,
         chunk: &mut Chunk,
     ) -> Result<(crate::layout::RecordHead, paxos_core::value::Value), StorageError> {
-        let path = self.dir.join(LOG_DIR).join(segment_name(place.sequence));
+        let path = self.dir.join(LOG_DIR).join(segment_name(location.sequence));
         let file = match self.open.take() {
-            Some((sequence, file)) if sequence == place.sequence => file,
+            Some((sequence, file)) if sequence == location.sequence => file,
             Some(_) | None => self.fs.open(&path).map_err(failed("cannot open", &path))?,
         };
-        let (_, file) = self.open.insert((place.sequence, file));
+        let (_, file) = self.open.insert((location.sequence, file));
         let runs = self.found.runs();
-        let head = runs.iter().find(|(head, _)| head.sequence == place.sequence);
-        let (head, _) = head.expect("a place is in a segment that was read");
-        read_value((file, head.salt(), &path), self.group, slot, place, chunk)
+        let head = runs.iter().find(|(head, _)| head.sequence == location.sequence);
+        let (head, _) = head.expect("a location is in a segment that was read");
+        read_value((file, head.salt(), &path), self.group, slot, location, chunk)
     }
 }

@@ -14,6 +14,9 @@ use paxos_core::snapshot::Governs;
 
 /// The version of everything in a data directory.
 pub(crate) const VERSION: u16 = 7;
+/// The name of the metadata file in a data directory.
+pub(crate) const META: &str = "META";
+
 /// The bytes before the first record of a segment.
 pub(crate) const SEGMENT_HEADER_LEN: u64 = 4096;
 /// The bytes before a record's payload.
@@ -52,19 +55,19 @@ pub(crate) struct End {
     /// The checksum of the last record; 0 if that is lost.
     pub(crate) crc: u32,
     /// What the last record was.
-    pub(crate) last: Option<Trace>,
+    pub(crate) last: Option<RecordTag>,
 }
 
 /// What is said of a record in the one after it, so that it is known what was lost where one is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Trace {
+pub(crate) struct RecordTag {
     pub(crate) kind: Kind,
     pub(crate) slot: u64,
 }
 
 /// What a group's log had come to when a record was written, as each record says.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Told {
+pub(crate) struct Progress {
     /// The highest ballot promised.
     pub(crate) promised: Option<Ballot>,
     /// The prefix recorded as committed.
@@ -189,12 +192,12 @@ impl SegmentHead {
         let (stored, computed) = (crc.get_u32_le(), crc32c::crc32c(body));
         if stored != computed {
             return Err(HeadError::Damaged(format!(
-                "the header's checksum is {stored:08x}, its bytes give {computed:08x}"
+                "the header's checksum is {stored:08x}, computed {computed:08x}"
             )));
         }
         let mut rest = body;
         if rest.copy_to_array::<8>() != SEGMENT_MAGIC {
-            return Err(damaged("the header begins with something else than a segment's"));
+            return Err(damaged("the header has the wrong magic number"));
         }
         let version = rest.get_u16_le();
         if version != VERSION {
@@ -219,7 +222,7 @@ impl SegmentHead {
         let kind = rest.get_u8();
         rest.advance(3);
         let capacity = rest.get_u64_le();
-        let last = trace_of(kind, rest.get_u64_le());
+        let last = tag_of(kind, rest.get_u64_le());
         let nonce = rest.get_u32_le();
         let previous = End { offset, lsn, crc, last };
         if previous.lsn.checked_add(1) != Some(first_lsn) {
@@ -319,12 +322,12 @@ impl Kind {
     }
 }
 
-fn bytes_of(trace: Option<Trace>) -> (u8, u64) {
+fn bytes_of(trace: Option<RecordTag>) -> (u8, u64) {
     trace.map_or((0, 0), |trace| (trace.kind.byte(), trace.slot))
 }
 
-fn trace_of(kind: u8, slot: u64) -> Option<Trace> {
-    Kind::from_byte(kind).map(|kind| Trace { kind, slot })
+fn tag_of(kind: u8, slot: u64) -> Option<RecordTag> {
+    Kind::from_byte(kind).map(|kind| RecordTag { kind, slot })
 }
 
 /// The fixed part of a record, without length and checksum.
@@ -344,8 +347,8 @@ pub(crate) struct RecordHead {
     /// The slot; in a Freed record the oldest segment that is still needed.
     pub(crate) slot: u64,
     /// What the log had come to before this record; the promise is that of a Promised or Accepted itself.
-    pub(crate) told: Told,
-    pub(crate) previous: Option<Trace>,
+    pub(crate) progress: Progress,
+    pub(crate) previous: Option<RecordTag>,
     /// The life that decided this. Its nonce stands in the checkpoint of its segments.
     pub(crate) boot: u32,
 }
@@ -354,21 +357,21 @@ impl RecordHead {
     /// The ballot that was promised, or voted at, by this very record.
     #[cfg(feature = "ctl")]
     pub(crate) fn ballot(&self) -> Option<Ballot> {
-        matches!(self.kind, Kind::Promised | Kind::Accepted).then_some(self.told.promised)?
+        matches!(self.kind, Kind::Promised | Kind::Accepted).then_some(self.progress.promised)?
     }
 
     /// What it says by itself.
-    pub(crate) fn subject(&self) -> Subject {
-        let Self { kind, value_kind, epoch, slot, told, .. } = *self;
+    pub(crate) fn subject(&self) -> RecordFields {
+        let Self { kind, value_kind, epoch, slot, progress, .. } = *self;
         let is_own = matches!(kind, Kind::Promised | Kind::Accepted);
-        let ballot = told.promised.filter(|_| is_own);
-        Subject { kind, value_kind, epoch, slot, ballot }
+        let ballot = progress.promised.filter(|_| is_own);
+        RecordFields { kind, value_kind, epoch, slot, ballot }
     }
 }
 
 /// What a record says by itself. The rest of its header says how far the log was.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Subject {
+pub(crate) struct RecordFields {
     pub(crate) kind: Kind,
     pub(crate) value_kind: u8,
     pub(crate) epoch: u32,
@@ -377,7 +380,7 @@ pub(crate) struct Subject {
     pub(crate) ballot: Option<Ballot>,
 }
 
-impl Subject {
+impl RecordFields {
     /// Of a record about the log itself.
     pub(crate) fn of_log(kind: Kind) -> Self {
         Self { kind, value_kind: 0, epoch: 0, slot: 0, ballot: None }
@@ -395,11 +398,12 @@ pub(crate) const fn record_len(payload: usize) -> usize {
 pub(crate) fn put_record(out: &mut Vec<u8>, salt: u32, head: &RecordHead, payload: &[u8]) -> u32 {
     let start = out.len();
     let len = u32::try_from(payload.len()).expect("a value is far below 4 GiB");
-    let promised = head.told.promised;
+    let promised = head.progress.promised;
     let (round, leader) =
         promised.map_or((0, 0), |ballot| (ballot.round(), ballot.leader().number()));
     let (previous_kind, previous_slot) = bytes_of(head.previous);
-    let unsynced = u32::try_from(head.lsn - head.synced_lsn).expect("a call has fewer records");
+    let unsynced =
+        u32::try_from(head.lsn - head.synced_lsn).expect("a call writes fewer than 2^32 records");
     let halves = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
     let ([version_0, version_1], [leader_0, leader_1]) =
         (VERSION.to_le_bytes(), leader.to_le_bytes());
@@ -415,11 +419,11 @@ pub(crate) fn put_record(out: &mut Vec<u8>, salt: u32, head: &RecordHead, payloa
         head.slot,
         round,
         halves(u32::from_le_bytes(ballot), head.boot),
-        head.told.committed.number(),
-        head.told.top.number(),
-        head.told.clock.millis(),
+        head.progress.committed.number(),
+        head.progress.top.number(),
+        head.progress.clock.millis(),
         previous_slot,
-        head.told.records,
+        head.progress.records,
     ];
     out.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
     out.extend_from_slice(payload);
@@ -491,8 +495,8 @@ pub(crate) fn take_record(bytes: &[u8], salt: u32) -> Option<Record<'_>> {
     let boot = rest.get_u32_le();
     let (committed, top) = (Slot::new(rest.get_u64_le()), Slot::new(rest.get_u64_le()));
     let clock = LogClock::from_millis(rest.get_u64_le());
-    let previous = trace_of(previous_kind, rest.get_u64_le());
-    let told = Told { promised, committed, top, clock, records: rest.get_u64_le() };
+    let previous = tag_of(previous_kind, rest.get_u64_le());
+    let progress = Progress { promised, committed, top, clock, records: rest.get_u64_le() };
     Some(Record {
         head: RecordHead {
             kind,
@@ -503,7 +507,7 @@ pub(crate) fn take_record(bytes: &[u8], salt: u32) -> Option<Record<'_>> {
             facts,
             group,
             slot,
-            told,
+            progress,
             previous,
             boot,
         },
@@ -532,7 +536,7 @@ pub(crate) fn take_peer(payload: &[u8]) -> Option<(ReplicaId, Incarnation)> {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct GroupCheckpoint {
     pub(crate) group: GroupId,
-    pub(crate) told: Told,
+    pub(crate) progress: Progress,
     pub(crate) trimmed: Slot,
     /// The peer that refused this directory, and the life that it remembers.
     pub(crate) refused: Option<(ReplicaId, Incarnation)>,
@@ -563,7 +567,7 @@ impl Checkpoint {
         out.extend_from_slice(&self.oldest.to_le_bytes());
         out.extend_from_slice(&count(self.groups.len()));
         for group in &self.groups {
-            let Told { promised, committed, top, clock, records } = group.told;
+            let Progress { promised, committed, top, clock, records } = group.progress;
             let (round, leader) =
                 promised.map_or((0, 0), |ballot| (ballot.round(), ballot.leader().number()));
             out.extend_from_slice(&group.group.number().to_le_bytes());
@@ -623,13 +627,13 @@ fn take_group(rest: &mut &[u8]) -> Option<GroupCheckpoint> {
     {
         return None;
     }
-    let mut life =
+    let mut incarnation =
         || (ReplicaId::new(rest.get_u16_le()), Incarnation::from_bits(rest.get_u64_le()));
-    let refused = is_refused.then(&mut life);
-    let peers = (0..peers).map(|_| life()).collect();
+    let refused = is_refused.then(&mut incarnation);
+    let peers = (0..peers).map(|_| incarnation()).collect();
     let governs = (0..governs).map(|_| take_governs(rest)).collect::<Option<_>>()?;
-    let told = Told { promised, committed, top, clock, records };
-    Some(GroupCheckpoint { group, told, trimmed, refused, peers, governs })
+    let progress = Progress { promised, committed, top, clock, records };
+    Some(GroupCheckpoint { group, progress, trimmed, refused, peers, governs })
 }
 
 fn take_governs(rest: &mut &[u8]) -> Option<Governs> {
@@ -664,4 +668,9 @@ impl CopyToArray for &[u8] {
         self.copy_to_slice(&mut array);
         array
     }
+}
+
+/// The name of a segment's file.
+pub(crate) fn segment_name(sequence: u64) -> String {
+    format!("{sequence:016x}.wal")
 }

@@ -38,7 +38,12 @@ compile_error!(
      supported: build for Linux, or turn off default features and provide your own `Storage`"
 );
 
+#[cfg(feature = "ctl")]
+mod damage;
 mod descriptors;
+mod error;
+#[cfg(feature = "ctl")]
+mod flip;
 pub mod fs;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -46,10 +51,11 @@ pub mod fuzzing;
 mod index;
 pub mod inspect;
 mod layout;
+mod locations;
 mod log;
 mod memory;
 mod meta;
-mod places;
+mod options;
 pub mod private;
 mod replay;
 #[cfg(feature = "ctl")]
@@ -66,7 +72,8 @@ mod wal;
 mod writer;
 
 pub use memory::MemoryStorage;
+pub use options::{SEGMENT_BYTES_MIN, SPARES_MAX, WalOptions};
 pub use shared::{GroupLog, SharedLog};
 pub use snapshots::{SNAPSHOT_BLOCK_BYTES_MAX, SNAPSHOT_BLOCK_BYTES_MIN};
 pub use staging::StagedDir;
-pub use wal::{SEGMENT_BYTES_MIN, SPARES_MAX, Wal, WalOptions};
+pub use wal::Wal;

@@ -12,7 +12,7 @@ use paxos_core::ids::Slot;
 const PAGE_SLOTS: u64 = 256;
 
 /// Its number: that of its first slot, divided by the slots of a page; and its places.
-type Page = (u64, Box<[Place; PAGE_SLOTS as usize]>);
+type Page = (u64, Box<[Location; PAGE_SLOTS as usize]>);
 
 /// What a place holds.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -33,7 +33,7 @@ impl Holds {
 
 /// Where a record stands. 16 bytes, as there is one for each slot above the trimmed prefix.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) sequence: u64,
     /// In units of 8 bytes.
     offset: u32,
@@ -45,7 +45,7 @@ pub(crate) struct Place {
 /// Good enough to say how much of a segment lives; what is longer than 16 MiB counts as that.
 const LEN_UNIT: usize = 256;
 
-impl Place {
+impl Location {
     pub(crate) const NONE: Self = Self { sequence: 0, offset: 0, len: 0, holds: Holds::Nothing };
 
     /// The place of a record of this length at this offset of a segment.
@@ -72,26 +72,26 @@ impl Place {
 
 /// The place of each slot that the log has a value of, or had.
 #[derive(Debug, Default)]
-pub(crate) struct Places(VecDeque<Page>);
+pub(crate) struct Locations(VecDeque<Page>);
 
 fn split(slot: Slot) -> (u64, usize) {
     (slot.number() / PAGE_SLOTS, (slot.number() % PAGE_SLOTS) as usize)
 }
 
-impl Places {
+impl Locations {
     fn find(&self, page: u64) -> Result<usize, usize> {
         self.0.binary_search_by_key(&page, |(number, _)| *number)
     }
 
     /// The place of a slot; one that holds nothing if none was noted.
-    pub(crate) fn get(&self, slot: Slot) -> Place {
+    pub(crate) fn get(&self, slot: Slot) -> Location {
         let (page, at) = split(slot);
-        self.find(page).map_or(Place::NONE, |page| self.0[page].1[at])
+        self.find(page).map_or(Location::NONE, |page| self.0[page].1[at])
     }
 
     /// The same, to be changed.
     #[inline]
-    pub(crate) fn entry(&mut self, slot: Slot) -> &mut Place {
+    pub(crate) fn entry(&mut self, slot: Slot) -> &mut Location {
         let (page, at) = split(slot);
         let found = match self.0.back() {
             // Nearly always.
@@ -104,33 +104,34 @@ impl Places {
     #[cold]
     fn find_or_add(&mut self, page: u64) -> usize {
         self.find(page).unwrap_or_else(|free| {
-            self.0.insert(free, (page, Box::new([Place::NONE; PAGE_SLOTS as usize])));
+            self.0.insert(free, (page, Box::new([Location::NONE; PAGE_SLOTS as usize])));
             free
         })
     }
 
     /// What was noted of slots from this one on, in rising order.
-    pub(crate) fn from(&self, first: Slot) -> impl DoubleEndedIterator<Item = (Slot, Place)> {
+    pub(crate) fn from(&self, first: Slot) -> impl DoubleEndedIterator<Item = (Slot, Location)> {
         let pages = self.0.partition_point(|(number, _)| *number < split(first).0);
-        let places = self.0.range(pages..).flat_map(|(number, page)| {
-            let places = page.iter().enumerate();
-            places.map(move |(at, place)| (Slot::new(number * PAGE_SLOTS + at as u64), *place))
+        let locations = self.0.range(pages..).flat_map(|(number, page)| {
+            let locations = page.iter().enumerate();
+            locations
+                .map(move |(at, location)| (Slot::new(number * PAGE_SLOTS + at as u64), *location))
         });
-        places.filter(move |(slot, place)| *slot >= first && place.holds != Holds::Nothing)
+        locations.filter(move |(slot, location)| *slot >= first && location.holds != Holds::Nothing)
     }
 
     /// Forgets the places of all slots up to this one, and gives them to `each`.
-    pub(crate) fn forget(&mut self, through: Slot, mut each: impl FnMut(Place)) {
+    pub(crate) fn forget(&mut self, through: Slot, mut each: impl FnMut(Location)) {
         let (page, at) = split(through);
         while self.0.front().is_some_and(|(number, _)| *number < page) {
-            let (_, places) = self.0.pop_front().expect("it was just seen");
-            places.into_iter().for_each(&mut each);
+            let (_, locations) = self.0.pop_front().expect("the front page exists");
+            locations.into_iter().for_each(&mut each);
         }
-        if let Some((number, places)) = self.0.front_mut()
+        if let Some((number, locations)) = self.0.front_mut()
             && *number == page
         {
-            for place in &mut places[..=at] {
-                each(core::mem::replace(place, Place::NONE));
+            for location in &mut locations[..=at] {
+                each(core::mem::replace(location, Location::NONE));
             }
         }
     }
@@ -140,32 +141,33 @@ impl Places {
 mod tests {
     use super::*;
 
-    fn slots(places: &Places, first: u64) -> Vec<u64> {
-        places.from(Slot::new(first)).map(|(slot, _)| slot.number()).collect()
+    fn slots(locations: &Locations, first: u64) -> Vec<u64> {
+        locations.from(Slot::new(first)).map(|(slot, _)| slot.number()).collect()
     }
 
     #[test]
     fn places_are_found_and_forgotten_by_slot_whatever_the_order_in_which_they_came() {
-        let mut places = Places::default();
+        let mut locations = Locations::default();
         for slot in [600, 3, 256, 255, 5000, 601] {
-            *places.entry(Slot::new(slot)) = Place::new(slot, (8 * slot, 100), Holds::Accepted);
+            *locations.entry(Slot::new(slot)) =
+                Location::new(slot, (8 * slot, 100), Holds::Accepted);
         }
-        assert_eq!(slots(&places, 0), [3, 255, 256, 600, 601, 5000]);
-        assert_eq!(slots(&places, 256), [256, 600, 601, 5000]);
-        assert_eq!(slots(&places, 601), [601, 5000]);
-        assert_eq!(places.get(Slot::new(5000)).offset(), 40_000);
-        assert_eq!(places.get(Slot::new(5001)), Place::NONE);
-        assert_eq!(places.get(Slot::new(1 << 40)), Place::NONE);
+        assert_eq!(slots(&locations, 0), [3, 255, 256, 600, 601, 5000]);
+        assert_eq!(slots(&locations, 256), [256, 600, 601, 5000]);
+        assert_eq!(slots(&locations, 601), [601, 5000]);
+        assert_eq!(locations.get(Slot::new(5000)).offset(), 40_000);
+        assert_eq!(locations.get(Slot::new(5001)), Location::NONE);
+        assert_eq!(locations.get(Slot::new(1 << 40)), Location::NONE);
         let mut forgotten = Vec::new();
-        let mut forget = |places: &mut Places, through| {
-            places.forget(Slot::new(through), |place| {
-                forgotten.extend((place != Place::NONE).then_some(place.sequence));
+        let mut forget = |locations: &mut Locations, through| {
+            locations.forget(Slot::new(through), |location| {
+                forgotten.extend((location != Location::NONE).then_some(location.sequence));
             });
         };
-        forget(&mut places, 600);
-        assert_eq!(slots(&places, 0), [601, 5000]);
-        forget(&mut places, 6000);
+        forget(&mut locations, 600);
+        assert_eq!(slots(&locations, 0), [601, 5000]);
+        forget(&mut locations, 6000);
         assert_eq!(forgotten, [3, 255, 256, 600, 601, 5000]);
-        assert_eq!(slots(&places, 0), [0; 0]);
+        assert_eq!(slots(&locations, 0), [0; 0]);
     }
 }

@@ -10,7 +10,6 @@
 mod rewrite;
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -22,16 +21,17 @@ use paxos_core::message::Origin;
 use paxos_core::port::{LoadRange, Loaded, Room, StorageError};
 use paxos_core::value::Value;
 
-use crate::fs::{FileSystem, LogFile, is_full, is_out_of_descriptors, read_up_to, sync, write_all};
+use crate::error::{damaged_since_start, failed};
+use crate::fs::{FileSystem, LogFile, is_full, read_up_to, sync, write_all};
 use crate::index::{Group, Segments};
 use crate::layout::{
-    Checkpoint, End, HeadError, Joint, Kind, Owner, RECORD_HEADER_LEN, Record, RecordHead,
-    SEGMENT_HEADER_LEN, SegmentHead, Subject, VERSION, claimed_len, record_len, take_record,
+    Checkpoint, End, Joint, Kind, Owner, RECORD_HEADER_LEN, Record, RecordFields, RecordHead,
+    SEGMENT_HEADER_LEN, SegmentHead, claimed_len, record_len, segment_name, take_record,
 };
-use crate::places::{Holds, Place};
+use crate::locations::{Holds, Location};
 use crate::spare::Spares;
 use crate::writer::Writer;
-use rewrite::LeftBehind;
+use rewrite::Rewrites;
 
 /// Kept free at the end of each segment: for a Freed record and its copy, a seal and a watermark.
 const RESERVE: u64 = 4 * RECORD_HEADER_LEN as u64;
@@ -44,74 +44,6 @@ const CAPACITY_MAX: u64 = 32 << 30;
 const BUFFER_KEPT: usize = 8 << 20;
 /// How much is read at once when values are read back.
 const CHUNK_LEN: usize = 64 << 10;
-
-/// The name of a segment's file.
-pub(crate) fn segment_name(sequence: u64) -> String {
-    format!("{sequence:016x}.wal")
-}
-
-/// Something acknowledged may be lost: says where, and what to do.
-pub(crate) fn corrupt(place: impl Display, why: impl Display) -> StorageError {
-    StorageError::Corrupt {
-        what: format!(
-            "{place}: {why}; keep the directory as it is, repair or restore nothing in it, and do \
-             not start this replica from it again; the others go on without it while a majority \
-             is up"
-        ),
-    }
-}
-
-/// A value that was whole at the start, and is damaged now: the next start repairs it.
-fn rotten(place: impl Display, why: impl Display) -> StorageError {
-    StorageError::Corrupt {
-        what: format!(
-            "{place}: {why}; start this replica again: it gets what its log has lost from the others"
-        ),
-    }
-}
-
-/// Another release wrote this.
-pub(crate) fn other_version(what: impl Display, version: u16) -> StorageError {
-    StorageError::Mismatch {
-        what: format!(
-            "{what} has format version {version}, and this release reads {VERSION}: run the release that wrote it"
-        ),
-    }
-}
-
-impl HeadError {
-    /// The error of a segment with such a header.
-    pub(crate) fn of(self, path: &Path) -> StorageError {
-        match self {
-            Self::Version(version) => other_version(path.display(), version),
-            Self::Damaged(why) => corrupt(format!("{}, offset 0", path.display()), why),
-        }
-    }
-}
-
-/// What an operator can do about an error of the operating system.
-fn advice(error: &io::Error) -> &'static str {
-    use io::ErrorKind as Is;
-    if is_full(error) {
-        " (free some space, or raise the quota, then start the replica again)"
-    } else if is_out_of_descriptors(error) {
-        " (raise the limit on open files, `ulimit -n`, then start the replica again)"
-    } else if matches!(error.kind(), Is::PermissionDenied | Is::ReadOnlyFilesystem) {
-        " (let the replica's user read and write there, then start it again)"
-    } else if matches!(error.kind(), Is::NotFound | Is::NotADirectory) {
-        " (look whether the path is right, and its disk mounted)"
-    } else {
-        " (look at the device and at the system's log before starting the replica again)"
-    }
-}
-
-/// An error of the operating system, with what was attempted.
-pub(crate) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
-    move |source| {
-        let what = format!("{what} {}{}", path.display(), advice(&source));
-        StorageError::Io { what, source }
-    }
-}
 
 /// The open segment.
 #[derive(Debug)]
@@ -146,7 +78,7 @@ impl Moved {
 
 /// What a log is made of when a life begins.
 #[derive(Debug)]
-pub(crate) struct Beginning<F: FileSystem> {
+pub(crate) struct LogInit<F: FileSystem> {
     pub(crate) fs: F,
     pub(crate) dir: PathBuf,
     pub(crate) owner: Owner,
@@ -184,20 +116,20 @@ impl<F: FileSystem> Log<F> {
     /// Makes the first segment of a life, with the records that are moved into it. Durable when it
     /// returns; the offsets of the moved records are returned beside it.
     pub(crate) fn begin(
-        mut from: Beginning<F>,
+        mut from: LogInit<F>,
         moved: &[Moved],
     ) -> Result<(Self, Vec<u64>), StorageError> {
         let mut writer = Writer::new(from.incarnation.boot(), &from.groups, from.previous);
-        let ground = Ground {
+        let new_segment = NewSegment {
             fs: &from.fs,
             dir: &from.dir,
             owner: from.owner,
             sequence: from.sequence,
-            life: from.incarnation,
+            incarnation: from.incarnation,
             joint: from.joint,
         };
         let checkpoint = checkpoint(from.incarnation, &from.segments, &from.groups, &writer);
-        let opened = ground.open(&mut from.spares, &mut writer, &checkpoint, 0, moved)?;
+        let opened = new_segment.open(&mut from.spares, &mut writer, &checkpoint, 0, moved)?;
         from.segments.push(from.sequence, opened.0.capacity);
         let log = Self {
             fs: from.fs,
@@ -247,7 +179,7 @@ impl<F: FileSystem> Log<F> {
         for batches in batches.chunk_by(|one, other| one.origin() == other.origin()) {
             self.gather(batches[0].origin(), batches)?;
         }
-        assert_eq!(self.writer.end.offset - start, need, "records are as long as was reckoned");
+        assert_eq!(self.writer.end.offset - start, need, "records have the precomputed length");
         self.flush()
     }
 
@@ -260,8 +192,8 @@ impl<F: FileSystem> Log<F> {
         else {
             return Err(StorageError::Mismatch {
                 what: format!(
-                    "a write batch of cluster {}, {}, {}, life {} was given to the log of cluster \
-                     {}, {}, life {}",
+                    "a write batch of cluster {}, {}, {}, incarnation {} was given to the log \
+                     of cluster {}, {}, incarnation {}",
                     origin.cluster,
                     origin.replica,
                     origin.group,
@@ -293,27 +225,27 @@ impl<F: FileSystem> Log<F> {
         if self.has_room(need) {
             return Ok(());
         }
-        self.writer.put(Subject::of_log(Kind::Seal), &[]);
+        self.writer.put(RecordFields::of_log(Kind::Seal), &[]);
         self.flush()?;
         let sequence = self.current.sequence + 1;
         let checkpoint = checkpoint(self.incarnation, &self.segments, &self.groups, &self.writer);
-        let left = self.left_behind()?;
-        let ground = Ground {
+        let left = self.select_rewrites()?;
+        let new_segment = NewSegment {
             fs: &self.fs,
             dir: &self.dir,
             owner: self.owner,
             sequence,
-            life: self.incarnation,
+            incarnation: self.incarnation,
             joint: Joint::Roll,
         };
         let (spares, writer) = (&mut self.spares, &mut self.writer);
-        let opened = ground.open(spares, writer, &checkpoint, need, &left.records);
+        let opened = new_segment.open(spares, writer, &checkpoint, need, &left.records);
         let ((current, offsets), left) = match opened {
             // Nothing was begun. What is to be written again waits for a disk with room for it.
             Err(StorageError::Io { source, .. })
                 if is_full(&source) && !left.records.is_empty() && writer.buffer.is_empty() =>
             {
-                (ground.open(spares, writer, &checkpoint, need, &[])?, LeftBehind::default())
+                (new_segment.open(spares, writer, &checkpoint, need, &[])?, Rewrites::default())
             }
             opened => (opened?, left),
         };
@@ -344,7 +276,8 @@ impl<F: FileSystem> Log<F> {
         }
         self.make_room(0)?;
         let free = self.segments.take_free();
-        let head = Subject { slot: self.segments.oldest(), ..Subject::of_log(Kind::Freed) };
+        let head =
+            RecordFields { slot: self.segments.oldest(), ..RecordFields::of_log(Kind::Freed) };
         self.writer.put(head, &[]);
         self.flush()?;
         self.older = None;
@@ -366,7 +299,7 @@ impl<F: FileSystem> Log<F> {
     pub(crate) fn refill(&mut self) -> Result<(), StorageError> {
         let removed = self.spares.remove_surplus();
         removed.map_err(failed("cannot remove a segment in", &self.dir))?;
-        self.spares.refill().map_err(failed("cannot make a spare segment in", &self.dir))
+        self.spares.refill().map_err(failed("cannot create a spare segment in", &self.dir))
     }
 
     /// A segment that a recovery took over from is cut where its records end, so that a replica
@@ -374,7 +307,7 @@ impl<F: FileSystem> Log<F> {
     pub(crate) fn cut(&mut self, sequence: u64, size: u64) -> Result<(), StorageError> {
         let path = self.dir.join(segment_name(sequence));
         let mut file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
-        file.set_size(size).map_err(failed("cannot cut", &path))?;
+        file.set_size(size).map_err(failed("cannot truncate", &path))?;
         self.segments.resize(sequence, size);
         Ok(())
     }
@@ -396,9 +329,9 @@ impl<F: FileSystem> Log<F> {
             | Kind::Governs => return,
         };
         let len = record_len(record.payload.len());
-        let place = Place::new(self.current.sequence, (offset, len), holds);
+        let location = Location::new(self.current.sequence, (offset, len), holds);
         if let Some(group) = self.groups.get_mut(&record.group()) {
-            group.place(Slot::new(record.head.slot), place, &mut self.segments);
+            group.insert(Slot::new(record.head.slot), location, &mut self.segments);
         }
     }
 
@@ -430,10 +363,10 @@ impl<F: FileSystem> Log<F> {
         let mut chunk = Chunk::default();
         while slot <= range.through {
             let group = &self.groups[&range.group];
-            let Some(place) = group.find(slot) else {
+            let Some(location) = group.find(slot) else {
                 break;
             };
-            let (_, value) = self.read(range.group, slot, place, &mut chunk)?;
+            let (_, value) = self.read(range.group, slot, location, &mut chunk)?;
             bytes += value.encoded_len();
             if bytes > range.bytes_max && !loaded.values.is_empty() {
                 break;
@@ -452,16 +385,16 @@ impl<F: FileSystem> Log<F> {
         &mut self,
         group: GroupId,
         slot: Slot,
-        place: Place,
+        location: Location,
         chunk: &mut Chunk,
     ) -> Result<(RecordHead, Value), StorageError> {
-        let path = self.segment_path(place);
-        let (file, salt) = self.segment(place.sequence)?;
-        read_value((file, salt, &path), group, slot, place, chunk)
+        let path = self.segment_path(location);
+        let (file, salt) = self.segment(location.sequence)?;
+        read_value((file, salt, &path), group, slot, location, chunk)
     }
 
-    fn segment_path(&self, place: Place) -> PathBuf {
-        self.dir.join(segment_name(place.sequence))
+    fn segment_path(&self, location: Location) -> PathBuf {
+        self.dir.join(segment_name(location.sequence))
     }
 
     fn segment(&mut self, sequence: u64) -> Result<(&F::File, u32), StorageError> {
@@ -491,23 +424,23 @@ impl<F: FileSystem> Drop for Log<F> {
         let writer = &mut self.writer;
         let room = writer.end.offset + RECORD_HEADER_LEN as u64 <= self.current.capacity;
         if self.healthy && room && writer.buffer.is_empty() {
-            let offset = writer.put(Subject::of_log(Kind::Watermark), &[]);
+            let offset = writer.put(RecordFields::of_log(Kind::Watermark), &[]);
             let _ = write_all(&mut self.current.file, &writer.buffer, offset);
         }
     }
 }
 
 /// Where a new segment is put, and what its header says.
-struct Ground<'a, F> {
+struct NewSegment<'a, F> {
     fs: &'a F,
     dir: &'a Path,
     owner: Owner,
     sequence: u64,
-    life: Incarnation,
+    incarnation: Incarnation,
     joint: Joint,
 }
 
-impl<F: FileSystem> Ground<'_, F> {
+impl<F: FileSystem> NewSegment<'_, F> {
     /// Opens a segment with room for `need` bytes beside its head: makes its header, its
     /// checkpoint and the moved records durable, then its name.
     fn open(
@@ -528,7 +461,9 @@ impl<F: FileSystem> Ground<'_, F> {
         let for_head = (HEADS_PER_SEGMENT * head).next_multiple_of(4096);
         if least > CAPACITY_MAX {
             return Err(StorageError::Mismatch {
-                what: format!("one call brings {need} bytes, a segment holds {CAPACITY_MAX}"),
+                what: format!(
+                    "a write of {need} bytes exceeds the segment limit of {CAPACITY_MAX}"
+                ),
             });
         }
         let taken = match spares.take(least.max(for_head)) {
@@ -536,15 +471,15 @@ impl<F: FileSystem> Ground<'_, F> {
             Err(error) if is_full(&error) && for_head > least => spares.take(least),
             taken => taken,
         };
-        let spare = taken.map_err(failed("cannot make a segment in", self.dir))?;
+        let spare = taken.map_err(failed("cannot create a segment in", self.dir))?;
         let mut file = self.fs.open(&spare).map_err(failed("cannot open", &spare))?;
-        let capacity = file.size().map_err(failed("cannot measure", &spare))?;
+        let capacity = file.size().map_err(failed("cannot get the size of", &spare))?;
         assert!(capacity >= least, "a spare has the size it was made with");
         let head = SegmentHead {
             owner: self.owner,
             sequence: self.sequence,
-            boot: self.life.boot(),
-            nonce: self.life.nonce(),
+            boot: self.incarnation.boot(),
+            nonce: self.incarnation.nonce(),
             joint: self.joint,
             previous: writer.end,
             born_lsn: writer.end.lsn + 2 + turns + moved.len() as u64,
@@ -554,7 +489,7 @@ impl<F: FileSystem> Ground<'_, F> {
         write_all(&mut file, &writer.buffer, 0).map_err(failed("cannot write to", &spare))?;
         sync(&mut file).map_err(failed("cannot sync", &spare))?;
         let path = self.dir.join(segment_name(self.sequence));
-        self.fs.rename(&spare, &path).map_err(failed("cannot name", &path))?;
+        self.fs.rename(&spare, &path).map_err(failed("cannot rename a file to", &path))?;
         self.fs.sync_dir(self.dir).map_err(failed("cannot sync", self.dir))?;
         // Until here the buffer shows that the writer stands in a segment that may have to be given up.
         writer.durable = writer.end.lsn;
@@ -576,12 +511,12 @@ fn fill_head(
     checkpoint: &[u8],
     moved: &[Moved],
 ) -> Vec<u64> {
-    assert!(writer.buffer.is_empty(), "a segment begins when the one before is written");
+    assert!(writer.buffer.is_empty(), "the previous segment is written before the next begins");
     head.encode(&mut writer.buffer);
     writer.salt = head.salt();
     writer.end.offset = SEGMENT_HEADER_LEN;
     writer.facts = 0;
-    writer.put(Subject::of_log(Kind::Checkpoint), checkpoint);
+    writer.put(RecordFields::of_log(Kind::Checkpoint), checkpoint);
     let group = writer.group();
     let put = |record: &Moved| {
         writer.turn_to(record.group());
@@ -591,7 +526,7 @@ fn fill_head(
     writer.turn_to(group);
     assert_eq!(
         head.born_lsn, writer.end.lsn,
-        "a segment is born with all that its header vouches for"
+        "a new segment holds every record that its header declares durable"
     );
     offsets
 }
@@ -611,14 +546,14 @@ pub(crate) fn read_value(
     file: (&impl LogFile, u32, &Path),
     group: GroupId,
     slot: Slot,
-    place: Place,
+    location: Location,
     chunk: &mut Chunk,
 ) -> Result<(RecordHead, Value), StorageError> {
     let path = file.2;
-    let Moved { head, payload } = read_record(file, group, slot, place, chunk)?;
+    let Moved { head, payload } = read_record(file, group, slot, location, chunk)?;
     let value = decode_value(head.value_kind, payload).map_err(|error| {
-        let at = format!("{}, offset {}", path.display(), place.offset());
-        rotten(
+        let at = format!("{}, offset {}", path.display(), location.offset());
+        damaged_since_start(
             at,
             format!("the record of {group}, {slot} has a value that cannot be read: {error}"),
         )
@@ -631,19 +566,19 @@ fn read_record(
     (file, salt, path): (&impl LogFile, u32, &Path),
     group: GroupId,
     slot: Slot,
-    place: Place,
+    location: Location,
     chunk: &mut Chunk,
 ) -> Result<Moved, StorageError> {
-    chunk.fill(file, place).map_err(failed("cannot read from", path))?;
-    let bytes = chunk.at(place);
+    chunk.fill(file, location).map_err(failed("cannot read from", path))?;
+    let bytes = chunk.at(location);
     let corrupt = |why: &str| {
-        let at = format!("{}, offset {}", path.display(), place.offset());
-        rotten(at, format!("the record of {group}, {slot} {why}"))
+        let at = format!("{}, offset {}", path.display(), location.offset());
+        damaged_since_start(at, format!("the record of {group}, {slot} {why}"))
     };
     let record = take_record(&bytes, salt).ok_or_else(|| corrupt("does not match its checksum"))?;
     let head = record.head;
     if head.group != group.number() || head.slot != slot.number() {
-        return Err(corrupt("is of another slot"));
+        return Err(corrupt("belongs to another slot"));
     }
     let payload = bytes.slice(RECORD_HEADER_LEN..RECORD_HEADER_LEN + record.payload.len());
     Ok(Moved { head, payload })
@@ -659,26 +594,27 @@ pub(crate) struct Chunk {
 
 impl Chunk {
     /// Makes sure that the record at a place is in the chunk, as far as its file has it.
-    fn fill(&mut self, file: &impl LogFile, place: Place) -> io::Result<()> {
+    fn fill(&mut self, file: &impl LogFile, location: Location) -> io::Result<()> {
         let whole = |bytes: &Bytes| claimed_len(bytes).is_some_and(|len| len <= bytes.len());
-        if self.sequence == place.sequence && whole(&self.at(place)) {
+        if self.sequence == location.sequence && whole(&self.at(location)) {
             return Ok(());
         }
         // What follows it may be unreadable, and be nobody's business.
-        let mut bytes = read_up_to(file, place.offset(), CHUNK_LEN)
-            .or_else(|_| read_up_to(file, place.offset(), RECORD_HEADER_LEN))?;
+        let mut bytes = read_up_to(file, location.offset(), CHUNK_LEN)
+            .or_else(|_| read_up_to(file, location.offset(), RECORD_HEADER_LEN))?;
         if let Some(len) = claimed_len(&bytes)
             && len > bytes.len()
         {
-            let left = file.size()?.saturating_sub(place.offset());
-            bytes = read_up_to(file, place.offset(), len.min(left as usize))?;
+            let left = file.size()?.saturating_sub(location.offset());
+            bytes = read_up_to(file, location.offset(), len.min(left as usize))?;
         }
-        *self = Self { sequence: place.sequence, offset: place.offset(), bytes: bytes.into() };
+        *self =
+            Self { sequence: location.sequence, offset: location.offset(), bytes: bytes.into() };
         Ok(())
     }
 
-    fn at(&self, place: Place) -> Bytes {
-        match place.offset().checked_sub(self.offset) {
+    fn at(&self, location: Location) -> Bytes {
+        match location.offset().checked_sub(self.offset) {
             Some(at) if at < self.bytes.len() as u64 => self.bytes.slice(at as usize..),
             _ => Bytes::new(),
         }

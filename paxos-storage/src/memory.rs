@@ -21,7 +21,7 @@ use paxos_core::port::{
 use paxos_core::snapshot::Governs;
 use paxos_core::value::Value;
 
-use snapshots::{Kept, MemorySnapshots};
+use snapshots::{Images, MemorySnapshots};
 
 /// A storage that lives as long as its process. Clones are handles of the same log.
 ///
@@ -31,14 +31,14 @@ use snapshots::{Kept, MemorySnapshots};
 pub struct MemoryStorage {
     log: Arc<Mutex<MemoryLog>>,
     /// The life that this handle recovered; 0 before.
-    life: u64,
+    generation: u64,
 }
 
 #[derive(Debug)]
 struct MemoryLog {
     format: Format,
     /// Counts recoveries and crashes; a handle of an earlier life is poisoned.
-    life: u64,
+    generation: u64,
     /// The last incarnation; `None` before the first.
     last: Option<Incarnation>,
     refused: Option<(ReplicaId, Incarnation)>,
@@ -54,7 +54,7 @@ struct MemoryLog {
     slots: VecDeque<Entry>,
     /// Slots far beyond those, which a replica that lags far behind may vote on.
     far: BTreeMap<Slot, Entry>,
-    snapshots: Kept,
+    snapshots: Images,
 }
 
 /// A slot further than this beyond the last one does not stretch the ring.
@@ -72,7 +72,7 @@ impl MemoryStorage {
         Self {
             log: Arc::new(Mutex::new(MemoryLog {
                 format,
-                life: 0,
+                generation: 0,
                 last: None,
                 refused: None,
                 lose_after: None,
@@ -84,9 +84,9 @@ impl MemoryStorage {
                 governs: Vec::new(),
                 slots: VecDeque::new(),
                 far: BTreeMap::new(),
-                snapshots: Kept::default(),
+                snapshots: Images::default(),
             })),
-            life: 0,
+            generation: 0,
         }
     }
 
@@ -94,7 +94,7 @@ impl MemoryStorage {
     /// [`StorageError::Poisoned`], as a dead process gets nothing. What was proved stays. Any
     /// handle may recover the next life.
     pub fn crash(&self) {
-        self.log().life += 1;
+        self.log().generation += 1;
     }
 
     /// The next call of [`Storage::persist`] keeps only the first `facts` facts that it is given,
@@ -109,7 +109,7 @@ impl MemoryStorage {
 
     fn running(&self) -> Result<MutexGuard<'_, MemoryLog>, StorageError> {
         let log = self.log();
-        if self.life == 0 || self.life != log.life {
+        if self.generation == 0 || self.generation != log.generation {
             return Err(StorageError::Poisoned);
         }
         Ok(log)
@@ -236,12 +236,12 @@ impl Storage for MemoryStorage {
             None => (Start::First, Incarnation::first(nonce)),
             Some(last) => (Start::Again, last.following(nonce)),
         };
-        log.life += 1;
+        log.generation += 1;
         log.last = Some(incarnation);
         log.lose_after = None;
-        let (life, recovered) = (log.life, log.recovered(start, incarnation));
+        let (generation, recovered) = (log.generation, log.recovered(start, incarnation));
         drop(log);
-        self.life = life;
+        self.generation = generation;
         Ok(vec![recovered])
     }
 
@@ -250,10 +250,10 @@ impl Storage for MemoryStorage {
         let writes = batches.iter().flat_map(WriteBatch::writes);
         if let Some(facts) = log.lose_after.take() {
             writes.take(facts).for_each(|write| log.take(write));
-            log.life += 1;
+            log.generation += 1;
             return Err(StorageError::Io {
                 what: "writing to memory".to_owned(),
-                source: io::Error::other("the power was cut, as the test asked for"),
+                source: io::Error::other("injected power loss"),
             });
         }
         for batch in &batches {
@@ -263,11 +263,12 @@ impl Storage for MemoryStorage {
             let ours = (origin.cluster, origin.group, origin.replica) == whose
                 && Some(origin.incarnation) == log.last;
             if !ours {
-                log.life += 1;
+                log.generation += 1;
                 let own = log.last.expect("a running log was recovered");
                 return Err(StorageError::Mismatch {
                     what: format!(
-                        "a write batch of {}, {}, life {} was given to the log of {}, {}, life {}",
+                        "a write batch of {}, {}, incarnation {} was given to the log of {}, \
+                         {}, incarnation {}",
                         origin.replica,
                         origin.group,
                         origin.incarnation,
@@ -322,8 +323,8 @@ impl Storage for MemoryStorage {
             let value = entry.chosen.as_ref().or(accepted);
             bytes += value.map_or(0, |value| value.encoded_len() as u64);
             last = Some((slot, bytes));
-            let told = marks.last().map_or(0, |(_, told)| *told);
-            if bytes >= told + step {
+            let progress = marks.last().map_or(0, |(_, progress)| *progress);
+            if bytes >= progress + step {
                 marks.extend(last.take());
             }
         }
@@ -337,7 +338,7 @@ impl Storage for MemoryStorage {
 
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
         let running = self.running().is_ok();
-        let snapshots = MemorySnapshots { log: Arc::clone(&self.log), life: self.life };
+        let snapshots = MemorySnapshots { log: Arc::clone(&self.log), generation: self.generation };
         running.then(|| Box::new(snapshots) as _)
     }
 }

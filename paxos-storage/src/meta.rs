@@ -14,10 +14,8 @@ use paxos_core::ids::{ClusterId, GroupId, Incarnation, ReplicaId};
 use paxos_core::port::{Format, Start};
 
 use crate::fs::{FileSystem, LogFile, is_full, read_up_to, sync, write_all};
-use crate::layout::{Owner, VERSION};
+use crate::layout::{META, Owner, VERSION};
 
-/// The file's name.
-pub(crate) const META: &str = "META";
 /// The name under which its replacement is written.
 pub(crate) const META_TMP: &str = "META.tmp";
 
@@ -30,16 +28,16 @@ const NEVER_STARTED: Incarnation = Incarnation::new(0, 0);
 
 /// A group of the replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Founded {
+pub(crate) struct MetaGroup {
     pub(crate) format: Format,
     /// The boot counter of the first life that knows it.
     pub(crate) since: u32,
 }
 
-impl Founded {
+impl MetaGroup {
     /// How a life starts after so many others.
-    pub(crate) const fn start(&self, lives: u32) -> Start {
-        if lives < self.since { Start::First } else { Start::Again }
+    pub(crate) const fn start(&self, boots: u32) -> Start {
+        if boots < self.since { Start::First } else { Start::Again }
     }
 }
 
@@ -47,7 +45,7 @@ impl Founded {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Meta {
     /// In the order in which they were founded. There is one at least, and all are of one replica.
-    pub(crate) groups: Vec<Founded>,
+    pub(crate) groups: Vec<MetaGroup>,
     /// The last life; `None` if the directory was never started.
     pub(crate) last: Option<Incarnation>,
     /// The newest segment that is counted on: with it missing, the log is damaged. Lags behind the
@@ -67,7 +65,7 @@ pub(crate) enum MetaError {
 impl Meta {
     /// Of a directory that is being formatted.
     pub(crate) fn formatted(format: &Format) -> Self {
-        Self { groups: vec![Founded { format: format.clone(), since: 1 }], last: None, newest: 1 }
+        Self { groups: vec![MetaGroup { format: format.clone(), since: 1 }], last: None, newest: 1 }
     }
 
     /// What the directory was formatted for first.
@@ -104,7 +102,7 @@ impl Meta {
         out.extend_from_slice(&self.newest.to_le_bytes());
         out.extend_from_slice(&last.nonce().to_le_bytes());
         out.extend_from_slice(&count.to_le_bytes());
-        for Founded { format, since } in &self.groups {
+        for MetaGroup { format, since } in &self.groups {
             let membership = encode_membership(&format.membership);
             let len = u32::try_from(membership.len()).expect("a membership is far below 4 GiB");
             out.extend_from_slice(&format.group.number().to_le_bytes());
@@ -139,17 +137,17 @@ impl Meta {
             .filter(|len| *len >= FIXED_LEN)
             .map(|len| bytes.split_at(len))
         else {
-            return Err(damaged("it ends too early"));
+            return Err(damaged("it is truncated"));
         };
         let (stored, computed) = (crc.get_u32_le(), crc32c::crc32c(body));
         if stored != computed {
             return Err(MetaError::Damaged(format!(
-                "its checksum is {stored:08x}, its bytes give {computed:08x}"
+                "its checksum is {stored:08x}, computed {computed:08x}"
             )));
         }
         let (magic, mut rest) = body.split_at(MAGIC.len());
         if magic != MAGIC {
-            return Err(damaged("it begins with something else"));
+            return Err(damaged("it has the wrong magic number"));
         }
         let version = rest.get_u16_le();
         if version != VERSION {
@@ -164,10 +162,11 @@ impl Meta {
         let mut groups = Vec::new();
         for _ in 0..rest.get_u32_le() {
             let (group, since, membership) =
-                take_group(&mut rest).ok_or_else(|| damaged("its groups end too early"))?;
+                take_group(&mut rest).ok_or_else(|| damaged("its list of groups is truncated"))?;
             let membership = decode_membership(membership)
                 .map_err(|error| MetaError::Damaged(format!("its membership: {error}")))?;
-            groups.push(Founded { format: Format { cluster, group, replica, membership }, since });
+            groups
+                .push(MetaGroup { format: Format { cluster, group, replica, membership }, since });
         }
         if groups.is_empty() || !rest.is_empty() {
             return Err(damaged("its length is wrong"));
@@ -202,7 +201,7 @@ impl Meta {
 
     /// Keeps room for the next replacement, which may have to be written when the disk is full. Where it
     /// is full already there is none, and that is no error.
-    pub(crate) fn keep_room<F: FileSystem>(&self, fs: &F, dir: &Path) -> io::Result<()> {
+    pub(crate) fn reserve_meta_space<F: FileSystem>(&self, fs: &F, dir: &Path) -> io::Result<()> {
         let temporary = dir.join(META_TMP);
         if fs.exists(&temporary)? {
             return Ok(());

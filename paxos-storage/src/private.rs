@@ -14,7 +14,7 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, Mode, OFlags, fstat, statat};
 
-use crate::meta::META;
+use crate::layout::META;
 
 const ROOT: u32 = 0;
 

@@ -9,23 +9,26 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot};
 use paxos_core::port::{Recovered, RecoveredVote, Start, StorageError};
 use paxos_core::value::Value;
 
+use crate::error::{corrupt, failed};
 use crate::fs::{FileSystem, LogFile, Unreadable, read_around, read_up_to, sync, write_all};
 use crate::index::{Group, Segments};
-use crate::layout::{End, Joint, Owner, Record, RecordHead, SEGMENT_HEADER_LEN, SegmentHead};
-use crate::log::{Beginning, Chunk, Log, Moved, corrupt, failed, is_moved, segment_name};
-use crate::meta::{Founded, Meta};
-use crate::places::{Holds, Place};
-use crate::scan::{Damage, Scan, end_of};
+use crate::layout::{
+    End, Joint, Record, RecordHead, SEGMENT_HEADER_LEN, SegmentHead, segment_name,
+};
+use crate::locations::{Holds, Location};
+use crate::log::{Chunk, Log, LogInit, Moved, is_moved};
+use crate::meta::{Meta, MetaGroup};
+use crate::options::WalOptions;
+use crate::scan::{Damage, Reading, Scan, end_of};
 use crate::spare::Spares;
 use crate::verdict::{Ending, Successor, Verdict, Vouched, judge};
-use crate::wal::WalOptions;
 
 /// At most so much of a torn end is saved for people to look at.
 const TORN_BYTES_MAX: usize = 16 << 20;
@@ -114,9 +117,9 @@ pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
 fn cut<F: FileSystem>(fs: &F, dir: &Path, tail: &Tail) -> Result<(), StorageError> {
     let path = dir.join(segment_name(tail.sequence));
     let mut file = fs.open(&path).map_err(failed("cannot open", &path))?;
-    let size = file.size().map_err(failed("cannot measure", &path))?;
+    let size = file.size().map_err(failed("cannot get the size of", &path))?;
     if size > tail.end {
-        file.set_size(tail.end).map_err(failed("cannot cut", &path))?;
+        file.set_size(tail.end).map_err(failed("cannot truncate", &path))?;
     }
     Ok(())
 }
@@ -126,7 +129,7 @@ pub(crate) fn begin<F: FileSystem>(
     fs: &F,
     dir: &Path,
     meta: &Meta,
-    life: Incarnation,
+    incarnation: Incarnation,
     found: Found,
     options: &WalOptions,
 ) -> Result<(Log<F>, Vec<Recovered>), StorageError> {
@@ -144,11 +147,11 @@ pub(crate) fn begin<F: FileSystem>(
         // loss there stays until the new segment does.
         cut(fs, dir, &tail)?;
     }
-    let from = Beginning {
+    let from = LogInit {
         fs: fs.clone(),
         dir: dir.to_owned(),
         owner: meta.owner(),
-        incarnation: life,
+        incarnation,
         groups,
         segments,
         spares,
@@ -164,7 +167,7 @@ pub(crate) fn begin<F: FileSystem>(
     log.cut(tail.sequence, tail.durable.offset)?;
     log.free_segments()?;
     log.refill()?;
-    let recovered = meta.groups.iter().map(|founded| report(&mut log, founded, life));
+    let recovered = meta.groups.iter().map(|founded| report(&mut log, founded, incarnation));
     let recovered = recovered.collect::<Result<_, _>>()?;
     Ok((log, recovered))
 }
@@ -173,7 +176,7 @@ pub(crate) fn begin<F: FileSystem>(
 pub(crate) fn found<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<(), StorageError> {
     let options =
         WalOptions { segment_bytes: SEGMENT_HEADER_LEN, prewrite: false, ..WalOptions::default() };
-    let from = Beginning {
+    let from = LogInit {
         fs: fs.clone(),
         dir: dir.to_owned(),
         owner: meta.owner(),
@@ -240,20 +243,6 @@ struct Torn {
     bytes: Vec<u8>,
 }
 
-/// A log being read.
-pub(crate) struct Reading<'a, F> {
-    fs: &'a F,
-    dir: &'a Path,
-    owner: Owner,
-    boot: u32,
-    pub(crate) groups: BTreeMap<GroupId, Group>,
-    pub(crate) segments: Segments,
-    runs: Vec<(SegmentHead, End)>,
-    /// The oldest segment that the log says it needs.
-    pub(crate) oldest: u64,
-    pub(crate) damage: Damage,
-}
-
 impl<F: FileSystem> Reading<'_, F> {
     /// Reads every segment, oldest first, into the state of the groups.
     fn read_all(&mut self, sequences: &[u64], newest: u64) -> Result<Tail, StorageError> {
@@ -308,10 +297,6 @@ impl<F: FileSystem> Reading<'_, F> {
         unreachable!("the last segment ends the loop");
     }
 
-    pub(crate) fn path(&self, sequence: u64) -> PathBuf {
-        self.dir.join(segment_name(sequence))
-    }
-
     fn read_head(&self, sequence: u64) -> Result<SegmentHead, StorageError> {
         let path = self.path(sequence);
         let file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
@@ -334,7 +319,7 @@ impl<F: FileSystem> Reading<'_, F> {
         }
         if head.boot > self.boot {
             return Err(corrupt(format!(
-                "life {} wrote it, and META counts {}: META is an old copy",
+                "incarnation {} wrote it, but META has only reached {}: META is an old copy",
                 head.boot, self.boot
             )));
         }
@@ -348,7 +333,7 @@ impl<F: FileSystem> Reading<'_, F> {
     ) -> Result<Option<Unreadable>, StorageError> {
         let path = self.path(sequence);
         let file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
-        let size = file.size().map_err(failed("cannot measure", &path))?;
+        let size = file.size().map_err(failed("cannot get the size of", &path))?;
         read_around(&file, size as usize, bytes).map_err(failed("cannot read", &path))
     }
 
@@ -399,7 +384,7 @@ impl<F: FileSystem> Reading<'_, F> {
         let lost = scan.lost.into_iter().chain([scan.end]).filter(|end| end.lsn <= scan.vouched);
         let ends = read.map(|at| end_of(&records[at])).into_iter().chain(lost);
         let durable = ends.max_by_key(|end| end.lsn);
-        let durable = durable.expect("a header vouches for the checkpoint after it");
+        let durable = durable.expect("a header declares its checkpoint durable");
         let moved = after
             .iter()
             .filter(|(_, record)| is_moved(record))
@@ -411,7 +396,7 @@ impl<F: FileSystem> Reading<'_, F> {
         // Within their groups they are counted anew.
         for (_, record) in after.iter().rev() {
             if let Some(group) = self.groups.get_mut(&GroupId::new(record.head.group)) {
-                group.records = record.head.told.records;
+                group.records = record.head.progress.records;
             }
         }
         // Where the segment is cut at a loss, the next start does not see the record after it, and misses the
@@ -453,7 +438,7 @@ fn save_torn<F: FileSystem>(
     let same = old.iter().filter(|old| ***old == name);
     for old in old.iter().take(surplus).chain(same) {
         let path = dir.join(old);
-        if fs.exists(&path).map_err(failed("cannot look for", &path))? {
+        if fs.exists(&path).map_err(failed("cannot access", &path))? {
             fs.remove(&path).map_err(failed("cannot remove", &path))?;
         }
     }
@@ -468,31 +453,33 @@ fn save_torn<F: FileSystem>(
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(failed("cannot remove", &path)),
         },
-        saved => saved.map_err(failed("cannot save a torn end as", &path)),
+        saved => saved.map_err(failed("cannot save a torn write as", &path)),
     }
 }
 
 /// What the replica is told of a group.
 fn report<F: FileSystem>(
     log: &mut Log<F>,
-    founded: &Founded,
-    life: Incarnation,
+    founded: &MetaGroup,
+    incarnation: Incarnation,
 ) -> Result<Recovered, StorageError> {
     let id = founded.format.group;
     let group = log.group(id).expect("a group that META names has a log");
-    let start = founded.start(life.boot() - 1);
-    let (mut recovered, places) = outline(group, founded, (start, life));
-    fill_in(&mut recovered, places, |slot, place, chunk| log.read(id, slot, place, chunk))?;
+    let start = founded.start(incarnation.boot() - 1);
+    let (mut recovered, locations) = outline(group, founded, (start, incarnation));
+    fill_in(&mut recovered, locations, |slot, location, chunk| {
+        log.read(id, slot, location, chunk)
+    })?;
     Ok(recovered)
 }
 
 /// Where a slot above the committed prefix has its vote, and the value that is recorded as chosen.
-pub(crate) type Undecided = (Slot, Option<Place>, Option<Place>);
+pub(crate) type Undecided = (Slot, Option<Location>, Option<Location>);
 
 /// What the log says of a group but for values, and where those are that are not committed.
 pub(crate) fn outline(
     group: &Group,
-    founded: &Founded,
+    founded: &MetaGroup,
     (start, incarnation): (Start, Incarnation),
 ) -> (Recovered, Vec<Undecided>) {
     let recovered = Recovered {
@@ -510,28 +497,28 @@ pub(crate) fn outline(
         governs: group.governs.clone(),
         snapshot: None,
     };
-    let places = group.undecided().into_iter().map(|slot| {
-        let chosen = group.find(slot).filter(|place| place.holds == Holds::Chosen);
+    let locations = group.undecided().into_iter().map(|slot| {
+        let chosen = group.find(slot).filter(|location| location.holds == Holds::Chosen);
         (slot, group.find_vote(slot), chosen)
     });
-    (recovered, places.collect())
+    (recovered, locations.collect())
 }
 
 /// Reads the values that are not committed.
 pub(crate) fn fill_in(
     recovered: &mut Recovered,
-    places: Vec<Undecided>,
-    mut read: impl FnMut(Slot, Place, &mut Chunk) -> Result<(RecordHead, Value), StorageError>,
+    locations: Vec<Undecided>,
+    mut read: impl FnMut(Slot, Location, &mut Chunk) -> Result<(RecordHead, Value), StorageError>,
 ) -> Result<(), StorageError> {
     let mut chunk = Chunk::default();
-    for (slot, vote, chosen) in places {
-        if let Some(place) = vote {
-            let (head, value) = read(slot, place, &mut chunk)?;
-            let ballot = head.told.promised.expect("an Accepted record names its ballot");
+    for (slot, vote, chosen) in locations {
+        if let Some(location) = vote {
+            let (head, value) = read(slot, location, &mut chunk)?;
+            let ballot = head.progress.promised.expect("an Accepted record names its ballot");
             recovered.votes.push(RecoveredVote { slot, ballot, value });
         }
-        if let Some(place) = chosen {
-            let (_, value) = read(slot, place, &mut chunk)?;
+        if let Some(location) = chosen {
+            let (_, value) = read(slot, location, &mut chunk)?;
             recovered.chosen.push((slot, value));
         }
     }

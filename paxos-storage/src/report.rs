@@ -5,7 +5,6 @@
 //! Source: docs/formats/log.md, section "Disk"; fsck and etcd-dump-logs, for what is asked at night.
 
 pub mod directory;
-mod flip;
 mod inspection;
 mod listing;
 mod segments;
@@ -16,6 +15,6 @@ mod walk;
 pub use inspection::{inspection, inspection_json};
 pub use listing::{Entry, Listing, list, list_on};
 pub use table::Table;
-pub use verification::{Damage, Loss, Verification, WrongBit, verify, verify_on};
+pub use verification::{Verification, verify, verify_on};
 
-pub(crate) use flip::{find_before_checksum, find_in};
+pub use crate::damage::{Damage, Loss, WrongBit};

@@ -10,6 +10,7 @@
 
 use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use bytes::Buf;
 use paxos_core::codec::decode_membership;
@@ -17,15 +18,15 @@ use paxos_core::ids::{GroupId, LogClock, Slot};
 use paxos_core::port::StorageError;
 use paxos_core::snapshot::Governs;
 
+use crate::error::{corrupt, other_version};
 use crate::fs::FileSystem;
 use crate::index::{Group, Segments};
 use crate::layout::{
-    Checkpoint, End, Joint, Kind, RECORD_HEADER_LEN, Record, RecordHead, SEGMENT_HEADER_LEN,
-    SegmentHead, Told, Trace, claimed_len, foreign_version, take_peer, take_record,
+    Checkpoint, End, Joint, Kind, Owner, Progress, RECORD_HEADER_LEN, Record, RecordHead,
+    RecordTag, SEGMENT_HEADER_LEN, SegmentHead, claimed_len, foreign_version, segment_name,
+    take_peer, take_record,
 };
-use crate::log::{corrupt, other_version};
-use crate::places::{Holds, Place};
-use crate::replay::Reading;
+use crate::locations::{Holds, Location};
 use crate::verdict::Ending;
 
 /// The Checkpoint that begins a segment, and its copy.
@@ -53,11 +54,11 @@ pub(crate) struct Scan {
 #[derive(Debug)]
 struct Gap {
     /// Where the first of them should stand.
-    place: Place,
+    location: Location,
     /// The last of them.
     through: u64,
     /// What it was, if it is the only one.
-    only: Option<Trace>,
+    only: Option<RecordTag>,
     /// They were copies of what older segments hold, or held.
     are_copies: bool,
     /// The copy of a vote that stands right before them, if nothing else is known of its slot. If a chosen value
@@ -78,14 +79,14 @@ impl Gap {
     ) {
         let parted = self.parted.filter(|(of, _)| *of == id).map(|(_, slot)| slot);
         let (slots, parted) = match self.only {
-            Some(Trace { kind, slot }) => {
+            Some(RecordTag { kind, slot }) => {
                 let slot = Slot::new(slot);
                 let parted = parted.filter(|vote| kind == Kind::Chosen && *vote == slot);
                 ((slot, slot), parted)
             }
-            None => ((above.next(), group.told().top), parted),
+            None => ((above.next(), group.progress().top), parted),
         };
-        group.lose_copies(slots, parted, self.place, segments);
+        group.lose_copies(slots, parted, self.location, segments);
     }
 }
 
@@ -182,11 +183,29 @@ pub(crate) fn end_of((offset, record): &(u64, Record<'_>)) -> End {
         offset: offset + record.len() as u64,
         lsn: record.head.lsn,
         crc: record.crc,
-        last: Some(Trace { kind: record.head.kind, slot: record.head.slot }),
+        last: Some(RecordTag { kind: record.head.kind, slot: record.head.slot }),
     }
 }
 
+/// A log being read.
+pub(crate) struct Reading<'a, F> {
+    pub(crate) fs: &'a F,
+    pub(crate) dir: &'a Path,
+    pub(crate) owner: Owner,
+    pub(crate) boot: u32,
+    pub(crate) groups: BTreeMap<GroupId, Group>,
+    pub(crate) segments: Segments,
+    pub(crate) runs: Vec<(SegmentHead, End)>,
+    /// The oldest segment that the log says it needs.
+    pub(crate) oldest: u64,
+    pub(crate) damage: Damage,
+}
+
 impl<F: FileSystem> Reading<'_, F> {
+    pub(crate) fn path(&self, sequence: u64) -> PathBuf {
+        self.dir.join(segment_name(sequence))
+    }
+
     /// Takes record after record, over those that are lost, until the segment is sealed, the next segment
     /// says that it took over, or nothing is there that anything vouches for.
     pub(crate) fn scan<'b>(
@@ -241,7 +260,7 @@ impl<F: FileSystem> Reading<'_, F> {
             }
         }
         if next.is_none() {
-            self.doubt_the_silent(head);
+            self.mark_silent_groups_lost(head);
         }
         if self.damage.facts == 0 {
             self.damage.lost_fact.get_or_insert(head.first_lsn());
@@ -333,7 +352,7 @@ impl<F: FileSystem> Reading<'_, F> {
         if record.head.kind == Kind::Checkpoint {
             self.damage.home = Some(id);
         } else {
-            self.hear(id, record.head.told, 1);
+            self.observe(id, record.head.progress, 1);
             self.damage.settle();
         }
         if record.head.lsn == head.born_lsn {
@@ -351,7 +370,7 @@ impl<F: FileSystem> Reading<'_, F> {
             let path = self.path(head.sequence);
             return Err(corrupt(
                 format!("{}, offset {offset}, record {}", path.display(), record.head.lsn),
-                "it matches its checksum and makes no sense",
+                "its checksum matches but its contents are invalid",
             ));
         }
         Ok(())
@@ -364,7 +383,7 @@ impl<F: FileSystem> Reading<'_, F> {
         head: &SegmentHead,
         offset: u64,
         (from, through): (u64, u64),
-        (last, next): (Option<Trace>, Option<GroupId>),
+        (last, next): (Option<RecordTag>, Option<GroupId>),
     ) {
         let born = head.born_lsn;
         if from <= born && born < through {
@@ -398,7 +417,7 @@ impl<F: FileSystem> Reading<'_, F> {
         head: &SegmentHead,
         offset: u64,
         (from, through): (u64, u64),
-        (last, next): (Option<Trace>, Option<GroupId>),
+        (last, next): (Option<RecordTag>, Option<GroupId>),
     ) -> Gap {
         let (is_single, is_roll) = (from == through, head.joint == Joint::Roll);
         let is_moved = from <= head.born_lsn && !is_roll;
@@ -410,7 +429,7 @@ impl<F: FileSystem> Reading<'_, F> {
             silent.retain(|id, _| *id == group);
         }
         Gap {
-            place: Place::new(head.sequence, (offset, 0), Holds::Lost),
+            location: Location::new(head.sequence, (offset, 0), Holds::Lost),
             through,
             only: last.filter(|_| is_single),
             are_copies: is_roll && through <= head.born_lsn,
@@ -421,39 +440,39 @@ impl<F: FileSystem> Reading<'_, F> {
 
     /// A record tells what the log of its group had come to before it, or a checkpoint does: so it is known
     /// what is lost of the group since it was last read of. `own` is 1 for a record, which is the next one.
-    fn hear(&mut self, id: GroupId, told: Told, own: u64) {
+    fn observe(&mut self, id: GroupId, progress: Progress, own: u64) {
         let Some(group) = self.groups.get_mut(&id) else {
             return;
         };
-        let lost = told.records.saturating_sub(group.records);
-        group.records = told.records.saturating_add(own);
+        let lost = progress.records.saturating_sub(group.records);
+        group.records = progress.records.saturating_add(own);
         self.damage.missing = self.damage.missing.saturating_sub(lost);
         if self.damage.gaps.is_empty() {
             return;
         }
-        group.hear(told, &mut self.segments);
+        group.observe(progress, &mut self.segments);
         let mut records = Vec::new();
         for gap in &mut self.damage.gaps {
             match gap.silent.remove(&id) {
                 Some(above) if lost > 0 && gap.are_copies => {
                     gap.take_copies((id, above), group, &mut self.segments);
                 }
-                Some(above) if lost > 0 => records.push((gap.place, gap.only, above)),
+                Some(above) if lost > 0 => records.push((gap.location, gap.only, above)),
                 Some(_) | None => {}
             }
         }
         match records[..] {
-            [(place, Some(Trace { kind: Kind::Accepted | Kind::Chosen, slot }), _)] => {
+            [(location, Some(RecordTag { kind: Kind::Accepted | Kind::Chosen, slot }), _)] => {
                 let slot = Slot::new(slot);
-                group.lose(slot, slot, place, &mut self.segments);
+                group.lose(slot, slot, location, &mut self.segments);
             }
-            [(_, Some(Trace { kind: Kind::Trimmed, slot }), _)] => {
+            [(_, Some(RecordTag { kind: Kind::Trimmed, slot }), _)] => {
                 group.trim(Slot::new(slot), &mut self.segments);
             }
             // What these said is told by each record after them, or has a copy.
             [] | [(_, Some(_), _)] => {}
-            [(place, _, above), ..] => {
-                group.lose(above.next(), told.top, place, &mut self.segments);
+            [(location, _, above), ..] => {
+                group.lose(above.next(), progress.top, location, &mut self.segments);
             }
         }
     }
@@ -461,7 +480,7 @@ impl<F: FileSystem> Reading<'_, F> {
     /// The newest segment was read, and something is missing that no group counts of which a record was read
     /// since. Of what was there when the segment was made its checkpoint speaks, too; of what came later nobody
     /// does.
-    fn doubt_the_silent(&mut self, head: &SegmentHead) {
+    fn mark_silent_groups_lost(&mut self, head: &SegmentHead) {
         let missing = core::mem::take(&mut self.damage.missing);
         if missing == 0 {
             return;
@@ -475,8 +494,8 @@ impl<F: FileSystem> Reading<'_, F> {
                 if gap.are_copies {
                     gap.take_copies((*id, *above), group, &mut self.segments);
                 } else {
-                    let top = group.told().top;
-                    group.lose(above.next(), top, gap.place, &mut self.segments);
+                    let top = group.progress().top;
+                    group.lose(above.next(), top, gap.location, &mut self.segments);
                 }
                 // So that the next start misses as much.
                 group.records = group.records.saturating_add(missing);
@@ -497,12 +516,12 @@ impl<F: FileSystem> Reading<'_, F> {
                 let checkpoint = Checkpoint::decode(record.payload)?;
                 self.oldest = self.oldest.max(checkpoint.oldest);
                 for state in &checkpoint.groups {
-                    self.hear(state.group, state.told, 0);
+                    self.observe(state.group, state.progress, 0);
                     let group = self.groups.get_mut(&state.group)?;
                     group.restore(state, &mut self.segments);
                 }
                 let group = self.groups.get_mut(&GroupId::new(head.group))?;
-                group.records = head.told.records.saturating_add(1);
+                group.records = head.progress.records.saturating_add(1);
                 self.damage.gaps.clear();
                 self.damage.missing = 0;
                 return Some(());
@@ -519,17 +538,17 @@ impl<F: FileSystem> Reading<'_, F> {
         let group = self.groups.get_mut(&GroupId::new(head.group))?;
         let slot = Slot::new(head.slot);
         match head.kind {
-            Kind::Promised => group.promise(head.told.promised?),
+            Kind::Promised => group.promise(head.progress.promised?),
             Kind::Accepted => {
-                group.promise(head.told.promised?);
+                group.promise(head.progress.promised?);
                 group.saw_clock(clock_of(record));
-                let place = Place::new(sequence, (offset, record.len()), Holds::Accepted);
-                group.place(slot, place, &mut self.segments);
+                let location = Location::new(sequence, (offset, record.len()), Holds::Accepted);
+                group.insert(slot, location, &mut self.segments);
             }
             Kind::Chosen => {
                 group.saw_clock(clock_of(record));
-                let place = Place::new(sequence, (offset, record.len()), Holds::Chosen);
-                group.place(slot, place, &mut self.segments);
+                let location = Location::new(sequence, (offset, record.len()), Holds::Chosen);
+                group.insert(slot, location, &mut self.segments);
             }
             Kind::Committed => group.commit(slot, &mut self.segments),
             Kind::Trimmed => group.trim(slot, &mut self.segments),

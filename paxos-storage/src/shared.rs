@@ -57,21 +57,21 @@ use paxos_core::port::{
 /// ```
 #[derive(Clone, Debug)]
 pub struct SharedLog {
-    desk: Arc<Desk>,
+    state: Arc<SharedState>,
 }
 
 impl SharedLog {
     /// Shares a storage that was not recovered yet.
     pub fn new(storage: impl Storage + 'static) -> Self {
         let blocking = storage.blocking();
-        let shared = Shared { storage: Box::new(storage), recovered: None };
+        let shared = Inner { storage: Box::new(storage), recovered: None };
         let (queue, free) = (Mutex::default(), Condvar::new());
-        Self { desk: Arc::new(Desk { shared: Mutex::new(shared), queue, free, blocking }) }
+        Self { state: Arc::new(SharedState { shared: Mutex::new(shared), queue, free, blocking }) }
     }
 
     /// The storage of one group, to be given to its node. A group can be recovered once.
     pub fn group(&self, group: GroupId) -> GroupLog {
-        GroupLog { group, desk: Arc::clone(&self.desk), room: Room::Ample }
+        GroupLog { group, state: Arc::clone(&self.state), room: Room::Ample }
     }
 }
 
@@ -79,21 +79,21 @@ impl SharedLog {
 #[derive(Debug)]
 pub struct GroupLog {
     group: GroupId,
-    desk: Arc<Desk>,
+    state: Arc<SharedState>,
     /// As it was when something was written last.
     room: Room,
 }
 
 /// What all callers share.
-struct Desk {
-    shared: Mutex<Shared>,
+struct SharedState {
+    shared: Mutex<Inner>,
     queue: Mutex<Queue>,
     /// Somebody's write ended.
     free: Condvar,
     blocking: Blocking,
 }
 
-struct Shared {
+struct Inner {
     storage: Box<dyn Storage>,
     /// What the recovery gave, until each group took its own.
     recovered: Option<BTreeMap<GroupId, Recovered>>,
@@ -120,19 +120,19 @@ enum State {
 
 type Written = (Vec<Durable>, Room);
 
-impl fmt::Debug for Desk {
+impl fmt::Debug for SharedState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Desk").field("blocking", &self.blocking).finish_non_exhaustive()
+        f.debug_struct("SharedState").field("blocking", &self.blocking).finish_non_exhaustive()
     }
 }
 
-impl Desk {
+impl SharedState {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().expect("no call panics while it holds the queue")
     }
 
     /// The storage itself. Whoever panicked in it left it in no state to go on with.
-    fn shared(&self) -> Result<MutexGuard<'_, Shared>, StorageError> {
+    fn shared(&self) -> Result<MutexGuard<'_, Inner>, StorageError> {
         self.shared.lock().map_err(|_| StorageError::Poisoned)
     }
 
@@ -160,7 +160,7 @@ impl Desk {
         queue.state = State::Writing;
         let calls = core::mem::take(&mut queue.waiting);
         drop(queue);
-        let mut turn = Turn { desk: self, ended: false };
+        let mut turn = WriteGuard { state: self, ended: false };
         let lengths: Vec<_> = calls.iter().map(|(call, batches)| (*call, batches.len())).collect();
         let mut shared = self.shared()?;
         let proofs = shared.storage.persist(calls.into_iter().flat_map(|(_, b)| b).collect())?;
@@ -179,27 +179,27 @@ impl Desk {
 }
 
 /// Somebody writes for all. However that ends, the others go on or learn that they cannot.
-struct Turn<'a> {
-    desk: &'a Desk,
+struct WriteGuard<'a> {
+    state: &'a SharedState,
     ended: bool,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         if !self.ended {
-            let mut queue = self.desk.queue();
+            let mut queue = self.state.queue();
             queue.state = State::Failed;
             // Nobody writes them any more.
             queue.waiting.clear();
         }
-        self.desk.free.notify_all();
+        self.state.free.notify_all();
     }
 }
 
 impl Storage for GroupLog {
     /// The first group that is recovered begins a life for all, with its nonce.
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
-        let mut shared = self.desk.shared()?;
+        let mut shared = self.state.shared()?;
         if shared.recovered.is_none() {
             let recovered = shared.storage.recover(nonce)?;
             let by_group = recovered.into_iter().map(|found| (found.format.group, found));
@@ -209,8 +209,8 @@ impl Storage for GroupLog {
         let found = shared.recovered.as_mut().and_then(|found| found.remove(&self.group));
         let found = found.ok_or_else(|| StorageError::Mismatch {
             what: format!(
-                "{} is not in the shared log, or was started from it before: add it before the log is \
-                 shared, and open the log anew to start a group again",
+                "{} is not in the shared log, or was started from it before: add it before the \
+                 log is shared, and reopen the log to restart a group",
                 self.group
             ),
         })?;
@@ -218,13 +218,13 @@ impl Storage for GroupLog {
     }
 
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
-        let (proofs, room) = self.desk.persist(batches)?;
+        let (proofs, room) = self.state.persist(batches)?;
         self.room = room;
         Ok(proofs)
     }
 
     fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
-        self.desk.shared()?.storage.load(range)
+        self.state.shared()?.storage.load(range)
     }
 
     fn room(&self) -> Room {
@@ -232,22 +232,22 @@ impl Storage for GroupLog {
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
-        let shared = self.desk.shared();
+        let shared = self.state.shared();
         shared.map(|shared| shared.storage.log_bytes(group, step)).unwrap_or_default()
     }
 
     fn blocking(&self) -> Blocking {
-        self.desk.blocking
+        self.state.blocking
     }
 
     fn watch_shutdown(&mut self, flag: Arc<AtomicBool>) {
-        if let Ok(mut shared) = self.desk.shared() {
+        if let Ok(mut shared) = self.state.shared() {
             shared.storage.watch_shutdown(flag);
         }
     }
 
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
-        self.desk.shared().ok()?.storage.snapshots()
+        self.state.shared().ok()?.storage.snapshots()
     }
 }
 

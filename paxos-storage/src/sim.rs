@@ -65,7 +65,7 @@ impl SimFs {
     #[must_use]
     pub fn fork(&self) -> Self {
         let mut disk = self.disk().clone();
-        disk.life += 1;
+        disk.generation += 1;
         disk.locks.clear();
         Self { disk: Arc::new(Mutex::new(disk)) }
     }

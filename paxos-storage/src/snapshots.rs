@@ -12,10 +12,10 @@
 mod block;
 #[cfg(feature = "ctl")]
 pub(crate) mod check;
+mod inventory;
 mod manifest;
 mod note;
 mod reader;
-mod stock;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -27,15 +27,15 @@ use paxos_core::ids::{GroupId, Slot};
 use paxos_core::port::{SnapshotReader, SnapshotStore, SnapshotWriter, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 
+use crate::error::failed;
 use crate::fs::{FileSystem, sync, write_all};
 use crate::layout::Owner;
-use crate::log::failed;
 use block::Blocks;
 use manifest::{At, Manifest, Name, State};
 use reader::Reader;
 use writer::Writer;
 
-pub(crate) use stock::{Stock, read};
+pub(crate) use inventory::{Inventory, read};
 
 /// The smallest block of an image.
 pub const SNAPSHOT_BLOCK_BYTES_MIN: u32 = 512;
@@ -53,7 +53,7 @@ pub(crate) fn block_bytes_fit(block_bytes: u32) -> bool {
 /// A handle of the snapshots of a replica. Clones share them.
 #[derive(Debug)]
 pub(crate) struct Snapshots<F: FileSystem> {
-    kept: Arc<Mutex<Kept<F>>>,
+    kept: Arc<Mutex<StoreState<F>>>,
 }
 
 impl<F: FileSystem> Clone for Snapshots<F> {
@@ -64,7 +64,7 @@ impl<F: FileSystem> Clone for Snapshots<F> {
 
 /// Where the snapshots are, and whose they are.
 #[derive(Debug)]
-pub(crate) struct Place<F: FileSystem> {
+pub(crate) struct StoreSetup<F: FileSystem> {
     pub(crate) fs: F,
     /// The replica's directory.
     pub(crate) root: PathBuf,
@@ -80,51 +80,54 @@ pub(crate) struct Place<F: FileSystem> {
 impl<F: FileSystem> Snapshots<F> {
     /// Begins a life with what is in stock of each group, and removes what it does not need.
     pub(crate) fn begin(
-        place: Place<F>,
-        stocks: BTreeMap<GroupId, Stock>,
+        setup: StoreSetup<F>,
+        inventories: BTreeMap<GroupId, Inventory>,
     ) -> Result<Self, StorageError> {
-        let dir = place.root.join(SNAPSHOTS_DIR);
-        let next = stocks.values().map(|stock| stock.next).max().unwrap_or_default().max(1);
-        let shelves = stocks.into_iter().map(|(group, stock)| (group, Shelf::of(stock)));
-        let mut kept = Kept {
-            fs: place.fs,
+        let dir = setup.root.join(SNAPSHOTS_DIR);
+        let next =
+            inventories.values().map(|inventory| inventory.next).max().unwrap_or_default().max(1);
+        let groups = inventories
+            .into_iter()
+            .map(|(group, inventory)| (group, GroupSnapshots::of(inventory)));
+        let mut kept = StoreState {
+            fs: setup.fs,
             dir,
-            root: place.root,
-            owner: place.owner,
-            block_bytes: place.block_bytes,
-            compress: place.compress,
-            shelves: shelves.collect(),
+            root: setup.root,
+            owner: setup.owner,
+            block_bytes: setup.block_bytes,
+            compress: setup.compress,
+            groups: groups.collect(),
             next,
-            turns: Turn::default(),
+            turns: WriterId::default(),
             ready: false,
-            _lock: place.lock,
+            _lock: setup.lock,
         };
         kept.set_damaged_aside()?;
         kept.clear()?;
         Ok(Self { kept: Arc::new(Mutex::new(kept)) })
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept<F>> {
+    fn kept(&self) -> MutexGuard<'_, StoreState<F>> {
         lock(&self.kept)
     }
 }
 
-fn lock<F: FileSystem>(kept: &Mutex<Kept<F>>) -> MutexGuard<'_, Kept<F>> {
+fn lock<F: FileSystem>(kept: &Mutex<StoreState<F>>) -> MutexGuard<'_, StoreState<F>> {
     kept.lock().expect("no call of the snapshots panics while it holds the lock")
 }
 
 impl<F: FileSystem> SnapshotStore for Snapshots<F> {
     fn list(&mut self, group: GroupId) -> Result<Vec<SnapshotMeta>, StorageError> {
         let mut kept = self.kept();
-        Ok(kept.shelf(group)?.finished.iter().map(|manifest| manifest.meta.clone()).collect())
+        Ok(kept.group_state(group)?.finished.iter().map(|manifest| manifest.meta.clone()).collect())
     }
 
     fn create(&mut self, group: GroupId) -> Result<Box<dyn SnapshotWriter>, StorageError> {
         let kept = &mut *self.kept();
-        kept.shelf(group)?.making = None;
+        kept.group_state(group)?.making = None;
         kept.make_ready()?;
         let (number, turn) = (kept.number(), kept.turn());
-        kept.shelf(group)?.making = Some((turn, number));
+        kept.group_state(group)?.making = Some((turn, number));
         let created = kept.create(Name::Image(number));
         let file = kept.forget_on_error(turn, created)?;
         let blocks = Blocks::new(kept.owner, group, number, kept.block_bytes);
@@ -135,11 +138,11 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
     fn receive(&mut self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotWriter>, StorageError> {
         let mut kept = self.kept();
         let turn = kept.turn();
-        let own = kept.shelf(meta.group)?;
+        let own = kept.group_state(meta.group)?;
         let same = own.receiving.take().filter(|(_, manifest)| manifest.meta == *meta);
         own.receiving = same.map(|(_, manifest)| (turn, manifest));
         kept.make_ready()?;
-        let begun = kept.go_on_receiving(meta, turn);
+        let begun = kept.resume_receiving(meta, turn);
         let (manifest, file) = kept.forget_on_error(turn, begun)?;
         let compress = kept.compress;
         drop(kept);
@@ -155,7 +158,7 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
 
     fn unfinished(&mut self, group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {
         let mut kept = self.kept();
-        Ok(kept.shelf(group)?.receiving.as_ref().map(|(_, manifest)| manifest.meta.clone()))
+        Ok(kept.group_state(group)?.receiving.as_ref().map(|(_, manifest)| manifest.meta.clone()))
     }
 
     fn open(
@@ -163,7 +166,7 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
         meta: &SnapshotMeta,
     ) -> Result<Option<Box<dyn SnapshotReader>>, StorageError> {
         let mut kept = self.kept();
-        let finished = &kept.shelf(meta.group)?.finished;
+        let finished = &kept.group_state(meta.group)?.finished;
         let Some(manifest) = finished.iter().find(|manifest| manifest.meta == *meta).cloned()
         else {
             return Ok(None);
@@ -173,7 +176,7 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
 
     fn remove_below(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
         let kept = &mut *self.kept();
-        let own = kept.shelf(group)?;
+        let own = kept.group_state(group)?;
         let newest = own.finished.last().map_or(Slot::ZERO, |manifest| manifest.meta.slot);
         let through = slot.min(newest);
         own.finished.retain(|manifest| manifest.meta.slot >= through);
@@ -183,7 +186,7 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
 
     fn save_note(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), StorageError> {
         let mut kept = self.kept();
-        kept.shelf(group)?;
+        kept.group_state(group)?;
         kept.make_ready()?;
         note::save(&kept.fs, &kept.dir, group, bytes)
     }
@@ -209,29 +212,29 @@ fn open_image<F: FileSystem>(
 
 /// Tells the writers of one image apart.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-struct Turn(u64);
+struct WriterId(u64);
 
 /// What there is of one group.
 #[derive(Debug)]
-struct Shelf {
+struct GroupSnapshots {
     /// Oldest first.
     finished: Vec<Manifest>,
     damaged: Vec<At>,
     /// The image of this replica's own that is being written, by its number.
-    making: Option<(Turn, u64)>,
+    making: Option<(WriterId, u64)>,
     /// The image of a peer's that is being written, or can be gone on with.
-    receiving: Option<(Turn, Manifest)>,
+    receiving: Option<(WriterId, Manifest)>,
 }
 
-impl Shelf {
-    fn of(stock: Stock) -> Self {
-        let Stock { finished, damaged, receiving, .. } = stock;
-        let receiving = receiving.map(|manifest| (Turn::default(), manifest));
+impl GroupSnapshots {
+    fn of(inventory: Inventory) -> Self {
+        let Inventory { finished, damaged, receiving, .. } = inventory;
+        let receiving = receiving.map(|manifest| (WriterId::default(), manifest));
         Self { finished, damaged, making: None, receiving }
     }
 
     /// Whether the writer of this turn may still write.
-    fn is_current(&self, turn: Turn) -> bool {
+    fn is_current(&self, turn: WriterId) -> bool {
         let making = self.making.as_ref().map(|(turn, _)| turn);
         let receiving = self.receiving.as_ref().map(|(turn, _)| turn);
         making == Some(&turn) || receiving == Some(&turn)
@@ -257,26 +260,26 @@ impl Shelf {
 
 /// What all handles share.
 #[derive(Debug)]
-struct Kept<F: FileSystem> {
+struct StoreState<F: FileSystem> {
     fs: F,
     dir: PathBuf,
     root: PathBuf,
     owner: Owner,
     block_bytes: u32,
     compress: bool,
-    shelves: BTreeMap<GroupId, Shelf>,
+    groups: BTreeMap<GroupId, GroupSnapshots>,
     /// The number of the next image.
     next: u64,
-    turns: Turn,
+    turns: WriterId,
     /// Whether this life made the directory's own name durable.
     ready: bool,
     /// Declared last, so that the directory is given up after everything in it.
     _lock: Arc<F::Lock>,
 }
 
-impl<F: FileSystem> Kept<F> {
-    fn shelf(&mut self, group: GroupId) -> Result<&mut Shelf, StorageError> {
-        self.shelves.get_mut(&group).ok_or_else(|| StorageError::Mismatch {
+impl<F: FileSystem> StoreState<F> {
+    fn group_state(&mut self, group: GroupId) -> Result<&mut GroupSnapshots, StorageError> {
+        self.groups.get_mut(&group).ok_or_else(|| StorageError::Mismatch {
             what: format!("{group} has no snapshots in {}", self.dir.display()),
         })
     }
@@ -291,7 +294,7 @@ impl<F: FileSystem> Kept<F> {
         number
     }
 
-    fn turn(&mut self) -> Turn {
+    fn turn(&mut self) -> WriterId {
         self.turns.0 += 1;
         self.turns
     }
@@ -321,18 +324,18 @@ impl<F: FileSystem> Kept<F> {
 
     /// The file of the image that is being received, made where there is none. Its manifest and all
     /// names are durable when it returns: an earlier life may have failed to sync them.
-    fn go_on_receiving(
+    fn resume_receiving(
         &mut self,
         meta: &SnapshotMeta,
-        turn: Turn,
+        turn: WriterId,
     ) -> Result<(Manifest, (F::File, PathBuf)), StorageError> {
-        let receiving = self.shelf(meta.group)?.receiving.as_ref();
+        let receiving = self.group_state(meta.group)?.receiving.as_ref();
         let manifest = if let Some((_, manifest)) = receiving {
             manifest.clone()
         } else {
             let (owner, number, block_bytes) = (self.owner, self.number(), self.block_bytes);
             let manifest = Manifest { owner, number, block_bytes, meta: meta.clone() };
-            self.shelf(meta.group)?.receiving = Some((turn, manifest.clone()));
+            self.group_state(meta.group)?.receiving = Some((turn, manifest.clone()));
             self.create(Name::Image(number))?;
             self.create(manifest.name(State::Receiving))?;
             manifest
@@ -348,7 +351,7 @@ impl<F: FileSystem> Kept<F> {
         let Some(bytes) = manifest.encode() else {
             return Err(StorageError::Mismatch {
                 what: format!(
-                    "what is said of the snapshot of {} makes no sense, or is too long to keep",
+                    "the metadata of the snapshot of {} is invalid or too large",
                     manifest.meta.slot
                 ),
             });
@@ -360,13 +363,13 @@ impl<F: FileSystem> Kept<F> {
     }
 
     /// Whether the writer of this turn may still write.
-    fn is_current(&self, turn: Turn) -> bool {
-        self.shelves.values().any(|shelf| shelf.is_current(turn))
+    fn is_current(&self, turn: WriterId) -> bool {
+        self.groups.values().any(|group_state| group_state.is_current(turn))
     }
 
     /// Makes a snapshot of an image that is whole and durable.
-    fn commit(&mut self, turn: Turn, meta: &SnapshotMeta) -> Result<(), StorageError> {
-        let own = self.shelf(meta.group)?;
+    fn commit(&mut self, turn: WriterId, meta: &SnapshotMeta) -> Result<(), StorageError> {
+        let own = self.group_state(meta.group)?;
         let making = own.making.filter(|(making, _)| *making == turn);
         let (manifest, state) = match (making, &own.receiving) {
             (Some((_, number)), _) => {
@@ -377,11 +380,11 @@ impl<F: FileSystem> Kept<F> {
                 (manifest, State::Making)
             }
             (None, Some((_, manifest))) => (manifest.clone(), State::Receiving),
-            (None, None) => unreachable!("the writer was asked whether it is current"),
+            (None, None) => unreachable!("the caller checked that the writer is current"),
         };
         let (from, to) =
             (self.path(manifest.name(state)), self.path(manifest.name(State::Finished)));
-        self.fs.rename(&from, &to).map_err(failed("cannot name", &to))?;
+        self.fs.rename(&from, &to).map_err(failed("cannot rename a file to", &to))?;
         self.fs.sync_dir(&self.dir).map_err(failed("cannot sync", &self.dir))?;
         self.take_finished(manifest);
         Ok(())
@@ -390,37 +393,39 @@ impl<F: FileSystem> Kept<F> {
     /// Takes note of a snapshot that is durable, and of what it makes useless.
     fn take_finished(&mut self, manifest: Manifest) {
         let (slot, number) = (manifest.meta.slot, manifest.number);
-        if let Some(shelf) = self.shelves.get_mut(&manifest.meta.group) {
-            shelf.finished.retain(|older| older.meta.slot != slot);
-            shelf.finished.push(manifest);
-            shelf.finished.sort_unstable_by_key(Manifest::at);
-            shelf.making = shelf.making.filter(|(_, making)| *making != number);
-            shelf.receiving = shelf.receiving.take().filter(|(_, other)| other.meta.slot > slot);
+        if let Some(group_state) = self.groups.get_mut(&manifest.meta.group) {
+            group_state.finished.retain(|older| older.meta.slot != slot);
+            group_state.finished.push(manifest);
+            group_state.finished.sort_unstable_by_key(Manifest::at);
+            group_state.making = group_state.making.filter(|(_, making)| *making != number);
+            group_state.receiving =
+                group_state.receiving.take().filter(|(_, other)| other.meta.slot > slot);
         }
         // It is durable whatever becomes of these; what cannot be removed is tried again later.
         let _ = self.clear();
     }
 
     /// Gives up what the writer of this turn wrote.
-    fn forget(&mut self, turn: Turn) {
+    fn forget(&mut self, turn: WriterId) {
         self.give_up_making(turn);
-        for shelf in self.shelves.values_mut() {
-            shelf.receiving = shelf.receiving.take().filter(|(receiving, _)| *receiving != turn);
+        for group_state in self.groups.values_mut() {
+            group_state.receiving =
+                group_state.receiving.take().filter(|(receiving, _)| *receiving != turn);
         }
         // The first error is the one to report; what cannot be removed is tried again later.
         let _ = self.clear();
     }
 
     /// Nobody goes on with an image that this replica was making.
-    fn give_up_making(&mut self, turn: Turn) {
-        for shelf in self.shelves.values_mut() {
-            shelf.making = shelf.making.filter(|(making, _)| *making != turn);
+    fn give_up_making(&mut self, turn: WriterId) {
+        for group_state in self.groups.values_mut() {
+            group_state.making = group_state.making.filter(|(making, _)| *making != turn);
         }
     }
 
     fn forget_on_error<T>(
         &mut self,
-        turn: Turn,
+        turn: WriterId,
         result: Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         if result.is_err() {
@@ -432,15 +437,15 @@ impl<F: FileSystem> Kept<F> {
     /// Gives damaged snapshots another name, so that no later start takes them for whole. The newest
     /// is kept for people, until a snapshot above it is the oldest one.
     fn set_damaged_aside(&mut self) -> Result<(), StorageError> {
-        for shelf in self.shelves.values_mut() {
-            let surplus = shelf.damaged.len().saturating_sub(1);
-            shelf.damaged.drain(..surplus);
+        for group_state in self.groups.values_mut() {
+            let surplus = group_state.damaged.len().saturating_sub(1);
+            group_state.damaged.drain(..surplus);
         }
-        for at in self.shelves.values().flat_map(|shelf| &shelf.damaged) {
+        for at in self.groups.values().flat_map(|group_state| &group_state.damaged) {
             let name = |state| self.path(Name::Manifest { state, at: *at });
             let (from, to) = (name(State::Finished), name(State::Damaged));
-            if self.fs.exists(&from).map_err(failed("cannot look for", &from))? {
-                self.fs.rename(&from, &to).map_err(failed("cannot name", &to))?;
+            if self.fs.exists(&from).map_err(failed("cannot access", &from))? {
+                self.fs.rename(&from, &to).map_err(failed("cannot rename a file to", &to))?;
             }
         }
         Ok(())
@@ -449,7 +454,7 @@ impl<F: FileSystem> Kept<F> {
     /// Removes every file of ours that nothing needs. An image goes after its manifest's removal is
     /// durable: a manifest that came back alone would accuse the device.
     fn clear(&self) -> Result<(), StorageError> {
-        if !self.fs.exists(&self.dir).map_err(failed("cannot look for", &self.dir))? {
+        if !self.fs.exists(&self.dir).map_err(failed("cannot access", &self.dir))? {
             return Ok(());
         }
         let names = self.fs.list(&self.dir).map_err(failed("cannot list", &self.dir))?;
@@ -472,6 +477,6 @@ impl<F: FileSystem> Kept<F> {
     }
 
     fn needs(&self, name: Name) -> bool {
-        self.shelves.values().any(|shelf| shelf.needs(name))
+        self.groups.values().any(|group_state| group_state.needs(name))
     }
 }

@@ -17,7 +17,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use crate::fs::{
     FileSystem, LogFile, final_error, is_full, is_out_of_descriptors, sync, write_all,
 };
-use crate::wal::WalOptions;
+use crate::options::WalOptions;
 
 /// Zeros are written in pieces of this size.
 const PIECE: usize = 1 << 20;

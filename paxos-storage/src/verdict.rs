@@ -57,11 +57,11 @@ pub(crate) enum Verdict {
 pub(crate) const fn judge(ending: Ending, successor: Successor, vouched: Vouched) -> Verdict {
     match (ending, successor, vouched) {
         (_, _, Vouched::Missing) => Verdict::Corrupt(
-            "it was synced, and held what is told nowhere else: who the peers are, who governs, or the last \
-             that a group said",
+            "it was fsynced, and held the only copy of a peer's incarnation, a membership, or a \
+             group's latest state",
         ),
         (_, Successor::Disagrees, _) => {
-            Verdict::Corrupt("the next segment names another end of this one")
+            Verdict::Corrupt("the next segment's header disagrees about where this one ends")
         }
         (Ending::Open, Successor::Follows, Vouched::Present) => {
             Verdict::Corrupt("the segment has a successor and no seal")

@@ -20,25 +20,15 @@ use paxos_core::port::{
 };
 
 use crate::descriptors::{RetryFs, WaitPermit};
+use crate::error::{corrupt, failed};
 use crate::fs::{FileSystem, RealFs, is_full};
-use crate::layout::Owner;
-use crate::log::{Log, corrupt, failed};
-use crate::meta::{Founded, META, META_TMP, Meta, MetaError};
+use crate::layout::{META, Owner};
+use crate::log::Log;
+use crate::meta::{META_TMP, Meta, MetaError, MetaGroup};
+use crate::options::WalOptions;
 use crate::private::parent_of;
 use crate::replay;
-use crate::snapshots::{
-    self, Place, SNAPSHOT_BLOCK_BYTES_MAX, SNAPSHOT_BLOCK_BYTES_MIN, SNAPSHOTS_DIR, Snapshots,
-    block_bytes_fit,
-};
-
-/// The smallest segment.
-pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
-/// The largest segment that is made for more than one call.
-const SEGMENT_BYTES_MAX: u64 = 4 << 30;
-/// Above this a log would be written again for what its own heads take.
-const REWRITE_BELOW_PERCENT_MAX: u8 = 90;
-/// The most spare segments.
-pub const SPARES_MAX: usize = 16;
+use crate::snapshots::{self, SNAPSHOTS_DIR, Snapshots, StoreSetup};
 
 const LOCK: &str = "LOCK";
 const LOCK_ATTEMPTS: usize = 5;
@@ -46,97 +36,6 @@ const LOCK_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const LOG_DIR: &str = "wal";
 /// Created by `mkfs` at the root of a volume. It does not count as content, and is never read.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
-
-/// How a log uses its disk. May differ from one start to the next.
-#[derive(Clone, Debug, Eq, Hash, PartialEq)]
-pub struct WalOptions {
-    /// The size of a segment, a multiple of 4 KiB from 64 KiB ([`SEGMENT_BYTES_MIN`]) to 4 GiB.
-    /// One call that brings more than fits gets a segment of its own size, and a log of so many groups that their heads
-    /// would fill it has longer ones. Default 64 MiB.
-    pub segment_bytes: u64,
-    /// How many empty segments are made ahead, 1 to 16 ([`SPARES_MAX`]). While one is missing for
-    /// want of disk space, the log takes no new commands. Default 2.
-    pub spares: usize,
-    /// Of the segments that trims give back, so many bytes are kept for another use, and twice `spares` segments at
-    /// least. With as much as the log grows by between two snapshots, no file is filled with zeros any more, which
-    /// halves what the disk has to write. Default 0.
-    pub recycled_bytes_max: u64,
-    /// Whether segments are filled with zeros before use. Makes each sync cheaper, and makes a
-    /// full disk known before a record meets it; without it a full disk is final when a record
-    /// does. Reserves nothing on a copy-on-write file system (Btrfs, ZFS). Default yes.
-    pub prewrite: bool,
-    /// The length of the blocks that images of snapshots are cut into, each with a checksum: a
-    /// multiple of 512 from 512 ([`SNAPSHOT_BLOCK_BYTES_MIN`]) to 4 MiB
-    /// ([`SNAPSHOT_BLOCK_BYTES_MAX`]). An image is synced every 16 blocks. Default 256 KiB.
-    pub snapshot_block_bytes: u32,
-    /// Whether those blocks are compressed with LZ4, which takes the feature `lz4`. An image keeps its length
-    /// as a file and has holes, so that `du` and not `ls` shows what is saved: in steps of the file system's
-    /// own blocks, and nothing where it knows no holes. Images of either kind are read. Default no.
-    pub compress_snapshots: bool,
-    /// How much of the log must be needed, in percent up to 90. Where less is, because a group that lags behind
-    /// needs a little of old segments, that little is written again into each new segment, which frees the old
-    /// ones; it takes a quarter of a usual one at most, or one slot that is longer. Up to three full segments are left alone. 0 writes
-    /// nothing again, and the log of all groups grows until the last one trims. Default 40.
-    pub rewrite_below_percent: u8,
-}
-
-impl Default for WalOptions {
-    fn default() -> Self {
-        Self {
-            segment_bytes: 64 << 20,
-            spares: 2,
-            recycled_bytes_max: 0,
-            prewrite: true,
-            snapshot_block_bytes: 256 << 10,
-            compress_snapshots: false,
-            rewrite_below_percent: 40,
-        }
-    }
-}
-
-impl WalOptions {
-    fn check(&self) -> Result<(), StorageError> {
-        let size = (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&self.segment_bytes)
-            && self.segment_bytes.is_multiple_of(4096);
-        if !size {
-            return Err(StorageError::Mismatch {
-                what: format!(
-                    "segment_bytes must be a multiple of 4096 from {SEGMENT_BYTES_MIN} to \
-                     {SEGMENT_BYTES_MAX}, not {}",
-                    self.segment_bytes
-                ),
-            });
-        }
-        if !(1..=SPARES_MAX).contains(&self.spares) {
-            return Err(StorageError::Mismatch {
-                what: format!("spares must be 1 to {SPARES_MAX}, not {}", self.spares),
-            });
-        }
-        if self.rewrite_below_percent > REWRITE_BELOW_PERCENT_MAX {
-            return Err(StorageError::Mismatch {
-                what: format!(
-                    "rewrite_below_percent must be 0 to {REWRITE_BELOW_PERCENT_MAX}, not {}",
-                    self.rewrite_below_percent
-                ),
-            });
-        }
-        if self.compress_snapshots && !cfg!(feature = "lz4") {
-            return Err(StorageError::Mismatch {
-                what: "compress_snapshots takes the feature `lz4`, which is off".into(),
-            });
-        }
-        if !block_bytes_fit(self.snapshot_block_bytes) {
-            return Err(StorageError::Mismatch {
-                what: format!(
-                    "snapshot_block_bytes must be a multiple of {SNAPSHOT_BLOCK_BYTES_MIN} up to \
-                     {SNAPSHOT_BLOCK_BYTES_MAX}, not {}",
-                    self.snapshot_block_bytes
-                ),
-            });
-        }
-        Ok(())
-    }
-}
 
 /// A replica's log in a directory of its own, for one group or several.
 ///
@@ -163,16 +62,16 @@ pub struct Wal<F: FileSystem = RealFs> {
     dir: PathBuf,
     options: WalOptions,
     meta: Meta,
-    life: Life<F>,
+    phase: Phase<F>,
     /// Declared last, so that the directory is given up after everything in it; shared with the
     /// snapshots, which may be used longer.
     lock: Arc<F::Lock>,
 }
 
 #[derive(Debug)]
-enum Life<F: FileSystem> {
+enum Phase<F: FileSystem> {
     /// Not recovered yet.
-    Before,
+    Opened,
     Running {
         /// Declared first: dropping the log joins a thread that may be waiting for a descriptor.
         _permit: WaitPermit,
@@ -247,7 +146,7 @@ impl<F: FileSystem> Wal<F> {
     ) -> Result<Self, StorageError> {
         let dir = dir.as_ref();
         options.check()?;
-        if !fs.exists(dir).map_err(failed("cannot look for", dir))? {
+        if !fs.exists(dir).map_err(failed("cannot access", dir))? {
             return Err(StorageError::NotFormatted { path: dir.to_owned() });
         }
         let lock = lock(&fs, dir)?;
@@ -288,7 +187,7 @@ impl<F: FileSystem> Wal<F> {
             dir: dir.to_owned(),
             options,
             meta,
-            life: Life::Before,
+            phase: Phase::Opened,
             lock: Arc::new(lock),
         })
     }
@@ -301,7 +200,7 @@ impl<F: FileSystem> Wal<F> {
     /// observers.
     pub fn add(&mut self, format: &Format) -> Result<(), StorageError> {
         assert!(
-            matches!(self.life, Life::Before),
+            matches!(self.phase, Phase::Opened),
             "groups are added before a storage is recovered"
         );
         if self.meta.groups.iter().any(|founded| founded.format.group == format.group)
@@ -311,19 +210,20 @@ impl<F: FileSystem> Wal<F> {
         }
         let since = self.meta.last.map_or(0, Incarnation::boot).saturating_add(1);
         let mut meta = self.meta.clone();
-        meta.groups.push(Founded { format: format.clone(), since });
+        meta.groups.push(MetaGroup { format: format.clone(), since });
         if !meta.fits() {
             let groups = self.meta.groups.len();
             return Err(StorageError::Mismatch {
                 what: format!(
-                    "{} has {groups} groups, and META has no room for another: give it a log of its own",
+                    "{} has {groups} groups, and META cannot hold another: use a separate log \
+                     for the new group",
                     self.dir.display()
                 ),
             });
         }
         meta.write(&self.fs, &self.dir).map_err(failed("cannot write META in", &self.dir))?;
         self.meta = meta;
-        self.keep_room()
+        self.reserve_meta_space()
     }
 
     /// Formats a directory whose lock is held. META comes last: without it nothing was formatted,
@@ -341,7 +241,7 @@ impl<F: FileSystem> Wal<F> {
                 return Err(StorageError::AlreadyFormatted { path: dir.to_owned() });
             }
         }
-        look_for_orphans(&fs, dir)?;
+        check_orphaned_log(&fs, dir)?;
         // Somebody who was interrupted may have made the directory.
         match sync_name(&fs, dir) {
             // Not in a parent that is closed to this user or read-only, as that of a volume can be.
@@ -357,7 +257,10 @@ impl<F: FileSystem> Wal<F> {
         Self::with_meta(fs, dir, lock, meta, format, options)
     }
 
-    fn begin_life(&mut self, nonce: u32) -> Result<(Life<F>, Vec<Recovered>), StorageError> {
+    fn begin_incarnation(
+        &mut self,
+        nonce: u32,
+    ) -> Result<(Phase<F>, Vec<Recovered>), StorageError> {
         self_test()?;
         let log_dir = self.dir.join(LOG_DIR);
         // A process that died may have left names that are not durable; what is counted on must be.
@@ -368,8 +271,8 @@ impl<F: FileSystem> Wal<F> {
         }
         let found = replay::read(&self.fs, &log_dir, &self.meta)?;
         let owner = self.meta.owner();
-        let stock = snapshots::read(&self.fs, &snapshots_dir, owner, &found.trimmed())?;
-        let life = match self.meta.last {
+        let inventory = snapshots::read(&self.fs, &snapshots_dir, owner, &found.trimmed())?;
+        let incarnation = match self.meta.last {
             None => Incarnation::first(nonce),
             Some(last) if last.boot() == u32::MAX => {
                 return Err(StorageError::Mismatch {
@@ -378,18 +281,18 @@ impl<F: FileSystem> Wal<F> {
             }
             Some(last) => last.following(nonce),
         };
-        self.meta.last = Some(life);
+        self.meta.last = Some(incarnation);
         self.meta.newest = found.newest();
         self.meta.write(&self.fs, &self.dir).map_err(failed("cannot write META in", &self.dir))?;
         // Before a segment takes what room there is.
-        self.keep_room()?;
+        self.reserve_meta_space()?;
         let (log, mut recovered) =
-            replay::begin(&self.fs, &log_dir, &self.meta, life, found, &self.options)?;
-        self.count_on(log.newest())?;
+            replay::begin(&self.fs, &log_dir, &self.meta, incarnation, found, &self.options)?;
+        self.require_segment(log.newest())?;
         for group in &mut recovered {
-            group.snapshot = stock[&group.format.group].newest().cloned();
+            group.snapshot = inventory[&group.format.group].newest().cloned();
         }
-        let place = Place {
+        let setup = StoreSetup {
             fs: self.fs.for_snapshots(),
             root: self.dir.clone(),
             owner,
@@ -397,8 +300,8 @@ impl<F: FileSystem> Wal<F> {
             compress: self.options.compress_snapshots,
             lock: Arc::clone(&self.lock),
         };
-        let (log, snapshots) = (Box::new(log), Snapshots::begin(place, stock)?);
-        Ok((Life::Running { _permit: self.fs.permit_waiting(), log, snapshots }, recovered))
+        let (log, snapshots) = (Box::new(log), Snapshots::begin(setup, inventory)?);
+        Ok((Phase::Running { _permit: self.fs.permit_waiting(), log, snapshots }, recovered))
     }
 
     /// Makes durable that a segment, whose name is durable, must be there from here on. Comes before
@@ -406,7 +309,7 @@ impl<F: FileSystem> Wal<F> {
     ///
     /// A full disk does not stop the log, as what is in flight has room in its spares; the next call
     /// tries again. Only until then would the loss of that segment be taken for an earlier end.
-    fn count_on(&mut self, newest: u64) -> Result<(), StorageError> {
+    fn require_segment(&mut self, newest: u64) -> Result<(), StorageError> {
         if newest == self.meta.newest {
             return Ok(());
         }
@@ -416,26 +319,26 @@ impl<F: FileSystem> Wal<F> {
             Err(error) if is_full(&error) => return Ok(()),
             Err(error) => return Err(failed("cannot write META in", &self.dir)(error)),
         }
-        self.keep_room()
+        self.reserve_meta_space()
     }
 
     /// The next life has room for its META, whatever fills the disk meanwhile.
-    fn keep_room(&self) -> Result<(), StorageError> {
-        let kept = self.meta.keep_room(&self.fs, &self.dir);
-        kept.map_err(failed("cannot keep room for META in", &self.dir))
+    fn reserve_meta_space(&self) -> Result<(), StorageError> {
+        let kept = self.meta.reserve_meta_space(&self.fs, &self.dir);
+        kept.map_err(failed("cannot reserve space for META in", &self.dir))
     }
 
     fn running(&mut self) -> Result<&mut Log<RetryFs<F>>, StorageError> {
-        match &mut self.life {
-            Life::Before => panic!("a storage is recovered before anything else"),
-            Life::Running { log, .. } => Ok(log),
-            Life::Poisoned => Err(StorageError::Poisoned),
+        match &mut self.phase {
+            Phase::Opened => panic!("a storage is recovered before anything else"),
+            Phase::Running { log, .. } => Ok(log),
+            Phase::Poisoned => Err(StorageError::Poisoned),
         }
     }
 
     fn poison<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
         if result.is_err() {
-            self.life = Life::Poisoned;
+            self.phase = Phase::Poisoned;
         }
         result
     }
@@ -443,14 +346,14 @@ impl<F: FileSystem> Wal<F> {
 
 impl<F: FileSystem> Storage for Wal<F> {
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
-        match self.life {
-            Life::Before => {}
-            Life::Running { .. } => panic!("a storage is recovered once"),
-            Life::Poisoned => return Err(StorageError::Poisoned),
+        match self.phase {
+            Phase::Opened => {}
+            Phase::Running { .. } => panic!("a storage is recovered once"),
+            Phase::Poisoned => return Err(StorageError::Poisoned),
         }
-        let begun = self.begin_life(nonce);
-        let (life, recovered) = self.poison(begun)?;
-        self.life = life;
+        let begun = self.begin_incarnation(nonce);
+        let (phase, recovered) = self.poison(begun)?;
+        self.phase = phase;
         Ok(recovered)
     }
 
@@ -458,7 +361,7 @@ impl<F: FileSystem> Storage for Wal<F> {
         let log = self.running()?;
         let written = log.persist(&batches).map(|()| log.newest());
         let newest = self.poison(written)?;
-        let counted = self.count_on(newest);
+        let counted = self.require_segment(newest);
         self.poison(counted)?;
         // Everything above was written and synced without an error.
         Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
@@ -472,16 +375,16 @@ impl<F: FileSystem> Storage for Wal<F> {
     /// While it is full, an empty call of [`Storage::persist`] tries to make a spare segment
     /// again; a trim that frees one does as well.
     fn room(&self) -> Room {
-        match &self.life {
-            Life::Running { log, .. } => log.room(),
-            Life::Before | Life::Poisoned => Room::Ample,
+        match &self.phase {
+            Phase::Running { log, .. } => log.room(),
+            Phase::Opened | Phase::Poisoned => Room::Ample,
         }
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
-        match &self.life {
-            Life::Running { log, .. } => log.bytes(group, step),
-            Life::Before | Life::Poisoned => Vec::new(),
+        match &self.phase {
+            Phase::Running { log, .. } => log.bytes(group, step),
+            Phase::Opened | Phase::Poisoned => Vec::new(),
         }
     }
 
@@ -496,16 +399,16 @@ impl<F: FileSystem> Storage for Wal<F> {
     /// They go on where the log failed, and the log goes on where they do. The directory stays
     /// locked until all of what this returned is gone.
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
-        match &self.life {
-            Life::Before => panic!("a storage is recovered before anything else"),
-            Life::Running { snapshots, .. } => Some(Box::new(snapshots.clone())),
-            Life::Poisoned => None,
+        match &self.phase {
+            Phase::Opened => panic!("a storage is recovered before anything else"),
+            Phase::Running { snapshots, .. } => Some(Box::new(snapshots.clone())),
+            Phase::Poisoned => None,
         }
     }
 }
 
 fn make_dir<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
-    if fs.exists(dir).map_err(failed("cannot look for", dir))? {
+    if fs.exists(dir).map_err(failed("cannot access", dir))? {
         return Ok(());
     }
     // Whatever has to be made on the way is made durable on the way.
@@ -557,9 +460,9 @@ fn ids_of(membership: &Membership) -> String {
 
 /// A log without its META was not cut short by an interrupted format if any life wrote to it: those
 /// begin with the second segment.
-fn look_for_orphans<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
+fn check_orphaned_log<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
     let log_dir = dir.join(LOG_DIR);
-    if !fs.exists(&log_dir).map_err(failed("cannot look for", &log_dir))? {
+    if !fs.exists(&log_dir).map_err(failed("cannot access", &log_dir))? {
         return Ok(());
     }
     match replay::sequences(fs, &log_dir)?.last() {
@@ -575,11 +478,11 @@ fn look_for_orphans<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageErro
 pub(crate) fn read_meta<F: FileSystem>(fs: &F, dir: &Path) -> Result<Option<Meta>, StorageError> {
     let meta = Meta::read(fs, dir).map_err(|error| match error {
         MetaError::Io(source) => failed("cannot read META in", dir)(source),
-        MetaError::Version(version) => crate::log::other_version(dir.display(), version),
+        MetaError::Version(version) => crate::error::other_version(dir.display(), version),
         MetaError::Damaged(why) => corrupt(dir.join(META).display(), why),
     })?;
     if meta.is_none() {
-        look_for_orphans(fs, dir)?;
+        check_orphaned_log(fs, dir)?;
     }
     Ok(meta)
 }
@@ -591,7 +494,7 @@ fn clear_first_attempt<F: FileSystem>(
     log_dir: &Path,
 ) -> Result<(), StorageError> {
     for name in fs.list(log_dir).map_err(failed("cannot list", log_dir))? {
-        let first = crate::log::segment_name(1);
+        let first = crate::layout::segment_name(1);
         if name != first && name.strip_suffix(".tmp").is_none() {
             return Err(StorageError::AlreadyFormatted { path: dir.to_owned() });
         }
@@ -621,8 +524,8 @@ fn check_format(dir: &Path, meta: &Meta, format: &Format) -> Result<(), StorageE
     if whose(found) != whose(format) {
         return Err(StorageError::Mismatch {
             what: format!(
-                "{} belongs to cluster {}, {}, {}; expected cluster {}, {}, {}: name this \
-                 replica's own directory, or correct its configuration",
+                "{} belongs to cluster {}, {}, {}; expected cluster {}, {}, {}: use this \
+                 replica's directory, or correct its configuration",
                 dir.display(),
                 found.cluster,
                 found.group,
@@ -637,7 +540,7 @@ fn check_format(dir: &Path, meta: &Meta, format: &Format) -> Result<(), StorageE
         return Err(StorageError::Mismatch {
             what: format!(
                 "{}: the log was made for {made_for} and the configuration names {named}: the \
-                 membership cannot be changed by configuration; give the list back as it was",
+                 membership cannot be changed by configuration; restore the original list",
                 dir.display()
             ),
         });

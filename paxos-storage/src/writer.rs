@@ -16,9 +16,9 @@ use paxos_core::value::Value;
 
 use crate::index::{Group, Segments};
 use crate::layout::{
-    End, Kind, RecordHead, Subject, Told, Trace, peer_payload, put_record, record_len,
+    End, Kind, Progress, RecordFields, RecordHead, RecordTag, peer_payload, put_record, record_len,
 };
-use crate::places::{Holds, Place};
+use crate::locations::{Holds, Location};
 
 /// Gathers the records of one call.
 #[derive(Debug)]
@@ -34,23 +34,23 @@ pub(crate) struct Writer {
     pub(crate) facts: u32,
     /// Whose records are being gathered, and what its log has come to.
     group: GroupId,
-    told: Told,
+    progress: Progress,
     /// The same of the other groups.
-    others: BTreeMap<GroupId, Told>,
+    others: BTreeMap<GroupId, Progress>,
 }
 
 #[expect(
     clippy::inline_always,
-    reason = "a header that is handed on through memory costs as much as its checksum"
+    reason = "passing a header through memory costs as much as its checksum"
 )]
 impl Writer {
     /// Of a life that goes on after this record.
     pub(crate) fn new(boot: u32, groups: &BTreeMap<GroupId, Group>, end: End) -> Self {
         let mut others: BTreeMap<_, _> =
-            groups.iter().map(|(id, group)| (*id, group.told())).collect();
-        let (group, told) = others.pop_first().expect("a log is that of a group");
+            groups.iter().map(|(id, group)| (*id, group.progress())).collect();
+        let (group, progress) = others.pop_first().expect("a log is that of a group");
         let (buffer, salt, facts) = (Vec::new(), 0, 0);
-        Self { buffer, salt, boot, end, durable: end.lsn, facts, group, told, others }
+        Self { buffer, salt, boot, end, durable: end.lsn, facts, group, progress, others }
     }
 
     /// Whose records are being gathered.
@@ -61,7 +61,7 @@ impl Writer {
     /// How many records there were of a group.
     pub(crate) fn records(&self, group: GroupId) -> u64 {
         let other = self.others.get(&group);
-        other.map_or(self.told.records, |told| told.records)
+        other.map_or(self.progress.records, |progress| progress.records)
     }
 
     /// Goes on with the records of this group.
@@ -69,9 +69,9 @@ impl Writer {
         if group == self.group {
             return;
         }
-        self.put(Subject::of_log(Kind::Watermark), &[]);
-        let told = self.others.remove(&group).expect("a batch of an unknown group was refused");
-        self.others.insert(self.group, core::mem::replace(&mut self.told, told));
+        self.put(RecordFields::of_log(Kind::Watermark), &[]);
+        let progress = self.others.remove(&group).expect("a batch of an unknown group was refused");
+        self.others.insert(self.group, core::mem::replace(&mut self.progress, progress));
         self.group = group;
     }
 
@@ -90,7 +90,7 @@ impl Writer {
     }
 
     /// Adds a record, and a copy of it if it is a fact; returns its offset in the segment.
-    pub(crate) fn put(&mut self, subject: Subject, payload: &[u8]) -> u64 {
+    pub(crate) fn put(&mut self, subject: RecordFields, payload: &[u8]) -> u64 {
         if subject.kind.is_fact() {
             self.facts += 1;
             self.put_of(self.boot, subject, payload);
@@ -100,8 +100,8 @@ impl Writer {
 
     /// Adds a record that this life, or an earlier one, decided.
     #[inline(always)]
-    pub(crate) fn put_of(&mut self, boot: u32, subject: Subject, payload: &[u8]) -> u64 {
-        let Subject { kind, value_kind, epoch, slot, ballot } = subject;
+    pub(crate) fn put_of(&mut self, boot: u32, subject: RecordFields, payload: &[u8]) -> u64 {
+        let RecordFields { kind, value_kind, epoch, slot, ballot } = subject;
         let head = RecordHead {
             kind,
             value_kind,
@@ -111,18 +111,18 @@ impl Writer {
             facts: self.facts,
             group: self.group.number(),
             slot,
-            told: Told { promised: ballot.or(self.told.promised), ..self.told },
+            progress: Progress { promised: ballot.or(self.progress.promised), ..self.progress },
             previous: self.end.last,
             boot,
         };
         let offset = self.end.offset;
         let crc = put_record(&mut self.buffer, self.salt, &head, payload);
-        self.told.records = self.told.records.saturating_add(1);
+        self.progress.records = self.progress.records.saturating_add(1);
         self.end = End {
             offset: offset + record_len(payload.len()) as u64,
             lsn: head.lsn,
             crc,
-            last: Some(Trace { kind, slot }),
+            last: Some(RecordTag { kind, slot }),
         };
         offset
     }
@@ -137,23 +137,30 @@ impl Writer {
         group: &mut Group,
         segments: &mut Segments,
     ) {
-        let of = |kind, slot: Slot| Subject { epoch, slot: slot.number(), ..Subject::of_log(kind) };
+        let of = |kind, slot: Slot| RecordFields {
+            epoch,
+            slot: slot.number(),
+            ..RecordFields::of_log(kind)
+        };
         match write {
             Write::Promised(ballot) => {
-                self.put(Subject { ballot: Some(*ballot), ..of(Kind::Promised, Slot::ZERO) }, &[]);
+                self.put(
+                    RecordFields { ballot: Some(*ballot), ..of(Kind::Promised, Slot::ZERO) },
+                    &[],
+                );
                 group.promise(*ballot);
             }
             Write::Accepted { slot, ballot, value } => {
-                let subject = Subject { ballot: Some(*ballot), ..of(Kind::Accepted, *slot) };
-                let place = self.put_value(subject, value);
+                let subject = RecordFields { ballot: Some(*ballot), ..of(Kind::Accepted, *slot) };
+                let location = self.put_value(subject, value);
                 group.promise(*ballot);
                 note_value(group, value);
-                group.place(*slot, Place::new(sequence, place, Holds::Accepted), segments);
+                group.insert(*slot, Location::new(sequence, location, Holds::Accepted), segments);
             }
             Write::Chosen { slot, value } => {
-                let place = self.put_value(of(Kind::Chosen, *slot), value);
+                let location = self.put_value(of(Kind::Chosen, *slot), value);
                 note_value(group, value);
-                group.place(*slot, Place::new(sequence, place, Holds::Chosen), segments);
+                group.insert(*slot, Location::new(sequence, location, Holds::Chosen), segments);
             }
             Write::Committed(through) => {
                 self.put(of(Kind::Committed, *through), &[]);
@@ -176,13 +183,13 @@ impl Writer {
                 group.refused = Some((*by, *remembered));
             }
         }
-        self.told = Told { records: self.told.records, ..group.told() };
+        self.progress = Progress { records: self.progress.records, ..group.progress() };
     }
 
     /// Adds a record with a value; returns where in the segment it stands, and its length.
     #[inline(always)]
-    fn put_value(&mut self, subject: Subject, value: &Value) -> (u64, usize) {
-        let subject = Subject { value_kind: value_kind(value), ..subject };
+    fn put_value(&mut self, subject: RecordFields, value: &Value) -> (u64, usize) {
+        let subject = RecordFields { value_kind: value_kind(value), ..subject };
         let payload: &[u8] = match value {
             Value::Noop => &[],
             Value::Membership(membership) => &encode_membership(membership),

@@ -8,11 +8,12 @@ use std::sync::{Arc, RwLock};
 
 use paxos_core::membership::KeyPin;
 use rustls::pki_types::{CertificateDer, UnixTime};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::authority::Authority;
 use crate::certificate::{Chain, Rejection};
 use crate::close::Close;
-use crate::tls;
+use crate::pin::{fingerprint, pin_of};
 use crate::wire::Code;
 
 /// Whom a listener lets in. Every client proves that it has its key; this says which keys are
@@ -40,10 +41,10 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     pub(crate) fn of(chain: Option<&[CertificateDer<'static>]>) -> Result<Self, Close> {
-        let missing = || Close::ours(Code::Key, "it proved no key");
+        let missing = || Close::ours(Code::Key, "it presented no key");
         let (certificate, intermediates) =
             chain.and_then(<[_]>::split_first).ok_or_else(missing)?;
-        let pin = tls::pin_of(certificate).map_err(|_| missing())?;
+        let pin = pin_of(certificate).map_err(|_| missing())?;
         Ok(Self { pin, certificate: certificate.clone(), intermediates: intermediates.to_vec() })
     }
 }
@@ -73,8 +74,8 @@ impl SharedClients {
         match &*self.0.read().expect("no holder of this lock panics") {
             Allowed::Pinned(pins) if pins.contains(pin) => Ok(()),
             Allowed::Pinned(_) => Err(Rejection::Other(format!(
-                "its key {} is not that of a client who is let in",
-                tls::fingerprint(pin)
+                "its key {} is not an allowed client key",
+                fingerprint(pin)
             ))),
             Allowed::Anyone => Ok(()),
             Allowed::Certified(authority) => authority.verify_client(chain, now),
@@ -102,3 +103,6 @@ impl Allowed {
         }
     }
 }
+
+/// A connection's permit and its entry in the listener's list. Dropping this releases both.
+pub(crate) type ConnectionGuard = (OwnedSemaphorePermit, Box<dyn Send + Sync>);

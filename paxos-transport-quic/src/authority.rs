@@ -17,16 +17,13 @@ use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::bind::host_of;
+use crate::bind::{Addresses, host_of};
 use crate::certificate::{Chain, Rejection};
-use crate::identity::IdentityError;
+use crate::error::IdentityError;
 use crate::pem_text;
 
 /// The domain of [`Authority::name_of`].
 const REPLICA_DOMAIN: &str = ".paxos.internal";
-
-/// The addresses of each member.
-pub(crate) type Addresses = BTreeMap<ReplicaId, Vec<String>>;
 
 /// A certificate authority that identifies the replicas of one cluster, or its clients. Cheap to
 /// clone.

@@ -6,14 +6,17 @@
 //!   becomes `0.0.0.0` where IPv6 is unavailable.
 //! - Only the replica's own host name is ever widened to all interfaces ([`reachable`]).
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
 use paxos_core::ids::ReplicaId;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::authority::Addresses;
-use crate::options::QuicError;
+use crate::error::QuicError;
+
+/// The addresses of each member.
+pub(crate) type Addresses = BTreeMap<ReplicaId, Vec<String>>;
 
 /// The address that covers every way in which peers may reach `address` (`host:port`).
 ///
@@ -137,6 +140,12 @@ fn udp_socket(address: SocketAddr) -> io::Result<UdpSocket> {
     }
     socket.bind(&address.into())?;
     Ok(socket.into())
+}
+
+/// Undoes the mapping of IPv4 addresses into IPv6 that a dual-stack socket applies.
+pub(crate) fn unmapped(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
 }
 
 #[cfg(test)]

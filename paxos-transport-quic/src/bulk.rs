@@ -14,12 +14,11 @@ use crate::close::Close;
 use crate::connection::{Connection, SendStream};
 use crate::dial::{self, Backoff, Failures};
 use crate::endpoint::Purpose;
-use crate::greet;
 use crate::inbox::Gate;
-use crate::lanes::{take, write};
+use crate::lanes::{accept_lane, open_lane, read_hello, take, write};
 use crate::peer::Peer;
-use crate::shared::Shared;
-use crate::wire::{Code, Hello};
+use crate::shared::{Shared, proven};
+use crate::wire::{Code, Greeting, Hello};
 
 /// Takes a peer's connection for bulk, which replaces an earlier one.
 pub(crate) fn welcome(
@@ -30,22 +29,22 @@ pub(crate) fn welcome(
 ) -> Result<Arc<Gate>, Close> {
     let mut slot = peer.link();
     let Some(link) = slot.as_mut().filter(|link| link.incarnation == hello.incarnation) else {
-        return Err(Close::ours(Code::NotLinked, "no link to this life of the peer"));
+        return Err(Close::ours(Code::NotLinked, "no link to this incarnation of the peer"));
     };
     // Under the lock, so that a change of membership at this very moment is noticed here or by the one who makes it.
     if !is_of(shared, peer, connection) {
         return Err(Close::ours(Code::Key, "its key was removed from the membership"));
     }
     if let Some(old) = link.bulk_in.replace(connection.clone()) {
-        old.close(Code::Superseded, "another connection took its place");
+        old.close(Code::Superseded, "superseded by another connection");
     }
     Ok(Arc::clone(&link.gate))
 }
 
 /// Notes the connection that is sent over, unless its key is the peer's no more.
-fn hold(shared: &Shared, peer: &Peer, life: u64, connection: &Connection) -> bool {
+fn hold(shared: &Shared, peer: &Peer, link_number: u64, connection: &Connection) -> bool {
     let mut slot = peer.link();
-    let link = slot.as_mut().filter(|link| link.life_number == life);
+    let link = slot.as_mut().filter(|link| link.link_number == link_number);
     let is_known = is_of(shared, peer, connection);
     if let Some(link) = link.filter(|_| is_known) {
         link.bulk_to = Some(connection.clone());
@@ -59,12 +58,12 @@ fn is_of(shared: &Shared, peer: &Peer, connection: &Connection) -> bool {
 }
 
 /// Sends the bulk lane of one link for as long as the link lives.
-pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, life: u64) {
+pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, link_number: u64) {
     let mut open: Option<(Connection, SendStream)> = None;
     let mut backoff = Backoff::new(&shared.limits);
     let mut failures = Failures::default();
     loop {
-        let next = take(&shared, &peer, Lane::Bulk, life);
+        let next = take(&shared, &peer, Lane::Bulk, link_number);
         let taken = match timeout(shared.limits.bulk_idle, next).await {
             Ok(Some(taken)) => taken,
             Ok(None) => return,
@@ -84,19 +83,19 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, life: u64) {
                     Ok(connection) => {
                         match timeout(
                             shared.limits.handshake_timeout,
-                            greet::greet_bulk(&shared, &peer, &connection),
+                            handshake_bulk(&shared, &peer, &connection),
                         )
                         .await
                         {
-                            Ok(Ok(stream)) if hold(&shared, &peer, life, &connection) => {
+                            Ok(Ok(stream)) if hold(&shared, &peer, link_number, &connection) => {
                                 break (connection, stream);
                             }
                             Ok(Ok(_)) => connection.close(Code::Key, "its key was removed"),
                             Ok(Err(close)) => {
-                                tracing::debug!(peer = %peer.id, reason = %close.text, "no bulk");
+                                tracing::debug!(peer = %peer.id, reason = %close.text, "bulk handshake failed");
                                 shared.refused(Some(peer.id), &close);
                             }
-                            Err(_) => tracing::debug!(peer = %peer.id, "no bulk in time"),
+                            Err(_) => tracing::debug!(peer = %peer.id, "bulk handshake timed out"),
                         }
                     }
                     // There is a link, which the peer made: nobody else says that it cannot be dialled.
@@ -107,7 +106,8 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, life: u64) {
                                 replica = %shared.replica,
                                 peer = %peer.id,
                                 reason,
-                                "peer cannot be dialled: it gets no snapshots and no long parts of the log"
+                                "peer cannot be dialled: it cannot receive snapshots or bulk \
+                                 catch-up"
                             );
                         });
                     }
@@ -121,8 +121,24 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, life: u64) {
                 open = Some((connection, stream));
             }
             Err(close) => {
-                tracing::debug!(peer = %peer.id, reason = %close.text, "bulk ended");
+                tracing::debug!(peer = %peer.id, reason = %close.text, "bulk connection ended");
             }
         }
     }
+}
+
+/// Greets a peer on a connection for the bulk lane, and returns the stream to send on.
+async fn handshake_bulk(
+    shared: &Shared,
+    peer: &Peer,
+    connection: &Connection,
+) -> Result<SendStream, Close> {
+    proven(shared, connection)?;
+    let hello = shared.hello().encode(Greeting::Hello);
+    let stream = open_lane(connection, Lane::Bulk, &hello).await?;
+    let (_, mut receive) = accept_lane(connection).await?;
+    let hello = read_hello(&mut receive, Greeting::Ack).await?;
+    shared.check(&hello, peer.id)?;
+    receive.finish();
+    Ok(stream)
 }

@@ -35,16 +35,9 @@ impl fmt::Display for Carrier {
 }
 
 /// A text that names no carrier, or one of a feature that is off.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("unknown transport {0:?}")]
 pub struct UnknownCarrier(String);
-
-impl fmt::Display for UnknownCarrier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "no transport here is called {:?}", self.0)
-    }
-}
-
-impl std::error::Error for UnknownCarrier {}
 
 impl FromStr for Carrier {
     type Err = UnknownCarrier;

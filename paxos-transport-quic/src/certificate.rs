@@ -9,6 +9,9 @@ use time::OffsetDateTime;
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader, Tag};
 
+/// The name in every certificate and every handshake. It proves nothing: keys do.
+pub(crate) const SERVER_NAME: &str = "replica.paxos.internal";
+
 /// A certificate followed by its intermediates.
 pub(crate) type Chain<'a> = (&'a CertificateDer<'a>, &'a [CertificateDer<'a>]);
 
@@ -117,16 +120,9 @@ impl fmt::Display for Rejection {
 }
 
 /// Carries a reason through rustls. `close.rs` finds it by this type's name.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct PinRefused(String);
-
-impl fmt::Display for PinRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for PinRefused {}
 
 /// The error decides the TLS alert, which over TCP is all that the other side learns.
 impl From<Rejection> for rustls::Error {

@@ -17,13 +17,14 @@ use paxos_core::port::{ClientConnector, ClientLink, Connecting};
 use quinn::{Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream};
 use tokio::time::timeout;
 
+use crate::admission::ConnectionGuard;
 use crate::authority::Authority;
 use crate::close::Close;
 use crate::endpoint::Purpose;
+use crate::error::QuicError;
 use crate::expiry::ExpiryWatch;
 use crate::identity::{Form, Identity};
-use crate::listener::Share;
-use crate::options::{Limits, QuicError};
+use crate::options::Limits;
 use crate::send_errors::SendErrors;
 #[cfg(feature = "tcp")]
 use crate::tcp;
@@ -36,12 +37,12 @@ const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Reaches the nodes of a cluster at the ports where they listen for clients.
 pub struct QuicConnector {
-    means: Arc<Means>,
+    state: Arc<ConnectorState>,
     order: Vec<ReplicaId>,
     _expiry: ExpiryWatch,
 }
 
-struct Means {
+struct ConnectorState {
     identity: Identity,
     roster: SharedRoster,
     limits: Limits,
@@ -139,8 +140,8 @@ impl QuicConnector {
         let roster = SharedRoster::new(roster, Form::Certificate);
         let order = nodes.iter().map(|node| node.id).collect();
         let expiry = ExpiryWatch::start(&identity, "client".into());
-        let means = Arc::new(Means { identity, roster, limits, endpoints, send_errors });
-        Ok(Self { means, order, _expiry: expiry })
+        let state = Arc::new(ConnectorState { identity, roster, limits, endpoints, send_errors });
+        Ok(Self { state, order, _expiry: expiry })
     }
 }
 
@@ -150,16 +151,16 @@ impl ClientConnector for QuicConnector {
     }
 
     fn connect(&self, to: ReplicaId) -> Connecting {
-        let means = Arc::clone(&self.means);
+        let state = Arc::clone(&self.state);
         Box::pin(async move {
-            let linked = means.link(to).await;
+            let linked = state.link(to).await;
             linked
                 .map_err(|close| io::Error::new(io::ErrorKind::ConnectionRefused, describe(close)))
         })
     }
 }
 
-impl Means {
+impl ConnectorState {
     async fn link(&self, to: ReplicaId) -> Result<Box<dyn ClientLink>, Close> {
         let Self { identity, roster, limits, endpoints, send_errors } = self;
         #[cfg(feature = "tcp")]
@@ -172,7 +173,8 @@ impl Means {
             dial::reach(identity, roster, limits, endpoints, send_errors, to, Purpose::Client)
                 .await?;
         let streams = timeout(limits.handshake_timeout, connection.open_bi()).await;
-        let streams = streams.map_err(|_| Close::lost("the node takes no stream"))??;
+        let streams =
+            streams.map_err(|_| Close::lost("timed out opening a stream to the node"))??;
         let key = connection::key_of(&connection);
         Ok(Box::new(Stream::new(connection, streams, key, None)))
     }
@@ -186,7 +188,7 @@ pub(crate) struct Stream {
     receive: RecvStream,
     key: Option<KeyPin>,
     /// What it has of the listener's bounds; kept until the connection is closed.
-    share: Option<Share>,
+    guard: Option<ConnectionGuard>,
     /// Waits for the words of the close, once the other end has sent all.
     ending: Option<Ending>,
 }
@@ -199,9 +201,9 @@ impl Stream {
         connection: Connection,
         (send, receive): (SendStream, RecvStream),
         key: Option<KeyPin>,
-        share: Option<Share>,
+        guard: Option<ConnectionGuard>,
     ) -> Self {
-        Self { connection, send: Some(send), receive, key, share, ending: None }
+        Self { connection, send: Some(send), receive, key, guard, ending: None }
     }
 
     /// The other end sent all: it closes the connection next, and says why.
@@ -218,14 +220,14 @@ impl Stream {
 
     fn close_with(&mut self, code: Code, reason: &str) {
         let Some(mut send) = self.send.take() else { return };
-        let (connection, share) = (self.connection.clone(), self.share.take());
+        let (connection, guard) = (self.connection.clone(), self.guard.take());
         let reason = reason.to_owned();
         let closing = async move {
             if send.finish().is_ok() {
                 let _ = timeout(CLOSE_GRACE, send.stopped()).await;
             }
             connection.close(code.number(), reason.as_bytes());
-            drop(share);
+            drop(guard);
         };
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(closing)),
@@ -292,12 +294,12 @@ impl ClientLink for Stream {
     }
 
     fn remote(&self) -> String {
-        connection::unmapped(self.connection.remote_address()).to_string()
+        bind::unmapped(self.connection.remote_address()).to_string()
     }
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        self.close_with(Code::Shutdown, "the other end left");
+        self.close_with(Code::Shutdown, "the other end disconnected");
     }
 }

@@ -22,17 +22,17 @@ const ALERT_CERTIFICATE_EXPIRED: u64 = 45;
 const ALERT_CERTIFICATE_UNKNOWN: u64 = 46;
 const ALERT_UNKNOWN_CA: u64 = 48;
 const ALERT_NO_APPLICATION_PROTOCOL: u64 = 120;
-const NO_COMMON_PROTOCOL: &str = "no common version of the protocol, or the port is one for clients \
-                                  where a replica dials, or the reverse";
-const NO_COMMON_PROOF: &str = "TLS finds nothing in common: as a rule one side proves itself by a raw public key, \
-                               and the other by a certificate; give all replicas the same";
+const NO_COMMON_PROTOCOL: &str =
+    "no common version of the protocol, or a client port was confused with a replica port";
+const NO_COMMON_PROOF: &str = "TLS negotiation failed: probably one side uses a raw public key and the other a certificate; \
+ configure all replicas alike";
 #[cfg(feature = "tcp")]
 pub(crate) const ONE_SIDED_TLS: &str =
     "one side speaks TLS and the other does not: give all replicas the same transport";
-pub(crate) const GONE: &str = "the other side ended the connection without a word";
+pub(crate) const GONE: &str = "the other side closed the connection without a reason";
 /// For whoever started a new replica before it was made a member.
-pub(crate) const WHEN_LET_IN: &str =
-    "if it is of a new replica, that one is let in once the membership names it";
+pub(crate) const NEW_REPLICA_HINT: &str =
+    "a new replica is accepted once it is added to the membership";
 /// RFC 9000 §20.1: a TLS alert is carried as this plus the alert.
 const CRYPTO_ERRORS: std::ops::Range<u64> = 0x100..0x200;
 /// How much is repeated of what the other side says.
@@ -124,8 +124,8 @@ impl From<ConnectionError> for Close {
                 by_peer: true,
                 text: "no common version of QUIC".into(),
             },
-            ConnectionError::TimedOut => Self::lost("nothing heard for too long"),
-            ConnectionError::Reset => Self::lost("the peer forgot the connection"),
+            ConnectionError::TimedOut => Self::lost("idle timeout"),
+            ConnectionError::Reset => Self::lost("the peer reset the connection"),
             ConnectionError::LocallyClosed => Self::lost("closed by this side"),
             ConnectionError::CidsExhausted => Self::lost("no connection id is left"),
         }
@@ -139,7 +139,7 @@ fn words(code: TransportErrorCode, reason: &[u8]) -> String {
         // What the program says before the handshake ended is not passed on.
         TransportErrorCode::APPLICATION_ERROR | TransportErrorCode::NO_ERROR => GONE.into(),
         TransportErrorCode::CONNECTION_REFUSED => {
-            "it takes no connection now: it is stopping, or has too many".into()
+            "connection refused: it is stopping or has too many connections".into()
         }
         code => code.to_string(),
     }
@@ -154,7 +154,7 @@ fn crypto(code: u64, text: String) -> (Option<Code>, String) {
         ALERT_CERTIFICATE_UNKNOWN => (Some(Code::Key), pin_text(&text)),
         ALERT_NO_APPLICATION_PROTOCOL => (Some(Code::Version), NO_COMMON_PROTOCOL.into()),
         _ => match certificate_problem(alert, &text) {
-            Some(why) => (Some(Code::Key), format!("its certificate is not believed: {why}")),
+            Some(why) => (Some(Code::Key), format!("its certificate was rejected: {why}")),
             None => (Some(Code::Key), format!("TLS failed: {text}")),
         },
     }
@@ -193,7 +193,12 @@ fn pin_text(text: &str) -> String {
     match text.split_once("PinRefused(\"") {
         Some((_, rest)) => rest.trim_end_matches(['"', ')']).to_owned(),
         // An alert says no more than that. Where there is an authority, the certificate may be at fault.
-        None => format!("its key is not pinned for any member, nor vouched for; {WHEN_LET_IN}"),
+        None => {
+            format!(
+                "its key is not pinned for any member or certified by an authority; \
+             {NEW_REPLICA_HINT}"
+            )
+        }
     }
 }
 
@@ -201,7 +206,7 @@ pub(crate) fn clean(bytes: &[u8]) -> String {
     let mut text = String::new();
     for char in String::from_utf8_lossy(bytes).chars().take(TEXT_CHARS_MAX) {
         if char.is_control() {
-            write!(text, "{}", char.escape_default()).expect("a string takes every text");
+            write!(text, "{}", char.escape_default()).expect("writing to a string cannot fail");
         } else {
             text.push(char);
         }

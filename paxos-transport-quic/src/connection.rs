@@ -17,12 +17,14 @@ use quinn::crypto::rustls::HandshakeData;
 use quinn::{ReadError, ReadExactError};
 use rustls::pki_types::CertificateDer;
 
+use crate::bind::unmapped;
 use crate::close::Close;
 use crate::endpoint::Purpose;
 use crate::frames::Assembler;
+use crate::pin::pin_of_proven;
 #[cfg(feature = "tcp")]
 use crate::tcp;
-use crate::tls::{self, ALPN_BULK};
+use crate::tls::ALPN_BULK;
 use crate::wire::Code;
 
 /// How many chunks are read at once, each about a packet.
@@ -189,19 +191,13 @@ impl Connection {
 
 /// The key that the other side of a QUIC connection proved to have.
 pub(crate) fn key_of(connection: &quinn::Connection) -> Option<KeyPin> {
-    tls::pin_of_proven(certificates_of(connection)?.first()?).ok()
+    pin_of_proven(certificates_of(connection)?.first()?).ok()
 }
 
 pub(crate) fn certificates_of(
     connection: &quinn::Connection,
 ) -> Option<Vec<CertificateDer<'static>>> {
     connection.peer_identity()?.downcast().ok().map(|certificates| *certificates)
-}
-
-/// Undoes the mapping of IPv4 addresses into IPv6 that a dual-stack socket applies.
-pub(crate) fn unmapped(mut address: SocketAddr) -> SocketAddr {
-    address.set_ip(address.ip().to_canonical());
-    address
 }
 
 impl SendStream {
@@ -228,7 +224,7 @@ impl RecvStream {
             Self::Quic(stream, _) => stream.read_exact(into).await.map_err(|error| match error {
                 ReadExactError::ReadError(ReadError::ConnectionLost(error)) => error.into(),
                 ReadExactError::ReadError(_) | ReadExactError::FinishedEarly(_) => {
-                    Close::ours(Code::Protocol, format!("no whole {what}: {error}"))
+                    Close::ours(Code::Protocol, format!("incomplete {what}: {error}"))
                 }
             }),
             #[cfg(feature = "tcp")]

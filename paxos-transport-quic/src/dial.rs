@@ -22,10 +22,10 @@ use quinn::{ClientConfig, Endpoint};
 use tokio::time::timeout;
 
 use crate::carrier::Carrier;
+use crate::certificate::SERVER_NAME;
 use crate::close::Close;
 use crate::connection::Connection;
 use crate::endpoint::{self, Purpose};
-use crate::greet;
 use crate::identity::Identity;
 use crate::options::Limits;
 use crate::peer::Peer;
@@ -81,46 +81,9 @@ impl Backoff {
     }
 }
 
-/// Keeps trying to have a link to the peer.
-pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
-    let mut linked = peer.watch();
-    let mut backoff = Backoff::new(&shared.limits);
-    let mut failures = Failures::default();
-    loop {
-        if *linked.borrow_and_update() {
-            let since = Instant::now();
-            // The sender lives in the peer, which this task holds.
-            let _ = linked.wait_for(|linked| !linked).await;
-            if since.elapsed() >= shared.limits.stable_after {
-                backoff.reset();
-            }
-        } else {
-            if peer.take_shut_down() {
-                // A peer that announced its shutdown is expected to be away for a while.
-                failures = Failures(Some(Instant::now()));
-            }
-            peer.set_dialling(true);
-            let attempted = attempt(&shared, &peer).await;
-            peer.set_dialling(false);
-            match attempted {
-                Ok(()) => continue,
-                Err(close) => {
-                    shared.refused(Some(peer.id), &close);
-                    failures.log(&close, |reason| {
-                        let (replica, peer) = (shared.replica, peer.id);
-                        tracing::warn!(%replica, %peer, reason, "peer not reached");
-                    });
-                }
-            }
-        }
-        let pause = backoff.next();
-        let _ = timeout(pause, linked.wait_for(|linked| *linked)).await;
-    }
-}
-
 /// When a failure to reach a peer was said last.
 #[derive(Debug, Default)]
-pub(crate) struct Failures(Option<Instant>);
+pub(crate) struct Failures(pub(crate) Option<Instant>);
 
 impl Failures {
     /// Has a failure said, unless one was a short time ago, or it is none: refusals are told as such.
@@ -135,35 +98,6 @@ impl Failures {
             say(&close.text);
         }
     }
-}
-
-/// Connects and greets once.
-async fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<(), Close> {
-    let mut linked = peer.watch();
-    // Until Hello is said, the peer does not know of this attempt, and a link that the peer made
-    // meanwhile is as good: two connections at once would have to replace each other.
-    let connection = tokio::select! {
-        biased;
-        _ = linked.wait_for(|linked| *linked) => return Ok(()),
-        connection = connect(shared, peer, Purpose::Main) => connection?,
-    };
-    if *linked.borrow() {
-        connection.close(Code::Superseded, "linked meanwhile");
-        return Ok(());
-    }
-    let limit = shared.limits.handshake_timeout;
-    let greeted = timeout(limit, greet::greet_dialled(shared, peer, &connection)).await;
-    let result = greeted.unwrap_or_else(|_| {
-        Err(Close::ours(
-            Code::Timeout,
-            format!("{} did not answer Hello within {limit:?}", peer.id),
-        ))
-    });
-    if let Err(close) = &result {
-        let code = close.code.unwrap_or(Code::Protocol);
-        connection.close(code, &close.text);
-    }
-    result
 }
 
 /// Connects to the first of the peer's addresses that answers with its key.
@@ -181,8 +115,18 @@ pub(crate) async fn connect(
         }
         #[cfg(feature = "tcp")]
         Carrier::Tcp | Carrier::TcpPlain => {
-            let dial = |remote| tcp::dial(shared, peer.id, purpose, remote);
-            first_that_answers(roster, peer.id, dial).await
+            let dial = |remote| {
+                tcp::dial(
+                    (identity, roster),
+                    limits,
+                    &shared.tcp,
+                    shared.carrier,
+                    peer.id,
+                    purpose,
+                    remote,
+                )
+            };
+            first_that_answers(roster, peer.id, dial).await.map(Connection::Tcp)
         }
     }
 }
@@ -295,7 +239,7 @@ async fn connect_to(
     })?;
     let send_error = send_errors.next(remote);
     let connecting = endpoint
-        .connect_with(config, remote, tls::SERVER_NAME)
+        .connect_with(config, remote, SERVER_NAME)
         .map_err(|error| Close::lost(error.to_string()))?;
     let mut connecting = core::pin::pin!(timeout(limits.handshake_timeout, connecting));
     let silence =

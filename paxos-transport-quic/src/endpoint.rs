@@ -12,7 +12,8 @@ use quinn::{
 };
 use socket2::SockRef;
 
-use crate::options::{Limits, QuicError};
+use crate::error::QuicError;
+use crate::options::Limits;
 
 /// How much of a client's link either side holds in buffers before it is read or acknowledged.
 const CLIENT_WINDOW: u32 = 256 << 10;
@@ -34,7 +35,7 @@ pub(crate) fn endpoint(
         .and_then(|()| buffers.set_send_buffer_size(limits.socket_buffer_bytes));
     if let Err(error) = grown {
         // The system's own size works too, only less well under bursts.
-        tracing::debug!(address = %name, %error, "socket buffers keep their size");
+        tracing::debug!(address = %name, %error, "cannot resize the socket buffers");
     }
     let runtime = runtime.or_else(quinn::default_runtime).ok_or(QuicError::NoRuntime)?;
     Endpoint::new(EndpointConfig::default(), None, socket, runtime)

@@ -43,19 +43,23 @@ fn handshake(data: &[u8], greeting: Greeting) {
     let Ok(len) = Hello::body_len(*header, greeting) else {
         return;
     };
-    assert!(len <= wire::HELLO_BYTES_MAX, "room is made for a Hello of bounded length only");
+    assert!(len <= wire::HELLO_BYTES_MAX, "the length of a Hello is limited");
     let other = match greeting {
         Greeting::Hello => Greeting::Ack,
         Greeting::Ack => Greeting::Hello,
     };
-    assert_eq!(Hello::body_len(*header, other), Err(WireError::Hello), "they are told apart");
+    assert_eq!(
+        Hello::body_len(*header, other),
+        Err(WireError::Hello),
+        "Hello and Ack are distinct"
+    );
     let Some(body) = rest.get(..len) else {
         return;
     };
     let hello = Hello::decode(body).expect("a body of an accepted length is read");
     let encoded = hello.encode(greeting);
     let again = Hello::decode(&encoded[HEADER_LEN..]);
-    assert_eq!(again, Ok(hello), "what is read is written and read again");
+    assert_eq!(again, Ok(hello), "a Hello round-trips");
     // Of the last eight bytes, two say no more than the first where they are equal, and the others are kept for
     // later versions, and not read.
     let fields = encoded.len() - HEADER_LEN - 8;
@@ -99,13 +103,13 @@ fn reading(mut rest: &[u8], frame_max: u32) -> (Frames, Option<WireError>) {
             Ok(header) => header,
             Err(error) => return (frames, Some(error)),
         };
-        assert!(header.len <= frame_max, "no longer frame is begun");
+        assert!(header.len <= frame_max, "an oversized frame is refused");
         let Some((body, after)) = after.split_at_checked(header.len as usize) else {
             break;
         };
         if let Some(channel) = header.channel {
             let again = wire::parse_header(wire::header(header.len, channel), frame_max);
-            assert_eq!(again, Ok(header), "a header that is written is read");
+            assert_eq!(again, Ok(header), "a header round-trips");
             frames.push((channel, body.to_vec()));
         }
         rest = after;
@@ -134,8 +138,8 @@ fn close(data: &[u8]) {
         closed(TransportErrorCode::crypto(bytes[0])),
     ] {
         let close = Close::from(error);
-        assert!(close.by_peer && close.text.len() < 2000, "a peer's reason is told shortly");
-        assert!(!close.text.contains(char::is_control), "a peer forges no line of a log");
+        assert!(close.by_peer && close.text.len() < 2000, "a peer's reason is short");
+        assert!(!close.text.contains(char::is_control), "a peer cannot forge log lines");
         // Asked of every end that a peer makes.
         let _is_for_people = close.is_refusal();
     }

@@ -21,7 +21,7 @@ pub(crate) struct Handshakes {
 /// A place, given back when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Handshake {
-    places: Arc<Handshakes>,
+    limiter: Arc<Handshakes>,
     from: IpAddr,
 }
 
@@ -53,14 +53,14 @@ impl Handshakes {
             return None;
         }
         taken.insert(from, own + 1);
-        Some(Handshake { places: Arc::clone(self), from })
+        Some(Handshake { limiter: Arc::clone(self), from })
     }
 
     /// A place for one who comes over QUIC. Without one it is ignored, and `turned_away` is told.
     pub(crate) fn admit(
         self: &Arc<Self>,
         incoming: Incoming,
-        turned_away: impl FnOnce(SocketAddr),
+        reject_handshake: impl FnOnce(SocketAddr),
     ) -> Option<(Incoming, Handshake)> {
         if self.are_scarce() && !incoming.remote_address_validated() {
             // It may be asked for a proof first, as it has given none, and comes again with that.
@@ -70,7 +70,7 @@ impl Handshakes {
         let remote = incoming.remote_address();
         let Some(handshake) = self.begin(remote) else {
             incoming.ignore();
-            turned_away(remote);
+            reject_handshake(remote);
             return None;
         };
         Some((incoming, handshake))
@@ -79,7 +79,7 @@ impl Handshakes {
 
 impl Drop for Handshake {
     fn drop(&mut self) {
-        let mut taken = self.places.taken();
+        let mut taken = self.limiter.taken();
         if let Some(own) = taken.get_mut(&self.from) {
             *own -= 1;
             if *own == 0 {
@@ -106,10 +106,10 @@ mod tests {
 
     #[test]
     fn one_address_leaves_half_of_the_places_to_others() {
-        let places = Handshakes::new(4);
-        let from = |address: &str| places.begin(SocketAddr::new(address.parse().unwrap(), 7));
+        let limiter = Handshakes::new(4);
+        let from = |address: &str| limiter.begin(SocketAddr::new(address.parse().unwrap(), 7));
         let greedy = [from("10.0.0.1"), from("10.0.0.1")];
-        assert!(greedy.iter().all(Option::is_some) && places.are_scarce());
+        assert!(greedy.iter().all(Option::is_some) && limiter.are_scarce());
         assert!(from("10.0.0.1").is_none() && from("::ffff:10.0.0.1").is_none());
         let others = [from("2001:db8::1"), from("2001:db8::2")];
         assert!(others.iter().all(Option::is_some));
@@ -117,6 +117,6 @@ mod tests {
         drop(greedy);
         assert!(from("2001:db8::3").is_none() && from("2001:db8:1::1").is_some());
         drop(others);
-        assert!(places.taken().is_empty() && !places.are_scarce());
+        assert!(limiter.taken().is_empty() && !limiter.are_scarce());
     }
 }

@@ -13,19 +13,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use paxos_core::ids::ReplicaId;
-use paxos_core::membership::KeyPin;
 use paxos_core::port::Lane;
 use tokio::time::timeout;
 
-use crate::close::{Close, WHEN_LET_IN};
-use crate::connection::{Connection, RecvStream, SendStream, unmapped};
+use crate::bind::unmapped;
+use crate::bulk;
+use crate::close::Close;
+use crate::connection::{Connection, RecvStream, SendStream};
 use crate::endpoint::Purpose;
 use crate::inbox::Gate;
-use crate::lanes::{accept_lane, open_lane, receive_lane, send_lane};
+use crate::lanes::{accept_lane, open_lane, read_hello, receive_lane, send_lane};
 use crate::peer::{Candidate, Installed, Peer, retire};
-use crate::shared::Shared;
-use crate::wire::{Code, Greeting, HEADER_LEN, Hello};
-use crate::{bulk, wire};
+use crate::shared::{Shared, proven};
+use crate::wire::{Code, Greeting};
 
 /// Answers one who dialled us, as soon as there is a connection; nothing where it became part of another.
 pub(crate) async fn answer(
@@ -44,7 +44,7 @@ pub(crate) async fn answer(
             return;
         }
         Err(_) => {
-            shared.turned_away(remote, "handshake took too long");
+            shared.reject_handshake(remote, "handshake took too long");
             return;
         }
     };
@@ -54,7 +54,7 @@ pub(crate) async fn answer(
         return;
     }
     let mut known = None;
-    let greeted = match timeout(limit, greet_dialler(&shared, &connection, &mut known)).await {
+    let greeted = match timeout(limit, handshake_incoming(&shared, &connection, &mut known)).await {
         Ok(greeted) => greeted,
         Err(_) => Err(Close::ours(Code::Timeout, format!("no Hello within {limit:?}"))),
     };
@@ -87,14 +87,14 @@ async fn dismiss(shared: &Shared, connection: &Connection, former: ReplicaId, wo
     {
         let _told = timeout(shared.limits.handshake_timeout, told).await;
     }
-    let close = Close::ours(Code::Removed, format!("{former} left the membership, and is told so"));
+    let close = Close::ours(Code::Removed, format!("{former} was removed from the membership"));
     connection.close(Code::Removed, &close.text);
-    tracing::debug!(%former, "not linked: it left");
+    tracing::debug!(%former, "not linked: removed from the membership");
     shared.refused(Some(former), &close);
 }
 
 /// Greets one who dialled us. `known` is who it is, as soon as that is known.
-async fn greet_dialler(
+async fn handshake_incoming(
     shared: &Arc<Shared>,
     connection: &Connection,
     known: &mut Option<ReplicaId>,
@@ -102,14 +102,14 @@ async fn greet_dialler(
     let proven = proven(shared, connection)?;
     *known = proven.map(|(owner, _)| owner);
     if let Some(sought) = connection.sought().filter(|sought| *sought != shared.replica) {
-        let text = format!("it looks for {sought}, and this is {}", shared.replica);
+        let text = format!("it dialled {sought}, but this is {}", shared.replica);
         return Err(Close::ours(Code::Replica, text));
     }
     let purpose = connection.purpose();
     let (lane, mut receive) = accept_lane(connection).await?;
     let expected = if purpose == Purpose::Bulk { Lane::Bulk } else { Lane::Control };
     if lane != expected {
-        return Err(Close::ours(Code::Protocol, "the first stream has another lane"));
+        return Err(Close::ours(Code::Protocol, "the first stream has the wrong lane"));
     }
     let hello = read_hello(&mut receive, Greeting::Hello).await?;
     // Where no keys are asked for, whoever comes is the member that it says it is.
@@ -140,7 +140,7 @@ async fn greet_dialler(
 }
 
 /// Greets a peer that we dialled, and makes the connection its link.
-pub(crate) async fn greet_dialled(
+pub(crate) async fn handshake_outgoing(
     shared: &Arc<Shared>,
     peer: &Arc<Peer>,
     connection: &Connection,
@@ -150,7 +150,7 @@ pub(crate) async fn greet_dialled(
     let control = open_lane(connection, Lane::Control, &hello).await?;
     let (lane, mut receive) = accept_lane(connection).await?;
     if lane != Lane::Control {
-        return Err(Close::ours(Code::Protocol, "the first stream has another lane"));
+        return Err(Close::ours(Code::Protocol, "the first stream has the wrong lane"));
     }
     let hello = read_hello(&mut receive, Greeting::Ack).await?;
     shared.check(&hello, peer.id)?;
@@ -196,22 +196,6 @@ fn linger(
     retire(connection.clone());
 }
 
-/// Greets a peer on a connection for the bulk lane, and returns the stream to send on.
-pub(crate) async fn greet_bulk(
-    shared: &Shared,
-    peer: &Peer,
-    connection: &Connection,
-) -> Result<SendStream, Close> {
-    proven(shared, connection)?;
-    let hello = shared.hello().encode(Greeting::Hello);
-    let stream = open_lane(connection, Lane::Bulk, &hello).await?;
-    let (_, mut receive) = accept_lane(connection).await?;
-    let hello = read_hello(&mut receive, Greeting::Ack).await?;
-    shared.check(&hello, peer.id)?;
-    receive.finish();
-    Ok(stream)
-}
-
 /// The streams of a link at its beginning.
 struct Streams {
     control: SendStream,
@@ -240,11 +224,11 @@ fn run(
         Lane::Control,
         Arc::clone(&installed.gate),
     ));
-    if let Some(life) = installed.new_life {
-        let task = tokio::spawn(bulk::send(Arc::clone(shared), Arc::clone(peer), life));
+    if let Some(link_number) = installed.new_link {
+        let task = tokio::spawn(bulk::send(Arc::clone(shared), Arc::clone(peer), link_number));
         let handle = task.abort_handle();
         match &mut *peer.link() {
-            Some(link) if link.life_number == life => link.bulk_out = Some(handle),
+            Some(link) if link.link_number == link_number => link.bulk_out = Some(handle),
             Some(_) | None => handle.abort(),
         }
     }
@@ -271,32 +255,10 @@ async fn watch(
             receive_lane(shared, peer, connection.clone(), stream, Lane::Log, gate).await;
             connection.closed().await
         }
-        Ok(_) => Close::ours(Code::Protocol, "a stream has another lane than agreed"),
+        Ok(_) => Close::ours(Code::Protocol, "a stream has the wrong lane"),
         Err(close) => close,
     };
     let code = close.code.unwrap_or(Code::Protocol);
     connection.close(code, &close.text);
     close
-}
-
-/// Whose key the other side proved to have; nothing where the carrier asks for none.
-fn proven(shared: &Shared, connection: &Connection) -> Result<Option<(ReplicaId, KeyPin)>, Close> {
-    if !connection.asks_for_keys() {
-        return Ok(None);
-    }
-    let unknown =
-        || Close::ours(Code::Key, format!("its key is not pinned for any member; {WHEN_LET_IN}"));
-    let pin = connection.key().ok_or_else(unknown)?;
-    let owner = shared.roster.current().owner(&pin).ok_or_else(unknown)?;
-    Ok(Some((owner, pin)))
-}
-
-async fn read_hello(stream: &mut RecvStream, greeting: Greeting) -> Result<Hello, Close> {
-    let broken = |error: wire::WireError| Close::ours(Code::Protocol, error.to_string());
-    let mut header = [0; HEADER_LEN];
-    stream.read_exact(&mut header, "Hello").await?;
-    let len = Hello::body_len(header, greeting).map_err(broken)?;
-    let mut body = vec![0; len];
-    stream.read_exact(&mut body, "Hello").await?;
-    Hello::decode(&body).map_err(broken)
 }

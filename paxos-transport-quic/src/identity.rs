@@ -25,21 +25,20 @@ use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use crate::certificate::Validity;
-use crate::{pem_text, private_key, tls};
-
-/// The largest key file that is read: enough for a key with a bundle of certificates.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+use crate::certificate::{SERVER_NAME, Validity};
+use crate::error::{CryptoCause, CryptoError, FILE_BYTES_MAX, IdentityError};
+use crate::pin::{fingerprint, pin_of, public_key_of};
+use crate::{pem_text, private_key};
 
 /// The key of a replica, or of a client, with a certificate around it that the key itself signed.
 ///
 /// Cheap to clone, and clones have the same key for ever: where it is replaced
 /// ([`crate::QuicHandle::set_identity`]) they follow.
 #[derive(Clone)]
-pub struct Identity(Arc<RwLock<Proof>>);
+pub struct Identity(Arc<RwLock<KeyMaterial>>);
 
 #[derive(Clone)]
-struct Proof {
+struct KeyMaterial {
     key: Arc<KeyPair>,
     certified: Arc<CertifiedKey>,
     /// The public key alone, where a certificate would stand.
@@ -60,142 +59,19 @@ pub(crate) enum Form {
 
 /// Shows an identity's key in handshakes.
 #[derive(Debug)]
-pub(crate) struct Shown {
+pub(crate) struct CertResolver {
     pub(crate) identity: Identity,
     pub(crate) form: Form,
 }
 
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Identity")
-            .field("pin", &tls::fingerprint(&self.pin()))
-            .finish_non_exhaustive()
+        f.debug_struct("Identity").field("pin", &fingerprint(&self.pin())).finish_non_exhaustive()
     }
 }
-
-/// What the libraries for TLS and for keys say is wrong: their words, and none of their types, so that a new version of
-/// theirs changes nothing here.
-#[derive(Debug)]
-pub struct CryptoError(pub(crate) Said);
-
-#[derive(Debug)]
-pub(crate) enum Said {
-    Tls(rustls::Error),
-    Key(rcgen::Error),
-    Text(String),
-}
-
-impl fmt::Display for CryptoError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Said::Tls(error) => error.fmt(f),
-            Said::Key(error) => error.fmt(f),
-            Said::Text(text) => f.write_str(text),
-        }
-    }
-}
-
-impl std::error::Error for CryptoError {}
 
 fn generate(error: rcgen::Error) -> IdentityError {
-    IdentityError::Generate { source: CryptoError(Said::Key(error)) }
-}
-
-/// Why there is no identity.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum IdentityError {
-    /// The file is not there.
-    Missing {
-        /// The key file.
-        path: PathBuf,
-    },
-    /// The file's group can write it, or other users can access it.
-    Exposed {
-        /// The key file.
-        path: PathBuf,
-        /// Its permission bits.
-        mode: u32,
-    },
-    /// The file holds no private key in PEM that can sign.
-    Malformed {
-        /// The key file.
-        path: PathBuf,
-        /// What the parser said.
-        source: CryptoError,
-    },
-    /// The file is larger than any key.
-    TooLarge {
-        /// The key file.
-        path: PathBuf,
-    },
-    /// Reading or writing failed.
-    Io {
-        /// What was attempted.
-        what: &'static str,
-        /// The file or directory.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// No key or certificate could be made.
-    Generate {
-        /// What the generator said.
-        source: CryptoError,
-    },
-    /// A text holds no certificate that serves here.
-    Certificate {
-        /// What is wrong with it.
-        what: String,
-    },
-    /// The key is one that TLS cannot sign with here.
-    Unfit {
-        /// What it said.
-        source: CryptoError,
-    },
-}
-
-impl fmt::Display for IdentityError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Missing { path } => write!(f, "there is no key file {}", path.display()),
-            Self::Exposed { path, mode } => write!(
-                f,
-                "key file {} has mode {mode:04o}: other users can read or replace the key; set its \
-                 mode to 0600, or to 0440 if its group must read it (in Kubernetes, `defaultMode`)",
-                path.display()
-            ),
-            Self::Malformed { path, source } => {
-                write!(f, "cannot use key file {}: {source}", path.display())
-            }
-            Self::TooLarge { path } => write!(
-                f,
-                "key file {} is larger than {FILE_BYTES_MAX} bytes: it is no key",
-                path.display()
-            ),
-            Self::Io { what, path, source } => {
-                write!(f, "cannot {what} {}: {source}", path.display())
-            }
-            Self::Generate { source } => write!(f, "cannot make a key: {source}"),
-            Self::Certificate { what } => write!(f, "no certificate that can be used: {what}"),
-            Self::Unfit { source } => write!(f, "TLS cannot sign with this key: {source}"),
-        }
-    }
-}
-
-impl std::error::Error for IdentityError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Malformed { source, .. } | Self::Generate { source } | Self::Unfit { source } => {
-                Some(source)
-            }
-            Self::Io { source, .. } => Some(source),
-            Self::Missing { .. }
-            | Self::Exposed { .. }
-            | Self::TooLarge { .. }
-            | Self::Certificate { .. } => None,
-        }
-    }
+    IdentityError::Generate { source: CryptoError(CryptoCause::Key(error)) }
 }
 
 impl Identity {
@@ -265,7 +141,8 @@ impl Identity {
         pem: &str,
         unusable: impl FnOnce(CryptoError) -> IdentityError,
     ) -> Result<Self, IdentityError> {
-        let key = private_key::parse(pem).map_err(|why| unusable(CryptoError(Said::Text(why))))?;
+        let key =
+            private_key::parse(pem).map_err(|why| unusable(CryptoError(CryptoCause::Text(why))))?;
         let identity = Self::from_key(key)?;
         Ok(identity.clone().with_certificates(pem).unwrap_or(identity))
     }
@@ -276,14 +153,14 @@ impl Identity {
         let refused = |what| IdentityError::Certificate { what };
         let proof = self.proof();
         let mut chain = pem_text::certificates(pem).map_err(refused)?;
-        let own = chain.iter().position(|one| tls::pin_of(one).is_ok_and(|pin| pin == proof.pin));
-        let own = own.ok_or_else(|| match chain.iter().find_map(|one| tls::pin_of(one).err()) {
+        let own = chain.iter().position(|one| pin_of(one).is_ok_and(|pin| pin == proof.pin));
+        let own = own.ok_or_else(|| match chain.iter().find_map(|one| pin_of(one).err()) {
             Some(error) => refused(format!("{error}; it must be X.509 version 3")),
             None => refused("the certificates are not for this key".into()),
         })?;
         chain[..=own].rotate_right(1);
         let certified = Arc::new(CertifiedKey::new(chain, Arc::clone(&proof.certified.key)));
-        Ok(Self(Arc::new(RwLock::new(Proof { certified, is_issued: true, ..proof }))))
+        Ok(Self(Arc::new(RwLock::new(KeyMaterial { certified, is_issued: true, ..proof }))))
     }
 
     /// When the first of its certificates expires, or `None` if it was given none.
@@ -317,22 +194,23 @@ impl Identity {
         self.proof().certified.cert.clone()
     }
 
-    fn proof(&self) -> Proof {
+    fn proof(&self) -> KeyMaterial {
         self.0.read().expect("no holder of this lock panics").clone()
     }
 
     fn from_key(key: KeyPair) -> Result<Self, IdentityError> {
-        let params = CertificateParams::new(vec![tls::SERVER_NAME.into()]).map_err(generate)?;
+        let params = CertificateParams::new(vec![SERVER_NAME.into()]).map_err(generate)?;
         let certificate = params.self_signed(&key).map_err(generate)?.der().clone();
-        let pin = tls::pin_of(&certificate).expect("a certificate made here parses");
+        let pin = pin_of(&certificate).expect("a certificate made here parses");
         let private = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
         let signing = rustls::crypto::ring::sign::any_supported_type(&private);
-        let signing = signing
-            .map_err(|error| IdentityError::Unfit { source: CryptoError(Said::Tls(error)) })?;
-        let public = tls::public_key_of(&certificate).expect("a certificate made here parses");
+        let signing = signing.map_err(|error| IdentityError::Unfit {
+            source: CryptoError(CryptoCause::Tls(error)),
+        })?;
+        let public = public_key_of(&certificate).expect("a certificate made here parses");
         let shown = |bytes| Arc::new(CertifiedKey::new(vec![bytes], Arc::clone(&signing)));
         let (certified, raw) = (shown(certificate), shown(public.to_vec().into()));
-        let proof = Proof { key: Arc::new(key), certified, raw, pin, is_issued: false };
+        let proof = KeyMaterial { key: Arc::new(key), certified, raw, pin, is_issued: false };
         Ok(Self(Arc::new(RwLock::new(proof))))
     }
 
@@ -340,13 +218,14 @@ impl Identity {
     fn create(&self, path: &Path) -> Result<(), IdentityError> {
         let mut name = path.as_os_str().to_owned();
         // Named after the new key: a process id repeats at every start of a container.
-        name.push(format!(".new-{}", tls::fingerprint(&self.pin())));
+        name.push(format!(".new-{}", fingerprint(&self.pin())));
         let beside = PathBuf::from(name);
         let failed = |what| move |source| io_error(what, path, source);
         let written = write_private(&beside, self.proof().key.serialize_pem().as_bytes())
             .map_err(failed("write key file"))
             .and_then(|()| fs::hard_link(&beside, path).map_err(failed("create key file")));
-        let removed = fs::remove_file(&beside).map_err(failed("remove the draft of key file"));
+        let removed =
+            fs::remove_file(&beside).map_err(failed("remove the temporary copy of key file"));
         written.and(removed)?;
         let directory = match path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -358,7 +237,7 @@ impl Identity {
     }
 }
 
-impl Shown {
+impl CertResolver {
     fn now(&self) -> Arc<CertifiedKey> {
         let proof = self.identity.proof();
         match self.form {
@@ -368,7 +247,7 @@ impl Shown {
     }
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.now())
     }
@@ -378,7 +257,7 @@ impl ResolvesServerCert for Shown {
     }
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for CertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.now())
     }

@@ -243,6 +243,6 @@ mod tests {
         assert!(matches!(next(), Poll::Ready(Some(TransportEvent::Frame { .. }))));
         assert!(matches!(next(), Poll::Ready(Some(TransportEvent::Down { .. }))));
         assert!(next().is_pending());
-        assert_eq!(credit.used.load(Ordering::Acquire), 0, "what is refused is given back");
+        assert_eq!(credit.used.load(Ordering::Acquire), 0, "refused frames release their credit");
     }
 }

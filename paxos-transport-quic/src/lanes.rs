@@ -19,7 +19,7 @@ use crate::inbox::Gate;
 use crate::peer::Peer;
 use crate::queue::Taken;
 use crate::shared::Shared;
-use crate::wire::{self, Code, PRELUDE_LEN, lane_index};
+use crate::wire::{self, Code, Greeting, HEADER_LEN, Hello, PRELUDE_LEN, WireError, lane_index};
 
 /// How much is taken from a queue for one write. What was taken can no longer be replaced or
 /// dropped, so less is taken of the lane where that matters.
@@ -74,7 +74,7 @@ pub(crate) async fn write(
     stream.write(taken.into_chunks()).await?;
     let counts = &shared.counts;
     counts.frames_sent.fetch_add(count as u64, Ordering::Relaxed);
-    let bytes = bytes - count * wire::HEADER_LEN;
+    let bytes = bytes - count * HEADER_LEN;
     counts.bytes_sent.fetch_add(bytes as u64, Ordering::Relaxed);
     Ok(())
 }
@@ -114,7 +114,7 @@ pub(crate) async fn receive_lane(
         Ok(()) => {}
         Err(close) => {
             // The host tells the operator, once in a while.
-            tracing::debug!(peer = %peer.id, ?lane, reason = %close.text, "peer cut off");
+            tracing::debug!(peer = %peer.id, ?lane, reason = %close.text, "disconnected the peer for a protocol violation");
             // A link that ends with it ends for this reason, and not because its connection was closed.
             peer.cut(&close, &shared.inbox, |link| link.connection.is(&connection));
             let code = close.code.unwrap_or(Code::Protocol);
@@ -150,4 +150,17 @@ async fn receive(
             return Ok(());
         }
     }
+}
+
+pub(crate) async fn read_hello(
+    stream: &mut RecvStream,
+    greeting: Greeting,
+) -> Result<Hello, Close> {
+    let broken = |error: WireError| Close::ours(Code::Protocol, error.to_string());
+    let mut header = [0; HEADER_LEN];
+    stream.read_exact(&mut header, "Hello").await?;
+    let len = Hello::body_len(header, greeting).map_err(broken)?;
+    let mut body = vec![0; len];
+    stream.read_exact(&mut body, "Hello").await?;
+    Hello::decode(&body).map_err(broken)
 }

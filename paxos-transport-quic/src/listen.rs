@@ -12,15 +12,16 @@ use quinn::{Endpoint, Runtime};
 use crate::bind;
 use crate::carrier::Carrier;
 use crate::endpoint;
+use crate::error::QuicError;
 use crate::identity::Identity;
-use crate::options::{Limits, QuicError};
+use crate::options::Limits;
 #[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::SharedRoster;
 
 /// What a transport was told to listen on.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct ListenSpec {
     /// Without repetition, the one that peers are dialled over first.
     pub(crate) carriers: Vec<Carrier>,
     /// Each is for every carrier.
@@ -33,35 +34,35 @@ pub(crate) struct Told {
     pub(crate) replica: ReplicaId,
 }
 
-pub(crate) struct Doors {
+pub(crate) struct Listeners {
     pub(crate) endpoints: Vec<Endpoint>,
     #[cfg(feature = "tcp")]
-    pub(crate) tcp: Vec<tcp::Door>,
+    pub(crate) tcp: Vec<tcp::Acceptor>,
     /// The address of the first.
     pub(crate) first: Option<SocketAddr>,
 }
 
-impl Doors {
+impl Listeners {
     #[cfg_attr(
         not(feature = "tcp"),
-        expect(unused_variables, reason = "QUIC's configuration comes with the start")
+        expect(unused_variables, reason = "QUIC is configured in `start`")
     )]
     pub(crate) fn open(
-        told: Told,
+        spec: ListenSpec,
         limits: &Limits,
         identity: &Identity,
         roster: &SharedRoster,
     ) -> Result<Self, QuicError> {
-        let mut doors = Self {
+        let mut listeners = Self {
             endpoints: Vec::new(),
             #[cfg(feature = "tcp")]
             tcp: Vec::new(),
             first: None,
         };
-        let Told { carriers, names, mut udp, runtime, replica, .. } = told;
+        let ListenSpec { carriers, names, mut udp, runtime, replica, .. } = spec;
         let members = roster.current();
         #[cfg(feature = "tcp")]
-        let mut tcp = told.tcp;
+        let mut tcp = spec.tcp;
         let names = |has_socket: bool| match members.addresses(replica) {
             _ if has_socket || !names.is_empty() => Ok(members.listen_addresses(replica, &names)),
             [] => Err(QuicError::NoAddress),
@@ -75,9 +76,9 @@ impl Doors {
                     }
                     for socket in udp.drain(..) {
                         let endpoint = endpoint::endpoint(socket, limits, runtime.clone())?;
-                        doors.endpoints.push(endpoint);
+                        listeners.endpoints.push(endpoint);
                     }
-                    doors.endpoints.first().and_then(|endpoint| endpoint.local_addr().ok())
+                    listeners.endpoints.first().and_then(|endpoint| endpoint.local_addr().ok())
                 }
                 #[cfg(feature = "tcp")]
                 Carrier::Tcp | Carrier::TcpPlain => {
@@ -85,13 +86,15 @@ impl Doors {
                         tcp.extend(bind::each(&name, |at| tcp::listen(at, limits))?);
                     }
                     for listener in tcp.drain(..) {
-                        doors.tcp.push(tcp::Door::new(listener, carrier, identity, roster)?);
+                        listeners
+                            .tcp
+                            .push(tcp::Acceptor::new(listener, carrier, identity, roster)?);
                     }
-                    doors.tcp.first().and_then(tcp::Door::local_addr)
+                    listeners.tcp.first().and_then(tcp::Acceptor::local_addr)
                 }
             };
-            doors.first = doors.first.or(first);
+            listeners.first = listeners.first.or(first);
         }
-        Ok(doors)
+        Ok(listeners)
     }
 }

@@ -32,10 +32,11 @@ use crate::closable::{DRAIN_TIMEOUT, Sockets};
 use crate::close::Close;
 use crate::connection;
 use crate::endpoint::{self, Purpose};
+use crate::error::QuicError;
 use crate::expiry::ExpiryWatch;
 use crate::handshakes::{Handshake, Handshakes};
 use crate::identity::Identity;
-use crate::options::{Limits, QuicError};
+use crate::options::Limits;
 use crate::send_errors::SendErrors;
 #[cfg(feature = "tcp")]
 use crate::tcp;
@@ -174,46 +175,37 @@ struct Shared {
     endpoints: Vec<Endpoint>,
     numbers: AtomicU64,
     /// The connections that are handed out, so that they end when their key is not let in any more.
-    live: Mutex<BTreeMap<u64, (Credentials, Line)>>,
+    live: Mutex<BTreeMap<u64, (Credentials, LiveConnection)>>,
     /// When a refused certificate was last logged as a warning.
     warned: Mutex<Option<Instant>>,
 }
 
 /// How this side ends a connection whose key is not let in any more.
 #[derive(Debug)]
-enum Line {
+enum LiveConnection {
     Quic(Connection),
     #[cfg(feature = "tcp")]
-    Tcp(tcp::client::Cutter),
+    Tcp(tcp::client::CloseHandle),
 }
 
-impl Line {
+impl LiveConnection {
     fn cut(self) {
-        let reason = "its key is not let in any more";
+        let reason = "its key is no longer allowed";
         match self {
             Self::Quic(connection) => connection.close(Code::Key.number(), reason.as_bytes()),
             #[cfg(feature = "tcp")]
-            Self::Tcp(cutter) => cutter.cut(Code::Key, reason),
+            Self::Tcp(handle) => handle.cut(Code::Key, reason),
         }
     }
 }
 
-/// What a link has of its listener's bounds.
-pub(crate) type Share = (OwnedSemaphorePermit, Listed);
-
 /// A connection's place in the list of those that are handed out.
-pub(crate) struct Listed {
+struct Registration {
     shared: Arc<Shared>,
     number: u64,
 }
 
-impl fmt::Debug for Listed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Listed").field("number", &self.number).finish_non_exhaustive()
-    }
-}
-
-impl Drop for Listed {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.shared.live.lock().expect("no holder of this lock panics").remove(&self.number);
     }
@@ -222,17 +214,21 @@ impl Drop for Listed {
 impl Shared {
     /// Lists a connection, unless its key is not let in. It is listed first, so that a change at this very
     /// moment is noticed here or there.
-    fn admit(self: &Arc<Self>, client: &Credentials, line: Line) -> Result<Listed, Close> {
+    fn admit(
+        self: &Arc<Self>,
+        client: &Credentials,
+        line: LiveConnection,
+    ) -> Result<Box<dyn Send + Sync>, Close> {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         let entry = (client.clone(), line);
         self.live.lock().expect("no holder of this lock panics").insert(number, entry);
-        let listed = Listed { shared: Arc::clone(self), number };
-        self.clients.recheck(client).map(|()| listed)
+        let listed = Registration { shared: Arc::clone(self), number };
+        self.clients.recheck(client).map(|()| Box::new(listed) as _)
     }
 
     /// Logs a failed handshake. Certificate problems are warnings, at a bounded rate.
     fn log_failure(&self, remote: SocketAddr, close: &Close) {
-        let (remote, reason) = (connection::unmapped(remote), &close.text);
+        let (remote, reason) = (bind::unmapped(remote), &close.text);
         let mut warned = self.warned.lock().expect("no holder of this lock panics");
         let is_due = warned.is_none_or(|at| at.elapsed() >= self.limits.refused_interval);
         if close.is_about_certificate() && is_due {
@@ -244,7 +240,7 @@ impl Shared {
                 tracing::warn!(%remote, reason, "refused a client's certificate");
             }
         } else {
-            tracing::debug!(%remote, reason, "no client");
+            tracing::debug!(%remote, reason, "client handshake failed");
         }
     }
 }
@@ -276,14 +272,15 @@ impl QuicListener {
             .collect::<Result<Vec<_>, _>>()?;
         let clients = SharedClients::new(clients);
         #[cfg(feature = "tcp")]
-        let mut doors = Vec::new();
+        let mut listeners = Vec::new();
         #[cfg(feature = "tcp")]
         for name in &members.listen_addresses(replica, &options.listen_tcp) {
-            doors.extend(tcp::client::Door::open(name, &identity, &clients, &limits)?);
+            listeners.extend(tcp::client::Acceptor::open(name, &identity, &clients, &limits)?);
         }
         let address = endpoints.first().and_then(|endpoint| endpoint.local_addr().ok());
         #[cfg(feature = "tcp")]
-        let address = address.or_else(|| doors.first().and_then(tcp::client::Door::local_addr));
+        let address =
+            address.or_else(|| listeners.first().and_then(tcp::client::Acceptor::local_addr));
         if address.is_none() {
             return Err(QuicError::NoAddress);
         }
@@ -296,7 +293,7 @@ impl QuicListener {
         let (numbers, live, warned) = (AtomicU64::new(0), Mutex::default(), Mutex::default());
         let shared =
             Arc::new(Shared { clients, members, limits, endpoints, numbers, live, warned });
-        let gate = Gate {
+        let context = AcceptContext {
             shared: Arc::clone(&shared),
             connections: Arc::clone(&connections.0),
             links: sender,
@@ -304,11 +301,11 @@ impl QuicListener {
         let mut acceptors = Vec::new();
         for endpoint in &shared.endpoints {
             endpoint.set_server_config(Some(server.clone()));
-            acceptors.push(tokio::spawn(accept(gate.clone(), endpoint.clone())));
+            acceptors.push(tokio::spawn(accept(context.clone(), endpoint.clone())));
         }
         #[cfg(feature = "tcp")]
-        for door in doors {
-            acceptors.push(tokio::spawn(accept_tcp(gate.clone(), door)));
+        for acceptor in listeners {
+            acceptors.push(tokio::spawn(accept_tcp(context.clone(), acceptor)));
         }
         let watch = |_| ExpiryWatch::start(&identity, format!("client listener of {replica}"));
         Ok(Self {
@@ -412,15 +409,15 @@ impl Drop for QuicListener {
 
 /// What every socket's task needs to let clients in.
 #[derive(Clone)]
-struct Gate {
+struct AcceptContext {
     shared: Arc<Shared>,
     connections: Arc<Semaphore>,
     links: mpsc::Sender<Box<dyn ClientLink>>,
 }
 
-impl Gate {
+impl AcceptContext {
     /// Hands a link out, or says why there is none. Until then it counts as a handshake.
-    async fn hand_out<L: ClientLink + 'static>(
+    async fn deliver<L: ClientLink + 'static>(
         self,
         remote: SocketAddr,
         welcomed: Result<L, Close>,
@@ -436,52 +433,55 @@ impl Gate {
 }
 
 /// Takes connections, a bounded number altogether, and of handshakes at a time.
-async fn accept(gate: Gate, endpoint: Endpoint) {
-    let handshakes = Handshakes::new(gate.shared.limits.handshakes_max);
+async fn accept(context: AcceptContext, endpoint: Endpoint) {
+    let handshakes = Handshakes::new(context.shared.limits.handshakes_max);
     while let Some(incoming) = endpoint.accept().await {
         let remote = incoming.remote_address();
-        let turned_away = |_| tracing::debug!(%remote, "too many handshakes");
-        let Some((incoming, handshake)) = handshakes.admit(incoming, turned_away) else { continue };
-        let Ok(connection) = Arc::clone(&gate.connections).try_acquire_owned() else {
+        let reject_handshake = |_| tracing::debug!(%remote, "too many handshakes");
+        let Some((incoming, handshake)) = handshakes.admit(incoming, reject_handshake) else {
+            continue;
+        };
+        let Ok(connection) = Arc::clone(&context.connections).try_acquire_owned() else {
             tracing::debug!(%remote, "too many connections");
             incoming.refuse();
             continue;
         };
-        let gate = gate.clone();
+        let context = context.clone();
         tokio::spawn(async move {
-            let welcomed = welcome(&gate.shared, incoming, connection).await;
-            gate.hand_out(remote, welcomed, handshake).await;
+            let welcomed = welcome(&context.shared, incoming, connection).await;
+            context.deliver(remote, welcomed, handshake).await;
         });
     }
 }
 
 /// The same over TCP, where who is too much finds the connection closed.
 #[cfg(feature = "tcp")]
-async fn accept_tcp(gate: Gate, door: tcp::client::Door) {
-    let handshakes = Handshakes::new(gate.shared.limits.handshakes_max);
+async fn accept_tcp(context: AcceptContext, acceptor: tcp::client::Acceptor) {
+    let handshakes = Handshakes::new(context.shared.limits.handshakes_max);
     loop {
-        let visitor = door.next().await;
-        let remote = visitor.remote;
+        let accepted = acceptor.next().await;
+        let remote = accepted.remote;
         let handshake = handshakes.begin(remote);
-        let connection = Arc::clone(&gate.connections).try_acquire_owned();
+        let connection = Arc::clone(&context.connections).try_acquire_owned();
         let (Some(handshake), Ok(connection)) = (handshake, connection) else {
             tracing::debug!(%remote, "too many handshakes or connections");
             continue;
         };
-        let gate = gate.clone();
+        let context = context.clone();
         tokio::spawn(async move {
-            let limits = &gate.shared.limits;
+            let limits = &context.shared.limits;
             let welcoming = async {
-                let guest = visitor.secure(limits).await?;
-                let client = guest.credentials.clone();
-                let admit =
-                    |cutter| Ok((connection, gate.shared.admit(&client, Line::Tcp(cutter))?));
-                guest.welcome(admit).await
+                let authenticated = accepted.secure(limits).await?;
+                let client = authenticated.credentials.clone();
+                let admit = |handle| {
+                    Ok((connection, context.shared.admit(&client, LiveConnection::Tcp(handle))?))
+                };
+                authenticated.welcome(admit).await
             };
-            let late = |_| Close::ours(Code::Timeout, "no handshake in time");
+            let late = |_| Close::ours(Code::Timeout, "handshake timed out");
             let welcomed = timeout(limits.handshake_timeout, welcoming).await;
             let welcomed = welcomed.map_err(late).and_then(core::convert::identity);
-            gate.hand_out(remote, welcomed, handshake).await;
+            context.deliver(remote, welcomed, handshake).await;
         });
     }
 }
@@ -505,6 +505,7 @@ async fn welcome(
     let opened = timeout(limit, connection.accept_bi()).await;
     let opened = opened.map_err(late).and_then(|streams| streams.map_err(Close::from));
     let streams = opened.map_err(refused)?;
-    let listed = shared.admit(&client, Line::Quic(connection.clone())).map_err(refused)?;
+    let listed =
+        shared.admit(&client, LiveConnection::Quic(connection.clone())).map_err(refused)?;
     Ok(Stream::new(connection, streams, Some(client.pin), Some((permit, listed))))
 }

@@ -3,12 +3,10 @@
 //! Owns: [`QuicOptions`], [`Limits`], [`QuicError`]. Every bound of this crate is a field here, with
 //! its reason. Nothing in it needs to agree between replicas.
 
-use core::fmt;
 use core::time::Duration;
-use std::io;
 #[cfg(feature = "tcp")]
 use std::net::TcpListener;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::sync::Arc;
 
 use paxos_core::ids::{ClusterId, ReplicaId};
@@ -18,8 +16,8 @@ use quinn::Runtime;
 
 use crate::authority::Authority;
 use crate::carrier::Carrier;
-use crate::identity::{CryptoError, Form, Identity, Said};
-use crate::tls::RosterError;
+use crate::error::QuicError;
+use crate::identity::{Form, Identity};
 
 /// Everything that a [`crate::QuicTransport`] is made from.
 #[derive(Debug)]
@@ -334,136 +332,6 @@ impl Limits {
         match rules.iter().find(|(holds, _)| !holds) {
             Some((_, rule)) => Err(QuicError::Limits { rule }),
             None => Ok(()),
-        }
-    }
-}
-
-/// Why a transport could not be made.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum QuicError {
-    /// This replica is not a member.
-    NotMember(ReplicaId),
-    /// The identity's key is not among those that the membership pins for this replica, so that no
-    /// peer would believe it.
-    OwnKey {
-        /// This replica.
-        replica: ReplicaId,
-        /// The first bytes of the identity's pin.
-        fingerprint: String,
-    },
-    /// The authority does not accept the identity's certificate as this replica's, so no peer would.
-    OwnCertificate {
-        /// This replica.
-        replica: ReplicaId,
-        /// The cause and the remedy.
-        reason: String,
-    },
-    /// A key that is to be let in as a client's is pinned for this member: it would have a replica's
-    /// rights at its peers. Give the client a key of its own.
-    ClientIsMember(ReplicaId),
-    /// The membership cannot serve this transport.
-    Roster(RosterError),
-    /// Raw public keys were asked for, and an authority given: that judges certificates, and there are none.
-    NothingToCertify,
-    /// No address or socket to listen on was given, and the membership has no address either.
-    NoAddress,
-    /// The address is not `host:port`, or its name is unknown.
-    Address {
-        /// The address.
-        address: String,
-        /// The cause.
-        source: io::Error,
-    },
-    /// Somebody else listens there.
-    InUse {
-        /// The address.
-        address: SocketAddr,
-    },
-    /// The socket could not be made or used.
-    Socket {
-        /// The address.
-        address: String,
-        /// The cause.
-        source: io::Error,
-    },
-    /// A bound is out of its own bounds.
-    Limits {
-        /// The rule that is broken.
-        rule: &'static str,
-    },
-    /// The key does not fit the TLS provider.
-    Tls(CryptoError),
-    /// TCP with and without TLS were asked for at the same addresses. A cluster that changes from one to the other goes
-    /// by way of QUIC.
-    #[cfg(feature = "tcp")]
-    OneTcp,
-    /// There is no tokio runtime here.
-    NoRuntime,
-}
-
-impl QuicError {
-    pub(crate) fn tls(error: rustls::Error) -> Self {
-        Self::Tls(CryptoError(Said::Tls(error)))
-    }
-}
-
-impl fmt::Display for QuicError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotMember(id) => write!(f, "{id} does not stand in the membership"),
-            Self::OwnKey { replica, fingerprint } => write!(
-                f,
-                "the key of this identity, {fingerprint}, is not among those pinned for {replica}"
-            ),
-            Self::OwnCertificate { replica, reason } => {
- write!(f, "this identity cannot be used for {replica}: {reason}")
-}
-            Self::ClientIsMember(id) => {
-                write!(f, "a key of {id} cannot be a client's too: give the client one of its own")
-            }
-            Self::Roster(error) => error.fmt(f),
-            Self::NothingToCertify => f.write_str(
-                "an authority judges certificates, and raw public keys come without: choose one of the two",
-            ),
-            Self::NoAddress => f.write_str("there is no address to listen on"),
-            Self::Address { address, source } => {
-                write!(f, "address {} cannot be resolved: {source}", address.escape_debug())
-            }
-            Self::InUse { address } => write!(f, "address {address} is in use"),
-            Self::Socket { address, source } => {
-                write!(f, "cannot listen on address {address}: {source}")
-            }
-            Self::Limits { rule } => f.write_str(rule),
-            Self::Tls(error) => write!(f, "the TLS configuration was refused: {error}"),
-            #[cfg(feature = "tcp")]
-            Self::OneTcp => f.write_str(
-                "one port speaks TCP either with TLS or without: to change from one to the other, change to QUIC in between",
-            ),
-            Self::NoRuntime => {
-                f.write_str("a transport is made within a tokio runtime, and there is none")
-            }
-        }
-    }
-}
-
-impl std::error::Error for QuicError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Roster(error) => Some(error),
-            Self::Address { source, .. } | Self::Socket { source, .. } => Some(source),
-            Self::Tls(error) => Some(error),
-            Self::NotMember(_)
-            | Self::OwnKey { .. }
-            | Self::OwnCertificate { .. }
-            | Self::ClientIsMember(_)
-            | Self::NothingToCertify
-            | Self::NoAddress
-            | Self::InUse { .. }
-            | Self::Limits { .. }
-            | Self::NoRuntime => None,
-            #[cfg(feature = "tcp")]
-            Self::OneTcp => None,
         }
     }
 }

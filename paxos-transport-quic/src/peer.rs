@@ -48,7 +48,7 @@ pub(crate) struct Link {
     /// Numbers connections; also owns the control and log queues.
     pub(crate) connection_number: u64,
     /// Numbers links; also owns the bulk queue.
-    pub(crate) life_number: u64,
+    pub(crate) link_number: u64,
     pub(crate) connection: Connection,
     pub(crate) incarnation: Incarnation,
     /// What it proved; nothing where the carrier asks for no keys.
@@ -68,7 +68,7 @@ pub(crate) struct Installed {
     pub(crate) connection_number: u64,
     pub(crate) gate: Arc<Gate>,
     /// The number of the link where it is a new one.
-    pub(crate) new_life: Option<u64>,
+    pub(crate) new_link: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -158,18 +158,18 @@ impl Peer {
         candidate: &Candidate,
         limits: &Limits,
     ) -> Result<bool, Close> {
-        let life = candidate.hello.incarnation;
+        let incarnation = candidate.hello.incarnation;
         match slot {
             None => Ok(false),
-            Some(link) if life < link.incarnation => Err(Close::ours(
+            Some(link) if incarnation < link.incarnation => Err(Close::ours(
                 Code::Incarnation,
                 format!(
-                    "{} is linked with incarnation {} already; incarnation {life} is an \
-                     earlier life, or a second process on a copy of its directory: stop one",
+                    "{} is linked with incarnation {} already; incarnation {incarnation} is an \
+                     earlier run, or a second process on a copy of its directory: stop one",
                     self.id, link.incarnation
                 ),
             )),
-            Some(link) if life > link.incarnation => Ok(false),
+            Some(link) if incarnation > link.incarnation => Ok(false),
             Some(link) => {
                 // Dialled before either side could know of the other's connection.
                 let at_once = link.dialled_by != candidate.dialled_by
@@ -178,7 +178,10 @@ impl Peer {
                     && link.connection.close_reason().is_none()
                     && link.dialled_by > candidate.dialled_by
                 {
-                    return Err(Close::ours(Code::Superseded, "another connection stays"));
+                    return Err(Close::ours(
+                        Code::Superseded,
+                        "the existing connection takes precedence",
+                    ));
                 }
                 Ok(at_once)
             }
@@ -201,7 +204,7 @@ impl Peer {
             .store(limits.frame_bytes_max.min(candidate.hello.frame_max), Ordering::Relaxed);
         let mut link = Link {
             connection_number,
-            life_number: connection_number,
+            link_number: connection_number,
             connection: candidate.connection,
             incarnation,
             pin: candidate.pin,
@@ -217,7 +220,7 @@ impl Peer {
         let mut closing = None;
         match old {
             Some(mut old) if same_link => {
-                link.life_number = old.life_number;
+                link.link_number = old.link_number;
                 link.gate = Arc::clone(&old.gate);
                 link.bulk_in = old.bulk_in.take();
                 link.bulk_out = old.bulk_out.take();
@@ -227,14 +230,14 @@ impl Peer {
             old => {
                 if let Some(old) = old {
                     let reason = if old.incarnation == incarnation {
-                        "the peer had lost it, and made another".to_owned()
+                        "the peer lost the link and reconnected".to_owned()
                     } else {
                         format!("incarnation {incarnation} replaced it")
                     };
                     closing = Some(self.end(old, Code::Superseded, &reason));
                     events.push(self.down(reason));
                 }
-                self.queue(Lane::Bulk).open(link.life_number);
+                self.queue(Lane::Bulk).open(link.link_number);
                 events.push(TransportEvent::Up { peer: self.id, incarnation });
             }
         }
@@ -247,7 +250,7 @@ impl Peer {
         let installed = Installed {
             connection_number,
             gate: Arc::clone(&link.gate),
-            new_life: (!same_link).then_some(link.life_number),
+            new_link: (!same_link).then_some(link.link_number),
         };
         *slot = Some(link);
         self.linked.send_replace(true);
@@ -325,6 +328,6 @@ pub(crate) fn retire(connection: Connection) {
     tracing::debug!(remote = %connection.remote_address(), "connection superseded");
     tokio::spawn(async move {
         tokio::time::sleep(SUPERSEDED_GRACE).await;
-        connection.close(Code::Superseded, "another connection took its place");
+        connection.close(Code::Superseded, "superseded by another connection");
     });
 }

@@ -47,7 +47,7 @@ pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, S
     let found = blocks(text).filter(|block| block.label == "CERTIFICATE");
     let all: Vec<_> =
         found.map(|block| block.decode().map(CertificateDer::from)).collect::<Result<_, _>>()?;
-    if all.is_empty() { Err("there is none in the text".into()) } else { Ok(all) }
+    if all.is_empty() { Err("the text has no CERTIFICATE block".into()) } else { Ok(all) }
 }
 
 /// Decodes a file as UTF-8, or as the UTF-16 that Windows PowerShell writes.

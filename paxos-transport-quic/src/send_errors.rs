@@ -19,7 +19,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::broadcast;
 
-use crate::connection::unmapped;
+use crate::bind::unmapped;
 
 /// Every path carries this much (RFC 9000 §14). Larger datagrams may be MTU probes, which are
 /// expected to fail.

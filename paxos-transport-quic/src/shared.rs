@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Instant;
 
 use paxos_core::ids::{ClusterId, Incarnation, ReplicaId};
+use paxos_core::membership::KeyPin;
 use paxos_core::port::TransportCounters;
 use quinn::Endpoint;
 use tokio::runtime::Handle;
@@ -18,7 +19,8 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
 use crate::carrier::Carrier;
-use crate::close::Close;
+use crate::close::{Close, NEW_REPLICA_HINT};
+use crate::connection::Connection;
 use crate::identity::Identity;
 use crate::inbox::Inbox;
 use crate::options::Limits;
@@ -41,7 +43,7 @@ pub(crate) struct Shared {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) send_errors: SendErrors,
     #[cfg(feature = "tcp")]
-    pub(crate) tcp: Arc<tcp::Register>,
+    pub(crate) tcp: Arc<tcp::Registry>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) counts: Counts,
     pub(crate) incarnation: OnceLock<Incarnation>,
@@ -150,10 +152,7 @@ impl Shared {
             frame_max: self.limits.frame_bytes_max,
             features: 0,
             cluster: self.cluster,
-            incarnation: *self
-                .incarnation
-                .get()
-                .expect("tasks that greet are spawned by the start"),
+            incarnation: *self.incarnation.get().expect("handshakes run only after `start`"),
         }
     }
 
@@ -162,19 +161,19 @@ impl Shared {
         let refuse = |code, text| Err(Close::ours(code, text));
         // Of more than one, the version agreed on would be that of the frames after this.
         if wire::SPOKEN.agree(hello.versions).is_none() {
-            let text = format!("protocol {} meets {}", hello.versions, wire::SPOKEN);
+            let text = format!("protocol {} is incompatible with {}", hello.versions, wire::SPOKEN);
             return refuse(Code::Version, text);
         }
         if hello.cluster != self.cluster {
             return refuse(
                 Code::Cluster,
-                format!("cluster {} meets cluster {}", hello.cluster, self.cluster),
+                format!("cluster {} does not match cluster {}", hello.cluster, self.cluster),
             );
         }
         if hello.replica != owner {
             return refuse(
                 Code::Replica,
-                format!("it says it is {}, and not {owner}", hello.replica),
+                format!("it claims to be {}, expected {owner}", hello.replica),
             );
         }
         Ok(())
@@ -193,7 +192,7 @@ impl Shared {
         }
         let number = || self.numbers.fetch_add(1, Ordering::Relaxed) + 1;
         let installed = peer.install(candidate, &self.limits, &self.inbox, number)?;
-        if installed.new_life.is_some() {
+        if installed.new_link.is_some() {
             self.counts.links_up.fetch_add(1, Ordering::Relaxed);
         }
         // Looked up after the link can be seen, so that a change of membership at this very moment
@@ -209,9 +208,9 @@ impl Shared {
     }
 
     /// Counts a handshake that came to nothing, and that nobody is told of: strangers decide how many there are.
-    pub(crate) fn turned_away(&self, remote: SocketAddr, why: &str) {
+    pub(crate) fn reject_handshake(&self, remote: SocketAddr, why: &str) {
         self.counts.handshakes_refused.fetch_add(1, Ordering::Relaxed);
-        tracing::debug!(%remote, why, "turned away");
+        tracing::debug!(%remote, why, "dropped an incoming handshake");
     }
 
     /// Counts a refusal, and reports it unless the same was reported a short time ago.
@@ -240,9 +239,9 @@ impl Shared {
             Code::Key if close.is_about_certificate() => "bad certificate",
             Code::Key => "wrong key",
             Code::Timeout => "too slow",
-            Code::Removed => "a member no longer",
+            Code::Removed => "no longer a member",
             Code::Protocol | Code::Shutdown | Code::Superseded | Code::Idle | Code::NotLinked => {
-                "broken protocol"
+                "protocol violation"
             }
         };
         let reason = if close.by_peer {
@@ -253,4 +252,20 @@ impl Shared {
         // Whoever takes the event tells the operator.
         self.inbox.push_refused(peer, reason);
     }
+}
+
+/// Whose key the other side proved to have; nothing where the carrier asks for none.
+pub(crate) fn proven(
+    shared: &Shared,
+    connection: &Connection,
+) -> Result<Option<(ReplicaId, KeyPin)>, Close> {
+    if !connection.asks_for_keys() {
+        return Ok(None);
+    }
+    let unknown = || {
+        Close::ours(Code::Key, format!("its key is not pinned for any member; {NEW_REPLICA_HINT}"))
+    };
+    let pin = connection.key().ok_or_else(unknown)?;
+    let owner = shared.roster.current().owner(&pin).ok_or_else(unknown)?;
+    Ok(Some((owner, pin)))
 }

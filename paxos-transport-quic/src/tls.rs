@@ -11,7 +11,6 @@
 //!
 //! Source: RFC 8446; RFC 7469 §2.4; RFC 7250.
 
-use core::fmt::{self, Write as _};
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 
@@ -21,23 +20,22 @@ use paxos_core::membership::{Former, KeyPin, Member, Membership};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ClientConfig, Resumption};
-use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, ServerConfig};
+use rustls::server::{NoServerSessionStorage, ServerConfig};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, SignatureScheme};
 
 use crate::admission::SharedClients;
-use crate::authority::{Addresses, Authority};
+use crate::authority::Authority;
 use crate::bind;
+use crate::bind::Addresses;
 use crate::certificate::{Chain, Rejection};
-use crate::close::WHEN_LET_IN;
-use crate::identity::{Form, Identity, Shown};
-use crate::options::QuicError;
+use crate::close::NEW_REPLICA_HINT;
+use crate::error::{QuicError, RosterError};
+use crate::identity::{CertResolver, Form, Identity};
+use crate::pin::{fingerprint, pin_of, pin_of_key};
 
-/// The name in every certificate and every handshake. It proves nothing: keys do.
-pub(crate) const SERVER_NAME: &str = "replica.paxos.internal";
 /// The connection that carries the control and log lanes.
 pub(crate) const ALPN_MAIN: &[u8] = b"paxos/1";
 /// The connection that carries the bulk lane.
@@ -59,27 +57,6 @@ pub(crate) struct Roster {
     owner_by_pin: BTreeMap<KeyPin, ReplicaId>,
     addresses: Addresses,
 }
-
-/// Why a membership cannot serve this transport.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub enum RosterError {
-    /// The member has no key pinned, so nobody could prove to be it.
-    NoKey(ReplicaId),
-    /// Two members have the same key pinned.
-    SharedKey(ReplicaId, ReplicaId),
-}
-
-impl fmt::Display for RosterError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoKey(id) => write!(f, "{id} has no key pinned: nobody could prove to be it"),
-            Self::SharedKey(one, other) => write!(f, "{one} and {other} have the same key pinned"),
-        }
-    }
-}
-
-impl std::error::Error for RosterError {}
 
 impl Roster {
     pub(crate) fn new(
@@ -129,7 +106,7 @@ impl Roster {
             }
             (None, Some(authority)) => authority.verify_member(pin, chain, now, &self.addresses),
             (None, None) => Err(Rejection::Other(format!(
-                "its key {} is not pinned for any member; {WHEN_LET_IN}",
+                "its key {} is not pinned for any member; {NEW_REPLICA_HINT}",
                 fingerprint(pin)
             ))),
         }
@@ -213,12 +190,12 @@ impl Roster {
 
 /// Who was a member, and what those are told who still dial.
 #[derive(Debug, Default)]
-pub(crate) struct Farewell {
+pub(crate) struct FormerMembers {
     owner_by_pin: BTreeMap<KeyPin, ReplicaId>,
     frame: Bytes,
 }
 
-impl Farewell {
+impl FormerMembers {
     /// `frame` is its bytes, with their header.
     pub(crate) fn new(former: &[Former], frame: Bytes) -> Self {
         let pins = former.iter().flat_map(|left| left.keys.iter().map(|pin| (*pin, left.id)));
@@ -232,7 +209,7 @@ pub(crate) struct SharedRoster {
     /// What members show their keys in.
     form: Form,
     members: Arc<RwLock<Arc<Roster>>>,
-    former: Arc<RwLock<Farewell>>,
+    former: Arc<RwLock<FormerMembers>>,
     /// The addresses that the transport was configured with. They outlive membership changes.
     configured: Arc<BTreeMap<ReplicaId, Vec<String>>>,
 }
@@ -264,7 +241,7 @@ impl SharedRoster {
         *self.members.write().expect("no holder of this lock panics") = Arc::new(roster);
     }
 
-    pub(crate) fn replace_former(&self, farewell: Farewell) {
+    pub(crate) fn replace_former(&self, farewell: FormerMembers) {
         *self.former.write().expect("no holder of this lock panics") = farewell;
     }
 
@@ -277,40 +254,6 @@ impl SharedRoster {
         let owner = former.owner_by_pin.get(pin)?;
         Some((*owner, former.frame.clone()))
     }
-}
-
-/// The first bytes of a pin, for people.
-pub(crate) fn fingerprint(pin: &KeyPin) -> String {
-    pin[..6].iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes every text");
-        text
-    })
-}
-
-pub(crate) fn public_key_of(
-    certificate: &CertificateDer<'_>,
-) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
-    Ok(ParsedCertificate::try_from(certificate)?.subject_public_key_info())
-}
-
-/// SHA-256 of the certificate's subject public key info.
-pub(crate) fn pin_of(certificate: &CertificateDer<'_>) -> Result<KeyPin, Error> {
-    pin_of_key(&public_key_of(certificate)?)
-}
-
-/// The pin of what a handshake proved, in whichever form. Nothing is both a certificate and a key: the second
-/// part of the one is a sequence, that of the other a string of bits.
-pub(crate) fn pin_of_proven(shown: &CertificateDer<'_>) -> Result<KeyPin, Error> {
-    pin_of(shown).or_else(|_| pin_of_key(shown))
-}
-
-/// SHA-256 of a subject public key info.
-fn pin_of_key(key: &[u8]) -> Result<KeyPin, Error> {
-    let suite = TLS13_AES_128_GCM_SHA256
-        .tls13()
-        .ok_or_else(|| Error::General("the suite named TLS 1.3 is not one".into()))?;
-    let digest = suite.common.hash_provider.hash(key);
-    KeyPin::try_from(digest.as_ref()).map_err(|_| Error::General("SHA-256 has 32 bytes".into()))
 }
 
 /// The TLS configuration for those who dial us over QUIC, with one of these protocols.
@@ -330,7 +273,7 @@ pub(crate) fn server_tls(
     alpn: &[&[u8]],
 ) -> Result<ServerConfig, Error> {
     let provider = provider();
-    let shown = Shown { identity: identity.clone(), form: trust.form() };
+    let shown = CertResolver { identity: identity.clone(), form: trust.form() };
     let verifier = Arc::new(Verifier { trust, provider: Arc::clone(&provider) });
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -363,7 +306,7 @@ pub(crate) fn client_tls(
 ) -> Result<ClientConfig, Error> {
     let provider = provider();
     let trust = Trust::Members { roster: roster.clone(), expected: Some(expected) };
-    let shown = Shown { identity: identity.clone(), form: trust.form() };
+    let shown = CertResolver { identity: identity.clone(), form: trust.form() };
     let verifier = Arc::new(Verifier { trust, provider: Arc::clone(&provider) });
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -431,7 +374,7 @@ impl Verifier {
                     (Ok(_), None) => return Ok(()),
                     (Ok(owner), Some(expected)) if owner == expected => return Ok(()),
                     (Ok(owner), Some(expected)) => {
-                        Rejection::Other(format!("its key is that of {owner}, not of {expected}"))
+                        Rejection::Other(format!("its key belongs to {owner}, not {expected}"))
                     }
                     // It gets no link, and is told so: greet.rs.
                     (Err(_), None) if roster.farewell(&pin).is_some() => return Ok(()),

@@ -25,21 +25,22 @@ use crate::carrier::Carrier;
 use crate::closable::{DRAIN_TIMEOUT, Sockets};
 use crate::close::Close;
 use crate::connection::Connection;
-use crate::doors::{Doors, Told};
 use crate::endpoint::Purpose;
+use crate::error::{QuicError, RosterError};
 use crate::expiry::ExpiryWatch;
 use crate::handshakes::Handshakes;
 use crate::identity::{Form, Identity};
 use crate::inbox::{Outlet, StopOnDrop};
-use crate::options::{QuicError, QuicOptions};
+use crate::listen::{ListenSpec, Listeners};
+use crate::options::QuicOptions;
 use crate::peer::Peer;
 use crate::send_errors::SendErrors;
 use crate::shared::{Entry, Shared};
 #[cfg(feature = "tcp")]
 use crate::tcp;
-use crate::tls::{self, Farewell, Roster, RosterError, SharedRoster, Trust};
+use crate::tls::{self, FormerMembers, Roster, SharedRoster, Trust};
 use crate::wire::Code;
-use crate::{dial, endpoint, greet, wire};
+use crate::{endpoint, hello, redial, wire};
 
 /// Frames between replicas over QUIC, or over what [`QuicOptions::carrier`] says.
 pub struct QuicTransport {
@@ -48,7 +49,7 @@ pub struct QuicTransport {
     outlet: Outlet,
     server: Option<quinn::ServerConfig>,
     #[cfg(feature = "tcp")]
-    doors: Vec<tcp::Door>,
+    listeners: Vec<tcp::Acceptor>,
     address: Option<SocketAddr>,
     /// Taken when the transport closes.
     sockets: Option<Sockets>,
@@ -121,7 +122,7 @@ impl QuicTransport {
         }
         let send_errors = SendErrors::new();
         let sockets = Sockets::new(options.runtime.unwrap_or_else(|| send_errors.runtime()));
-        let told = Told {
+        let spec = ListenSpec {
             carriers,
             names: options.listen,
             udp: options.sockets,
@@ -131,13 +132,13 @@ impl QuicTransport {
             replica,
         };
         let roster = SharedRoster::new(roster, options.form);
-        let doors = Doors::open(told, &limits, &identity, &roster)?;
+        let listeners = Listeners::open(spec, &limits, &identity, &roster)?;
         let expiry = options.authority.map(|_| ExpiryWatch::start(&identity, replica.to_string()));
         let trust = Trust::Members { roster: roster.clone(), expected: None };
         let alpn = [tls::ALPN_MAIN, tls::ALPN_BULK];
         let crypto = tls::server_config(&identity, trust, &alpn).map_err(QuicError::tls)?;
         let server = endpoint::server_config(crypto, &limits, Purpose::Main);
-        let endpoints = (doors.endpoints, send_errors);
+        let endpoints = (listeners.endpoints, send_errors);
         let shared = Shared::new(cluster, replica, identity, limits, roster, carrier, endpoints);
         // The sockets die with this runtime, which need not be the host's.
         let stop = StopOnDrop(Arc::clone(&shared.inbox));
@@ -151,8 +152,8 @@ impl QuicTransport {
             shared: Arc::new(shared),
             server: Some(server),
             #[cfg(feature = "tcp")]
-            doors: doors.tcp,
-            address: doors.first,
+            listeners: listeners.tcp,
+            address: listeners.first,
             sockets: Some(sockets),
             tasks: vec![sentinel],
         })
@@ -193,8 +194,8 @@ impl Transport for QuicTransport {
             self.tasks.push(tokio::spawn(accepting));
         }
         #[cfg(feature = "tcp")]
-        for door in self.doors.drain(..) {
-            let accepting = tcp::accept(Arc::clone(&self.shared), door);
+        for acceptor in self.listeners.drain(..) {
+            let accepting = accept_tcp(Arc::clone(&self.shared), acceptor);
             self.tasks.push(tokio::spawn(accepting));
         }
     }
@@ -237,7 +238,7 @@ impl Transport for QuicTransport {
     fn admits(&self, members: &[Member]) -> Result<(), String> {
         let lonely = members.iter().find(|member| member.addresses.is_empty());
         if let Some(member) = lonely {
-            return Err(format!("{} has no address: nobody could dial it", member.id));
+            return Err(format!("{} has no address: add one so that peers can dial it", member.id));
         }
         let roster = self.shared.roster.current();
         let next = Roster::of(members, roster.authority()).map_err(|error| error.to_string())?;
@@ -263,18 +264,19 @@ impl Transport for QuicTransport {
         let header = wire::header(farewell.len() as u32, farewell.channel);
         let mut frame = header.to_vec();
         farewell.chunks.iter().for_each(|chunk| frame.extend_from_slice(chunk));
-        self.shared.roster.replace_former(Farewell::new(former, frame.into()));
+        self.shared.roster.replace_former(FormerMembers::new(former, frame.into()));
     }
 
     fn set_members(&mut self, members: &[Member]) {
         let authority = self.shared.roster.current().authority().cloned();
         match Roster::of(members, authority.as_ref()) {
-            Ok(roster) => put_in_force(&self.shared, roster),
+            Ok(roster) => apply_roster(&self.shared, roster),
             // The log says so, and it cannot be refused here: those who are linked stay.
             Err(error) => tracing::error!(
                 replica = %self.shared.replica,
                 %error,
-                "the links stay as they were: change the membership again"
+                "cannot apply the membership, keeping the current links: change the membership \
+                 again"
             ),
         }
     }
@@ -302,7 +304,7 @@ impl QuicTransport {
         let sockets = self.sockets.take()?;
         self.close_links();
         #[cfg(feature = "tcp")]
-        self.doors.clear();
+        self.listeners.clear();
         if self.server.is_some() {
             // Never started, so there is no peer to notify.
             return None;
@@ -319,7 +321,7 @@ impl QuicTransport {
     }
 
     fn close_links(&self) {
-        let close = Close::ours(Code::Shutdown, "the replica stops");
+        let close = Close::ours(Code::Shutdown, "the replica is stopping");
         // First of all: a connection that ends with its task says nothing to the other side.
         for endpoint in &self.shared.endpoints {
             endpoint.close(Code::Shutdown.number(), close.text.as_bytes());
@@ -349,7 +351,7 @@ impl QuicHandle {
     /// and new members are dialled, unless the transport was dropped.
     pub fn set_membership(&self, membership: &Membership) -> Result<(), RosterError> {
         let authority = self.shared.roster.current().authority().cloned();
-        put_in_force(&self.shared, Roster::new(membership, authority.as_ref())?);
+        apply_roster(&self.shared, Roster::new(membership, authority.as_ref())?);
         Ok(())
     }
 
@@ -403,7 +405,7 @@ impl QuicHandle {
 }
 
 /// Ends the links of those whose key the roster does not contain, and dials those who are new in it.
-fn put_in_force(shared: &Arc<Shared>, roster: Roster) {
+fn apply_roster(shared: &Arc<Shared>, roster: Roster) {
     let wanted: Vec<_> = roster.members().filter(|id| *id != shared.replica).collect();
     shared.roster.replace(roster);
     if shared.incarnation.get().is_none() {
@@ -438,7 +440,7 @@ fn add_peer(shared: &Arc<Shared>, id: ReplicaId) {
     }
     peers.entry(id).or_insert_with(|| {
         let peer = Peer::new(id, &shared.limits, Arc::clone(&shared.counts.dropped_down));
-        let dialing = dial::keep(Arc::clone(shared), Arc::clone(&peer));
+        let dialing = redial::keep(Arc::clone(shared), Arc::clone(&peer));
         Entry { peer, dialer: Some(shared.runtime.spawn(dialing).abort_handle()) }
     });
 }
@@ -448,10 +450,12 @@ async fn accept(shared: Arc<Shared>, endpoint: Endpoint) {
     let handshakes = Handshakes::new(shared.limits.handshakes_max);
     while let Some(incoming) = endpoint.accept().await {
         let remote = incoming.remote_address();
-        let turned_away = |remote| shared.turned_away(remote, "too many handshakes");
-        let Some((incoming, handshake)) = handshakes.admit(incoming, turned_away) else { continue };
+        let reject_handshake = |remote| shared.reject_handshake(remote, "too many handshakes");
+        let Some((incoming, handshake)) = handshakes.admit(incoming, reject_handshake) else {
+            continue;
+        };
         let connecting = async move { Ok(Some(Connection::Quic(incoming.await?))) };
-        let answering = greet::answer(Arc::clone(&shared), remote, connecting);
+        let answering = hello::answer(Arc::clone(&shared), remote, connecting);
         tokio::spawn(async move {
             answering.await;
             drop(handshake);
@@ -459,4 +463,25 @@ async fn accept(shared: Arc<Shared>, endpoint: Endpoint) {
     }
     // The endpoint was closed, or its driver died of a socket error or with its runtime.
     shared.inbox.stop();
+}
+
+/// Accepts TCP sockets, with a limit on concurrent handshakes.
+#[cfg(feature = "tcp")]
+async fn accept_tcp(shared: Arc<Shared>, acceptor: tcp::Acceptor) {
+    // A connection has at most two sockets.
+    let handshakes = Handshakes::new(shared.limits.handshakes_max.saturating_mul(2));
+    loop {
+        let (stream, remote) = acceptor.next().await;
+        let Some(handshake) = handshakes.begin(remote) else {
+            shared.reject_handshake(remote, "too many handshakes");
+            continue;
+        };
+        let joining = acceptor.handshake(stream, remote, &shared.tcp, shared.limits.clone());
+        let connecting = async move { Ok(joining.await?.map(Connection::Tcp)) };
+        let answering = hello::answer(Arc::clone(&shared), remote, connecting);
+        tokio::spawn(async move {
+            answering.await;
+            drop(handshake);
+        });
+    }
 }

@@ -56,27 +56,18 @@ pub(crate) const fn lane_index(lane: Lane) -> usize {
 }
 
 /// Why bytes of a peer were not understood.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum WireError {
+    #[error("invalid stream prelude")]
     Prelude,
+    #[error("a frame claims {len} bytes, and the limit is {max}")]
     TooLarge { len: u32, max: u32 },
+    #[error("frame of unknown channel {0}")]
     Channel(u8),
+    #[error("frame of unknown version {0}")]
     Version(u16),
+    #[error("the connection does not begin with Hello")]
     Hello,
-}
-
-impl fmt::Display for WireError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Prelude => f.write_str("a stream does not begin with a lane's name"),
-            Self::TooLarge { len, max } => {
-                write!(f, "a frame claims {len} bytes, and the limit is {max}")
-            }
-            Self::Channel(channel) => write!(f, "frame of unknown channel {channel}"),
-            Self::Version(version) => write!(f, "frame of unknown version {version}"),
-            Self::Hello => f.write_str("the connection does not begin with Hello"),
-        }
-    }
 }
 
 /// What a frame header says.
@@ -316,7 +307,7 @@ mod tests {
         let versions = |oldest, newest| Versions { oldest, newest };
         let agree = |ours: Versions, theirs: Versions| {
             let agreed = ours.agree(theirs);
-            assert_eq!(agreed, theirs.agree(ours), "both sides come to the same");
+            assert_eq!(agreed, theirs.agree(ours), "both sides agree");
             agreed
         };
         assert_eq!(agree(SPOKEN, SPOKEN), Some(VERSION));

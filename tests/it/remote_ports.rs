@@ -141,7 +141,7 @@ async fn a_client_with_another_key_is_told_by_every_node() {
     let Err(ConnectError::Unreachable(tried)) = stranger else { panic!("{stranger:?}") };
     assert_eq!(tried.len(), REPLICAS);
     for (replica, why) in tried {
-        assert!(why.contains("not that of a client who is let in"), "{replica}: {why}");
+        assert!(why.contains("not an allowed client key"), "{replica}: {why}");
     }
 }
 

@@ -18,15 +18,15 @@ use super::{Chunk, Log, Moved, read_record};
 use crate::fs::FileSystem;
 use crate::index::Group;
 use crate::layout::record_len;
-use crate::places::Place;
+use crate::locations::Location;
 
 /// At most one part in so many of a usual segment is for what is written again: a roll must not take long.
 const SHARE: u64 = 4;
 
 /// Records to be written again, with where they stood.
 #[derive(Debug, Default)]
-pub(super) struct LeftBehind {
-    places: Vec<(GroupId, Slot, Place)>,
+pub(super) struct Rewrites {
+    locations: Vec<(GroupId, Slot, Location)>,
     pub(super) records: Vec<Moved>,
 }
 
@@ -39,8 +39,8 @@ impl<F: FileSystem> Log<F> {
     ///
     /// Fails as [`Log::load`] does where a record is damaged that was whole at the start: the next one repairs it,
     /// and until then the log could only grow.
-    pub(super) fn left_behind(&mut self) -> Result<LeftBehind, StorageError> {
-        let mut left = LeftBehind::default();
+    pub(super) fn select_rewrites(&mut self) -> Result<Rewrites, StorageError> {
+        let mut left = Rewrites::default();
         if self.groups.len() < 2 || !self.segments.are_sparse(self.rewrite_below_percent) {
             return Ok(left);
         }
@@ -62,13 +62,13 @@ impl<F: FileSystem> Log<F> {
             if bytes > share && !left.records.is_empty() {
                 break;
             }
-            for (place, record) in records {
-                left.places.push((group, slot, place));
+            for (location, record) in records {
+                left.locations.push((group, slot, location));
                 left.records.push(record);
             }
         }
         // Group by group.
-        left.places.sort_by_key(|(group, ..)| *group);
+        left.locations.sort_by_key(|(group, ..)| *group);
         left.records.sort_by_key(Moved::group);
         Ok(left)
     }
@@ -81,17 +81,17 @@ impl<F: FileSystem> Log<F> {
         group: GroupId,
         slot: Slot,
         chunk: &mut Chunk,
-    ) -> Result<Option<Vec<(Place, Moved)>>, StorageError> {
+    ) -> Result<Option<Vec<(Location, Moved)>>, StorageError> {
         let known = &self.groups[&group];
-        let (places, later) = (known.needed(slot), known.later_vote(slot));
-        let mut records = Vec::with_capacity(places.len());
-        for place in places {
-            records.push((place, self.read_as_it_stands(group, slot, place, chunk)?));
+        let (locations, later) = (known.needed(slot), known.later_vote(slot));
+        let mut records = Vec::with_capacity(locations.len());
+        for location in locations {
+            records.push((location, self.read_raw(group, slot, location, chunk)?));
         }
         let Some(later) = later else {
             return Ok(Some(records));
         };
-        let vote = self.read_as_it_stands(group, slot, later, chunk).ok();
+        let vote = self.read_raw(group, slot, later, chunk).ok();
         let value = |of: &Moved| (of.head.value_kind, of.payload.clone());
         let agree = vote.as_ref().map(value) == records.last().map(|(_, chosen)| value(chosen));
         Ok(agree.then_some(records))
@@ -100,38 +100,39 @@ impl<F: FileSystem> Log<F> {
     /// The values that are needed in the two oldest segments, in the order in which they stand there: about so
     /// many bytes of them. More than one segment, as the log gets one; and no more than two, as they may have to
     /// be read from end to end while somebody waits. None if the oldest holds what is lost, as that keeps it in any case.
-    fn oldest_values(&self, bytes: u64) -> Vec<(GroupId, Slot, Place)> {
+    fn oldest_values(&self, bytes: u64) -> Vec<(GroupId, Slot, Location)> {
         let through = self.segments.oldest_with(bytes);
         let of_group = |(id, group): (&GroupId, &Group)| {
             let id = *id;
             let values = group.values_through(through);
-            values.map(|(slot, place)| (id, slot, place)).collect::<Vec<_>>()
+            values.map(|(slot, location)| (id, slot, location)).collect::<Vec<_>>()
         };
         let mut values: Vec<_> = self.groups.iter().flat_map(of_group).collect();
-        values.sort_unstable_by_key(|(.., place)| (place.sequence, place.offset()));
+        values.sort_unstable_by_key(|(.., location)| (location.sequence, location.offset()));
         let oldest = self.segments.oldest();
-        let readable = values.iter().take_while(|(.., place)| place.sequence == oldest).count();
+        let readable =
+            values.iter().take_while(|(.., location)| location.sequence == oldest).count();
         if self.segments.live_in(oldest) > readable as u64 { Vec::new() } else { values }
     }
 
-    fn read_as_it_stands(
+    fn read_raw(
         &mut self,
         group: GroupId,
         slot: Slot,
-        place: Place,
+        location: Location,
         chunk: &mut Chunk,
     ) -> Result<Moved, StorageError> {
-        let path = self.segment_path(place);
-        let (file, salt) = self.segment(place.sequence)?;
-        read_record((file, salt, &path), group, slot, place, chunk)
+        let path = self.segment_path(location);
+        let (file, salt) = self.segment(location.sequence)?;
+        read_record((file, salt, &path), group, slot, location, chunk)
     }
 
     /// What was written again stands at these offsets of the newest segment, and is durable there.
-    pub(super) fn relocate(&mut self, left: &LeftBehind, offsets: &[u64]) {
+    pub(super) fn relocate(&mut self, left: &Rewrites, offsets: &[u64]) {
         let records = left.records.iter().zip(offsets);
-        for ((group, slot, from), (record, offset)) in left.places.iter().zip(records) {
+        for ((group, slot, from), (record, offset)) in left.locations.iter().zip(records) {
             let len = record_len(record.payload.len());
-            let to = Place::new(self.current.sequence, (*offset, len), from.holds);
+            let to = Location::new(self.current.sequence, (*offset, len), from.holds);
             if let Some(group) = self.groups.get_mut(group) {
                 group.relocate(*slot, (*from, to), &mut self.segments);
             }

@@ -17,7 +17,7 @@ use super::{MemoryLog, lock};
 
 /// What is kept of all lives.
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct Images {
     /// Oldest first.
     finished: Vec<(SnapshotMeta, Bytes)>,
     /// What is held of an image that comes from a peer.
@@ -28,7 +28,7 @@ pub(super) struct Kept {
     note: Option<Bytes>,
 }
 
-impl Kept {
+impl Images {
     /// The facts of the newest snapshot.
     pub(super) fn newest(&self) -> Option<&SnapshotMeta> {
         self.finished.last().map(|(meta, _)| meta)
@@ -39,12 +39,12 @@ impl Kept {
 #[derive(Debug)]
 pub(super) struct MemorySnapshots {
     pub(super) log: Arc<Mutex<MemoryLog>>,
-    pub(super) life: u64,
+    pub(super) generation: u64,
 }
 
 impl MemorySnapshots {
     fn running(&self, group: GroupId) -> Result<MutexGuard<'_, MemoryLog>, StorageError> {
-        let log = running(&self.log, self.life)?;
+        let log = running(&self.log, self.generation)?;
         if group == log.format.group {
             return Ok(log);
         }
@@ -54,7 +54,7 @@ impl MemorySnapshots {
     fn writer(&self, turn: u64, offered: Option<SnapshotMeta>) -> MemoryWriter {
         MemoryWriter {
             log: Arc::clone(&self.log),
-            life: self.life,
+            generation: self.generation,
             turn,
             offered,
             made: Vec::new(),
@@ -64,9 +64,12 @@ impl MemorySnapshots {
     }
 }
 
-fn running(log: &Mutex<MemoryLog>, life: u64) -> Result<MutexGuard<'_, MemoryLog>, StorageError> {
+fn running(
+    log: &Mutex<MemoryLog>,
+    generation: u64,
+) -> Result<MutexGuard<'_, MemoryLog>, StorageError> {
     let log = lock(log);
-    if log.life == life { Ok(log) } else { Err(StorageError::Poisoned) }
+    if log.generation == generation { Ok(log) } else { Err(StorageError::Poisoned) }
 }
 
 impl SnapshotStore for MemorySnapshots {
@@ -131,7 +134,7 @@ impl SnapshotStore for MemorySnapshots {
 #[derive(Debug)]
 struct MemoryWriter {
     log: Arc<Mutex<MemoryLog>>,
-    life: u64,
+    generation: u64,
     turn: u64,
     /// What it must become, where a peer said so.
     offered: Option<SnapshotMeta>,
@@ -147,7 +150,7 @@ impl MemoryWriter {
         if self.failed {
             return Err(StorageError::Poisoned);
         }
-        let log = running(&self.log, self.life)?;
+        let log = running(&self.log, self.generation)?;
         let kept = &log.snapshots;
         let current = match self.offered {
             None => kept.making_turn == self.turn,
@@ -157,7 +160,7 @@ impl MemoryWriter {
             return Ok(log);
         }
         Err(StorageError::Mismatch {
-            what: "an image was given up, because a newer snapshot was begun or finished"
+            what: "the image was abandoned because a newer snapshot was started or finished"
                 .to_owned(),
         })
     }
@@ -169,14 +172,17 @@ impl MemoryWriter {
         let expected = self.offered.as_ref().unwrap_or(meta);
         if meta != expected || meta.group != log.format.group || meta.governs.is_empty() {
             return Err(StorageError::Mismatch {
-                what: format!("the snapshot of {} was to be finished as another", expected.slot),
+                what: format!(
+                    "the snapshot of {} was finished with mismatched metadata",
+                    expected.slot
+                ),
             });
         }
         if (bytes, digest) != (meta.bytes, meta.digest) {
             return Err(StorageError::Corrupt {
                 what: format!(
-                    "the image of the snapshot of {} has {bytes} bytes with digest {digest}, and \
-                     should have {} with {}: it is forgotten",
+                    "the image of the snapshot of {} has {bytes} bytes with digest {digest}, \
+                     expected {} with {}: it was discarded",
                     meta.slot, meta.bytes, meta.digest
                 ),
             });
@@ -211,8 +217,7 @@ impl SnapshotWriter for MemoryWriter {
         let after = self.hasher.len().saturating_add(bytes.len() as u64);
         if let Some(meta) = self.offered.as_ref().filter(|meta| after > meta.bytes) {
             let what = format!(
-                "more was received of the snapshot of {} than the {} bytes that were offered: it \
-                 is forgotten",
+                "the snapshot of {} is longer than the {} bytes offered: it was discarded",
                 meta.slot, meta.bytes
             );
             return self.forget_on_error(Err(StorageError::Corrupt { what }));

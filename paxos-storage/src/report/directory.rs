@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::meta::META;
+use crate::layout::META;
 
 /// Where programs like `kv` keep it.
 const DATA: &str = "data";

@@ -58,8 +58,9 @@ fn text(ballot: Option<Ballot>) -> String {
     ballot.map_or("nothing".to_owned(), |ballot| ballot.to_string())
 }
 
-fn life_of(life: Option<Incarnation>) -> String {
-    life.map_or("never started".to_owned(), |life| format!("life {life}"))
+fn describe_incarnation(incarnation: Option<Incarnation>) -> String {
+    incarnation
+        .map_or("never started".to_owned(), |incarnation| format!("incarnation {incarnation}"))
 }
 
 fn head<F: FileSystem>(inspection: &Inspection<F>, recovered: &Recovered) -> String {
@@ -78,7 +79,7 @@ fn head<F: FileSystem>(inspection: &Inspection<F>, recovered: &Recovered) -> Str
             format.group,
             members.join(", "),
             format.membership.epoch(),
-            life_of(inspection.life())
+            describe_incarnation(inspection.incarnation())
         ),
         format!(
             "promised {}; committed through {}, trimmed through {}; the log holds {slots}",
@@ -94,16 +95,16 @@ fn head<F: FileSystem>(inspection: &Inspection<F>, recovered: &Recovered) -> Str
         ),
     ];
     for governs in &recovered.governs {
-        lines.push(format!("governs: {}", who(governs)));
+        lines.push(format!("membership: {}", who(governs)));
     }
-    for (peer, life) in &recovered.peers {
-        lines.push(format!("remembers life {life} of {peer}"));
+    for (peer, incarnation) in &recovered.peers {
+        lines.push(format!("remembers incarnation {incarnation} of {peer}"));
     }
     lines.join("\n")
 }
 
 fn segments(segments: &[SegmentSummary]) -> Table {
-    let mut table = Table::new(&["segment", "bytes", "used", "made by life", "records", "values"]);
+    let mut table = Table::new(&["segment", "bytes", "used", "boot", "records", "values"]);
     for segment in segments {
         table.row([
             format!("{:016x}", segment.sequence),
@@ -118,7 +119,7 @@ fn segments(segments: &[SegmentSummary]) -> Table {
 }
 
 fn images(snapshots: &[SnapshotMeta]) -> Table {
-    let mut table = Table::new(&["snapshot of", "bytes", "digest", "governs"]);
+    let mut table = Table::new(&["snapshot of", "bytes", "digest", "membership"]);
     for meta in snapshots {
         table.row([
             meta.slot.to_string(),
@@ -145,24 +146,26 @@ fn notes<F: FileSystem>(inspection: &Inspection<F>) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some((by, remembered)) = inspection.refused() {
         notes.push(format!(
-            "! {by} refused this directory, and remembers life {remembered}: it never starts again"
+            "! {by} refused this directory, and remembers incarnation {remembered}: it cannot \
+             be started again"
         ));
     }
     if let lost @ [first, ..] = &inspection.lost()[..] {
         let count = lost.len();
         notes.push(format!(
-            "! damaged slots: {count}, the first {first}: a start repairs them, and `paxos-wal verify` says more"
+            "! damaged slots: {count}, the first {first}: a start repairs them; run `paxos-wal \
+             verify` for details"
         ));
     }
     if inspection.torn_bytes() > 0 {
         let bytes = inspection.torn_bytes();
-        notes.push(format!("{bytes} bytes at the end are of a write that was cut short"));
+        notes.push(format!("{bytes} bytes at the end belong to a torn write"));
     }
     if let Some(meta) = inspection.unfinished_snapshot() {
         notes.push(format!("a snapshot of {} was being received", meta.slot));
     }
     for slot in inspection.damaged_snapshots() {
-        notes.push(format!("! the snapshot of {slot} is damaged, and is done without"));
+        notes.push(format!("! the snapshot of {slot} is damaged and is not used"));
     }
     notes
 }
@@ -203,7 +206,7 @@ fn as_json<F: FileSystem>(inspection: &Inspection<F>, recovered: &Recovered) -> 
         "cluster": format.cluster.to_string(),
         "group": format.group.number(),
         "replica": format.replica.number(),
-        "life": inspection.life().map(|life| life.to_string()),
+        "life": inspection.incarnation().map(|incarnation| incarnation.to_string()),
         "epoch": format.membership.epoch().number(),
         "voters": ids(format.membership.voters()),
         "observers": ids(format.membership.observers()),
@@ -218,11 +221,11 @@ fn as_json<F: FileSystem>(inspection: &Inspection<F>, recovered: &Recovered) -> 
         }).collect::<Vec<_>>(),
         "chosen": recovered.chosen.iter().map(|(slot, _)| slot.number()).collect::<Vec<_>>(),
         "lost": recovered.lost.iter().map(|slot| slot.number()).collect::<Vec<_>>(),
-        "peers": peers.map(|(peer, life)| {
-            json!({ "replica": peer.number(), "life": life.to_string() })
+        "peers": peers.map(|(peer, incarnation)| {
+            json!({ "replica": peer.number(), "life": incarnation.to_string() })
         }).collect::<Vec<_>>(),
-        "refused": refused.map(|(by, life)| {
-            json!({ "by": by.number(), "remembered": life.to_string() })
+        "refused": refused.map(|(by, incarnation)| {
+            json!({ "by": by.number(), "remembered": incarnation.to_string() })
         }),
         "segments": segments.collect::<Vec<_>>(),
         "torn_bytes": inspection.torn_bytes(),

@@ -19,8 +19,7 @@ use serde_json::{Value, json};
 use super::segments::{segments, word};
 use super::walk::{Piece, Walk};
 use crate::fs::{FileSystem, ReadOnlyFs};
-use crate::layout::{Kind, RecordHead, take_peer};
-use crate::meta::META;
+use crate::layout::{Kind, META, RecordHead, take_peer};
 use crate::wal::{LOG_DIR, lock};
 
 /// At most so much of a command is shown in a line of text.
@@ -78,7 +77,7 @@ pub fn list_on<F: FileSystem>(
 ) -> Result<Listing, StorageError> {
     let dir = dir.as_ref();
     let log_dir = dir.join(LOG_DIR);
-    let exists = |path: &Path| fs.exists(path).map_err(crate::log::failed("cannot look for", path));
+    let exists = |path: &Path| fs.exists(path).map_err(crate::error::failed("cannot access", path));
     if !exists(&log_dir)? || !exists(&dir.join(META))? {
         return Err(StorageError::NotFormatted { path: dir.to_owned() });
     }
@@ -123,7 +122,7 @@ fn found(piece: &Piece<'_>) -> (u64, Found) {
             (*offset, Found::Record { head: *head, payload, mended: true })
         }
         Piece::Gone { offset, first, last, .. } => {
-            let what = format!("something else stands where records {first} to {last} were");
+            let what = format!("records {first} to {last} are missing or overwritten");
             (*offset, Found::Damage { what })
         }
     }
@@ -233,8 +232,8 @@ fn content(head: &RecordHead, payload: &Bytes) -> Option<Content> {
             Err(error) => unknown(&error),
         },
         Kind::Peer | Kind::Refused => {
-            let (peer, life) = take_peer(payload)?;
-            Content::Peer(peer, life)
+            let (peer, incarnation) = take_peer(payload)?;
+            Content::Peer(peer, incarnation)
         }
         Kind::Governs => match decode_membership(payload) {
             Ok(membership) => Content::Governs(membership),
@@ -278,7 +277,7 @@ impl Content {
                 let group = if group { "a group of " } else { "" };
                 format!("{count}: {group}\"{}\"{more}", shown.escape_ascii())
             }
-            Self::Peer(peer, life) => format!("{peer}, life {life}"),
+            Self::Peer(peer, incarnation) => format!("{peer}, incarnation {incarnation}"),
             Self::Governs(membership) => members(membership),
             Self::Unknown(why) => why.clone(),
         }
@@ -294,7 +293,9 @@ impl Content {
                 "kind": "batch", "clock": batch.clock().millis(),
                 "commands": batch.commands().iter().map(command).collect::<Vec<_>>(),
             }),
-            Self::Peer(peer, life) => json!({ "replica": peer.number(), "life": life.to_string() }),
+            Self::Peer(peer, incarnation) => {
+                json!({ "replica": peer.number(), "life": incarnation.to_string() })
+            }
             Self::Governs(membership) => {
                 json!({ "epoch": membership.epoch().number(), "members": ids(membership) })
             }

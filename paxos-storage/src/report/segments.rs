@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 
 use paxos_core::port::StorageError;
 
-use super::flip;
+use crate::error::failed;
+use crate::flip;
 use crate::fs::{FileSystem, LogFile, read_up_to};
 use crate::layout::{
     End, HeadError, Kind, RecordHead, SEGMENT_HEAD_LEN, SEGMENT_HEADER_LEN, SegmentHead,
+    segment_name,
 };
-use crate::log::{failed, segment_name};
 use crate::replay::sequences;
 
 /// A segment and its header.
@@ -33,7 +34,7 @@ impl Segment {
     /// The whole file.
     pub(super) fn read<F: FileSystem>(&self, fs: &F) -> Result<Vec<u8>, StorageError> {
         let file = fs.open(&self.path).map_err(failed("cannot open", &self.path))?;
-        let size = file.size().map_err(failed("cannot measure", &self.path))?;
+        let size = file.size().map_err(failed("cannot get the size of", &self.path))?;
         read_up_to(&file, 0, size as usize).map_err(failed("cannot read", &self.path))
     }
 }
@@ -90,16 +91,16 @@ pub(super) fn memory(head: &RecordHead) -> String {
         Kind::Promised => format!("the promise of ballot {ballot}"),
         Kind::Accepted => format!("the vote for slot {slot} at ballot {ballot}"),
         Kind::Chosen => format!("the chosen value of slot {slot}"),
-        Kind::Committed => format!("that slots up to {slot} are committed"),
-        Kind::Trimmed => format!("that slots up to {slot} were trimmed"),
-        Kind::Peer => "the newest life of a peer".to_owned(),
-        Kind::Checkpoint => "the promise, the committed prefix and the members, as they were \
-                             when the segment began"
-            .to_owned(),
-        Kind::Freed => format!("that segments below {slot:016x} are not needed"),
+        Kind::Committed => format!("the commit mark at slot {slot}"),
+        Kind::Trimmed => format!("the trim mark at slot {slot}"),
+        Kind::Peer => "a peer's latest incarnation".to_owned(),
+        Kind::Checkpoint => {
+            "the segment's checkpoint of the promise, committed prefix and members".to_owned()
+        }
+        Kind::Freed => format!("the release of the segments below {slot:016x}"),
         Kind::Seal => "the end of a full segment".to_owned(),
-        Kind::Watermark => "that the replica was stopped in an orderly way".to_owned(),
-        Kind::Refused => "that a peer refused this directory".to_owned(),
-        Kind::Governs => format!("who the members are from slot {slot} on"),
+        Kind::Watermark => "a watermark (clean shutdown or change of group)".to_owned(),
+        Kind::Refused => "a peer's refusal of this directory".to_owned(),
+        Kind::Governs => format!("the membership from slot {slot} on"),
     }
 }

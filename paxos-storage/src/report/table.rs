@@ -29,13 +29,13 @@ impl fmt::Display for Table {
         let widths: Vec<_> = (0..columns)
             .map(|column| width(column).map(|cell| cell.chars().count()).max().unwrap_or(0))
             .collect();
-        for (place, row) in self.rows.iter().enumerate() {
+        for (index, row) in self.rows.iter().enumerate() {
             let cells: Vec<_> = row
                 .iter()
                 .zip(&widths)
                 .map(|(cell, width)| format!("{cell:<width$}", width = *width))
                 .collect();
-            let end = if place + 1 < self.rows.len() { "\n" } else { "" };
+            let end = if index + 1 < self.rows.len() { "\n" } else { "" };
             write!(f, "{}{end}", cells.join("  ").trim_end())?;
         }
         Ok(())

@@ -14,113 +14,34 @@ use paxos_core::ids::Slot;
 use paxos_core::port::{Format, StorageError};
 use serde_json::{Value, json};
 
-use super::flip;
 use super::segments::{Segment, memory, segments};
 use super::walk::{Piece, Walk};
+use crate::damage::{Damage, Loss, WrongBit};
+use crate::error::failed;
+use crate::flip;
 use crate::fs::{FileSystem, ReadOnlyFs, read_up_to};
 use crate::inspect::Inspection;
-use crate::layout::{End, Kind};
-use crate::log::failed;
-use crate::meta::{META, Meta};
+use crate::layout::{End, Kind, META};
+use crate::meta::Meta;
 use crate::snapshots::{SNAPSHOTS_DIR, check};
 use crate::wal::{LOG_DIR, lock, read_meta};
 
 /// Longer files than this are no META.
 const META_BYTES_MAX: usize = 1 << 20;
 
-/// A bit that is another than was written.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct WrongBit {
-    /// The offset of its byte in the file.
-    pub offset: u64,
-    /// The byte as it is.
-    pub is: u8,
-    /// The byte as it was.
-    pub was: u8,
-}
-
-impl WrongBit {
-    pub(crate) fn of(bytes: &[u8], offset: u64, mask: u8) -> Option<Self> {
-        let is = *bytes.get(offset as usize)?;
-        Some(Self { offset, is, was: is ^ mask })
-    }
-
-    /// The same where it was put right in these bytes.
-    fn mended(bytes: &[u8], offset: u64, mask: u8) -> Option<Self> {
-        let was = *bytes.get(offset as usize)?;
-        Some(Self { offset, is: was ^ mask, was })
-    }
-}
-
-/// What is lost with a damaged place.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Loss {
-    /// Something that this replica told others it would remember.
-    Memory,
-    /// An image of the state, which others or older ones may replace.
-    Snapshot,
-    /// Nothing that matters.
-    Nothing,
-}
-
-impl Loss {
-    const fn word(self) -> &'static str {
-        match self {
-            Self::Memory => "memory",
-            Self::Snapshot => "snapshot",
-            Self::Nothing => "nothing",
-        }
-    }
-}
-
-/// A damaged place.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct Damage {
-    /// The file.
-    pub path: PathBuf,
-    /// Where in it the damaged thing begins.
-    pub offset: u64,
-    /// What was there.
-    pub what: String,
-    /// The one bit that is wrong, where it is one.
-    pub bit: Option<WrongBit>,
-    /// What is lost with it.
-    pub loss: Loss,
-}
-
-impl Damage {
-    pub(crate) fn new(path: &Path, offset: u64, what: impl Into<String>, loss: Loss) -> Self {
-        Self { path: path.to_owned(), offset, what: what.into(), bit: None, loss }
-    }
-}
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, offset {}: {}", self.path.display(), self.offset, self.what)?;
-        match self.bit {
-            None => Ok(()),
-            Some(WrongBit { offset, is, was }) => {
-                write!(f, " (one bit is wrong: byte {offset} is {is:02x} and was {was:02x})")
-            }
-        }
-    }
-}
-
 /// What is to be done where the other replicas have what is lost.
 const REPAIR: &str = "what to do:\n  \
-     1. Start the replica. It fetches what it lost from the others, and votes on nothing that it may have\n     \
-        forgotten before. `paxosctl status` names what it is repairing.\n  \
-     2. See that a majority of the others runs. Where there is no other replica, a backup is what there is.\n  \
-     3. Look at the device, and at the system's log: it may lose more.";
+    1. Start the replica. It fetches the lost slots from the others, and does not vote\n     \
+    in them until it has. `paxosctl status` shows the repair.\n  \
+    2. Keep a majority of the others running. Without other replicas, restore a backup.\n  \
+    3. Check the device and the system log: more data may be at risk.";
 
 /// What stood there, by what stands there now.
 fn gone(there: &[u8], first: u64, last: u64) -> String {
     let there = match there {
         [] => "the file ends before them",
-        zeros if zeros.iter().all(|byte| *byte == 0) => "zeros stand there",
-        _ => "something else stands there",
+        zeros if zeros.iter().all(|byte| *byte == 0) => "overwritten with zeros",
+        _ => "overwritten with other data",
     };
     if first == last {
         format!("record {first}; {there}")
@@ -132,9 +53,9 @@ fn gone(there: &[u8], first: u64, last: u64) -> String {
 /// What is lost, in words.
 fn slots(lost: &[Slot]) -> String {
     match lost {
-        [slot] => format!("what was recorded of {slot}"),
+        [slot] => format!("the data of {slot}"),
         [from, .., through] => {
-            format!("what was recorded of {} slots from {from} to {through}", lost.len())
+            format!("the data of {} slots from {from} to {through}", lost.len())
         }
         [] => "nothing".to_owned(),
     }
@@ -181,7 +102,7 @@ pub fn verify_on<F: FileSystem>(
 ) -> Result<Verification, StorageError> {
     let dir = dir.as_ref();
     let log_dir = dir.join(LOG_DIR);
-    let exists = |path: &Path| fs.exists(path).map_err(failed("cannot look for", path));
+    let exists = |path: &Path| fs.exists(path).map_err(failed("cannot access", path));
     if !exists(&dir.join(META))? && !exists(&log_dir)? {
         return Err(StorageError::NotFormatted { path: dir.to_owned() });
     }
@@ -246,8 +167,8 @@ impl Verification {
             Err(StorageError::Corrupt { .. }) => None,
             read => read?,
         };
-        if !fs.exists(&path).map_err(failed("cannot look for", &path))? {
-            let what = "the file is missing: whose directory this is, and how often it was started";
+        if !fs.exists(&path).map_err(failed("cannot access", &path))? {
+            let what = "the file is missing: the directory's owner and boot counter";
             self.damage.push(Damage::new(&path, 0, what, Loss::Memory));
             return Ok(None);
         }
@@ -255,7 +176,7 @@ impl Verification {
         let mut bytes =
             read_up_to(&file, 0, META_BYTES_MAX).map_err(failed("cannot read", &path))?;
         self.count(1, bytes.len() as u64);
-        let what = "whose directory this is, and how often it was started";
+        let what = "the directory's owner and boot counter";
         let copy = bytes.len() / 2;
         for (offset, flipped) in flip::mend_copies(&mut bytes, copy) {
             let loss = if meta.is_some() { Loss::Nothing } else { Loss::Memory };
@@ -346,12 +267,12 @@ impl Verification {
         let me = me.unwrap_or_else(|| "ID".to_owned());
         let replace = format!(
             "what to do:\n  \
-             1. Leave the directory as it is. Repair nothing in it, restore no older copy into it, and do not\n     \
-                start this replica from it: it may have forgotten votes that others count on.\n  \
-             2. Nobody has to wait for it: the others go on while a majority is up. `paxosctl status` shows them.\n  \
-             3. Give the cluster another replica in its place, with a new id and an empty directory:\n     \
-                `paxosctl replace --old {me} --replica NEW ...`, see docs/operations.md. It fetches what it needs.\n  \
-             4. Look at the device, and at the system's log, before anything else is kept on it."
+             1. Leave the directory as it is. Do not repair it, restore an older copy into it, or\n     \
+             start this replica from it: it may have lost votes that the others rely on.\n  \
+             2. The others continue while a majority is up. Check with `paxosctl status`.\n  \
+             3. Replace the replica with one that has a new id and an empty directory:\n     \
+             `paxosctl replace --old {me} --replica NEW ...` (see docs/operations.md).\n  \
+             4. Check the device and the system log before you reuse the disk."
         );
         match &self.start {
             Err(StorageError::Corrupt { .. }) => {
@@ -359,8 +280,8 @@ impl Verification {
             }
             Err(error) => format!("A replica refuses to start here: {error}"),
             Ok(()) if self.is_unnoticed() => format!(
-                "DAMAGED, and a start would not notice: it would take the last records for a write that was\n\
-                 cut short, and go on without them.\n\n{replace}"
+                "DAMAGED, and a start would not notice: it would mistake the last records for \
+                 a\ntorn write and drop them.\n\n{replace}"
             ),
             Ok(()) if !self.lost.is_empty() => format!(
                 "DAMAGED: {} is lost here. A start repairs it.\n\n{REPAIR}",
@@ -369,11 +290,9 @@ impl Verification {
             Ok(()) if self.damage.is_empty() => {
                 "Nothing is damaged. A replica can start here.".to_owned()
             }
-            Ok(()) => {
-                "Damaged, but nothing that a replica needs: it can start here, and does without.\n\
-                       Look at the device, and at the system's log: it may lose more."
-                    .to_owned()
-            }
+            Ok(()) => "Damaged, but nothing that a replica needs: it can start here.\nCheck the \
+                 device and the system log: more data may be at risk."
+                .to_owned(),
         }
     }
 
@@ -407,14 +326,14 @@ impl Verification {
 impl fmt::Display for Verification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let whose = self.format.as_ref().map_or_else(
-            || "of a replica that cannot be told".to_owned(),
+            || "unknown replica".to_owned(),
             |format| format!("{} of cluster {}, {}", format.replica, format.cluster, format.group),
         );
         writeln!(f, "{}: {whose}", self.dir.display())?;
         let (files, bytes, records) = (self.files, self.bytes, self.records);
-        writeln!(f, "read {files} files with {bytes} bytes; {records} records are whole")?;
+        writeln!(f, "read {files} files with {bytes} bytes; {records} records are intact")?;
         if !self.damage.is_empty() {
-            writeln!(f, "\ndamaged places: {}", self.damage.len())?;
+            writeln!(f, "\ndamaged locations: {}", self.damage.len())?;
             for damage in &self.damage {
                 writeln!(f, "  {damage}")?;
             }

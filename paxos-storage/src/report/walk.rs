@@ -7,7 +7,7 @@
 
 use bytes::Buf;
 
-use super::flip;
+use crate::flip;
 use crate::layout::{
     End, Kind, RECORD_HEADER_LEN, Record, RecordHead, SEGMENT_HEADER_LEN, SegmentHead, claimed_len,
     record_len, take_record,

@@ -12,19 +12,19 @@ use paxos_core::sim::Batches;
 use super::*;
 
 /// What the storage is to do with a call.
-enum Order {
+enum Outcome {
     Write,
     Fail,
     Panic,
 }
 
 /// Says how many batches each call brought, and waits for its order.
-struct Held {
+struct Blocked {
     calls: Sender<usize>,
-    orders: Receiver<Order>,
+    orders: Receiver<Outcome>,
 }
 
-impl Storage for Held {
+impl Storage for Blocked {
     fn recover(&mut self, _nonce: u32) -> Result<Vec<Recovered>, StorageError> {
         Ok(Vec::new())
     }
@@ -32,9 +32,9 @@ impl Storage for Held {
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
         self.calls.send(batches.len()).unwrap();
         match self.orders.recv().unwrap() {
-            Order::Write => Ok(batches.into_iter().map(WriteBatch::into_durable).collect()),
-            Order::Fail => Err(StorageError::Poisoned),
-            Order::Panic => panic!("the storage was told to"),
+            Outcome::Write => Ok(batches.into_iter().map(WriteBatch::into_durable).collect()),
+            Outcome::Fail => Err(StorageError::Poisoned),
+            Outcome::Panic => panic!("injected panic"),
         }
     }
 
@@ -67,20 +67,20 @@ fn caller(log: &SharedLog, group: u64, count: usize) -> Caller {
     spawn(move || {
         let mut batches = Batches::new(origin);
         let proofs = storage.persist((0..count).map(|_| batches.batch(Vec::new())).collect())?;
-        assert_eq!(storage.room(), Room::Full, "it is told what the storage says after a write");
+        assert_eq!(storage.room(), Room::Full, "disk space is refreshed after a write");
         Ok(proofs.iter().map(|p| (p.origin().group, p.through().number())).collect())
     })
 }
 
 /// One caller is being written, and two others came meanwhile.
-fn three() -> (SharedLog, Sender<Order>, Receiver<usize>, [Caller; 3]) {
+fn three() -> (SharedLog, Sender<Outcome>, Receiver<usize>, [Caller; 3]) {
     let ((calls, called), (order, orders)) = (channel(), channel());
-    let log = SharedLog::new(Held { calls, orders });
+    let log = SharedLog::new(Blocked { calls, orders });
     let first = caller(&log, 1, 1);
     assert_eq!(called.recv().unwrap(), 1);
     let others = [caller(&log, 2, 2), caller(&log, 3, 3)];
     let deadline = Instant::now() + Duration::from_secs(60);
-    while log.desk.queue().waiting.len() < 2 {
+    while log.state.queue().waiting.len() < 2 {
         assert!(Instant::now() < deadline, "the others never came");
         sleep(Duration::from_millis(1));
     }
@@ -91,36 +91,36 @@ fn three() -> (SharedLog, Sender<Order>, Receiver<usize>, [Caller; 3]) {
 #[test]
 fn whoever_comes_during_a_write_shares_the_next() {
     let (log, order, called, callers) = three();
-    order.send(Order::Write).unwrap();
+    order.send(Outcome::Write).unwrap();
     assert_eq!(called.recv().unwrap(), 5, "both of them are written with one call");
-    order.send(Order::Write).unwrap();
+    order.send(Outcome::Write).unwrap();
     for (group, caller) in (1..).zip(callers) {
         let own: Vec<_> = (1..=group).map(|batch| (GroupId::new(group), batch)).collect();
         assert_eq!(caller.join().unwrap().unwrap(), own);
     }
     assert!(called.try_recv().is_err(), "there was no third call");
-    assert!(log.desk.queue().written.is_empty(), "everybody took their proofs");
+    assert!(log.state.queue().written.is_empty(), "every caller took its proofs");
 }
 
 #[test]
 fn a_failed_write_poisons_everybody() {
     let (log, order, called, [first, second, third]) = three();
-    order.send(Order::Write).unwrap();
+    order.send(Outcome::Write).unwrap();
     assert_eq!(called.recv().unwrap(), 5);
-    order.send(Order::Fail).unwrap();
+    order.send(Outcome::Fail).unwrap();
     // Nobody is to ask the storage again.
     drop(order);
-    assert!(first.join().unwrap().is_ok(), "what was proved before stays so");
+    assert!(first.join().unwrap().is_ok(), "the earlier write still succeeds");
     for caller in [second, third, caller(&log, 1, 1)] {
         assert!(matches!(caller.join().unwrap(), Err(StorageError::Poisoned)));
     }
-    assert!(log.desk.queue().waiting.is_empty(), "what nobody will write is not kept");
+    assert!(log.state.queue().waiting.is_empty(), "waiting calls are discarded");
 }
 
 #[test]
 fn a_caller_that_panics_leaves_nobody_waiting() {
     let (log, order, _called, [first, second, third]) = three();
-    order.send(Order::Panic).unwrap();
+    order.send(Outcome::Panic).unwrap();
     // Nobody is to ask the storage again.
     drop(order);
     assert!(first.join().is_err());

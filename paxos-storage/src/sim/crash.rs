@@ -188,7 +188,7 @@ impl SimWal {
     }
 
     /// A write is missing where it belongs, and lies over something else if it went astray.
-    fn lose_write(&self, astray: bool, rng: &mut Rng) -> bool {
+    fn lose_write(&self, misdirected: bool, rng: &mut Rng) -> bool {
         let mut targets = self.victims(rng);
         targets.retain(|target| target.sectors() > 0);
         if targets.is_empty() {
@@ -196,7 +196,7 @@ impl SimWal {
         }
         let target = rng.pick(&targets);
         let sector = rng.below(target.sectors() as u64) as usize;
-        if astray {
+        if misdirected {
             let victim = rng.pick(&targets);
             let over = rng.below(victim.sectors() as u64) as usize * SECTOR_LEN;
             self.fs.overwrite(&victim.path, over, target.sector(sector));

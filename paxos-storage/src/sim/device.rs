@@ -24,11 +24,11 @@ type Dirs = BTreeSet<OsString>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     /// Counts crashes; handles of an earlier life fail.
-    pub(super) life: u64,
+    pub(super) generation: u64,
     pub(super) inodes: Vec<Inode>,
     pub(super) names: Names,
     pub(super) durable_names: Names,
-    pub(super) pending: Vec<(u64, Naming)>,
+    pub(super) pending: Vec<(u64, NameChange)>,
     pub(super) dirs: Dirs,
     pub(super) durable_dirs: Dirs,
     pub(super) locks: Dirs,
@@ -61,21 +61,21 @@ pub(super) struct Inode {
     /// Sectors that cannot be read until they are written.
     pub(super) unreadable: BTreeSet<usize>,
     /// Sectors that the device will write to another place.
-    pub(super) astray: BTreeMap<usize, Place>,
+    pub(super) misdirected: BTreeMap<usize, SectorId>,
     /// Where the last write went.
     pub(super) last_write: (usize, usize),
 }
 
 /// A sector of a file.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct SectorId {
     pub(super) inode: usize,
     pub(super) sector: usize,
 }
 
 /// A change of a name that its directory's sync has not made durable.
 #[derive(Clone, Debug)]
-pub(super) enum Naming {
+pub(super) enum NameChange {
     Link(PathBuf, usize),
     /// The file itself, so that it is the one that gets the new name, whatever a crash leaves under
     /// the old one.
@@ -101,9 +101,9 @@ pub(super) enum Effect {
 
 /// Something that a crash may take away or leave, by itself.
 enum Unsynced {
-    Name(Naming),
+    Name(NameChange),
     Size(usize),
-    Sector(Place),
+    Sector(SectorId),
 }
 
 pub(super) fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
@@ -179,7 +179,7 @@ impl Disk {
         self.order
     }
 
-    pub(super) fn name(&mut self, naming: Naming) {
+    pub(super) fn name(&mut self, naming: NameChange) {
         naming.apply(&mut self.names, &mut self.dirs);
         let order = self.next_order();
         self.pending.push((order, naming));
@@ -208,26 +208,26 @@ impl Disk {
     }
 
     /// A sector of some file that has a name, drawn by a seed; never the one that is meant.
-    pub(super) fn elsewhere(&self, seed: u64, meant: Place) -> Option<Place> {
+    pub(super) fn elsewhere(&self, seed: u64, meant: SectorId) -> Option<SectorId> {
         let mut random = Random(seed);
-        let places = self.names.values().flat_map(|inode| {
+        let candidates = self.names.values().flat_map(|inode| {
             let sectors = self.inodes[*inode].durable.len() / SECTOR_LEN;
-            (0..sectors).map(|sector| Place { inode: *inode, sector })
+            (0..sectors).map(|sector| SectorId { inode: *inode, sector })
         });
-        let is_meant = |p: &Place| p.inode == meant.inode && p.sector == meant.sector;
-        let places: Vec<_> = places.filter(|place| !is_meant(place)).collect();
-        (!places.is_empty()).then(|| places[random.below(places.len() as u64) as usize])
+        let is_meant = |p: &SectorId| p.inode == meant.inode && p.sector == meant.sector;
+        let candidates: Vec<_> = candidates.filter(|sector_id| !is_meant(sector_id)).collect();
+        (!candidates.is_empty()).then(|| candidates[random.below(candidates.len() as u64) as usize])
     }
 
     /// A sector goes from the cache to the device, or to where the device puts it.
-    fn write_back(&mut self, at: Place) {
+    fn write_back(&mut self, at: SectorId) {
         let file = &mut self.inodes[at.inode];
         let start = at.sector * SECTOR_LEN;
         let end = (start + SECTOR_LEN).min(file.cache.len());
         if start >= end {
             return;
         }
-        if let Some(other) = file.astray.remove(&at.sector) {
+        if let Some(other) = file.misdirected.remove(&at.sector) {
             let mut sector = file.cache[start..end].to_vec();
             sector.resize(SECTOR_LEN, 0);
             let other_file = &mut self.inodes[other.inode];
@@ -253,7 +253,7 @@ impl Disk {
             Arc::make_mut(&mut file.durable).resize(len, 0);
         }
         for sector in std::mem::take(&mut file.dirty).into_keys() {
-            self.write_back(Place { inode, sector });
+            self.write_back(SectorId { inode, sector });
         }
     }
 
@@ -266,7 +266,7 @@ impl Disk {
         }
         for sector in std::mem::take(&mut file.dirty).into_keys() {
             if keep() {
-                self.write_back(Place { inode, sector });
+                self.write_back(SectorId { inode, sector });
             }
         }
     }
@@ -294,7 +294,7 @@ impl Disk {
                 unsynced.push((order, Unsynced::Size(inode)));
             }
             for (sector, order) in std::mem::take(&mut file.dirty) {
-                unsynced.push((order, Unsynced::Sector(Place { inode, sector })));
+                unsynced.push((order, Unsynced::Sector(SectorId { inode, sector })));
             }
         }
         unsynced.sort_unstable_by_key(|(order, _)| *order);
@@ -310,7 +310,7 @@ impl Disk {
                     let len = self.inodes[inode].cache.len();
                     Arc::make_mut(&mut self.inodes[inode].durable).resize(len, 0);
                 }
-                Unsynced::Sector(place) => self.write_back(place),
+                Unsynced::Sector(sector_id) => self.write_back(sector_id),
             }
         }
         // With a directory goes all that is in it.
@@ -323,7 +323,7 @@ impl Disk {
         let named: BTreeSet<_> = self.names.values().copied().collect();
         for (inode, file) in self.inodes.iter_mut().enumerate() {
             if named.contains(&inode) {
-                file.astray.clear();
+                file.misdirected.clear();
                 file.cache = Arc::clone(&file.durable);
             } else {
                 *file = Inode::default();
@@ -333,7 +333,7 @@ impl Disk {
 
     /// Locks and handles of the process are gone.
     pub(super) fn end_process(&mut self) {
-        self.life += 1;
+        self.generation += 1;
         self.locks.clear();
         self.power = None;
     }
@@ -351,7 +351,7 @@ impl Disk {
     }
 }
 
-impl Naming {
+impl NameChange {
     pub(super) fn apply(&self, names: &mut Names, dirs: &mut Dirs) {
         match self {
             Self::Link(path, inode) => {

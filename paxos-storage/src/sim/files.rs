@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::device::{Disk, Inode, Naming, Place, Random, broken, lock};
+use super::device::{Disk, Inode, NameChange, Random, SectorId, broken, lock};
 use super::{SECTOR_LEN, SimFs, SimOp};
 use crate::fs::{FileSystem, LogFile};
 
@@ -21,7 +21,7 @@ pub struct SimFile {
     disk: Arc<Mutex<Disk>>,
     path: PathBuf,
     inode: usize,
-    life: u64,
+    generation: u64,
 }
 
 /// A lock of [`SimFs`].
@@ -29,7 +29,7 @@ pub struct SimFile {
 pub struct SimLock {
     disk: Arc<Mutex<Disk>>,
     path: PathBuf,
-    life: u64,
+    generation: u64,
 }
 
 impl FileSystem for SimFs {
@@ -45,7 +45,7 @@ impl FileSystem for SimFs {
             }
         }
         if !disk.dirs.contains(path.as_os_str()) {
-            disk.name(Naming::MakeDir(path.to_owned()));
+            disk.name(NameChange::MakeDir(path.to_owned()));
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ impl FileSystem for SimFs {
             disk: Arc::clone(&self.disk),
             path: path.to_owned(),
             inode: disk.find(path)?,
-            life: disk.life,
+            generation: disk.generation,
         })
     }
 
@@ -89,15 +89,20 @@ impl FileSystem for SimFs {
         }
         disk.inodes.push(Inode::default());
         let inode = disk.inodes.len() - 1;
-        disk.name(Naming::Link(path.to_owned(), inode));
-        Ok(SimFile { disk: Arc::clone(&self.disk), path: path.to_owned(), inode, life: disk.life })
+        disk.name(NameChange::Link(path.to_owned(), inode));
+        Ok(SimFile {
+            disk: Arc::clone(&self.disk),
+            path: path.to_owned(),
+            inode,
+            generation: disk.generation,
+        })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.disk();
         disk.call(SimOp::Rename, to)?;
         let inode = disk.find(from)?;
-        disk.name(Naming::Rename(from.to_owned(), to.to_owned(), inode));
+        disk.name(NameChange::Rename(from.to_owned(), to.to_owned(), inode));
         Ok(())
     }
 
@@ -105,7 +110,7 @@ impl FileSystem for SimFs {
         let mut disk = self.disk();
         disk.call(SimOp::Remove, path)?;
         disk.find(path)?;
-        disk.name(Naming::Unlink(path.to_owned()));
+        disk.name(NameChange::Unlink(path.to_owned()));
         Ok(())
     }
 
@@ -132,7 +137,11 @@ impl FileSystem for SimFs {
         if !disk.locks.insert(path.into()) {
             return Ok(None);
         }
-        Ok(Some(SimLock { disk: Arc::clone(&self.disk), path: path.to_owned(), life: disk.life }))
+        Ok(Some(SimLock {
+            disk: Arc::clone(&self.disk),
+            path: path.to_owned(),
+            generation: disk.generation,
+        }))
     }
 
     fn wait(&self, _duration: Duration) {}
@@ -150,7 +159,7 @@ impl FileSystem for SimFs {
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut disk = lock(&self.disk);
-        if disk.life == self.life {
+        if disk.generation == self.generation {
             disk.locks.remove(self.path.as_os_str());
         }
     }
@@ -159,11 +168,11 @@ impl Drop for SimLock {
 impl SimFile {
     fn alive(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let disk = lock(&self.disk);
-        if disk.life == self.life { Ok(disk) } else { Err(broken()) }
+        if disk.generation == self.generation { Ok(disk) } else { Err(broken()) }
     }
 
-    fn at(&self, offset: usize) -> Place {
-        Place { inode: self.inode, sector: offset / SECTOR_LEN }
+    fn at(&self, offset: usize) -> SectorId {
+        SectorId { inode: self.inode, sector: offset / SECTOR_LEN }
     }
 }
 
@@ -174,7 +183,7 @@ impl LogFile for SimFile {
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut disk = self.alive()?;
-        let astray = disk.call(SimOp::Read, &self.path)?;
+        let misdirected = disk.call(SimOp::Read, &self.path)?;
         let cache = &disk.inodes[self.inode].cache;
         let rest = cache.get(offset as usize..).unwrap_or_default();
         let len = disk.transfer(rest.len().min(buffer.len()))?;
@@ -182,7 +191,7 @@ impl LogFile for SimFile {
         if disk.inodes[self.inode].unreadable.range(sectors).next().is_some() {
             return Err(io::Error::other("a medium error"));
         }
-        let other = astray.and_then(|seed| disk.elsewhere(seed, self.at(offset as usize)));
+        let other = misdirected.and_then(|seed| disk.elsewhere(seed, self.at(offset as usize)));
         let Some(other) = other else {
             buffer[..len].copy_from_slice(&rest[..len]);
             return Ok(len);
@@ -197,7 +206,7 @@ impl LogFile for SimFile {
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         let disk = &mut *self.alive()?;
-        let astray = disk.call(SimOp::Write, &self.path)?;
+        let misdirected = disk.call(SimOp::Write, &self.path)?;
         let len = disk.transfer(bytes.len())?;
         let (start, end) = (offset as usize, offset as usize + len);
         let size = disk.inodes[self.inode].cache.len();
@@ -209,9 +218,9 @@ impl LogFile for SimFile {
         let written = start.div_ceil(SECTOR_LEN)..end / SECTOR_LEN;
         disk.inodes[self.inode].unreadable.retain(|sector| !written.contains(sector));
         // One sector of the write goes astray on its way to the device.
-        let target = astray.and_then(|seed| disk.elsewhere(seed, self.at(start)));
+        let target = misdirected.and_then(|seed| disk.elsewhere(seed, self.at(start)));
         if let Some(target) = target {
-            disk.inodes[self.inode].astray.insert(start / SECTOR_LEN, target);
+            disk.inodes[self.inode].misdirected.insert(start / SECTOR_LEN, target);
         }
         Ok(len)
     }

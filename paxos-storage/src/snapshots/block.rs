@@ -75,7 +75,7 @@ impl Blocks {
     }
 
     /// Where a block of an image of so many bytes stands, and how long it can be with its header.
-    fn place(self, index: u64, image_bytes: u64) -> (u64, usize) {
+    fn extent(self, index: u64, image_bytes: u64) -> (u64, usize) {
         let before = index.saturating_mul(self.capacity() as u64);
         let len = image_bytes.saturating_sub(before).min(self.capacity() as u64) as usize;
         (index.saturating_mul(self.block_bytes as u64), BLOCK_HEADER_LEN + len)
@@ -88,7 +88,7 @@ impl Blocks {
         index: u64,
         image_bytes: u64,
     ) -> io::Result<(u64, Bytes)> {
-        let (offset, len) = self.place(index, image_bytes);
+        let (offset, len) = self.extent(index, image_bytes);
         let mut bytes = Bytes::from(read_up_to(file, offset, len)?);
         if let Some(head) = bytes.first_chunk::<BLOCK_HEADER_LEN>()
             && u16::from_le_bytes([head[14], head[15]]) == LZ4
@@ -117,12 +117,12 @@ impl Blocks {
         let form = if packed.is_some() { LZ4 } else { PLAIN };
         let block = packed.as_deref_mut().unwrap_or(block);
         let len = block.len() - BLOCK_HEADER_LEN;
-        let Ok(place) = u32::try_from(index) else {
+        let Ok(position) = u32::try_from(index) else {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "an image of 2^32 blocks"));
         };
         let len = u32::try_from(len).expect("a block is far below 4 GiB");
         block[4..8].copy_from_slice(&len.to_le_bytes());
-        block[8..12].copy_from_slice(&place.to_le_bytes());
+        block[8..12].copy_from_slice(&position.to_le_bytes());
         block[12..14].copy_from_slice(&VERSION.to_le_bytes());
         block[14..16].copy_from_slice(&form.to_le_bytes());
         let crc = crc32c::crc32c_append(self.salt, &block[4..]);
@@ -137,28 +137,28 @@ impl Blocks {
         index: u64,
         image_bytes: u64,
     ) -> io::Result<Found> {
-        let due = self.place(index, image_bytes).1 - BLOCK_HEADER_LEN;
+        let due = self.extent(index, image_bytes).1 - BLOCK_HEADER_LEN;
         let (_, bytes) = self.look(file, index, image_bytes)?;
         let Some(mut head) = bytes.first_chunk::<BLOCK_HEADER_LEN>().map(|head| &head[..]) else {
             return Ok(Found::Damaged(format!("the file ends after {} bytes of it", bytes.len())));
         };
         let (stored, claimed) = (head.get_u32_le(), head.get_u32_le() as usize);
-        let place = u64::from(head.get_u32_le());
+        let position = u64::from(head.get_u32_le());
         let (_version, form) = (head.get_u16_le(), head.get_u16_le());
         let there = bytes.len() - BLOCK_HEADER_LEN;
         if claimed != there || (form == PLAIN && claimed != due) {
             return Ok(Found::Damaged(format!(
-                "it claims {claimed} bytes, {there} are there, and {due} are due"
+                "it claims {claimed} bytes, {there} are present, and {due} are expected"
             )));
         }
         let computed = crc32c::crc32c_append(self.salt, &bytes[4..]);
         if stored != computed {
             return Ok(Found::Damaged(format!(
-                "its checksum is {stored:08x}, its bytes give {computed:08x}"
+                "its checksum is {stored:08x}, computed {computed:08x}"
             )));
         }
-        if place != index {
-            return Ok(Found::Damaged(format!("it is block {place}")));
+        if position != index {
+            return Ok(Found::Damaged(format!("it is block {position}")));
         }
         let bytes = bytes.slice(BLOCK_HEADER_LEN..);
         match form {
@@ -166,7 +166,7 @@ impl Blocks {
             LZ4 if cfg!(feature = "lz4") => Ok(unpack(&bytes, due)),
             // It is not damaged, and must not be set aside.
             LZ4 => Err(io::Error::new(io::ErrorKind::Unsupported, LACKS_LZ4)),
-            _ => Ok(Found::Damaged(format!("its bytes are in the unknown form {form}"))),
+            _ => Ok(Found::Damaged(format!("it has the unknown encoding {form}"))),
         }
     }
 }
@@ -186,8 +186,8 @@ fn unpack(bytes: &[u8], due: usize) -> Found {
     let mut whole = vec![0; due];
     match lz4_flex::block::decompress_into(bytes, &mut whole) {
         Ok(len) if len == due => Found::Whole(whole.into()),
-        Ok(len) => Found::Damaged(format!("it holds {len} bytes, and {due} are due")),
-        Err(error) => Found::Damaged(format!("it cannot be unpacked: {error}")),
+        Ok(len) => Found::Damaged(format!("it holds {len} bytes, expected {due}")),
+        Err(error) => Found::Damaged(format!("it cannot be decompressed: {error}")),
     }
 }
 

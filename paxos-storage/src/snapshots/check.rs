@@ -10,10 +10,11 @@ use paxos_core::port::StorageError;
 
 use super::block::{BLOCK_HEADER_LEN, Blocks, Found};
 use super::manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestError, Name, State};
+use crate::damage::{Damage, Loss, WrongBit};
+use crate::error::failed;
+use crate::flip::{find_before_checksum, find_in};
 use crate::fs::{FileSystem, read_up_to};
 use crate::layout::Owner;
-use crate::log::failed;
-use crate::report::{Damage, Loss, WrongBit, find_before_checksum, find_in};
 
 /// What was read, and what is damaged of it.
 #[derive(Debug, Default)]
@@ -41,7 +42,7 @@ pub(crate) fn images<F: FileSystem>(
         checked.files += 1;
         checked.bytes += bytes.len() as u64;
         if let Err(ManifestError::Damaged(_)) = Manifest::decode(&bytes) {
-            let what = format!("what the snapshot of {} is", at.slot);
+            let what = format!("the manifest of the snapshot of {}", at.slot);
             let mut damage = Damage::new(&path, 0, what, Loss::Snapshot);
             if let Some((byte, mask)) = find_before_checksum(&bytes) {
                 damage.bit = WrongBit::of(&bytes, byte as u64, mask);
@@ -68,7 +69,7 @@ impl Checked {
     ) -> Result<(), StorageError> {
         let path = dir.join(Name::Image(manifest.number).to_string());
         let (slot, image_bytes) = (manifest.meta.slot, manifest.meta.bytes);
-        if !fs.exists(&path).map_err(failed("cannot look for", &path))? {
+        if !fs.exists(&path).map_err(failed("cannot access", &path))? {
             let what = format!("the file is missing: the snapshot of {slot}");
             self.damage.push(Damage::new(&path, 0, what, Loss::Snapshot));
             return Ok(());

@@ -16,13 +16,13 @@ use paxos_core::snapshot::SnapshotMeta;
 
 use super::block::{Blocks, Found};
 use super::manifest::{At, MANIFEST_BYTES_MAX, Manifest, ManifestError, Name, State, VERSION};
+use crate::error::{corrupt, failed};
 use crate::fs::{FileSystem, read_up_to};
 use crate::layout::Owner;
-use crate::log::{corrupt, failed};
 
 /// What is there at a start.
 #[derive(Debug, Default)]
-pub(crate) struct Stock {
+pub(crate) struct Inventory {
     /// Oldest first. The newest is whole; of the older ones the manifests are.
     pub(super) finished: Vec<Manifest>,
     /// An image that comes from a peer, and is newer than every finished one.
@@ -33,7 +33,7 @@ pub(crate) struct Stock {
     pub(super) next: u64,
 }
 
-impl Stock {
+impl Inventory {
     /// The facts of the newest snapshot.
     pub(crate) fn newest(&self) -> Option<&SnapshotMeta> {
         self.finished.last().map(|manifest| &manifest.meta)
@@ -75,9 +75,9 @@ pub(crate) fn read<F: FileSystem>(
     dir: &Path,
     owner: Owner,
     trimmed: &BTreeMap<GroupId, Slot>,
-) -> Result<BTreeMap<GroupId, Stock>, StorageError> {
-    if !fs.exists(dir).map_err(failed("cannot look for", dir))? {
-        return Ok(trimmed.keys().map(|group| (*group, Stock::default())).collect());
+) -> Result<BTreeMap<GroupId, Inventory>, StorageError> {
+    if !fs.exists(dir).map_err(failed("cannot access", dir))? {
+        return Ok(trimmed.keys().map(|group| (*group, Inventory::default())).collect());
     }
     // A process that died may have left names that are not durable; what is counted on must be.
     fs.sync_dir(dir).map_err(failed("cannot sync", dir))?;
@@ -134,39 +134,40 @@ struct Reading<'a, F> {
 }
 
 impl<F: FileSystem> Reading<'_, F> {
-    fn read(mut self, names: &[Name], trimmed: Slot) -> Result<Stock, StorageError> {
-        let mut stock = self.read_manifests(names)?;
-        self.keep_whole(&mut stock)?;
-        self.judge(&stock, trimmed)?;
+    fn read(mut self, names: &[Name], trimmed: Slot) -> Result<Inventory, StorageError> {
+        let mut inventory = self.read_manifests(names)?;
+        self.keep_whole(&mut inventory)?;
+        self.judge(&inventory, trimmed)?;
         // Of two images of one slot the later one took the other's place.
-        stock.finished.reverse();
-        stock.finished.dedup_by_key(|manifest| manifest.meta.slot);
-        stock.finished.reverse();
-        let newest = stock.newest().map(|meta| meta.slot);
-        stock.receiving =
-            stock.receiving.take().filter(|manifest| newest < Some(manifest.meta.slot));
-        stock.damaged.extend(self.damage.into_iter().map(|damage| damage.at));
-        stock.damaged.sort_unstable();
-        Ok(stock)
+        inventory.finished.reverse();
+        inventory.finished.dedup_by_key(|manifest| manifest.meta.slot);
+        inventory.finished.reverse();
+        let newest = inventory.newest().map(|meta| meta.slot);
+        inventory.receiving =
+            inventory.receiving.take().filter(|manifest| newest < Some(manifest.meta.slot));
+        inventory.damaged.extend(self.damage.into_iter().map(|damage| damage.at));
+        inventory.damaged.sort_unstable();
+        Ok(inventory)
     }
 
-    fn read_manifests(&mut self, names: &[Name]) -> Result<Stock, StorageError> {
-        let mut stock = Stock::default();
+    fn read_manifests(&mut self, names: &[Name]) -> Result<Inventory, StorageError> {
+        let mut inventory = Inventory::default();
         for name in names {
-            stock.next = stock.next.max(name.number().saturating_add(1));
+            inventory.next = inventory.next.max(name.number().saturating_add(1));
             let Name::Manifest { state, at } = *name else { continue };
             match state {
                 _ if at.group != self.group => {}
                 State::Making => {}
-                State::Damaged => stock.damaged.push(at),
+                State::Damaged => inventory.damaged.push(at),
                 // What was not finished is no loss where it cannot be read.
                 State::Receiving => {
                     let manifest = self.read_manifest(*name, at)?;
                     let has_image = names.contains(&Name::Image(at.number));
-                    stock.receiving = manifest.ok().filter(|_| has_image).or(stock.receiving);
+                    inventory.receiving =
+                        manifest.ok().filter(|_| has_image).or(inventory.receiving);
                 }
                 State::Finished => match self.read_manifest(*name, at)? {
-                    Ok(manifest) => stock.finished.push(manifest),
+                    Ok(manifest) => inventory.finished.push(manifest),
                     Err(why) => {
                         let path = self.dir.join(name.to_string());
                         self.damage.push(Damage { at, path, why });
@@ -174,8 +175,8 @@ impl<F: FileSystem> Reading<'_, F> {
                 },
             }
         }
-        stock.finished.sort_unstable_by_key(Manifest::at);
-        Ok(stock)
+        inventory.finished.sort_unstable_by_key(Manifest::at);
+        Ok(inventory)
     }
 
     /// A manifest, or what is wrong with it.
@@ -209,20 +210,20 @@ impl<F: FileSystem> Reading<'_, F> {
     }
 
     /// Drops snapshots from the newest down until one is whole.
-    fn keep_whole(&mut self, stock: &mut Stock) -> Result<(), StorageError> {
-        while let Some(newest) = stock.finished.last() {
+    fn keep_whole(&mut self, inventory: &mut Inventory) -> Result<(), StorageError> {
+        while let Some(newest) = inventory.finished.last() {
             let path = self.dir.join(Name::Image(newest.number).to_string());
             let Some(why) = self.damage_of(newest, &path)? else { break };
             let at = newest.at();
             self.damage.push(Damage { at, path, why });
-            stock.finished.pop();
+            inventory.finished.pop();
         }
         Ok(())
     }
 
     /// Reads every block of an image; says which is not valid, if one is not.
     fn damage_of(&self, manifest: &Manifest, path: &Path) -> Result<Option<Why>, StorageError> {
-        if !self.fs.exists(path).map_err(failed("cannot look for", path))? {
+        if !self.fs.exists(path).map_err(failed("cannot access", path))? {
             return Ok(Some(Why::Damaged("it is missing".to_owned())));
         }
         let file = self.fs.open(path).map_err(failed("cannot open", path))?;
@@ -244,8 +245,8 @@ impl<F: FileSystem> Reading<'_, F> {
     }
 
     /// A damaged snapshot may be done without only if the log goes on from an older one.
-    fn judge(&mut self, stock: &Stock, trimmed: Slot) -> Result<(), StorageError> {
-        let reached = stock.newest().map_or(Slot::ZERO, |meta| meta.slot);
+    fn judge(&mut self, inventory: &Inventory, trimmed: Slot) -> Result<(), StorageError> {
+        let reached = inventory.newest().map_or(Slot::ZERO, |meta| meta.slot);
         let is_needed = |damage: &Damage| damage.at.slot >= trimmed;
         // One that may be read the next time comes first.
         let is_open =
@@ -259,7 +260,7 @@ impl<F: FileSystem> Reading<'_, F> {
             Why::Damaged(why) => corrupt(
                 format!("{}, the snapshot of slot {}", path.display(), at.slot.number()),
                 format!(
-                    "{why}; the log begins after slot {}, and no older snapshot reaches so far",
+                    "{why}; the log begins after slot {}, and no older snapshot covers that slot",
                     trimmed.number()
                 ),
             ),

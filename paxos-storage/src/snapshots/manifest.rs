@@ -70,17 +70,17 @@ impl Manifest {
         let damaged = |why: &str| ManifestError::Damaged(why.to_owned());
         let body = bytes.len().checked_sub(4).filter(|len| *len >= FIXED_LEN);
         let Some((body, mut crc)) = body.map(|len| bytes.split_at(len)) else {
-            return Err(damaged("it ends too early"));
+            return Err(damaged("it is truncated"));
         };
         let (stored, computed) = (crc.get_u32_le(), crc32c::crc32c(body));
         if stored != computed {
             return Err(ManifestError::Damaged(format!(
-                "its checksum is {stored:08x}, its bytes give {computed:08x}"
+                "its checksum is {stored:08x}, computed {computed:08x}"
             )));
         }
         let (magic, mut rest) = body.split_at(MAGIC.len());
         if magic != MAGIC {
-            return Err(damaged("it begins with something else"));
+            return Err(damaged("it has the wrong magic number"));
         }
         let version = rest.get_u16_le();
         if version != VERSION {
@@ -95,7 +95,7 @@ impl Manifest {
             return Err(damaged("its lengths are wrong"));
         }
         let meta = decode_snapshot_meta(rest)
-            .map_err(|error| ManifestError::Damaged(format!("its facts: {error}")))?;
+            .map_err(|error| ManifestError::Damaged(format!("its metadata: {error}")))?;
         Ok(Self { owner: Owner { cluster, replica }, number, block_bytes, meta })
     }
 

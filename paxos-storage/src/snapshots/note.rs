@@ -9,8 +9,8 @@ use bytes::Bytes;
 use paxos_core::ids::GroupId;
 use paxos_core::port::{NOTE_BYTES_MAX, StorageError};
 
+use crate::error::failed;
 use crate::fs::{FileSystem, read_up_to, sync, write_all};
-use crate::log::failed;
 
 fn path(dir: &Path, group: GroupId) -> PathBuf {
     dir.join(format!("{:016x}.note", group.number()))
@@ -22,7 +22,7 @@ pub(super) fn load(
     group: GroupId,
 ) -> Result<Option<Bytes>, StorageError> {
     let path = path(dir, group);
-    if !fs.exists(&path).map_err(failed("cannot look for", &path))? {
+    if !fs.exists(&path).map_err(failed("cannot access", &path))? {
         return Ok(None);
     }
     let file = fs.open(&path).map_err(failed("cannot open", &path))?;

@@ -12,8 +12,8 @@ use paxos_core::port::{SnapshotReader, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 
 use super::block::{Blocks, Found};
+use crate::error::failed;
 use crate::fs::LogFile;
-use crate::log::failed;
 
 /// An open image.
 #[derive(Debug)]
@@ -46,9 +46,9 @@ impl<File: LogFile> Reader<File> {
             }
             Found::Damaged(why) => Err(StorageError::Corrupt {
                 what: format!(
-                    "{}, the snapshot of {}, block {index}: {why}; look at the device: nothing of \
-                     this image is of use, and the next start goes on from an older one if the \
-                     log reaches back to it",
+                    "{}, the snapshot of {}, block {index}: {why}; check the device; this image \
+                     is unusable, and the next start uses an older one if the log reaches back \
+                     to it",
                     self.path.display(),
                     self.slot
                 ),

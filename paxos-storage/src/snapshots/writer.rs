@@ -14,9 +14,9 @@ use paxos_core::snapshot::{ImageDigest, ImageHasher, SnapshotMeta};
 
 use super::block::{BLOCK_HEADER_LEN, Blocks, Found};
 use super::manifest::Manifest;
-use super::{Kept, Turn, lock};
+use super::{StoreState, WriterId, lock};
+use crate::error::failed;
 use crate::fs::{FileSystem, sync};
-use crate::log::failed;
 
 /// After so many blocks the file is synced: 4 MiB of blocks of the default length.
 const BLOCKS_UNSYNCED_MAX: u64 = 16;
@@ -24,11 +24,11 @@ const BLOCKS_UNSYNCED_MAX: u64 = 16;
 /// An image that is being made or received.
 #[derive(Debug)]
 pub(super) struct Writer<F: FileSystem> {
-    kept: Arc<Mutex<Kept<F>>>,
+    kept: Arc<Mutex<StoreState<F>>>,
     file: F::File,
     path: PathBuf,
     blocks: Blocks,
-    turn: Turn,
+    turn: WriterId,
     /// What it must become, where a peer said so.
     offered: Option<SnapshotMeta>,
     hasher: ImageHasher,
@@ -42,10 +42,10 @@ pub(super) struct Writer<F: FileSystem> {
 
 impl<F: FileSystem> Writer<F> {
     pub(super) fn new(
-        kept: Arc<Mutex<Kept<F>>>,
+        kept: Arc<Mutex<StoreState<F>>>,
         (file, path): (F::File, PathBuf),
         blocks: Blocks,
-        turn: Turn,
+        turn: WriterId,
         offered: Option<&Manifest>,
     ) -> Self {
         let mut block = Vec::with_capacity(BLOCK_HEADER_LEN + blocks.capacity());
@@ -100,8 +100,8 @@ impl<F: FileSystem> Writer<F> {
         if let Some(meta) = self.offered.as_ref().filter(|meta| after > meta.bytes) {
             return Err(StorageError::Corrupt {
                 what: format!(
-                    "more was received of the snapshot of {} than the {} bytes that were offered: \
-                     it is forgotten, and can be asked for again",
+                    "the snapshot of {} is longer than the {} bytes offered: it was discarded; \
+                     request it again",
                     meta.slot, meta.bytes
                 ),
             });
@@ -123,7 +123,7 @@ impl<F: FileSystem> Writer<F> {
             // Held while writing, so that nobody who was overtaken writes into another's file.
             let kept = lock(&self.kept);
             if !kept.is_current(self.turn) {
-                return Err(self.overtaken());
+                return Err(self.superseded());
             }
             let put = self.blocks.put(&mut self.file, self.index, &mut self.block);
             put.map_err(failed("cannot write", &self.path))?;
@@ -140,10 +140,10 @@ impl<F: FileSystem> Writer<F> {
         Ok(())
     }
 
-    fn overtaken(&self) -> StorageError {
+    fn superseded(&self) -> StorageError {
         StorageError::Mismatch {
             what: format!(
-                "{} was given up, because a newer snapshot was begun or finished",
+                "{} was abandoned because a newer snapshot was started or finished",
                 self.path.display()
             ),
         }
@@ -155,7 +155,7 @@ impl<F: FileSystem> Writer<F> {
         if meta != expected {
             return Err(StorageError::Mismatch {
                 what: format!(
-                    "the snapshot of {} was received, and that of {} was to be finished",
+                    "received the snapshot of {}, but was asked to finish the snapshot of {}",
                     expected.slot, meta.slot
                 ),
             });
@@ -163,8 +163,8 @@ impl<F: FileSystem> Writer<F> {
         if (bytes, digest) != (meta.bytes, meta.digest) {
             return Err(StorageError::Corrupt {
                 what: format!(
-                    "the image of the snapshot of {} has {bytes} bytes with digest {digest}, and \
-                     should have {} with {}: it is forgotten, and can be made or asked for again",
+                    "the image of the snapshot of {} has {bytes} bytes with digest {digest}, \
+                     expected {} with {}: it was discarded; create or request it again",
                     meta.slot, meta.bytes, meta.digest
                 ),
             });
@@ -175,7 +175,7 @@ impl<F: FileSystem> Writer<F> {
         self.sync()?;
         let mut kept = lock(&self.kept);
         if !kept.is_current(self.turn) {
-            return Err(self.overtaken());
+            return Err(self.superseded());
         }
         kept.commit(self.turn, meta)
     }

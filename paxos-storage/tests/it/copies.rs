@@ -430,7 +430,7 @@ fn a_record_that_rots_before_it_is_written_again_is_reported() {
     let mut calls = (1..100).map(|slot| log.write(vec![(BUSY, busy(slot))]));
     let error = calls.find_map(Result::err).unwrap();
     assert!(
-        matches!(&error, StorageError::Corrupt { what } if what.contains("start this replica again"))
+        matches!(&error, StorageError::Corrupt { what } if what.contains("restart this replica"))
     );
     drop(log);
     let mut log = Several::open(&fs, 2).unwrap();

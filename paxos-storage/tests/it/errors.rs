@@ -47,8 +47,8 @@ fn a_directory_that_cannot_be_used_says_why_and_what_to_do() {
 #[test]
 fn a_failing_device_says_which_file_and_what_to_do() {
     let cases = [
-        (SimOp::Sync, ErrorKind::Other, "cannot sync", "system's log"),
-        (SimOp::Write, ErrorKind::Other, "cannot write", "system's log"),
+        (SimOp::Sync, ErrorKind::Other, "cannot sync", "system log"),
+        (SimOp::Write, ErrorKind::Other, "cannot write", "system log"),
         (SimOp::Write, ErrorKind::StorageFull, "cannot write", "free some space"),
         (SimOp::Write, ErrorKind::PermissionDenied, "cannot write", "user"),
     ];
@@ -119,7 +119,7 @@ fn other_voters_or_observers_than_the_log_was_made_for_are_refused() {
         for error in [open_as(&other).unwrap_err(), or_format.unwrap_err()] {
             assert!(matches!(error, StorageError::Mismatch { .. }), "{error:?}");
             let made = "the log was made for replicas 1, 2, 3 and";
-            assert_says(&error, &[DIR, made, names, "give the list back as it was"]);
+            assert_says(&error, &[DIR, made, names, "restore the original list"]);
         }
     }
     // Addresses matter only to the transport and may differ.

@@ -500,7 +500,7 @@ fn a_directory_takes_no_more_groups_than_its_meta_can_name() {
     let fs = SimFs::new();
     let mut wal = Wal::open_or_format_on(fs.clone(), DIR, &wide(0), small()).unwrap();
     let refused = (1..100).find_map(|group| wal.add(&wide(group)).err()).unwrap();
-    assert!(refused.to_string().contains("META has no room for another"), "{refused}");
+    assert!(refused.to_string().contains("META cannot hold another"), "{refused}");
     drop(wal);
     assert!(Wal::open_on(fs, DIR, &wide(0), small()).is_ok());
 }

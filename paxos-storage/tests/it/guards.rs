@@ -31,7 +31,7 @@ fn a_segment_of_another_history_is_refused() {
     let ((fs, path), (other, _)) = (history(1), history(2));
     fs.replace(&path, other.contents(&path).unwrap());
     let Err(error) = open(&fs) else { panic!("it starts with a vote that it never cast") };
-    assert!(error.to_string().contains("names another end"), "{error}");
+    assert!(error.to_string().contains("disagrees about where this one ends"), "{error}");
 }
 
 /// When a later incarnation takes over a segment, nothing in it proves that its last records were
@@ -131,5 +131,5 @@ fn a_record_read_back_is_the_one_that_was_asked_for() {
     fs.replace(&path, bytes);
     let error = log.try_load(1, 1).unwrap_err();
     assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
-    assert!(error.to_string().contains("is of another slot"), "{error}");
+    assert!(error.to_string().contains("belongs to another slot"), "{error}");
 }

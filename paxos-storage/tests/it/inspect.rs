@@ -58,7 +58,7 @@ fn what_is_shown_is_what_the_next_life_is_given_and_nothing_is_changed() {
         let shown = inspection.recovered().unwrap();
         let whole = inspection.load(range(91, 200, usize::MAX)).unwrap();
         let (snapshots, slots) = (inspection.snapshots(), inspection.slots());
-        assert_eq!(inspection.life().unwrap().boot(), 2);
+        assert_eq!(inspection.incarnation().unwrap().boot(), 2);
         assert_eq!((inspection.format(), inspection.refused()), (&format(), None));
         drop(inspection);
         assert_eq!(contents(&fs), before, "seed {seed}");
@@ -115,7 +115,7 @@ fn a_directory_is_looked_at_or_used_but_not_both() {
     assert!(matches!(inspect(&fs), Err(StorageError::AlreadyOpen { .. })));
     drop(wal);
     let mut inspection = inspect(&fs).unwrap();
-    assert_eq!((inspection.life(), inspection.slots()), (None, None));
+    assert_eq!((inspection.incarnation(), inspection.slots()), (None, None));
     assert_eq!(inspection.recovered().unwrap().votes, []);
     assert!(matches!(open_wal(&fs), Err(StorageError::AlreadyOpen { .. })));
     drop(inspection);

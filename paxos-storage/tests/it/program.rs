@@ -40,7 +40,7 @@ fn a_stopped_replica_is_looked_at_and_a_running_one_left_alone() {
     let scratch = tempfile::tempdir().unwrap();
     let (home, data) = (scratch.path(), scratch.path().join("data"));
     let home = home.to_str().unwrap();
-    assert!(complaint(&paxos_wal(&["verify", home]), 1).contains("no replica's directory"));
+    assert!(complaint(&paxos_wal(&["verify", home]), 1).contains("not a data directory"));
 
     let mut log = open(&data);
     for slot in 1..50 {
@@ -83,7 +83,7 @@ fn a_stopped_replica_is_looked_at_and_a_running_one_left_alone() {
     file.write_all_at(&[byte[0] ^ 16], at).unwrap();
     let words = text(&paxos_wal(&["verify", home]), 3);
     let place = format!("the vote for slot 7 at ballot 1.1 (one bit is wrong: byte {at} is");
-    let lost = "DAMAGED: what was recorded of slot 7 is lost here. A start repairs it.";
+    let lost = "DAMAGED: the data of slot 7 is lost here. A start repairs it.";
     for told in [path, &place, "what to do:\n  1. Start the replica.", lost] {
         assert!(words.contains(told), "{told}: {words}");
     }
@@ -94,12 +94,12 @@ fn a_stopped_replica_is_looked_at_and_a_running_one_left_alone() {
     assert!(
         text(&paxos_wal(&["inspect", home]), 0).contains("! damaged slots: 1, the first slot 7:")
     );
-    assert!(complaint(&paxos_wal(&["export", home]), 3).contains("damaged places: 1"));
+    assert!(complaint(&paxos_wal(&["export", home]), 3).contains("damaged locations: 1"));
 }
 
 #[test]
 fn the_help_has_examples_and_a_mistake_is_one_line() {
     let help = text(&paxos_wal(&["--help"]), 0);
-    assert!(help.contains("examples:\n  paxos-wal verify c/1\n") && help.contains("exit codes:"));
-    assert!(complaint(&paxos_wal(&["repair", "x"]), 2).contains("it is inspect, verify or export"));
+    assert!(help.contains("Examples:\n  paxos-wal verify c/1\n") && help.contains("Exit codes:"));
+    assert!(complaint(&paxos_wal(&["repair", "x"]), 2).contains("inspect, verify, export"));
 }

@@ -251,7 +251,7 @@ fn lies_are_refused(log: &mut Open<impl Storage>) {
     corrupt(writer.finish(&facts), "bytes");
     let mut writer = store.receive(&facts).unwrap();
     writer.write(&bytes).unwrap();
-    corrupt(writer.write(&[1]), "more was received");
+    corrupt(writer.write(&[1]), "is longer than the");
     assert!(writer.write(&[]).is_err(), "and stays so");
     assert!(writer.finish(&facts).is_err());
     let mut writer = store.create(GROUP).unwrap();

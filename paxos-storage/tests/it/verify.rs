@@ -134,7 +134,7 @@ fn more_than_one_bit_is_told_by_what_was_there() {
     };
     let zeros = told(true, &|fs| fs.overwrite(&segment, 8192, &[0; 512]));
     assert!(zeros.contains("003.wal, offset 6"), "{zeros}");
-    assert!(zeros.contains("; something else stands there"), "{zeros}");
+    assert!(zeros.contains("; overwritten with other data"), "{zeros}");
     assert!(zeros.contains("is lost here. A start repairs it."), "{zeros}");
     let mut cut = fs.contents(&segment).unwrap();
     cut.truncate(6000);

@@ -24,35 +24,35 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::Socket;
-use super::meet;
+use super::connect;
 use super::record::{self, BODY_MAX, Kind};
-use crate::admission::{Credentials, SharedClients};
+use crate::admission::{ConnectionGuard, Credentials, SharedClients};
 use crate::bind;
 use crate::close::{Close, GONE};
+use crate::error::QuicError;
 use crate::identity::Identity;
-use crate::listener::Share;
-use crate::options::{Limits, QuicError};
+use crate::options::Limits;
 use crate::tls::{self, SharedRoster, Trust};
 use crate::wire::Code;
 
 /// What the node says first.
 const WELCOME: [u8; 4] = *b"PXC\x01";
 /// How long the last bytes have to arrive.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One end of a link.
 pub(crate) struct Stream {
-    line: Arc<Mutex<Line>>,
+    line: Arc<Mutex<LinkState>>,
     key: KeyPin,
     remote: SocketAddr,
 }
 
 /// Ends a link whoever holds it, and whether or not that one is busy with something else.
 #[derive(Debug)]
-pub(crate) struct Cutter(Weak<Mutex<Line>>);
+pub(crate) struct CloseHandle(Weak<Mutex<LinkState>>);
 
 /// The socket of a link, and what is between it and its holder.
-struct Line {
+struct LinkState {
     /// Gone once it is closed.
     socket: Option<Socket>,
     /// Records on their way into the socket.
@@ -60,7 +60,7 @@ struct Line {
     /// Whether TLS may hold what the socket did not take.
     unflushed: bool,
     /// What came and is no whole record yet.
-    came: BytesMut,
+    received: BytesMut,
     /// What came and was not read yet.
     body: Bytes,
     /// Why nothing more comes.
@@ -70,7 +70,7 @@ struct Line {
     /// Whoever cuts it may be a thread of its own.
     runtime: Handle,
     /// What it has of the listener's bounds; kept until the socket is closed.
-    share: Option<Share>,
+    guard: Option<ConnectionGuard>,
 }
 
 /// Connects to the node of a replica at one of its addresses.
@@ -86,7 +86,7 @@ pub(crate) async fn dial(
     let dialling = async {
         let stream = TcpStream::connect(remote).await?;
         watch(&stream, limits);
-        let (mut socket, key) = meet::secure(stream, config).await?;
+        let (mut socket, key) = connect::secure(stream, config).await?;
         let mut welcome = [0; WELCOME.len()];
         socket.read_exact(&mut welcome).await?;
         Ok((socket, key, welcome))
@@ -97,7 +97,7 @@ pub(crate) async fn dial(
     if welcome != WELCOME {
         return Err(Close::ours(Code::Version, "the node speaks another version of this protocol"));
     }
-    let stream = Stream { line: Arc::new(Mutex::new(Line::new())), key: key?, remote };
+    let stream = Stream { line: Arc::new(Mutex::new(LinkState::new())), key: key?, remote };
     stream.begin(socket, None)?;
     Ok(stream)
 }
@@ -106,17 +106,17 @@ pub(crate) async fn dial(
 fn refused(error: &io::Error) -> Close {
     let close = Close::of_socket(error);
     let unknown = close.by_peer && close.code == Some(Code::Key) && !close.is_about_certificate();
-    let text = "its key is not that of a client who is let in".into();
+    let text = "its key is not an allowed client key".into();
     if unknown { Close { text, ..close } } else { close }
 }
 
 /// A socket where clients come in.
-pub(crate) struct Door {
+pub(crate) struct Acceptor {
     listener: TcpListener,
     tls: TlsAcceptor,
 }
 
-impl Door {
+impl Acceptor {
     /// Those at `name`, for clients with these keys.
     pub(crate) fn open(
         name: &str,
@@ -127,8 +127,8 @@ impl Door {
         let trust = Trust::Clients(clients.clone());
         let config = tls::server_tls(identity, trust, &[tls::ALPN_TCP_CLIENT]);
         let tls = TlsAcceptor::from(Arc::new(config.map_err(QuicError::tls)?));
-        let listeners = bind::each(name, |at| meet::listen(at, limits))?;
-        let open = |listener| Ok(Self { listener: meet::adopt(listener)?, tls: tls.clone() });
+        let listeners = bind::each(name, |at| connect::listen(at, limits))?;
+        let open = |listener| Ok(Self { listener: connect::adopt(listener)?, tls: tls.clone() });
         listeners.into_iter().map(open).collect()
     }
 
@@ -137,50 +137,50 @@ impl Door {
     }
 
     /// The next socket that somebody dialled.
-    pub(crate) async fn next(&self) -> Visitor {
-        let (stream, remote) = meet::next(&self.listener).await;
-        Visitor { stream, remote, tls: self.tls.clone() }
+    pub(crate) async fn next(&self) -> Accepted {
+        let (stream, remote) = connect::next(&self.listener).await;
+        Accepted { stream, remote, tls: self.tls.clone() }
     }
 }
 
 /// A socket that was taken, and nothing is known of.
-pub(crate) struct Visitor {
+pub(crate) struct Accepted {
     stream: TcpStream,
     pub(crate) remote: SocketAddr,
     tls: TlsAcceptor,
 }
 
-impl Visitor {
+impl Accepted {
     /// Has it prove a key.
-    pub(crate) async fn secure(self, limits: &Limits) -> Result<Guest, Close> {
+    pub(crate) async fn secure(self, limits: &Limits) -> Result<Authenticated, Close> {
         watch(&self.stream, limits);
         let secured = self.tls.accept(self.stream).await;
         let stream = secured.map_err(|error| Close::of_socket(&error))?;
         let credentials = Credentials::of(stream.get_ref().1.peer_certificates())?;
-        Ok(Guest { socket: Box::new(stream), remote: self.remote, credentials })
+        Ok(Authenticated { socket: Box::new(stream), remote: self.remote, credentials })
     }
 }
 
 /// Somebody whose key is known.
-pub(crate) struct Guest {
+pub(crate) struct Authenticated {
     socket: Socket,
     remote: SocketAddr,
     pub(crate) credentials: Credentials,
 }
 
-impl Guest {
+impl Authenticated {
     /// Tells the client that it is let in, once `admit` did so; that is given what ends the link.
     pub(crate) async fn welcome(
         mut self,
-        admit: impl FnOnce(Cutter) -> Result<Share, Close>,
+        admit: impl FnOnce(CloseHandle) -> Result<ConnectionGuard, Close>,
     ) -> Result<Stream, Close> {
         let lost = |error: io::Error| Close::of_socket(&error);
-        let line = Arc::new(Mutex::new(Line::new()));
-        let share = admit(Cutter(Arc::downgrade(&line)))?;
+        let line = Arc::new(Mutex::new(LinkState::new()));
+        let guard = admit(CloseHandle(Arc::downgrade(&line)))?;
         self.socket.write_all(&WELCOME).await.map_err(lost)?;
         self.socket.flush().await.map_err(lost)?;
         let stream = Stream { line, key: self.credentials.pin, remote: self.remote };
-        stream.begin(self.socket, Some(share))?;
+        stream.begin(self.socket, Some(guard))?;
         Ok(stream)
     }
 }
@@ -204,7 +204,7 @@ fn watch(stream: &TcpStream, limits: &Limits) {
         socket.set_tcp_user_timeout(Some(limits.idle_timeout.saturating_mul(UNREAD_TIMES)))
     });
     if let Err(error) = tuned {
-        tracing::debug!(%error, "a socket keeps its options");
+        tracing::debug!(%error, "cannot set socket options");
     }
 }
 
@@ -212,7 +212,7 @@ fn aborted(text: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, text.into())
 }
 
-impl Cutter {
+impl CloseHandle {
     pub(crate) fn cut(self, code: Code, reason: &str) {
         if let Some(line) = self.0.upgrade() {
             lock(&line).close(code, reason);
@@ -220,23 +220,23 @@ impl Cutter {
     }
 }
 
-fn lock(line: &Mutex<Line>) -> MutexGuard<'_, Line> {
+fn lock(line: &Mutex<LinkState>) -> MutexGuard<'_, LinkState> {
     line.lock().expect("no holder of this lock panics")
 }
 
-impl Line {
+impl LinkState {
     /// One without a socket, which is still to be welcomed.
     fn new() -> Self {
         Self {
             socket: None,
             out: Bytes::new(),
             unflushed: false,
-            came: BytesMut::new(),
+            received: BytesMut::new(),
             body: Bytes::new(),
             ended: None,
             holder: None,
             runtime: Handle::current(),
-            share: None,
+            guard: None,
         }
     }
 
@@ -280,10 +280,10 @@ impl Line {
             if self.unpack()? {
                 continue;
             }
-            self.came.reserve(BODY_MAX);
-            let mut came = core::mem::take(&mut self.came);
-            let read = pin!(self.socket()?.read_buf(&mut came)).poll(cx);
-            self.came = came;
+            self.received.reserve(BODY_MAX);
+            let mut received = core::mem::take(&mut self.received);
+            let read = pin!(self.socket()?.read_buf(&mut received)).poll(cx);
+            self.received = received;
             self.ended = match ready!(read) {
                 Ok(0) => Some(GONE.into()),
                 Ok(_) => None,
@@ -306,9 +306,9 @@ impl Line {
 
     /// Takes the next record apart, if it is whole.
     fn unpack(&mut self) -> io::Result<bool> {
-        let parsed = record::parse(&self.came).map_err(|error| aborted(error.to_string()))?;
+        let parsed = record::parse(&self.received).map_err(|error| aborted(error.to_string()))?;
         let Some((kind, body)) = parsed else { return Ok(false) };
-        let body = self.came.split_to(body.end).freeze().slice(body);
+        let body = self.received.split_to(body.end).freeze().slice(body);
         match kind {
             Kind::Data => self.body = body,
             Kind::Alive => {}
@@ -322,7 +322,7 @@ impl Line {
         self.ended.get_or_insert_with(|| reason.to_owned());
         let Some(mut socket) = self.socket.take() else { return };
         let (out, last) = (core::mem::take(&mut self.out), record::close(code, reason));
-        let share = self.share.take();
+        let guard = self.guard.take();
         self.runtime.spawn(async move {
             let said = async {
                 socket.write_all(&out).await?;
@@ -334,8 +334,8 @@ impl Line {
                 io::Result::Ok(())
             };
             // An end that is gone does not mind.
-            let _ = timeout(FAREWELL_MAX, said).await;
-            drop(share);
+            let _ = timeout(CLOSE_TIMEOUT, said).await;
+            drop(guard);
         });
         if let Some(holder) = self.holder.take() {
             holder.wake();
@@ -345,12 +345,12 @@ impl Line {
 
 impl Stream {
     /// Gives the line its socket, unless it was cut before it had one.
-    fn begin(&self, socket: Socket, share: Option<Share>) -> Result<(), Close> {
+    fn begin(&self, socket: Socket, guard: Option<ConnectionGuard>) -> Result<(), Close> {
         let mut line = lock(&self.line);
         if let Some(reason) = &line.ended {
             return Err(Close::ours(Code::Key, reason));
         }
-        (line.socket, line.share) = (Some(socket), share);
+        (line.socket, line.guard) = (Some(socket), guard);
         Ok(())
     }
 }
@@ -379,6 +379,6 @@ impl ClientLink for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        lock(&self.line).close(Code::Shutdown, "the other end left");
+        lock(&self.line).close(Code::Shutdown, "the other end disconnected");
     }
 }

@@ -27,16 +27,16 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::record::{self, OPENING_LEN, Opening, WELCOME_LEN};
-use super::{Connection, Parts, Place, Socket};
+use super::{Connection, Parts, Registration, Registry, Socket};
+use crate::bind;
 use crate::carrier::Carrier;
+use crate::certificate::SERVER_NAME;
 use crate::close::{Close, ONE_SIDED_TLS};
-use crate::connection;
 use crate::endpoint::Purpose;
-use crate::greet;
-use crate::handshakes::Handshakes;
+use crate::error::QuicError;
 use crate::identity::Identity;
-use crate::options::{Limits, QuicError};
-use crate::shared::Shared;
+use crate::options::Limits;
+use crate::pin::pin_of_proven;
 use crate::tls::{self, SharedRoster, Trust};
 use crate::wire::Code;
 
@@ -54,9 +54,10 @@ const WINDOW_SET_MAX: usize = 200 << 10;
 const WINDOW_SET_MIN: usize = 64 << 10;
 
 /// A socket where peers come in.
-pub(crate) struct Door {
+pub(crate) struct Acceptor {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
+    waiting: Arc<Mutex<Waiting>>,
 }
 
 /// How much a socket holds, where the limits ask for little.
@@ -83,7 +84,7 @@ pub(crate) fn listen(address: SocketAddr, limits: &Limits) -> io::Result<std::ne
     Ok(socket.into())
 }
 
-impl Door {
+impl Acceptor {
     pub(crate) fn new(
         listener: std::net::TcpListener,
         carrier: Carrier,
@@ -94,8 +95,8 @@ impl Door {
         let tls = if carrier == Carrier::TcpPlain {
             tracing::warn!(
                 address,
-                "links without TLS: whoever reaches this port can read everything, and speak in the \
-                 name of any replica"
+                "links without TLS: anyone who can reach this port can read all traffic and \
+                 impersonate any replica"
             );
             None
         } else {
@@ -103,7 +104,25 @@ impl Door {
             let config = tls::server_tls(identity, trust, &[tls::ALPN_TCP]);
             Some(TlsAcceptor::from(Arc::new(config.map_err(QuicError::tls)?)))
         };
-        Ok(Self { listener: adopt(listener)?, tls })
+        Ok(Self { listener: adopt(listener)?, tls, waiting: Arc::default() })
+    }
+
+    /// Accepts the next socket.
+    pub(crate) async fn next(&self) -> (TcpStream, SocketAddr) {
+        next(&self.listener).await
+    }
+
+    /// Runs the handshake of an accepted socket. Yields `None` if it joins another's connection.
+    pub(crate) fn handshake(
+        &self,
+        stream: TcpStream,
+        remote: SocketAddr,
+        registry: &Arc<Registry>,
+        limits: Limits,
+    ) -> impl Future<Output = Result<Option<Arc<Connection>>, Close>> + use<> {
+        let accepted = Accepted { stream, remote, registration: registry.enter() };
+        let (tls, waiting) = (self.tls.clone(), Arc::clone(&self.waiting));
+        async move { welcome(accepted, tls, &waiting, &limits).await }
     }
 
     pub(crate) fn local_addr(&self) -> Option<SocketAddr> {
@@ -125,9 +144,9 @@ pub(super) fn adopt(listener: std::net::TcpListener) -> Result<TcpListener, Quic
 pub(super) async fn next(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
-            Ok((stream, remote)) => return (stream, connection::unmapped(remote)),
+            Ok((stream, remote)) => return (stream, bind::unmapped(remote)),
             Err(error) => {
-                tracing::warn!(%error, "no connection can be taken");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -136,16 +155,19 @@ pub(super) async fn next(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 
 /// Connects, and dials the sockets that the purpose asks for.
 pub(crate) async fn dial(
-    shared: &Shared,
+    (identity, roster): (&Identity, &SharedRoster),
+    limits: &Limits,
+    registry: &Arc<Registry>,
+    carrier: Carrier,
     replica: ReplicaId,
     purpose: Purpose,
     remote: SocketAddr,
-) -> Result<connection::Connection, Close> {
-    let place = shared.tcp.enter();
-    let tls = if shared.carrier == Carrier::TcpPlain {
+) -> Result<Arc<Connection>, Close> {
+    let registration = registry.enter();
+    let tls = if carrier == Carrier::TcpPlain {
         None
     } else {
-        let config = tls::client_tls(&shared.identity, &shared.roster, replica, tls::ALPN_TCP);
+        let config = tls::client_tls(identity, roster, replica, tls::ALPN_TCP);
         Some(config.map_err(|error| Close::lost(error.to_string()))?)
     };
     let lanes: &[Lane] = match purpose {
@@ -157,16 +179,16 @@ pub(crate) async fn dial(
         let (mut sockets, mut key) = (Vec::new(), None);
         for lane in lanes {
             let opening = Opening { lane: *lane, sought: replica, token };
-            let (socket, proven) = open(remote, opening, tls.as_ref(), &shared.limits).await?;
+            let (socket, proven) = open(remote, opening, tls.as_ref(), limits).await?;
             sockets.push(socket);
             key = proven;
         }
-        Ok(Parts { sockets, remote, key, purpose, sought: replica, place })
+        Ok(Parts { sockets, remote, key, purpose, sought: replica, registration })
     };
-    let parts = timeout(shared.limits.handshake_timeout, dialling).await.unwrap_or_else(|_| {
+    let parts = timeout(limits.handshake_timeout, dialling).await.unwrap_or_else(|_| {
         Err(Close::lost("no answer: is it running, and is TCP open between here and there?"))
     })?;
-    Ok(connection::Connection::Tcp(Connection::new(parts, &shared.limits)))
+    Ok(Connection::new(parts, limits))
 }
 
 /// Dials one socket, and waits until it is answered.
@@ -203,16 +225,16 @@ pub(super) async fn secure(
     stream: TcpStream,
     config: ClientConfig,
 ) -> io::Result<(Socket, Result<KeyPin, Close>)> {
-    let name = ServerName::try_from(tls::SERVER_NAME).expect("the name is a DNS name");
+    let name = ServerName::try_from(SERVER_NAME).expect("the name is a DNS name");
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
     let key = key_of(stream.get_ref().1.peer_certificates());
     Ok((Box::new(stream), key))
 }
 
 fn key_of(certificates: Option<&[CertificateDer<'_>]>) -> Result<KeyPin, Close> {
-    let unknown = || Close::ours(Code::Key, "it proved no key");
+    let unknown = || Close::ours(Code::Key, "it presented no key");
     let certificate = certificates.and_then(<[_]>::first).ok_or_else(unknown)?;
-    tls::pin_of_proven(certificate).map_err(|_| unknown())
+    pin_of_proven(certificate).map_err(|_| unknown())
 }
 
 fn tune(stream: &TcpStream, limits: &Limits) {
@@ -226,52 +248,29 @@ fn tune(stream: &TcpStream, limits: &Limits) {
     #[cfg(any(target_os = "android", target_os = "linux"))]
     let tuned = tuned.and_then(|()| socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX));
     if let Err(error) = tuned {
-        tracing::debug!(%error, "a socket keeps its options");
+        tracing::debug!(%error, "cannot set socket options");
     }
 }
 
 /// Whose first socket waits for its second: by the key that it proved, and by its token.
 type Waiting = BTreeMap<(Option<KeyPin>, u128), oneshot::Sender<Socket>>;
 
-/// Takes sockets, a bounded number of handshakes at a time.
-pub(crate) async fn accept(shared: Arc<Shared>, door: Door) {
-    // A connection has two sockets at most.
-    let handshakes = Handshakes::new(shared.limits.handshakes_max.saturating_mul(2));
-    let waiting: Arc<Mutex<Waiting>> = Arc::default();
-    loop {
-        let (stream, remote) = next(&door.listener).await;
-        let Some(handshake) = handshakes.begin(remote) else {
-            shared.turned_away(remote, "too many handshakes");
-            continue;
-        };
-        let visitor = Visitor { stream, remote, place: shared.tcp.enter() };
-        let (tls, waiting) = (door.tls.clone(), Arc::clone(&waiting));
-        let limits = shared.limits.clone();
-        let connecting = async move { welcome(visitor, tls, &waiting, &limits).await };
-        let answering = greet::answer(Arc::clone(&shared), remote, connecting);
-        tokio::spawn(async move {
-            answering.await;
-            drop(handshake);
-        });
-    }
-}
-
 /// A socket that was taken, and nothing is known of.
-struct Visitor {
+struct Accepted {
     stream: TcpStream,
     remote: SocketAddr,
-    place: Place,
+    registration: Registration,
 }
 
 /// Answers one socket. Nothing comes of a second one, which joins the first.
 async fn welcome(
-    visitor: Visitor,
+    accepted: Accepted,
     tls: Option<TlsAcceptor>,
     waiting: &Mutex<Waiting>,
     limits: &Limits,
-) -> Result<Option<connection::Connection>, Close> {
+) -> Result<Option<Arc<Connection>>, Close> {
     let lost = |error: io::Error| Close::of_socket(&error);
-    let Visitor { stream, remote, place } = visitor;
+    let Accepted { stream, remote, registration } = accepted;
     tune(&stream, limits);
     let (mut socket, key): (Socket, _) = match tls {
         None => (Box::new(stream), None),
@@ -310,12 +309,12 @@ async fn welcome(
     answer(&mut socket, lane).await.map_err(lost)?;
     let (mut sockets, mut purpose) = (vec![socket], Purpose::Bulk);
     if let Some(second) = second {
-        let gone = |_| Close::lost("the second socket of a connection did not come");
+        let gone = |_| Close::lost("the connection's second socket did not arrive");
         sockets.push(second.await.map_err(gone)?);
         purpose = Purpose::Main;
     }
-    let parts = Parts { sockets, remote, key, purpose, sought, place };
-    Ok(Some(connection::Connection::Tcp(Connection::new(parts, limits))))
+    let parts = Parts { sockets, remote, key, purpose, sought, registration };
+    Ok(Some(Connection::new(parts, limits)))
 }
 
 async fn answer(socket: &mut Socket, lane: Lane) -> io::Result<()> {

@@ -45,18 +45,22 @@ fn records(mut rest: &[u8]) {
         let Some((kind, body)) = found else {
             let claimed =
                 rest.first_chunk::<HEADER_LEN>().map_or(0, |header| Input::new(header).u16());
-            assert!(usize::from(claimed) <= BODY_MAX, "what is waited for fits the buffer");
+            assert!(usize::from(claimed) <= BODY_MAX, "an incomplete record fits the buffer");
             return;
         };
         let (whole, after) = rest.split_at(body.end);
-        assert_eq!(record::parse(&whole[..body.end - 1]), Ok(None), "only a whole one counts");
+        assert_eq!(
+            record::parse(&whole[..body.end - 1]),
+            Ok(None),
+            "a truncated record is not parsed"
+        );
         match kind {
             Kind::Data => assert_eq!(record::data(&whole[body]), whole, "a record has one form"),
             Kind::Alive => {}
             Kind::Close => {
                 let text = record::parse_close(&whole[body]).text;
-                assert!((1..2000).contains(&text.len()), "a reason is told, and short");
-                assert!(!text.contains(char::is_control), "a peer forges no line of a log");
+                assert!((1..2000).contains(&text.len()), "the reason is short and not empty");
+                assert!(!text.contains(char::is_control), "a peer cannot forge log lines");
             }
         }
         rest = after;

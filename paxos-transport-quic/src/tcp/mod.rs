@@ -8,10 +8,10 @@
 //! 3. A silent connection is noticed by records of life, and ends when its last holder drops it.
 
 pub(crate) mod client;
+mod connect;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
-mod meet;
 mod receive;
 mod record;
 
@@ -30,7 +30,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::timeout;
 
-pub(crate) use self::meet::{Door, accept, dial, listen};
+pub(crate) use self::connect::{Acceptor, dial, listen};
 pub(crate) use self::receive::RecvStream;
 use crate::close::Close;
 use crate::endpoint::Purpose;
@@ -38,7 +38,7 @@ use crate::options::Limits;
 use crate::wire::Code;
 
 /// How long a socket may take for the reason of a close.
-const FAREWELL_MAX: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A socket, with or without TLS around it.
 trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
@@ -129,7 +129,7 @@ pub(crate) struct Connection {
     incoming: SyncMutex<VecDeque<RecvStream>>,
     /// Whoever closes it may be a thread of its own.
     runtime: Handle,
-    place: SyncMutex<Option<Place>>,
+    registration: SyncMutex<Option<Registration>>,
 }
 
 impl fmt::Debug for Connection {
@@ -148,24 +148,24 @@ struct Parts {
     key: Option<KeyPin>,
     purpose: Purpose,
     sought: ReplicaId,
-    place: Place,
+    registration: Registration,
 }
 
 impl Connection {
     /// The first socket is that of the control lane, or of bulk; a second one that of the log.
     fn new(parts: Parts, limits: &Limits) -> Arc<Self> {
-        let Parts { sockets, remote, key, purpose, sought, place } = parts;
+        let Parts { sockets, remote, key, purpose, sought, registration } = parts;
         let end = Arc::new(End(watch::Sender::default()));
         let (mut outs, mut incoming) = (Vec::new(), VecDeque::new());
         for socket in sockets {
             let (read, write) = tokio::io::split(socket);
             // Of the other sockets of a link that is known once one came: an earlier release gives none there.
-            let gives_signs = purpose == Purpose::Main && outs.is_empty();
+            let sends_keepalives = purpose == Purpose::Main && outs.is_empty();
             let limit = limits.idle_timeout;
-            incoming.push_back(RecvStream::new(read, Arc::clone(&end), limit, gives_signs));
+            incoming.push_back(RecvStream::new(read, Arc::clone(&end), limit, sends_keepalives));
             outs.push(Arc::new(Mutex::new(Out { half: Some(write), records: Vec::new() })));
         }
-        let (register, number) = (Arc::clone(&place.register), place.number);
+        let (registry, number) = (Arc::clone(&registration.registry), registration.number);
         let connection = Arc::new(Self {
             end: Arc::clone(&end),
             remote,
@@ -175,14 +175,14 @@ impl Connection {
             outs,
             incoming: SyncMutex::new(incoming),
             runtime: Handle::current(),
-            place: SyncMutex::new(Some(place)),
+            registration: SyncMutex::new(Some(registration)),
         });
         for out in &connection.outs {
             // Each for itself: one that the other side does not read must not silence the others.
             let (out, end) = (Arc::clone(out), Arc::clone(&end));
-            tokio::spawn(tend(out, Arc::downgrade(&connection), end, limits.keep_alive));
+            tokio::spawn(keep_alive(out, Arc::downgrade(&connection), end, limits.keep_alive));
         }
-        register.hold(number, &connection);
+        registry.hold(number, &connection);
         connection
     }
 
@@ -205,7 +205,7 @@ impl Connection {
         let (connection, last) = (Arc::clone(self), record::close(code, text));
         let farewell = async move {
             for out in &connection.outs {
-                let said = timeout(FAREWELL_MAX, async {
+                let said = timeout(CLOSE_TIMEOUT, async {
                     let mut out = out.lock().await;
                     out.records.clone_from(&last);
                     let written = out.write(&connection.end).await;
@@ -228,7 +228,7 @@ impl Connection {
         for out in &self.outs {
             out.lock().await.half = None;
         }
-        *self.place.lock().expect("no holder of this lock panics") = None;
+        *self.registration.lock().expect("no holder of this lock panics") = None;
     }
 
     pub(crate) async fn closed(&self) -> Close {
@@ -268,7 +268,7 @@ impl Drop for Connection {
 }
 
 /// Says on a socket, once in an interval, that this side lives, and clears up after the end.
-async fn tend(
+async fn keep_alive(
     out: Arc<Mutex<Out>>,
     connection: Weak<Connection>,
     end: Arc<End>,
@@ -318,13 +318,13 @@ impl SendStream {
 
 /// The connections that a transport has over TCP, those that are being made or closed included.
 #[derive(Debug, Default)]
-pub(crate) struct Register {
-    places: SyncMutex<Places>,
+pub(crate) struct Registry {
+    entries: SyncMutex<Entries>,
     left: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Places {
+struct Entries {
     /// Each with its connection as soon as there is one.
     taken: BTreeMap<u64, Weak<Connection>>,
     next: u64,
@@ -334,36 +334,36 @@ struct Places {
 
 /// A place in the register, given back when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
-    register: Arc<Register>,
+pub(crate) struct Registration {
+    registry: Arc<Registry>,
     number: u64,
 }
 
-impl Drop for Place {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.register.lock().taken.remove(&self.number);
-        self.register.left.notify_waiters();
+        self.registry.lock().taken.remove(&self.number);
+        self.registry.left.notify_waiters();
     }
 }
 
-impl Register {
-    fn lock(&self) -> MutexGuard<'_, Places> {
-        self.places.lock().expect("no holder of this lock panics")
+impl Registry {
+    fn lock(&self) -> MutexGuard<'_, Entries> {
+        self.entries.lock().expect("no holder of this lock panics")
     }
 
-    fn enter(self: &Arc<Self>) -> Place {
-        let mut places = self.lock();
-        places.next += 1;
-        let number = places.next;
-        places.taken.insert(number, Weak::new());
-        Place { register: Arc::clone(self), number }
+    fn enter(self: &Arc<Self>) -> Registration {
+        let mut entries = self.lock();
+        entries.next += 1;
+        let number = entries.next;
+        entries.taken.insert(number, Weak::new());
+        Registration { registry: Arc::clone(self), number }
     }
 
     fn hold(&self, number: u64, connection: &Arc<Connection>) {
-        let mut places = self.lock();
-        places.taken.insert(number, Arc::downgrade(connection));
-        let stopped = places.stopped.clone();
-        drop(places);
+        let mut entries = self.lock();
+        entries.taken.insert(number, Arc::downgrade(connection));
+        let stopped = entries.stopped.clone();
+        drop(entries);
         if let Some((code, text)) = stopped {
             connection.close(code, &text);
         }
@@ -376,9 +376,9 @@ impl Register {
     /// Closes every connection, and those that are made later too.
     pub(crate) fn stop(&self, code: Code, text: &str) {
         let live: Vec<_> = {
-            let mut places = self.lock();
-            places.stopped = Some((code, text.to_owned()));
-            places.taken.values().filter_map(Weak::upgrade).collect()
+            let mut entries = self.lock();
+            entries.stopped = Some((code, text.to_owned()));
+            entries.taken.values().filter_map(Weak::upgrade).collect()
         };
         for connection in live {
             connection.close(code, text);

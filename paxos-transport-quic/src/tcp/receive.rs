@@ -25,7 +25,7 @@ pub(crate) struct RecvStream {
     end: Arc<End>,
     /// For how long the other side may be silent, once it is to give signs of life here.
     silence_max: Duration,
-    gives_signs: bool,
+    sends_keepalives: bool,
     buffer: Box<[u8]>,
     /// What was read and not looked at.
     unread: Range<usize>,
@@ -55,11 +55,11 @@ impl RecvStream {
         half: ReadHalf<Socket>,
         end: Arc<End>,
         silence_max: Duration,
-        gives_signs: bool,
+        sends_keepalives: bool,
     ) -> Self {
         let buffer = vec![0; BUFFER_BYTES].into();
         let (unread, body, last) = (0..0, 0..0, None);
-        Self { half, end, silence_max, gives_signs, buffer, unread, body, last }
+        Self { half, end, silence_max, sends_keepalives, buffer, unread, body, last }
     }
 
     pub(crate) async fn read_exact(&mut self, mut into: &mut [u8]) -> Result<(), Close> {
@@ -96,7 +96,9 @@ impl RecvStream {
     pub(crate) fn finish(mut self) {
         tokio::spawn(async move {
             let ended = self.wait().await;
-            self.tell(ended.err().unwrap_or_else(|| Close::lost("bytes where none are to come")));
+            self.tell(
+                ended.err().unwrap_or_else(|| Close::lost("unexpected data on a finished stream")),
+            );
         });
     }
 
@@ -143,7 +145,7 @@ impl RecvStream {
                 }
                 Kind::Data => {}
                 // Whoever gives one here goes on to.
-                Kind::Alive => self.gives_signs = true,
+                Kind::Alive => self.sends_keepalives = true,
             }
         }
         Ok(false)
@@ -153,7 +155,7 @@ impl RecvStream {
     async fn fill(&mut self) -> Result<(), Close> {
         self.buffer.copy_within(self.unread.clone(), 0);
         self.unread = 0..self.unread.len();
-        let silence_max = self.gives_signs.then_some(self.silence_max);
+        let silence_max = self.sends_keepalives.then_some(self.silence_max);
         let reading = async {
             let reading = self.half.read(&mut self.buffer[self.unread.end..]);
             match silence_max {
@@ -163,7 +165,7 @@ impl RecvStream {
         };
         let read = tokio::select! {
             biased;
-            read = reading => read.map_err(|_| Close::lost("nothing heard for too long"))?,
+            read = reading => read.map_err(|_| Close::lost("idle timeout"))?,
             // Whatever ended it, nothing more is to come here.
             close = self.end.closed() => return Err(close),
         };

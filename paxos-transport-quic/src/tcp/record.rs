@@ -8,7 +8,6 @@
 //!
 //! Source: J. Stone, C. Partridge, "When the CRC and TCP Checksum Disagree", SIGCOMM 2000.
 
-use core::fmt;
 use core::ops::Range;
 use std::collections::VecDeque;
 
@@ -44,19 +43,12 @@ pub(super) enum Kind {
 }
 
 /// Why what was read is no record.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(super) enum RecordError {
+    #[error("a record has an invalid kind or length")]
     Header,
+    #[error("a record was damaged in transit")]
     Checksum,
-}
-
-impl fmt::Display for RecordError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Header => "a record of no known kind and length",
-            Self::Checksum => "a record was damaged on its way",
-        })
-    }
 }
 
 fn checksum(header: &[u8], body: &[u8]) -> u32 {

@@ -104,7 +104,7 @@ async fn certified_client_connects_until_its_authority_is_replaced() {
         handle.set_clients(ClientKeys::Certified(clients.authority())).unwrap();
         assert_eq!(poll_fn(|cx| accepted.poll_read(cx, &mut [0; 8])).await.unwrap(), 5);
         handle.set_clients(ClientKeys::Certified(ca.authority())).unwrap();
-        assert!(failure(Ok(link)).await.contains("not let in any more"));
+        assert!(failure(Ok(link)).await.contains("no longer allowed"));
     }
 }
 

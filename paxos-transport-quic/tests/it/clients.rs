@@ -162,7 +162,7 @@ async fn c1_a_key_that_is_not_let_in_gets_no_link_and_its_client_is_told() {
             }
         };
         let words = soon(refused).await;
-        assert!(words.contains("not that of a client who is let in"), "{words}");
+        assert!(words.contains("not an allowed client key"), "{words}");
         let (_ours, theirs) = port.link(&welcome).await;
         assert_eq!(
             theirs.key(),
@@ -214,13 +214,13 @@ async fn c1_no_port_serves_both_replicas_and_clients() {
     let mut host = Host::start(seats[0].options(&members), life(1));
     let connector = QuicConnector::new(std::slice::from_ref(&seats[0].member), member_key).unwrap();
     let error = soon(connector.connect(id(1))).await.map(drop).unwrap_err();
-    assert!(error.to_string().contains("port is one for clients"), "{error}");
+    assert!(error.to_string().contains("client port was confused with a replica port"), "{error}");
     // A replica dials a client port that admits anyone.
     let mut port = Port::open(Over::Quic, ClientKeys::Anyone);
     let mut astray = Seat::new(2);
     let view = membership(vec![port.node.clone(), astray.member.clone()]);
     let mut replica = Host::start(astray.options(&view), life(1));
-    let (peer, reason) = replica.refused("port is one for clients").await;
+    let (peer, reason) = replica.refused("client port was confused with a replica port").await;
     assert_eq!(peer, Some(id(1)), "{reason}");
     // Neither attempt created a link.
     let (_ours, theirs) = port.link(&Identity::generate().unwrap()).await;
@@ -257,7 +257,7 @@ async fn a_link_ends_when_its_key_is_not_let_in_any_more() {
         let (mut ours, _theirs) = port.link(&goes).await;
         let (mut kept, mut theirs) = port.link(&stays).await;
         port.handle.set_clients(ClientKeys::Pinned(vec![stays.pin()])).unwrap();
-        assert_eq!(ended(&mut *ours).await, "its key is not let in any more");
+        assert_eq!(ended(&mut *ours).await, "its key is no longer allowed");
         soon(poll_fn(|cx| kept.poll_write(cx, b", still"))).await.unwrap();
         let mut heard = Vec::new();
         while heard.len() < 12 {
@@ -312,7 +312,7 @@ async fn a_dropped_listener_frees_its_socket() {
         let (mut ours, theirs) = port.link(&client).await;
         let Port { listener, handle, .. } = port;
         drop((listener, handle, theirs));
-        assert_eq!(ended(&mut *ours).await, "the other end left");
+        assert_eq!(ended(&mut *ours).await, "the other end disconnected");
         let is_free = || match over {
             Over::Quic => std::net::UdpSocket::bind(address).is_ok(),
             #[cfg(feature = "tcp")]

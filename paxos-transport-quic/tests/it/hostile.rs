@@ -32,7 +32,7 @@ async fn who_dials_again_has_lost_its_link() {
     let mut attack = Attack::new(&Limits::default());
     let _first = attack.link().await;
     let _second = attack.link().await;
-    assert!(attack.host.down(2).await.contains("had lost it"));
+    assert!(attack.host.down(2).await.contains("lost the link and reconnected"));
 }
 
 /// t08: a frame header that claims 4 GiB must not cause an allocation, and a partial frame or Hello
@@ -145,7 +145,7 @@ async fn bulk_without_a_link_is_turned_away() {
     let connecting = Raw::connect(attack.target, attack.crypto(Aim::Bulk), Aim::Bulk);
     let mut connection = connecting.await.unwrap();
     connection.say(&opening(2, &hello())).await;
-    assert!(connection.closed().await.contains("no link to this life"));
+    assert!(connection.closed().await.contains("no link to this incarnation"));
     assert_eq!(attack.host.transport.counters().links_up, 0);
     assert_eq!(attack.host.send(2, frame(Lane::Log, &b"nobody"[..])), Sent::Down);
 }

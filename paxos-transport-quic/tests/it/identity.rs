@@ -61,7 +61,7 @@ async fn options_are_checked_before_anything_runs() {
 
     let format = support::format(support::id(9), &membership);
     let error = refusal(QuicOptions::new(&format, Identity::generate().unwrap()));
-    assert_eq!(error.to_string(), "replica 9 does not stand in the membership");
+    assert_eq!(error.to_string(), "replica 9 is not in the membership");
 
     let format = support::format(support::id(1), &membership);
     let error = refusal(QuicOptions::new(&format, Identity::generate().unwrap()));

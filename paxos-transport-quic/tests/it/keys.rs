@@ -208,7 +208,7 @@ async fn t03_no_ticket_is_given_and_no_early_data_taken() {
 async fn a_hello_that_lies_is_refused_with_its_reason() {
     let mut attack = Attack::new(&Limits::default());
     let cases = [
-        (HelloFields { replica: 1, ..hello() }, "wrong replica id", "it says it is replica 1"),
+        (HelloFields { replica: 1, ..hello() }, "wrong replica id", "it claims to be replica 1"),
         (HelloFields { cluster: 5, ..hello() }, "wrong cluster", "cluster 0000"),
         (
             HelloFields { version: 9, oldest: 2, ..hello() },
@@ -229,7 +229,7 @@ async fn a_hello_that_lies_is_refused_with_its_reason() {
     // soon.
     let mut connection = attack.connect().await;
     connection.say(&opening(0, &HelloFields { replica: 3, ..hello() })).await;
-    assert!(connection.closed().await.contains("it says it is replica 3"));
+    assert!(connection.closed().await.contains("it claims to be replica 3"));
     assert_eq!(attack.host.transport.counters().links_up, 0);
     assert_eq!(attack.host.transport.counters().handshakes_refused, 4);
 }
@@ -335,7 +335,7 @@ async fn who_left_is_told_one_thing_and_is_not_listened_to() {
         two.send(1, frame(lane, "let me in"));
     }
     assert_eq!(two.frame().await, "farewell");
-    let (peer, reason) = one.refused("a member no longer").await;
+    let (peer, reason) = one.refused("no longer a member").await;
     assert_eq!(peer, Some(id(2)), "{reason}");
     let events = one.all_within(Duration::from_millis(100)).await;
     let refused = |event: &TransportEvent| matches!(event, TransportEvent::Refused { .. });
@@ -427,7 +427,7 @@ async fn an_authority_vouches_for_members_in_place_of_pins() {
     seat.identity = Some(stranger.identity(cluster, id(3), 4000));
     let own = Authority::from_pem(cluster, &stranger.pem).unwrap();
     let mut three = Host::start(seat.options(&members).authority(own), life(1));
-    one.refused("certificate is not believed").await;
+    one.refused("certificate was rejected").await;
     three.no_up().await;
 }
 
@@ -466,6 +466,6 @@ fn certificates_that_do_not_fit_are_refused_by_name() {
     let refused = Identity::generate().unwrap().with_certificates(&office.pem).unwrap_err();
     assert!(refused.to_string().contains("not for this key"), "{refused}");
     let refused = Authority::from_pem(ClusterId::new(1), "nothing").unwrap_err();
-    assert!(refused.to_string().contains("there is none"), "{refused}");
+    assert!(refused.to_string().contains("no CERTIFICATE block"), "{refused}");
     assert!(Identity::from_pem("no key").is_err());
 }

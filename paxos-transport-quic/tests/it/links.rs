@@ -69,8 +69,8 @@ async fn t10_a_new_life_replaces_the_old_link_at_once() {
     assert_eq!(new.send(2, frame(Lane::Log, &b"new life"[..])), Sent::Queued);
     assert_eq!(&two.frame().await[..], b"new life");
     // Both sides report that the old incarnation is outdated.
-    assert!(old.refused("wrong incarnation").await.1.contains("earlier life"));
-    assert!(two.refused("wrong incarnation").await.1.contains("earlier life"));
+    assert!(old.refused("wrong incarnation").await.1.contains("earlier run"));
+    assert!(two.refused("wrong incarnation").await.1.contains("earlier run"));
     assert_eq!(two.handle.links().len(), 1);
     assert_eq!(two.handle.links()[0].incarnation, life(2));
 }
@@ -120,7 +120,7 @@ async fn who_stops_says_so() {
     .await;
     drop(hosts.remove(0));
     let reason = hosts[0].down(1).await;
-    assert!(reason.contains("the replica stops"), "{reason}");
+    assert!(reason.contains("the replica is stopping"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

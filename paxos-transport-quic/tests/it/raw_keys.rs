@@ -48,10 +48,10 @@ async fn a_side_with_certificates_and_one_with_raw_keys_name_both() {
     let mut two = Host::start(seats[1].options(&members).raw_public_keys(), life(1));
     for host in [&mut one, &mut two] {
         // Each host reports the mismatch both as dialler and as listener.
-        for who in ["refused by the peer", "wrong key: TLS finds"] {
+        for who in ["refused by the peer", "wrong key: TLS negotiation failed"] {
             let (_, reason) = host.refused(who).await;
             assert!(
-                reason.contains("by a raw public key, and the other by a certificate"),
+                reason.contains("uses a raw public key and the other a certificate"),
                 "{reason}"
             );
         }

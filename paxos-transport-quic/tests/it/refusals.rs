@@ -19,7 +19,7 @@ async fn addresses_that_lead_to_another_replica_are_noticed() {
     let mut one = Host::start(seats[0].options(&view), life(1));
     let _two = Host::start(seats[1].options(&members), life(1));
     let part = if KEYS {
-        "its key is that of replica 2, not of replica 3"
+        "its key belongs to replica 2, not replica 3"
     } else {
         "it looks for replica 3, and this is replica 2"
     };

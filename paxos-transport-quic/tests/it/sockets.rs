@@ -83,7 +83,7 @@ async fn a_silent_link_is_given_up_and_an_idle_one_is_not() {
         }
         // One side may learn of the failure from the other.
         let reasons = [one.down(2).await, two.down(1).await];
-        assert!(reasons.iter().any(|reason| reason.contains("nothing heard")), "{reasons:?}");
+        assert!(reasons.iter().any(|reason| reason.contains("idle timeout")), "{reasons:?}");
         for socket in silent {
             socket.store(false, Ordering::SeqCst);
         }
@@ -169,9 +169,9 @@ async fn bytes_that_are_no_record_end_the_link_with_a_reason() {
     let mut attack = Attack::new(&Limits::default());
     // An unknown kind, an excessive length, and a wrong checksum.
     let cases = [
-        (vec![0, 0, 9, 0, 0, 0, 0, 0], "no known kind"),
-        (vec![255, 255, 0, 0, 0, 0, 0, 0], "no known kind"),
-        (vec![1, 0, 0, 0, 1, 2, 3, 4, 5], "damaged on its way"),
+        (vec![0, 0, 9, 0, 0, 0, 0, 0], "invalid kind or length"),
+        (vec![255, 255, 0, 0, 0, 0, 0, 0], "invalid kind or length"),
+        (vec![1, 0, 0, 0, 1, 2, 3, 4, 5], "damaged in transit"),
     ];
     for (bytes, text) in cases {
         let mut connection = attack.link().await;
@@ -214,5 +214,5 @@ async fn tcp_is_listened_on_with_tls_or_without() {
     let other = if CARRIER == Carrier::Tcp { Carrier::TcpPlain } else { Carrier::Tcp };
     let error = QuicTransport::new(seat.options(&alone).also_listen(other)).unwrap_err();
     assert!(matches!(error, QuicError::OneTcp), "{error}");
-    assert!(error.to_string().contains("change to QUIC in between"), "{error}");
+    assert!(error.to_string().contains("switch between them by way of QUIC"), "{error}");
 }

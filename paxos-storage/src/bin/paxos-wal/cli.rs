@@ -1,178 +1,128 @@
-//! The command line.
-//!
-//! Owns: how arguments are understood, and the text of the help. Opens nothing. Every mistake is one line.
+//! Parses the command line.
 
 use std::ops::RangeInclusive;
 
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, ValueEnum, value_parser};
 use paxos_core::ids::Slot;
 
-/// What `paxos-wal --help` prints.
-const HELP: &str = "\
-paxos-wal - looks at the directory of a replica that does not run, and changes nothing in it
-
-usage:
-  paxos-wal inspect [--json] DIR
-  paxos-wal verify  [--json] DIR
-  paxos-wal export  [--json] [--from SLOT] [--through SLOT] DIR
-
-DIR holds META, or a directory `data` that does. It is locked meanwhile: no replica starts in it, and where
-one runs nothing is read.
-
-verbs:
-  inspect   whose directory it is, and what the log and the snapshots hold
-  verify    reads every byte: names each damaged place, what was there, and what to do
-  export    every record of the log, past damage too, with the commands in it
-
-options:
-  --json          for programs: one object, or with export one for each record
-  --from SLOT     of export: only votes and chosen values, from this slot on
-  --through SLOT  of export: only votes and chosen values, up to this slot
-
-examples:
+const AFTER_HELP: &str = "\
+Examples:
   paxos-wal verify c/1
   paxos-wal verify --json c/1/data
   paxos-wal inspect c/1
   paxos-wal export --from 100 --through 120 c/1
   paxos-wal export --json c/1 > log.jsonl
 
-exit codes:
-  0  done, and nothing is damaged
-  1  it cannot be read (a replica runs there, or the reason on standard error), or no replica can start there
-     for another reason than damage
-  2  the command line was not understood
-  3  something is damaged";
+Exit codes:
+  0  success, and no damage was found
+  1  the directory cannot be read (for example, a replica is running in it), or a replica
+     cannot start from it for a reason other than damage
+  2  invalid command line
+  3  damage was found";
 
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(crate) enum Verb {
+    /// Show the directory's owner and summarize its log and snapshots
     Inspect,
+    /// Check every byte, and report each damaged location and what to do
     Verify,
+    /// Print every log record with its commands, continuing past damage
     Export,
 }
 
-/// What is to be done.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Order {
+/// Read a stopped replica's data directory without changing it
+#[derive(Debug, Parser)]
+#[command(name = "paxos-wal", version, after_help = AFTER_HELP, args_override_self = true)]
+pub(crate) struct Args {
+    #[arg(value_name = "COMMAND")]
     pub(crate) verb: Verb,
+    /// The data directory, or its parent if it is named `data`; locked while it is read
     pub(crate) dir: String,
+    /// Print JSON: one object, or one per record with export
+    #[arg(long)]
     pub(crate) json: bool,
-    pub(crate) slots: Option<RangeInclusive<Slot>>,
+    /// Export only votes and chosen values, starting at this slot
+    #[arg(long, value_name = "SLOT", value_parser = value_parser!(u64).range(1..))]
+    from: Option<u64>,
+    /// Export only votes and chosen values, up to and including this slot
+    #[arg(long, value_name = "SLOT", value_parser = value_parser!(u64).range(1..))]
+    through: Option<u64>,
 }
 
-#[derive(Debug, Eq, PartialEq)]
-pub(crate) enum Invocation {
-    Say(&'static str),
-    Do(Order),
-}
-
-/// Understands the arguments after the program's name.
-pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invocation, String> {
-    let (mut words, mut json, mut from, mut through) = (Vec::new(), false, None, None);
-    let mut arguments = arguments.into_iter();
-    while let Some(argument) = arguments.next() {
-        let (name, inline) = match argument.split_once('=') {
-            Some((name, value)) if name.starts_with("--") => (name.to_owned(), Some(value.into())),
-            _ => (argument, None),
-        };
-        let mut slot = || slot(&name, inline.clone().or_else(|| arguments.next()));
-        match name.as_str() {
-            "--help" | "-h" => return Ok(Invocation::Say(HELP)),
-            "--version" | "-V" => {
-                return Ok(Invocation::Say(concat!("paxos-wal ", env!("CARGO_PKG_VERSION"))));
-            }
-            "--json" => json = true,
-            "--from" => from = Some(slot()?),
-            "--through" => through = Some(slot()?),
-            "--" => words.extend(arguments.by_ref()),
-            option if option.starts_with('-') => {
-                return Err(format!("unknown option {option}; see paxos-wal --help"));
-            }
-            _ => words.push(name),
-        }
-    }
-    let mut words = words.into_iter();
-    let verb = match words.next().as_deref() {
-        Some("inspect") => Verb::Inspect,
-        Some("verify") => Verb::Verify,
-        Some("export") => Verb::Export,
-        Some("help") => return Ok(Invocation::Say(HELP)),
-        Some(other) => {
-            return Err(format!(
-                "unknown verb {other}: it is inspect, verify or export; see paxos-wal --help"
-            ));
-        }
-        None => return Err("what is to be done? see paxos-wal --help".to_owned()),
-    };
-    let (Some(dir), None) = (words.next(), words.next()) else {
-        return Err(format!("needs one directory, as in: paxos-wal {} c/1", name_of(verb)));
-    };
-    let slots = (from.is_some() || through.is_some())
-        .then(|| from.unwrap_or(Slot::FIRST)..=through.unwrap_or(Slot::MAX));
-    if slots.is_some() && verb != Verb::Export {
-        return Err("--from and --through are for paxos-wal export".to_owned());
-    }
-    Ok(Invocation::Do(Order { verb, dir, json, slots }))
-}
-
-const fn name_of(verb: Verb) -> &'static str {
-    match verb {
-        Verb::Inspect => "inspect",
-        Verb::Verify => "verify",
-        Verb::Export => "export",
+impl Args {
+    pub(crate) fn slots(&self) -> Option<RangeInclusive<Slot>> {
+        let (from, through) = (self.from.map(Slot::new), self.through.map(Slot::new));
+        from.or(through).map(|_| from.unwrap_or(Slot::FIRST)..=through.unwrap_or(Slot::MAX))
     }
 }
 
-fn slot(name: &str, text: Option<String>) -> Result<Slot, String> {
-    let text = text.ok_or_else(|| format!("{name} needs a slot; see paxos-wal --help"))?;
-    let slot = text.parse().ok().filter(|slot| *slot > 0).map(Slot::new);
-    slot.ok_or_else(|| format!("{name} is 1 or above, not {text}"))
+/// Parses the arguments, including the program name.
+pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Args, clap::Error> {
+    let mut arguments: Vec<_> = arguments.into_iter().collect();
+    if let Some(first) = arguments.get_mut(1).filter(|first| *first == "help") {
+        first.insert_str(0, "--");
+    }
+    let args = Args::try_parse_from(arguments)?;
+    if args.slots().is_some() && args.verb != Verb::Export {
+        let message = "--from and --through apply only to export";
+        return Err(Args::command().error(ErrorKind::ArgumentConflict, message));
+    }
+    Ok(args)
+}
+
+/// Reduces a usage error to one line.
+pub(crate) fn one_line(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let message = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+    format!("{}; see paxos-wal --help", message.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Invocation, String> {
-        parse(line.split_whitespace().map(str::to_owned))
+    fn parsed(line: &str) -> Result<Args, String> {
+        let arguments = ["paxos-wal"].into_iter().chain(line.split_whitespace());
+        parse(arguments.map(str::to_owned)).map_err(|error| one_line(&error))
     }
 
     #[test]
     fn every_example_of_the_help_is_understood() {
-        let (_, examples) = HELP.split_once("examples:\n").expect("there are examples");
+        let (_, examples) = AFTER_HELP.split_once("Examples:\n").expect("there are examples");
         let examples = examples.lines().map_while(|line| line.trim().strip_prefix("paxos-wal "));
         let examples: Vec<_> = examples.collect();
         assert_eq!(examples.len(), 5);
         for example in examples {
             let line = example.split(" >").next().unwrap_or(example);
-            assert!(matches!(parsed(line), Ok(Invocation::Do(_))), "{example}");
+            assert!(parsed(line).is_ok(), "{example}");
         }
     }
 
     #[test]
     fn slots_are_taken_with_and_without_an_equals_sign() {
-        let slots = |line| match parsed(line) {
-            Ok(Invocation::Do(order)) => order.slots,
-            other => panic!("{line}: {other:?}"),
-        };
+        let slots = |line| parsed(line).expect(line).slots();
         let some = Slot::new(3)..=Slot::new(9);
-        assert_eq!(slots("export --from 3 --through=9 x"), Some(some));
+        assert_eq!(slots("export --from 3 --through=9 x"), Some(some.clone()));
+        assert_eq!(slots("--from 1 --from 3 export --through=9 x"), Some(some));
         assert_eq!(slots("export x --through 9"), Some(Slot::FIRST..=Slot::new(9)));
         assert_eq!(slots("export -- --x"), None);
     }
 
     #[test]
     fn mistakes_are_told() {
-        for (line, words) in [
-            ("", "what is to be done"),
-            ("repair c", "unknown verb repair: it is inspect, verify or export"),
-            ("verify", "as in: paxos-wal verify c/1"),
-            ("verify a b", "needs one directory"),
-            ("verify --fix c", "unknown option --fix"),
-            ("verify --from 3 c", "are for paxos-wal export"),
-            ("export --from", "--from needs a slot"),
-            ("export --from 0 c", "1 or above, not 0"),
+        for (line, expected) in [
+            ("", "not provided: <COMMAND> <DIR>"),
+            ("repair c", "'repair' for '<COMMAND>' [possible values: inspect, verify, export]"),
+            ("verify", "not provided: <DIR>"),
+            ("verify a b", "unexpected argument 'b'"),
+            ("verify --fix c", "unexpected argument '--fix'"),
+            ("verify --from 3 c", "apply only to export"),
+            ("export --from", "a value is required for '--from <SLOT>'"),
+            ("export --from 0 c", "0 is not in 1.."),
         ] {
             let error = parsed(line).expect_err(line);
-            assert!(error.contains(words) && !error.contains('\n'), "{line}: {error}");
+            assert!(error.contains(expected) && !error.contains('\n'), "{line}: {error}");
         }
     }
 }

@@ -15,55 +15,55 @@ use paxos_core::port::StorageError;
 use paxos_storage::inspect::Inspection;
 use paxos_storage::report::{self, Entry, directory};
 
-use crate::cli::{Invocation, Order, Verb};
+use crate::cli::{Args, Verb};
 
 /// Something is damaged.
 const DAMAGED: u8 = 3;
 
 fn main() -> ExitCode {
-    let order = match cli::parse(std::env::args().skip(1)) {
-        Ok(Invocation::Do(order)) => order,
-        Ok(Invocation::Say(text)) => {
-            say(text);
+    let args = match cli::parse(std::env::args()) {
+        Ok(args) => args,
+        Err(error) if error.use_stderr() => return fail(&cli::one_line(&error), 2),
+        Err(help) => {
+            print(help.to_string().trim_end());
             return ExitCode::SUCCESS;
         }
-        Err(mistake) => return complain(&mistake, 2),
     };
-    let dir = directory::data(&order.dir);
-    let done = match order.verb {
-        Verb::Inspect => inspect(&dir, &order),
-        Verb::Verify => verify(&dir, &order),
-        Verb::Export => export(&dir, &order),
+    let dir = directory::data(&args.dir);
+    let done = match args.verb {
+        Verb::Inspect => inspect(&dir, &args),
+        Verb::Verify => verify(&dir, &args),
+        Verb::Export => export(&dir, &args),
     };
     done.unwrap_or_else(|error| {
         let code = if matches!(error, StorageError::Corrupt { .. }) { DAMAGED } else { 1 };
-        complain(&words(&dir, &error, order.verb), code)
+        fail(&explain(&dir, &error, args.verb), code)
     })
 }
 
 /// Prints a line to whoever still reads.
-fn say(text: impl fmt::Display) {
+fn print(text: impl fmt::Display) {
     let mut out = io::stdout().lock();
     let _written = writeln!(out, "{text}").and_then(|()| out.flush());
 }
 
-fn complain(text: &str, code: u8) -> ExitCode {
+fn fail(text: &str, code: u8) -> ExitCode {
     let _written = writeln!(io::stderr().lock(), "paxos-wal: {}", text.replace('\n', " "));
     ExitCode::from(code)
 }
 
 /// What a reader can do about an error: its own text is for whoever starts a replica.
-fn words(dir: &Path, error: &StorageError, verb: Verb) -> String {
+fn explain(dir: &Path, error: &StorageError, verb: Verb) -> String {
     let dir = dir.display();
     if let StorageError::AlreadyOpen { .. } = error {
         return format!(
-            "a replica runs in {dir}, so nothing was read: it checked its log when it started, and \
-             `paxosctl status` asks it how it is; to read the files, stop it first"
+            "a replica runs in {dir}, so nothing was read: stop it first, or query it with \
+             `paxosctl status` (it verified its log at startup)"
         );
     }
     if let StorageError::NotFormatted { .. } = error {
         return format!(
-            "{dir} is no replica's directory: it has no META; is its disk mounted there?"
+            "{dir} is not a data directory: it has no META; check that its disk is mounted"
         );
     }
     if let StorageError::Io { what, source } = error
@@ -74,28 +74,28 @@ fn words(dir: &Path, error: &StorageError, verb: Verb) -> String {
     }
     match verb {
         Verb::Inspect if matches!(error, StorageError::Corrupt { .. }) => {
-            format!("{error}; `paxos-wal verify {dir}` names every damaged place")
+            format!("{error}; `paxos-wal verify {dir}` lists all the damage")
         }
         Verb::Inspect | Verb::Verify | Verb::Export => error.to_string(),
     }
 }
 
-fn inspect(dir: &Path, order: &Order) -> Result<ExitCode, StorageError> {
+fn inspect(dir: &Path, args: &Args) -> Result<ExitCode, StorageError> {
     let mut inspection = Inspection::open(dir)?;
-    if order.json {
-        say(report::inspection_json(&mut inspection)?);
+    if args.json {
+        print(report::inspection_json(&mut inspection)?);
     } else {
-        say(report::inspection(&mut inspection)?);
+        print(report::inspection(&mut inspection)?);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn verify(dir: &Path, order: &Order) -> Result<ExitCode, StorageError> {
+fn verify(dir: &Path, args: &Args) -> Result<ExitCode, StorageError> {
     let found = report::verify(dir)?;
-    if order.json {
-        say(found.as_json());
+    if args.json {
+        print(found.as_json());
     } else {
-        say(&found);
+        print(&found);
     }
     let refused = match found.start {
         Ok(()) | Err(StorageError::Corrupt { .. }) => false,
@@ -108,15 +108,12 @@ fn verify(dir: &Path, order: &Order) -> Result<ExitCode, StorageError> {
     })
 }
 
-fn export(dir: &Path, order: &Order) -> Result<ExitCode, StorageError> {
+fn export(dir: &Path, args: &Args) -> Result<ExitCode, StorageError> {
     let mut out = BufWriter::new(io::stdout().lock());
-    let mut written = if order.json { Ok(()) } else { writeln!(out, "{}", Entry::HEADING) };
-    let listing = report::list(dir, order.slots.as_ref(), |entry| {
-        written = if order.json {
-            writeln!(out, "{}", entry.as_json())
-        } else {
-            writeln!(out, "{entry}")
-        };
+    let mut written = if args.json { Ok(()) } else { writeln!(out, "{}", Entry::HEADING) };
+    let listing = report::list(dir, args.slots().as_ref(), |entry| {
+        written =
+            if args.json { writeln!(out, "{}", entry.as_json()) } else { writeln!(out, "{entry}") };
         // Nobody reads any more.
         if written.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
@@ -125,9 +122,9 @@ fn export(dir: &Path, order: &Order) -> Result<ExitCode, StorageError> {
         return Ok(ExitCode::SUCCESS);
     }
     let text = format!(
-        "damaged places: {}; `paxos-wal verify {}` says what they mean",
+        "damaged locations: {}; `paxos-wal verify {}` explains them",
         listing.damaged,
         dir.display()
     );
-    Ok(complain(&text, DAMAGED))
+    Ok(fail(&text, DAMAGED))
 }

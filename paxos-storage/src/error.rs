@@ -1,0 +1,73 @@
+//! Builds the storage errors that operators see, each with advice on what to do.
+
+use std::fmt::Display;
+use std::io;
+use std::path::Path;
+
+use paxos_core::port::StorageError;
+
+use crate::fs::{is_full, is_out_of_descriptors};
+use crate::layout::{HeadError, VERSION};
+
+/// Something acknowledged may be lost: says where, and what to do.
+pub(crate) fn corrupt(location: impl Display, why: impl Display) -> StorageError {
+    StorageError::Corrupt {
+        what: format!(
+            "{location}: {why}; keep the directory as it is, do not repair or restore anything \
+             in it, and do not start this replica from it again; the others continue while a \
+             majority is up"
+        ),
+    }
+}
+
+/// A value that was whole at the start, and is damaged now: the next start repairs it.
+pub(crate) fn damaged_since_start(location: impl Display, why: impl Display) -> StorageError {
+    StorageError::Corrupt {
+        what: format!(
+            "{location}: {why}; restart this replica: it fetches the lost records from the others"
+        ),
+    }
+}
+
+/// Another release wrote this.
+pub(crate) fn other_version(what: impl Display, version: u16) -> StorageError {
+    StorageError::Mismatch {
+        what: format!(
+            "{what} has format version {version}, and this release reads {VERSION}: run the release that wrote it"
+        ),
+    }
+}
+
+impl HeadError {
+    /// The error of a segment with such a header.
+    pub(crate) fn of(self, path: &Path) -> StorageError {
+        match self {
+            Self::Version(version) => other_version(path.display(), version),
+            Self::Damaged(why) => corrupt(format!("{}, offset 0", path.display()), why),
+        }
+    }
+}
+
+/// What an operator can do about an error of the operating system.
+fn advice(error: &io::Error) -> &'static str {
+    use io::ErrorKind as Is;
+    if is_full(error) {
+        " (free some space, or raise the quota, then start the replica again)"
+    } else if is_out_of_descriptors(error) {
+        " (raise the limit on open files, `ulimit -n`, then start the replica again)"
+    } else if matches!(error.kind(), Is::PermissionDenied | Is::ReadOnlyFilesystem) {
+        " (give the replica's user read and write access, then start it again)"
+    } else if matches!(error.kind(), Is::NotFound | Is::NotADirectory) {
+        " (check the path, and that its disk is mounted)"
+    } else {
+        " (check the device and the system log before starting the replica again)"
+    }
+}
+
+/// An error of the operating system, with what was attempted.
+pub(crate) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
+    move |source| {
+        let what = format!("{what} {}{}", path.display(), advice(&source));
+        StorageError::Io { what, source }
+    }
+}

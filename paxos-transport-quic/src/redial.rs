@@ -1,0 +1,83 @@
+//! The task that redials a peer until a link exists, whichever side made it.
+//!
+//! The backoff resets only after a stable link, so a peer that accepts and then refuses is not
+//! flooded with attempts.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::time::timeout;
+
+use crate::close::Close;
+use crate::dial::{Backoff, Failures, connect};
+use crate::endpoint::Purpose;
+use crate::hello;
+use crate::peer::Peer;
+use crate::shared::Shared;
+use crate::wire::Code;
+
+/// Keeps trying to have a link to the peer.
+pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
+    let mut linked = peer.watch();
+    let mut backoff = Backoff::new(&shared.limits);
+    let mut failures = Failures::default();
+    loop {
+        if *linked.borrow_and_update() {
+            let since = Instant::now();
+            // The sender lives in the peer, which this task holds.
+            let _ = linked.wait_for(|linked| !linked).await;
+            if since.elapsed() >= shared.limits.stable_after {
+                backoff.reset();
+            }
+        } else {
+            if peer.take_shut_down() {
+                // A peer that announced its shutdown is expected to be away for a while.
+                failures = Failures(Some(Instant::now()));
+            }
+            peer.set_dialling(true);
+            let attempted = attempt(&shared, &peer).await;
+            peer.set_dialling(false);
+            match attempted {
+                Ok(()) => continue,
+                Err(close) => {
+                    shared.refused(Some(peer.id), &close);
+                    failures.log(&close, |reason| {
+                        let (replica, peer) = (shared.replica, peer.id);
+                        tracing::warn!(%replica, %peer, reason, "peer not reached");
+                    });
+                }
+            }
+        }
+        let pause = backoff.next();
+        let _ = timeout(pause, linked.wait_for(|linked| *linked)).await;
+    }
+}
+
+/// Connects and greets once.
+async fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<(), Close> {
+    let mut linked = peer.watch();
+    // Until Hello is said, the peer does not know of this attempt, and a link that the peer made
+    // meanwhile is as good: two connections at once would have to replace each other.
+    let connection = tokio::select! {
+        biased;
+        _ = linked.wait_for(|linked| *linked) => return Ok(()),
+        connection = connect(shared, peer, Purpose::Main) => connection?,
+    };
+    if *linked.borrow() {
+        connection.close(Code::Superseded, "linked meanwhile");
+        return Ok(());
+    }
+    let limit = shared.limits.handshake_timeout;
+    let greeted = timeout(limit, hello::handshake_outgoing(shared, peer, &connection)).await;
+    let result = greeted.unwrap_or_else(|_| {
+        Err(Close::ours(
+            Code::Timeout,
+            format!("{} did not answer Hello within {limit:?}", peer.id),
+        ))
+    });
+    if let Err(close) = &result {
+        let code = close.code.unwrap_or(Code::Protocol);
+        connection.close(code, &close.text);
+    }
+    result
+}

@@ -3,15 +3,15 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// A bit that is another than was written.
+/// A single flipped bit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct WrongBit {
     /// The offset of its byte in the file.
     pub offset: u64,
-    /// The byte as it is.
+    /// The byte's current value.
     pub is: u8,
-    /// The byte as it was.
+    /// The byte's original value.
     pub was: u8,
 }
 
@@ -21,21 +21,21 @@ impl WrongBit {
         Some(Self { offset, is, was: is ^ mask })
     }
 
-    /// The same where it was put right in these bytes.
+    /// Like `of`, for bytes in which the bit was already corrected.
     pub(crate) fn mended(bytes: &[u8], offset: u64, mask: u8) -> Option<Self> {
         let was = *bytes.get(offset as usize)?;
         Some(Self { offset, is: was ^ mask, was })
     }
 }
 
-/// What is lost with a damaged place.
+/// The consequence of a damaged location.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Loss {
-    /// Something that this replica told others it would remember.
+    /// State that this replica promised others to remember is lost.
     Memory,
-    /// An image of the state, which others or older ones may replace.
+    /// A snapshot is lost. A peer's snapshot or an older one may replace it.
     Snapshot,
-    /// Nothing that matters.
+    /// Nothing that the replica needs is lost.
     Nothing,
 }
 
@@ -49,19 +49,19 @@ impl Loss {
     }
 }
 
-/// A damaged place.
+/// A damaged location in a file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Damage {
     /// The file.
     pub path: PathBuf,
-    /// Where in it the damaged thing begins.
+    /// The offset at which the damaged item starts.
     pub offset: u64,
-    /// What was there.
+    /// A description of the damaged item.
     pub what: String,
-    /// The one bit that is wrong, where it is one.
+    /// The flipped bit, if exactly one is wrong.
     pub bit: Option<WrongBit>,
-    /// What is lost with it.
+    /// The consequence of the damage.
     pub loss: Loss,
 }
 

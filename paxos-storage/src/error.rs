@@ -9,7 +9,7 @@ use paxos_core::port::StorageError;
 use crate::fs::{is_full, is_out_of_descriptors};
 use crate::layout::{HeadError, VERSION};
 
-/// Something acknowledged may be lost: says where, and what to do.
+/// Returns the error for damage that may have lost acknowledged data.
 pub(crate) fn corrupt(location: impl Display, why: impl Display) -> StorageError {
     StorageError::Corrupt {
         what: format!(
@@ -20,7 +20,7 @@ pub(crate) fn corrupt(location: impl Display, why: impl Display) -> StorageError
     }
 }
 
-/// A value that was whole at the start, and is damaged now: the next start repairs it.
+/// Returns the error for a value damaged since recovery, which the next start repairs.
 pub(crate) fn damaged_since_start(location: impl Display, why: impl Display) -> StorageError {
     StorageError::Corrupt {
         what: format!(
@@ -29,7 +29,7 @@ pub(crate) fn damaged_since_start(location: impl Display, why: impl Display) -> 
     }
 }
 
-/// Another release wrote this.
+/// Returns the error for data in another format version.
 pub(crate) fn other_version(what: impl Display, version: u16) -> StorageError {
     StorageError::Mismatch {
         what: format!(
@@ -39,7 +39,7 @@ pub(crate) fn other_version(what: impl Display, version: u16) -> StorageError {
 }
 
 impl HeadError {
-    /// The error of a segment with such a header.
+    /// Converts this into the error for the segment at `path`.
     pub(crate) fn of(self, path: &Path) -> StorageError {
         match self {
             Self::Version(version) => other_version(path.display(), version),
@@ -48,7 +48,7 @@ impl HeadError {
     }
 }
 
-/// What an operator can do about an error of the operating system.
+/// Returns advice for the operator about an I/O error.
 fn advice(error: &io::Error) -> &'static str {
     use io::ErrorKind as Is;
     if is_full(error) {
@@ -64,7 +64,7 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// An error of the operating system, with what was attempted.
+/// Returns a function that adds the failed operation, the path and advice to an I/O error.
 pub(crate) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
     move |source| {
         let what = format!("{what} {}{}", path.display(), advice(&source));

@@ -1,15 +1,13 @@
-//! Which bit of a checked piece of a file is another than was written.
+//! Locates a single flipped bit in data protected by CRC-32C.
 //!
-//! Owns: [`find_in`], [`find_before_checksum`] and [`mend_copies`]. Opens nothing and changes nothing: what it says is for people, and no start relies on it.
-//! Invariant: it names a bit only where the change of that bit alone makes checksum and bytes agree; up to
-//! 256 MiB there is at most one such.
-//! Source: a CRC is linear, so a flipped bit changes it by something that depends on the bit's distance from
-//! the end alone; CRC-32C's polynomial has the order 2^31 - 1.
+//! A CRC is linear, so a flipped bit changes it by a value that depends only on the bit's distance
+//! from the end. The polynomial has order 2^31 - 1, so that bit is unique in up to 256 MiB. Only
+//! reports use this; recovery never does.
 
 /// CRC-32C's polynomial, lowest bit first.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// A bit of a byte.
+/// The position of a flipped bit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Bit {
     /// In the bytes that the checksum covers.
@@ -18,8 +16,8 @@ enum Bit {
     Checksum { byte: usize, mask: u8 },
 }
 
-/// The one bit whose change makes the bytes agree with their checksum; `None` if they do agree, or if more
-/// than one bit is wrong.
+/// Returns the single bit whose flip makes the checksum match. Returns `None` if it already
+/// matches, or if no single flip does.
 fn find(covered: &[u8], salt: u32, checksum: u32) -> Option<Bit> {
     let difference = crc32c::crc32c_append(salt, covered) ^ checksum;
     if difference == 0 {
@@ -29,7 +27,7 @@ fn find(covered: &[u8], salt: u32, checksum: u32) -> Option<Bit> {
         let bit = difference.trailing_zeros();
         return Some(Bit::Checksum { byte: bit as usize / 8, mask: 1 << (bit % 8) });
     }
-    // What a change of the last bit does to the checksum, then of the one before it, and so on.
+    // The effect on the checksum of flipping the last bit, then the one before it, and so on.
     let mut effect = 1;
     for byte in (0..covered.len()).rev() {
         for bit in (0..8).rev() {
@@ -42,8 +40,8 @@ fn find(covered: &[u8], salt: u32, checksum: u32) -> Option<Bit> {
     None
 }
 
-/// As [`find`], for bytes that begin with their checksum: which byte is wrong, counted from that, and by which
-/// bit.
+/// Like [`find`], for data preceded by its checksum. Returns the byte offset, counted from the
+/// checksum, and the bit mask.
 pub(crate) fn find_in(covered: &[u8], salt: u32, checksum: u32) -> Option<(usize, u8)> {
     Some(match find(covered, salt, checksum)? {
         Bit::Covered { byte, mask } => (4 + byte, mask),
@@ -51,7 +49,7 @@ pub(crate) fn find_in(covered: &[u8], salt: u32, checksum: u32) -> Option<(usize
     })
 }
 
-/// As [`find`], for bytes that end with their checksum: which byte is wrong, and by which bit.
+/// Like [`find`], for data followed by its checksum. Returns the byte offset and the bit mask.
 pub(crate) fn find_before_checksum(bytes: &[u8]) -> Option<(usize, u8)> {
     let (covered, checksum) = bytes.split_last_chunk::<4>()?;
     Some(match find(covered, 0, u32::from_le_bytes(*checksum))? {
@@ -60,8 +58,8 @@ pub(crate) fn find_before_checksum(bytes: &[u8]) -> Option<(usize, u8)> {
     })
 }
 
-/// Of copies of this length, each with its checksum at its end, those that are damaged: where each begins, and
-/// which byte of the file is wrong by which bit, if it is one. That is as it was written afterwards.
+/// Checks copies of `len` bytes that each end in a checksum, and corrects single-bit errors in
+/// place. Returns the start of each damaged copy, with the offset and mask of any corrected bit.
 pub(crate) fn mend_copies(bytes: &mut [u8], len: usize) -> Vec<(usize, Option<(usize, u8)>)> {
     let mut damaged = Vec::new();
     for (number, copy) in bytes.chunks_exact_mut(len.max(1)).enumerate() {

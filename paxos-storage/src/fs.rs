@@ -1,10 +1,13 @@
-//! The file system as the log sees it: few calls, each with a stated effect on durability.
+//! The file system interface that the log uses, with explicit durability.
 //!
-//! Owns: [`FileSystem`] and [`LogFile`], their real implementation, [`RealFs`], and the same for readers,
-//! [`ReadOnlyFs`]. Knows nothing of records and segments.
-//! Invariants: nothing is durable before [`LogFile::sync_data`] (contents and size) or
-//! [`FileSystem::sync_dir`] (names) has returned without an error, and nothing else makes it so.
-//! Source: what POSIX, ext4 and XFS promise of `fdatasync` and of directories.
+//! [`RealFs`] implements [`FileSystem`] on the operating system's files, and [`ReadOnlyFs`] does so
+//! for inspection tools. The contract follows what POSIX, ext4 and XFS guarantee for `fdatasync`
+//! and for directories.
+//!
+//! # Invariants
+//!
+//! - A file's contents and size are durable only after [`LogFile::sync_data`] succeeds.
+//! - A directory entry is durable only after [`FileSystem::sync_dir`] succeeds.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
@@ -22,54 +25,55 @@ use crate::private;
 pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
     /// An open file.
     type File: LogFile;
-    /// Excludes every other holder of the same path until it is dropped.
+    /// An exclusive lock on a path, released on drop.
     type Lock: fmt::Debug + Send + Sync;
 
-    /// Makes a directory and its parents. No error where it exists. Its name is durable after
+    /// Creates a directory and its parents, unless it exists. Its entry is durable after
     /// [`FileSystem::sync_dir`] of its parent.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// Whether something has this name.
+    /// Returns whether the path exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
-    /// The names in a directory, sorted.
+    /// Returns the names in a directory, sorted.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
-    /// Opens a file that exists, to be read and written.
+    /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Self::File>;
 
-    /// Makes a new, empty file; an error if the name is taken.
+    /// Creates an empty file. Fails if the path exists.
     fn create(&self, path: &Path) -> io::Result<Self::File>;
 
-    /// Gives a file another name of the same directory, atomically, replacing what had it.
+    /// Atomically renames a file within its directory, replacing any file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file's name.
+    /// Unlinks a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable. `EMFILE` or `ENFILE` must mean that no fsync was
-    /// attempted, because the log retries after those.
+    /// Fsyncs a directory, which makes its entries durable. `EMFILE` or `ENFILE` must mean that no
+    /// fsync was attempted, because the log retries after those.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// Takes the lock on a path, creating the file if it is missing; `None` if somebody has it.
+    /// Locks a file, creating it if it is missing. Returns `None` if it is already locked.
     fn try_lock(&self, path: &Path) -> io::Result<Option<Self::Lock>>;
 
-    /// The id of the process that has the lock on a path, if the system tells.
+    /// Returns the id of the process that holds the lock on a path, if the system reports it.
     fn lock_holder(&self, _path: &Path) -> Option<u32> {
         None
     }
 
-    /// Waits before a lock is tried again.
+    /// Sleeps between retries.
     fn wait(&self, duration: Duration);
 
-    /// How many bytes there is room for on the file system of a directory, if it tells. Quotas and other writers may
+    /// Returns the free space on a directory's file system, if known. Quotas and other writers may
     /// leave less.
     fn free_bytes(&self, dir: &Path) -> Option<u64>;
 
-    /// Runs a job beside the caller where the platform has threads to spare, else at once.
+    /// Runs a job on a background thread, or inline if the platform has no threads.
     fn background(&self, job: Box<dyn FnOnce() + Send>);
 
-    /// Whether open files take descriptors of this process. If so, the log keeps some in reserve.
+    /// Returns whether open files use descriptors of this process. If so, the log keeps some in
+    /// reserve.
     fn uses_descriptors(&self) -> bool {
         false
     }
@@ -81,26 +85,27 @@ pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
     }
 }
 
-/// An open file: read and written at offsets.
+/// An open file with positioned reads and writes.
 pub trait LogFile: fmt::Debug + Send + 'static {
-    /// Its length in bytes.
+    /// Returns the file's length in bytes.
     fn size(&self) -> io::Result<u64>;
 
-    /// Reads into the buffer from an offset; returns how many bytes, zero at the end.
+    /// Reads at `offset` and returns the number of bytes read, which is zero at the end of the
+    /// file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes from the bytes at an offset, growing the file as needed; returns how many.
+    /// Writes at `offset`, growing the file as needed, and returns the number of bytes written.
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<usize>;
 
-    /// Makes contents and size durable. After an error nothing is known of either, and a second
-    /// call that succeeds proves nothing.
+    /// Fsyncs the contents and size. After an error both are undefined, and a later successful call
+    /// does not make the earlier writes durable.
     fn sync_data(&mut self) -> io::Result<()>;
 
-    /// Cuts or extends the file.
+    /// Truncates or extends the file.
     fn set_size(&mut self, size: u64) -> io::Result<()>;
 }
 
-/// Writes all bytes, going on after interruptions and short writes.
+/// Writes all of `bytes`, retrying after interruptions and short writes.
 pub(crate) fn write_all(
     file: &mut impl LogFile,
     mut bytes: &[u8],
@@ -120,8 +125,8 @@ pub(crate) fn write_all(
     Ok(())
 }
 
-/// Reads `len` bytes from an offset, or fewer where the file ends before. Takes memory for what is
-/// there, not for what might be, and a byte more, which is how the end is seen.
+/// Reads `len` bytes, or fewer at the end of the file. Allocates at most the remaining file size
+/// plus one byte, which detects the end.
 pub(crate) fn read_up_to(file: &impl LogFile, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let there = file.size()?.saturating_sub(offset);
     let len = len.min(usize::try_from(there).unwrap_or(len).saturating_add(1));
@@ -131,7 +136,7 @@ pub(crate) fn read_up_to(file: &impl LogFile, offset: u64, len: usize) -> io::Re
     Ok(buffer)
 }
 
-/// Reads until the buffer is full or the file ends; returns how much came.
+/// Reads until the buffer is full or the file ends, and returns the number of bytes read.
 fn fill(file: &impl LogFile, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
@@ -145,19 +150,19 @@ fn fill(file: &impl LogFile, offset: u64, buffer: &mut [u8]) -> io::Result<usize
     Ok(filled)
 }
 
-/// What of a file cannot be read, though the rest can.
+/// The unreadable blocks of an otherwise readable file.
 #[derive(Debug)]
 pub(crate) struct Unreadable {
-    /// Where the last such block ends.
+    /// The end offset of the last unreadable block.
     pub(crate) end: u64,
     pub(crate) error: io::Error,
 }
 
-/// So much of a file is given up where a part of it cannot be read.
+/// The granularity at which unreadable parts of a file are skipped.
 const BLOCK_LEN: usize = 4096;
 
-/// Reads the first `len` bytes of a file that has as many, in place of what the buffer held; blocks that cannot
-/// be read are zeros. A failure that has passed when the blocks are read one by one is one all the same.
+/// Replaces `buffer` with the first `len` bytes of a file, with zeros for unreadable blocks. If the
+/// read fails but every block can then be read separately, the error is still returned.
 pub(crate) fn read_around(
     file: &impl LogFile,
     len: usize,
@@ -186,7 +191,7 @@ pub(crate) fn read_around(
     }
 }
 
-/// Syncs a file; an interruption before the device was asked is no failure of it.
+/// Fsyncs a file, retrying after an interruption, which is not a device failure.
 pub(crate) fn sync(file: &mut impl LogFile) -> io::Result<()> {
     loop {
         match file.sync_data() {
@@ -196,12 +201,12 @@ pub(crate) fn sync(file: &mut impl LogFile) -> io::Result<()> {
     }
 }
 
-/// Whether a failure says that the device, or the quota on it, is exhausted.
+/// Returns whether the disk is full or the quota is exhausted.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether the process (`EMFILE`) or the system (`ENFILE`) has no file descriptor left.
+/// Returns whether the process (`EMFILE`) or the system (`ENFILE`) has no file descriptor left.
 pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
@@ -211,15 +216,15 @@ pub(crate) fn final_error(error: io::Error) -> io::Error {
     if is_out_of_descriptors(&error) { io::Error::other(error) } else { error }
 }
 
-/// The file system of the operating system. Network file systems are not supported: their locks
-/// and their sync calls promise less. Modes and owners are those of [`crate::private`].
+/// The operating system's file system. Network file systems are not supported, because their locks
+/// and fsync give weaker guarantees. Modes and owners are those of [`crate::private`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFs;
 
 /// A lock of [`RealFs`], held by the open file.
 #[derive(Debug)]
 pub struct RealLock {
-    /// Closing it gives the lock back.
+    /// Closing the file releases the lock.
     _file: File,
 }
 
@@ -314,8 +319,9 @@ impl FileSystem for RealFs {
     }
 
     fn lock_holder(&self, path: &Path) -> Option<u32> {
-        // As in `1: FLOCK ADVISORY WRITE 4711 08:01:1234 0 EOF`. Layered file systems show another device there than
-        // in a file's metadata, so the inode has to do, where no other lock has the same.
+        // A line looks like `1: FLOCK ADVISORY WRITE 4711 08:01:1234 0 EOF`. Overlay file systems
+        // show a different device here than in the file's metadata, so match on the inode and give
+        // up if that is ambiguous.
         let inode = format!(":{}", fs::metadata(path).ok()?.ino());
         let locks = fs::read_to_string("/proc/locks").ok()?;
         let mut holders =
@@ -335,13 +341,13 @@ impl FileSystem for RealFs {
 
     fn free_bytes(&self, dir: &Path) -> Option<u64> {
         let stats = rustix::fs::statvfs(dir).ok()?;
-        // Some file systems count nothing, and say that all of nothing is free.
+        // Some file systems report zero blocks, and so zero free blocks.
         (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     fn background(&self, job: Box<dyn FnOnce() + Send>) {
-        // A job that no thread can be had for is lost with the failed call; it reports through a
-        // channel, whose other end notices.
+        // If no thread can be spawned the job is dropped, which its caller sees as a closed
+        // channel.
         let _ = std::thread::Builder::new().name("paxos-wal-spare".to_owned()).spawn(job);
     }
 
@@ -359,12 +365,13 @@ impl FileSystem for RealFs {
     }
 }
 
-/// The file system of the operating system for those who only look: nothing is changed, and a file that may be
-/// read need not be writable. Only a lock's file is made where it is missing and can be.
+/// A read-only view of the operating system's file system, for inspection tools.
+///
+/// Files need not be writable. The only change it makes is to create a missing lock file.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadOnlyFs;
 
-/// What [`ReadOnlyFs`] answers to whoever would change something.
+/// The result of every mutating call on [`ReadOnlyFs`].
 fn read_only<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
@@ -401,7 +408,7 @@ impl FileSystem for ReadOnlyFs {
         read_only()
     }
 
-    /// Whoever only looks counts on no name.
+    /// A reader does not depend on durability.
     fn sync_dir(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }

@@ -1,10 +1,12 @@
-//! Where the values stand: the state of each group in memory, and how much of each segment lives.
+//! The in-memory index: each group's state with record locations, and live counts per segment.
 //!
-//! Owns: [`Group`] (all that a group's log says, with places instead of values) and [`Segments`]
-//! (the living records of each segment). Opens no file.
-//! Invariants: a place in an index is counted in its segment exactly once; facts only move
-//! forward (promise, committed, trimmed, clock), and of peers the last word counts.
-//! Source: Low-Water Mark: a segment is free when no record in it lives.
+//! A segment can be freed once no location points into it (the Low-Water Mark pattern).
+//!
+//! # Invariants
+//!
+//! - Every indexed location is counted in its segment exactly once.
+//! - The promise, committed prefix, trimmed prefix and clock only advance.
+//! - For a peer's incarnation, the latest record wins.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,29 +17,30 @@ use paxos_core::snapshot::Governs;
 use crate::layout::{GroupCheckpoint, Progress};
 use crate::locations::{Holds, Location, Locations};
 
-/// What the log says of one group.
+/// One group's logged state, with locations in place of values.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     pub(crate) promised: Option<Ballot>,
     pub(crate) committed: Slot,
     pub(crate) trimmed: Slot,
-    /// The highest slot of which a value was ever recorded.
+    /// The highest slot that ever had a value.
     top: Slot,
     pub(crate) clock: LogClock,
     pub(crate) peers: BTreeMap<ReplicaId, Incarnation>,
-    /// Who governs from which slot on, in rising order. Of those that later ones replaced, by the slot
-    /// after the trimmed prefix, the last is kept.
+    /// Memberships by first effective slot, ascending. Trimming keeps the one in effect after the
+    /// trimmed prefix, and its predecessor.
     pub(crate) governs: Vec<Governs>,
-    /// The peer that refused this directory, and the life that it remembers.
+    /// The peer that refused this directory, and the incarnation it remembers.
     pub(crate) refused: Option<(ReplicaId, Incarnation)>,
-    /// What is read back for each slot above `trimmed`.
+    /// The record to read for each slot above `trimmed`.
     locations: Locations,
-    /// Votes that a chosen value hides in `places`. Needed until the slot is committed.
+    /// Votes shadowed by a chosen value in `locations`. Needed until the slot is committed.
     hidden: BTreeMap<Slot, Location>,
-    /// Votes that stand behind the chosen value of their slot, in the log. If that value were written again and
-    /// its copy lost, such a vote would be taken for it.
+    /// Votes logged after their slot's chosen value. If that value were rewritten and the copy
+    /// lost, recovery would mistake such a vote for it.
     later_votes: BTreeMap<Slot, Location>,
-    /// How many records of the group were read. Whoever writes counts on by itself.
+    /// The number of the group's records seen by recovery. The writer keeps its own count
+    /// afterwards.
     pub(crate) records: u64,
 }
 
@@ -48,13 +51,12 @@ impl Group {
         }
     }
 
-    /// What the log has come to.
     pub(crate) fn progress(&self) -> Progress {
         let Self { promised, committed, top, clock, records, .. } = *self;
         Progress { promised, committed, top, clock, records }
     }
 
-    /// A membership governs from a slot on.
+    /// Records a membership and the first slot for which it is in effect.
     pub(crate) fn govern(&mut self, governs: Governs) {
         if self.governs.last().is_none_or(|last| last.from < governs.from) {
             self.governs.push(governs);
@@ -65,7 +67,7 @@ impl Group {
         self.clock = self.clock.max(clock);
     }
 
-    /// Takes note of a record with the value of a slot.
+    /// Indexes a record that holds a slot's value.
     #[expect(clippy::inline_always, reason = "the place stays in registers")]
     #[inline(always)]
     pub(crate) fn insert(&mut self, slot: Slot, location: Location, segments: &mut Segments) {
@@ -82,7 +84,7 @@ impl Group {
         }
     }
 
-    /// The same where something was noted of the slot before.
+    /// Indexes a record for a slot that already has an entry.
     #[cold]
     fn replace_entry(&mut self, slot: Slot, location: Location, segments: &mut Segments) {
         let entry = self.locations.entry(slot);
@@ -98,7 +100,7 @@ impl Group {
                     segments.lose(vote);
                 }
             }
-            // The chosen value stays what is read, and nobody asks for votes down there.
+            // The chosen value stays indexed, and votes in committed slots are never read.
             (Holds::Chosen, Holds::Accepted) => segments.lose(location),
             (Holds::Accepted, Holds::Chosen) if slot > self.committed => {
                 self.hidden.insert(slot, old);
@@ -111,24 +113,24 @@ impl Group {
         }
     }
 
-    /// The values up to this segment that are still needed, as far as they can be read.
+    /// Returns the live, readable values in the segments up to `sequence`.
     pub(crate) fn values_through(&self, sequence: u64) -> impl Iterator<Item = (Slot, Location)> {
         let hidden = self.hidden.iter().map(|(slot, location)| (*slot, *location));
         let held = self.locations.from(Slot::ZERO).chain(hidden);
         held.filter(move |(_, location)| location.holds.is_value() && location.sequence <= sequence)
     }
 
-    /// What is needed of a slot, in the order in which it is to be read again: a vote before the chosen value.
+    /// Returns a slot's live records in replay order: the vote, then the chosen value.
     pub(crate) fn needed(&self, slot: Slot) -> Vec<Location> {
         self.hidden.get(&slot).copied().into_iter().chain(self.find(slot)).collect()
     }
 
-    /// The vote that stands behind the chosen value of a slot, if there is one.
+    /// Returns the vote logged after a slot's chosen value, if any.
     pub(crate) fn later_vote(&self, slot: Slot) -> Option<Location> {
         self.later_votes.get(&slot).copied()
     }
 
-    /// A record that is needed stands elsewhere from here on.
+    /// Points the index at the new copy of a live record.
     pub(crate) fn relocate(
         &mut self,
         slot: Slot,
@@ -146,8 +148,8 @@ impl Group {
         segments.lose(from);
     }
 
-    /// Damage took the records of these slots, or may have; `place` is where. What is known to be chosen
-    /// stays so. Committed slots of which nothing is known are not noted: they are lost as they are.
+    /// Marks slots as lost to the damage at `location`. A known chosen value is kept. Committed
+    /// slots without an entry get none, because they already count as lost.
     pub(crate) fn lose(
         &mut self,
         first: Slot,
@@ -168,8 +170,9 @@ impl Group {
         }
     }
 
-    /// Damage took copies of what older segments held of these slots, or may have. What was read of a slot says
-    /// the same as its copy did; but for a vote that is `parted` from the chosen value behind it.
+    /// Marks slots as lost where the damaged records were copies from older segments. A slot whose
+    /// original was read loses nothing, except `parted`: a vote whose chosen value was among the
+    /// lost copies.
     pub(crate) fn lose_copies(
         &mut self,
         (first, last): (Slot, Slot),
@@ -185,7 +188,7 @@ impl Group {
         }
     }
 
-    /// Takes in what a later record says that the log had come to, where records before it are lost.
+    /// Adopts the progress reported by a record that follows lost ones.
     pub(crate) fn observe(&mut self, progress: Progress, segments: &mut Segments) {
         self.promised = self.promised.max(progress.promised);
         self.top = self.top.max(progress.top);
@@ -193,7 +196,7 @@ impl Group {
         self.commit(progress.committed, segments);
     }
 
-    /// Whether what was recorded of a slot is lost. Of a committed slot something was recorded.
+    /// Returns whether a slot's records are lost. A committed slot without an entry counts as lost.
     pub(crate) fn is_lost(&self, slot: Slot) -> bool {
         match self.locations.get(slot).holds {
             Holds::Lost => true,
@@ -202,10 +205,10 @@ impl Group {
         }
     }
 
-    /// The slots of which something is lost, in rising order.
+    /// Returns the lost slots in ascending order.
     pub(crate) fn lost(&self) -> Vec<Slot> {
         let mut noted = self.locations.from(self.trimmed.next()).peekable();
-        // Of a committed slot something was recorded.
+        // A committed slot must have had a record.
         let is_lost = |slot: &Slot| {
             let noted = noted.next_if(|(at, _)| at == slot);
             noted.is_none_or(|(_, location)| location.holds == Holds::Lost)
@@ -236,12 +239,12 @@ impl Group {
             self.governs.remove(0);
         }
         self.later_votes = self.later_votes.split_off(&through.next());
-        // What may be forgotten was chosen.
+        // Only chosen slots are trimmed.
         self.commit(through, segments);
         self.locations.forget(through, |location| segments.lose(location));
     }
 
-    /// The first and the last slot that a value is read back for.
+    /// Returns the first and last slot that have a value.
     pub(crate) fn kept(&self) -> Option<(Slot, Slot)> {
         let held =
             self.locations.from(Slot::ZERO).filter(|(_, location)| location.holds.is_value());
@@ -250,8 +253,9 @@ impl Group {
         Some((first, slots.next_back().unwrap_or(first)))
     }
 
-    /// Roughly how much of the log the committed slots above `trimmed` take: slots, and the bytes up to
-    /// each, by where their records stand. What stands among them counts too.
+    /// Estimates the log size of the committed slots above `trimmed` from their record offsets.
+    /// Returns slots with cumulative bytes, about `step` bytes apart. Interleaved records count
+    /// too.
     pub(crate) fn bytes(&self, segments: &Segments, step: u64) -> Vec<(Slot, u64)> {
         let mut marks: Vec<(Slot, u64)> = Vec::new();
         let mut begin = None;
@@ -260,7 +264,7 @@ impl Group {
         for (slot, location) in self.locations.from(Slot::ZERO).take_while(committed) {
             let position = segments.before(location.sequence) + location.offset();
             let begin = *begin.get_or_insert(position);
-            // What was fetched late stands behind what follows it.
+            // A slot fetched late is stored after its successors.
             let bytes = position.saturating_sub(begin);
             let progress = marks.last().map_or(0, |(_, progress)| *progress);
             if bytes >= progress + step {
@@ -272,12 +276,12 @@ impl Group {
         marks
     }
 
-    /// What is read back for a slot.
+    /// Returns the location of a slot's value.
     pub(crate) fn find(&self, slot: Slot) -> Option<Location> {
         Some(self.locations.get(slot)).filter(|location| location.holds.is_value())
     }
 
-    /// The vote of a slot above the committed prefix.
+    /// Returns the location of the vote in an uncommitted slot.
     pub(crate) fn find_vote(&self, slot: Slot) -> Option<Location> {
         self.hidden
             .get(&slot)
@@ -285,13 +289,13 @@ impl Group {
             .or_else(|| self.find(slot).filter(|location| location.holds == Holds::Accepted))
     }
 
-    /// The slots above the committed prefix that the log says something of, in rising order.
+    /// Returns the uncommitted slots that have a value, in ascending order.
     pub(crate) fn undecided(&self) -> Vec<Slot> {
         let noted = self.locations.from(self.committed.next());
         noted.filter(|(_, location)| location.holds.is_value()).map(|(slot, _)| slot).collect()
     }
 
-    /// All that the log says but for values, with the number of the group's records.
+    /// Returns the group's state without its values.
     pub(crate) fn checkpoint(&self, group: GroupId, records: u64) -> GroupCheckpoint {
         GroupCheckpoint {
             group,
@@ -303,7 +307,7 @@ impl Group {
         }
     }
 
-    /// Takes in what a checkpoint says. It was true when it was written, so it only moves forward.
+    /// Merges a checkpoint. It was true when written, so it can only advance the state.
     pub(crate) fn restore(&mut self, checkpoint: &GroupCheckpoint, segments: &mut Segments) {
         let progress = checkpoint.progress;
         self.promised = self.promised.max(progress.promised);
@@ -311,7 +315,7 @@ impl Group {
         self.saw_clock(progress.clock);
         self.peers.extend(checkpoint.peers.iter().copied());
         self.refused = checkpoint.refused.or(self.refused);
-        // Of what was recorded before it, something may be lost.
+        // Replaced, because earlier membership records may be lost.
         self.governs.clone_from(&checkpoint.governs);
         self.trim(checkpoint.trimmed, segments);
         self.commit(progress.committed, segments);
@@ -322,15 +326,15 @@ impl Group {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct SegmentInfo {
     pub(crate) sequence: u64,
-    /// How many places point into it.
+    /// The number of indexed locations that point into it.
     pub(crate) live: u64,
-    /// Roughly how many bytes the records there take.
+    /// The approximate size of the live records.
     live_bytes: u64,
     /// The size of its file.
     pub(crate) size: u64,
 }
 
-/// So many segments before the newest may stand there for little: the next trim may free them.
+/// Up to this many closed segments never count as sparse, as the next trim may free them.
 const SEGMENTS_LEFT_ALONE: usize = 3;
 
 /// The segments of a log, oldest first, without gaps.
@@ -340,7 +344,7 @@ pub(crate) struct Segments {
 }
 
 impl Segments {
-    /// The newest segment is this one from here on.
+    /// Appends a new segment.
     pub(crate) fn push(&mut self, sequence: u64, size: u64) {
         if let Some(last) = self.list.back() {
             assert_eq!(last.sequence + 1, sequence, "segments are numbered without gaps");
@@ -348,23 +352,23 @@ impl Segments {
         self.list.push_back(SegmentInfo { sequence, live: 0, live_bytes: 0, size });
     }
 
-    /// All of them, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &SegmentInfo> {
         self.list.iter()
     }
 
-    /// The oldest segment.
+    /// Returns the sequence of the oldest segment.
     pub(crate) fn oldest(&self) -> u64 {
         self.list.front().map_or(0, |segment| segment.sequence)
     }
 
-    /// The bytes of the segments before this one.
+    /// Returns the total size of the segments before `sequence`.
     fn before(&self, sequence: u64) -> u64 {
         let older = self.list.iter().take_while(|segment| segment.sequence < sequence);
         older.map(|segment| segment.size).sum()
     }
 
-    /// Whether less than so much of the segments before the newest is needed. A few are never too many.
+    /// Returns whether less than `percent` of the closed segments is live, and there are more than
+    /// a few of them.
     pub(crate) fn are_sparse(&self, percent: u8) -> bool {
         let closed = self.list.len().saturating_sub(1);
         let sum =
@@ -373,24 +377,25 @@ impl Segments {
         closed > SEGMENTS_LEFT_ALONE && live * 100 < size * u64::from(percent)
     }
 
-    /// The second segment, or the oldest if that alone holds so many bytes of what is needed.
+    /// Returns the oldest segment if it has at least `bytes` live bytes, otherwise the second
+    /// oldest.
     pub(crate) fn oldest_with(&self, bytes: u64) -> u64 {
         let oldest = self.list.front().filter(|segment| segment.live_bytes >= bytes);
         oldest.map_or(self.oldest() + 1, |segment| segment.sequence)
     }
 
-    /// How many places point into a segment.
+    /// Returns the number of live locations in a segment.
     pub(crate) fn live_in(&self, sequence: u64) -> u64 {
         let mut segments = self.list.iter();
         segments.find(|segment| segment.sequence == sequence).map_or(0, |segment| segment.live)
     }
 
-    /// The size of a segment's file changed.
+    /// Updates a segment's file size.
     pub(crate) fn resize(&mut self, sequence: u64, size: u64) {
         self.get(sequence).size = size;
     }
 
-    /// Removes and returns the segments at the old end in which nothing lives; never the newest.
+    /// Removes and returns the oldest segments that have no live records, but never the newest.
     pub(crate) fn take_free(&mut self) -> Vec<SegmentInfo> {
         let mut free = Vec::new();
         while self.list.len() > 1 && self.list[0].live == 0 {
@@ -399,7 +404,7 @@ impl Segments {
         free
     }
 
-    /// Whether [`Segments::take_free`] would find one.
+    /// Returns whether [`Segments::take_free`] would return a segment.
     pub(crate) fn any_free(&self) -> bool {
         self.list.len() > 1 && self.list[0].live == 0
     }

@@ -1,10 +1,12 @@
-//! Looking at a replica's directory whose replica does not run.
+//! Read-only access to the data directory of a stopped replica.
 //!
-//! Owns: [`Inspection`]: what META, the log and the snapshots of a directory say, read and judged as a start
-//! would judge them. Holds the directory's lock, begins no life and writes no record.
-//! Invariants: nothing in the directory is changed, but that LOCK is made where it is missing; what a start
-//! would call corrupt is not shown as if it were whole.
-//! Source: docs/formats/log.md, section "Disk"; etcd's and `TiKV`'s tools that read a stopped member's log.
+//! [`Inspection`] reads META, the log and the snapshots with the same checks as recovery, but
+//! starts no incarnation. The layout is in docs/formats/log.md.
+//!
+//! # Invariants
+//!
+//! - Nothing in the directory changes, except that a missing LOCK file is created.
+//! - Data that recovery would reject as corrupt is never shown as intact.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,25 +30,26 @@ use crate::wal::{LOG_DIR, lock, read_meta};
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct SegmentSummary {
-    /// Its place in the order of segments, which is its name.
+    /// The sequence number, which is also the file name.
     pub sequence: u64,
     /// The size of its file.
     pub bytes: u64,
-    /// How many of those have records in them, its header included.
+    /// The bytes used by the header and the records.
     pub used_bytes: u64,
-    /// The boot counter of the life that made it; 0 is the act of formatting.
+    /// The boot counter of the incarnation that created it, or 0 if formatting did.
     pub boot: u32,
     /// The number of its first record. A log's records are numbered without gaps.
     pub first_record: u64,
     /// The number of its last record.
     pub last_record: u64,
-    /// How many values in it are still needed.
+    /// The number of live values in it.
     pub values: u64,
 }
 
-/// A replica's directory that nobody uses, being looked at.
+/// An open, read-only view of a stopped replica's directory.
 ///
-/// Every call waits for the disk. While this lives, the directory is locked: no replica can be started in it.
+/// Every call blocks on the disk. The directory stays locked until this is dropped, so no replica
+/// can start in it.
 #[derive(Debug)]
 pub struct Inspection<F: FileSystem = ReadOnlyFs> {
     fs: F,
@@ -54,34 +57,38 @@ pub struct Inspection<F: FileSystem = ReadOnlyFs> {
     meta: Meta,
     found: Found,
     inventories: BTreeMap<GroupId, Inventory>,
-    /// The group that is being looked at.
+    /// The selected group.
     group: GroupId,
-    /// The segment that was read from last.
+    /// The most recently read segment.
     open: Option<(u64, F::File)>,
-    /// Declared last, so that the directory is given up after everything in it.
+    /// Declared last, so that the lock is released after every file is closed.
     _lock: F::Lock,
 }
 
 impl Inspection {
-    /// Reads and judges a directory. One that a peer refused can be looked at, too.
+    /// Reads and checks a directory, even one that a peer has refused.
     ///
-    /// Fails with [`StorageError::NotFormatted`], [`StorageError::AlreadyOpen`] while a replica runs in it,
-    /// [`StorageError::Corrupt`] if it could not be started because something in it is damaged, and
-    /// [`StorageError::Mismatch`] if another release wrote it, or parts of it were copied there.
+    /// # Errors
+    ///
+    /// - [`StorageError::NotFormatted`] if it holds no log.
+    /// - [`StorageError::AlreadyOpen`] while a replica runs in it.
+    /// - [`StorageError::Corrupt`] if damage would prevent a start.
+    /// - [`StorageError::Mismatch`] if it has another format version, or holds another replica's
+    ///   files.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, StorageError> {
         Self::open_on(ReadOnlyFs, dir)
     }
 }
 
 impl<F: FileSystem> Inspection<F> {
-    /// [`Inspection::open`] on another file system.
+    /// Like [`Inspection::open`], on the given file system.
     pub fn open_on(fs: F, dir: impl AsRef<Path>) -> Result<Self, StorageError> {
         let dir = dir.as_ref();
         let not_formatted = || StorageError::NotFormatted { path: dir.to_owned() };
         if !fs.exists(dir).map_err(failed("cannot access", dir))? {
             return Err(not_formatted());
         }
-        // A directory of something else is not locked: that would leave a file in it.
+        // Check before locking, which would leave a file in an unrelated directory.
         if read_meta(&fs, dir)?.is_none() {
             return Err(not_formatted());
         }
@@ -89,7 +96,7 @@ impl<F: FileSystem> Inspection<F> {
         Self::open_locked(fs, dir, lock)
     }
 
-    /// [`Inspection::open_on`] of a directory whose lock is held.
+    /// Like [`Inspection::open_on`], with the lock already held.
     pub(crate) fn open_locked(fs: F, dir: &Path, lock: F::Lock) -> Result<Self, StorageError> {
         let not_formatted = || StorageError::NotFormatted { path: dir.to_owned() };
         let meta = read_meta(&fs, dir)?.ok_or_else(not_formatted)?;
@@ -100,14 +107,16 @@ impl<F: FileSystem> Inspection<F> {
         Ok(Self { fs, dir, meta, found, inventories, group, open: None, _lock: lock })
     }
 
-    /// The groups that the directory knows, in the order in which they were founded.
+    /// Returns the directory's groups in the order they were added.
     pub fn groups(&self) -> Vec<GroupId> {
         self.meta.groups.iter().map(|founded| founded.format.group).collect()
     }
 
-    /// Looks at another group; at first it is the one that the directory was formatted for. All that is told
-    /// from here on, but for the life, the refusal and the segments, is told of this one. False, and nothing, if the
-    /// directory does not know it.
+    /// Selects the group that the other methods report on. Returns `false`, and keeps the
+    /// selection, if the group is unknown.
+    ///
+    /// The first group is selected initially. The incarnation, refusal and segments are common to
+    /// all groups.
     pub fn turn_to(&mut self, group: GroupId) -> bool {
         let known = self.groups().contains(&group);
         if known {
@@ -116,7 +125,7 @@ impl<F: FileSystem> Inspection<F> {
         known
     }
 
-    /// Whose directory it is, and the membership that the group was founded with.
+    /// Returns the directory's owner and the selected group's initial membership.
     pub fn format(&self) -> &Format {
         &self.founded().format
     }
@@ -131,7 +140,7 @@ impl<F: FileSystem> Inspection<F> {
         &self.inventories[&self.group]
     }
 
-    /// The last life that began in it, if any did.
+    /// Returns the last incarnation started in the directory, if any.
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.meta.last
     }
@@ -142,13 +151,13 @@ impl<F: FileSystem> Inspection<F> {
         self.incarnation()
     }
 
-    /// The peer that refused the directory, and the life that it remembers: the directory can never be
-    /// started again.
+    /// Returns the peer that refused the directory and the incarnation it remembers. A refused
+    /// directory can never be started again.
     pub fn refused(&self) -> Option<(ReplicaId, Incarnation)> {
         self.found.refused()
     }
 
-    /// The segments of the log, oldest first.
+    /// Returns the log's segments, oldest first.
     pub fn segments(&self) -> Vec<SegmentSummary> {
         let runs = self.found.runs().iter().zip(self.found.segments().iter());
         let summary = |((head, end), info): (&(SegmentHead, End), &crate::index::SegmentInfo)| {
@@ -165,24 +174,23 @@ impl<F: FileSystem> Inspection<F> {
         runs.map(summary).collect()
     }
 
-    /// How many bytes at the end of the log belong to a write that was cut short, which the next start sets
-    /// aside.
+    /// Returns the length of the torn write at the end of the log, which the next start sets aside.
     pub fn torn_bytes(&self) -> usize {
         self.found.torn_bytes()
     }
 
-    /// The first and the last slot that the log holds a value of; slots between them may be missing above the
-    /// committed prefix.
+    /// Returns the first and last slot that have a value. There may be gaps above the committed
+    /// prefix.
     pub fn slots(&self) -> Option<(Slot, Slot)> {
         self.group().kept()
     }
 
-    /// The slots of which damage took what was recorded: a start asks the other replicas for them.
+    /// Returns the slots lost to damage. A start fetches them from the other replicas.
     pub fn lost(&self) -> Vec<Slot> {
         self.group().lost()
     }
 
-    /// What a start would be given, but of the last life and not of a new one.
+    /// Returns what recovery would return, but with the last incarnation instead of a new one.
     pub fn recovered(&mut self) -> Result<Recovered, StorageError> {
         let incarnation = self.meta.last.unwrap_or(Incarnation::new(0, 0));
         let incarnation = (self.founded().start(incarnation.boot()), incarnation);
@@ -211,22 +219,22 @@ impl<F: FileSystem> Inspection<F> {
         Ok(loaded)
     }
 
-    /// The finished snapshots, oldest first. The newest was read and is whole.
+    /// Returns the finished snapshots, oldest first. The newest has been verified.
     pub fn snapshots(&self) -> Vec<SnapshotMeta> {
         self.inventory().all().cloned().collect()
     }
 
-    /// The snapshot that was being received from a peer, if there is one.
+    /// Returns the snapshot that was being received from a peer, if any.
     pub fn unfinished_snapshot(&self) -> Option<&SnapshotMeta> {
         self.inventory().unfinished()
     }
 
-    /// The slots of the snapshots that were found damaged, and that the replica does without.
+    /// Returns the slots of damaged snapshots, which the replica does not use.
     pub fn damaged_snapshots(&self) -> Vec<Slot> {
         self.inventory().damaged().collect()
     }
 
-    /// Opens the image of a finished snapshot; `None` if there is no such.
+    /// Opens the image of a finished snapshot, or returns `None` if it does not exist.
     pub fn open_snapshot(
         &self,
         meta: &SnapshotMeta,

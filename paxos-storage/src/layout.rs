@@ -1,10 +1,13 @@
-//! The bytes of the log: segment headers, records and checkpoints, as drawn in docs/formats/log.md.
+//! Encodes and decodes segment headers, records and checkpoints (docs/formats/log.md).
 //!
-//! Owns: offsets, sizes, checksums. Opens no file and keeps no state.
-//! Invariants: everything is little-endian; records begin at multiples of 8; a record's checksum
-//! covers all of it but the checksum, and is salted with the segment it was written for, so that
-//! what an earlier use left in a recycled file is never taken for a record.
-//! Source: docs/formats/log.md; the salt is raft-engine's idea, the watermark in each record Pebble's.
+//! The per-segment salt comes from raft-engine, and the durability watermark in each record from
+//! Pebble.
+//!
+//! # Invariants
+//!
+//! - All integers are little-endian, and records start at multiples of 8.
+//! - A record's checksum covers the rest of the record and is salted with its segment's identity,
+//!   so stale bytes in a recycled file never pass as a record.
 
 use bytes::Buf;
 use paxos_core::ballot::Ballot;
@@ -12,7 +15,7 @@ use paxos_core::codec::{decode_membership, encode_membership};
 use paxos_core::ids::{ClusterId, GroupId, Incarnation, LogClock, ReplicaId, Slot};
 use paxos_core::snapshot::Governs;
 
-/// The version of everything in a data directory.
+/// The format version of META and the log.
 pub(crate) const VERSION: u16 = 7;
 /// The name of the metadata file in a data directory.
 pub(crate) const META: &str = "META";
@@ -23,65 +26,66 @@ pub(crate) const SEGMENT_HEADER_LEN: u64 = 4096;
 pub(crate) const RECORD_HEADER_LEN: usize = 104;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"PAXOSWAL";
-/// A segment's header stands there twice.
+/// The size of one of the two copies of a segment header.
 pub(crate) const SEGMENT_HEAD_LEN: usize = SEGMENT_HEADER_LEN as usize / 2;
 const SEGMENT_CRC_AT: usize = SEGMENT_HEAD_LEN - 4;
 
-/// Who writes a log.
+/// The replica that owns a log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Owner {
     pub(crate) cluster: ClusterId,
     pub(crate) replica: ReplicaId,
 }
 
-/// How a segment joins the one before it.
+/// The relation of a segment to its predecessor.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Joint {
-    /// There is none before: formatting made it.
+    /// The first segment, created by formatting.
     First,
-    /// The one before was full and is sealed.
+    /// The predecessor was full and is sealed.
     Roll,
-    /// A recovery stopped reading the one before at the end named here, and goes on in this one.
+    /// Recovery ended the predecessor at the recorded position and continued here.
     Takeover,
 }
 
-/// Where the records of the segment before end.
+/// The end of a segment's records.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct End {
     /// The offset after the last record.
     pub(crate) offset: u64,
     /// The number of the last record.
     pub(crate) lsn: u64,
-    /// The checksum of the last record; 0 if that is lost.
+    /// The checksum of the last record, or 0 if that record is lost.
     pub(crate) crc: u32,
-    /// What the last record was.
+    /// The kind and slot of the last record.
     pub(crate) last: Option<RecordTag>,
 }
 
-/// What is said of a record in the one after it, so that it is known what was lost where one is.
+/// A record's kind and slot. The next record repeats it, so recovery can tell what a lost record
+/// was.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct RecordTag {
     pub(crate) kind: Kind,
     pub(crate) slot: u64,
 }
 
-/// What a group's log had come to when a record was written, as each record says.
+/// A group's state when a record was written. Every record header carries it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Progress {
     /// The highest ballot promised.
     pub(crate) promised: Option<Ballot>,
     /// The prefix recorded as committed.
     pub(crate) committed: Slot,
-    /// The highest slot of which a value was ever recorded.
+    /// The highest slot that ever had a value.
     pub(crate) top: Slot,
     /// The highest clock of a batch.
     pub(crate) clock: LogClock,
-    /// How many records there were of the group: what is missing between two of them was of others, or is
-    /// counted here.
+    /// The number of the group's records so far. Shows how many of the records missing between two
+    /// of the group's belonged to it.
     pub(crate) records: u64,
 }
 
-/// Why the header of a segment cannot be used.
+/// The reason a segment header is unusable.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum HeadError {
     /// Another format version.
@@ -93,29 +97,29 @@ pub(crate) enum HeadError {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct SegmentHead {
     pub(crate) owner: Owner,
-    /// Its place in the order of segments, from 1.
+    /// The segment's sequence number, starting at 1.
     pub(crate) sequence: u64,
-    /// The life that made it. A sequence can be tried again after a crash, by another life; so
-    /// the two together name a segment, and are in its salt.
+    /// The boot counter of the incarnation that created it. A later incarnation may reuse a
+    /// sequence number after a crash, so both go into the salt.
     pub(crate) boot: u32,
-    /// What was drawn for that life. It is in the salt because clients write payloads: who knows all else of it could write
-    /// one that looks like records.
+    /// That incarnation's random nonce. It makes the salt unpredictable, so a client cannot craft a
+    /// payload that passes as records.
     pub(crate) nonce: u32,
     pub(crate) joint: Joint,
     pub(crate) previous: End,
-    /// Every record through this one was durable before the segment got its name.
+    /// Every record up to this one was durable before the segment was renamed into place.
     pub(crate) born_lsn: u64,
-    /// How far it may be filled, in bytes.
+    /// The usable size in bytes.
     pub(crate) capacity: u64,
 }
 
 impl SegmentHead {
-    /// The number of its first record.
+    /// Returns the number of the segment's first record.
     pub(crate) fn first_lsn(&self) -> u64 {
         self.previous.lsn + 1
     }
 
-    /// What the checksum of each of its records starts from.
+    /// Returns the seed of the segment's record checksums.
     pub(crate) fn salt(&self) -> u32 {
         let mut salt = [0; 34];
         salt[..16].copy_from_slice(&self.owner.cluster.bits().to_le_bytes());
@@ -168,8 +172,7 @@ impl SegmentHead {
         out.extend_from_slice(&crc.to_le_bytes());
     }
 
-    /// Reads a header from the first of its two copies that is whole, or says what is wrong with the
-    /// first.
+    /// Decodes the first intact copy of the header, or returns the first copy's error.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
         let Some(bytes) = bytes.first_chunk::<{ SEGMENT_HEADER_LEN as usize }>() else {
             let why = format!("the file ends within its header, after {} bytes", bytes.len());
@@ -241,7 +244,7 @@ impl SegmentHead {
     }
 }
 
-/// What a record is.
+/// The kind of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Kind {
     /// A ballot below which nothing is accepted.
@@ -254,19 +257,19 @@ pub(crate) enum Kind {
     Committed,
     /// The trimmed prefix.
     Trimmed,
-    /// The newest life of a peer.
+    /// A peer's latest incarnation.
     Peer,
-    /// At the head of each segment: the life that made it, and everything but the values.
+    /// The first record of each segment: its incarnation, and all state except values.
     Checkpoint,
-    /// Segments below the one named hold nothing that is needed, and may be missing.
+    /// Segments below the given one are no longer needed and may be missing.
     Freed,
     /// The last record of a full segment.
     Seal,
-    /// Nothing but its watermark: left by a clean close.
+    /// A header without content, written on a clean close and between the records of two groups.
     Watermark,
     /// A peer refused this directory, which must not be started again.
     Refused,
-    /// The membership that governs from the slot on.
+    /// A membership, in effect from the record's slot on.
     Governs,
 }
 
@@ -306,8 +309,8 @@ impl Kind {
         })
     }
 
-    /// Whether it says something that stands nowhere else before the next checkpoint: it is written
-    /// twice, and counted.
+    /// Returns whether this is a fact: state that nothing else repeats before the next checkpoint.
+    /// Facts are written twice and counted.
     pub(crate) const fn is_fact(self) -> bool {
         match self {
             Self::Peer | Self::Checkpoint | Self::Freed | Self::Refused | Self::Governs => true,
@@ -337,30 +340,31 @@ pub(crate) struct RecordHead {
     /// The kind of the value in the payload, as `paxos_core::codec::value_kind` gives it.
     pub(crate) value_kind: u8,
     pub(crate) epoch: u32,
-    /// Its number: one above that of the record before.
+    /// The log sequence number, one above the previous record's.
     pub(crate) lsn: u64,
     /// Every record through this one was durable before this one was written.
     pub(crate) synced_lsn: u64,
-    /// How many facts stand in the segment up to here, this one included.
+    /// The number of facts in the segment so far, including this record.
     pub(crate) facts: u32,
     pub(crate) group: u64,
-    /// The slot; in a Freed record the oldest segment that is still needed.
+    /// The slot or, in a Freed record, the oldest segment still needed.
     pub(crate) slot: u64,
-    /// What the log had come to before this record; the promise is that of a Promised or Accepted itself.
+    /// The group's state before this record. A Promised or Accepted record has its own ballot here.
     pub(crate) progress: Progress,
     pub(crate) previous: Option<RecordTag>,
-    /// The life that decided this. Its nonce stands in the checkpoint of its segments.
+    /// The boot counter of the incarnation that first wrote the record. Its nonce is in the
+    /// checkpoints of its segments.
     pub(crate) boot: u32,
 }
 
 impl RecordHead {
-    /// The ballot that was promised, or voted at, by this very record.
+    /// Returns the ballot of a Promised or Accepted record.
     #[cfg(feature = "ctl")]
     pub(crate) fn ballot(&self) -> Option<Ballot> {
         matches!(self.kind, Kind::Promised | Kind::Accepted).then_some(self.progress.promised)?
     }
 
-    /// What it says by itself.
+    /// Returns the fields that describe the record itself.
     pub(crate) fn subject(&self) -> RecordFields {
         let Self { kind, value_kind, epoch, slot, progress, .. } = *self;
         let is_own = matches!(kind, Kind::Promised | Kind::Accepted);
@@ -369,30 +373,30 @@ impl RecordHead {
     }
 }
 
-/// What a record says by itself. The rest of its header says how far the log was.
+/// The header fields that describe a record itself rather than the state of the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecordFields {
     pub(crate) kind: Kind,
     pub(crate) value_kind: u8,
     pub(crate) epoch: u32,
     pub(crate) slot: u64,
-    /// What a Promised or Accepted record promises.
+    /// The ballot of a Promised or Accepted record.
     pub(crate) ballot: Option<Ballot>,
 }
 
 impl RecordFields {
-    /// Of a record about the log itself.
+    /// Returns the fields of a record about the log itself, which has no slot or ballot.
     pub(crate) fn of_log(kind: Kind) -> Self {
         Self { kind, value_kind: 0, epoch: 0, slot: 0, ballot: None }
     }
 }
 
-/// The bytes of a record with a payload of this length.
+/// Returns the padded length of a record with `payload` bytes of payload.
 pub(crate) const fn record_len(payload: usize) -> usize {
     (RECORD_HEADER_LEN + payload).next_multiple_of(8)
 }
 
-/// Appends a record; returns its checksum.
+/// Appends a record and returns its checksum.
 #[expect(clippy::inline_always, reason = "the header stays in registers")]
 #[inline(always)]
 pub(crate) fn put_record(out: &mut Vec<u8>, salt: u32, head: &RecordHead, payload: &[u8]) -> u32 {
@@ -409,7 +413,7 @@ pub(crate) fn put_record(out: &mut Vec<u8>, salt: u32, head: &RecordHead, payloa
         (VERSION.to_le_bytes(), leader.to_le_bytes());
     let kinds = [head.kind.byte(), head.value_kind, version_0, version_1];
     let ballot = [leader_0, leader_1, u8::from(promised.is_some()), previous_kind];
-    // In whole words, and in place: a processor that reads back what it has just stored in smaller parts waits for it.
+    // Assembled as whole words, because reading back narrower stores stalls the processor.
     let words: [u64; RECORD_HEADER_LEN / 8] = [
         halves(0, len),
         halves(u32::from_le_bytes(kinds), head.epoch),
@@ -443,14 +447,13 @@ pub(crate) struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// All its bytes, padding included.
+    /// Returns the record's length, including padding.
     pub(crate) fn len(&self) -> usize {
         record_len(self.payload.len())
     }
 }
 
-/// How long the record that begins these bytes claims to be, if a record can begin so at all.
-/// Cheap: looks at the header alone.
+/// Returns the length that a plausible record header claims, without verifying the checksum.
 pub(crate) fn claimed_len(bytes: &[u8]) -> Option<usize> {
     let head = bytes.first_chunk::<RECORD_HEADER_LEN>()?;
     let plausible = head[10..12] == VERSION.to_le_bytes()
@@ -460,7 +463,7 @@ pub(crate) fn claimed_len(bytes: &[u8]) -> Option<usize> {
     plausible.then(|| record_len(len))
 }
 
-/// The version of the record that begins these bytes, if it is whole, and of another release.
+/// Returns the version of an intact record written in another format version.
 pub(crate) fn foreign_version(bytes: &[u8], salt: u32) -> Option<u16> {
     let mut head: &[u8] = bytes.first_chunk::<12>()?;
     let (crc, len) = (head.get_u32_le(), head.get_u32_le() as usize);
@@ -470,7 +473,7 @@ pub(crate) fn foreign_version(bytes: &[u8], salt: u32) -> Option<u16> {
     (version != VERSION && crc32c::crc32c_append(salt, rest) == crc).then_some(version)
 }
 
-/// The record that begins these bytes, if a whole and valid one of this segment does.
+/// Parses the record at the start of `bytes`, if it is complete and its checksum matches.
 pub(crate) fn take_record(bytes: &[u8], salt: u32) -> Option<Record<'_>> {
     let len = claimed_len(bytes)?;
     let bytes = bytes.get(..len)?;
@@ -516,7 +519,7 @@ pub(crate) fn take_record(bytes: &[u8], salt: u32) -> Option<Record<'_>> {
     })
 }
 
-/// The payload of a Peer or Refused record: a peer and a life.
+/// Encodes the payload of a Peer or Refused record.
 pub(crate) fn peer_payload(peer: ReplicaId, incarnation: Incarnation) -> [u8; 16] {
     let mut payload = [0; 16];
     payload[..2].copy_from_slice(&peer.number().to_le_bytes());
@@ -532,23 +535,23 @@ pub(crate) fn take_peer(payload: &[u8]) -> Option<(ReplicaId, Incarnation)> {
     Some((peer, Incarnation::from_bits(payload.get_u64_le())))
 }
 
-/// All that a group's log says, but the values.
+/// A group's state without its values.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct GroupCheckpoint {
     pub(crate) group: GroupId,
     pub(crate) progress: Progress,
     pub(crate) trimmed: Slot,
-    /// The peer that refused this directory, and the life that it remembers.
+    /// The peer that refused this directory, and the incarnation it remembers.
     pub(crate) refused: Option<(ReplicaId, Incarnation)>,
     pub(crate) peers: Vec<(ReplicaId, Incarnation)>,
-    /// Who governs from which slot on, beside the membership that the directory was formatted with.
+    /// The memberships after the initial one, each with its first effective slot.
     pub(crate) governs: Vec<Governs>,
 }
 
 /// The payload of a Checkpoint record.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Checkpoint {
-    /// The life that made the segment.
+    /// The incarnation that created the segment.
     pub(crate) incarnation: Incarnation,
     /// The oldest segment that is needed.
     pub(crate) oldest: u64,
@@ -557,7 +560,7 @@ pub(crate) struct Checkpoint {
 
 const GROUP_LEN: usize = 68;
 const PEER_LEN: usize = 10;
-/// A slot, and the length of the membership that follows.
+/// The size of a slot and the length of the membership that follows.
 const GOVERNS_LEN: usize = 12;
 
 impl Checkpoint {
@@ -596,7 +599,7 @@ impl Checkpoint {
         out
     }
 
-    /// Reads a checkpoint. Counts are checked against the bytes that are there.
+    /// Decodes a checkpoint, checking counts against the remaining bytes.
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
         let incarnation = Incarnation::from_bits(rest.try_get_u64_le().ok()?);
@@ -670,7 +673,7 @@ impl CopyToArray for &[u8] {
     }
 }
 
-/// The name of a segment's file.
+/// Returns the file name of a segment.
 pub(crate) fn segment_name(sequence: u64) -> String {
     format!("{sequence:016x}.wal")
 }

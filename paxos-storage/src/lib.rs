@@ -1,9 +1,9 @@
-//! Stable storage for replicas: a segmented write-ahead log, and a log in memory.
+//! Durable storage for replicas: a segmented write-ahead log, and an in-memory log.
 //!
-//! [`Wal`] keeps promises, votes and chosen values on a disk that may lose power at any moment;
-//! [`MemoryStorage`] keeps them for as long as the process lives. Both implement
-//! [`paxos_core::port::Storage`], and nothing in this crate knows the protocol above that port.
-//! [`SharedLog`] lets the nodes of several groups write into one log.
+//! [`Wal`] keeps promises, votes and chosen values on a disk that may lose power at any moment.
+//! [`MemoryStorage`] keeps them until the process exits. Both implement
+//! [`paxos_core::port::Storage`]; this crate contains no protocol logic. [`SharedLog`] lets the
+//! nodes of several groups share one log.
 //!
 //! ```
 //! use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
@@ -29,8 +29,8 @@
 //! # }
 //! ```
 //!
-//! Patterns of Distributed Systems: Write-Ahead Log, Segmented Log, Low-Water Mark. The bytes are
-//! drawn in docs/formats/log.md, section "Disk".
+//! The design follows the Write-Ahead Log, Segmented Log and Low-Water Mark patterns of *Patterns
+//! of Distributed Systems*. The on-disk format is in docs/formats/log.md.
 
 #[cfg(not(unix))]
 compile_error!(

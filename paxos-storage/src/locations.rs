@@ -1,8 +1,7 @@
-//! Where a record with a value stands, and such places by slot.
+//! Record locations, and a sparse map from slots to them.
 //!
-//! Owns: [`Place`], and [`Places`], of which there is one for each group. Knows no segments.
-//! Invariant: places are kept by pages in rising order, dense where the log is, and nothing where a replica that
-//! lags far behind has a hole.
+//! The map is a sorted list of fixed-size pages, so the gap in a lagging replica's log costs no
+//! memory.
 
 use std::collections::VecDeque;
 
@@ -11,17 +10,17 @@ use paxos_core::ids::Slot;
 /// The slots of a page.
 const PAGE_SLOTS: u64 = 256;
 
-/// Its number: that of its first slot, divided by the slots of a page; and its places.
+/// A page number (its first slot divided by `PAGE_SLOTS`) and its locations.
 type Page = (u64, Box<[Location; PAGE_SLOTS as usize]>);
 
-/// What a place holds.
+/// The kind of record at a location.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Holds {
     Nothing,
     Accepted,
     Chosen,
-    /// What was recorded there, or may have been, is damaged. It stands for its segment, which is needed
-    /// until this is made good.
+    /// The record that was, or may have been, there is damaged. Pins its segment until the slot is
+    /// repaired.
     Lost,
 }
 
@@ -31,24 +30,23 @@ impl Holds {
     }
 }
 
-/// Where a record stands. 16 bytes, as there is one for each slot above the trimmed prefix.
+/// The position of a record. Kept to 16 bytes, as there is one per untrimmed slot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Location {
     pub(crate) sequence: u64,
     /// In units of 8 bytes.
     offset: u32,
-    /// The length of the record in units of [`LEN_UNIT`], rounded up, as far as 16 bits go.
+    /// The record's length in units of [`LEN_UNIT`], rounded up and saturating.
     len: u16,
     pub(crate) holds: Holds,
 }
 
-/// Good enough to say how much of a segment lives; what is longer than 16 MiB counts as that.
+/// Precise enough to estimate a segment's live bytes. Records above 16 MiB count as 16 MiB.
 const LEN_UNIT: usize = 256;
 
 impl Location {
     pub(crate) const NONE: Self = Self { sequence: 0, offset: 0, len: 0, holds: Holds::Nothing };
 
-    /// The place of a record of this length at this offset of a segment.
     pub(crate) fn new(sequence: u64, (offset, len): (u64, usize), holds: Holds) -> Self {
         debug_assert_eq!(offset % 8, 0, "records begin at multiples of 8");
         Self {
@@ -59,18 +57,18 @@ impl Location {
         }
     }
 
-    /// Roughly how many bytes the record takes.
+    /// Returns the record's approximate length.
     pub(crate) fn bytes(self) -> u64 {
         u64::from(self.len) * LEN_UNIT as u64
     }
 
-    /// The offset in its segment, in bytes.
+    /// Returns the offset within the segment, in bytes.
     pub(crate) fn offset(self) -> u64 {
         u64::from(self.offset) * 8
     }
 }
 
-/// The place of each slot that the log has a value of, or had.
+/// The location of each slot that has a value or lost one.
 #[derive(Debug, Default)]
 pub(crate) struct Locations(VecDeque<Page>);
 
@@ -83,18 +81,18 @@ impl Locations {
         self.0.binary_search_by_key(&page, |(number, _)| *number)
     }
 
-    /// The place of a slot; one that holds nothing if none was noted.
+    /// Returns a slot's location, or [`Location::NONE`].
     pub(crate) fn get(&self, slot: Slot) -> Location {
         let (page, at) = split(slot);
         self.find(page).map_or(Location::NONE, |page| self.0[page].1[at])
     }
 
-    /// The same, to be changed.
+    /// Returns a slot's entry, adding its page if necessary.
     #[inline]
     pub(crate) fn entry(&mut self, slot: Slot) -> &mut Location {
         let (page, at) = split(slot);
         let found = match self.0.back() {
-            // Nearly always.
+            // The common case.
             Some((last, _)) if *last == page => self.0.len() - 1,
             _ => self.find_or_add(page),
         };
@@ -109,7 +107,7 @@ impl Locations {
         })
     }
 
-    /// What was noted of slots from this one on, in rising order.
+    /// Iterates over the occupied entries from `first` on, in ascending order.
     pub(crate) fn from(&self, first: Slot) -> impl DoubleEndedIterator<Item = (Slot, Location)> {
         let pages = self.0.partition_point(|(number, _)| *number < split(first).0);
         let locations = self.0.range(pages..).flat_map(|(number, page)| {
@@ -120,7 +118,7 @@ impl Locations {
         locations.filter(move |(slot, location)| *slot >= first && location.holds != Holds::Nothing)
     }
 
-    /// Forgets the places of all slots up to this one, and gives them to `each`.
+    /// Removes the entries up to `through`, passing them to `each`.
     pub(crate) fn forget(&mut self, through: Slot, mut each: impl FnMut(Location)) {
         let (page, at) = split(through);
         while self.0.front().is_some_and(|(number, _)| *number < page) {

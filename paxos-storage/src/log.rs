@@ -1,11 +1,14 @@
-//! The running log: appends what a call brings and syncs it, reads values back, frees segments.
+//! The running log: appends and fsyncs batches, reads values back, and frees segments.
 //!
-//! Owns: [`Log`], the open segment. Decides nothing about what an earlier life left; that is `replay`.
-//! Records are gathered by `writer`.
-//! Invariants: records are numbered without gaps; a segment gets its name only when its header,
-//! its checkpoint and what a recovery moved into it are durable; a segment is given up only after
-//! a durable record says that it is not needed; after any error nothing more is written.
-//! Source: docs/formats/log.md. Write-Ahead Log, Segmented Log, Low-Water Mark.
+//! `writer` encodes the records, and `replay` handles recovery.
+//!
+//! # Invariants
+//!
+//! - Records are numbered without gaps.
+//! - A segment is renamed into place only after its header, checkpoint and moved records are
+//!   durable.
+//! - A segment is freed only after a durable Freed record says it is not needed.
+//! - Nothing is written after an error.
 
 mod rewrite;
 
@@ -33,16 +36,16 @@ use crate::spare::Spares;
 use crate::writer::Writer;
 use rewrite::Rewrites;
 
-/// Kept free at the end of each segment: for a Freed record and its copy, a seal and a watermark.
+/// Space reserved at the end of each segment for a Freed record, its copy, a seal and a watermark.
 const RESERVE: u64 = 4 * RECORD_HEADER_LEN as u64;
-/// What stands at the head of a segment is no larger part of it: else a log of many groups would begin a new one with
-/// each call.
+/// A segment is at least this many times the size of its header and checkpoints. Otherwise a log
+/// with many groups would roll on every write.
 const HEADS_PER_SEGMENT: u64 = 8;
 /// Larger segments could not be indexed.
 const CAPACITY_MAX: u64 = 32 << 30;
-/// The buffer is given back after a call that needed more than this.
+/// The write buffer shrinks back to this capacity after a larger write.
 const BUFFER_KEPT: usize = 8 << 20;
-/// How much is read at once when values are read back.
+/// The read-ahead size when loading values.
 const CHUNK_LEN: usize = 64 << 10;
 
 /// The open segment.
@@ -62,8 +65,8 @@ struct OlderSegment<File> {
     salt: u32,
 }
 
-/// A record that is moved into a new segment: by a recovery from the end of the log, or by a log that rolls
-/// from its beginning.
+/// A record copied into a new segment: by recovery from the log's tail, or by a roll from its
+/// oldest segments.
 #[derive(Clone, Debug)]
 pub(crate) struct Moved {
     pub(crate) head: RecordHead,
@@ -76,7 +79,7 @@ impl Moved {
     }
 }
 
-/// What a log is made of when a life begins.
+/// The state from which an incarnation's log starts.
 #[derive(Debug)]
 pub(crate) struct LogInit<F: FileSystem> {
     pub(crate) fs: F,
@@ -86,16 +89,16 @@ pub(crate) struct LogInit<F: FileSystem> {
     pub(crate) groups: BTreeMap<GroupId, Group>,
     pub(crate) segments: Segments,
     pub(crate) spares: Spares<F>,
-    /// The sequence that the first segment of this life gets.
+    /// The sequence number of this incarnation's first segment.
     pub(crate) sequence: u64,
     pub(crate) joint: Joint,
     /// The last record that is known to be durable.
     pub(crate) previous: End,
-    /// Where less than so much of the log is needed, what is needed of its oldest segments is moved.
+    /// See `WalOptions::rewrite_below_percent`.
     pub(crate) rewrite_below_percent: u8,
 }
 
-/// The log of one life.
+/// The log as written by one incarnation.
 #[derive(Debug)]
 pub(crate) struct Log<F: FileSystem> {
     fs: F,
@@ -113,8 +116,8 @@ pub(crate) struct Log<F: FileSystem> {
 }
 
 impl<F: FileSystem> Log<F> {
-    /// Makes the first segment of a life, with the records that are moved into it. Durable when it
-    /// returns; the offsets of the moved records are returned beside it.
+    /// Durably creates the incarnation's first segment, including the `moved` records, and returns
+    /// their offsets.
     pub(crate) fn begin(
         mut from: LogInit<F>,
         moved: &[Moved],
@@ -148,7 +151,7 @@ impl<F: FileSystem> Log<F> {
         Ok((log, opened.1))
     }
 
-    /// Writes the batches. When it returns without an error all of them are durable.
+    /// Writes and fsyncs the batches.
     pub(crate) fn persist(&mut self, batches: &[WriteBatch]) -> Result<(), StorageError> {
         let result = self.try_persist(batches);
         self.healthy = result.is_ok();
@@ -161,8 +164,8 @@ impl<F: FileSystem> Log<F> {
         self.refill()
     }
 
-    /// Writes the batches with one write and one sync; or in parts, where many callers brought more than spare
-    /// segments have room for: those are made ahead so that a full disk stops nothing that is in flight.
+    /// Writes the batches with one write and one fsync. A call too large for a spare segment is
+    /// split, because spares are what lets in-flight writes finish on a full disk.
     fn write(&mut self, batches: &[WriteBatch]) -> Result<(), StorageError> {
         let need = self.writer.len_of(batches);
         if need == 0 {
@@ -183,7 +186,7 @@ impl<F: FileSystem> Log<F> {
         self.flush()
     }
 
-    /// Gathers the records of batches of one origin and takes note of them.
+    /// Buffers and indexes the records of batches that have the same origin.
     fn gather(&mut self, origin: Origin, batches: &[WriteBatch]) -> Result<(), StorageError> {
         let owner = Owner { cluster: origin.cluster, replica: origin.replica };
         let group = self.groups.get_mut(&origin.group);
@@ -215,12 +218,12 @@ impl<F: FileSystem> Log<F> {
         Ok(())
     }
 
-    /// Whether so many bytes fit into the open segment.
+    /// Returns whether `need` bytes fit in the open segment.
     fn has_room(&self, need: u64) -> bool {
         self.writer.end.offset + need + RESERVE <= self.current.capacity
     }
 
-    /// Goes on in a new segment where this one has no room for `need` bytes.
+    /// Seals the open segment and rolls to a new one, unless `need` bytes fit.
     fn make_room(&mut self, need: u64) -> Result<(), StorageError> {
         if self.has_room(need) {
             return Ok(());
@@ -241,7 +244,7 @@ impl<F: FileSystem> Log<F> {
         let (spares, writer) = (&mut self.spares, &mut self.writer);
         let opened = new_segment.open(spares, writer, &checkpoint, need, &left.records);
         let ((current, offsets), left) = match opened {
-            // Nothing was begun. What is to be written again waits for a disk with room for it.
+            // The disk is full and nothing was written yet, so retry without the rewrites.
             Err(StorageError::Io { source, .. })
                 if is_full(&source) && !left.records.is_empty() && writer.buffer.is_empty() =>
             {
@@ -255,7 +258,7 @@ impl<F: FileSystem> Log<F> {
         Ok(())
     }
 
-    /// Writes and syncs what was gathered.
+    /// Writes and fsyncs the buffered records.
     fn flush(&mut self) -> Result<(), StorageError> {
         let writer = &mut self.writer;
         let offset = writer.end.offset - writer.buffer.len() as u64;
@@ -268,8 +271,7 @@ impl<F: FileSystem> Log<F> {
         Ok(())
     }
 
-    /// Gives up the oldest segments while nothing in them lives. That they may be missing is
-    /// durable before one is.
+    /// Frees the oldest segments that have no live records, after making a Freed record durable.
     pub(crate) fn free_segments(&mut self) -> Result<(), StorageError> {
         if !self.segments.any_free() {
             return Ok(());
@@ -289,21 +291,21 @@ impl<F: FileSystem> Log<F> {
         self.fs.sync_dir(&self.dir).map_err(failed("cannot sync", &self.dir))
     }
 
-    /// Roughly how much of the log the committed slots of a group take, up to each of some.
+    /// Estimates the cumulative log size of a group's committed slots, about every `step` bytes.
     pub(crate) fn bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
         self.groups.get(&group).map(|group| group.bytes(&self.segments, step)).unwrap_or_default()
     }
 
-    /// Has spares made, and what nobody needs removed, beside the log. Called when a life begins; `persist`
-    /// does it from then on.
+    /// Starts background work that creates spares and removes surplus files. Called at startup and
+    /// by `persist`.
     pub(crate) fn refill(&mut self) -> Result<(), StorageError> {
         let removed = self.spares.remove_surplus();
         removed.map_err(failed("cannot remove a segment in", &self.dir))?;
         self.spares.refill().map_err(failed("cannot create a spare segment in", &self.dir))
     }
 
-    /// A segment that a recovery took over from is cut where its records end, so that a replica
-    /// that starts again and again does not fill the disk with empty segments.
+    /// Truncates the segment that recovery took over from, so that repeated restarts do not fill
+    /// the disk with nearly empty segments.
     pub(crate) fn cut(&mut self, sequence: u64, size: u64) -> Result<(), StorageError> {
         let path = self.dir.join(segment_name(sequence));
         let mut file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
@@ -312,7 +314,7 @@ impl<F: FileSystem> Log<F> {
         Ok(())
     }
 
-    /// Takes note of a record that was moved to this offset of the first segment of a life.
+    /// Indexes a record that recovery moved to `offset` in the open segment.
     pub(crate) fn note_moved(&mut self, record: &Moved, offset: u64) {
         let holds = match record.head.kind {
             Kind::Accepted => Holds::Accepted,
@@ -335,7 +337,7 @@ impl<F: FileSystem> Log<F> {
         }
     }
 
-    /// The sequence of the newest segment. Its name is durable.
+    /// Returns the sequence number of the newest segment, whose directory entry is durable.
     pub(crate) fn newest(&self) -> u64 {
         self.current.sequence
     }
@@ -380,7 +382,7 @@ impl<F: FileSystem> Log<F> {
         Ok(loaded)
     }
 
-    /// Reads the value of a slot from its place, through a chunk that may hold it already.
+    /// Reads a slot's value, using `chunk` as a cache.
     pub(crate) fn read(
         &mut self,
         group: GroupId,
@@ -418,8 +420,8 @@ impl<F: FileSystem> Log<F> {
 }
 
 impl<F: FileSystem> Drop for Log<F> {
-    /// Leaves a record that vouches for the last one, so that damage to it is noticed by the next
-    /// life. Nothing depends on it, so it is not synced and may fail.
+    /// Appends a watermark that confirms the last record, so that the next start can tell damage
+    /// from a torn write. This is best effort and is not fsynced.
     fn drop(&mut self) {
         let writer = &mut self.writer;
         let room = writer.end.offset + RECORD_HEADER_LEN as u64 <= self.current.capacity;
@@ -430,7 +432,7 @@ impl<F: FileSystem> Drop for Log<F> {
     }
 }
 
-/// Where a new segment is put, and what its header says.
+/// The directory and header fields of a segment about to be created.
 struct NewSegment<'a, F> {
     fs: &'a F,
     dir: &'a Path,
@@ -441,8 +443,8 @@ struct NewSegment<'a, F> {
 }
 
 impl<F: FileSystem> NewSegment<'_, F> {
-    /// Opens a segment with room for `need` bytes beside its head: makes its header, its
-    /// checkpoint and the moved records durable, then its name.
+    /// Creates a segment with `need` bytes free. Makes its header, checkpoint and moved records
+    /// durable, and then its name.
     fn open(
         &self,
         spares: &mut Spares<F>,
@@ -452,7 +454,7 @@ impl<F: FileSystem> NewSegment<'_, F> {
         moved: &[Moved],
     ) -> Result<(Current<F::File>, Vec<u64>), StorageError> {
         let checkpoint = checkpoint.encode();
-        // It comes back to the group whose call is to be written.
+        // The writer switches back to the current group after the moved records.
         let turns = writer.turns(moved.iter().map(Moved::group).chain([writer.group()]));
         let moved_len = moved.iter().map(|record| record_len(record.payload.len()) as u64);
         let need = need + turns * record_len(0) as u64 + moved_len.sum::<u64>();
@@ -467,7 +469,7 @@ impl<F: FileSystem> NewSegment<'_, F> {
             });
         }
         let taken = match spares.take(least.max(for_head)) {
-            // Better a short one, which may wait already, than none.
+            // On a full disk, settle for a smaller segment, which may already exist as a spare.
             Err(error) if is_full(&error) && for_head > least => spares.take(least),
             taken => taken,
         };
@@ -491,7 +493,8 @@ impl<F: FileSystem> NewSegment<'_, F> {
         let path = self.dir.join(segment_name(self.sequence));
         self.fs.rename(&spare, &path).map_err(failed("cannot rename a file to", &path))?;
         self.fs.sync_dir(self.dir).map_err(failed("cannot sync", self.dir))?;
-        // Until here the buffer shows that the writer stands in a segment that may have to be given up.
+        // Cleared last: a non-empty buffer tells callers that the writer is in an unfinished
+        // segment.
         writer.durable = writer.end.lsn;
         writer.buffer.clear();
         let current = Current { file, path, sequence: self.sequence, capacity };
@@ -499,12 +502,12 @@ impl<F: FileSystem> NewSegment<'_, F> {
     }
 }
 
-/// What stands in a segment before anything else: its header, its checkpoint, and the copy of that.
+/// Returns the size of a segment's header and both copies of its checkpoint.
 fn head_len(checkpoint: &[u8]) -> u64 {
     SEGMENT_HEADER_LEN + 2 * record_len(checkpoint.len()) as u64
 }
 
-/// Gathers all that stands in a segment when it gets its name; returns the moved records' offsets.
+/// Buffers a new segment's initial contents and returns the offsets of the moved records.
 fn fill_head(
     writer: &mut Writer,
     head: &SegmentHead,
@@ -541,7 +544,7 @@ fn checkpoint(
     Checkpoint { incarnation, oldest: segments.oldest(), groups: groups.collect() }
 }
 
-/// Reads the value of a slot from its place in a segment's file, through a chunk that may hold it already.
+/// Reads and decodes a slot's value from a segment file, using `chunk` as a cache.
 pub(crate) fn read_value(
     file: (&impl LogFile, u32, &Path),
     group: GroupId,
@@ -561,7 +564,7 @@ pub(crate) fn read_value(
     Ok((head, value))
 }
 
-/// The record of a slot as it stands in a segment's file.
+/// Reads a slot's record without decoding its value.
 fn read_record(
     (file, salt, path): (&impl LogFile, u32, &Path),
     group: GroupId,
@@ -584,7 +587,7 @@ fn read_record(
     Ok(Moved { head, payload })
 }
 
-/// A piece of a segment in memory: consecutive slots mostly stand side by side.
+/// A cached range of a segment. Consecutive slots are usually adjacent on disk.
 #[derive(Debug, Default)]
 pub(crate) struct Chunk {
     sequence: u64,
@@ -593,13 +596,13 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    /// Makes sure that the record at a place is in the chunk, as far as its file has it.
+    /// Loads the record at `location`, or as much of it as the file holds.
     fn fill(&mut self, file: &impl LogFile, location: Location) -> io::Result<()> {
         let whole = |bytes: &Bytes| claimed_len(bytes).is_some_and(|len| len <= bytes.len());
         if self.sequence == location.sequence && whole(&self.at(location)) {
             return Ok(());
         }
-        // What follows it may be unreadable, and be nobody's business.
+        // The read-ahead may hit an unreadable block that this record does not need.
         let mut bytes = read_up_to(file, location.offset(), CHUNK_LEN)
             .or_else(|_| read_up_to(file, location.offset(), RECORD_HEADER_LEN))?;
         if let Some(len) = claimed_len(&bytes)
@@ -621,8 +624,8 @@ impl Chunk {
     }
 }
 
-/// Whether a record is kept when a recovery moves the end of the log into a new segment. The checkpoint of
-/// that segment says all but the values.
+/// Returns whether recovery copies this record from the log's tail into the new segment. Only
+/// values are copied, as the checkpoint covers the rest.
 pub(crate) fn is_moved(record: &Record<'_>) -> bool {
     match record.head.kind {
         Kind::Accepted | Kind::Chosen => true,

@@ -1,9 +1,7 @@
-//! A log in memory: for tests, simulations and measurements of everything but the disk.
+//! An in-memory log for tests, simulations, and benchmarks that exclude the disk.
 //!
-//! Owns: [`MemoryStorage`]. Encodes nothing; values are shared with the replica.
-//! Invariants: it acknowledges at once, so whatever it proved is there until the memory is; a
-//! handle of a life that was ended by [`MemoryStorage::crash`] proves and reads nothing.
-//! Source: protocol.md §6 and §10; Write-Ahead Log, without the disk.
+//! Values are shared with the replica rather than encoded, and writes are acknowledged immediately.
+//! After [`MemoryStorage::crash`], the old handle can neither write nor read.
 
 mod snapshots;
 
@@ -23,26 +21,26 @@ use paxos_core::value::Value;
 
 use snapshots::{Images, MemorySnapshots};
 
-/// A storage that lives as long as its process. Clones are handles of the same log.
+/// A storage that lasts as long as the process. Clones share the same log.
 ///
-/// A test keeps a clone, ends the replica's life with [`MemoryStorage::crash`], and recovers the
-/// next life from the clone. Values stay in memory until they are trimmed.
+/// To simulate a restart, keep a clone, call [`MemoryStorage::crash`], and recover from the clone.
+/// Values stay in memory until they are trimmed.
 #[derive(Clone, Debug)]
 pub struct MemoryStorage {
     log: Arc<Mutex<MemoryLog>>,
-    /// The life that this handle recovered; 0 before.
+    /// The generation that this handle recovered, or 0 before recovery.
     generation: u64,
 }
 
 #[derive(Debug)]
 struct MemoryLog {
     format: Format,
-    /// Counts recoveries and crashes; a handle of an earlier life is poisoned.
+    /// Counts recoveries and crashes. A handle from an earlier generation is poisoned.
     generation: u64,
     /// The last incarnation; `None` before the first.
     last: Option<Incarnation>,
     refused: Option<(ReplicaId, Incarnation)>,
-    /// The next call writes so many facts and fails.
+    /// If set, the next `persist` stores this many writes and fails.
     lose_after: Option<usize>,
     promised: Option<Ballot>,
     committed: Slot,
@@ -52,12 +50,12 @@ struct MemoryLog {
     governs: Vec<Governs>,
     /// The slots above `trimmed`.
     slots: VecDeque<Entry>,
-    /// Slots far beyond those, which a replica that lags far behind may vote on.
+    /// Slots far beyond `slots`, in which a lagging replica may vote.
     far: BTreeMap<Slot, Entry>,
     snapshots: Images,
 }
 
-/// A slot further than this beyond the last one does not stretch the ring.
+/// A slot further than this past the end of `slots` goes into `far`.
 const STRETCH_MAX: u64 = 65_536;
 
 #[derive(Clone, Debug, Default)]
@@ -67,7 +65,7 @@ struct Entry {
 }
 
 impl MemoryStorage {
-    /// A fresh log of the replica that `format` names.
+    /// Creates an empty log for the replica that `format` names.
     pub fn formatted(format: Format) -> Self {
         Self {
             log: Arc::new(Mutex::new(MemoryLog {
@@ -90,15 +88,14 @@ impl MemoryStorage {
         }
     }
 
-    /// Ends the running life: from here on the handle that recovered it gets
-    /// [`StorageError::Poisoned`], as a dead process gets nothing. What was proved stays. Any
-    /// handle may recover the next life.
+    /// Simulates a crash. The handle that last recovered gets [`StorageError::Poisoned`] from now
+    /// on, acknowledged writes survive, and any handle may recover again.
     pub fn crash(&self) {
         self.log().generation += 1;
     }
 
-    /// The next call of [`Storage::persist`] keeps only the first `facts` facts that it is given,
-    /// proves nothing and fails, as if the power went during the write. Then the life is over.
+    /// Simulates a power loss during the next [`Storage::persist`], which stores only its first
+    /// `facts` writes, fails, and crashes the storage.
     pub fn lose_next(&self, facts: usize) {
         self.log().lose_after = Some(facts);
     }
@@ -166,7 +163,7 @@ impl MemoryLog {
         let at = at as usize;
         if at >= self.slots.len() {
             self.slots.resize(at + 1, Entry::default());
-            // Far slots that the ring has reached move into it.
+            // Move the far slots that are now in range.
             let reached = self.trimmed.plus(self.slots.len() as u64);
             while let Some(far) = self.far.first_entry().filter(|far| *far.key() <= reached) {
                 let at = far.key().distance_from(self.trimmed.next()) as usize;
@@ -281,7 +278,7 @@ impl Storage for MemoryStorage {
         }
         writes.for_each(|write| log.take(write));
         drop(log);
-        // Memory is as stable as it gets.
+        // In memory, a write is durable as soon as it is applied.
         Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
     }
 

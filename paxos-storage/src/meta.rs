@@ -1,9 +1,10 @@
-//! META: whose directory it is, and the last life that began on it.
+//! The META file, which records a directory's owner, groups and last incarnation (docs/formats/log.md).
 //!
-//! Owns: the file's bytes and its atomic replacement. Touches no segment.
-//! Invariants: META is replaced as a whole or not at all; its existence is what "formatted" means, and for a
-//! group that it is named there; a life is durable in it before anything of that life is written.
-//! Source: docs/formats/log.md; Generation Clock, for the counter of lives.
+//! # Invariants
+//!
+//! - META is replaced atomically.
+//! - A directory is formatted exactly if META exists, and has a group exactly if META lists it.
+//! - An incarnation is durable in META before it writes anything else.
 
 use std::io;
 use std::path::Path;
@@ -16,26 +17,26 @@ use paxos_core::port::{Format, Start};
 use crate::fs::{FileSystem, LogFile, is_full, read_up_to, sync, write_all};
 use crate::layout::{META, Owner, VERSION};
 
-/// The name under which its replacement is written.
+/// The temporary name of META's replacement.
 pub(crate) const META_TMP: &str = "META.tmp";
 
 const MAGIC: [u8; 8] = *b"PAXOSMET";
-/// Of both copies: enough for thousands of groups.
+/// The size limit for both copies together, enough for thousands of groups.
 const LEN_MAX: usize = 1 << 20;
 const FIXED_LEN: usize = 48;
-/// Stands for the last life where there was none; lives are counted from 1.
+/// Encodes "no incarnation yet". Boot counters start at 1.
 const NEVER_STARTED: Incarnation = Incarnation::new(0, 0);
 
-/// A group of the replica.
+/// A group listed in META.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct MetaGroup {
     pub(crate) format: Format,
-    /// The boot counter of the first life that knows it.
+    /// The boot counter of the first incarnation that has this group.
     pub(crate) since: u32,
 }
 
 impl MetaGroup {
-    /// How a life starts after so many others.
+    /// Returns whether the start after `boots` earlier ones is this group's first.
     pub(crate) const fn start(&self, boots: u32) -> Start {
         if boots < self.since { Start::First } else { Start::Again }
     }
@@ -44,16 +45,16 @@ impl MetaGroup {
 /// The contents of META.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Meta {
-    /// In the order in which they were founded. There is one at least, and all are of one replica.
+    /// The groups in the order they were added. Never empty, and all have the same owner.
     pub(crate) groups: Vec<MetaGroup>,
-    /// The last life; `None` if the directory was never started.
+    /// The last incarnation, or `None` if the directory was never started.
     pub(crate) last: Option<Incarnation>,
-    /// The newest segment that is counted on: with it missing, the log is damaged. Lags behind the
-    /// newest one while that holds nothing acknowledged, and on a full disk.
+    /// The newest segment that must exist for the log to be intact. Lags behind the actual newest
+    /// while that holds nothing acknowledged, and on a full disk.
     pub(crate) newest: u64,
 }
 
-/// Why META cannot be used.
+/// The reason META is unusable.
 #[derive(Debug)]
 pub(crate) enum MetaError {
     Io(io::Error),
@@ -63,28 +64,27 @@ pub(crate) enum MetaError {
 }
 
 impl Meta {
-    /// Of a directory that is being formatted.
+    /// Returns the META of a newly formatted directory.
     pub(crate) fn formatted(format: &Format) -> Self {
         Self { groups: vec![MetaGroup { format: format.clone(), since: 1 }], last: None, newest: 1 }
     }
 
-    /// What the directory was formatted for first.
+    /// Returns the format of the first group.
     pub(crate) fn format(&self) -> &Format {
         &self.groups.first().expect("a directory is formatted for a group").format
     }
 
-    /// Whose directory it is.
     pub(crate) fn owner(&self) -> Owner {
         let Format { cluster, replica, .. } = *self.format();
         Owner { cluster, replica }
     }
 
-    /// Whether it can be read again.
+    /// Returns whether the encoding is within the size limit.
     pub(crate) fn fits(&self) -> bool {
         self.encode().len() <= LEN_MAX
     }
 
-    /// The bytes of META: all of it, twice.
+    /// Encodes both copies.
     pub(crate) fn encode(&self) -> Vec<u8> {
         self.encode_once().repeat(2)
     }
@@ -115,14 +115,14 @@ impl Meta {
         out
     }
 
-    /// Reads the first of the two copies that is whole, or says what is wrong with the first.
+    /// Decodes the first intact copy, or returns the first copy's error.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
         let (first, second) = bytes.split_at(bytes.len() / 2);
         let why = match Self::decode_once(first) {
             Err(MetaError::Damaged(why)) => why,
             read => return read,
         };
-        // Earlier releases wrote it once.
+        // Earlier releases wrote a single copy.
         match Self::decode_once(second).or_else(|_| Self::decode_once(bytes)) {
             Err(MetaError::Damaged(_)) => Err(MetaError::Damaged(why)),
             read => read,
@@ -174,7 +174,7 @@ impl Meta {
         Ok(Self { groups, last, newest })
     }
 
-    /// Reads META of a directory; `None` if there is none.
+    /// Reads a directory's META, or returns `None` if it is missing.
     pub(crate) fn read<F: FileSystem>(fs: &F, dir: &Path) -> Result<Option<Self>, MetaError> {
         let path = dir.join(META);
         if !fs.exists(&path).map_err(MetaError::Io)? {
@@ -185,10 +185,10 @@ impl Meta {
         Self::decode(&bytes).map(Some)
     }
 
-    /// Replaces META of a directory. Durable when it returns.
+    /// Atomically and durably replaces a directory's META.
     pub(crate) fn write<F: FileSystem>(&self, fs: &F, dir: &Path) -> io::Result<()> {
         let temporary = dir.join(META_TMP);
-        // Written over where it stands, it needs no room that a full disk would not give.
+        // Overwriting the reserved file in place works even on a full disk.
         let mut file =
             if fs.exists(&temporary)? { fs.open(&temporary)? } else { fs.create(&temporary)? };
         let bytes = self.encode();
@@ -199,8 +199,8 @@ impl Meta {
         fs.sync_dir(dir)
     }
 
-    /// Keeps room for the next replacement, which may have to be written when the disk is full. Where it
-    /// is full already there is none, and that is no error.
+    /// Reserves disk space for the next replacement. Succeeds without doing so if the disk is
+    /// already full.
     pub(crate) fn reserve_meta_space<F: FileSystem>(&self, fs: &F, dir: &Path) -> io::Result<()> {
         let temporary = dir.join(META_TMP);
         if fs.exists(&temporary)? {
@@ -210,9 +210,9 @@ impl Meta {
         let kept = fs.create(&temporary).and_then(|mut file| write_all(&mut file, &room, 0));
         match kept {
             Err(error) if is_full(&error) => match fs.remove(&temporary) {
-                // There was no room for its name either.
+                // The file could not even be created.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                // Whoever finds it takes it for room that is kept.
+                // A short file left behind would pass for the reservation.
                 removed => removed,
             },
             kept => kept,
@@ -220,7 +220,7 @@ impl Meta {
     }
 }
 
-/// A group, the first life that knows it, and the bytes of its first membership.
+/// Parses a group id, its first boot counter and its encoded initial membership.
 fn take_group<'a>(rest: &mut &'a [u8]) -> Option<(GroupId, u32, &'a [u8])> {
     let group = GroupId::new(rest.try_get_u64_le().ok()?);
     let since = rest.try_get_u32_le().ok()?;

@@ -4,48 +4,50 @@ use paxos_core::port::StorageError;
 
 use crate::snapshots::{SNAPSHOT_BLOCK_BYTES_MAX, SNAPSHOT_BLOCK_BYTES_MIN, block_bytes_fit};
 
-/// The smallest segment.
+/// The smallest allowed segment size.
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 
-/// The largest segment that is made for more than one call.
+/// The largest configurable segment size. A single larger write gets a larger segment.
 const SEGMENT_BYTES_MAX: u64 = 4 << 30;
 
-/// Above this a log would be written again for what its own heads take.
+/// Above this, headers and checkpoints would be enough to trigger rewriting.
 const REWRITE_BELOW_PERCENT_MAX: u8 = 90;
 
-/// The most spare segments.
+/// The largest allowed number of spare segments.
 pub const SPARES_MAX: usize = 16;
 
-/// How a log uses its disk. May differ from one start to the next.
+/// The disk settings of a [`crate::Wal`]. They may change between restarts.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct WalOptions {
-    /// The size of a segment, a multiple of 4 KiB from 64 KiB ([`SEGMENT_BYTES_MIN`]) to 4 GiB.
-    /// One call that brings more than fits gets a segment of its own size, and a log of so many groups that their heads
-    /// would fill it has longer ones. Default 64 MiB.
+    /// The size of a segment: a multiple of 4 KiB from 64 KiB ([`SEGMENT_BYTES_MIN`]) to 4 GiB. A
+    /// segment is made larger for a single write that does not fit, or for the checkpoints of very
+    /// many groups. Default 64 MiB.
     pub segment_bytes: u64,
-    /// How many empty segments are made ahead, 1 to 16 ([`SPARES_MAX`]). While one is missing for
-    /// want of disk space, the log takes no new commands. Default 2.
+    /// The number of segments preallocated, from 1 to 16 ([`SPARES_MAX`]). While one is missing for
+    /// lack of disk space, the log accepts no new commands. Default 2.
     pub spares: usize,
-    /// Of the segments that trims give back, so many bytes are kept for another use, and twice `spares` segments at
-    /// least. With as much as the log grows by between two snapshots, no file is filled with zeros any more, which
-    /// halves what the disk has to write. Default 0.
+    /// The total size of freed segments kept for reuse; at least twice `spares` segments are kept.
+    /// Set it to the log's growth between two snapshots to avoid zeroing new files, which halves
+    /// the bytes written. Default 0.
     pub recycled_bytes_max: u64,
-    /// Whether segments are filled with zeros before use. Makes each sync cheaper, and makes a
-    /// full disk known before a record meets it; without it a full disk is final when a record
-    /// does. Reserves nothing on a copy-on-write file system (Btrfs, ZFS). Default yes.
+    /// Whether segments are filled with zeros before use. This makes fsync cheaper and detects a
+    /// full disk early; without it, a record that hits a full disk fails the log. It reserves no
+    /// space on a copy-on-write file system (Btrfs, ZFS). Default yes.
     pub prewrite: bool,
-    /// The length of the blocks that images of snapshots are cut into, each with a checksum: a
-    /// multiple of 512 from 512 ([`SNAPSHOT_BLOCK_BYTES_MIN`]) to 4 MiB
-    /// ([`SNAPSHOT_BLOCK_BYTES_MAX`]). An image is synced every 16 blocks. Default 256 KiB.
+    /// The size of a snapshot image's checksummed blocks: a multiple of 512 from 512
+    /// ([`SNAPSHOT_BLOCK_BYTES_MIN`]) to 4 MiB ([`SNAPSHOT_BLOCK_BYTES_MAX`]). An image is fsynced
+    /// every 16 blocks. Default 256 KiB.
     pub snapshot_block_bytes: u32,
-    /// Whether those blocks are compressed with LZ4, which takes the feature `lz4`. An image keeps its length
-    /// as a file and has holes, so that `du` and not `ls` shows what is saved: in steps of the file system's
-    /// own blocks, and nothing where it knows no holes. Images of either kind are read. Default no.
+    /// Whether snapshot blocks are compressed with LZ4, which requires the `lz4` feature. The image
+    /// becomes a sparse file, so the saving shows in `du` but not in `ls`. It comes in whole file
+    /// system blocks, and needs support for sparse files. Both kinds of image can be read with
+    /// either setting. Default no.
     pub compress_snapshots: bool,
-    /// How much of the log must be needed, in percent up to 90. Where less is, because a group that lags behind
-    /// needs a little of old segments, that little is written again into each new segment, which frees the old
-    /// ones; it takes a quarter of a usual one at most, or one slot that is longer. Up to three full segments are left alone. 0 writes
-    /// nothing again, and the log of all groups grows until the last one trims. Default 40.
+    /// The percentage of live data, up to 90, below which a shared log is compacted. When a lagging
+    /// group pins old segments, their live records are copied into each new segment so that they
+    /// can be freed. The copies take at most a quarter of a regular segment, or one larger slot. A
+    /// log of up to three full segments is never compacted. With 0, the log grows until the slowest
+    /// group trims. Default 40.
     pub rewrite_below_percent: u8,
 }
 

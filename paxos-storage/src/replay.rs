@@ -1,11 +1,12 @@
-//! Recovery: reads what earlier lives left, decides where it ends, and makes that end durable.
+//! Recovery: reads the log, decides where it ends, and makes that end durable (docs/formats/log.md).
 //!
-//! Owns: the order of steps at the start of a life, and the answers that `verdict` is asked with.
-//! Changes nothing on disk before the whole log was judged.
-//! Invariants: the records taken are a prefix of those written; whatever was acknowledged is among
-//! them, or the log is called corrupt; when a life begins, all that it was given is durable again,
-//! in a segment of its own, because what a process that died left in the page cache may not be.
-//! Source: docs/formats/log.md, section "Disk"; Write-Ahead Log.
+//! # Invariants
+//!
+//! - Nothing on disk changes until the whole log has been checked.
+//! - The recovered records are a prefix of those written. It includes every acknowledged record, or
+//!   the damage is reported.
+//! - Records not known to be durable are copied into a new segment, because a crashed process may
+//!   have left them only in the page cache.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,40 +31,39 @@ use crate::scan::{Damage, Reading, Scan, end_of};
 use crate::spare::Spares;
 use crate::verdict::{Ending, Successor, Verdict, Vouched, judge};
 
-/// At most so much of a torn end is saved for people to look at.
+/// The most bytes of a torn write that are saved for debugging.
 const TORN_BYTES_MAX: usize = 16 << 20;
-/// At most so many torn ends are kept; the newest.
+/// The number of most recent torn writes that are kept.
 const TORN_FILES_MAX: usize = 4;
 
-/// What earlier lives left, read and judged.
+/// The result of reading and checking a log.
 #[derive(Debug)]
 pub(crate) struct Found {
     groups: BTreeMap<GroupId, Group>,
     segments: Segments,
-    /// Of each segment that was read, oldest first: its header, and where its records end.
+    /// The header and end of each segment read, oldest first.
     runs: Vec<(SegmentHead, End)>,
     tail: Tail,
-    /// The segments in the directory, those that are not needed included.
+    /// All segments in the directory, including freed ones.
     sequences: Vec<u64>,
 }
 
 impl Found {
-    /// The newest segment.
+    /// Returns the sequence number of the newest segment.
     pub(crate) fn newest(&self) -> u64 {
         self.tail.sequence
     }
 
-    /// The last slot of each group that was trimmed.
+    /// Returns each group's last trimmed slot.
     pub(crate) fn trimmed(&self) -> BTreeMap<GroupId, Slot> {
         self.groups.iter().map(|(id, group)| (*id, group.trimmed)).collect()
     }
 
-    /// What the log says of a group.
     pub(crate) fn group(&self, group: GroupId) -> Option<&Group> {
         self.groups.get(&group)
     }
 
-    /// The peer that refused the directory, in whichever group, and the life that it remembers.
+    /// Returns the peer that refused the directory in any group, and the incarnation it remembers.
     pub(crate) fn refused(&self) -> Option<(ReplicaId, Incarnation)> {
         self.groups.values().find_map(|group| group.refused)
     }
@@ -72,18 +72,18 @@ impl Found {
         &self.segments
     }
 
-    /// Of each segment that was read, oldest first: its header, and where its records end.
+    /// Returns the header and end of each segment read, oldest first.
     pub(crate) fn runs(&self) -> &[(SegmentHead, End)] {
         &self.runs
     }
 
-    /// How many bytes at the end belong to a write that was cut short.
+    /// Returns the length of the torn write at the end of the log.
     pub(crate) fn torn_bytes(&self) -> usize {
         self.tail.torn.as_ref().map_or(0, |torn| torn.bytes.len())
     }
 }
 
-/// Reads and judges the log in `dir`, and changes nothing.
+/// Reads and checks the log in `dir` without changing it.
 ///
 /// Fails with [`StorageError::Refused`] if a peer ever refused the directory.
 pub(crate) fn read<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Found, StorageError> {
@@ -94,7 +94,7 @@ pub(crate) fn read<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
     Ok(found)
 }
 
-/// As [`read`], of a directory that was refused, too: for people to look at.
+/// Like [`read`], but also accepts a refused directory.
 pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Found, StorageError> {
     let mut reading = Reading {
         fs,
@@ -113,7 +113,7 @@ pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
     Ok(Found { groups, segments, runs, tail, sequences })
 }
 
-/// Gives back what a segment has room for beyond the records that were read of it.
+/// Truncates the newest segment after its last readable record.
 fn cut<F: FileSystem>(fs: &F, dir: &Path, tail: &Tail) -> Result<(), StorageError> {
     let path = dir.join(segment_name(tail.sequence));
     let mut file = fs.open(&path).map_err(failed("cannot open", &path))?;
@@ -124,7 +124,7 @@ fn cut<F: FileSystem>(fs: &F, dir: &Path, tail: &Tail) -> Result<(), StorageErro
     Ok(())
 }
 
-/// Begins a life, which is durable in META already, on what was found.
+/// Starts an incarnation, which must already be durable in META, on the recovered log.
 pub(crate) fn begin<F: FileSystem>(
     fs: &F,
     dir: &Path,
@@ -143,8 +143,8 @@ pub(crate) fn begin<F: FileSystem>(
     }
     let spares = open_spares(fs, dir, options)?;
     if spares.is_empty() && !tail.ends_with_loss {
-        // A full disk has room for the first segment of this life where the last one ends. What tells of a
-        // loss there stays until the new segment does.
+        // On a full disk, this frees space for the new segment. Evidence of a loss at the end must
+        // stay until the new segment records it.
         cut(fs, dir, &tail)?;
     }
     let from = LogInit {
@@ -172,7 +172,7 @@ pub(crate) fn begin<F: FileSystem>(
     Ok((log, recovered))
 }
 
-/// Makes the first, short segment of an empty directory. Durable when it returns.
+/// Durably creates the first, short segment of an empty directory.
 pub(crate) fn found<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<(), StorageError> {
     let options =
         WalOptions { segment_bytes: SEGMENT_HEADER_LEN, prewrite: false, ..WalOptions::default() };
@@ -192,7 +192,7 @@ pub(crate) fn found<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<()
     Log::begin(from, &[]).map(|_| ())
 }
 
-/// Logs of the groups that META names, before anything was read.
+/// Returns an empty state for each group in META.
 fn empty(meta: &Meta) -> BTreeMap<GroupId, Group> {
     meta.groups.iter().map(|founded| (founded.format.group, Group::default())).collect()
 }
@@ -206,7 +206,7 @@ fn open_spares<F: FileSystem>(
     Spares::open(fs, path, options).map_err(failed("cannot list the spare segments in", dir))
 }
 
-/// The numbers of the segments in a directory, rising.
+/// Returns the sequence numbers of the segments in a directory, in ascending order.
 pub(crate) fn sequences<F: FileSystem>(fs: &F, dir: &Path) -> Result<Vec<u64>, StorageError> {
     let names = fs.list(dir).map_err(failed("cannot list", dir))?;
     let mut sequences: Vec<_> = names
@@ -217,28 +217,28 @@ pub(crate) fn sequences<F: FileSystem>(fs: &F, dir: &Path) -> Result<Vec<u64>, S
     Ok(sequences)
 }
 
-/// The end of the log as it was found.
+/// The end of the log as recovery found it.
 #[derive(Debug)]
 struct Tail {
     /// The oldest segment that was read.
     first: u64,
-    /// The newest.
+    /// The newest segment.
     sequence: u64,
     /// The last record that is known to be durable.
     durable: End,
-    /// Where all that was read ends.
+    /// The offset after the last record read.
     end: u64,
-    /// What follows there was durable, and cannot be read.
+    /// Whether durable but unreadable records follow `end`.
     ends_with_loss: bool,
-    /// The records after what is known to be durable.
+    /// The value records after `durable`, to be copied into the new segment.
     moved: Vec<Moved>,
     torn: Option<Torn>,
 }
 
-/// A write that was cut short.
+/// A torn write.
 #[derive(Debug)]
 struct Torn {
-    /// The record that is missing.
+    /// The number of the first missing record.
     lsn: u64,
     bytes: Vec<u8>,
 }
@@ -247,16 +247,16 @@ impl<F: FileSystem> Reading<'_, F> {
     /// Reads every segment, oldest first, into the state of the groups.
     fn read_all(&mut self, sequences: &[u64], newest: u64) -> Result<Tail, StorageError> {
         let Some(last) = sequences.last().copied().filter(|last| *last >= newest) else {
-            // META names each new segment a moment after it got its name, so the newest one may
-            // have been a later one.
+            // META is updated just after a segment is created, so a later segment may be missing
+            // too.
             let why = format!(
                 "segment {}, or one that followed it, is missing, and holds the newest records",
                 segment_name(newest)
             );
             return Err(corrupt(self.dir.display(), why));
         };
-        // Below a gap there are only segments that were being freed; whether that is so is known
-        // once the newest one was read.
+        // Segments below a gap should be leftovers from freeing, which is verified once the newest
+        // segment has been read.
         let run = sequences
             .iter()
             .rev()
@@ -266,7 +266,7 @@ impl<F: FileSystem> Reading<'_, F> {
         let run = &sequences[sequences.len() - run..];
         let heads =
             run.iter().map(|sequence| self.read_head(*sequence)).collect::<Result<Vec<_>, _>>()?;
-        // One for all of them: memory that the system has to find first takes longer than to read.
+        // One buffer for all segments, as faulting in new memory is slower than the read.
         let mut bytes = Vec::new();
         for (at, head) in heads.iter().enumerate() {
             let unreadable = self.read_segment(head.sequence, &mut bytes)?;
@@ -283,14 +283,14 @@ impl<F: FileSystem> Reading<'_, F> {
                 }
                 let tail = self.end_of_log(&bytes, head, &scan, &records, run[0]);
                 return match unreadable {
-                    // Nobody knows what stands there, at the end or in place of a fact.
+                    // The unreadable blocks may hold the end of the log or a lost fact.
                     Some(Unreadable { end, error }) if tail.is_err() || end > scan.end.offset => {
                         Err(failed("cannot read", &self.path(head.sequence))(error))
                     }
                     Some(_) | None => tail,
                 };
             }
-            // What is said nowhere else here is said in the next checkpoint.
+            // A fact lost in this segment is repeated by the next checkpoint.
             let vouched = if scan.is_damaged { Vouched::Doubtful } else { Vouched::Present };
             self.check(head, &scan, successor(&scan, next), vouched)?;
         }
@@ -337,7 +337,7 @@ impl<F: FileSystem> Reading<'_, F> {
         read_around(&file, size as usize, bytes).map_err(failed("cannot read", &path))
     }
 
-    /// Asks the table about a segment; `Ok` if the log goes on, or ends there.
+    /// Applies the recovery table to a segment, and fails if the verdict is `Corrupt`.
     fn check(
         &self,
         head: &SegmentHead,
@@ -358,7 +358,7 @@ impl<F: FileSystem> Reading<'_, F> {
         }
     }
 
-    /// Decides about the newest segment, and takes what is to be made durable again.
+    /// Checks the newest segment and collects the records to copy.
     fn end_of_log(
         &mut self,
         bytes: &[u8],
@@ -380,7 +380,7 @@ impl<F: FileSystem> Reading<'_, F> {
         });
         let read = records.iter().rposition(|(_, record)| record.head.lsn <= scan.vouched);
         let after = &records[read.map_or(0, |at| at + 1)..];
-        // What is lost at the end keeps its numbers, so that the next start misses it again.
+        // Lost records at the end keep their numbers, so the next start detects the same loss.
         let lost = scan.lost.into_iter().chain([scan.end]).filter(|end| end.lsn <= scan.vouched);
         let ends = read.map(|at| end_of(&records[at])).into_iter().chain(lost);
         let durable = ends.max_by_key(|end| end.lsn);
@@ -393,14 +393,14 @@ impl<F: FileSystem> Reading<'_, F> {
                 payload: Bytes::copy_from_slice(record.payload),
             })
             .collect();
-        // Within their groups they are counted anew.
+        // Rewind each group's record count, as the copies are counted again.
         for (_, record) in after.iter().rev() {
             if let Some(group) = self.groups.get_mut(&GroupId::new(record.head.group)) {
                 group.records = record.head.progress.records;
             }
         }
-        // Where the segment is cut at a loss, the next start does not see the record after it, and misses the
-        // Watermark that this one knows to be there.
+        // If the segment is truncated at a loss, the next start will not see the record after it,
+        // so it cannot infer the Watermark that this start counted.
         let turned = self.damage.turned.filter(|_| scan.lost == Some(durable));
         if let Some(group) = turned.and_then(|id| self.groups.get_mut(&id)) {
             group.records = group.records.saturating_sub(1);
@@ -423,8 +423,8 @@ fn successor(scan: &Scan, next: Option<&SegmentHead>) -> Successor {
     }
 }
 
-/// Saves what a torn write left, for people. The newest few are kept. A full disk does not stop
-/// the recovery: the replica does not depend on the copy.
+/// Saves a torn write for debugging, keeping the newest few. A full disk is not an error, as the
+/// replica does not need the copy.
 fn save_torn<F: FileSystem>(
     fs: &F,
     dir: &Path,
@@ -449,7 +449,7 @@ fn save_torn<F: FileSystem>(
     });
     match saved {
         Err(error) if crate::fs::is_full(&error) => match fs.remove(&path) {
-            // There was no room for its name either.
+            // The file could not even be created.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(failed("cannot remove", &path)),
         },
@@ -457,7 +457,7 @@ fn save_torn<F: FileSystem>(
     }
 }
 
-/// What the replica is told of a group.
+/// Builds a group's [`Recovered`].
 fn report<F: FileSystem>(
     log: &mut Log<F>,
     founded: &MetaGroup,
@@ -473,10 +473,10 @@ fn report<F: FileSystem>(
     Ok(recovered)
 }
 
-/// Where a slot above the committed prefix has its vote, and the value that is recorded as chosen.
+/// An uncommitted slot with the locations of its vote and its chosen value.
 pub(crate) type Undecided = (Slot, Option<Location>, Option<Location>);
 
-/// What the log says of a group but for values, and where those are that are not committed.
+/// Returns a group's recovered state without values, and the locations of the uncommitted ones.
 pub(crate) fn outline(
     group: &Group,
     founded: &MetaGroup,
@@ -504,7 +504,7 @@ pub(crate) fn outline(
     (recovered, locations.collect())
 }
 
-/// Reads the values that are not committed.
+/// Reads the uncommitted values into `recovered`.
 pub(crate) fn fill_in(
     recovered: &mut Recovered,
     locations: Vec<Undecided>,

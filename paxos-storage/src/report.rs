@@ -1,8 +1,7 @@
-//! What a stopped replica's directory says, for people and for programs: in words, in tables, as JSON.
+//! Text and JSON reports on a stopped replica's directory.
 //!
-//! Owns: the texts that `paxos-wal` and `paxosctl log inspect` print, and the search for every damaged place.
-//! Changes nothing in a directory. Behind the feature `ctl`, as no replica needs it.
-//! Source: docs/formats/log.md, section "Disk"; fsck and etcd-dump-logs, for what is asked at night.
+//! These are the outputs of `paxos-wal` and `paxosctl log inspect`. Nothing here changes the
+//! directory. Requires the `ctl` feature.
 
 pub mod directory;
 mod inspection;

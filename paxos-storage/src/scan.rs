@@ -1,12 +1,15 @@
-//! Reading the records of a segment in order, and what is concluded where some cannot be read.
+//! Replays a segment's records in order and works out what unreadable ones contained.
 //!
-//! Owns: [`Scan`], [`Damage`], and what each kind of record does to the state of its group. Decides nothing
-//! about a segment as a whole; that is `verdict`'s.
-//! Invariants: a record that something vouches for is never taken for one that was not written; of each
-//! slot in which a lost record may have left something, and no later record did, it is noted that it is
-//! lost; the promise, the committed prefix and the highest clock come from the record of the same group after
-//! the loss; what one group lost is not held against another.
-//! Source: docs/formats/log.md, section "Damage"; protocol.md §19; Protocol-Aware Recovery (FAST '18).
+//! A record is *vouched for* if a later record or a segment header says it was durable. `verdict`
+//! judges the segment as a whole. See docs/formats/log.md, section "Damage", protocol.md §19, and
+//! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
+//!
+//! # Invariants
+//!
+//! - A record that is vouched for is never mistaken for one that was not written.
+//! - Every slot that a lost record may have written, and no later record did, is marked lost.
+//! - The promise, committed prefix and clock are taken from the group's first record after a loss.
+//! - One group's loss does not affect another group.
 
 use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
@@ -29,48 +32,48 @@ use crate::layout::{
 use crate::locations::{Holds, Location};
 use crate::verdict::Ending;
 
-/// The Checkpoint that begins a segment, and its copy.
+/// A segment starts with a checkpoint and its copy.
 const CHECKPOINTS: u64 = 2;
 
-/// What was found by reading the records of a segment in order.
+/// The result of scanning one segment.
 #[derive(Debug)]
 pub(crate) struct Scan {
-    /// The last record that was read, or that is known to be lost after it.
+    /// The last record read, or the last one known to be lost after it.
     pub(crate) end: End,
     pub(crate) ending: Ending,
-    /// The highest record that something says was durable.
+    /// The highest record that is vouched for.
     pub(crate) vouched: u64,
-    /// Some record that was vouched for could not be read.
+    /// Whether a record that is vouched for could not be read.
     pub(crate) is_damaged: bool,
-    /// The last of those with a record after them.
+    /// The last lost record that has a readable record after it.
     pub(crate) lost: Option<End>,
-    /// No record follows the last of those.
+    /// Whether the segment ends with lost records.
     pub(crate) ends_with_loss: bool,
-    /// How many bytes after the end belong to a write that was cut short.
+    /// The length of the torn write after `end`.
     pub(crate) torn: usize,
 }
 
-/// Records that were durable and cannot be read.
+/// A run of records that were durable and cannot be read.
 #[derive(Debug)]
 struct Gap {
-    /// Where the first of them should stand.
+    /// The expected location of the first one.
     location: Location,
-    /// The last of them.
+    /// The number of the last one.
     through: u64,
-    /// What it was, if it is the only one.
+    /// The record's kind and slot, if the gap is a single record.
     only: Option<RecordTag>,
-    /// They were copies of what older segments hold, or held.
+    /// Whether they were copies of records from older segments.
     are_copies: bool,
-    /// The copy of a vote that stands right before them, if nothing else is known of its slot. If a chosen value
-    /// belongs to it, that is the first of them.
+    /// The slot of a copied vote directly before the gap, if nothing else is known about that slot.
+    /// Its chosen value, if any, was the gap's first record.
     parted: Option<(GroupId, Slot)>,
-    /// The groups of which no record was read since. What they lost is of slots above these: they were on
-    /// record as committed before.
+    /// The groups with no record read since the gap, each with its committed prefix before it. Only
+    /// higher slots can be lost.
     silent: BTreeMap<GroupId, Slot>,
 }
 
 impl Gap {
-    /// A group lost some of these copies. They say nothing that is not known of a slot that has a value.
+    /// Applies the loss of these copies to a group. A slot that already has a value loses nothing.
     fn take_copies(
         &self,
         (id, above): (GroupId, Slot),
@@ -90,79 +93,82 @@ impl Gap {
     }
 }
 
-/// What is missing of a log that is being read.
+/// Tracks missing records during a scan.
 #[derive(Debug, Default)]
 pub(crate) struct Damage {
-    /// Since the last checkpoint, which speaks of all groups.
+    /// The gaps since the last checkpoint, which covers all groups.
     gaps: Vec<Gap>,
-    /// How many records are missing since then, but for those that later ones of their group count.
+    /// The number of records missing since then that are not yet attributed to a group.
     missing: u64,
-    /// The last record that was read, and its group.
+    /// The number and group of the last record read.
     lsn: u64,
     group: Option<GroupId>,
-    /// It was a Watermark: the next one may be of another group.
+    /// Whether that record was a Watermark, so the next may belong to another group.
     turns: bool,
-    /// It was the first of a fact, whose copy follows.
+    /// Whether that record was the first copy of a fact.
     awaits_copy: bool,
-    /// It was the copy of a vote, and nothing else is known of that slot.
+    /// That record's slot, if it was a copied vote and nothing else is known about the slot.
     parted: Option<(GroupId, Slot)>,
-    /// The group to which one of those missing last was counted, a Watermark, because of the record after them.
+    /// The group credited with a Watermark in the latest gap, inferred from the record after the
+    /// gap.
     pub(crate) turned: Option<GroupId>,
-    /// The group of the segment's checkpoint. The writer comes back to it after what a segment is born with.
+    /// The group of the segment's checkpoint. The writer returns to it after the moved records.
     home: Option<GroupId>,
-    /// How many facts of the segment were read.
+    /// The number of facts read in this segment.
     facts: u32,
-    /// A record before which a fact is missing, and no checkpoint since.
+    /// The record before which a fact is missing, unless a checkpoint has followed.
     lost_fact: Option<u64>,
-    /// The prefixes on record before the segment's checkpoint, which may speak of what was moved behind it.
+    /// The committed prefixes before this segment's checkpoint, which may already reflect the
+    /// records moved in after it.
     before: BTreeMap<GroupId, Slot>,
 }
 
 impl Damage {
-    /// The record before which something is lost that stands nowhere else.
+    /// Returns the record before which an irreplaceable fact is missing.
     pub(crate) fn lost_fact(&self) -> Option<u64> {
         self.lost_fact
     }
 
-    /// Whether one record is missing before this one, and is a copy of a fact that is known or that this one
-    /// tells: it takes nothing away, whether it was damaged or never written.
+    /// Returns whether the only record missing before `head` is a redundant copy of a fact. Nothing
+    /// is lost then, whether it was damaged or never written.
     fn misses_a_copy(&self, missing: u64, head: &RecordHead) -> bool {
         head.lsn == missing + 1
             && head.previous.is_some_and(|previous| previous.kind.is_fact())
             && head.facts <= self.expected(head)
     }
 
-    /// How many facts there are with this record, if none is missing.
+    /// Returns the fact count that `head` carries if no fact is missing.
     fn expected(&self, head: &RecordHead) -> u32 {
         self.facts + u32::from(head.kind.is_fact())
     }
 
-    /// A segment begins after this record. What was read last says nothing of what is missing there.
+    /// Resets the per-record state for a segment that starts after record `lsn`.
     fn begin_after(&mut self, lsn: u64) {
         (self.lsn, self.home, self.parted) = (lsn, None, None);
         self.come_back();
     }
 
-    /// The log is at the end of what the segment is born with: the next record is of the checkpoint's group,
-    /// whatever was read last.
+    /// Notes the end of a segment's initial records. The next record belongs to the checkpoint's
+    /// group.
     fn come_back(&mut self) {
         (self.group, self.turns, self.awaits_copy) = (self.home, false, false);
     }
 
-    /// Whether the log turned to this group since the last record that was read: then a Watermark stood between.
+    /// Returns whether the group changed since the last record read, which implies a missing
+    /// Watermark.
     fn turned_to(&self, next: Option<GroupId>) -> bool {
         !self.turns && self.group.zip(next).is_some_and(|(group, next)| group != next)
     }
 
-    /// Each missing record is counted by its group: nobody else lost any. Behind a lost checkpoint the sum says
-    /// nothing, as a start that was in doubt counted a loss for each group that may have had it.
+    /// Drops the gaps once every missing record is attributed to a group. After a lost checkpoint
+    /// the count is unreliable, as an earlier recovery may have charged one loss to several groups.
     fn settle(&mut self) {
         if self.missing == 0 && self.home.is_some() {
             self.gaps.clear();
         }
     }
 
-    /// Counts what this record says of facts. Each is written twice, under one number.
+    /// Updates the fact count. Both copies of a fact carry the same count.
     fn count(&mut self, head: &RecordHead) {
         let follows = head.lsn == self.lsn + 1;
         self.awaits_copy = follows && head.kind.is_fact() && head.facts > self.facts;
@@ -177,7 +183,7 @@ impl Damage {
     }
 }
 
-/// Where a record ends.
+/// Returns the position after a record.
 pub(crate) fn end_of((offset, record): &(u64, Record<'_>)) -> End {
     End {
         offset: offset + record.len() as u64,
@@ -187,7 +193,7 @@ pub(crate) fn end_of((offset, record): &(u64, Record<'_>)) -> End {
     }
 }
 
-/// A log being read.
+/// The state of a recovery in progress.
 pub(crate) struct Reading<'a, F> {
     pub(crate) fs: &'a F,
     pub(crate) dir: &'a Path,
@@ -196,7 +202,7 @@ pub(crate) struct Reading<'a, F> {
     pub(crate) groups: BTreeMap<GroupId, Group>,
     pub(crate) segments: Segments,
     pub(crate) runs: Vec<(SegmentHead, End)>,
-    /// The oldest segment that the log says it needs.
+    /// The oldest segment still needed, according to the log.
     pub(crate) oldest: u64,
     pub(crate) damage: Damage,
 }
@@ -206,8 +212,8 @@ impl<F: FileSystem> Reading<'_, F> {
         self.dir.join(segment_name(sequence))
     }
 
-    /// Takes record after record, over those that are lost, until the segment is sealed, the next segment
-    /// says that it took over, or nothing is there that anything vouches for.
+    /// Replays records, skipping lost ones, until a seal, the end given by the next segment, or the
+    /// end of what is vouched for.
     pub(crate) fn scan<'b>(
         &mut self,
         bytes: &'b [u8],
@@ -268,12 +274,13 @@ impl<F: FileSystem> Reading<'_, F> {
         Ok(scan)
     }
 
-    /// The committed prefix of each group.
+    /// Returns each group's committed prefix.
     fn prefixes(&self) -> BTreeMap<GroupId, Slot> {
         self.groups.iter().map(|(id, group)| (*id, group.committed)).collect()
     }
 
-    /// The next record is not there: returns the first one after it, if the log goes on.
+    /// Handles a missing record. Returns the first record after it, or `None` if the segment ends
+    /// here.
     fn look_beyond<'b>(
         &mut self,
         head: &SegmentHead,
@@ -291,8 +298,8 @@ impl<F: FileSystem> Reading<'_, F> {
         if let Some((_, record)) = &first
             && missing <= scan.vouched
         {
-            // One bad place may reach from the end of a call into the last one. What is whole beyond it counts: it
-            // may have been acknowledged, and what is missing before it too.
+            // Damage may extend from one write into the last. An intact record beyond it may have
+            // been acknowledged, and so may everything before that record.
             scan.vouched = scan.vouched.max(record.head.lsn - 1);
         }
         match first {
@@ -312,8 +319,8 @@ impl<F: FileSystem> Reading<'_, F> {
         }
     }
 
-    /// The next record is lost: goes on with the first one after it. If there is none, the segment ends with
-    /// what is lost.
+    /// Records a loss and returns the first record after it, or `None` if the segment ends with the
+    /// loss.
     fn step_over<'b>(
         &mut self,
         head: &SegmentHead,
@@ -338,7 +345,7 @@ impl<F: FileSystem> Reading<'_, F> {
         None
     }
 
-    /// Takes in a record, and what it tells of those that are lost before it.
+    /// Applies a record, and its evidence about lost records before it.
     fn read(
         &mut self,
         head: &SegmentHead,
@@ -348,7 +355,7 @@ impl<F: FileSystem> Reading<'_, F> {
         let id = GroupId::new(record.head.group);
         self.damage.count(&record.head);
         self.damage.group = Some(id);
-        // A checkpoint speaks of all groups, and of its own as it was before the first copy.
+        // A checkpoint reports on all groups in its payload, as of before its first copy.
         if record.head.kind == Kind::Checkpoint {
             self.damage.home = Some(id);
         } else {
@@ -376,8 +383,8 @@ impl<F: FileSystem> Reading<'_, F> {
         Ok(())
     }
 
-    /// Records are lost, from the first to the last. It may be known what the last one was, and of which group the one
-    /// after it is.
+    /// Records the loss of records `from..=through`. If known, `last` identifies the last of them
+    /// and `next` is the group of the record after them.
     fn miss(
         &mut self,
         head: &SegmentHead,
@@ -394,9 +401,9 @@ impl<F: FileSystem> Reading<'_, F> {
         }
         let home = self.damage.home.filter(|_| through == born);
         let next = home.or(next);
-        // None, where the next one stands further on than it should.
+        // Zero if the next record has the expected number but lies further on.
         let count = through.saturating_add(1).saturating_sub(from);
-        // The copy of a fact that was read, and the Watermark behind the last record of its group, say nothing new.
+        // The second copy of a fact and a Watermark between groups carry no information.
         let copies = count.min(u64::from(self.damage.awaits_copy));
         let known = copies + (count - copies).min(u64::from(self.damage.turned_to(next)));
         self.damage.turned = self.damage.group.filter(|_| known > copies && home.is_none());
@@ -411,7 +418,7 @@ impl<F: FileSystem> Reading<'_, F> {
         }
     }
 
-    /// What is to be remembered of missing records.
+    /// Builds the [`Gap`] for missing records.
     fn gap(
         &self,
         head: &SegmentHead,
@@ -422,8 +429,8 @@ impl<F: FileSystem> Reading<'_, F> {
         let (is_single, is_roll) = (from == through, head.joint == Joint::Roll);
         let is_moved = from <= head.born_lsn && !is_roll;
         let mut silent = if is_moved { self.damage.before.clone() } else { self.prefixes() };
-        // A single record is of the group of the next one, and of that of the one before it, unless either is a
-        // Watermark.
+        // A single record belongs to the same group as its neighbours, unless a Watermark lies
+        // between.
         let group = next.or(self.damage.group.filter(|_| !self.damage.turns));
         if let Some(group) = group.filter(|_| is_single) {
             silent.retain(|id, _| *id == group);
@@ -438,8 +445,9 @@ impl<F: FileSystem> Reading<'_, F> {
         }
     }
 
-    /// A record tells what the log of its group had come to before it, or a checkpoint does: so it is known
-    /// what is lost of the group since it was last read of. `own` is 1 for a record, which is the next one.
+    /// Compares the progress reported by a record or checkpoint with the group's state, and marks
+    /// what the group lost in between. `own` is 1 for a record, which counts itself, and 0 for a
+    /// checkpoint.
     fn observe(&mut self, id: GroupId, progress: Progress, own: u64) {
         let Some(group) = self.groups.get_mut(&id) else {
             return;
@@ -469,7 +477,7 @@ impl<F: FileSystem> Reading<'_, F> {
             [(_, Some(RecordTag { kind: Kind::Trimmed, slot }), _)] => {
                 group.trim(Slot::new(slot), &mut self.segments);
             }
-            // What these said is told by each record after them, or has a copy.
+            // Other kinds of record are repeated in every later header, or have a copy.
             [] | [(_, Some(_), _)] => {}
             [(location, _, above), ..] => {
                 group.lose(above.next(), progress.top, location, &mut self.segments);
@@ -477,9 +485,9 @@ impl<F: FileSystem> Reading<'_, F> {
         }
     }
 
-    /// The newest segment was read, and something is missing that no group counts of which a record was read
-    /// since. Of what was there when the segment was made its checkpoint speaks, too; of what came later nobody
-    /// does.
+    /// Charges the records still unattributed at the end of the log to every group with no record
+    /// after the gap. The checkpoint covers a gap in the segment's initial records; a later gap may
+    /// hide a fact.
     fn mark_silent_groups_lost(&mut self, head: &SegmentHead) {
         let missing = core::mem::take(&mut self.damage.missing);
         if missing == 0 {
@@ -497,13 +505,13 @@ impl<F: FileSystem> Reading<'_, F> {
                     let top = group.progress().top;
                     group.lose(above.next(), top, gap.location, &mut self.segments);
                 }
-                // So that the next start misses as much.
+                // Makes the next start detect the same loss.
                 group.records = group.records.saturating_add(missing);
             }
         }
     }
 
-    /// Takes a record into the state; `None` if it makes no sense.
+    /// Applies a record to the state. Returns `None` if its contents are invalid.
     fn take(&mut self, sequence: u64, offset: u64, record: &Record<'_>) -> Option<()> {
         let head = &record.head;
         match head.kind {
@@ -567,7 +575,7 @@ impl<F: FileSystem> Reading<'_, F> {
     }
 }
 
-/// The first record of this segment with one of these numbers, and how many bytes ahead it stands.
+/// Finds the first valid record with a number in `lsns`, and returns it with its offset.
 fn find_record<'a>(
     rest: &'a [u8],
     salt: u32,
@@ -580,19 +588,19 @@ fn find_record<'a>(
     })
 }
 
-/// What stands beyond a record that is not there.
+/// The evidence found beyond a missing record.
 struct Ahead {
-    /// The highest record that something there says was durable.
+    /// The highest record vouched for by the records there.
     vouched: u64,
-    /// How many bytes belong to a write that was cut short.
+    /// The length of the torn write.
     len: usize,
 }
 
-/// Looks for records of this segment beyond the first one that is not there. Devices write in any
-/// order, so a torn write may leave some; one that vouches for the missing record accuses.
+/// Scans for records beyond a missing one. Devices reorder writes, so a torn write may leave some,
+/// but one that vouches for the missing record proves damage.
 fn look_ahead(rest: &[u8], salt: u32, missing: u64) -> Ahead {
     let mut ahead = Ahead { vouched: 0, len: begun_len(rest, missing) };
-    // Of all that follows: what stands far ahead has a high number, however little is left after it.
+    // Computed once for all of `rest`, as a record near the end has a high number.
     let lsns = plausible(rest, missing);
     let mut at = 0;
     while let Some((ahead_of, record)) = find_record(&rest[at..], salt, &lsns) {
@@ -603,13 +611,13 @@ fn look_ahead(rest: &[u8], salt: u32, missing: u64) -> Ahead {
     ahead
 }
 
-/// How many bytes belong to a record that begins here, and is not whole.
+/// Returns the length of the incomplete record at the start of `rest`.
 fn begun_len(rest: &[u8], missing: u64) -> usize {
     let begun = claimed_len(rest).filter(|_| lsn_at(rest) == missing);
     begun.unwrap_or_default().min(rest.len())
 }
 
-/// The numbers that records in these bytes may have.
+/// Returns the record numbers that can occur in `rest`.
 fn plausible(rest: &[u8], missing: u64) -> RangeInclusive<u64> {
     missing..=missing + (rest.len() / RECORD_HEADER_LEN) as u64
 }
@@ -619,7 +627,7 @@ fn lsn_at(bytes: &[u8]) -> u64 {
 }
 
 fn clock_of(record: &Record<'_>) -> LogClock {
-    // A batch begins with its clock.
+    // An encoded batch starts with its clock.
     match (record.head.value_kind, record.payload.first_chunk::<8>()) {
         (2, Some(millis)) => LogClock::from_millis(u64::from_le_bytes(*millis)),
         _ => LogClock::default(),

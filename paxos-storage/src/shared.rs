@@ -1,12 +1,13 @@
-//! One log for the nodes of several groups in one process.
+//! Shares one log among the nodes of several groups, with group commit.
 //!
-//! Owns: [`SharedLog`], which hands out a storage for each group, and the turns that their callers take. Knows
-//! no file: it stands on any [`Storage`] that holds several groups.
-//! Invariants: whoever finds the log free writes everything that waits, its own and that of others, with one
-//! call; nobody waits for a write that began after theirs was proved; once a call failed, or a caller
-//! panicked, nothing is proved to anybody.
-//! Source: Write-Ahead Log; group commit, as in "Implementation Techniques for Main Memory Database Systems"
-//! (SIGMOD 1984); docs/adr/0014-shared-log.md.
+//! Works on any [`Storage`] that holds several groups. See docs/adr/0014-shared-log.md
+//! and "Implementation Techniques for Main Memory Database Systems" (SIGMOD 1984).
+//!
+//! # Invariants
+//!
+//! - A caller that finds the log idle writes all waiting batches in one call.
+//! - A caller never waits for a write that started after its own batches became durable.
+//! - After a failed or panicking write, no caller gets another durability proof.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,12 +20,13 @@ use paxos_core::port::{
     Blocking, LoadRange, Loaded, Recovered, Room, SnapshotStore, Storage, StorageError,
 };
 
-/// A log that several nodes of one process share, each for a group of its own.
+/// A log shared by several nodes in one process, one node per group.
 ///
-/// Calls of [`Storage::persist`] that come while another one is written share the next write and its sync. There
-/// is no thread and no timer in it. All groups live and die together: they share the incarnation that the first
-/// recovery began, and an error that one meets poisons all. A node that stopped starts again once the log was
-/// opened anew, which takes that all the others are stopped, too.
+/// Calls to [`Storage::persist`] that arrive during a write share the next write and fsync. No
+/// extra thread or timer is involved.
+///
+/// All groups share the incarnation started by the first recovery, and an error in one poisons all
+/// of them. To restart one node, stop all of them and reopen the log.
 ///
 /// ```
 /// use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
@@ -61,7 +63,7 @@ pub struct SharedLog {
 }
 
 impl SharedLog {
-    /// Shares a storage that was not recovered yet.
+    /// Wraps a storage that has not been recovered yet.
     pub fn new(storage: impl Storage + 'static) -> Self {
         let blocking = storage.blocking();
         let shared = Inner { storage: Box::new(storage), recovered: None };
@@ -69,43 +71,42 @@ impl SharedLog {
         Self { state: Arc::new(SharedState { shared: Mutex::new(shared), queue, free, blocking }) }
     }
 
-    /// The storage of one group, to be given to its node. A group can be recovered once.
+    /// Returns the storage for one group's node. Each group can be recovered only once.
     pub fn group(&self, group: GroupId) -> GroupLog {
         GroupLog { group, state: Arc::clone(&self.state), room: Room::Ample }
     }
 }
 
-/// The part of a [`SharedLog`] that one group sees: a [`Storage`] like any other.
+/// One group's [`Storage`] within a [`SharedLog`].
 #[derive(Debug)]
 pub struct GroupLog {
     group: GroupId,
     state: Arc<SharedState>,
-    /// As it was when something was written last.
+    /// The disk space reported after the last write.
     room: Room,
 }
 
-/// What all callers share.
 struct SharedState {
     shared: Mutex<Inner>,
     queue: Mutex<Queue>,
-    /// Somebody's write ended.
+    /// Signalled when a write ends.
     free: Condvar,
     blocking: Blocking,
 }
 
 struct Inner {
     storage: Box<dyn Storage>,
-    /// What the recovery gave, until each group took its own.
+    /// The recovered state of the groups that have not claimed it yet.
     recovered: Option<BTreeMap<GroupId, Recovered>>,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// Numbers the calls.
+    /// The number of the next call.
     next: u64,
-    /// Calls that nobody writes yet, in their order.
+    /// Calls waiting to be written, in arrival order.
     waiting: Vec<(u64, Vec<WriteBatch>)>,
-    /// Calls that others wrote along with theirs.
+    /// Results not yet collected by their callers.
     written: BTreeMap<u64, Written>,
     state: State,
 }
@@ -131,12 +132,12 @@ impl SharedState {
         self.queue.lock().expect("no call panics while it holds the queue")
     }
 
-    /// The storage itself. Whoever panicked in it left it in no state to go on with.
+    /// Locks the storage. A panic inside it poisons it.
     fn shared(&self) -> Result<MutexGuard<'_, Inner>, StorageError> {
         self.shared.lock().map_err(|_| StorageError::Poisoned)
     }
 
-    /// Writes batches, with whatever others bring meanwhile.
+    /// Writes the batches, together with those of any other waiting callers.
     fn persist(&self, batches: Vec<WriteBatch>) -> Result<Written, StorageError> {
         let mut queue = self.queue();
         if queue.state == State::Failed {
@@ -178,7 +179,8 @@ impl SharedState {
     }
 }
 
-/// Somebody writes for all. However that ends, the others go on or learn that they cannot.
+/// Held during a write. Wakes the waiting callers on drop, and fails them unless the write
+/// succeeded.
 struct WriteGuard<'a> {
     state: &'a SharedState,
     ended: bool,
@@ -189,7 +191,7 @@ impl Drop for WriteGuard<'_> {
         if !self.ended {
             let mut queue = self.state.queue();
             queue.state = State::Failed;
-            // Nobody writes them any more.
+            // These will never be written.
             queue.waiting.clear();
         }
         self.state.free.notify_all();
@@ -197,7 +199,7 @@ impl Drop for WriteGuard<'_> {
 }
 
 impl Storage for GroupLog {
-    /// The first group that is recovered begins a life for all, with its nonce.
+    /// The first group to recover starts the incarnation for all, with its nonce.
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
         let mut shared = self.state.shared()?;
         if shared.recovered.is_none() {

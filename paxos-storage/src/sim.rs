@@ -1,12 +1,14 @@
-//! A file system in memory that loses power and breaks on demand, for the simulator and tests.
+//! An in-memory file system with power loss and fault injection, for the simulator and tests.
 //!
-//! Owns: [`SimFs`], the hand on its switches. The same log runs on it as on a disk.
-//! Invariants: the same calls with the same seeds give the same results; what was synced without
-//! an error, by a disk that does not lie, survives a crash; of what was not, each 512-byte sector
-//! and each change of a name survives or not by itself, as a device that writes in any order would
-//! have it; with a directory goes what is in it.
-//! Source: docs/verification.md; "Redundancy Does Not Imply Fault Tolerance" (FAST 2017), for what
-//! devices do to data that nobody touches.
+//! The real log runs on [`SimFs`] unchanged. The corruption faults follow "Redundancy Does Not
+//! Imply Fault Tolerance" (FAST 2017).
+//!
+//! # Invariants
+//!
+//! - The same calls and seeds give the same results.
+//! - Successfully fsynced data survives a crash, unless the disk was told to lie.
+//! - Each unsynced 512-byte sector and each unsynced name change survives or not independently.
+//! - Losing a directory loses its contents.
 
 mod crash;
 mod device;
@@ -22,10 +24,10 @@ use device::{Disk, Effect, Fault, Inode, Random, lock};
 pub use crash::SimWal;
 pub use files::{SimFile, SimLock};
 
-/// What a device writes as a whole or not at all.
+/// The size of an atomic write.
 pub const SECTOR_LEN: usize = 512;
 
-/// A kind of call that can be made to fail, and that a trace names.
+/// A kind of file system call, for fault injection and traces.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum SimOp {
     /// [`crate::fs::LogFile::read_at`].
@@ -51,7 +53,7 @@ pub struct SimFs {
 }
 
 impl SimFs {
-    /// An empty disk without bounds.
+    /// Creates an empty disk of unlimited size.
     pub fn new() -> Self {
         Self::default()
     }
@@ -60,8 +62,7 @@ impl SimFs {
         lock(&self.disk)
     }
 
-    /// Another disk with the same contents, in the cache and on the device, and the same faults to
-    /// come. Handles and locks stay with the first.
+    /// Copies the disk, including its page cache and pending faults, but not its handles and locks.
     #[must_use]
     pub fn fork(&self) -> Self {
         let mut disk = self.disk().clone();
@@ -70,66 +71,65 @@ impl SimFs {
         Self { disk: Arc::new(Mutex::new(disk)) }
     }
 
-    /// The power goes, and comes back: locks and handles are gone, and of everything that was not
-    /// synced any part survives, chosen by the seed.
+    /// Simulates a power loss. Locks and handles become invalid, and `seed` selects which unsynced
+    /// changes survive.
     pub fn crash(&self, seed: u64) {
         let mut random = Random(seed);
         self.crash_keeping(|_| random.coin());
     }
 
-    /// The power goes, and comes back. What was not synced (sectors, sizes, changes of names) is
-    /// counted from 0 in the order in which it was written, and `keep` says which of it survives:
-    /// `|at| at < n` is a write that was torn after so many sectors.
+    /// Simulates a power loss in which `keep` selects the unsynced changes that survive. Sectors,
+    /// sizes and name changes are numbered from 0 in write order, so `|at| at < n` tears a write
+    /// after `n` of them.
     pub fn crash_keeping(&self, keep: impl FnMut(usize) -> bool) {
         self.disk().crash(keep);
     }
 
-    /// How many sectors, sizes and changes of names a crash may take.
+    /// Returns the number of sectors, sizes and name changes that a crash could lose.
     pub fn unsynced(&self) -> usize {
         self.disk().unsynced()
     }
 
-    /// The process dies, and the machine goes on: locks and handles are gone, and nothing else.
+    /// Simulates a process crash. Locks and handles become invalid, but the page cache survives.
     pub fn kill(&self) {
         self.disk().end_process();
     }
 
-    /// After `changes` more writes, syncs and changes of names, every call fails until
+    /// Makes every call fail after `changes` more writes, fsyncs and name changes, until
     /// [`SimFs::crash`] or [`SimFs::kill`].
     pub fn cut_power_after(&self, changes: u64) {
         self.disk().power = Some(changes);
     }
 
-    /// How many writes, syncs and changes of names there were.
+    /// Returns the number of writes, fsyncs and name changes so far.
     pub fn changes(&self) -> u64 {
         self.disk().changes
     }
 
-    /// The call of this kind after `skip` more of them fails, once, with this kind of error. A
-    /// failed sync leaves what was dirty in the cache, marked clean, with an arbitrary part of it
-    /// on the device.
+    /// Fails one call of type `op` with `kind`, after `skip` such calls. A failed fsync marks the
+    /// dirty data clean, with an arbitrary part of it on the device.
     pub fn fail(&self, op: SimOp, skip: u64, kind: io::ErrorKind) {
         self.disk().faults.push(Fault { op, skip, effect: Effect::Fail(kind) });
     }
 
-    /// The write or read after `skip` more of them goes astray, once, without an error: the first
-    /// sector of a write comes to lie elsewhere on the device, over something else, while the cache
-    /// shows it where it belongs; a read returns what stands elsewhere. The seed says where.
+    /// Silently misdirects one read or write, after `skip` such calls, to a sector chosen by
+    /// `seed`. A write's first sector overwrites that sector on the device, while the cache looks
+    /// correct. A read returns that sector's data.
     pub fn misdirect(&self, op: SimOp, skip: u64, seed: u64) {
         self.disk().faults.push(Fault { op, skip, effect: Effect::Misdirect(seed) });
     }
 
-    /// How many of the failures that were asked for have not struck.
+    /// Returns the number of injected faults that have not fired.
     pub fn faults_left(&self) -> usize {
         self.disk().faults.len()
     }
 
-    /// Forgets the failures that were asked for and have not struck.
+    /// Cancels the injected faults that have not fired.
     pub fn clear_faults(&self) {
         self.disk().faults.clear();
     }
 
-    /// Takes away the failures to come, to be given back.
+    /// Removes the pending faults, for `release_faults` to restore.
     fn hold_faults(&self) -> Vec<Fault> {
         std::mem::take(&mut self.disk().faults)
     }
@@ -138,64 +138,63 @@ impl SimFs {
         self.disk().faults = faults;
     }
 
-    /// From here on to the next crash, syncs of files and directories return without an error, and
-    /// make nothing durable.
+    /// Makes file and directory fsyncs succeed without effect until the next crash.
     pub fn lie(&self) {
         self.disk().lying = true;
     }
 
-    /// Whether it lies.
+    /// Returns whether [`SimFs::lie`] is in effect.
     pub fn is_lying(&self) -> bool {
         self.disk().lying
     }
 
-    /// From here on each sync takes so much longer than usual.
+    /// Sets the extra latency of every fsync.
     pub fn slow_down(&self, by: Duration) {
         self.disk().slow = by;
     }
 
-    /// The next sync takes so much longer than usual.
+    /// Adds latency to the next fsync only.
     pub fn hang(&self, by: Duration) {
         self.disk().hang = by;
     }
 
-    /// How much longer than usual the next sync will take.
+    /// Returns the extra latency of the next fsync.
     pub fn delay(&self) -> Duration {
         let disk = self.disk();
         disk.slow + disk.hang
     }
 
-    /// How much longer than usual all syncs took so far.
+    /// Returns the total extra latency of all fsyncs so far.
     pub fn waited(&self) -> Duration {
         self.disk().waited
     }
 
-    /// From here on, some reads and writes are interrupted, and some are short.
+    /// Makes some reads and writes short or interrupted from now on.
     pub fn disturb(&self) {
         self.disk().disturbed = true;
     }
 
-    /// Bounds the sum of the sizes of all files; `None` lifts the bound.
+    /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.disk().capacity = bytes;
     }
 
-    /// The sum of the sizes of all files.
+    /// Returns the total size of all files.
     pub fn used(&self) -> u64 {
         self.disk().used()
     }
 
-    /// Starts a trace, and returns the calls that the last one held, in order.
+    /// Starts a new trace of calls and returns the previous one.
     pub fn trace(&self) -> Vec<(SimOp, PathBuf)> {
         self.disk().trace.replace(Vec::new()).unwrap_or_default()
     }
 
-    /// The paths of all files.
+    /// Returns the paths of all files.
     pub fn files(&self) -> Vec<PathBuf> {
         self.disk().names.keys().map(PathBuf::from).collect()
     }
 
-    /// The last of the paths with this extension.
+    /// Returns the last path, in sort order, with this extension.
     fn last_file(&self, extension: &str) -> Option<PathBuf> {
         let disk = self.disk();
         let mut paths = disk.names.keys().rev().map(Path::new);
@@ -203,21 +202,21 @@ impl SimFs {
         paths.find(has_it).map(Path::to_owned)
     }
 
-    /// The contents of a file, if it exists.
+    /// Returns the contents of a file, if it exists.
     pub fn contents(&self, path: impl AsRef<Path>) -> Option<Vec<u8>> {
         let disk = self.disk();
         let inode = disk.names.get(path.as_ref().as_os_str())?;
         Some(disk.inodes[*inode].cache.to_vec())
     }
 
-    /// Where in a file the last write went: its first offset, and the one after its last.
+    /// Returns the start and end offsets of a file's last write.
     pub fn last_write(&self, path: impl AsRef<Path>) -> Option<(usize, usize)> {
         let disk = self.disk();
         let inode = disk.names.get(path.as_ref().as_os_str())?;
         Some(disk.inodes[*inode].last_write)
     }
 
-    /// Whether a file exists and every byte of it is durable.
+    /// Returns whether a file exists and all of it is durable.
     pub fn is_durable(&self, path: impl AsRef<Path>) -> bool {
         let disk = self.disk();
         let inode = disk.names.get(path.as_ref().as_os_str());
@@ -227,8 +226,8 @@ impl SimFs {
         })
     }
 
-    /// A bit of a file rots on the device; a cache that holds a newer write does not show it. Nothing
-    /// where there is no such byte.
+    /// Flips a bit on the device, if the byte exists. Reads do not see it while a newer write to
+    /// that sector is cached.
     pub fn rot(&self, path: impl AsRef<Path>, byte: usize, bit: u8) {
         let disk = &mut *self.disk();
         if let Some(inode) = disk.names.get(path.as_ref().as_os_str()) {
@@ -236,7 +235,7 @@ impl SimFs {
         }
     }
 
-    /// The sector at this offset of a file cannot be read any more, until it is written.
+    /// Makes the sector at `offset` unreadable until it is next written.
     pub fn wear_out(&self, path: impl AsRef<Path>, offset: usize) {
         let disk = &mut *self.disk();
         if let Some(inode) = disk.names.get(path.as_ref().as_os_str()) {
@@ -244,8 +243,7 @@ impl SimFs {
         }
     }
 
-    /// Writes over a part of a file, durably and past the log, as a misdirected write does. Ends
-    /// with the file.
+    /// Durably overwrites part of a file, as a misdirected write would. Does not extend the file.
     pub fn overwrite(&self, path: impl AsRef<Path>, offset: usize, bytes: &[u8]) {
         let disk = &mut *self.disk();
         let Some(inode) = disk.names.get(path.as_ref().as_os_str()) else {

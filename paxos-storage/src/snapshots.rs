@@ -1,13 +1,15 @@
-//! Snapshots in a directory beside the log: images in blocks, and a manifest that makes one count.
+//! The snapshot store in `DIR/snapshots`: images in checksummed blocks, each with a manifest.
 //!
-//! Owns: DIR/snapshots and the list of what is finished in it. Touches no segment and no META, and
-//! shares nothing with the log but the directory's lock, so that either goes on without the other.
-//! Invariants: a snapshot is finished by the rename of its manifest, after its image, its manifest
-//! and both their names are durable; a manifest's removal is durable before its image is removed;
-//! what is reported as finished was durable in this life or read and verified at its start; a
-//! writer that is not the latest of its kind writes nothing.
-//! Source: docs/formats/snapshot-store.md; Low-Water Mark; etcd and hashicorp/raft, for renaming
-//! what is complete.
+//! The store shares only the directory lock with the log, so either survives the other's failure.
+//! As in etcd and hashicorp/raft, a rename commits a snapshot. The format is in
+//! docs/formats/snapshot-store.md.
+//!
+//! # Invariants
+//!
+//! - A snapshot is finished by renaming its manifest, after both files and their names are durable.
+//! - A manifest's removal is durable before its image is removed.
+//! - A snapshot reported as finished was fsynced by this incarnation or checked at its start.
+//! - A superseded writer writes nothing.
 
 mod block;
 #[cfg(feature = "ctl")]
@@ -37,20 +39,20 @@ use writer::Writer;
 
 pub(crate) use inventory::{Inventory, read};
 
-/// The smallest block of an image.
+/// The smallest block size of a snapshot image.
 pub const SNAPSHOT_BLOCK_BYTES_MIN: u32 = 512;
-/// The largest block of an image.
+/// The largest block size of a snapshot image.
 pub const SNAPSHOT_BLOCK_BYTES_MAX: u32 = 4 << 20;
 /// The directory of snapshots in a replica's directory.
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 
-/// Whether an image can be cut into blocks of this length.
+/// Returns whether `block_bytes` is a valid block size.
 pub(crate) fn block_bytes_fit(block_bytes: u32) -> bool {
     (SNAPSHOT_BLOCK_BYTES_MIN..=SNAPSHOT_BLOCK_BYTES_MAX).contains(&block_bytes)
         && block_bytes.is_multiple_of(SNAPSHOT_BLOCK_BYTES_MIN)
 }
 
-/// A handle of the snapshots of a replica. Clones share them.
+/// A handle to a replica's snapshot store. Clones share the store.
 #[derive(Debug)]
 pub(crate) struct Snapshots<F: FileSystem> {
     kept: Arc<Mutex<StoreState<F>>>,
@@ -62,7 +64,7 @@ impl<F: FileSystem> Clone for Snapshots<F> {
     }
 }
 
-/// Where the snapshots are, and whose they are.
+/// The location, owner and settings of a snapshot store.
 #[derive(Debug)]
 pub(crate) struct StoreSetup<F: FileSystem> {
     pub(crate) fs: F,
@@ -73,12 +75,12 @@ pub(crate) struct StoreSetup<F: FileSystem> {
     pub(crate) block_bytes: u32,
     /// Whether new blocks are compressed.
     pub(crate) compress: bool,
-    /// Held until the last writer is gone: nobody else may be given the directory before.
+    /// The directory lock, held until the last writer is dropped.
     pub(crate) lock: Arc<F::Lock>,
 }
 
 impl<F: FileSystem> Snapshots<F> {
-    /// Begins a life with what is in stock of each group, and removes what it does not need.
+    /// Opens the store with each group's inventory, and removes unneeded files.
     pub(crate) fn begin(
         setup: StoreSetup<F>,
         inventories: BTreeMap<GroupId, Inventory>,
@@ -151,7 +153,7 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
         let blocks = blocks.compressed(compress);
         let kept = Arc::clone(&self.kept);
         let mut writer = Writer::new(kept, file, blocks, turn, Some(&manifest));
-        // Takes long where much is held: others may use the snapshots meanwhile.
+        // This can be slow, so it runs without the store's lock.
         writer.resume()?;
         Ok(Box::new(writer))
     }
@@ -210,19 +212,19 @@ fn open_image<F: FileSystem>(
     Ok(Box::new(Reader::new((file, path), blocks, &manifest.meta)))
 }
 
-/// Tells the writers of one image apart.
+/// Identifies a writer, so that a superseded one can be rejected.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 struct WriterId(u64);
 
-/// What there is of one group.
+/// One group's snapshots.
 #[derive(Debug)]
 struct GroupSnapshots {
     /// Oldest first.
     finished: Vec<Manifest>,
     damaged: Vec<At>,
-    /// The image of this replica's own that is being written, by its number.
+    /// The writer and image number of the snapshot being created locally.
     making: Option<(WriterId, u64)>,
-    /// The image of a peer's that is being written, or can be gone on with.
+    /// The writer and manifest of the image being received, which may be resumed.
     receiving: Option<(WriterId, Manifest)>,
 }
 
@@ -233,7 +235,7 @@ impl GroupSnapshots {
         Self { finished, damaged, making: None, receiving }
     }
 
-    /// Whether the writer of this turn may still write.
+    /// Returns whether this writer has not been superseded.
     fn is_current(&self, turn: WriterId) -> bool {
         let making = self.making.as_ref().map(|(turn, _)| turn);
         let receiving = self.receiving.as_ref().map(|(turn, _)| turn);
@@ -258,7 +260,7 @@ impl GroupSnapshots {
     }
 }
 
-/// What all handles share.
+/// The state shared by all handles and writers.
 #[derive(Debug)]
 struct StoreState<F: FileSystem> {
     fs: F,
@@ -271,9 +273,9 @@ struct StoreState<F: FileSystem> {
     /// The number of the next image.
     next: u64,
     turns: WriterId,
-    /// Whether this life made the directory's own name durable.
+    /// Whether this incarnation has made the directory's entry durable.
     ready: bool,
-    /// Declared last, so that the directory is given up after everything in it.
+    /// Declared last, so that the lock is released after every file is closed.
     _lock: Arc<F::Lock>,
 }
 
@@ -299,11 +301,11 @@ impl<F: FileSystem> StoreState<F> {
         self.turns
     }
 
-    /// Makes the directory, and removes what earlier writers left in it.
+    /// Creates the directory if necessary, and removes leftovers of earlier writers.
     fn make_ready(&mut self) -> Result<(), StorageError> {
         if !self.ready {
             self.fs.create_dir(&self.dir).map_err(failed("cannot create", &self.dir))?;
-            // An earlier life may have made it and died before this.
+            // An earlier incarnation may have created it and crashed before this fsync.
             self.fs.sync_dir(&self.root).map_err(failed("cannot sync", &self.root))?;
             self.ready = true;
         }
@@ -322,8 +324,8 @@ impl<F: FileSystem> StoreState<F> {
         Ok((file, path))
     }
 
-    /// The file of the image that is being received, made where there is none. Its manifest and all
-    /// names are durable when it returns: an earlier life may have failed to sync them.
+    /// Opens or creates the image being received. Always fsyncs the manifest and the directory, as
+    /// an earlier incarnation may have failed to.
     fn resume_receiving(
         &mut self,
         meta: &SnapshotMeta,
@@ -345,8 +347,7 @@ impl<F: FileSystem> StoreState<F> {
         Ok((manifest, file))
     }
 
-    /// Writes a manifest into the file that it has in this state, which exists. Durable with all
-    /// names in the directory when it returns.
+    /// Writes a manifest to its existing file for `state`, and fsyncs the file and the directory.
     fn sync_manifest(&self, manifest: &Manifest, state: State) -> Result<(), StorageError> {
         let Some(bytes) = manifest.encode() else {
             return Err(StorageError::Mismatch {
@@ -362,12 +363,12 @@ impl<F: FileSystem> StoreState<F> {
         self.fs.sync_dir(&self.dir).map_err(failed("cannot sync", &self.dir))
     }
 
-    /// Whether the writer of this turn may still write.
+    /// Returns whether this writer has not been superseded.
     fn is_current(&self, turn: WriterId) -> bool {
         self.groups.values().any(|group_state| group_state.is_current(turn))
     }
 
-    /// Makes a snapshot of an image that is whole and durable.
+    /// Commits a complete, durable image as a snapshot.
     fn commit(&mut self, turn: WriterId, meta: &SnapshotMeta) -> Result<(), StorageError> {
         let own = self.group_state(meta.group)?;
         let making = own.making.filter(|(making, _)| *making == turn);
@@ -390,7 +391,7 @@ impl<F: FileSystem> StoreState<F> {
         Ok(())
     }
 
-    /// Takes note of a snapshot that is durable, and of what it makes useless.
+    /// Registers a durable snapshot and drops the images it makes obsolete.
     fn take_finished(&mut self, manifest: Manifest) {
         let (slot, number) = (manifest.meta.slot, manifest.number);
         if let Some(group_state) = self.groups.get_mut(&manifest.meta.group) {
@@ -401,22 +402,22 @@ impl<F: FileSystem> StoreState<F> {
             group_state.receiving =
                 group_state.receiving.take().filter(|(_, other)| other.meta.slot > slot);
         }
-        // It is durable whatever becomes of these; what cannot be removed is tried again later.
+        // The snapshot is already durable. A failed cleanup is retried later.
         let _ = self.clear();
     }
 
-    /// Gives up what the writer of this turn wrote.
+    /// Discards a writer's image.
     fn forget(&mut self, turn: WriterId) {
         self.give_up_making(turn);
         for group_state in self.groups.values_mut() {
             group_state.receiving =
                 group_state.receiving.take().filter(|(receiving, _)| *receiving != turn);
         }
-        // The first error is the one to report; what cannot be removed is tried again later.
+        // The caller reports the original error. A failed cleanup is retried later.
         let _ = self.clear();
     }
 
-    /// Nobody goes on with an image that this replica was making.
+    /// Abandons a locally created image, which cannot be resumed.
     fn give_up_making(&mut self, turn: WriterId) {
         for group_state in self.groups.values_mut() {
             group_state.making = group_state.making.filter(|(making, _)| *making != turn);
@@ -434,8 +435,8 @@ impl<F: FileSystem> StoreState<F> {
         result
     }
 
-    /// Gives damaged snapshots another name, so that no later start takes them for whole. The newest
-    /// is kept for people, until a snapshot above it is the oldest one.
+    /// Renames damaged manifests, so that no later start uses them. The newest is kept for
+    /// debugging until `remove_below` passes it.
     fn set_damaged_aside(&mut self) -> Result<(), StorageError> {
         for group_state in self.groups.values_mut() {
             let surplus = group_state.damaged.len().saturating_sub(1);
@@ -451,8 +452,8 @@ impl<F: FileSystem> StoreState<F> {
         Ok(())
     }
 
-    /// Removes every file of ours that nothing needs. An image goes after its manifest's removal is
-    /// durable: a manifest that came back alone would accuse the device.
+    /// Removes unneeded files. Manifests go first and durably, because a manifest that reappeared
+    /// without its image would look like device damage.
     fn clear(&self) -> Result<(), StorageError> {
         if !self.fs.exists(&self.dir).map_err(failed("cannot access", &self.dir))? {
             return Ok(());

@@ -1,11 +1,13 @@
-//! Spare segments: files of full size that wait for their turn.
+//! Preallocates and recycles segment files, like etcd's file pipeline.
 //!
-//! Owns: [`Spares`], the files `making-*.tmp` and `spare-*.tmp`, and the end of segments that nobody needs.
-//! Writes no header and no record.
-//! Invariants: a spare's blocks are allocated before it is called one, so that writing records
-//! cannot run out of space; a full disk is noticed here, while there is still room for what must
-//! be written; at most one spare is being made at a time; the log waits for no file's removal.
-//! Source: Segmented Log; etcd's file pipeline, for segments made ahead of their use.
+//! A spare is written as `making-*.tmp` and renamed to `spare-*.tmp` when it is complete.
+//!
+//! # Invariants
+//!
+//! - With `prewrite`, a spare is fully allocated, so writing records cannot run out of space.
+//! - A full disk is detected here, while there is still space for in-flight writes.
+//! - At most one spare is being created at a time.
+//! - The log never waits for a file to be removed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,7 +23,7 @@ use crate::options::WalOptions;
 
 /// Zeros are written in pieces of this size.
 const PIECE: usize = 1 << 20;
-/// What a small segment has room for, beside what it was made for.
+/// The extra space in the small segment that is created on a full disk.
 const SMALL_ROOM: u64 = 16 << 10;
 
 /// Makes and keeps spare segments.
@@ -29,27 +31,27 @@ const SMALL_ROOM: u64 = 16 << 10;
 pub(crate) struct Spares<F> {
     fs: F,
     dir: PathBuf,
-    /// The size of each, in bytes.
+    /// The size of a spare in bytes.
     size: u64,
-    /// How many are made.
+    /// The number of spares to create ahead.
     wanted: usize,
-    /// How many are kept where freed segments give them, so that a log that is trimmed as it grows goes on without
-    /// filling files with zeros.
+    /// The number of spares to keep when recycling, so that a regularly trimmed log need not zero
+    /// new files.
     kept: usize,
     prewrite: bool,
     ready: VecDeque<u64>,
     making: Option<Receiver<io::Result<u64>>>,
-    /// Files to be removed once the removal under way has ended.
+    /// Files to remove after the current removal job.
     surplus: Vec<PathBuf>,
     removing: Option<Receiver<io::Result<()>>>,
-    /// The log is given up: background jobs stop, and leave the rest to the next start.
+    /// Set when the log closes. Background jobs stop and leave the rest to the next start.
     closing: Arc<AtomicBool>,
     next: u64,
     full: bool,
 }
 
 impl<F: FileSystem> Spares<F> {
-    /// Takes stock of what earlier lives left in `dir`, and removes what was half made.
+    /// Adopts the usable spares in `dir` and removes the others.
     pub(crate) fn open(fs: F, dir: PathBuf, options: &WalOptions) -> io::Result<Self> {
         let WalOptions { segment_bytes: size, spares: wanted, prewrite, .. } = *options;
         let kept = (2 * wanted).max((options.recycled_bytes_max / size) as usize);
@@ -85,27 +87,27 @@ impl<F: FileSystem> Spares<F> {
         Ok(spares)
     }
 
-    /// The size of each, in bytes.
+    /// Returns the size of a spare in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.size
     }
 
-    /// Whether none waits.
+    /// Returns whether no spare is ready.
     pub(crate) fn is_empty(&self) -> bool {
         self.ready.is_empty()
     }
 
-    /// Whether the last attempt to make a spare found the disk full.
+    /// Returns whether a spare is missing because the disk was full.
     pub(crate) fn is_full(&self) -> bool {
         self.full && self.ready.len() < self.wanted
     }
 
-    /// The path of a file to be made into a segment of `size` bytes or more. On a full disk without a spare it is a
-    /// small one, for promises and what is in flight.
+    /// Returns a file of at least `size` bytes for a new segment. On a full disk without a spare it
+    /// is a small one, enough for promises and in-flight writes.
     pub(crate) fn take(&mut self, size: u64) -> io::Result<PathBuf> {
         match self.take_usual(size) {
             Err(error) if is_full(&error) => {
-                // What is half made takes room.
+                // A half-written spare occupies disk space.
                 self.finish_making()?;
                 self.full = true;
                 self.make_now((size + SMALL_ROOM).min(self.size.max(size)))
@@ -127,8 +129,8 @@ impl<F: FileSystem> Spares<F> {
         }
     }
 
-    /// Keeps a segment's file for another use, or lists it for [`Spares::remove_surplus`] where enough
-    /// are kept. The caller syncs the directory before the file is used.
+    /// Turns a freed segment into a spare, or queues it for [`Spares::remove_surplus`] if there are
+    /// enough. The caller must fsync the directory before the file is reused.
     pub(crate) fn recycle(&mut self, path: PathBuf, size: u64) -> io::Result<()> {
         if size != self.size || self.ready.len() >= self.kept {
             self.surplus.push(path);
@@ -140,8 +142,8 @@ impl<F: FileSystem> Spares<F> {
         Ok(())
     }
 
-    /// Removes the files that nobody needs, beside the log: a file system may take seconds to give up the
-    /// gibibyte that a snapshot made superfluous. Notices what became of the last removal.
+    /// Removes surplus files in the background, as deleting a gibibyte after a snapshot can take
+    /// seconds. Returns the previous removal's error, if any.
     pub(crate) fn remove_surplus(&mut self) -> io::Result<()> {
         self.poll_removal()?;
         if self.removing.is_some() || self.surplus.is_empty() {
@@ -152,7 +154,7 @@ impl<F: FileSystem> Spares<F> {
         let files = core::mem::take(&mut self.surplus);
         self.fs.background(Box::new(move || {
             let mut files = files.iter().take_while(|_| !closing.load(Ordering::Relaxed));
-            // Nobody listens if the log was closed meanwhile.
+            // The receiver is gone if the log has closed.
             let _ = sender.send(files.try_for_each(|file| fs.remove(file)));
         }));
         self.removing = Some(receiver);
@@ -166,7 +168,7 @@ impl<F: FileSystem> Spares<F> {
                 self.removing = None;
                 removed
             }
-            // No thread could be had for it: the next start finds the files and removes them.
+            // No thread could be spawned. The next start removes the files.
             Some(Err(TryRecvError::Disconnected)) => {
                 self.removing = None;
                 Ok(())
@@ -174,21 +176,22 @@ impl<F: FileSystem> Spares<F> {
         }
     }
 
-    /// Starts making a spare where one is missing, and notices what became of the last attempt.
-    /// A full disk is not an error here.
+    /// Collects the last background result, and starts creating a spare if one is missing. A full
+    /// disk is not an error here.
     pub(crate) fn refill(&mut self) -> io::Result<()> {
         self.poll()?;
         if self.making.is_none() && self.ready.len() < self.wanted {
             let (sender, receiver) = channel();
             let number = self.number();
-            // Under a quota the zeros alone tell, twenty times a second: those that are given back need not reach the device.
+            // Under a quota only writing reveals that the disk is still full, and this is retried
+            // twenty times a second. Avoid flushing zeros that will be deleted again.
             let syncs = if self.full { Syncs::Once } else { Syncs::Often };
             let job = (self.fs.clone(), self.dir.clone(), self.size, self.prewrite);
             let closing = Arc::clone(&self.closing);
             self.fs.background(Box::new(move || {
                 let (fs, dir, size, prewrite) = job;
                 let made = make(&fs, &dir, number, size, (prewrite, syncs), &closing);
-                // Nobody listens if the log was closed meanwhile.
+                // The receiver is gone if the log has closed.
                 let _ = sender.send(made.map(|_| number));
             }));
             self.making = Some(receiver);
@@ -207,7 +210,7 @@ impl<F: FileSystem> Spares<F> {
         match receiver.try_recv() {
             Ok(made) => self.made(made),
             Err(TryRecvError::Empty) => Ok(()),
-            // No thread could be had for it; the next call tries again.
+            // No thread could be spawned. The next call tries again.
             Err(TryRecvError::Disconnected) => {
                 self.making = None;
                 Ok(())
@@ -217,7 +220,7 @@ impl<F: FileSystem> Spares<F> {
 
     fn finish_making(&mut self) -> io::Result<()> {
         let made = self.making.take().map(|receiver| receiver.recv());
-        // Where no thread could be had, nothing was made.
+        // If no thread could be spawned, there is no result.
         made.and_then(Result::ok).map_or(Ok(()), |made| self.made(made))
     }
 
@@ -256,7 +259,7 @@ impl<F: FileSystem> Spares<F> {
 }
 
 impl<F> Drop for Spares<F> {
-    /// The directory is not given up while a thread still changes it.
+    /// Waits for the background jobs, so that none outlives the directory lock.
     fn drop(&mut self) {
         self.closing.store(true, Ordering::Relaxed);
         if let Some(receiver) = self.making.take() {
@@ -276,7 +279,7 @@ fn spare_number(name: &str) -> Option<u64> {
     name.strip_prefix("spare-")?.strip_suffix(".tmp")?.parse().ok()
 }
 
-/// Makes one spare under a temporary name first, so that no half-made one is ever taken for it.
+/// Creates a spare under a temporary name, so that an incomplete one is never used.
 fn make<F: FileSystem>(
     fs: &F,
     dir: &Path,
@@ -297,19 +300,19 @@ fn make<F: FileSystem>(
             Ok(path)
         }
         Err(error) => {
-            // What was taken of a full disk is given back; the first error is the one to report.
+            // Release the space, and report the original error.
             let _ = fs.remove(&temporary);
             Err(final_error(error))
         }
     }
 }
 
-/// How often a file that is filled with zeros is synced.
+/// How often a file is fsynced while it is filled with zeros.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Syncs {
-    /// After each piece: the log goes on meanwhile, and its syncs wait behind what the device has been given.
+    /// After each piece, so that the log's concurrent fsyncs do not queue behind a large backlog.
     Often,
-    /// At the end: the log waits for the file.
+    /// Only at the end, for when the log is waiting for the file.
     Once,
 }
 

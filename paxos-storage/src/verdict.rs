@@ -1,53 +1,49 @@
-//! What the state of one segment means at recovery: the whole table, as one function.
+//! The recovery decision table for one segment (docs/formats/log.md).
 //!
-//! Owns: [`judge`] and the three questions it is asked with. Knows no bytes; `replay` answers the
-//! questions.
-//! Invariants: every combination of answers has exactly one verdict, and none that could hide
-//! something acknowledged is read as the end of the log.
-//! Source: docs/formats/log.md draws the table; that it be exhaustive is `TigerBeetle`'s idea.
+//! `replay` supplies the three inputs. As in `TigerBeetle`, the table is exhaustive. No combination
+//! that could hide acknowledged data is read as the end of the log.
 
-/// How the records of a segment end.
+/// The way a segment's records end.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Ending {
-    /// With a seal: the writer went on to the next segment.
+    /// With a seal, written before the log rolled.
     Sealed,
-    /// With bytes that are not the next record, with the end of the file, or where a successor
-    /// says that it took over.
+    /// With invalid bytes, at the end of the file, or where the next segment took over.
     Open,
 }
 
-/// What the header of the next segment says about the end of this one.
+/// The next segment header's view of this segment's end.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Successor {
     /// There is no next segment.
     None,
-    /// It follows a sealed segment, and names this end.
+    /// It was created by a roll, and agrees on the end.
     Follows,
-    /// A recovery took over there from an unfinished segment, and names this end.
+    /// It was created by recovery, and agrees on the end.
     TakesOver,
-    /// It names another end, or its place in the order is wrong.
+    /// It records a different end, or claims to be the first segment.
     Disagrees,
 }
 
-/// Whether everything is there of which a record or a header says that it was synced.
+/// Whether every record that a later record or header declares durable could be read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Vouched {
-    /// All of it was read.
+    /// All were read.
     Present,
-    /// Some of it was not, and what follows tells which slots that concerns.
+    /// Some are lost, and later records show which slots are affected.
     Doubtful,
-    /// Some of it was not, and it said something that stands nowhere else.
+    /// Some are lost, and held state that nothing else repeats.
     Missing,
 }
 
-/// What to do.
+/// The action that recovery takes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Verdict {
-    /// Go on with the next segment.
+    /// Continue with the next segment.
     Continue,
     /// The log ends here. What follows, if anything, was never acknowledged.
     End,
-    /// Damaged: go on, and say which slots are in doubt.
+    /// Continue, and report the affected slots as lost.
     Doubt,
     /// Something acknowledged may be lost. The replica must not vote.
     Corrupt(&'static str),
@@ -77,7 +73,7 @@ pub(crate) const fn judge(ending: Ending, successor: Successor, vouched: Vouched
 mod tests {
     use super::{Ending, Successor, Verdict, Vouched, judge};
 
-    /// Each of the 24 combinations, written down one by one, has the verdict expected of it.
+    /// Spells out all 24 combinations.
     #[test]
     fn every_combination_has_its_verdict() {
         use {Ending as E, Successor as S, Vouched as V};

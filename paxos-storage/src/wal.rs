@@ -1,10 +1,10 @@
-//! The write-ahead log as a storage: formatting, opening, and the life of a log.
+//! The [`Storage`] implementation on disk: formatting, opening, locking and recovery.
 //!
-//! Owns: [`Wal`], its options, the directory's lock. Holds the only call in this crate by which
-//! the log proves a write.
-//! Invariants: one holder per directory; nothing is formatted twice; after an error nothing is
-//! proved and nothing is read.
-//! Source: Write-Ahead Log; docs/formats/log.md, section "Disk".
+//! # Invariants
+//!
+//! - A directory has at most one user at a time, and is never formatted twice.
+//! - Durability proofs are issued only in `persist`, after the fsync.
+//! - After an error, the log neither writes nor reads.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -37,22 +37,22 @@ pub(crate) const LOG_DIR: &str = "wal";
 /// Created by `mkfs` at the root of a volume. It does not count as content, and is never read.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
-/// A replica's log in a directory of its own, for one group or several.
+/// A replica's write-ahead log in a dedicated directory, for one or more groups.
 ///
-/// A node takes it as it is where it holds one group. Where it holds more ([`Wal::add`]), a
-/// [`crate::SharedLog`] gives the node of each group a storage of its own.
+/// With one group, pass it to the node directly. With several ([`Wal::add`]), wrap it in a
+/// [`crate::SharedLog`].
 ///
 /// ```text
-/// DIR/LOCK              held while the log is open
-/// DIR/META              cluster, replica, groups with their first memberships, last life
-/// DIR/wal/*.wal         segments, named by their sequence in hexadecimal
-/// DIR/wal/spare-*.tmp   segments to come
-/// DIR/wal/*.torn        ends of writes that were cut short, kept for people
-/// DIR/snapshots/        images and manifests of snapshots, once there was one
+/// DIR/LOCK              locked while the log is open
+/// DIR/META              cluster, replica, groups with initial memberships, last incarnation
+/// DIR/wal/*.wal         segments, named by their sequence number in hexadecimal
+/// DIR/wal/spare-*.tmp   preallocated segments
+/// DIR/wal/*.torn        torn writes, saved for debugging
+/// DIR/snapshots/        snapshot images and manifests
 /// ```
 ///
-/// Every call waits for the disk. A directory on a network file system is not supported: its lock
-/// and its sync promise less.
+/// Every call blocks on the disk. Network file systems are not supported, because their locks and
+/// fsync give weaker guarantees.
 ///
 /// Files are private to their owner ([`crate::private`]). Running out of file descriptors does not
 /// fail a recovered log: it uses 16 that the process keeps in reserve, then waits for one.
@@ -63,8 +63,8 @@ pub struct Wal<F: FileSystem = RealFs> {
     options: WalOptions,
     meta: Meta,
     phase: Phase<F>,
-    /// Declared last, so that the directory is given up after everything in it; shared with the
-    /// snapshots, which may be used longer.
+    /// Declared last, so that the lock is released after every file is closed. Shared with the
+    /// snapshot store, which may outlive the log.
     lock: Arc<F::Lock>,
 }
 
@@ -78,15 +78,16 @@ enum Phase<F: FileSystem> {
         log: Box<Log<RetryFs<F>>>,
         snapshots: Snapshots<RetryFs<F>>,
     },
-    /// Something failed.
+    /// An operation failed.
     Poisoned,
 }
 
 impl Wal {
-    /// Makes an empty or missing directory the log of a replica.
+    /// Durably formats an empty or missing directory as a replica's log.
     ///
-    /// Fails with [`StorageError::AlreadyFormatted`] if anything but `lost+found` is in it. Nothing is
-    /// formatted unless this returns without an error, and then durably.
+    /// # Errors
+    ///
+    /// Fails with [`StorageError::AlreadyFormatted`] if it contains anything but `lost+found`.
     pub fn format(
         dir: impl AsRef<Path>,
         format: &Format,
@@ -95,13 +96,16 @@ impl Wal {
         Self::format_on(RealFs, dir, format, options)
     }
 
-    /// Opens the log of a replica, with all its groups.
+    /// Opens an existing log with all its groups.
     ///
-    /// Fails with [`StorageError::NotFormatted`] if there is none, with [`StorageError::Corrupt`]
-    /// if META is damaged or is missing beside a log, and with [`StorageError::Mismatch`] if the
-    /// log is that of another cluster or replica, does not know the group, or was made for other voters or
-    /// observers of it. Of the membership in `format` only the ids are compared; the rest of it is taken
-    /// from the log.
+    /// Only the member ids in `format` are compared. The rest of the membership comes from the log.
+    ///
+    /// # Errors
+    ///
+    /// - [`StorageError::NotFormatted`] if there is no log.
+    /// - [`StorageError::Corrupt`] if META is damaged, or is missing although segments exist.
+    /// - [`StorageError::Mismatch`] if the log belongs to another cluster or replica, lacks the
+    ///   group, or was formatted with other voters or observers.
     pub fn open(
         dir: impl AsRef<Path>,
         format: &Format,
@@ -110,9 +114,9 @@ impl Wal {
         Self::open_on(RealFs, dir, format, options)
     }
 
-    /// Opens the log of a replica, and formats the directory first if it is empty or missing.
+    /// Opens a log, formatting the directory first if it is empty or missing.
     ///
-    /// Peers remember the lives of a replica, so one whose directory was wiped is refused by them.
+    /// Peers remember a replica's incarnations, so they refuse one whose directory was wiped.
     pub fn open_or_format(
         dir: impl AsRef<Path>,
         format: &Format,
@@ -123,7 +127,7 @@ impl Wal {
 }
 
 impl<F: FileSystem> Wal<F> {
-    /// [`Wal::format`] on another file system.
+    /// Like [`Wal::format`], on the given file system.
     pub fn format_on(
         fs: F,
         dir: impl AsRef<Path>,
@@ -137,7 +141,7 @@ impl<F: FileSystem> Wal<F> {
         Self::format_locked(fs, dir, lock, format, options)
     }
 
-    /// [`Wal::open`] on another file system.
+    /// Like [`Wal::open`], on the given file system.
     pub fn open_on(
         fs: F,
         dir: impl AsRef<Path>,
@@ -156,7 +160,7 @@ impl<F: FileSystem> Wal<F> {
         Self::with_meta(fs, dir, lock, meta, format, options)
     }
 
-    /// [`Wal::open_or_format`] on another file system.
+    /// Like [`Wal::open_or_format`], on the given file system.
     pub fn open_or_format_on(
         fs: F,
         dir: impl AsRef<Path>,
@@ -192,12 +196,16 @@ impl<F: FileSystem> Wal<F> {
         })
     }
 
-    /// Opens another group of the same replica, and founds it if the directory does not know it. Durable when
-    /// it returns. Belongs before [`Storage::recover`], which gives back every group.
+    /// Durably adds a group to this log, or checks `format` against it if it exists. Call this
+    /// before [`Storage::recover`], which returns every group.
     ///
-    /// As formatting is, founding is for a group that this replica never ran in, here or elsewhere. Fails with
-    /// [`StorageError::Mismatch`] if it is of another cluster or replica, or was founded for other voters or
-    /// observers.
+    /// As with formatting, a new group must be one in which this replica has never run, in any
+    /// directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`StorageError::Mismatch`] if `format` names another cluster or replica, or the
+    /// group exists with other voters or observers.
     pub fn add(&mut self, format: &Format) -> Result<(), StorageError> {
         assert!(
             matches!(self.phase, Phase::Opened),
@@ -226,8 +234,8 @@ impl<F: FileSystem> Wal<F> {
         self.reserve_meta_space()
     }
 
-    /// Formats a directory whose lock is held. META comes last: without it nothing was formatted,
-    /// and what an attempt that was cut short left is written over.
+    /// Formats a locked directory. META is written last, so an interrupted attempt counts as
+    /// unformatted and is overwritten.
     fn format_locked(
         fs: F,
         dir: &Path,
@@ -242,9 +250,9 @@ impl<F: FileSystem> Wal<F> {
             }
         }
         check_orphaned_log(&fs, dir)?;
-        // Somebody who was interrupted may have made the directory.
+        // An interrupted attempt may have created the directory without this fsync.
         match sync_name(&fs, dir) {
-            // Not in a parent that is closed to this user or read-only, as that of a volume can be.
+            // The parent of a volume may be inaccessible or read-only.
             Err(StorageError::Io { source, .. }) if is_off_limits(source.kind()) => {}
             synced => synced?,
         }
@@ -263,7 +271,7 @@ impl<F: FileSystem> Wal<F> {
     ) -> Result<(Phase<F>, Vec<Recovered>), StorageError> {
         self_test()?;
         let log_dir = self.dir.join(LOG_DIR);
-        // A process that died may have left names that are not durable; what is counted on must be.
+        // A crashed process may have left directory entries that are not durable yet.
         self.fs.sync_dir(&log_dir).map_err(failed("cannot sync", &log_dir))?;
         let snapshots_dir = self.dir.join(SNAPSHOTS_DIR);
         for dir in [&log_dir, &snapshots_dir] {
@@ -284,7 +292,7 @@ impl<F: FileSystem> Wal<F> {
         self.meta.last = Some(incarnation);
         self.meta.newest = found.newest();
         self.meta.write(&self.fs, &self.dir).map_err(failed("cannot write META in", &self.dir))?;
-        // Before a segment takes what room there is.
+        // Reserve before a new segment takes the remaining space.
         self.reserve_meta_space()?;
         let (log, mut recovered) =
             replay::begin(&self.fs, &log_dir, &self.meta, incarnation, found, &self.options)?;
@@ -304,11 +312,10 @@ impl<F: FileSystem> Wal<F> {
         Ok((Phase::Running { _permit: self.fs.permit_waiting(), log, snapshots }, recovered))
     }
 
-    /// Makes durable that a segment, whose name is durable, must be there from here on. Comes before
-    /// anything in it is acknowledged.
+    /// Records in META that segment `newest` must exist, before any write in it is acknowledged.
     ///
-    /// A full disk does not stop the log, as what is in flight has room in its spares; the next call
-    /// tries again. Only until then would the loss of that segment be taken for an earlier end.
+    /// A full disk is tolerated, so that in-flight writes can finish, and the next call retries.
+    /// Until then, losing that segment would look like an earlier end of the log.
     fn require_segment(&mut self, newest: u64) -> Result<(), StorageError> {
         if newest == self.meta.newest {
             return Ok(());
@@ -322,7 +329,7 @@ impl<F: FileSystem> Wal<F> {
         self.reserve_meta_space()
     }
 
-    /// The next life has room for its META, whatever fills the disk meanwhile.
+    /// Reserves space so that the next start can write META even on a full disk.
     fn reserve_meta_space(&self) -> Result<(), StorageError> {
         let kept = self.meta.reserve_meta_space(&self.fs, &self.dir);
         kept.map_err(failed("cannot reserve space for META in", &self.dir))
@@ -363,7 +370,7 @@ impl<F: FileSystem> Storage for Wal<F> {
         let newest = self.poison(written)?;
         let counted = self.require_segment(newest);
         self.poison(counted)?;
-        // Everything above was written and synced without an error.
+        // Every batch was written and fsynced successfully.
         Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
     }
 
@@ -372,8 +379,8 @@ impl<F: FileSystem> Storage for Wal<F> {
         self.poison(loaded)
     }
 
-    /// While it is full, an empty call of [`Storage::persist`] tries to make a spare segment
-    /// again; a trim that frees one does as well.
+    /// While the disk is full, an empty [`Storage::persist`] retries creating a spare segment. A
+    /// trim that frees a segment also provides one.
     fn room(&self) -> Room {
         match &self.phase {
             Phase::Running { log, .. } => log.room(),
@@ -396,8 +403,8 @@ impl<F: FileSystem> Storage for Wal<F> {
         self.fs.watch_shutdown(flag);
     }
 
-    /// They go on where the log failed, and the log goes on where they do. The directory stays
-    /// locked until all of what this returned is gone.
+    /// The snapshot store and the log fail independently. The directory stays locked until the
+    /// store and its writers are dropped.
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
         match &self.phase {
             Phase::Opened => panic!("a storage is recovered before anything else"),
@@ -411,7 +418,7 @@ fn make_dir<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
     if fs.exists(dir).map_err(failed("cannot access", dir))? {
         return Ok(());
     }
-    // Whatever has to be made on the way is made durable on the way.
+    // Create missing parents durably too.
     if let Some(parent) = dir.parent().filter(|parent| parent.file_name().is_some()) {
         make_dir(fs, parent)?;
     }
@@ -419,19 +426,20 @@ fn make_dir<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
     sync_name(fs, dir)
 }
 
-/// Whether a directory refused to be opened or synced. Read-only images answer `EINVAL`.
+/// Returns whether an error means that a directory cannot be opened or fsynced. Read-only images
+/// return `EINVAL`.
 fn is_off_limits(kind: ErrorKind) -> bool {
     use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     matches!(kind, PermissionDenied | ReadOnlyFilesystem | InvalidInput)
 }
 
-/// Makes the name of a directory durable.
+/// Makes a directory's entry in its parent durable.
 fn sync_name<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
     let parent = parent_of(dir);
     fs.sync_dir(parent).map_err(failed("cannot sync", parent))
 }
 
-/// Takes the lock. A process that was killed may hold it a moment longer, so it is tried again.
+/// Locks the directory, retrying briefly because a killed process may still hold the lock.
 pub(crate) fn lock<F: FileSystem>(fs: &F, dir: &Path) -> Result<F::Lock, StorageError> {
     let path = dir.join(LOCK);
     for attempt in 1..=LOCK_ATTEMPTS {
@@ -445,7 +453,7 @@ pub(crate) fn lock<F: FileSystem>(fs: &F, dir: &Path) -> Result<F::Lock, Storage
     Err(StorageError::AlreadyOpen { path: dir.to_owned(), holder: fs.lock_holder(&path) })
 }
 
-/// The ids of a membership, for comparison and for people.
+/// Formats a membership's ids, for comparison and for error messages.
 fn ids_of(membership: &Membership) -> String {
     let list = |members: &[Member]| {
         let ids: Vec<_> = members.iter().map(|member| member.id.number().to_string()).collect();
@@ -458,8 +466,8 @@ fn ids_of(membership: &Membership) -> String {
     }
 }
 
-/// A log without its META was not cut short by an interrupted format if any life wrote to it: those
-/// begin with the second segment.
+/// Fails if a directory without META holds a log that was used. An interrupted format leaves only
+/// segment 1, and incarnations start at segment 2.
 fn check_orphaned_log<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
     let log_dir = dir.join(LOG_DIR);
     if !fs.exists(&log_dir).map_err(failed("cannot access", &log_dir))? {
@@ -474,7 +482,7 @@ fn check_orphaned_log<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageEr
     }
 }
 
-/// Reads META; `None` if nothing was ever formatted.
+/// Reads META, or returns `None` if the directory is not formatted.
 pub(crate) fn read_meta<F: FileSystem>(fs: &F, dir: &Path) -> Result<Option<Meta>, StorageError> {
     let meta = Meta::read(fs, dir).map_err(|error| match error {
         MetaError::Io(source) => failed("cannot read META in", dir)(source),
@@ -487,7 +495,7 @@ pub(crate) fn read_meta<F: FileSystem>(fs: &F, dir: &Path) -> Result<Option<Meta
     Ok(meta)
 }
 
-/// Removes what a format that was cut short left: the first segment, never used, and no other.
+/// Removes the unused first segment and the temporary files of an interrupted format.
 fn clear_first_attempt<F: FileSystem>(
     fs: &F,
     dir: &Path,
@@ -504,7 +512,8 @@ fn clear_first_attempt<F: FileSystem>(
     Ok(())
 }
 
-/// Checksums have been wrong on some processors; one that is would call every log corrupt.
+/// Checks CRC-32C, which some processors have computed wrongly. That would make every log look
+/// corrupt.
 fn self_test() -> Result<(), StorageError> {
     if crc32c::crc32c(b"123456789") == 0xe306_9283 {
         return Ok(());
@@ -515,7 +524,8 @@ fn self_test() -> Result<(), StorageError> {
     })
 }
 
-/// Whether a directory is that of this replica, knows this group, and was made for the same members of it.
+/// Checks that the directory belongs to this replica and has this group with the same initial
+/// members.
 fn check_format(dir: &Path, meta: &Meta, format: &Format) -> Result<(), StorageError> {
     let founded = meta.groups.iter().find(|founded| founded.format.group == format.group);
     let found = founded.map_or(meta.format(), |founded| &founded.format);

@@ -1,10 +1,11 @@
-//! The records of one call, gathered in a buffer.
+//! Encodes write batches as records in a buffer (docs/formats/log.md, "Record" and "Several groups").
 //!
-//! Owns: [`Writer`], and what each fact of a replica becomes on disk. Opens no file.
-//! Invariants: records are numbered without gaps, in the log and within their group; each tells what the log
-//! of its group had come to; between the records of two groups stands a Watermark of the first, so that the
-//! record after any other one is of the same group.
-//! Source: docs/formats/log.md, sections "Record" and "Several groups".
+//! # Invariants
+//!
+//! - Records are numbered without gaps, both in the log and within their group.
+//! - Every record carries its group's progress.
+//! - A Watermark of the outgoing group precedes every group switch, so any other record is followed
+//!   by one of the same group.
 
 use std::collections::BTreeMap;
 
@@ -20,22 +21,22 @@ use crate::layout::{
 };
 use crate::locations::{Holds, Location};
 
-/// Gathers the records of one call.
+/// Buffers the records of one write.
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub(crate) buffer: Vec<u8>,
     pub(crate) salt: u32,
     pub(crate) boot: u32,
-    /// The last record gathered.
+    /// The last record buffered.
     pub(crate) end: End,
     /// The last record that is durable.
     pub(crate) durable: u64,
-    /// The facts in this segment.
+    /// The number of facts in this segment.
     pub(crate) facts: u32,
-    /// Whose records are being gathered, and what its log has come to.
+    /// The current group and its progress.
     group: GroupId,
     progress: Progress,
-    /// The same of the other groups.
+    /// The progress of the other groups.
     others: BTreeMap<GroupId, Progress>,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct Writer {
     reason = "passing a header through memory costs as much as its checksum"
 )]
 impl Writer {
-    /// Of a life that goes on after this record.
+    /// Creates a writer that continues after `end`.
     pub(crate) fn new(boot: u32, groups: &BTreeMap<GroupId, Group>, end: End) -> Self {
         let mut others: BTreeMap<_, _> =
             groups.iter().map(|(id, group)| (*id, group.progress())).collect();
@@ -53,18 +54,18 @@ impl Writer {
         Self { buffer, salt, boot, end, durable: end.lsn, facts, group, progress, others }
     }
 
-    /// Whose records are being gathered.
+    /// Returns the current group.
     pub(crate) fn group(&self) -> GroupId {
         self.group
     }
 
-    /// How many records there were of a group.
+    /// Returns the number of records written for a group.
     pub(crate) fn records(&self, group: GroupId) -> u64 {
         let other = self.others.get(&group);
         other.map_or(self.progress.records, |progress| progress.records)
     }
 
-    /// Goes on with the records of this group.
+    /// Switches to `group`, writing a Watermark if it differs from the current one.
     pub(crate) fn turn_to(&mut self, group: GroupId) {
         if group == self.group {
             return;
@@ -75,13 +76,13 @@ impl Writer {
         self.group = group;
     }
 
-    /// How often records of these groups, one after the other, make it turn to another.
+    /// Counts the group switches needed to write records for `groups` in order.
     pub(crate) fn turns(&self, groups: impl IntoIterator<Item = GroupId>) -> u64 {
         let turn = |last: &mut GroupId, group| Some(core::mem::replace(last, group) != group);
         groups.into_iter().scan(self.group, turn).map(u64::from).sum()
     }
 
-    /// How many bytes the records of these batches take.
+    /// Returns the encoded size of these batches.
     pub(crate) fn len_of(&self, batches: &[WriteBatch]) -> u64 {
         let batches = batches.iter().filter(|batch| !batch.writes().is_empty());
         let turns = self.turns(batches.clone().map(|batch| batch.origin().group));
@@ -89,7 +90,7 @@ impl Writer {
         turns * record_len(0) as u64 + writes as u64
     }
 
-    /// Adds a record, and a copy of it if it is a fact; returns its offset in the segment.
+    /// Appends a record, twice if it is a fact, and returns the offset of the last copy.
     pub(crate) fn put(&mut self, subject: RecordFields, payload: &[u8]) -> u64 {
         if subject.kind.is_fact() {
             self.facts += 1;
@@ -98,7 +99,7 @@ impl Writer {
         self.put_of(self.boot, subject, payload)
     }
 
-    /// Adds a record that this life, or an earlier one, decided.
+    /// Appends a record attributed to the incarnation `boot`.
     #[inline(always)]
     pub(crate) fn put_of(&mut self, boot: u32, subject: RecordFields, payload: &[u8]) -> u64 {
         let RecordFields { kind, value_kind, epoch, slot, ballot } = subject;
@@ -127,8 +128,8 @@ impl Writer {
         offset
     }
 
-    /// Adds the record of a fact, and takes note of it. What is noted too early is never seen: if the write
-    /// fails, nothing more is read from this log.
+    /// Appends the record for `write` and updates the index. Updating before the fsync is safe,
+    /// because a log is never read after a failed write.
     pub(crate) fn put_write(
         &mut self,
         write: &Write,
@@ -186,7 +187,7 @@ impl Writer {
         self.progress = Progress { records: self.progress.records, ..group.progress() };
     }
 
-    /// Adds a record with a value; returns where in the segment it stands, and its length.
+    /// Appends a record with a value, and returns its offset and length.
     #[inline(always)]
     fn put_value(&mut self, subject: RecordFields, value: &Value) -> (u64, usize) {
         let subject = RecordFields { value_kind: value_kind(value), ..subject };

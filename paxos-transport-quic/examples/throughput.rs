@@ -1,7 +1,8 @@
-//! How fast two transports in one process exchange frames over the loopback interface: small frames
-//! on the log lane, large ones on the bulk lane, and the round trip of one on the control lane.
+//! Measures two transports in one process over loopback: small frames on the log lane, large frames
+//! on the bulk lane, and the round-trip time on the control lane.
 //!
-//! `cargo run --release -p paxos-transport-quic --example throughput [-- SECONDS [quic|tcp|tcp-plain]]`
+//! `cargo run --release -p paxos-transport-quic --example throughput [-- SECONDS
+//! [quic|tcp|tcp-plain]]`
 #![allow(clippy::print_stdout, reason = "it is a program that prints its measurement")]
 #![allow(clippy::cast_precision_loss, reason = "rates are printed with two digits")]
 
@@ -131,7 +132,7 @@ async fn flood(
         }
         let within = received;
         let took = began.elapsed();
-        // What was under way is received too, so that the next measurement starts empty.
+        // Drain the frames in flight, so that the next measurement starts empty.
         while let Ok(event) = tokio::time::timeout(Duration::from_millis(300), next(&mut two)).await
         {
             received += u64::from(matches!(event, TransportEvent::Frame { .. }));

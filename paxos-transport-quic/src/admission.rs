@@ -1,7 +1,6 @@
-//! Which clients that are not replicas are let in.
+//! Decides which remote clients a listener accepts.
 //!
-//! Owns: [`ClientKeys`], and the one that is in force at a listener. Knows no replica: a client's key
-//! opens no port but that of clients.
+//! A client's key is valid only on client ports, never on the ports that replicas use.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, RwLock};
@@ -16,15 +15,14 @@ use crate::close::Close;
 use crate::pin::{fingerprint, pin_of};
 use crate::wire::Code;
 
-/// Whom a listener lets in. Every client proves that it has its key; this says which keys are
-/// welcome.
+/// The clients that a listener accepts. Every client must also prove that it holds its key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum ClientKeys {
-    /// Those with these pins ([`crate::Identity::pin`]), and nobody else.
+    /// Only clients with one of these key pins ([`crate::Identity::pin`]).
     Pinned(Vec<KeyPin>),
-    /// Whoever reaches the port, with any key: for networks where that proves enough. Bounds for each
-    /// key do not hold a stranger who makes new ones.
+    /// Any client that can reach the port, for trusted networks. Per-key limits do not restrain a
+    /// client that generates new keys.
     Anyone,
     /// Every client whose certificate chains to this authority, is valid when it connects, and allows
     /// TLS client authentication. Its names are not checked.
@@ -49,7 +47,7 @@ impl Credentials {
     }
 }
 
-/// The keys in force, shared by the verifier and the links.
+/// The current [`ClientKeys`], shared by the verifier and the links.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedClients(Arc<RwLock<Allowed>>);
 

@@ -1,9 +1,12 @@
-//! The bulk lane's connection: dialled by the side that has something to send, closed when idle.
+//! The separate connection for the bulk lane, dialled on demand and closed when idle.
 //!
-//! Owns: its life. Each side sends on the connection that it dialled itself. A link to the same life
-//! of the peer must be up, and both connections end with it.
-//! Invariants: a transfer shares neither streams nor windows with the other lanes, so that it cannot
-//! delay them; a key that is no longer the peer's neither sends nor gets anything here.
+//! Each side sends on the connection that it dialled. Both connections require a link to the same
+//! incarnation of the peer, and end with that link.
+//!
+//! # Invariants
+//!
+//! - A bulk transfer shares no stream or flow control window with the other lanes.
+//! - A key removed from the membership can neither send nor receive here.
 
 use std::sync::Arc;
 
@@ -20,7 +23,7 @@ use crate::peer::Peer;
 use crate::shared::{Shared, proven};
 use crate::wire::{Code, Greeting, Hello};
 
-/// Takes a peer's connection for bulk, which replaces an earlier one.
+/// Accepts a peer's bulk connection, replacing any earlier one.
 pub(crate) fn welcome(
     shared: &Shared,
     peer: &Peer,
@@ -31,7 +34,7 @@ pub(crate) fn welcome(
     let Some(link) = slot.as_mut().filter(|link| link.incarnation == hello.incarnation) else {
         return Err(Close::ours(Code::NotLinked, "no link to this incarnation of the peer"));
     };
-    // Under the lock, so that a change of membership at this very moment is noticed here or by the one who makes it.
+    // Checked under the lock, so that either this or a concurrent membership change sees the other.
     if !is_of(shared, peer, connection) {
         return Err(Close::ours(Code::Key, "its key was removed from the membership"));
     }
@@ -41,7 +44,7 @@ pub(crate) fn welcome(
     Ok(Arc::clone(&link.gate))
 }
 
-/// Notes the connection that is sent over, unless its key is the peer's no more.
+/// Registers the outgoing connection. Returns `false` if its key is no longer the peer's.
 fn hold(shared: &Shared, peer: &Peer, link_number: u64, connection: &Connection) -> bool {
     let mut slot = peer.link();
     let link = slot.as_mut().filter(|link| link.link_number == link_number);
@@ -52,12 +55,12 @@ fn hold(shared: &Shared, peer: &Peer, link_number: u64, connection: &Connection)
     is_known
 }
 
-/// Whether the key that the other side of a connection proved still is the peer's.
+/// Returns whether the connection's authenticated key still belongs to the peer.
 fn is_of(shared: &Shared, peer: &Peer, connection: &Connection) -> bool {
     shared.roster.current().knows(peer.id, connection.key().as_ref())
 }
 
-/// Sends the bulk lane of one link for as long as the link lives.
+/// Sends the bulk lane's frames until the link ends.
 pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, link_number: u64) {
     let mut open: Option<(Connection, SendStream)> = None;
     let mut backoff = Backoff::new(&shared.limits);
@@ -98,7 +101,8 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, link_number: u64)
                             Err(_) => tracing::debug!(peer = %peer.id, "bulk handshake timed out"),
                         }
                     }
-                    // There is a link, which the peer made: nobody else says that it cannot be dialled.
+                    // The peer dialled the main link, so nothing else reports that it cannot be
+                    // dialled.
                     Err(close) => {
                         shared.refused(Some(peer.id), &close);
                         failures.log(&close, |reason| {
@@ -127,7 +131,7 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, link_number: u64)
     }
 }
 
-/// Greets a peer on a connection for the bulk lane, and returns the stream to send on.
+/// Runs the handshake on a bulk connection, and returns the stream to send on.
 async fn handshake_bulk(
     shared: &Shared,
     peer: &Peer,

@@ -1,23 +1,26 @@
-//! What the links between replicas go over.
+//! The choice of network protocol for links between replicas.
 //!
-//! Owns: [`Carrier`]. Everything above it is the same for each: lanes, Hello, queues, who stays linked.
+//! Lanes, the Hello handshake, queues and link selection are the same for every carrier.
 
 use core::fmt;
 use core::str::FromStr;
 
-/// What carries the links of a [`crate::QuicTransport`]; `quic`, `tcp` and `tcp-plain` as a text. All replicas of a cluster have the same one, or
-/// listen on what the others dial ([`crate::QuicOptions::also_listen`]).
+/// The protocol that carries the links of a [`crate::QuicTransport`]: `quic`, `tcp` or `tcp-plain`
+/// as text.
+///
+/// All replicas of a cluster must use the same one, or also listen on the one that the others dial
+/// ([`crate::QuicOptions::also_listen`]).
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Carrier {
     /// QUIC over UDP: a lost packet delays no other lane, and every connection shares one port.
     #[default]
     Quic,
-    /// TCP with TLS 1.3 and the same keys: for networks that let no UDP through, or are slow at it.
+    /// TCP with TLS 1.3 and the same keys, for networks where UDP is blocked or slow.
     #[cfg(feature = "tcp")]
     Tcp,
-    /// TCP without TLS, for a network where everybody is trusted: whoever reaches the port can read
-    /// everything, and speak in the name of any replica. A warning says so at the start.
+    /// TCP without TLS, for fully trusted networks. Anyone who can reach the port can read all
+    /// traffic and impersonate any replica. Logs a warning at startup.
     #[cfg(feature = "tcp")]
     TcpPlain,
 }
@@ -34,7 +37,7 @@ impl fmt::Display for Carrier {
     }
 }
 
-/// A text that names no carrier, or one of a feature that is off.
+/// The error for a carrier name that is unknown, or whose feature is disabled.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("unknown transport {0:?}")]
 pub struct UnknownCarrier(String);

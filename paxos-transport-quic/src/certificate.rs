@@ -9,7 +9,8 @@ use time::OffsetDateTime;
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader, Tag};
 
-/// The name in every certificate and every handshake. It proves nothing: keys do.
+/// The server name in self-signed certificates and in every handshake. It is not used for
+/// authentication.
 pub(crate) const SERVER_NAME: &str = "replica.paxos.internal";
 
 /// A certificate followed by its intermediates.
@@ -63,7 +64,7 @@ pub(crate) fn timestamp(seconds: u64) -> String {
     )
 }
 
-/// Why a key or its certificate is rejected.
+/// The reason a key or its certificate is rejected.
 #[derive(Clone, Debug)]
 pub(crate) enum Rejection {
     Expired {

@@ -1,8 +1,9 @@
-//! A client's connection: one stream both ways over a connection of its own, and the end that dials.
+//! The dialling side of remote client connections, and the QUIC stream that both sides use.
 //!
-//! Owns: [`QuicConnector`], and [`Stream`], which both ends have. Knows nothing of what is said.
-//! Invariants: (1) a node is linked only if it proves the key of the replica that is meant; (2) what
-//! was taken to be sent before a close is given a moment to arrive.
+//! # Invariants
+//!
+//! - A connection succeeds only if the node authenticates as the requested replica.
+//! - Bytes written before a close get a grace period to arrive.
 
 use core::fmt;
 use core::pin::Pin;
@@ -32,10 +33,10 @@ use crate::tls::{Roster, SharedRoster};
 use crate::wire::Code;
 use crate::{bind, connection, dial, endpoint};
 
-/// How long the last bytes have to arrive before the connection is closed.
+/// The time allowed for the last bytes to arrive before the connection is closed.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
-/// Reaches the nodes of a cluster at the ports where they listen for clients.
+/// Connects a remote client to the client ports of a cluster's nodes.
 pub struct QuicConnector {
     state: Arc<ConnectorState>,
     order: Vec<ReplicaId>,
@@ -46,7 +47,7 @@ struct ConnectorState {
     identity: Identity,
     roster: SharedRoster,
     limits: Limits,
-    /// The sockets of QUIC; none where nodes are reached over TCP.
+    /// The QUIC endpoints. Empty if the nodes are dialled over TCP.
     endpoints: Vec<Endpoint>,
     send_errors: SendErrors,
 }
@@ -58,16 +59,19 @@ impl fmt::Debug for QuicConnector {
 }
 
 impl QuicConnector {
-    /// Reaches these nodes: of each member its id, the addresses where it listens for clients
-    /// (`host:port`, resolved at each attempt), and the pins of its own keys, which are those of the
-    /// membership. `identity` is the client's: its pin is what the nodes let it in by.
+    /// Creates a connector that authenticates with the client's `identity`.
     ///
-    /// Call it within a tokio runtime whose time and network drivers are on, and keep that runtime.
+    /// Each of `nodes` gives a replica's id, its client addresses (`host:port`, resolved on every
+    /// attempt) and its key pins from the membership.
+    ///
+    /// Call it within a tokio runtime with the time and I/O drivers enabled, and keep that runtime
+    /// alive.
     pub fn new(nodes: &[Member], identity: Identity) -> Result<Self, QuicError> {
         Self::with_limits(nodes, identity, Limits::default())
     }
 
-    /// The same with other bounds: those of time, windows and sockets count.
+    /// Like [`QuicConnector::new`], with custom limits. Only the timeout, window and socket limits
+    /// apply.
     pub fn with_limits(
         nodes: &[Member],
         identity: Identity,
@@ -78,8 +82,8 @@ impl QuicConnector {
         Self::by(nodes, identity, None, limits, endpoints)
     }
 
-    /// As [`QuicConnector::with_limits`], but a node may also prove itself with a certificate from
-    /// `authority`, so `nodes` need no pins. Host names are those of the addresses in `nodes`.
+    /// Like [`QuicConnector::with_limits`], but a node may also authenticate with a certificate
+    /// from `authority`, so `nodes` need no pins. Host names are those of the addresses in `nodes`.
     pub fn with_authority(
         nodes: &[Member],
         identity: Identity,
@@ -91,8 +95,8 @@ impl QuicConnector {
         Self::by(nodes, identity, Some(authority), limits, endpoints)
     }
 
-    /// Reaches the nodes over TCP with TLS 1.3, at the addresses where they listen so
-    /// ([`crate::ListenOptions::listen_tcp`]): for clients that no UDP leaves or comes to.
+    /// Connects over TCP with TLS 1.3, for clients that cannot use UDP. The addresses must be those
+    /// of [`crate::ListenOptions::listen_tcp`].
     #[cfg(feature = "tcp")]
     pub fn over_tcp(
         nodes: &[Member],
@@ -103,7 +107,7 @@ impl QuicConnector {
         Self::by(nodes, identity, None, limits, (Vec::new(), SendErrors::new()))
     }
 
-    /// As [`QuicConnector::with_authority`], over TCP.
+    /// Like [`QuicConnector::with_authority`], over TCP.
     #[cfg(feature = "tcp")]
     pub fn over_tcp_with_authority(
         nodes: &[Member],
@@ -183,17 +187,17 @@ impl ConnectorState {
 /// One end of a client's link.
 pub(crate) struct Stream {
     connection: Connection,
-    /// Gone once it is closed.
+    /// `None` once closed.
     send: Option<SendStream>,
     receive: RecvStream,
     key: Option<KeyPin>,
-    /// What it has of the listener's bounds; kept until the connection is closed.
+    /// Counts against the listener's limit until the connection is closed.
     guard: Option<ConnectionGuard>,
-    /// Waits for the words of the close, once the other end has sent all.
+    /// Waits for the close reason after the other end has finished its stream.
     ending: Option<Ending>,
 }
 
-/// Why the other end closed, if it does so in time.
+/// Yields the other end's close reason, or `None` on a timeout.
 type Ending = Pin<Box<dyn Future<Output = Option<ConnectionError>> + Send>>;
 
 impl Stream {
@@ -206,7 +210,7 @@ impl Stream {
         Self { connection, send: Some(send), receive, key, guard, ending: None }
     }
 
-    /// The other end sent all: it closes the connection next, and says why.
+    /// Waits for the close reason that follows the end of the stream.
     fn poll_ending(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let connection = self.connection.clone();
         let ending = self.ending.get_or_insert_with(|| {
@@ -231,7 +235,7 @@ impl Stream {
         };
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(closing)),
-            // The end of the runtime closes it without words.
+            // Without a runtime, the connection closes without a reason.
             Err(_) => drop(closing),
         }
     }
@@ -245,7 +249,7 @@ impl Stream {
     }
 }
 
-/// Says whose certificate a refusal is about, as both ends present one.
+/// Names the client as the refused side, as both ends present a certificate.
 fn describe(close: Close) -> String {
     if close.by_peer && close.is_about_certificate() {
         format!("the node refused this client: {}", close.text)

@@ -1,7 +1,6 @@
-//! Why connections end, in words.
+//! Turns errors from quinn, TLS and sockets into readable close reasons.
 //!
-//! Owns: the reading of errors of quinn, TLS and sockets. The text of the other side is shortened and cleaned, for it
-//! goes to people and logs.
+//! Text from the other side is truncated and escaped, because it ends up in logs.
 
 use core::fmt::Write as _;
 
@@ -14,7 +13,7 @@ use rustls::{AlertDescription, Error as TlsError, PeerIncompatible};
 
 use crate::wire::Code;
 
-/// RFC 8446 §6: what a lack of common ground, a refused certificate and a lack of common protocols are answered with.
+/// TLS alert codes (RFC 8446 §6).
 const ALERT_HANDSHAKE_FAILURE: u64 = 40;
 const ALERT_BAD_CERTIFICATE: u64 = 42;
 const ALERT_UNSUPPORTED_CERTIFICATE: u64 = 43;
@@ -30,27 +29,27 @@ const NO_COMMON_PROOF: &str = "TLS negotiation failed: probably one side uses a 
 pub(crate) const ONE_SIDED_TLS: &str =
     "one side speaks TLS and the other does not: give all replicas the same transport";
 pub(crate) const GONE: &str = "the other side closed the connection without a reason";
-/// For whoever started a new replica before it was made a member.
+/// A hint for an operator who started a new replica before adding it.
 pub(crate) const NEW_REPLICA_HINT: &str =
     "a new replica is accepted once it is added to the membership";
-/// RFC 9000 §20.1: a TLS alert is carried as this plus the alert.
+/// QUIC reports a TLS alert as `0x100` plus the alert code (RFC 9000 §20.1).
 const CRYPTO_ERRORS: std::ops::Range<u64> = 0x100..0x200;
-/// How much is repeated of what the other side says.
+/// The most characters kept of the other side's reason.
 pub(crate) const TEXT_CHARS_MAX: usize = 200;
 
-/// How a connection, or the attempt to make one, ended.
+/// The reason a connection or a connection attempt ended.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Close {
-    /// The code that was given, if it is one of ours.
+    /// The close code, if it is one of this protocol's.
     pub(crate) code: Option<Code>,
     /// Whether the other side ended it.
     pub(crate) by_peer: bool,
-    /// Why, for people.
+    /// The reason, for logs and errors.
     pub(crate) text: String,
 }
 
 impl Close {
-    /// This side ends it.
+    /// Creates a close initiated by this side.
     pub(crate) fn ours(code: Code, text: impl Into<String>) -> Self {
         Self { code: Some(code), by_peer: false, text: text.into() }
     }
@@ -63,12 +62,12 @@ impl Close {
         self.code.is_some_and(Code::is_refusal)
     }
 
-    /// Whether a certificate was refused, as opposed to a key that is not pinned.
+    /// Returns whether a certificate was refused, as opposed to a key that is not pinned.
     pub(crate) fn is_about_certificate(&self) -> bool {
         self.code == Some(Code::Key) && self.text.contains("its certificate")
     }
 
-    /// What a socket says, or TLS over it.
+    /// Converts a TCP or TLS error.
     #[cfg(feature = "tcp")]
     pub(crate) fn of_socket(error: &io::Error) -> Self {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsError>());
@@ -106,7 +105,7 @@ impl From<ConnectionError> for Close {
             ConnectionError::ApplicationClosed(close) => Self {
                 code: Code::parse(close.error_code),
                 by_peer: true,
-                // A process that dies while it runs down its tasks has no words.
+                // A process that exits while dropping its tasks sends no reason.
                 text: if close.reason.is_empty() { GONE.into() } else { clean(&close.reason) },
             },
             ConnectionError::ConnectionClosed(close) => {
@@ -132,11 +131,11 @@ impl From<ConnectionError> for Close {
     }
 }
 
-/// What QUIC itself gives as a reason. Often that is a code alone, as where somebody takes no more connections.
+/// Describes a QUIC transport error, which often has a code but no reason.
 fn words(code: TransportErrorCode, reason: &[u8]) -> String {
     match code {
         _ if !reason.is_empty() => clean(reason),
-        // What the program says before the handshake ended is not passed on.
+        // QUIC does not send an application's reason before the handshake completes.
         TransportErrorCode::APPLICATION_ERROR | TransportErrorCode::NO_ERROR => GONE.into(),
         TransportErrorCode::CONNECTION_REFUSED => {
             "connection refused: it is stopping or has too many connections".into()
@@ -160,7 +159,7 @@ fn crypto(code: u64, text: String) -> (Option<Code>, String) {
     }
 }
 
-/// The problem that an alert stands for. `text` is the message of rustls, except where the alert was
+/// Describes a certificate alert. `text` is the message of rustls, except where the alert was
 /// received over TCP, which carries no details.
 fn certificate_problem(alert: u64, text: &str) -> Option<String> {
     let after = |marker| text.split_once(marker).map(|(_, details)| details);
@@ -188,11 +187,11 @@ fn certificate_problem(alert: u64, text: &str) -> Option<String> {
     })
 }
 
-/// The verifier's own words, which rustls wraps into its own.
+/// Extracts the verifier's message from the rustls error text.
 fn pin_text(text: &str) -> String {
     match text.split_once("PinRefused(\"") {
         Some((_, rest)) => rest.trim_end_matches(['"', ')']).to_owned(),
-        // An alert says no more than that. Where there is an authority, the certificate may be at fault.
+        // A received alert has no details. With an authority, the certificate may be at fault.
         None => {
             format!(
                 "its key is not pinned for any member or certified by an authority; \
@@ -220,7 +219,7 @@ mod tests {
 
     use super::*;
 
-    /// A node that was full refused its clients with no reason at all.
+    /// For example, a node at its connection limit refuses clients with an empty reason.
     #[test]
     fn whoever_closes_without_a_word_has_one_put_in() {
         for code in [

@@ -1,8 +1,9 @@
-//! One connection of two replicas, whatever carries it.
+//! A connection between two replicas, over either QUIC or TCP.
 //!
-//! Owns: [`Connection`] and its streams, the few operations that links are made of. Knows no lanes' content.
-//! Invariants: a stream keeps its order; a stream that is full delays no other one; whoever closes gives a
-//! code and a text, which the other side is told.
+//! # Invariants
+//!
+//! - Each stream is ordered, and a blocked stream does not delay the others.
+//! - A close sends a code and a reason to the other side.
 
 use std::net::SocketAddr;
 #[cfg(feature = "tcp")]
@@ -27,7 +28,7 @@ use crate::tcp;
 use crate::tls::ALPN_BULK;
 use crate::wire::Code;
 
-/// How many chunks are read at once, each about a packet.
+/// The most chunks read at once. A chunk is about one packet.
 const READ_CHUNKS: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -39,7 +40,7 @@ pub(crate) enum Connection {
 
 #[derive(Debug)]
 pub(crate) enum SendStream {
-    /// With its connection, which knows why it ended.
+    /// Includes the connection, which has the close reason.
     Quic(quinn::SendStream, quinn::Connection),
     #[cfg(feature = "tcp")]
     Tcp(tcp::SendStream),
@@ -47,13 +48,13 @@ pub(crate) enum SendStream {
 
 #[derive(Debug)]
 pub(crate) enum RecvStream {
-    /// With room for what is read at once.
+    /// Includes a reusable buffer for chunks.
     Quic(quinn::RecvStream, Vec<Bytes>),
     #[cfg(feature = "tcp")]
     Tcp(Box<tcp::RecvStream>),
 }
 
-/// Which lane goes first when several have something to send.
+/// Returns a lane's send priority. Higher goes first.
 const fn priority(lane: Lane) -> i32 {
     match lane {
         Lane::Control => 10,
@@ -77,7 +78,7 @@ impl Connection {
         }
     }
 
-    /// The next stream that the other side opened.
+    /// Accepts the next stream that the other side opened.
     pub(crate) async fn accept(&self) -> Result<RecvStream, Close> {
         match self {
             Self::Quic(connection) => {
@@ -88,7 +89,7 @@ impl Connection {
         }
     }
 
-    /// Ends it, with a reason for the other side. What was not sent yet may be lost.
+    /// Closes the connection with a reason. Unsent data may be lost.
     pub(crate) fn close(&self, code: Code, text: &str) {
         match self {
             Self::Quic(connection) => connection.close(code.number(), text.as_bytes()),
@@ -97,7 +98,7 @@ impl Connection {
         }
     }
 
-    /// Waits for its end, whoever closes it. Cancel safe.
+    /// Waits until either side closes the connection. Cancel safe.
     pub(crate) async fn closed(&self) -> Close {
         match self {
             Self::Quic(connection) => connection.closed().await.into(),
@@ -106,7 +107,7 @@ impl Connection {
         }
     }
 
-    /// Whether it is the same one.
+    /// Returns whether both handles refer to the same connection.
     pub(crate) fn is(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Quic(one), Self::Quic(other)) => one.stable_id() == other.stable_id(),
@@ -117,7 +118,7 @@ impl Connection {
         }
     }
 
-    /// Why it ended, if it has.
+    /// Returns the close reason, if the connection has ended.
     pub(crate) fn close_reason(&self) -> Option<Close> {
         match self {
             Self::Quic(connection) => connection.close_reason().map(Close::from),
@@ -134,7 +135,7 @@ impl Connection {
         }
     }
 
-    /// Whether the other side has to prove a key.
+    /// Returns whether the carrier authenticates the other side.
     pub(crate) fn asks_for_keys(&self) -> bool {
         match self {
             Self::Quic(_) => true,
@@ -143,7 +144,7 @@ impl Connection {
         }
     }
 
-    /// The key that the other side proved to have.
+    /// Returns the other side's authenticated key.
     pub(crate) fn key(&self) -> Option<KeyPin> {
         match self {
             Self::Quic(connection) => key_of(connection),
@@ -152,7 +153,8 @@ impl Connection {
         }
     }
 
-    /// The replica that the dialling side looked for, where it says so. Over QUIC its keys decide.
+    /// Returns the replica that the dialer asked for over TCP. Over QUIC, the dialer checks the key
+    /// instead.
     pub(crate) fn sought(&self) -> Option<ReplicaId> {
         match self {
             Self::Quic(_) => None,
@@ -161,7 +163,7 @@ impl Connection {
         }
     }
 
-    /// What the side that dialled wants it for.
+    /// Returns the purpose that the dialer requested.
     pub(crate) fn purpose(&self) -> Purpose {
         match self {
             Self::Quic(connection) => {
@@ -177,7 +179,7 @@ impl Connection {
         }
     }
 
-    /// The round trip and the packets lost, where the carrier tells them.
+    /// Returns the round-trip time and the lost packet count, if the carrier reports them.
     pub(crate) fn path(&self) -> (Option<Duration>, Option<u64>) {
         match self {
             Self::Quic(connection) => {
@@ -189,7 +191,7 @@ impl Connection {
     }
 }
 
-/// The key that the other side of a QUIC connection proved to have.
+/// Returns the authenticated key of a QUIC connection's other side.
 pub(crate) fn key_of(connection: &quinn::Connection) -> Option<KeyPin> {
     pin_of_proven(certificates_of(connection)?.first()?).ok()
 }
@@ -201,7 +203,7 @@ pub(crate) fn certificates_of(
 }
 
 impl SendStream {
-    /// Writes all of it, in order.
+    /// Writes all chunks in order.
     pub(crate) async fn write(&mut self, mut chunks: Vec<Bytes>) -> Result<(), Close> {
         match self {
             Self::Quic(stream, connection) => {
@@ -218,7 +220,7 @@ impl SendStream {
 }
 
 impl RecvStream {
-    /// Fills `into`; `what` names it for the other side, if it stops before.
+    /// Fills `into`. `what` names the data in the close reason if the stream ends early.
     pub(crate) async fn read_exact(&mut self, into: &mut [u8], what: &str) -> Result<(), Close> {
         match self {
             Self::Quic(stream, _) => stream.read_exact(into).await.map_err(|error| match error {
@@ -232,8 +234,8 @@ impl RecvStream {
         }
     }
 
-    /// Feeds what has come to `assembler`; waits until there is something. Returns `false` at the end,
-    /// which the connection gives the reason of. An error is a fault of the other side.
+    /// Waits for data and feeds it to `assembler`. Returns `false` at the end of the stream. An
+    /// error is a protocol violation by the other side.
     pub(crate) async fn read(&mut self, assembler: &mut Assembler) -> Result<bool, Close> {
         match self {
             Self::Quic(stream, chunks) => {
@@ -250,7 +252,7 @@ impl RecvStream {
                     ) => return Err(Close::ours(Code::Protocol, error.to_string())),
                 };
                 for chunk in &mut chunks[..count] {
-                    // Taken out, so that no packet is kept longer than its bytes are needed.
+                    // Taken out, so that the packet buffer is freed promptly.
                     let chunk = core::mem::take(chunk);
                     assembler
                         .feed(&chunk)
@@ -263,7 +265,7 @@ impl RecvStream {
         }
     }
 
-    /// Nothing more is to come on it: what comes is the end of the connection.
+    /// Stops reading data. Over TCP, keeps watching the socket for the connection's close.
     pub(crate) fn finish(self) {
         match self {
             Self::Quic(..) => {}

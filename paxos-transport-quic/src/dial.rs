@@ -1,12 +1,7 @@
-//! Dialling: one task per peer that tries until there is a link, whoever made it.
+//! Connects to a peer's addresses, and computes the backoff between attempts.
 //!
-//! Owns: name resolution, the pauses between attempts, and what is said about failures.
-//! Invariants:
-//! 1. Names are resolved again at each attempt, so that a replica may move.
-//! 2. Pauses grow from the shortest to the longest with jitter, and shrink only after a link that
-//!    was stable: a peer that accepts and then refuses is not hammered.
-//!
-//! Source: decorrelated jitter, "Exponential Backoff And Jitter", M. Brooker.
+//! Names are resolved on every attempt, so a replica can move. The backoff uses decorrelated jitter
+//! (M. Brooker, "Exponential Backoff And Jitter").
 
 use core::future::poll_fn;
 use core::hash::{BuildHasher as _, Hasher as _};
@@ -42,7 +37,7 @@ const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The head start of one address on the next (RFC 8305's Connection Attempt Delay).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// The pauses between attempts.
+/// The delay between connection attempts.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     shortest: Duration,
@@ -58,7 +53,7 @@ impl Backoff {
             shortest,
             longest,
             last: shortest,
-            // The standard library's hash keys are the only randomness that it gives.
+            // Hash keys are the standard library's only source of randomness.
             random: RandomState::new().build_hasher().finish() | 1,
         }
     }
@@ -67,7 +62,7 @@ impl Backoff {
         self.last = self.shortest;
     }
 
-    /// A pause between the shortest and three times the one before, at most the longest.
+    /// Returns a delay between the minimum and three times the previous one, capped at the maximum.
     pub(crate) fn next(&mut self) -> Duration {
         // Xorshift: Marsaglia, "Xorshift RNGs".
         self.random ^= self.random << 13;
@@ -81,12 +76,13 @@ impl Backoff {
     }
 }
 
-/// When a failure to reach a peer was said last.
+/// The time of the last warning about an unreachable peer.
 #[derive(Debug, Default)]
 pub(crate) struct Failures(pub(crate) Option<Instant>);
 
 impl Failures {
-    /// Has a failure said, unless one was a short time ago, or it is none: refusals are told as such.
+    /// Reports a failure through `say`, at a limited rate. Refusals are reported elsewhere, and a
+    /// superseded connection is not a failure.
     pub(crate) fn log(&mut self, close: &Close, say: impl FnOnce(&str)) {
         let quiet = close.code == Some(Code::Superseded)
             || close.is_refusal()
@@ -100,7 +96,7 @@ impl Failures {
     }
 }
 
-/// Connects to the first of the peer's addresses that answers with its key.
+/// Connects to the first of the peer's addresses that authenticates as the peer.
 pub(crate) async fn connect(
     shared: &Shared,
     peer: &Peer,
@@ -131,7 +127,7 @@ pub(crate) async fn connect(
     }
 }
 
-/// Connects over QUIC to the first of a replica's addresses that answers with its key.
+/// Connects over QUIC to the first address that authenticates as `replica`.
 pub(crate) async fn reach(
     identity: &Identity,
     roster: &SharedRoster,
@@ -193,11 +189,11 @@ pub(crate) async fn first_that_answers<C, D: Future<Output = Result<C, Close>>>(
 fn combine(earlier: Option<Close>, close: Close) -> Close {
     let Some(earlier) = earlier else { return close };
     let text = format!("{}; {}", earlier.text, close.text);
-    // A refusal says more than an address that did not answer.
+    // A refusal is more informative than a timeout.
     Close { text, ..if earlier.is_refusal() { earlier } else { close } }
 }
 
-/// Dials what one name resolves to, one socket address after the other.
+/// Dials each socket address of one name in turn.
 async fn dial_name<C, D: Future<Output = Result<C, Close>>>(
     name: String,
     dial: impl Fn(SocketAddr) -> D,
@@ -266,7 +262,7 @@ mod tests {
         let pauses: Vec<_> = (0..10_000).map(|_| (one.next(), other.next())).collect();
         assert!(pauses.iter().all(|(pause, _)| (shortest..=longest).contains(pause)));
         assert!(pauses.iter().any(|(pause, _)| *pause == longest), "it grows");
-        // Two that lost each other do not come back at once, again and again.
+        // Two peers must not keep retrying in lockstep.
         let equal = pauses.iter().filter(|(one, other)| one == other && *one < longest).count();
         assert!(equal < 500, "{equal} of 10,000 are equal");
         one.reset();

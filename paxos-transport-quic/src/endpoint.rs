@@ -1,8 +1,11 @@
-//! Sockets, and quinn's configuration.
+//! Configures quinn's endpoints and connections.
 //!
-//! Owns: the parameters of endpoints and connections. Knows no peers.
-//! Invariants: send fairness stays on, for quinn pins a half-written stream otherwise, whatever the
-//! priorities; every window is bounded; migration is off, as replicas keep their addresses.
+//! # Invariants
+//!
+//! - Send fairness stays on. Without it, quinn finishes a partly written stream regardless of
+//!   priorities.
+//! - Every flow control window is limited.
+//! - Connection migration is off, as replicas keep their addresses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -15,11 +18,10 @@ use socket2::SockRef;
 use crate::error::QuicError;
 use crate::options::Limits;
 
-/// How much of a client's link either side holds in buffers before it is read or acknowledged.
+/// The flow control window of a client's link, in each direction.
 const CLIENT_WINDOW: u32 = 256 << 10;
 
-/// Makes an endpoint that can dial; it takes no connections before it is given a server
-/// configuration.
+/// Creates an endpoint that can dial. It accepts connections once it has a server configuration.
 pub(crate) fn endpoint(
     socket: UdpSocket,
     limits: &Limits,
@@ -34,7 +36,7 @@ pub(crate) fn endpoint(
         .set_recv_buffer_size(limits.socket_buffer_bytes)
         .and_then(|()| buffers.set_send_buffer_size(limits.socket_buffer_bytes));
     if let Err(error) = grown {
-        // The system's own size works too, only less well under bursts.
+        // The default size works too, but drops more packets in bursts.
         tracing::debug!(address = %name, %error, "cannot resize the socket buffers");
     }
     let runtime = runtime.or_else(quinn::default_runtime).ok_or(QuicError::NoRuntime)?;
@@ -42,8 +44,8 @@ pub(crate) fn endpoint(
         .map_err(|source| QuicError::Socket { address: name, source })
 }
 
-/// The endpoint to reach `remote` from: the one at the address that the system would take, else one of the same
-/// family, else one that serves both.
+/// Picks the endpoint to dial `remote` from: the one at the system's preferred source address, else
+/// one of the same family, else a dual-stack one.
 pub(crate) fn choose(endpoints: &[Endpoint], remote: SocketAddr) -> Option<&Endpoint> {
     let local = |endpoint: &Endpoint| endpoint.local_addr().ok();
     let of_family =
@@ -61,7 +63,7 @@ pub(crate) fn choose(endpoints: &[Endpoint], remote: SocketAddr) -> Option<&Endp
         })
 }
 
-/// The address that packets to `remote` leave from. Sends none.
+/// Returns the source address that the system would use for `remote`. Sends no packets.
 fn source_of(remote: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match remote {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -72,7 +74,7 @@ fn source_of(remote: SocketAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|local| local.ip())
 }
 
-/// What a connection is for: one of the two of a peer, or a client.
+/// The role of a connection: a peer's main or bulk connection, or a client's.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Purpose {
     Main,
@@ -80,7 +82,7 @@ pub(crate) enum Purpose {
     Client,
 }
 
-/// The parameters of a connection.
+/// Returns the QUIC parameters for a connection.
 pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<TransportConfig> {
     let mut ack = AckFrequencyConfig::default();
     ack.max_ack_delay(Some(limits.ack_delay_max)).ack_eliciting_threshold(VarInt::from_u32(2));
@@ -101,7 +103,7 @@ pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<Transpo
         .datagram_receive_buffer_size(None)
         .enable_segmentation_offload(limits.segmentation_offload);
     if purpose == Purpose::Client {
-        // One stream both ways, which the client opens.
+        // The client opens one bidirectional stream.
         let window = limits.stream_window.min(CLIENT_WINDOW);
         config
             .max_concurrent_bidi_streams(VarInt::from_u32(1))
@@ -111,7 +113,7 @@ pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<Transpo
             .send_window(u64::from(window));
     }
     if purpose == Purpose::Bulk {
-        // A queue of a transfer is time that everything else on this machine waits for.
+        // A small window limits the queueing delay that a transfer causes for other traffic.
         let window = limits.stream_window.min(1 << 20);
         config
             .stream_receive_window(VarInt::from_u32(window))
@@ -121,7 +123,7 @@ pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<Transpo
     Arc::new(config)
 }
 
-/// The configuration for those who dial us.
+/// Returns the configuration for incoming connections.
 pub(crate) fn server_config(
     crypto: quinn::crypto::rustls::QuicServerConfig,
     limits: &Limits,
@@ -142,7 +144,7 @@ mod tests {
 
     use super::*;
 
-    /// A replica on two networks dialled both from the first.
+    /// A replica on two networks must not dial both from its first address.
     #[tokio::test]
     async fn a_peer_is_dialled_from_the_address_that_reaches_it() {
         let bound = |address| {

@@ -6,15 +6,14 @@ use std::path::PathBuf;
 
 use paxos_core::ids::ReplicaId;
 
-/// Why a transport could not be made.
+/// The reason a transport, listener or connector could not be created.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum QuicError {
     /// This replica is not a member.
     #[error("{0} is not in the membership")]
     NotMember(ReplicaId),
-    /// The identity's key is not among those that the membership pins for this replica, so that no
-    /// peer would believe it.
+    /// The membership does not pin the identity's key for this replica, so no peer would accept it.
     #[error("the key of this identity, {fingerprint}, is not among those pinned for {replica}")]
     OwnKey {
         /// This replica.
@@ -30,14 +29,14 @@ pub enum QuicError {
         /// The cause and the remedy.
         reason: String,
     },
-    /// A key that is to be let in as a client's is pinned for this member: it would have a replica's
-    /// rights at its peers. Give the client a key of its own.
+    /// An allowed client key is pinned for this member, so that client could act as the replica.
+    /// Give the client a separate key.
     #[error("a key of {0} cannot also be a client's: give the client a separate key")]
     ClientIsMember(ReplicaId),
-    /// The membership cannot serve this transport.
+    /// The membership's keys are unusable.
     #[error("{0}")]
     Roster(#[source] RosterError),
-    /// Raw public keys were asked for, and an authority given: that judges certificates, and there are none.
+    /// Raw public keys were combined with a certificate authority.
     #[error("raw public keys cannot be combined with a certificate authority: choose one")]
     NothingToCertify,
     /// No address or socket to listen on was given, and the membership has no address either.
@@ -51,13 +50,13 @@ pub enum QuicError {
         /// The cause.
         source: io::Error,
     },
-    /// Somebody else listens there.
+    /// The address is already in use.
     #[error("address {address} is in use")]
     InUse {
         /// The address.
         address: SocketAddr,
     },
-    /// The socket could not be made or used.
+    /// The socket could not be created or used.
     #[error("cannot listen on address {address}: {source}")]
     Socket {
         /// The address.
@@ -65,21 +64,21 @@ pub enum QuicError {
         /// The cause.
         source: io::Error,
     },
-    /// A bound is out of its own bounds.
+    /// A limit is out of range.
     #[error("{rule}")]
     Limits {
         /// The rule that is broken.
         rule: &'static str,
     },
-    /// The key does not fit the TLS provider.
+    /// The TLS provider rejected the configuration.
     #[error("invalid TLS configuration: {0}")]
     Tls(#[source] CryptoError),
-    /// TCP with and without TLS were asked for at the same addresses. A cluster that changes from one to the other goes
-    /// by way of QUIC.
+    /// TCP was requested both with and without TLS on the same addresses. To switch between them,
+    /// go through QUIC.
     #[cfg(feature = "tcp")]
     #[error("one port cannot serve both tcp and tcp-plain: switch between them by way of QUIC")]
     OneTcp,
-    /// There is no tokio runtime here.
+    /// The call was made outside a tokio runtime.
     #[error("the transport must be created within a tokio runtime")]
     NoRuntime,
 }
@@ -90,11 +89,11 @@ impl QuicError {
     }
 }
 
-/// Why a membership cannot serve this transport.
+/// The reason a membership's keys are unusable.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RosterError {
-    /// The member has no key pinned, so nobody could prove to be it.
+    /// The member has no pinned key, so it could never authenticate.
     #[error("{0} has no key pinned: add one to the membership")]
     NoKey(ReplicaId),
     /// Two members have the same key pinned.
@@ -102,11 +101,11 @@ pub enum RosterError {
     SharedKey(ReplicaId, ReplicaId),
 }
 
-/// Why there is no identity.
+/// The reason an identity could not be loaded or created.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
-    /// The file is not there.
+    /// The key file does not exist.
     #[error("there is no key file {path}")]
     Missing {
         /// The key file.
@@ -123,12 +122,12 @@ pub enum IdentityError {
         /// Its permission bits.
         mode: u32,
     },
-    /// The file holds no private key in PEM that can sign.
+    /// The file holds no usable private key in PEM.
     #[error("cannot use key file {path}: {source}")]
     Malformed {
         /// The key file.
         path: PathBuf,
-        /// What the parser said.
+        /// The parser's error.
         source: CryptoError,
     },
     /// The file is larger than any key.
@@ -140,35 +139,35 @@ pub enum IdentityError {
     /// Reading or writing failed.
     #[error("cannot {what} {path}: {source}")]
     Io {
-        /// What was attempted.
+        /// The failed operation.
         what: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The cause.
         source: io::Error,
     },
-    /// No key or certificate could be made.
+    /// A key or certificate could not be generated.
     #[error("cannot generate a key: {source}")]
     Generate {
-        /// What the generator said.
+        /// The generator's error.
         source: CryptoError,
     },
-    /// A text holds no certificate that serves here.
+    /// The text holds no usable certificate.
     #[error("no usable certificate: {what}")]
     Certificate {
-        /// What is wrong with it.
+        /// The reason.
         what: String,
     },
-    /// The key is one that TLS cannot sign with here.
+    /// TLS cannot sign with the key.
     #[error("TLS cannot sign with this key: {source}")]
     Unfit {
-        /// What it said.
+        /// The cause.
         source: CryptoError,
     },
 }
 
-/// What the libraries for TLS and for keys say is wrong: their words, and none of their types, so that a new version of
-/// theirs changes nothing here.
+/// An error from the TLS or key libraries. It is opaque, so that upgrading them does not change
+/// this crate's API.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct CryptoError(pub(crate) CryptoCause);

@@ -1,12 +1,11 @@
-//! Frames out of a stream's bytes.
+//! Reassembles frames from a stream's bytes.
 //!
-//! Owns: [`Assembler`]. Knows no network.
-//! Invariants:
-//! 1. A length is refused before anything is allocated for it, and a buffer grows with what was
-//!    received, not with what was announced.
-//! 2. No frame keeps a buffer of the network alive: bytes are copied. Small frames that arrive
-//!    together share one buffer of their own combined size, which is bounded too; a larger frame
-//!    has one to itself.
+//! # Invariants
+//!
+//! - An oversized length is refused before any allocation, and buffers grow with the bytes
+//!   received, not the bytes announced.
+//! - Frames are copied, so none keeps a network buffer alive. Small frames that arrive together
+//!   share one buffer of limited size, and a large frame has its own.
 
 use std::collections::VecDeque;
 
@@ -15,20 +14,20 @@ use paxos_core::port::Channel;
 
 use crate::wire::{self, HEADER_LEN, Header, WireError};
 
-/// Frames up to this share a buffer.
+/// Frames up to this size share a buffer.
 const SMALL: usize = 1024;
-/// The most bytes of frames that share a buffer; what one small frame can pin.
+/// The size limit of a shared buffer, and so the most memory that one small frame keeps alive.
 const GROUP_MAX: usize = 16 * 1024;
-/// The first buffer of a large frame.
+/// The initial buffer size for a large frame.
 const LARGE_FIRST: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct Assembler {
     frame_max: u32,
     state: State,
-    /// Bodies of small frames, the last one perhaps in part.
+    /// The bodies of small frames. The last may be incomplete.
     group: Vec<u8>,
-    /// The channel and end of each whole frame in `group`.
+    /// The channel and end offset of each complete frame in `group`.
     ends: Vec<(Channel, usize)>,
     frames: VecDeque<(Channel, Bytes)>,
 }
@@ -56,7 +55,7 @@ impl Assembler {
         }
     }
 
-    /// Takes the next bytes of the stream.
+    /// Consumes the next bytes of the stream.
     pub(crate) fn feed(&mut self, mut rest: &[u8]) -> Result<(), WireError> {
         while !rest.is_empty() {
             match &mut self.state {
@@ -111,7 +110,7 @@ impl Assembler {
         Ok(())
     }
 
-    /// The whole frames so far, in order.
+    /// Takes the complete frames, in order.
     pub(crate) fn take(&mut self) -> VecDeque<(Channel, Bytes)> {
         self.flush_group();
         core::mem::take(&mut self.frames)
@@ -134,7 +133,7 @@ impl Assembler {
         };
     }
 
-    /// Turns the whole frames of the group into frames over one buffer.
+    /// Moves the complete frames in `group` to `frames`, backed by one buffer.
     fn flush_group(&mut self) {
         let Some(&(_, end)) = self.ends.last() else {
             return;
@@ -149,8 +148,8 @@ impl Assembler {
     }
 }
 
-/// Makes room for `count` more bytes of a frame that misses `missing`, so that the buffer at most
-/// doubles and ends at exactly the frame's length.
+/// Reserves `count` more bytes for a frame that still lacks `missing`. The buffer at most doubles,
+/// and ends at exactly the frame's length.
 fn grow(buffer: &mut Vec<u8>, count: usize, missing: usize) {
     if buffer.capacity() - buffer.len() < count {
         let more = buffer.len().max(LARGE_FIRST).max(count).min(missing);

@@ -1,8 +1,7 @@
-//! The handshake and the frames of the QUIC transport: `wire` and `frames` of paxos-transport-quic.
+//! The fuzz target for the QUIC handshake, close reasons and framing.
 //!
-//! The first byte says which: a stream's first bytes (prelude, then Hello or its answer), why a peer
-//! closes, or a stream of frames, cut into pieces as the bytes say. However a stream is cut, the same frames come
-//! out of it, and they are those that a straightforward reading of the whole finds.
+//! The first input byte selects a Hello, its acknowledgement, a stream of frames or a close.
+//! However a stream is split, it must yield the same frames as a simple reference parser.
 
 use bytes::Bytes;
 use paxos_core::fuzzing::{Input, Seeds};
@@ -28,7 +27,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// As the transport reads a new connection's first stream.
+/// Parses a connection's first stream as the transport does.
 fn handshake(data: &[u8], greeting: Greeting) {
     let Some((first, rest)) = data.split_first_chunk::<PRELUDE_LEN>() else {
         return;
@@ -60,8 +59,8 @@ fn handshake(data: &[u8], greeting: Greeting) {
     let encoded = hello.encode(greeting);
     let again = Hello::decode(&encoded[HEADER_LEN..]);
     assert_eq!(again, Ok(hello), "a Hello round-trips");
-    // Of the last eight bytes, two say no more than the first where they are equal, and the others are kept for
-    // later versions, and not read.
+    // The last eight bytes need not round-trip: two hold the oldest version, which is zero if it
+    // equals the newest, and six are reserved.
     let fields = encoded.len() - HEADER_LEN - 8;
     assert_eq!(encoded[HEADER_LEN..][..fields], body[..fields], "in the same bytes");
 }
@@ -95,7 +94,7 @@ fn assembled<'a>(
     (frames, None)
 }
 
-/// The whole frames at the front of a stream, and what is wrong after them.
+/// The reference parser: returns a stream's complete frames and the error after them.
 fn reading(mut rest: &[u8], frame_max: u32) -> (Frames, Option<WireError>) {
     let mut frames = Frames::new();
     while let Some((header, after)) = rest.split_first_chunk::<HEADER_LEN>() {
@@ -117,7 +116,7 @@ fn reading(mut rest: &[u8], frame_max: u32) -> (Frames, Option<WireError>) {
     (frames, None)
 }
 
-/// The number and the words that a peer closes a connection with: its program, its QUIC, or its TLS.
+/// Converts a close code and reason as if sent by the peer's application, QUIC or TLS layer.
 fn close(data: &[u8]) {
     let Some((bytes, reason)) = data.split_first_chunk::<4>() else {
         return;
@@ -140,7 +139,7 @@ fn close(data: &[u8]) {
         let close = Close::from(error);
         assert!(close.by_peer && close.text.len() < 2000, "a peer's reason is short");
         assert!(!close.text.contains(char::is_control), "a peer cannot forge log lines");
-        // Asked of every end that a peer makes.
+        // The transport calls this on every close.
         let _is_for_people = close.is_refusal();
     }
 }
@@ -158,8 +157,8 @@ pub fn seeds() -> Seeds {
     let greet = |form: u8, lane, greeting| {
         [&[form][..], &wire::prelude(lane), &hello.encode(greeting)].concat()
     };
-    // A largest frame of 2 KiB, pieces of 8 bytes; then frames of every channel, a large one and an
-    // empty one, one of a channel that may be skipped, and the beginning of another.
+    // A 2 KiB frame limit and 8-byte pieces. Then a frame on each channel (small, large, empty),
+    // one on an ignorable channel, and an incomplete one.
     let mut stream = vec![2, 0, 8, 7];
     let mut put = |header: &[u8], len| {
         stream.extend_from_slice(header);

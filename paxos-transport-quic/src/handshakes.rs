@@ -1,8 +1,10 @@
-//! Who may begin a handshake: a bounded number at a time, of which no address gets all.
+//! Limits concurrent incoming handshakes, in total and per address.
 //!
-//! Owns: [`Handshakes`], the places of one listening socket. Knows no handshake.
-//! Invariant: whoever occupies places from one address leaves half of them to others; whoever only pretends to have
-//! an address gets none once half are taken, as it has to answer from there first ([`Handshakes::admit`]).
+//! # Invariants
+//!
+//! - One address can use at most half of the slots.
+//! - Once half are in use, a QUIC dialer must first validate its address ([`Handshakes::admit`]),
+//!   so spoofed addresses get none of the rest.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -10,15 +12,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use quinn::Incoming;
 
-/// The places for handshakes at one socket.
+/// The handshake slots of one listening socket.
 #[derive(Debug)]
 pub(crate) struct Handshakes {
     max: usize,
-    /// How many each address has. Few enough to be counted.
+    /// The slots in use per address. Small enough to sum on every call.
     taken: Mutex<BTreeMap<IpAddr, usize>>,
 }
 
-/// A place, given back when it is dropped.
+/// A handshake slot, released on drop.
 #[derive(Debug)]
 pub(crate) struct Handshake {
     limiter: Arc<Handshakes>,
@@ -38,12 +40,12 @@ impl Handshakes {
         self.max.div_ceil(2)
     }
 
-    /// Whether whoever comes is to prove its address before it gets a place.
+    /// Returns whether new dialers must validate their address first.
     fn are_scarce(&self) -> bool {
         self.taken().values().sum::<usize>() >= self.half()
     }
 
-    /// A place, if there is one for this address.
+    /// Takes a slot, if one is available to this address.
     pub(crate) fn begin(self: &Arc<Self>, from: SocketAddr) -> Option<Handshake> {
         let from = network_of(from.ip());
         let mut taken = self.taken();
@@ -56,14 +58,16 @@ impl Handshakes {
         Some(Handshake { limiter: Arc::clone(self), from })
     }
 
-    /// A place for one who comes over QUIC. Without one it is ignored, and `turned_away` is told.
+    /// Takes a slot for a QUIC connection. If there is none, ignores the connection and calls
+    /// `reject_handshake`.
     pub(crate) fn admit(
         self: &Arc<Self>,
         incoming: Incoming,
         reject_handshake: impl FnOnce(SocketAddr),
     ) -> Option<(Incoming, Handshake)> {
         if self.are_scarce() && !incoming.remote_address_validated() {
-            // It may be asked for a proof first, as it has given none, and comes again with that.
+            // A retry is always allowed for an unvalidated address. The dialer returns with a
+            // token.
             let _ = incoming.retry();
             return None;
         }
@@ -89,7 +93,7 @@ impl Drop for Handshake {
     }
 }
 
-/// Whoever has an address of IPv6 has 2^64 of them.
+/// Groups IPv6 addresses by /64 prefix, as one host can use all of them.
 fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {

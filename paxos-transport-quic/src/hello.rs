@@ -1,13 +1,13 @@
-//! Hello and its answer: how a connection becomes a link.
+//! The Hello handshake, which turns a connection into a link and starts its tasks.
 //!
-//! Owns: both sides of the handshake on the application level, and what runs on a link afterwards.
-//! Invariants:
-//! 1. A link is up only after both sides said who they are and agreed. Completion of the TLS
-//!    handshake proves nothing to the dialling side: the other judges its key later.
-//! 2. Where both sides dial at once, the side with the greater id lets its own connection come up
-//!    first, so that as a rule no link is ever replaced by another of the same life.
-//! 3. The whole of it takes a bounded time, whatever the other side does.
-//! 4. Whoever left the membership gets one frame, and no link.
+//! # Invariants
+//!
+//! - A link is up only after both sides have exchanged and accepted Hello. The dialer's TLS
+//!   handshake completes before the other side has checked its key.
+//! - If both sides dial at once, the one with the greater id lets its own connection finish first,
+//!   so a link is rarely replaced within one incarnation.
+//! - The handshake has a time limit, whatever the other side does.
+//! - A former member gets one frame, the removal notice, and no link.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ use crate::peer::{Candidate, Installed, Peer, retire};
 use crate::shared::{Shared, proven};
 use crate::wire::{Code, Greeting};
 
-/// Answers one who dialled us, as soon as there is a connection; nothing where it became part of another.
+/// Handles an incoming connection. `connecting` yields `None` for a socket that joined another
+/// connection.
 pub(crate) async fn answer(
     shared: Arc<Shared>,
     remote: SocketAddr,
@@ -60,7 +61,8 @@ pub(crate) async fn answer(
     };
     if let Err(close) = greeted {
         if let Some(peer) = known.and_then(|id| shared.peer(id)) {
-            // It may have become the link before its streams could be opened: nobody else watches it yet.
+            // The link may have been installed before its streams failed to open, and no task
+            // watches it yet.
             peer.cut(&close, &shared.inbox, |link| link.connection.is(&connection));
         }
         let code = close.code.unwrap_or(Code::Protocol);
@@ -70,8 +72,8 @@ pub(crate) async fn answer(
     }
 }
 
-/// Tells one who was a member that it is none any more, by a frame that looks to it like that of a link.
-/// Nothing that it says is taken in but its Hello, and there are no events of it but the refusal.
+/// Sends the removal notice to a former member, on what looks to it like a link. Only its Hello is
+/// read, and the only event is the refusal.
 async fn dismiss(shared: &Shared, connection: &Connection, former: ReplicaId, words: &[u8]) {
     let told = async {
         let (_, mut receive) = accept_lane(connection).await?;
@@ -79,7 +81,7 @@ async fn dismiss(shared: &Shared, connection: &Connection, former: ReplicaId, wo
         shared.check(&hello, former)?;
         let greeting = [&shared.hello().encode(Greeting::Ack), words].concat();
         let _stream = open_lane(connection, Lane::Control, &greeting).await?;
-        // Whoever has heard it stops, and so ends the connection.
+        // The former member stops on reading the notice, which closes the connection.
         Err::<(), Close>(connection.closed().await)
     };
     if connection.purpose() == Purpose::Main
@@ -93,7 +95,7 @@ async fn dismiss(shared: &Shared, connection: &Connection, former: ReplicaId, wo
     shared.refused(Some(former), &close);
 }
 
-/// Greets one who dialled us. `known` is who it is, as soon as that is known.
+/// Runs the accepting side of the handshake. Sets `known` once the peer is identified.
 async fn handshake_incoming(
     shared: &Arc<Shared>,
     connection: &Connection,
@@ -112,7 +114,7 @@ async fn handshake_incoming(
         return Err(Close::ours(Code::Protocol, "the first stream has the wrong lane"));
     }
     let hello = read_hello(&mut receive, Greeting::Hello).await?;
-    // Where no keys are asked for, whoever comes is the member that it says it is.
+    // Without TLS, the id in Hello is taken on trust.
     let owner = known.unwrap_or(hello.replica);
     *known = shared.roster.current().contains(owner).then_some(owner);
     shared.check(&hello, owner)?;
@@ -139,7 +141,7 @@ async fn handshake_incoming(
     Ok(())
 }
 
-/// Greets a peer that we dialled, and makes the connection its link.
+/// Runs the dialling side of the handshake, and makes the connection the peer's link.
 pub(crate) async fn handshake_outgoing(
     shared: &Arc<Shared>,
     peer: &Arc<Peer>,
@@ -173,7 +175,7 @@ pub(crate) async fn handshake_outgoing(
     Ok(())
 }
 
-/// Receives on a connection that lost to another for as long as the peer may not know of it.
+/// Keeps receiving on a superseded connection until the peer has had time to switch.
 fn linger(
     shared: &Arc<Shared>,
     peer: &Arc<Peer>,
@@ -196,14 +198,14 @@ fn linger(
     retire(connection.clone());
 }
 
-/// The streams of a link at its beginning.
+/// The streams that exist when a link comes up.
 struct Streams {
     control: SendStream,
     log: SendStream,
     receive: RecvStream,
 }
 
-/// Starts the loops of a link, and the one that notices its end.
+/// Spawns a link's send and receive tasks, and one that watches for its end.
 fn run(
     shared: &Arc<Shared>,
     peer: &Arc<Peer>,

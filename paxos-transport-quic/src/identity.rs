@@ -1,14 +1,12 @@
 //! The private key and certificates of a replica or client, and the key file.
 //!
-//! Owns: [`Identity`] and the rules of its file. Knows no network.
-//! Invariants:
-//! 1. A key file appears whole or not at all, and never replaces one that is there.
-//! 2. A key file that its group can write, or that other users can access, is refused.
-//! 3. The pin depends on the public key alone, so the certificate around it is made anew at each
-//!    start and never expires in practice.
-//! 4. Every handshake asks for the key that is in force then.
+//! # Invariants
 //!
-//! Source: RFC 7469 §2.4 (pins over the subject public key info); RFC 7250 (raw public keys).
+//! - A key file is created atomically and never replaces an existing one.
+//! - A key file that its group can write, or that other users can access, is refused.
+//! - The pin depends only on the public key (RFC 7469 §2.4), so the self-signed certificate is
+//!   regenerated at each start and never expires in practice.
+//! - Every handshake uses the identity's current key.
 
 use core::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -30,10 +28,10 @@ use crate::error::{CryptoCause, CryptoError, FILE_BYTES_MAX, IdentityError};
 use crate::pin::{fingerprint, pin_of, public_key_of};
 use crate::{pem_text, private_key};
 
-/// The key of a replica, or of a client, with a certificate around it that the key itself signed.
+/// The private key of a replica or client, with a self-signed or supplied certificate.
 ///
-/// Cheap to clone, and clones have the same key for ever: where it is replaced
-/// ([`crate::QuicHandle::set_identity`]) they follow.
+/// Cheap to clone. Clones share the key, so [`crate::QuicHandle::set_identity`] changes all of
+/// them.
 #[derive(Clone)]
 pub struct Identity(Arc<RwLock<KeyMaterial>>);
 
@@ -41,23 +39,23 @@ pub struct Identity(Arc<RwLock<KeyMaterial>>);
 struct KeyMaterial {
     key: Arc<KeyPair>,
     certified: Arc<CertifiedKey>,
-    /// The public key alone, where a certificate would stand.
+    /// The bare public key, in place of a certificate.
     raw: Arc<CertifiedKey>,
     pin: KeyPin,
     /// Whether the certificates were supplied rather than generated here.
     is_issued: bool,
 }
 
-/// What a key is shown in.
+/// The form in which a key is presented.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum Form {
     #[default]
     Certificate,
-    /// Nothing around it: RFC 7250.
+    /// A raw public key (RFC 7250).
     Raw,
 }
 
-/// Shows an identity's key in handshakes.
+/// Supplies an identity's current key to TLS handshakes.
 #[derive(Debug)]
 pub(crate) struct CertResolver {
     pub(crate) identity: Identity,
@@ -75,7 +73,7 @@ fn generate(error: rcgen::Error) -> IdentityError {
 }
 
 impl Identity {
-    /// A new key, in memory alone.
+    /// Generates a key, without writing it to a file.
     pub fn generate() -> Result<Self, IdentityError> {
         let key = KeyPair::generate().map_err(generate)?;
         Self::from_key(key)
@@ -107,8 +105,8 @@ impl Identity {
         Self::parse(&pem_text::from_bytes(&bytes), malformed)
     }
 
-    /// The key at `path`; where there is no file, a new key, written there with mode 0600 and made
-    /// durable before this returns. The directory must exist.
+    /// Loads the key at `path`. If the file is missing, generates a key and writes it there durably
+    /// with mode 0600. The directory must exist.
     pub fn load_or_generate(path: impl AsRef<Path>) -> Result<Self, IdentityError> {
         let path = path.as_ref();
         match Self::load(path) {
@@ -118,7 +116,7 @@ impl Identity {
         let identity = Self::generate()?;
         match identity.create(path) {
             Ok(()) => Ok(identity),
-            // Another process was faster; both are to use the same key.
+            // Another process created the file first, so use its key.
             Err(IdentityError::Io { source, .. })
                 if source.kind() == io::ErrorKind::AlreadyExists =>
             {
@@ -147,7 +145,7 @@ impl Identity {
         Ok(identity.clone().with_certificates(pem).unwrap_or(identity))
     }
 
-    /// The same key with the certificate that an [`crate::Authority`] issued for it and any
+    /// Returns the same key with the certificate that an [`crate::Authority`] issued for it and any
     /// intermediate certificates, in PEM and in any order.
     pub fn with_certificates(self, pem: &str) -> Result<Self, IdentityError> {
         let refused = |what| IdentityError::Certificate { what };
@@ -163,7 +161,7 @@ impl Identity {
         Ok(Self(Arc::new(RwLock::new(KeyMaterial { certified, is_issued: true, ..proof }))))
     }
 
-    /// When the first of its certificates expires, or `None` if it was given none.
+    /// Returns when the first of the supplied certificates expires, or `None` if there are none.
     pub fn expires_at(&self) -> Option<SystemTime> {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(self.validity()?.not_after))
     }
@@ -178,13 +176,14 @@ impl Identity {
         proof.certified.cert.iter().filter_map(Validity::of).min_by_key(|one| one.not_after)
     }
 
-    /// SHA-256 of the public key: what the other replicas' membership names this one by, and what a
-    /// listener lets a client in by.
+    /// Returns the SHA-256 of the public key, which identifies a replica in the membership or a
+    /// client to a listener.
     pub fn pin(&self) -> KeyPin {
         self.proof().pin
     }
 
-    /// Has this one and all its clones prove the key of `other` from here on. What was proved before stands.
+    /// Switches this identity and its clones to the key of `other`. Existing connections are
+    /// unaffected.
     pub(crate) fn replace(&self, other: &Self) {
         let proof = other.proof();
         *self.0.write().expect("no holder of this lock panics") = proof;
@@ -214,7 +213,7 @@ impl Identity {
         Ok(Self(Arc::new(RwLock::new(proof))))
     }
 
-    /// Writes the key beside `path` and links it there, which fails where something stands already.
+    /// Writes the key to a temporary file and hard-links it to `path`, which fails if that exists.
     fn create(&self, path: &Path) -> Result<(), IdentityError> {
         let mut name = path.as_os_str().to_owned();
         // Named after the new key: a process id repeats at every start of a container.
@@ -292,7 +291,7 @@ fn refuse_exposed(path: &Path, metadata: &fs::Metadata) -> Result<(), IdentityEr
     if forbidden == 0 { Ok(()) } else { Err(IdentityError::Exposed { path: path.into(), mode }) }
 }
 
-/// Where files have no mode, the directory's access rules are the operator's to set.
+/// Without file modes, the operator must restrict access to the directory.
 #[cfg(not(unix))]
 #[expect(clippy::unnecessary_wraps, reason = "its counterpart on unix can fail")]
 fn refuse_exposed(_path: &Path, _metadata: &fs::Metadata) -> Result<(), IdentityError> {

@@ -1,13 +1,12 @@
-//! What arrived and waits for the host.
+//! The queue of received frames and link events that wait for the host.
 //!
-//! Owns: [`Inbox`], the one queue of events in the order in which they happened, and [`Credit`], the
-//! bound of each lane's share of it.
-//! Invariants:
-//! 1. A frame is queued only between the `Up` and the `Down` of the link that it came over: both
-//!    are decided under the queue's lock.
-//! 2. The frames of a lane that wait here, and those of the batch in the host's hands, stay below
-//!    the lane's credit and one batch; its reader sleeps until the host took some.
-//! 3. One lock per batch of frames, none per frame.
+//! # Invariants
+//!
+//! - A frame is queued only between the `Up` and `Down` of its link. Both are decided under the
+//!   queue's lock.
+//! - A lane's unconsumed frames exceed its [`Credit`] by at most one batch. Its reader then waits,
+//!   which applies backpressure to the peer.
+//! - The lock is taken once per batch of frames, not once per frame.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,11 +18,11 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::port::{Channel, TransportEvent};
 use tokio::sync::Notify;
 
-/// Refusals beyond so many waiting ones are counted and not queued: a host that does not listen is
-/// not worth memory that strangers decide on.
+/// The most refusals queued at once. Further ones are only counted, so unauthenticated peers cannot
+/// exhaust memory.
 const REFUSALS_MAX: usize = 256;
 
-/// How many received bytes of one lane wait for the host.
+/// Limits the received bytes of one lane that wait for the host.
 #[derive(Debug)]
 pub(crate) struct Credit {
     used: AtomicUsize,
@@ -36,11 +35,11 @@ impl Credit {
         Arc::new(Self { used: AtomicUsize::new(0), limit, freed: Notify::new() })
     }
 
-    /// Waits until there is room for a batch. Cancel safe. Several readers may wait: the one of a
-    /// connection that was replaced, and that of its successor.
+    /// Waits until the lane is below its limit. Cancel safe. The readers of a superseded connection
+    /// and of its successor may both wait.
     pub(crate) async fn wait(&self) {
         loop {
-            // Made before the look, so that no waking in between is missed.
+            // Created before the check, so that no wakeup is missed.
             let freed = self.freed.notified();
             if self.used.load(Ordering::Acquire) < self.limit {
                 return;
@@ -57,8 +56,7 @@ impl Credit {
     }
 }
 
-/// Whether frames of a link are still welcome; shared by the connections that follow each other
-/// within one link.
+/// Closed when a link ends, to reject its late frames. Shared by the link's successive connections.
 #[derive(Debug, Default)]
 pub(crate) struct Gate(AtomicBool);
 
@@ -110,7 +108,7 @@ impl Inbox {
         }
     }
 
-    /// Queues events of links, in this order. A gate given is closed in the same moment.
+    /// Queues link events in order, and atomically closes the gate `closing`.
     pub(crate) fn push_events(
         &self,
         closing: Option<&Gate>,
@@ -124,7 +122,7 @@ impl Inbox {
         Self::wake(state);
     }
 
-    /// Queues a refusal, if there is room for one more.
+    /// Queues a refusal, unless too many are waiting.
     pub(crate) fn push_refused(&self, peer: Option<ReplicaId>, reason: String) {
         let mut state = self.lock();
         if state.refusals < REFUSALS_MAX {
@@ -135,7 +133,7 @@ impl Inbox {
         }
     }
 
-    /// Queues frames, unless their link is gone. Returns whether it was there.
+    /// Queues frames. Returns `false`, and drops them, if their link has ended.
     pub(crate) fn push_frames(
         &self,
         gate: &Gate,
@@ -156,7 +154,7 @@ impl Inbox {
         open
     }
 
-    /// Ends the queue: what is in it is still handed out, and then `None`.
+    /// Ends the queue. Queued events are still delivered, followed by `None`.
     pub(crate) fn stop(&self) {
         let mut state = self.lock();
         state.stopped = true;
@@ -174,7 +172,7 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// The host's end.
+/// The receiving end of the [`Inbox`], held by the host.
 #[derive(Debug)]
 pub(crate) struct Outlet {
     inbox: Arc<Inbox>,
@@ -226,8 +224,8 @@ impl Outlet {
 mod tests {
     use super::*;
 
-    /// Two readers serve a link that was dialled from both sides, and one of them may still hold a
-    /// batch when the link has ended.
+    /// A link dialled from both sides has two readers, and one may still hold a batch when the link
+    /// ends.
     #[test]
     fn nothing_of_a_link_comes_after_its_end() {
         let inbox = Arc::new(Inbox::default());

@@ -1,10 +1,7 @@
-//! The loops that move frames between queues and streams.
+//! The tasks that move frames between queues and streams: one per lane and direction.
 //!
-//! Owns: one writer per outgoing lane and one reader per incoming one. A loop ends with its
-//! connection, or when its queue was handed to another.
-//! Invariants: one write per batch of queued frames; a lane is read only while its credit lasts.
-//!
-//! Pattern: Request Pipeline.
+//! A task ends with its connection, or when its queue passes to another connection. Each batch of
+//! queued frames is one write, and a lane is read only while it has credit.
 
 use core::future::poll_fn;
 use std::sync::Arc;
@@ -21,8 +18,8 @@ use crate::queue::Taken;
 use crate::shared::Shared;
 use crate::wire::{self, Code, Greeting, HEADER_LEN, Hello, PRELUDE_LEN, WireError, lane_index};
 
-/// How much is taken from a queue for one write. What was taken can no longer be replaced or
-/// dropped, so less is taken of the lane where that matters.
+/// Returns the batch size for one write. Frames in a batch can no longer be coalesced or dropped,
+/// so the control lane's batches are smaller.
 const fn batch_bytes(lane: Lane) -> usize {
     match lane {
         Lane::Control => 64 << 10,
@@ -30,7 +27,7 @@ const fn batch_bytes(lane: Lane) -> usize {
     }
 }
 
-/// Opens the stream of a lane, its first bytes given.
+/// Opens a lane's stream and writes its prelude and `greeting`.
 pub(crate) async fn open_lane(
     connection: &Connection,
     lane: Lane,
@@ -43,7 +40,7 @@ pub(crate) async fn open_lane(
     Ok(stream)
 }
 
-/// Accepts a stream and reads for which lane it is.
+/// Accepts a stream and reads its lane from the prelude.
 pub(crate) async fn accept_lane(connection: &Connection) -> Result<(Lane, RecvStream), Close> {
     let mut stream = connection.accept().await?;
     let mut prelude = [0; PRELUDE_LEN];
@@ -53,7 +50,7 @@ pub(crate) async fn accept_lane(connection: &Connection) -> Result<(Lane, RecvSt
     Ok((lane, stream))
 }
 
-/// Waits for frames of a lane, and counts them.
+/// Waits for a batch of a lane's frames, and emits `Drained` if the queue has space again.
 pub(crate) async fn take(shared: &Shared, peer: &Peer, lane: Lane, owner: u64) -> Option<Taken> {
     let taken = poll_fn(|cx| peer.queue(lane).poll_take(owner, batch_bytes(lane), cx)).await?;
     if taken.drained {
@@ -64,7 +61,7 @@ pub(crate) async fn take(shared: &Shared, peer: &Peer, lane: Lane, owner: u64) -
     Some(taken)
 }
 
-/// Writes what was taken as one batch.
+/// Writes a batch and updates the counters.
 pub(crate) async fn write(
     shared: &Shared,
     stream: &mut SendStream,
@@ -79,7 +76,7 @@ pub(crate) async fn write(
     Ok(())
 }
 
-/// Sends a lane's frames until the connection ends or the queue changes hands.
+/// Sends a lane's frames until the connection ends or the queue gets a new owner.
 pub(crate) async fn send_lane(
     shared: Arc<Shared>,
     peer: Arc<Peer>,
@@ -95,8 +92,8 @@ pub(crate) async fn send_lane(
     }
 }
 
-/// Delivers a lane's frames until the stream or the link ends. A peer that breaks the protocol is
-/// cut off.
+/// Delivers a lane's frames until the stream or the link ends. Disconnects a peer that violates the
+/// protocol.
 pub(crate) async fn receive_lane(
     shared: Arc<Shared>,
     peer: Arc<Peer>,
@@ -107,15 +104,15 @@ pub(crate) async fn receive_lane(
 ) {
     let ended = tokio::select! {
         ended = receive(&shared, &peer, &mut stream, lane, &gate) => ended,
-        // A reader that waits for the host must not outlive its connection.
+        // A reader blocked on credit must not outlive its connection.
         _ = connection.closed() => Ok(()),
     };
     match ended {
         Ok(()) => {}
         Err(close) => {
-            // The host tells the operator, once in a while.
+            // Debug level, because the host logs the refusal event at a limited rate.
             tracing::debug!(peer = %peer.id, ?lane, reason = %close.text, "disconnected the peer for a protocol violation");
-            // A link that ends with it ends for this reason, and not because its connection was closed.
+            // End the link first, so that `Down` carries this reason rather than a generic close.
             peer.cut(&close, &shared.inbox, |link| link.connection.is(&connection));
             let code = close.code.unwrap_or(Code::Protocol);
             connection.close(code, &close.text);

@@ -1,18 +1,18 @@
-//! Authenticated frames between replicas over QUIC: the transport port of `paxos-core`.
+//! An authenticated QUIC transport between replicas, implementing the transport port of
+//! `paxos-core`.
 //!
-//! [`QuicTransport`] keeps one connection to each peer of a membership, with one long-lived stream
-//! per lane, and a second one for bulk transfers while there are any. Both sides prove a key that
-//! the membership pins for their replica id; a link is up only after both have also said cluster,
-//! id, version and incarnation, and agreed.
+//! [`QuicTransport`] keeps one connection to each peer, with one long-lived stream per lane, and
+//! opens a second connection for bulk transfers. Each side authenticates with a key that the
+//! membership pins for its replica id, or with a certificate from an [`Authority`]. A link is up
+//! once both sides have also exchanged and accepted their cluster, id, version and incarnation.
 //!
-//! With the feature `tcp` the same links go over TCP where [`QuicOptions::carrier`] says so.
+//! With the `tcp` feature, [`QuicOptions::carrier`] can run the same links over TCP.
 //!
-//! Clients that are not replicas come in by a [`QuicListener`], on a port of its own, and reach one by
-//! a [`QuicConnector`]: the client ports of `paxos-core`.
+//! Remote clients use a [`QuicConnector`] to reach a [`QuicListener`] on a separate port. These
+//! implement the client ports of `paxos-core`.
 //!
-//! Owns: sockets, TLS, framing, queues towards peers. Touches neither the protocol nor any message's
-//! content. The layout of its bytes stands in docs/formats/quic.md
-//! and docs/formats/tcp.md.
+//! Frames are opaque to this crate. The wire formats are in docs/formats/quic.md and
+//! docs/formats/tcp.md.
 //!
 //! ```no_run
 //! use paxos_core::port::{Format, Transport as _};

@@ -1,7 +1,7 @@
-//! The sockets where peers come in.
+//! Opens the sockets on which a transport accepts peers.
 //!
-//! Owns: which addresses are listened on, for which carriers. Knows no peers.
-//! Invariants: nothing is listened on but what was given, or what the membership says of this replica.
+//! Only the configured addresses are bound or, without any, the replica's first address in the
+//! membership.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use crate::options::Limits;
 use crate::tcp;
 use crate::tls::SharedRoster;
 
-/// What a transport was told to listen on.
+/// The addresses and sockets that a transport is configured to listen on.
 #[derive(Debug)]
 pub(crate) struct ListenSpec {
-    /// Without repetition, the one that peers are dialled over first.
+    /// Distinct carriers. The first is used for dialling.
     pub(crate) carriers: Vec<Carrier>,
-    /// Each is for every carrier.
+    /// Addresses to bind for every carrier.
     pub(crate) names: Vec<String>,
     pub(crate) udp: Vec<UdpSocket>,
     pub(crate) runtime: Option<Arc<dyn Runtime>>,
     #[cfg(feature = "tcp")]
     pub(crate) tcp: Vec<std::net::TcpListener>,
-    /// Its first address in the membership is listened on where nothing else was told.
+    /// This replica. Its first address in the membership is the default.
     pub(crate) replica: ReplicaId,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Listeners {
     pub(crate) endpoints: Vec<Endpoint>,
     #[cfg(feature = "tcp")]
     pub(crate) tcp: Vec<tcp::Acceptor>,
-    /// The address of the first.
+    /// The address of the first socket.
     pub(crate) first: Option<SocketAddr>,
 }
 

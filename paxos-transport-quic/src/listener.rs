@@ -1,9 +1,10 @@
-//! Where clients that are not replicas come in: a port of its own, with a protocol of its own.
+//! Accepts remote clients on a port separate from the replicas' port.
 //!
-//! Owns: [`QuicListener`], [`ListenOptions`], [`ListenerHandle`]; its sockets, and who is let in.
-//! Invariants: (1) a client's port speaks no protocol of replicas, and a replica's none of clients,
-//! so that no key opens both; (2) connections and handshakes are bounded; (3) a link is handed out
-//! only while its key is let in, and ends when it is not any more.
+//! # Invariants
+//!
+//! - Client ports and replica ports use different ALPN protocols, so no key is valid on both.
+//! - Connections and handshakes are limited in number.
+//! - A link is delivered only while its key is allowed, and is closed when the key is removed.
 
 use core::fmt;
 use core::task::{Context, Poll};
@@ -43,14 +44,14 @@ use crate::tcp;
 use crate::tls::{self, Roster, Trust};
 use crate::wire::Code;
 
-/// How many connections there may be at once, unless the options say otherwise.
+/// The default limit on concurrent connections.
 const CONNECTIONS_MAX: usize = 512;
-/// Links that were made and not taken yet.
+/// The most links that wait to be accepted.
 const BACKLOG: usize = 16;
 /// How long a listener that is released waits for clients to receive their last answers.
 const LINKS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Everything that a [`QuicListener`] is made from.
+/// The configuration of a [`QuicListener`].
 #[derive(Debug)]
 pub struct ListenOptions {
     replica: ReplicaId,
@@ -67,8 +68,8 @@ pub struct ListenOptions {
 }
 
 impl ListenOptions {
-    /// For the node of the replica that `format` names, which proves itself with `identity` as it does
-    /// to its peers, letting in `clients`. An address or a socket is to follow.
+    /// Creates options for the replica that `format` names, accepting `clients`. `identity` is the
+    /// one that the replica uses with its peers. At least one address or socket must be added.
     pub fn new(format: &Format, identity: Identity, clients: ClientKeys) -> Self {
         Self {
             replica: format.replica,
@@ -85,7 +86,7 @@ impl ListenOptions {
         }
     }
 
-    /// The membership in force, where it is not the one that the directory was formatted with: that of
+    /// Sets the current membership, if it differs from the initial one. Use the same value as for
     /// [`crate::QuicOptions::membership`].
     #[must_use]
     pub fn membership(mut self, membership: Membership) -> Self {
@@ -93,23 +94,23 @@ impl ListenOptions {
         self
     }
 
-    /// Has this authority say that the identity is the replica's, where the membership does not pin its key.
-    /// To admit clients by an authority, use [`ClientKeys::Certified`].
+    /// Sets the authority that certifies this replica's identity, if the membership does not pin
+    /// its key. To admit clients by an authority, use [`ClientKeys::Certified`].
     #[must_use]
     pub fn authority(mut self, authority: Authority) -> Self {
         self.authority = Some(authority);
         self
     }
 
-    /// Listens on `address` (`host:port`, port 0 for any), which is not that of the replica.
+    /// Listens on `address` (`host:port`, port 0 for any), which must differ from the replica's.
     #[must_use]
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.listen.push(address.into());
         self
     }
 
-    /// Listens on `address` over TCP with TLS 1.3, by the same keys, for clients that no UDP reaches. Beside
-    /// [`ListenOptions::listen`] or in its place.
+    /// Listens on `address` over TCP with TLS 1.3 and the same keys, for clients that cannot use
+    /// UDP. Works with or without [`ListenOptions::listen`].
     #[cfg(feature = "tcp")]
     #[must_use]
     pub fn listen_tcp(mut self, address: impl Into<String>) -> Self {
@@ -117,22 +118,22 @@ impl ListenOptions {
         self
     }
 
-    /// Listens on a socket that is bound already.
+    /// Listens on an already bound socket.
     #[must_use]
     pub fn socket(mut self, socket: UdpSocket) -> Self {
         self.sockets.push(socket);
         self
     }
 
-    /// So many connections at once, those that are being closed included; further ones are refused.
-    /// Default 512, twice what a node serves by default.
+    /// Limits concurrent connections, including those being closed. Further ones are refused.
+    /// Default 512, twice the number that a node serves by default.
     #[must_use]
     pub fn connections_max(mut self, connections_max: usize) -> Self {
         self.connections_max = connections_max;
         self
     }
 
-    /// Other bounds than the defaults: those of time, handshakes, windows and sockets count.
+    /// Sets custom limits. Only the timeout, handshake, window and socket limits apply.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
@@ -140,17 +141,17 @@ impl ListenOptions {
     }
 }
 
-/// Lets clients in over QUIC, and over TCP where the options say so.
+/// Accepts remote clients over QUIC, and optionally over TCP.
 pub struct QuicListener {
     shared: Arc<Shared>,
     links: mpsc::Receiver<Box<dyn ClientLink>>,
     acceptors: Vec<JoinHandle<()>>,
     /// Taken when the listener is released.
     sockets: Option<Sockets>,
-    /// One permit per connection, and how many there are.
+    /// One permit per connection, and the total number of permits.
     connections: (Arc<Semaphore>, usize),
     runtime: Handle,
-    /// Of the first socket.
+    /// The address of the first socket.
     address: Option<SocketAddr>,
     _expiry: Option<ExpiryWatch>,
 }
@@ -161,7 +162,7 @@ impl fmt::Debug for QuicListener {
     }
 }
 
-/// Changes and observes a listener that a node holds.
+/// Reconfigures a listener that a node owns.
 #[derive(Clone, Debug)]
 pub struct ListenerHandle {
     shared: Arc<Shared>,
@@ -174,13 +175,13 @@ struct Shared {
     limits: Limits,
     endpoints: Vec<Endpoint>,
     numbers: AtomicU64,
-    /// The connections that are handed out, so that they end when their key is not let in any more.
+    /// The open connections, so that they can be closed when their key is removed.
     live: Mutex<BTreeMap<u64, (Credentials, LiveConnection)>>,
     /// When a refused certificate was last logged as a warning.
     warned: Mutex<Option<Instant>>,
 }
 
-/// How this side ends a connection whose key is not let in any more.
+/// A handle for closing a connection whose key is no longer allowed.
 #[derive(Debug)]
 enum LiveConnection {
     Quic(Connection),
@@ -199,7 +200,7 @@ impl LiveConnection {
     }
 }
 
-/// A connection's place in the list of those that are handed out.
+/// A connection's entry in the list of open connections, removed on drop.
 struct Registration {
     shared: Arc<Shared>,
     number: u64,
@@ -212,8 +213,8 @@ impl Drop for Registration {
 }
 
 impl Shared {
-    /// Lists a connection, unless its key is not let in. It is listed first, so that a change at this very
-    /// moment is noticed here or there.
+    /// Registers a connection if its key is allowed. Registers first, so that either this or a
+    /// concurrent `set_clients` sees the other.
     fn admit(
         self: &Arc<Self>,
         client: &Credentials,
@@ -226,7 +227,7 @@ impl Shared {
         self.clients.recheck(client).map(|()| Box::new(listed) as _)
     }
 
-    /// Logs a failed handshake. Certificate problems are warnings, at a bounded rate.
+    /// Logs a failed handshake. Certificate problems are warnings, at a limited rate.
     fn log_failure(&self, remote: SocketAddr, close: &Close) {
         let (remote, reason) = (bind::unmapped(remote), &close.text);
         let mut warned = self.warned.lock().expect("no holder of this lock panics");
@@ -246,9 +247,10 @@ impl Shared {
 }
 
 impl QuicListener {
-    /// Checks the options, binds the sockets, and takes connections from here on.
+    /// Validates the options, binds the sockets and starts accepting connections.
     ///
-    /// Call it within a tokio runtime whose time and network drivers are on, and keep that runtime.
+    /// Call it within a tokio runtime with the time and I/O drivers enabled, and keep that runtime
+    /// alive.
     pub fn new(options: ListenOptions) -> Result<Self, QuicError> {
         let ListenOptions { replica, membership, identity, clients, listen, sockets, .. } = options;
         let (connections_max, limits) = (options.connections_max, options.limits);
@@ -320,18 +322,18 @@ impl QuicListener {
         })
     }
 
-    /// The address of the first socket: tells the port where any was asked for.
+    /// Returns the address of the first socket, which shows the port chosen for port 0.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.address.ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
     }
 
-    /// A handle that stays useful when a node has taken the listener.
+    /// Returns a handle that remains usable after a node takes the listener.
     pub fn handle(&self) -> ListenerHandle {
         ListenerHandle { shared: Arc::clone(&self.shared) }
     }
 }
 
-/// A key that is a member's would have a replica's rights at its peers.
+/// Rejects client keys that belong to members, as such a client could act as that replica.
 fn refuse_members(members: &Roster, clients: &ClientKeys) -> Result<(), QuicError> {
     let ClientKeys::Pinned(pins) = clients else { return Ok(()) };
     match pins.iter().find_map(|pin| members.owner(pin)) {
@@ -341,7 +343,7 @@ fn refuse_members(members: &Roster, clients: &ClientKeys) -> Result<(), QuicErro
 }
 
 impl ListenerHandle {
-    /// Lets others in than before: links of keys that are not among them end at once.
+    /// Replaces the allowed clients, and immediately closes the links of those no longer allowed.
     pub fn set_clients(&self, clients: ClientKeys) -> Result<(), QuicError> {
         refuse_members(&self.shared.members, &clients)?;
         self.shared.clients.replace(clients);
@@ -397,7 +399,7 @@ impl Drop for QuicListener {
         for task in self.acceptors.drain(..) {
             task.abort();
         }
-        // Links that were handed out end with their holder.
+        // Accepted links stay open until their holders drop them.
         if let Some(sockets) = self.sockets.take() {
             sockets.keep_open();
         }
@@ -407,7 +409,7 @@ impl Drop for QuicListener {
     }
 }
 
-/// What every socket's task needs to let clients in.
+/// The state that each socket's accept task needs.
 #[derive(Clone)]
 struct AcceptContext {
     shared: Arc<Shared>,
@@ -416,7 +418,7 @@ struct AcceptContext {
 }
 
 impl AcceptContext {
-    /// Hands a link out, or says why there is none. Until then it counts as a handshake.
+    /// Delivers a link or logs the failure. The handshake slot is held until then.
     async fn deliver<L: ClientLink + 'static>(
         self,
         remote: SocketAddr,
@@ -424,7 +426,7 @@ impl AcceptContext {
         handshake: Handshake,
     ) {
         match welcomed {
-            // A listener that is gone takes no more.
+            // Fails only if the listener was dropped.
             Ok(link) => drop(self.links.send(Box::new(link)).await),
             Err(close) => self.shared.log_failure(remote, &close),
         }
@@ -432,7 +434,7 @@ impl AcceptContext {
     }
 }
 
-/// Takes connections, a bounded number altogether, and of handshakes at a time.
+/// Accepts QUIC connections, within the connection and handshake limits.
 async fn accept(context: AcceptContext, endpoint: Endpoint) {
     let handshakes = Handshakes::new(context.shared.limits.handshakes_max);
     while let Some(incoming) = endpoint.accept().await {
@@ -454,7 +456,7 @@ async fn accept(context: AcceptContext, endpoint: Endpoint) {
     }
 }
 
-/// The same over TCP, where who is too much finds the connection closed.
+/// Accepts TCP connections, and closes those over the limits.
 #[cfg(feature = "tcp")]
 async fn accept_tcp(context: AcceptContext, acceptor: tcp::client::Acceptor) {
     let handshakes = Handshakes::new(context.shared.limits.handshakes_max);
@@ -486,7 +488,7 @@ async fn accept_tcp(context: AcceptContext, acceptor: tcp::client::Acceptor) {
     }
 }
 
-/// Makes a link of a connection, if its key is let in.
+/// Completes a QUIC handshake and returns the link, if the client's key is allowed.
 async fn welcome(
     shared: &Arc<Shared>,
     incoming: Incoming,

@@ -1,7 +1,4 @@
-//! What an operator can set, and why a transport could not be made.
-//!
-//! Owns: [`QuicOptions`], [`Limits`], [`QuicError`]. Every bound of this crate is a field here, with
-//! its reason. Nothing in it needs to agree between replicas.
+//! The configuration and limits of a transport. Limits may differ between replicas.
 
 use core::time::Duration;
 #[cfg(feature = "tcp")]
@@ -19,7 +16,7 @@ use crate::carrier::Carrier;
 use crate::error::QuicError;
 use crate::identity::{Form, Identity};
 
-/// Everything that a [`crate::QuicTransport`] is made from.
+/// The configuration of a [`crate::QuicTransport`].
 #[derive(Debug)]
 pub struct QuicOptions {
     pub(crate) cluster: ClusterId,
@@ -28,9 +25,9 @@ pub struct QuicOptions {
     pub(crate) identity: Identity,
     pub(crate) authority: Option<Authority>,
     pub(crate) form: Form,
-    /// What QUIC runs on, where it is not plain tokio: runtime.rs.
+    /// A custom runtime for quinn. See the `runtime` module.
     pub(crate) runtime: Option<Arc<dyn Runtime>>,
-    /// Without repetition, the one that peers are dialled over first.
+    /// Distinct carriers. The first is used for dialling.
     pub(crate) carriers: Vec<Carrier>,
     pub(crate) listen: Vec<String>,
     pub(crate) sockets: Vec<UdpSocket>,
@@ -40,8 +37,8 @@ pub struct QuicOptions {
 }
 
 impl QuicOptions {
-    /// For the replica that `format` names, proving itself with `identity`. Without further calls
-    /// its links go over QUIC, and it listens on the first address that the membership gives for it.
+    /// Creates options for the replica that `format` names, which authenticates with `identity`. By
+    /// default it uses QUIC and listens on its first address in the membership.
     pub fn new(format: &Format, identity: Identity) -> Self {
         Self {
             cluster: format.cluster,
@@ -60,36 +57,38 @@ impl QuicOptions {
         }
     }
 
-    /// Believes what this authority says of members whose keys the membership does not pin. Every replica is
-    /// given the same one.
+    /// Accepts certificates from this authority for members whose keys the membership does not pin.
+    /// Give every replica the same authority.
     #[must_use]
     pub fn authority(mut self, authority: Authority) -> Self {
         self.authority = Some(authority);
         self
     }
 
-    /// Proves the key as it is, with no certificate around it, and asks the same of the peers: raw public keys, RFC 7250.
-    /// The membership's pins stay what they are, for they are of the key. Every replica says this or none does: one
-    /// that shows certificates is not linked with one that shows raw keys, and both say so. An authority cannot help here,
-    /// and the ports for clients go on with certificates.
+    /// Uses raw public keys (RFC 7250) instead of certificates between replicas. The pins do not
+    /// change.
+    ///
+    /// Set this on all replicas or on none: mixed replicas do not link, and both report why. It
+    /// cannot be combined with an authority. Client ports still use certificates.
     #[must_use]
     pub fn raw_public_keys(mut self) -> Self {
         self.form = Form::Raw;
         self
     }
 
-    /// What links go over: peers are dialled over it, and may dial this replica. All replicas have the
-    /// same one, but while they change it ([`QuicOptions::also_listen`]).
+    /// Sets the carrier for dialling and listening. All replicas must use the same one, except
+    /// during a migration ([`QuicOptions::also_listen`]).
     #[must_use]
     pub fn carrier(mut self, carrier: Carrier) -> Self {
         self.carriers[0] = carrier;
         self.once_each()
     }
 
-    /// Peers may dial this replica over `carrier` too, at the same addresses. This way a cluster changes
-    /// its carrier replica by replica, and keeps its links: restart each so that it also listens on the new
-    /// one, then each so that it dials that and also listens on the old one, then each without the old one. Between TCP with
-    /// TLS and without it goes by way of QUIC, as both would listen at the same port.
+    /// Also accepts peers over `carrier`, at the same addresses.
+    ///
+    /// This lets a cluster change its carrier with three rolling restarts: first also listen on the
+    /// new carrier, then dial the new one and also listen on the old, then drop the old. To switch
+    /// between TCP with and without TLS, go through QUIC, as both would use the same port.
     #[must_use]
     pub fn also_listen(mut self, carrier: Carrier) -> Self {
         self.carriers.push(carrier);
@@ -106,9 +105,9 @@ impl QuicOptions {
         self
     }
 
-    /// Listens on `address` (`host:port`, port 0 for any), and no more on those that the membership names for this
-    /// replica; call it again for more. Peers dial what stands in the membership, which may differ, behind a
-    /// translator for one.
+    /// Listens on `address` (`host:port`, port 0 for any) instead of this replica's address in the
+    /// membership. Call it again to add more. Peers still dial the address in the membership, which
+    /// may differ, for example behind NAT.
     ///
     /// `[::]` listens on all interfaces over IPv6 and IPv4, or over IPv4 where IPv6 is off. If the
     /// replica's own host name resolves to loopback, such as 127.0.1.1, it is treated as `[::]`
@@ -119,15 +118,14 @@ impl QuicOptions {
         self
     }
 
-    /// The same with a socket that is bound already, for one inherited from a supervisor. It is used
-    /// where links go over QUIC.
+    /// Listens for QUIC on an already bound socket, such as one inherited from a supervisor.
     #[must_use]
     pub fn socket(mut self, socket: UdpSocket) -> Self {
         self.sockets.push(socket);
         self
     }
 
-    /// The same where links go over TCP.
+    /// Listens for TCP on an already bound socket.
     #[cfg(feature = "tcp")]
     #[must_use]
     pub fn tcp_listener(mut self, listener: TcpListener) -> Self {
@@ -135,14 +133,14 @@ impl QuicOptions {
         self
     }
 
-    /// The membership in force, where it is not the one that the directory was formatted with.
+    /// Sets the current membership, if it differs from the one the directory was formatted with.
     #[must_use]
     pub fn membership(mut self, membership: Membership) -> Self {
         self.membership = membership;
         self
     }
 
-    /// Other bounds than the defaults.
+    /// Sets custom limits.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
@@ -150,65 +148,65 @@ impl QuicOptions {
     }
 }
 
-/// The bounds of a transport, with defaults for a local network.
+/// The limits and timeouts of a transport, with defaults for a local network.
 ///
-/// Over TCP the system holds what is on its way: a `stream_window` of up to 200 KiB sets the buffers of each
-/// socket, above that the system grows them as the way needs; `connection_window`, `ack_delay_max`,
-/// `socket_buffer_bytes` and `segmentation_offload` are QUIC's alone.
+/// Over TCP, a `stream_window` of up to 200 KiB sets each socket's buffer sizes. Above that, the
+/// kernel tunes them. `connection_window`, `ack_delay_max`, `socket_buffer_bytes` and
+/// `segmentation_offload` apply only to QUIC.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Limits {
-    /// The largest frame, in bytes; a peer that announces a larger one is cut off before anything
-    /// is allocated. Default 8 MiB; from 1 KiB to 1 GiB.
+    /// The largest frame, in bytes. A peer that announces a larger one is disconnected before
+    /// anything is allocated. Default 8 MiB; from 1 KiB to 1 GiB.
     pub frame_bytes_max: u32,
-    /// Bytes queued on the control lane of one peer; beyond it the oldest frames are dropped.
+    /// The most bytes queued on one peer's control lane. Above it, the oldest frames are dropped.
     /// Default 256 KiB.
     pub control_bytes_max: usize,
-    /// Bytes queued on the log lane of one peer; beyond it frames are refused. Default 4 MiB.
+    /// The most bytes queued on one peer's log lane. Above it, frames are refused. Default 4 MiB.
     pub log_bytes_max: usize,
-    /// Bytes queued on the bulk lane of one peer; beyond it frames are refused. Default 8 MiB.
+    /// The most bytes queued on one peer's bulk lane. Above it, frames are refused. Default 8 MiB.
     pub bulk_bytes_max: usize,
-    /// Frames queued on one lane of one peer, whatever their size: tiny frames cost more memory
-    /// than their bytes. Default 65,536.
+    /// The most frames queued on one lane of one peer, which limits the overhead of tiny frames.
+    /// Default 65,536.
     pub lane_frames_max: usize,
-    /// Received bytes per peer and lane that wait for the host; beyond it the lane is not read, and
-    /// flow control stops the peer. Default 4 MiB.
+    /// The most received bytes per peer and lane that wait for the host. Above it, the lane is not
+    /// read and flow control applies backpressure to the peer. Default 4 MiB.
     pub receive_bytes_max: usize,
-    /// How much of one stream a peer may send before it is read: bounds how long a full lane delays
-    /// the others of its connection. Default 1 MiB.
+    /// The flow control window of one stream, which limits how long a full lane delays the others
+    /// on its connection. Default 1 MiB.
     pub stream_window: u32,
-    /// The same for all streams of one connection. Default 4 MiB.
+    /// The flow control window of one connection. Default 4 MiB.
     pub connection_window: u32,
-    /// How long connecting and both Hellos may take together. Default 2 s.
+    /// The time limit for connecting, and for the Hello exchange that follows. Default 2 s.
     pub handshake_timeout: Duration,
-    /// Handshakes from outside in progress at once; further ones are ignored, and those of one address beyond half of
-    /// them. Default 64.
+    /// The most concurrent incoming handshakes, of which one address may use half. Further ones are
+    /// ignored. Default 64.
     pub handshakes_max: usize,
-    /// A link that is silent for so long is gone. Failure detection is the protocol's; this only
-    /// frees the link. Default 5 s.
+    /// The time without traffic after which a link is closed. This only frees the link; the
+    /// protocol detects failures itself. Default 5 s.
     pub idle_timeout: Duration,
-    /// How often a silent link is probed; less than a third of `idle_timeout`, so that two probes
-    /// may be lost. Default 1.5 s.
+    /// The keep-alive interval. Must be less than a third of `idle_timeout`, so that two probes can
+    /// be lost. Default 1.5 s.
     pub keep_alive: Duration,
-    /// How long a peer may delay its acknowledgements: a lost lone packet is noticed after about
-    /// this and a round trip. Default 2 ms.
+    /// The longest that a peer may delay an acknowledgement. A single lost packet is detected after
+    /// about this plus a round trip. Default 2 ms.
     pub ack_delay_max: Duration,
-    /// The first guess of the round trip; a lost first packet is repeated after three times this.
-    /// Default 20 ms.
+    /// The initial round-trip estimate. A lost first packet is retransmitted after three times
+    /// this. Default 20 ms.
     pub initial_rtt: Duration,
-    /// A bulk connection that carries nothing for so long is closed. Default 30 s.
+    /// The time after which an idle bulk connection is closed. Default 30 s.
     pub bulk_idle: Duration,
-    /// The shortest and longest pause between two attempts to reach a peer. Default 20 ms, 2 s.
+    /// The shortest and longest delay between attempts to reach a peer. Default 20 ms, 2 s.
     pub backoff: (Duration, Duration),
-    /// A link that lived for so long resets the pause between attempts. Default 1 s.
+    /// The time a link must last to reset the backoff. Default 1 s.
     pub stable_after: Duration,
-    /// A refusal of the same kind by or of the same peer is reported once in so long; all are
-    /// counted. Default 10 s.
+    /// The minimum interval between reports of the same kind of refusal for one peer. All refusals
+    /// are counted. Default 10 s.
     pub refused_interval: Duration,
-    /// Send and receive buffers asked of the system for each socket, in bytes; the system may give
+    /// The send and receive buffer size requested for each socket, in bytes. The system may grant
     /// less. Default 4 MiB.
     pub socket_buffer_bytes: usize,
-    /// Whether many packets are handed to the system in one call. Some network drivers fail at it.
-    /// Default true.
+    /// Whether to use UDP segmentation offload (GSO), which some network drivers get wrong. Default
+    /// true.
     pub segmentation_offload: bool,
 }
 
@@ -240,7 +238,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Bounds for replicas in different regions: wider windows, slower timers.
+    /// Returns limits for replicas in different regions, with larger windows and longer timeouts.
     pub fn wan() -> Self {
         Self {
             stream_window: 16 << 20,
@@ -254,21 +252,24 @@ impl Limits {
         }
     }
 
-    /// The most bytes that queues and windows hold for so many peers together. One frame for each lane and direction
-    /// may come on top, as an empty lane takes a frame of any size up to `frame_bytes_max`.
+    /// Returns the most bytes that queues and windows can hold for `peers` peers. One frame per
+    /// lane and direction may come on top, as an empty lane accepts any frame up to
+    /// `frame_bytes_max`.
     pub fn bytes_max(&self, peers: usize) -> usize {
         let sent = [self.control_bytes_max, self.log_bytes_max, self.bulk_bytes_max];
         let received = [self.receive_bytes_max; 3];
         let under_way = [self.connection_window as usize; 2];
-        // A connection for bulk each way: both may receive, and one sends.
+        // There is a bulk connection in each direction: both may receive, and one sends.
         let bulk = [self.stream_window as usize; 3];
         let each = sent.into_iter().chain(received).chain(under_way).chain(bulk);
         each.fold(0, usize::saturating_add).saturating_mul(peers)
     }
 
-    /// These bounds, with queues and windows made smaller alike until [`Limits::bytes_max`] of so many peers is at most
-    /// `bytes`. Each peer has a share of its own, so that a slow one takes nothing from the others. With too little,
-    /// about half a MiB a peer at the defaults, the transport is refused: [`QuicError::Limits`].
+    /// Scales the queues and windows down proportionally until [`Limits::bytes_max`] for `peers` is
+    /// at most `bytes`.
+    ///
+    /// Each peer has a separate share, so a slow one does not affect the others. Below about half a
+    /// MiB per peer at the defaults, creating the transport fails with [`QuicError::Limits`].
     ///
     /// ```
     /// let limits = paxos_transport_quic::Limits::default().within(32 << 20, 4);

@@ -1,16 +1,13 @@
-//! One peer: its queues, and the link to it if there is one.
+//! One peer's queues and link, and the rule for choosing between two connections.
 //!
-//! Owns: [`Peer`] and the rule which of two connections becomes the link. Knows no handshakes.
-//! Invariants:
-//! 1. At most one link at a time; between two `Up` there is a `Down`.
-//! 2. Both sides come to the same choice: between two connections dialled at once by the two sides,
-//!    the one dialled by the greater id stays; else the newer one. A newer life replaces an older one
-//!    at once, and an older one is refused.
-//! 3. Of two connections dialled at once, the one that stays is the same link as the other was: no event
-//!    tells of it, and what is queued goes out over it. Whoever dials at another time has lost the link, and
-//!    with it what was under way: it ends, and another one begins.
+//! # Invariants
 //!
-//! Pattern: Generation Clock (the incarnation decides between lives of one peer).
+//! - There is at most one link at a time, with a `Down` between two `Up` events.
+//! - Both sides choose the same connection. Of two dialled simultaneously, the one dialled by the
+//!   greater id wins; otherwise the newer one does.
+//! - A newer incarnation replaces an older one immediately, and an older one is refused.
+//! - After a simultaneous dial, the winner continues the same link, with no event and no loss of
+//!   queued frames. Any other new connection ends the link and starts a new one.
 
 use core::time::Duration;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -30,44 +27,44 @@ use crate::options::Limits;
 use crate::queue::{LaneQueue, Overflow};
 use crate::wire::{Code, Hello, lane_index};
 
-/// How long a connection that lost to another may still deliver what is under way on it.
+/// How long a superseded connection may still deliver frames in flight.
 pub(crate) const SUPERSEDED_GRACE: Duration = Duration::from_millis(250);
 
-/// A connection both sides of which said who they are.
+/// A connection that has completed the Hello handshake.
 #[derive(Debug)]
 pub(crate) struct Candidate {
     pub(crate) connection: Connection,
     pub(crate) hello: Hello,
-    /// What it proved; nothing where the carrier asks for no keys.
+    /// The authenticated key, or `None` without TLS.
     pub(crate) pin: Option<KeyPin>,
     pub(crate) dialled_by: ReplicaId,
 }
 
 #[derive(Debug)]
 pub(crate) struct Link {
-    /// Numbers connections; also owns the control and log queues.
+    /// Identifies the connection, and owns the control and log queues.
     pub(crate) connection_number: u64,
-    /// Numbers links; also owns the bulk queue.
+    /// Identifies the link across connections, and owns the bulk queue.
     pub(crate) link_number: u64,
     pub(crate) connection: Connection,
     pub(crate) incarnation: Incarnation,
-    /// What it proved; nothing where the carrier asks for no keys.
+    /// The authenticated key, or `None` without TLS.
     pub(crate) pin: Option<KeyPin>,
     pub(crate) dialled_by: ReplicaId,
     pub(crate) gate: Arc<Gate>,
     pub(crate) bulk_in: Option<Connection>,
-    /// The task that sends, and the connection that it has, if it has one.
+    /// The bulk send task, and its connection if it has one.
     pub(crate) bulk_out: Option<AbortHandle>,
     pub(crate) bulk_to: Option<Connection>,
     installed: Instant,
 }
 
-/// What a candidate became.
+/// The result of installing a candidate.
 #[derive(Debug)]
 pub(crate) struct Installed {
     pub(crate) connection_number: u64,
     pub(crate) gate: Arc<Gate>,
-    /// The number of the link where it is a new one.
+    /// The link number, if this started a new link.
     pub(crate) new_link: Option<u64>,
 }
 
@@ -81,7 +78,7 @@ pub(crate) struct Peer {
     dialling: watch::Sender<bool>,
     /// Whether the last link ended because the peer shut down.
     shut_down: AtomicBool,
-    /// The largest frame that both sides carry.
+    /// The largest frame that both sides accept.
     frame_max: AtomicU32,
     /// Counts frames that were queued when a link ended.
     dropped: Arc<AtomicU64>,
@@ -121,37 +118,37 @@ impl Peer {
         self.frame_max.load(Ordering::Relaxed) as usize
     }
 
-    /// Tells whether there is a link, and each change of it.
+    /// Subscribes to whether a link exists.
     pub(crate) fn watch(&self) -> watch::Receiver<bool> {
         self.linked.subscribe()
     }
 
-    /// Says whether this side dials at the moment.
+    /// Records whether this side is currently dialling.
     pub(crate) fn set_dialling(&self, dialling: bool) {
         self.dialling.send_replace(dialling);
     }
 
-    /// Waits until this side does not dial. Cancel safe.
+    /// Waits until this side is not dialling. Cancel safe.
     pub(crate) async fn dialled(&self) {
         let mut dialling = self.dialling.subscribe();
         // The sender lives as long as `self`, so that waiting cannot fail.
         let _ = dialling.wait_for(|dialling| !dialling).await;
     }
 
-    /// Whether the peer ended its link by shutting down since the last call.
+    /// Returns whether the peer has shut down since the last call.
     pub(crate) fn take_shut_down(&self) -> bool {
         self.shut_down.swap(false, Ordering::Relaxed)
     }
 
-    /// The gate of the link to this life, if there is one.
+    /// Returns the gate of the link to this incarnation, if there is one.
     pub(crate) fn gate(&self, incarnation: Incarnation) -> Option<Arc<Gate>> {
         let slot = self.link();
         let link = slot.as_ref().filter(|link| link.incarnation == incarnation);
         link.map(|link| Arc::clone(&link.gate))
     }
 
-    /// Whether a candidate would be the link that there is, made anew by both sides at once; an error where that link
-    /// stays as it is.
+    /// Returns whether the candidate continues the current link after a simultaneous dial. Fails if
+    /// the current connection wins.
     fn is_same_link(
         &self,
         slot: Option<&Link>,
@@ -171,7 +168,7 @@ impl Peer {
             )),
             Some(link) if incarnation > link.incarnation => Ok(false),
             Some(link) => {
-                // Dialled before either side could know of the other's connection.
+                // Both were dialled before either side could know of the other's connection.
                 let at_once = link.dialled_by != candidate.dialled_by
                     && link.installed.elapsed() < limits.handshake_timeout * 2;
                 if at_once
@@ -188,7 +185,8 @@ impl Peer {
         }
     }
 
-    /// Makes the candidate the link, or says why not. `numbers` gives numbers never used before.
+    /// Makes the candidate the link's connection, or returns why not. `numbers` yields unique
+    /// numbers.
     pub(crate) fn install(
         &self,
         candidate: Candidate,
@@ -241,7 +239,7 @@ impl Peer {
                 events.push(TransportEvent::Up { peer: self.id, incarnation });
             }
         }
-        // Whoever hears that the link is up can send at once.
+        // Open the queues first, so that the host can send as soon as it sees `Up`.
         for lane in [Lane::Control, Lane::Log] {
             self.queue(lane).open(connection_number);
         }
@@ -257,7 +255,7 @@ impl Peer {
         Ok(installed)
     }
 
-    /// Ends the link if `connection_number` still is its connection. Returns whether it was.
+    /// Ends the link if `connection_number` is still its connection, and returns whether it was.
     pub(crate) fn lost(&self, connection_number: u64, close: &Close, inbox: &Inbox) -> bool {
         let mut slot = self.link();
         match slot.take() {
@@ -278,7 +276,7 @@ impl Peer {
         }
     }
 
-    /// Ends the link, whatever its connection, if `condition` holds for it.
+    /// Ends the current link if `condition` holds for it.
     pub(crate) fn cut(&self, close: &Close, inbox: &Inbox, condition: impl FnOnce(&Link) -> bool) {
         let number = match &*self.link() {
             Some(link) if condition(link) => link.connection_number,
@@ -287,7 +285,7 @@ impl Peer {
         self.lost(number, close, inbox);
     }
 
-    /// Ends the connections for bulk whose other side proved a key that is not known any more.
+    /// Closes the bulk connections whose key is no longer valid.
     pub(crate) fn cut_bulk(&self, close: &Close, is_known: impl Fn(Option<&KeyPin>) -> bool) {
         let mut slot = self.link();
         let Some(link) = &mut *slot else { return };
@@ -303,7 +301,8 @@ impl Peer {
         TransportEvent::Down { peer: self.id, reason }
     }
 
-    /// Closes everything that belongs to the link. Its gate is closed with the event.
+    /// Closes a link's queues and connections. Returns its gate, to be closed with the `Down`
+    /// event.
     fn end(&self, link: Link, code: Code, text: &str) -> Arc<Gate> {
         for lane in [Lane::Control, Lane::Log, Lane::Bulk] {
             let lost = self.queue(lane).close();
@@ -323,7 +322,7 @@ impl Peer {
     }
 }
 
-/// Closes a connection whose place another took, after what is under way on it had time to arrive.
+/// Closes a superseded connection after a grace period for frames in flight.
 pub(crate) fn retire(connection: Connection) {
     tracing::debug!(remote = %connection.remote_address(), "connection superseded");
     tokio::spawn(async move {

@@ -8,7 +8,7 @@ use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 use rustls::server::ParsedCertificate;
 
-/// The first bytes of a pin, for people.
+/// Returns the first bytes of a pin in hexadecimal, for messages.
 pub(crate) fn fingerprint(pin: &KeyPin) -> String {
     pin[..6].iter().fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("writing to a string cannot fail");
@@ -22,18 +22,18 @@ pub(crate) fn public_key_of(
     Ok(ParsedCertificate::try_from(certificate)?.subject_public_key_info())
 }
 
-/// SHA-256 of the certificate's subject public key info.
+/// Returns the SHA-256 of the certificate's subject public key info.
 pub(crate) fn pin_of(certificate: &CertificateDer<'_>) -> Result<KeyPin, Error> {
     pin_of_key(&public_key_of(certificate)?)
 }
 
-/// The pin of what a handshake proved, in whichever form. Nothing is both a certificate and a key: the second
-/// part of the one is a sequence, that of the other a string of bits.
+/// Returns the pin of a certificate or a raw public key. The two cannot be confused: the second
+/// ASN.1 element is a sequence in one and a bit string in the other.
 pub(crate) fn pin_of_proven(shown: &CertificateDer<'_>) -> Result<KeyPin, Error> {
     pin_of(shown).or_else(|_| pin_of_key(shown))
 }
 
-/// SHA-256 of a subject public key info.
+/// Returns the SHA-256 of a subject public key info.
 pub(crate) fn pin_of_key(key: &[u8]) -> Result<KeyPin, Error> {
     let suite = TLS13_AES_128_GCM_SHA256
         .tls13()

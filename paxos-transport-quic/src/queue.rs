@@ -1,16 +1,14 @@
-//! The frames that wait to be sent to one peer, lane by lane.
+//! The send queue of one lane to one peer, with limits and coalescing.
 //!
-//! Owns: [`LaneQueue`]: its bounds, what is dropped and what is refused, and coalescing. Knows no
-//! network and no clock.
-//! Invariants:
-//! 1. Bytes and frames stay within their bounds, but for one single frame larger than the bound.
-//! 2. Order is kept, and a coalesced frame takes the place of the one that it replaces.
-//! 3. A queue without a link is empty.
-//! 4. Each `Full` is followed by one [`Taken::drained`] or by the end of the link.
-//! 5. Small frames that can be neither replaced nor dropped are copied together as they come: whoever sends gives back
-//!    their memory itself, and the writer takes thousands of them at once.
+//! # Invariants
 //!
-//! Pattern: Request Pipeline (a bound on what is on its way to one peer).
+//! - Bytes and frames stay within their limits, except that an empty queue accepts one oversized
+//!   frame.
+//! - Order is preserved, and a coalesced frame takes the position of the one it replaces.
+//! - A queue without a link is empty.
+//! - Every `Full` is followed by one [`Taken::drained`] or by the end of the link.
+//! - Small frames that cannot be coalesced or dropped are packed into one buffer on arrival. The
+//!   sending thread frees their memory, and the writer takes thousands at once.
 
 use core::task::{Context, Poll, Waker};
 use std::collections::{HashMap, VecDeque};
@@ -20,23 +18,23 @@ use paxos_core::port::{CoalesceKey, Frame, Sent};
 
 use crate::wire::{self, HEADER_LEN};
 
-/// What happens to a frame that does not fit.
+/// The policy for a frame that does not fit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Overflow {
     DropOldest,
     RefuseNewest,
 }
 
-/// What waits at one place of a queue.
+/// A queue entry.
 #[derive(Debug)]
 enum Item {
     One(Frame),
-    /// Frames one behind the other with their headers, and how many.
+    /// Consecutive frames with their headers, and their count.
     Packed(Vec<u8>, usize),
 }
 
 impl Item {
-    /// How many frames, and their bytes with headers.
+    /// Returns the number of frames and their size including headers.
     fn size(&self) -> (usize, usize) {
         match self {
             Self::One(frame) => (1, frame.len() + HEADER_LEN),
@@ -45,36 +43,36 @@ impl Item {
     }
 }
 
-/// How much is packed at one place.
+/// The size limit of a packed entry.
 const PACKED_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(crate) struct LaneQueue {
     items: VecDeque<Item>,
-    /// The number of the first of `items`, counted from the beginning of the link.
+    /// The sequence number of the first entry in `items`.
     first: u64,
-    /// How many frames are in them.
+    /// The number of frames in `items`.
     frames: usize,
     number_by_key: HashMap<CoalesceKey, u64>,
     bytes: usize,
     bytes_max: usize,
     frames_max: usize,
     overflow: Overflow,
-    /// Whether somebody was refused and waits to hear that there is room.
+    /// Whether a frame was refused, so that a `Drained` event is due.
     refused: bool,
-    /// The writer that may take frames; 0 while there is no link.
+    /// The writer that may take frames, or 0 without a link.
     owner: u64,
-    /// The owner, where it sleeps until there is a frame.
+    /// Wakes the owner when a frame arrives.
     waiter: Option<Waker>,
 }
 
-/// What became of a frame, and what else happened.
+/// The outcome of a push.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Pushed {
     pub(crate) sent: Sent,
-    /// How many older frames were dropped for it.
+    /// The number of older frames dropped to make space.
     pub(crate) dropped: u64,
-    /// Whether it took the place of an older one.
+    /// Whether the frame replaced an older one.
     pub(crate) coalesced: bool,
 }
 
@@ -84,14 +82,14 @@ impl Pushed {
     }
 }
 
-/// What the writer took.
+/// A batch taken by the writer.
 #[derive(Debug, Default)]
 pub(crate) struct Taken {
     items: Vec<Item>,
     pub(crate) frames: usize,
-    /// Their bytes with headers.
+    /// The size of the frames including headers.
     pub(crate) bytes: usize,
-    /// Whether a queue that refused a frame is below half.
+    /// Whether a queue that had refused a frame is now at most half full.
     pub(crate) drained: bool,
 }
 
@@ -112,7 +110,7 @@ impl LaneQueue {
         }
     }
 
-    /// Hands the queue to the writer numbered `owner`; one that had it before takes no more.
+    /// Assigns the queue to the writer `owner`, replacing any previous one.
     pub(crate) fn open(&mut self, owner: u64) {
         assert_ne!(owner, 0, "writers are numbered from 1");
         self.owner = owner;
@@ -125,7 +123,7 @@ impl LaneQueue {
         }
     }
 
-    /// Drops what is queued and takes no more. Returns how many frames were lost.
+    /// Drops the queued frames and refuses new ones. Returns the number dropped.
     pub(crate) fn close(&mut self) -> usize {
         let lost = core::mem::take(&mut self.frames);
         self.first += self.items.len() as u64;
@@ -203,14 +201,14 @@ impl LaneQueue {
             }
             last => matches!(last, Some(Item::Packed(..))),
         };
-        // Behind a full one as much will come again as a rule; alone it takes what it needs.
+        // After a full buffer, another full one is likely. Otherwise allocate only what is needed.
         let mut bytes = Vec::with_capacity(if full { PACKED_BYTES } else { cost });
         append(&mut bytes, frame);
         self.items.push_back(Item::Packed(bytes, 1));
     }
 
-    /// Takes frames, at least one, until they reach `bytes`; pending until there is one. `None`
-    /// when the queue is not the caller's.
+    /// Takes frames until they reach `bytes`, waiting for at least one. Returns `None` if `owner`
+    /// no longer owns the queue.
     pub(crate) fn poll_take(
         &mut self,
         owner: u64,
@@ -240,8 +238,7 @@ impl LaneQueue {
         Poll::Ready(Some(taken))
     }
 
-    /// Drops the oldest frames while a replacement made the queue too large; the replacement itself
-    /// stays if it is the last.
+    /// Drops the oldest frames after coalescing has overfilled the queue, keeping at least one.
     fn shrink_to(&mut self, bytes: usize) -> u64 {
         let mut dropped = 0;
         while self.overflow == Overflow::DropOldest && self.bytes > bytes && self.frames > 1 {
@@ -274,14 +271,14 @@ fn append(bytes: &mut Vec<u8>, frame: &Frame) {
     frame.chunks.iter().for_each(|chunk| bytes.extend_from_slice(chunk));
 }
 
-/// Chunks below this are copied; above it the copy costs more than one more chunk does.
+/// Chunks below this size are copied. For larger ones, an extra chunk is cheaper than the copy.
 const GATHER_BELOW: usize = 2 * 1024;
 
 impl Taken {
-    /// Everything in order, as it goes to the network: small chunks copied together, large ones by reference.
+    /// Returns the batch's wire bytes, with small chunks merged and large ones passed by reference.
     pub(crate) fn into_chunks(self) -> Vec<Bytes> {
         let mut chunks = Vec::new();
-        // Large chunks are not copied, so that a batch of one needs no more than a header.
+        // Start small, as a batch of one large frame needs only its header here.
         let mut gathered = BytesMut::with_capacity(self.bytes.min(GATHER_BELOW));
         for item in self.items {
             let frame = match item {
@@ -312,7 +309,7 @@ mod tests {
 
     use super::*;
 
-    /// The peer may have had them, and its next life must not have them for the first time.
+    /// A frame meant for one incarnation of the peer must not reach the next.
     #[test]
     fn what_was_queued_for_one_link_is_not_sent_over_the_next() {
         let mut queue = LaneQueue::new(Overflow::RefuseNewest, 1000, 10);
@@ -336,7 +333,7 @@ mod tests {
         assert_eq!(taken.into_chunks().concat()[HEADER_LEN..], [3; 8]);
     }
 
-    /// Packed or not, replaced or not, they leave in the order in which they came.
+    /// Packing and coalescing must preserve the order.
     #[test]
     fn frames_of_all_kinds_keep_their_order_and_their_count() {
         let mut queue = LaneQueue::new(Overflow::RefuseNewest, 1 << 20, 3000);
@@ -355,7 +352,7 @@ mod tests {
             assert_eq!(queue.push(frame(number, len, key), 4000).sent, Sent::Queued);
             expected.push((number, len));
         }
-        // The first that has a key, and is behind packed ones.
+        // Replace the first keyed frame that follows packed ones.
         assert!(queue.push(frame(5000, 50, Some(7)), 4000).coalesced);
         expected[7] = (5000, 50);
         let (cx, mut frames, mut sent) = (&mut Context::from_waker(Waker::noop()), 0, Vec::new());

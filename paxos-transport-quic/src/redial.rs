@@ -16,7 +16,7 @@ use crate::peer::Peer;
 use crate::shared::Shared;
 use crate::wire::Code;
 
-/// Keeps trying to have a link to the peer.
+/// Dials the peer whenever there is no link to it.
 pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
     let mut linked = peer.watch();
     let mut backoff = Backoff::new(&shared.limits);
@@ -24,7 +24,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
     loop {
         if *linked.borrow_and_update() {
             let since = Instant::now();
-            // The sender lives in the peer, which this task holds.
+            // Cannot fail: this task holds the peer, which owns the sender.
             let _ = linked.wait_for(|linked| !linked).await;
             if since.elapsed() >= shared.limits.stable_after {
                 backoff.reset();
@@ -53,11 +53,11 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
     }
 }
 
-/// Connects and greets once.
+/// Makes one connection attempt, including the Hello handshake.
 async fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<(), Close> {
     let mut linked = peer.watch();
-    // Until Hello is said, the peer does not know of this attempt, and a link that the peer made
-    // meanwhile is as good: two connections at once would have to replace each other.
+    // The peer does not know of this attempt until Hello is sent. If it links first, use that link
+    // rather than have one connection replace the other.
     let connection = tokio::select! {
         biased;
         _ = linked.wait_for(|linked| *linked) => return Ok(()),

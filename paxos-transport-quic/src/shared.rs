@@ -1,8 +1,9 @@
-//! What all tasks of a transport share.
+//! The state shared by all tasks of a transport.
 //!
-//! Owns: [`Shared`]: the roster, the peers, the inbox, the counters and the memory of what was
-//! reported.
-//! Invariants: locks are taken in the order peers, link, queue, inbox; none is held across an await.
+//! # Invariants
+//!
+//! - Locks are taken in this order: peers, link, queue, inbox.
+//! - No lock is held across an await.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -38,7 +39,7 @@ pub(crate) struct Shared {
     pub(crate) identity: Identity,
     pub(crate) limits: Limits,
     pub(crate) roster: SharedRoster,
-    /// What peers are dialled over.
+    /// The carrier used for dialling.
     pub(crate) carrier: Carrier,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) send_errors: SendErrors,
@@ -50,15 +51,15 @@ pub(crate) struct Shared {
     pub(crate) peers: RwLock<BTreeMap<ReplicaId, Entry>>,
     /// Set under the lock of `peers` when the transport is dropped.
     pub(crate) stopped: AtomicBool,
-    /// Whoever changes the membership may be a thread of its own.
+    /// Needed because the membership may be changed from outside the runtime.
     pub(crate) runtime: Handle,
     numbers: AtomicU64,
     reported: Mutex<BTreeMap<Reported, Instant>>,
-    /// For those who are told that they left.
+    /// Limits concurrent removal notices.
     pub(crate) dismissals: Semaphore,
 }
 
-/// How many who left are told so at once: they are few, and whoever stole a key of theirs gets no more.
+/// The most concurrent removal notices, which also limits what a stolen former key can occupy.
 const DISMISSALS_MAX: usize = 4;
 
 /// A peer and the task that dials it.
@@ -68,7 +69,7 @@ pub(crate) struct Entry {
     pub(crate) dialer: Option<AbortHandle>,
 }
 
-/// A kind of refusal, reported once in a while.
+/// A kind of refusal, for rate limiting its reports.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Reported {
     peer: Option<ReplicaId>,
@@ -83,7 +84,7 @@ pub(crate) struct Counts {
     pub(crate) frames_received: AtomicU64,
     pub(crate) bytes_received: AtomicU64,
     pub(crate) dropped_oldest: AtomicU64,
-    /// The peers add to it.
+    /// Shared with the peers, which increment it.
     pub(crate) dropped_down: Arc<AtomicU64>,
     pub(crate) refused_full: AtomicU64,
     pub(crate) refused_down: AtomicU64,
@@ -144,7 +145,7 @@ impl Shared {
         }
     }
 
-    /// What this replica says of itself. Called after the start only.
+    /// Returns this replica's Hello. Panics before the transport is started.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             versions: wire::SPOKEN,
@@ -156,10 +157,10 @@ impl Shared {
         }
     }
 
-    /// Whether the other side of a handshake is who its key says, and fits.
+    /// Checks a Hello's version and cluster, and that its replica id is `owner`.
     pub(crate) fn check(&self, hello: &Hello, owner: ReplicaId) -> Result<(), Close> {
         let refuse = |code, text| Err(Close::ours(code, text));
-        // Of more than one, the version agreed on would be that of the frames after this.
+        // With several supported versions, the agreed one would apply to the following frames.
         if wire::SPOKEN.agree(hello.versions).is_none() {
             let text = format!("protocol {} is incompatible with {}", hello.versions, wire::SPOKEN);
             return refuse(Code::Version, text);
@@ -184,7 +185,7 @@ impl Shared {
         peers.get(&id).map(|entry| Arc::clone(&entry.peer))
     }
 
-    /// Makes a greeted connection the link, if its key still is the peer's.
+    /// Makes a handshaken connection the peer's link, if its key is still the peer's.
     pub(crate) fn install(&self, peer: &Peer, candidate: Candidate) -> Result<Installed, Close> {
         let pin = candidate.pin;
         if let Some(reason) = candidate.connection.close_reason() {
@@ -195,8 +196,8 @@ impl Shared {
         if installed.new_link.is_some() {
             self.counts.links_up.fetch_add(1, Ordering::Relaxed);
         }
-        // Looked up after the link can be seen, so that a change of membership at this very moment
-        // is noticed here or by the one who makes it.
+        // Checked after the link is visible, so that either this or a concurrent membership change
+        // sees the other.
         let known =
             self.peer(peer.id).is_some_and(|known| core::ptr::eq(Arc::as_ptr(&known), peer));
         if !known || !self.roster.current().knows(peer.id, pin.as_ref()) {
@@ -207,13 +208,13 @@ impl Shared {
         Ok(installed)
     }
 
-    /// Counts a handshake that came to nothing, and that nobody is told of: strangers decide how many there are.
+    /// Counts a dropped handshake. Emits no event, as unauthenticated peers control the rate.
     pub(crate) fn reject_handshake(&self, remote: SocketAddr, why: &str) {
         self.counts.handshakes_refused.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(%remote, why, "dropped an incoming handshake");
     }
 
-    /// Counts a refusal, and reports it unless the same was reported a short time ago.
+    /// Counts a refusal, and reports it unless the same kind was reported recently.
     pub(crate) fn refused(&self, peer: Option<ReplicaId>, close: &Close) {
         let Some(code) = close.code.filter(|code| code.is_refusal()) else {
             return;
@@ -249,12 +250,12 @@ impl Shared {
         } else {
             format!("{what}: {}", close.text)
         };
-        // Whoever takes the event tells the operator.
+        // The host logs the event.
         self.inbox.push_refused(peer, reason);
     }
 }
 
-/// Whose key the other side proved to have; nothing where the carrier asks for none.
+/// Returns the member and key that the other side authenticated as, or `None` without TLS.
 pub(crate) fn proven(
     shared: &Shared,
     connection: &Connection,

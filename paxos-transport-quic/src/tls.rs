@@ -1,15 +1,15 @@
-//! Mutual TLS 1.3 with pinned keys.
+//! Mutual TLS 1.3 (RFC 8446) with pinned keys, certificates or raw public keys (RFC 7250).
 //!
-//! Owns: who is believed to be which replica, and the TLS configurations that ask. Reads the roster,
-//! and which clients are let in, at each handshake, so that a change of membership needs no new configuration.
-//! Invariants:
-//! 1. A handshake completes only with a key that is pinned, and proven by its signature; or with that of
-//!    one who left, who dials and is told so.
-//! 2. A dialled peer proves the very replica that was dialled.
-//! 3. No tickets, no resumption, no early data: a resumed session would skip invariant 1, and early
-//!    data could be replayed.
+//! Each handshake reads the current roster or client keys, so a membership change needs no new TLS
+//! configuration.
 //!
-//! Source: RFC 8446; RFC 7469 §2.4; RFC 7250.
+//! # Invariants
+//!
+//! - A handshake completes only if the other side signs with a pinned or certified key. A former
+//!   member may also dial in, to receive its removal notice.
+//! - A dialled peer must authenticate as the replica that was dialled.
+//! - Tickets, resumption and early data are off: resumption would skip the key check, and early
+//!   data can be replayed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
@@ -40,19 +40,19 @@ use crate::pin::{fingerprint, pin_of, pin_of_key};
 pub(crate) const ALPN_MAIN: &[u8] = b"paxos/1";
 /// The connection that carries the bulk lane.
 pub(crate) const ALPN_BULK: &[u8] = b"paxos-bulk/1";
-/// Every socket of links over TCP.
+/// Every socket of a TCP link between replicas.
 #[cfg(feature = "tcp")]
 pub(crate) const ALPN_TCP: &[u8] = b"paxos-tcp/1";
-/// The socket of a client that is not a replica.
+/// A remote client's TCP socket.
 #[cfg(feature = "tcp")]
 pub(crate) const ALPN_TCP_CLIENT: &[u8] = b"paxos-tcp-client/1";
-/// The connection of a client that is not a replica. No port takes both this and those above.
+/// A remote client's QUIC connection. No port accepts both client and replica protocols.
 pub(crate) const ALPN_CLIENT: &[u8] = b"paxos-client/1";
 
-/// Who may connect, and where they can be reached.
+/// The members' keys and addresses.
 #[derive(Debug)]
 pub(crate) struct Roster {
-    /// Who else vouches for members.
+    /// Certifies members whose keys are not pinned.
     authority: Option<Authority>,
     owner_by_pin: BTreeMap<KeyPin, ReplicaId>,
     addresses: Addresses,
@@ -89,13 +89,13 @@ impl Roster {
         Ok(Self { authority: authority.cloned(), owner_by_pin, addresses })
     }
 
-    /// Whose key it is: pinned, or vouched for in its last handshake.
+    /// Returns the member for which a key is pinned, or was certified in its last handshake.
     pub(crate) fn owner(&self, pin: &KeyPin) -> Option<ReplicaId> {
         let vouched = || self.authority.as_ref()?.owner(pin, &self.addresses);
         self.owner_by_pin.get(pin).copied().or_else(vouched)
     }
 
-    /// Whose certificate it is: by its key, if that is pinned, or as the authority says; or why it is nobody's.
+    /// Identifies a member by its pinned key, or else by the authority.
     fn judge(&self, pin: &KeyPin, chain: Chain<'_>, now: UnixTime) -> Result<ReplicaId, Rejection> {
         match (self.owner_by_pin.get(pin), &self.authority) {
             (Some(owner), None) => Ok(*owner),
@@ -116,7 +116,7 @@ impl Roster {
         self.authority.as_ref()
     }
 
-    /// Refuses an identity by which no peer would believe this replica.
+    /// Fails if peers would not accept `identity` as `replica`.
     pub(crate) fn check_own(
         &self,
         replica: ReplicaId,
@@ -167,7 +167,7 @@ impl Roster {
         names.iter().map(|name| bind::reachable(name, replica, &self.addresses)).collect()
     }
 
-    /// Whether whoever proved this key is that replica; without a key, whether there is such a replica.
+    /// Returns whether the key belongs to replica `id` or, without a key, whether `id` is a member.
     pub(crate) fn knows(&self, id: ReplicaId, pin: Option<&KeyPin>) -> bool {
         match pin {
             Some(pin) => self.owner(pin) == Some(id),
@@ -188,7 +188,7 @@ impl Roster {
     }
 }
 
-/// Who was a member, and what those are told who still dial.
+/// The keys of former members, and the removal notice to send them.
 #[derive(Debug, Default)]
 pub(crate) struct FormerMembers {
     owner_by_pin: BTreeMap<KeyPin, ReplicaId>,
@@ -196,17 +196,17 @@ pub(crate) struct FormerMembers {
 }
 
 impl FormerMembers {
-    /// `frame` is its bytes, with their header.
+    /// `frame` is the encoded notice, including its header.
     pub(crate) fn new(former: &[Former], frame: Bytes) -> Self {
         let pins = former.iter().flat_map(|left| left.keys.iter().map(|pin| (*pin, left.id)));
         Self { owner_by_pin: pins.collect(), frame }
     }
 }
 
-/// The roster that is in force, shared by verifiers, dialers and links; and those who left it.
+/// The current roster and former members, shared by verifiers, dialers and links.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedRoster {
-    /// What members show their keys in.
+    /// The form in which members present their keys.
     form: Form,
     members: Arc<RwLock<Arc<Roster>>>,
     former: Arc<RwLock<FormerMembers>>,
@@ -221,7 +221,7 @@ impl SharedRoster {
         Self { form, members, former: Arc::default(), configured }
     }
 
-    /// Where to dial a replica: its addresses in the membership, then the configured ones.
+    /// Returns the addresses to dial: those in the membership, then the configured ones.
     pub(crate) fn dial_addresses(&self, id: ReplicaId) -> Vec<String> {
         let mut addresses = self.current().addresses(id).to_vec();
         for address in self.configured.get(&id).into_iter().flatten() {
@@ -245,7 +245,8 @@ impl SharedRoster {
         *self.former.write().expect("no holder of this lock panics") = farewell;
     }
 
-    /// Who had this key and left, and what it is told; nothing if a member has it.
+    /// Returns the former member with this key and its removal notice, unless a current member has
+    /// the key.
     pub(crate) fn farewell(&self, pin: &KeyPin) -> Option<(ReplicaId, Bytes)> {
         if self.current().owner(pin).is_some() {
             return None;
@@ -256,7 +257,7 @@ impl SharedRoster {
     }
 }
 
-/// The TLS configuration for those who dial us over QUIC, with one of these protocols.
+/// Returns the TLS configuration for accepting QUIC connections with one of the `alpn` protocols.
 pub(crate) fn server_config(
     identity: &Identity,
     trust: Trust,
@@ -266,7 +267,7 @@ pub(crate) fn server_config(
         .map_err(|_| Error::General("the provider lacks QUIC's initial cipher suite".into()))
 }
 
-/// The same, whatever it goes over.
+/// Returns the TLS configuration for accepting connections over any carrier.
 pub(crate) fn server_tls(
     identity: &Identity,
     trust: Trust,
@@ -286,7 +287,7 @@ pub(crate) fn server_tls(
     Ok(config)
 }
 
-/// The TLS configuration for dialling `expected` over QUIC.
+/// Returns the TLS configuration for dialling `expected` over QUIC.
 pub(crate) fn client_config(
     identity: &Identity,
     roster: &SharedRoster,
@@ -297,7 +298,7 @@ pub(crate) fn client_config(
         .map_err(|_| Error::General("the provider lacks QUIC's initial cipher suite".into()))
 }
 
-/// The same, whatever it goes over.
+/// Returns the TLS configuration for dialling `expected` over any carrier.
 pub(crate) fn client_tls(
     identity: &Identity,
     roster: &SharedRoster,
@@ -319,7 +320,7 @@ pub(crate) fn client_tls(
     Ok(config)
 }
 
-/// A number that nobody guesses.
+/// Returns a cryptographically random number.
 #[cfg(feature = "tcp")]
 pub(crate) fn random() -> Result<u128, Error> {
     let mut bytes = [0; 16];
@@ -327,22 +328,22 @@ pub(crate) fn random() -> Result<u128, Error> {
     Ok(u128::from_le_bytes(bytes))
 }
 
-/// Named in full everywhere, so that no process-wide default is read or set.
+/// Passed explicitly everywhere, so that the process-wide default provider is never read or set.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// Whose key is believed.
+/// The keys that a handshake accepts.
 #[derive(Clone, Debug)]
 pub(crate) enum Trust {
-    /// One that the roster pins, for any replica or for one.
+    /// The key of any member, or only of `expected`.
     Members { roster: SharedRoster, expected: Option<ReplicaId> },
-    /// That of a client that is let in.
+    /// The key of an allowed client.
     Clients(SharedClients),
 }
 
 impl Trust {
-    /// What both sides show their keys in.
+    /// Returns the form in which both sides present their keys.
     fn form(&self) -> Form {
         match self {
             Self::Members { roster, .. } => roster.form,
@@ -376,7 +377,7 @@ impl Verifier {
                     (Ok(owner), Some(expected)) => {
                         Rejection::Other(format!("its key belongs to {owner}, not {expected}"))
                     }
-                    // It gets no link, and is told so: greet.rs.
+                    // A former member gets its removal notice but no link. See `hello`.
                     (Err(_), None) if roster.farewell(&pin).is_some() => return Ok(()),
                     (Err(why), _) => why,
                 }

@@ -1,10 +1,9 @@
-//! The transport that a host holds, and the handle that changes its membership.
+//! The [`Transport`] implementation, and the handle that reconfigures it.
 //!
-//! Owns: [`QuicTransport`], [`QuicHandle`]; start and end of all tasks.
-//! Invariants: dropping the transport closes every connection and socket and ends every task; a peer
-//! without a key in the membership has no link.
+//! # Invariants
 //!
-//! Pattern: Single-Socket Channel.
+//! - Dropping the transport closes every connection and socket, and ends every task.
+//! - A peer whose key the membership does not accept has no link.
 
 use core::fmt;
 use core::task::{Context, Poll};
@@ -42,7 +41,7 @@ use crate::tls::{self, FormerMembers, Roster, SharedRoster, Trust};
 use crate::wire::Code;
 use crate::{endpoint, hello, redial, wire};
 
-/// Frames between replicas over QUIC, or over what [`QuicOptions::carrier`] says.
+/// Carries frames between replicas over QUIC, or over the configured [`QuicOptions::carrier`].
 pub struct QuicTransport {
     shared: Arc<Shared>,
     _expiry: Option<ExpiryWatch>,
@@ -53,31 +52,31 @@ pub struct QuicTransport {
     address: Option<SocketAddr>,
     /// Taken when the transport closes.
     sockets: Option<Sockets>,
-    /// The acceptors, and the task that notices the end of the runtime.
+    /// The accept tasks, and the task that detects the runtime's shutdown.
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// Changes and observes a transport that a host holds.
+/// Reconfigures and observes a transport that a node owns.
 #[derive(Clone)]
 pub struct QuicHandle {
     shared: Arc<Shared>,
 }
 
-/// A link as it stands.
+/// The current state of a link.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct LinkStatus {
     /// The peer.
     pub peer: ReplicaId,
-    /// Its life.
+    /// The peer's incarnation.
     pub incarnation: Incarnation,
     /// The side that dialled.
     pub dialled_by: ReplicaId,
     /// The peer's address.
     pub remote: SocketAddr,
-    /// The round trip that QUIC estimates; nothing over TCP.
+    /// QUIC's round-trip estimate, or `None` over TCP.
     pub round_trip: Option<core::time::Duration>,
-    /// Packets that were lost, by QUIC's count; nothing over TCP.
+    /// QUIC's count of lost packets, or `None` over TCP.
     pub packets_lost: Option<u64>,
 }
 
@@ -97,9 +96,11 @@ impl fmt::Debug for QuicHandle {
 }
 
 impl QuicTransport {
-    /// Checks the options and binds the sockets. Connections are made and taken from the start on.
+    /// Validates the options and binds the sockets. Dialling and accepting begin with
+    /// [`Transport::start`].
     ///
-    /// Call it within a tokio runtime whose time and network drivers are on, and keep that runtime.
+    /// Call it within a tokio runtime with the time and I/O drivers enabled, and keep that runtime
+    /// alive.
     pub fn new(options: QuicOptions) -> Result<Self, QuicError> {
         let QuicOptions { cluster, replica, membership, identity, carriers, limits, .. } = options;
         let carrier = carriers[0];
@@ -140,7 +141,8 @@ impl QuicTransport {
         let server = endpoint::server_config(crypto, &limits, Purpose::Main);
         let endpoints = (listeners.endpoints, send_errors);
         let shared = Shared::new(cluster, replica, identity, limits, roster, carrier, endpoints);
-        // The sockets die with this runtime, which need not be the host's.
+        // The sockets die with this runtime, which may not be the host's, so end the event queue
+        // then.
         let stop = StopOnDrop(Arc::clone(&shared.inbox));
         let sentinel = tokio::spawn(async move {
             let _stop = stop;
@@ -159,12 +161,12 @@ impl QuicTransport {
         })
     }
 
-    /// The address of the first socket: tells the port where any was asked for.
+    /// Returns the address of the first socket, which shows the port chosen for port 0.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.address.ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
     }
 
-    /// A handle that stays useful when a host has taken the transport.
+    /// Returns a handle that remains usable after a node takes the transport.
     pub fn handle(&self) -> QuicHandle {
         QuicHandle { shared: Arc::clone(&self.shared) }
     }
@@ -187,7 +189,7 @@ impl Transport for QuicTransport {
         for id in peers {
             add_peer(&self.shared, id);
         }
-        // Whoever dials us from here on is known as a peer.
+        // Accept only now that the peers are registered.
         for endpoint in &self.shared.endpoints {
             endpoint.set_server_config(Some(server.clone()));
             let accepting = accept(Arc::clone(&self.shared), endpoint.clone());
@@ -271,7 +273,7 @@ impl Transport for QuicTransport {
         let authority = self.shared.roster.current().authority().cloned();
         match Roster::of(members, authority.as_ref()) {
             Ok(roster) => apply_roster(&self.shared, roster),
-            // The log says so, and it cannot be refused here: those who are linked stay.
+            // The membership is already in the log and cannot be refused here.
             Err(error) => tracing::error!(
                 replica = %self.shared.replica,
                 %error,
@@ -322,7 +324,7 @@ impl QuicTransport {
 
     fn close_links(&self) {
         let close = Close::ours(Code::Shutdown, "the replica is stopping");
-        // First of all: a connection that ends with its task says nothing to the other side.
+        // Close first, because a connection dropped with its task sends no reason.
         for endpoint in &self.shared.endpoints {
             endpoint.close(Code::Shutdown.number(), close.text.as_bytes());
         }
@@ -339,7 +341,7 @@ impl QuicTransport {
             entry.peer.cut(&close, &self.shared.inbox, |_| true);
         }
         peers.clear();
-        // Those of a handle that lives on dial nobody.
+        // Stops a surviving handle from starting new dialers.
         self.shared.stopped.store(true, Ordering::Relaxed);
         drop(peers);
         self.shared.inbox.stop();
@@ -347,17 +349,18 @@ impl QuicTransport {
 }
 
 impl QuicHandle {
-    /// Puts another membership in force: links to those whose key it does not contain end at once,
-    /// and new members are dialled, unless the transport was dropped.
+    /// Applies a new membership. Links whose keys it does not accept end immediately, and new
+    /// members are dialled unless the transport was dropped.
     pub fn set_membership(&self, membership: &Membership) -> Result<(), RosterError> {
         let authority = self.shared.roster.current().authority().cloned();
         apply_roster(&self.shared, Roster::new(membership, authority.as_ref())?);
         Ok(())
     }
 
-    /// Proves another key from here on, which the membership must pin for this replica: pin it beside the old one
-    /// first, and take the old one out afterwards, which has the links that it proved made anew. Whoever was given a clone
-    /// of the identity follows, a listener for clients for example.
+    /// Switches to another key, which the membership must accept for this replica.
+    ///
+    /// To rotate a key, pin the new one beside the old, call this, and then unpin the old one,
+    /// which reconnects its links. Clones of the identity, such as a client listener's, switch too.
     pub fn set_identity(&self, identity: &Identity) -> Result<(), QuicError> {
         let replica = self.shared.replica;
         self.shared.roster.current().check_own(replica, identity)?;
@@ -365,7 +368,7 @@ impl QuicHandle {
         Ok(())
     }
 
-    /// The links that are up, in rising order of peers.
+    /// Returns the links that are up, ordered by peer id.
     pub fn links(&self) -> Vec<LinkStatus> {
         let peers = self.shared.peers.read().expect("no holder of this lock panics");
         let status = |entry: &Entry| {
@@ -384,8 +387,7 @@ impl QuicHandle {
         peers.values().filter_map(status).collect()
     }
 
-    /// How many connections are open, those of handshakes in progress and those that linger after
-    /// their close included.
+    /// Returns the number of open connections, including those being opened or closed.
     pub fn connections(&self) -> usize {
         let endpoints = self.shared.endpoints.iter();
         let quic: usize = endpoints.map(Endpoint::open_connections).sum();
@@ -394,7 +396,7 @@ impl QuicHandle {
         quic
     }
 
-    /// Waits until every connection that was closed has ended on the wire. Cancel safe.
+    /// Waits until every closed connection has finished shutting down. Cancel safe.
     pub async fn wait_idle(&self) {
         for endpoint in &self.shared.endpoints {
             endpoint.wait_idle().await;
@@ -404,7 +406,7 @@ impl QuicHandle {
     }
 }
 
-/// Ends the links of those whose key the roster does not contain, and dials those who are new in it.
+/// Installs a roster, ends the links whose keys it does not accept, and dials new members.
 fn apply_roster(shared: &Arc<Shared>, roster: Roster) {
     let wanted: Vec<_> = roster.members().filter(|id| *id != shared.replica).collect();
     shared.roster.replace(roster);
@@ -445,7 +447,7 @@ fn add_peer(shared: &Arc<Shared>, id: ReplicaId) {
     });
 }
 
-/// Takes connections, a bounded number of handshakes at a time.
+/// Accepts QUIC connections, with a limit on concurrent handshakes.
 async fn accept(shared: Arc<Shared>, endpoint: Endpoint) {
     let handshakes = Handshakes::new(shared.limits.handshakes_max);
     while let Some(incoming) = endpoint.accept().await {

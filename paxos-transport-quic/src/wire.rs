@@ -1,8 +1,7 @@
-//! The bytes on the wire: stream prelude, frame header, Hello, and the codes of a close.
+//! The wire format: stream prelude, frame header, Hello and close codes (docs/formats/quic.md).
 //!
-//! Owns: the layout drawn in docs/formats/quic.md, and nothing that moves it.
-//! Invariants: little-endian; a length is checked against its bound before anything is allocated.
-//! Pattern: Single-Socket Channel (one long-lived connection per peer, order within each lane).
+//! All integers are little-endian. A length is checked against its limit before anything is
+//! allocated.
 
 use core::fmt;
 
@@ -10,18 +9,18 @@ use paxos_core::ids::{ClusterId, Incarnation, ReplicaId};
 use paxos_core::port::{Channel, Lane};
 use quinn::VarInt;
 
-/// What begins every stream, before one byte that names the lane.
+/// The first bytes of every stream, followed by one byte for the lane.
 pub(crate) const PRELUDE_MAGIC: [u8; 3] = *b"PXQ";
 pub(crate) const PRELUDE_LEN: usize = 4;
 /// `u32 length | u8 channel | u8 flags | u16 version`.
 pub(crate) const HEADER_LEN: usize = 8;
 /// The version in every frame header, and the newest in Hello.
 pub(crate) const VERSION: u16 = 1;
-/// The versions that this release speaks.
+/// The versions that this release supports.
 pub(crate) const SPOKEN: Versions = Versions { oldest: 1, newest: VERSION };
 /// A frame of an unknown channel with this flag is skipped.
 const FLAG_IGNORABLE: u8 = 1;
-/// A Hello of a later minor version may be longer, up to this.
+/// The size limit of a Hello, which later versions may extend.
 pub(crate) const HELLO_BYTES_MAX: usize = 1024;
 const HELLO_LEN: usize = 48;
 
@@ -31,13 +30,13 @@ const CHANNEL_SNAPSHOT: u8 = 3;
 const CHANNEL_HELLO: u8 = 0x10;
 const CHANNEL_HELLO_ACK: u8 = 0x11;
 
-/// The bytes that open a stream for a lane.
+/// Returns the first bytes of a lane's stream.
 pub(crate) fn prelude(lane: Lane) -> [u8; PRELUDE_LEN] {
     let [a, b, c] = PRELUDE_MAGIC;
     [a, b, c, lane_index(lane) as u8]
 }
 
-/// The lane that a stream was opened for.
+/// Returns the lane that a prelude names.
 pub(crate) fn parse_prelude(bytes: [u8; PRELUDE_LEN]) -> Result<Lane, WireError> {
     match bytes {
         [b'P', b'X', b'Q', 0] => Ok(Lane::Control),
@@ -55,7 +54,7 @@ pub(crate) const fn lane_index(lane: Lane) -> usize {
     }
 }
 
-/// Why bytes of a peer were not understood.
+/// The reason a peer's bytes are invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("invalid stream prelude")]
@@ -70,11 +69,11 @@ pub(crate) enum WireError {
     Hello,
 }
 
-/// What a frame header says.
+/// A parsed frame header.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Header {
     pub(crate) len: u32,
-    /// Nothing for a channel that is unknown and may be skipped.
+    /// `None` for an unknown channel that may be skipped.
     pub(crate) channel: Option<Channel>,
 }
 
@@ -84,7 +83,7 @@ fn raw_header(len: u32, channel: u8) -> [u8; HEADER_LEN] {
     [l0, l1, l2, l3, channel, 0, v0, v1]
 }
 
-/// The header of a frame with a body of `len` bytes.
+/// Encodes the header of a frame with a body of `len` bytes.
 pub(crate) fn header(len: u32, channel: Channel) -> [u8; HEADER_LEN] {
     raw_header(
         len,
@@ -96,7 +95,7 @@ pub(crate) fn header(len: u32, channel: Channel) -> [u8; HEADER_LEN] {
     )
 }
 
-/// Reads a header, and refuses a length beyond `max`.
+/// Parses a header, refusing a length above `max`.
 pub(crate) fn parse_header(bytes: [u8; HEADER_LEN], max: u32) -> Result<Header, WireError> {
     let [l0, l1, l2, l3, channel, flags, v0, v1] = bytes;
     let len = u32::from_le_bytes([l0, l1, l2, l3]);
@@ -117,14 +116,14 @@ pub(crate) fn parse_header(bytes: [u8; HEADER_LEN], max: u32) -> Result<Header, 
     Ok(Header { len, channel })
 }
 
-/// Which side says Hello.
+/// Distinguishes the dialer's Hello from the reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Greeting {
     Hello,
     Ack,
 }
 
-/// Which versions of these bytes a release speaks: all from one to another.
+/// An inclusive range of supported wire versions.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Versions {
     pub(crate) oldest: u16,
@@ -132,7 +131,7 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    /// The version of a link between two releases: the newest that both speak.
+    /// Returns the newest version that both sides support.
     pub(crate) fn agree(self, other: Self) -> Option<u16> {
         let version = self.newest.min(other.newest);
         (version >= self.oldest.max(other.oldest)).then_some(version)
@@ -149,7 +148,7 @@ impl fmt::Display for Versions {
     }
 }
 
-/// What each side says of itself before the first frame.
+/// Each side's first message, which identifies it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Hello {
     pub(crate) versions: Versions,
@@ -182,7 +181,7 @@ impl Hello {
         out
     }
 
-    /// The length of the body that follows this header of a greeting.
+    /// Validates a greeting's header and returns the length of its body.
     pub(crate) fn body_len(
         header: [u8; HEADER_LEN],
         greeting: Greeting,
@@ -199,7 +198,7 @@ impl Hello {
         Ok(len)
     }
 
-    /// Reads a body. What a later version appends is left unread.
+    /// Decodes a body, ignoring fields appended by later versions.
     pub(crate) fn decode(mut body: &[u8]) -> Result<Self, WireError> {
         fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], WireError> {
             let (first, after) = rest.split_first_chunk().ok_or(WireError::Hello)?;
@@ -216,7 +215,7 @@ impl Hello {
             cluster: ClusterId::new(u128::from_le_bytes(take(rest)?)),
             incarnation: Incarnation::from_bits(u64::from_le_bytes(take(rest)?)),
         };
-        // Zero: a release that speaks one version only, and says so by saying nothing.
+        // Zero means that only `newest` is supported.
         let oldest = u16::from_le_bytes(take(rest)?);
         if oldest > 0 {
             hello.versions.oldest = oldest;
@@ -225,7 +224,7 @@ impl Hello {
     }
 }
 
-/// Why a connection was closed, as a number that the other side understands.
+/// The close code sent to the other side.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Code {
     Shutdown,
@@ -279,7 +278,7 @@ impl Code {
         Self::ALL.into_iter().find(|code| code.number() == number)
     }
 
-    /// Whether it says that the two sides do not fit, which people must hear of.
+    /// Returns whether the code is a refusal that the operator should see.
     pub(crate) fn is_refusal(self) -> bool {
         match self {
             Self::Cluster
@@ -301,7 +300,7 @@ mod tests {
 
     use super::*;
 
-    /// p42: releases that speak a version in common link, at the newest such version; others say why not.
+    /// p42: two releases link at their newest common version, and not at all without one.
     #[test]
     fn p42_a_link_speaks_the_newest_version_that_both_sides_speak() {
         let versions = |oldest, newest| Versions { oldest, newest };
@@ -329,7 +328,7 @@ mod tests {
         };
         let mut bytes = hello.encode(Greeting::Hello).split_off(HEADER_LEN);
         assert_eq!(Hello::decode(&bytes), Ok(hello));
-        // A later release may say more.
+        // A later release may append fields.
         bytes.extend([1, 2, 3]);
         assert_eq!(Hello::decode(&bytes), Ok(hello));
         bytes[HELLO_LEN - 8..].fill(0);

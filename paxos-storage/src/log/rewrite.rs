@@ -1,13 +1,17 @@
-//! What still lives in the oldest segments, written again at the head of a new one.
+//! Copies the live records of the oldest segments into a new segment, so that the old ones can be
+//! freed.
 //!
-//! Owns: when a log that rolls takes such records along, and which. Frees nothing: a segment in which nothing
-//! lives any more is freed as any other.
-//! Invariants: only what the index points at is written again, as it was, after its checksum matched; it stands
-//! right behind a checkpoint, so that an old vote is never the first to tell of the promise after a loss; a vote
-//! and the chosen value that hides it stand side by side, the vote first; no older vote that remains says another
-//! value than a copy; the index points at the new copy only once that is durable.
-//! Source: docs/formats/log.md, section "Several groups"; "The Design and Implementation of a Log-Structured File
-//! System" (SOSP 1991).
+//! See docs/formats/log.md, section "Several groups", and "The Design and Implementation of a
+//! Log-Structured File System" (SOSP 1991).
+//!
+//! # Invariants
+//!
+//! - Only indexed records are copied, unchanged and after their checksum is verified.
+//! - Copies directly follow a checkpoint, so after damage an old vote is never the first source of
+//!   the promise.
+//! - A vote and the chosen value that shadows it are adjacent, the vote first.
+//! - No vote left in an older segment has a different value than the copy.
+//! - The index points at a copy only once it is durable.
 
 use std::collections::BTreeSet;
 
@@ -20,10 +24,10 @@ use crate::index::Group;
 use crate::layout::record_len;
 use crate::locations::Location;
 
-/// At most one part in so many of a usual segment is for what is written again: a roll must not take long.
+/// Rewrites take at most `1 / SHARE` of a regular segment, to keep a roll short.
 const SHARE: u64 = 4;
 
-/// Records to be written again, with where they stood.
+/// The records to rewrite, with their old locations.
 #[derive(Debug, Default)]
 pub(super) struct Rewrites {
     locations: Vec<(GroupId, Slot, Location)>,
@@ -31,21 +35,21 @@ pub(super) struct Rewrites {
 }
 
 impl<F: FileSystem> Log<F> {
-    /// What a new segment takes along: nothing, unless most of the log is held back by little. A group alone holds
-    /// nobody back, and trims its own.
+    /// Selects the records to copy into the next segment. Selects none unless the log is sparse and
+    /// has several groups, as a single group frees segments by trimming.
     ///
-    /// It is as much however long the call is that begins the segment, which is longer than others if need be. Else
-    /// long calls would make segments faster than what is needed of old ones is moved.
+    /// The amount does not depend on the size of the write that caused the roll; the segment grows
+    /// if necessary. Otherwise large writes would add segments faster than rewriting frees them.
     ///
-    /// Fails as [`Log::load`] does where a record is damaged that was whole at the start: the next one repairs it,
-    /// and until then the log could only grow.
+    /// Fails like [`Log::load`] on a record damaged since recovery. The next start repairs it, and
+    /// until then the log could only grow.
     pub(super) fn select_rewrites(&mut self) -> Result<Rewrites, StorageError> {
         let mut left = Rewrites::default();
         if self.groups.len() < 2 || !self.segments.are_sparse(self.rewrite_below_percent) {
             return Ok(left);
         }
         let share = self.spares.size() / SHARE;
-        // Turning to another group takes a record, and so does coming back.
+        // Each group switch costs a record, including the switch back.
         let mut bytes = record_len(0) as u64;
         let (mut groups, mut slots) = (BTreeSet::new(), BTreeSet::new());
         let mut chunk = Chunk::default();
@@ -53,12 +57,12 @@ impl<F: FileSystem> Log<F> {
             if !slots.insert((group, slot)) {
                 continue;
             }
-            // What must stay where it is holds back everything after it.
+            // A slot that cannot move pins its segment and all later ones.
             let Some(records) = self.needed_of(group, slot, &mut chunk)? else { break };
             let turn = if groups.insert(group) { record_len(0) } else { 0 };
             let len = records.iter().map(|(_, record)| record_len(record.payload.len()));
             bytes += (len.sum::<usize>() + turn) as u64;
-            // The first goes along however long it is: else it would hold back everything after it for good.
+            // The first slot is always taken, or a large one would pin its segment forever.
             if bytes > share && !left.records.is_empty() {
                 break;
             }
@@ -67,15 +71,15 @@ impl<F: FileSystem> Log<F> {
                 left.records.push(record);
             }
         }
-        // Group by group.
+        // Sorted by group to minimize group switches.
         left.locations.sort_by_key(|(group, ..)| *group);
         left.records.sort_by_key(Moved::group);
         Ok(left)
     }
 
-    /// The records that are needed of a slot, never one without the other. `None` if the log has a vote behind
-    /// the chosen value that says another one, or cannot be read: should the copy be lost, that vote would be
-    /// taken for what is chosen.
+    /// Reads all live records of a slot. Returns `None` if a vote logged after the chosen value
+    /// differs from it or is unreadable: if the copy were lost, that vote would be mistaken for the
+    /// chosen value.
     fn needed_of(
         &mut self,
         group: GroupId,
@@ -97,9 +101,11 @@ impl<F: FileSystem> Log<F> {
         Ok(agree.then_some(records))
     }
 
-    /// The values that are needed in the two oldest segments, in the order in which they stand there: about so
-    /// many bytes of them. More than one segment, as the log gets one; and no more than two, as they may have to
-    /// be read from end to end while somebody waits. None if the oldest holds what is lost, as that keeps it in any case.
+    /// Returns the live values of the oldest segment in log order, plus those of the second if the
+    /// oldest has fewer than `bytes`.
+    ///
+    /// Two segments let the log shrink although each roll adds one, and limit how much is read
+    /// while a write waits. Returns nothing if a lost slot pins the oldest segment anyway.
     fn oldest_values(&self, bytes: u64) -> Vec<(GroupId, Slot, Location)> {
         let through = self.segments.oldest_with(bytes);
         let of_group = |(id, group): (&GroupId, &Group)| {
@@ -127,7 +133,7 @@ impl<F: FileSystem> Log<F> {
         read_record((file, salt, &path), group, slot, location, chunk)
     }
 
-    /// What was written again stands at these offsets of the newest segment, and is durable there.
+    /// Points the index at the durable copies at `offsets` in the newest segment.
     pub(super) fn relocate(&mut self, left: &Rewrites, offsets: &[u64]) {
         let records = left.records.iter().zip(offsets);
         for ((group, slot, from), (record, offset)) in left.locations.iter().zip(records) {

@@ -1,10 +1,10 @@
-//! Snapshots in memory, beside the log there.
+//! The snapshot store of [`super::MemoryStorage`].
 //!
-//! Owns: [`Kept`], the images of a [`super::MemoryStorage`], and the handles that write and read
-//! them. Decides nothing about the log.
-//! Invariants: a finished image is never changed; what a peer's image holds is there for the next
-//! life; a handle of a life that is over writes nothing.
-//! Source: the port that it implements; Low-Water Mark, without the disk.
+//! # Invariants
+//!
+//! - A finished image never changes.
+//! - A partly received image survives a crash.
+//! - A handle from before a crash cannot write.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -15,27 +15,26 @@ use paxos_core::snapshot::{ImageDigest, ImageHasher, SnapshotMeta};
 
 use super::{MemoryLog, lock};
 
-/// What is kept of all lives.
+/// The snapshot state, which survives crashes.
 #[derive(Debug, Default)]
 pub(super) struct Images {
     /// Oldest first.
     finished: Vec<(SnapshotMeta, Bytes)>,
-    /// What is held of an image that comes from a peer.
+    /// The partly received image from a peer.
     receiving: Option<(SnapshotMeta, Vec<u8>)>,
-    /// The latest writer of this replica's own image, and of a peer's.
+    /// The ids of the latest writers of a local and of a received image.
     making_turn: u64,
     receiving_turn: u64,
     note: Option<Bytes>,
 }
 
 impl Images {
-    /// The facts of the newest snapshot.
     pub(super) fn newest(&self) -> Option<&SnapshotMeta> {
         self.finished.last().map(|(meta, _)| meta)
     }
 }
 
-/// A handle of one life.
+/// A handle that is valid until the next crash or recovery.
 #[derive(Debug)]
 pub(super) struct MemorySnapshots {
     pub(super) log: Arc<Mutex<MemoryLog>>,
@@ -136,16 +135,16 @@ struct MemoryWriter {
     log: Arc<Mutex<MemoryLog>>,
     generation: u64,
     turn: u64,
-    /// What it must become, where a peer said so.
+    /// The metadata that the peer offered, if the image is being received.
     offered: Option<SnapshotMeta>,
-    /// The image, where it is this replica's own.
+    /// The image, if it is being created locally.
     made: Vec<u8>,
     hasher: ImageHasher,
     failed: bool,
 }
 
 impl MemoryWriter {
-    /// The log, if this is the latest writer of its kind.
+    /// Locks the log, or fails if a newer writer has superseded this one.
     fn current(&self) -> Result<MutexGuard<'_, MemoryLog>, StorageError> {
         if self.failed {
             return Err(StorageError::Poisoned);

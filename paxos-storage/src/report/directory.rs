@@ -1,16 +1,14 @@
-//! Which directory is meant.
-//!
-//! Owns: how a DIR of the command line becomes the data directory of a replica.
+//! Resolves a command-line path to a replica's data directory.
 
 use std::path::{Path, PathBuf};
 
 use crate::layout::META;
 
-/// Where programs like `kv` keep it.
+/// The subdirectory in which programs like `kv` keep their data.
 const DATA: &str = "data";
 
-/// The data directory that this names: itself, or the one in it. One that a recovery was cut short in is
-/// missing, and is named all the same.
+/// Returns the data directory for `named`: the path itself, or its `data` subdirectory. The latter
+/// is returned even if an interrupted recovery left it missing.
 pub fn data(named: &str) -> PathBuf {
     let named = Path::new(named);
     let inner = named.join(DATA);
@@ -18,7 +16,7 @@ pub fn data(named: &str) -> PathBuf {
     if !named.join(META).exists() && is_home { inner } else { named.to_owned() }
 }
 
-/// Whether this names the directory of a replica, stopped or not.
+/// Returns whether `named` resolves to a formatted data directory.
 pub fn is_data(named: &str) -> bool {
     data(named).join(META).exists()
 }

@@ -1,7 +1,4 @@
-//! What stands in a stopped replica's directory, as tables and as JSON.
-//!
-//! Owns: the words of [`inspection`] and the fields of [`inspection_json`]. What is read, and how it is judged, is
-//! [`crate::inspect`].
+//! Formats an [`Inspection`] as text and as JSON.
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::Incarnation;
@@ -14,8 +11,7 @@ use super::Table;
 use crate::fs::FileSystem;
 use crate::inspect::{Inspection, SegmentSummary};
 
-/// A directory in words and tables, without a line feed at the end: each of its groups, and the segments that
-/// they share.
+/// Describes each group and the shared segments as text, without a trailing newline.
 pub fn inspection<F: FileSystem>(inspection: &mut Inspection<F>) -> Result<String, StorageError> {
     let mut parts = Vec::new();
     for group in inspection.groups() {
@@ -34,7 +30,7 @@ pub fn inspection<F: FileSystem>(inspection: &mut Inspection<F>) -> Result<Strin
     Ok(parts.join("\n"))
 }
 
-/// The same as JSON. Groups beside the one that the directory was formatted for stand under `others`.
+/// Describes the directory as JSON. Groups other than the first are listed under `others`.
 pub fn inspection_json<F: FileSystem>(
     inspection: &mut Inspection<F>,
 ) -> Result<Value, StorageError> {
@@ -46,7 +42,7 @@ pub fn inspection_json<F: FileSystem>(
     }
     let mut others = groups.split_off(1);
     for other in others.iter_mut().filter_map(Value::as_object_mut) {
-        // The segments are those of all.
+        // The segments are shared, so list them once.
         other.remove("segments");
     }
     let mut first = groups.remove(0);

@@ -1,8 +1,6 @@
-//! The records of a stopped replica's log one by one, with the values in them.
+//! Lists the records of a stopped replica's log with their values, continuing past damage.
 //!
-//! Owns: [`list`] and [`Entry`], which is a line of text or of JSON. Goes on past damage, which is an entry too.
-//! Invariant: a record is shown as it was written or called damaged, and never shown as something else.
-//! Source: docs/formats/log.md, section "Record".
+//! A record is either shown as it was written or marked as damaged.
 
 use std::fmt;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -22,10 +20,10 @@ use crate::fs::{FileSystem, ReadOnlyFs};
 use crate::layout::{Kind, META, RecordHead, take_peer};
 use crate::wal::{LOG_DIR, lock};
 
-/// At most so much of a command is shown in a line of text.
+/// The most bytes of a command that a text line shows.
 const SHOWN_BYTES_MAX: usize = 48;
 
-/// A record, or what stands in the place of some.
+/// A record, or a damaged range where records should be.
 #[derive(Clone, Debug)]
 pub struct Entry {
     path: PathBuf,
@@ -35,7 +33,7 @@ pub struct Entry {
 
 #[derive(Clone, Debug)]
 enum Found {
-    /// `mended` if one bit is wrong.
+    /// `mended` is set if a single flipped bit was corrected.
     Record {
         head: RecordHead,
         payload: Bytes,
@@ -46,20 +44,21 @@ enum Found {
     },
 }
 
-/// What was listed.
+/// The totals of a listing.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Listing {
-    /// How many entries were shown.
+    /// The number of entries passed to the callback.
     pub shown: u64,
-    /// How many damaged places were met, shown or not.
+    /// The number of damaged locations found, whether shown or not.
     pub damaged: u64,
 }
 
-/// Shows the records of a stopped replica's log, oldest first, until `each` has enough; with a range, the votes
-/// and chosen values of those slots alone. Waits for the disk.
+/// Passes each record of a stopped replica's log to `each`, oldest first, until it breaks. With
+/// `slots`, passes only the votes and chosen values in that range, and any unreadable ranges.
+/// Blocks on the disk.
 ///
-/// Fails as [`super::verify`] does, but shows what another release wrote as damage.
+/// Fails like [`super::verify`], but shows records in another format version as damage.
 pub fn list(
     dir: impl AsRef<Path>,
     slots: Option<&RangeInclusive<Slot>>,
@@ -68,7 +67,7 @@ pub fn list(
     list_on(&ReadOnlyFs, dir, slots, each)
 }
 
-/// [`list`] on another file system.
+/// Like [`list`], on the given file system.
 pub fn list_on<F: FileSystem>(
     fs: &F,
     dir: impl AsRef<Path>,
@@ -129,11 +128,11 @@ fn found(piece: &Piece<'_>) -> (u64, Found) {
 }
 
 impl Entry {
-    /// The heading of the lines that entries are printed as.
+    /// The column headings for the `Display` form of entries.
     pub const HEADING: &'static str =
         "    record  segment  offset    kind        slot      ballot    bytes  what";
 
-    /// Whether bytes are not as they were written.
+    /// Returns whether the bytes on disk differ from what was written.
     pub fn is_damaged(&self) -> bool {
         match self.found {
             Found::Record { mended, .. } => mended,
@@ -151,7 +150,7 @@ impl Entry {
         }
     }
 
-    /// The entry for programs. Payloads are in hexadecimal digits.
+    /// Returns the entry as JSON, with payloads in hexadecimal.
     pub fn as_json(&self) -> Value {
         let file = self.path.display().to_string();
         let (head, payload, mended) = match &self.found {
@@ -200,7 +199,7 @@ impl fmt::Display for Entry {
     }
 }
 
-/// A Freed record has a segment in the place of the slot.
+/// Returns the record's slot, if it has one. A Freed record uses that field for a segment.
 fn slot_of(head: &RecordHead) -> Option<u64> {
     match head.kind {
         Kind::Accepted | Kind::Chosen | Kind::Committed | Kind::Trimmed | Kind::Governs => {
@@ -216,7 +215,7 @@ fn slot_of(head: &RecordHead) -> Option<u64> {
     }
 }
 
-/// What a payload says.
+/// A decoded payload.
 enum Content {
     Value(SlotValue),
     Peer(ReplicaId, Incarnation),

@@ -1,7 +1,4 @@
-//! The segments of a log as files, whatever state they are in.
-//!
-//! Owns: [`Segment`], and what a record is called. Judges nothing.
-//! Invariant: a header is read as it was written where that can be told.
+//! Reads possibly damaged segment headers and describes records, for reports.
 
 use std::path::{Path, PathBuf};
 
@@ -21,17 +18,16 @@ use crate::replay::sequences;
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) sequence: u64,
-    /// As it was written, or why it cannot be read.
+    /// The header with single-bit errors corrected, or the reason it is unreadable.
     pub(super) head: Result<SegmentHead, String>,
-    /// Of each copy of the header that is damaged, where it begins, and which of its bytes is wrong by which
-    /// bit, if it is one.
+    /// The start of each damaged header copy, with the offset and mask of any corrected bit.
     pub(super) damaged: Vec<(usize, Option<(usize, u8)>)>,
-    /// Where the next segment says that the records of this one end.
+    /// The end of this segment's records, according to the next segment's header.
     pub(super) end: Option<End>,
 }
 
 impl Segment {
-    /// The whole file.
+    /// Reads the whole file.
     pub(super) fn read<F: FileSystem>(&self, fs: &F) -> Result<Vec<u8>, StorageError> {
         let file = fs.open(&self.path).map_err(failed("cannot open", &self.path))?;
         let size = file.size().map_err(failed("cannot get the size of", &self.path))?;
@@ -39,13 +35,13 @@ impl Segment {
     }
 }
 
-/// The newest segments of the log in `dir`, oldest first, as far down as none is missing.
+/// Returns the newest run of consecutive segments in `dir`, oldest first.
 pub(super) fn segments<F: FileSystem>(fs: &F, dir: &Path) -> Result<Vec<Segment>, StorageError> {
     let mut found: Vec<Segment> = Vec::new();
     for sequence in sequences(fs, dir)?.into_iter().rev() {
         let next = found.last();
         if next.is_some_and(|next| next.sequence != sequence + 1) {
-            // Below a gap are segments that were being freed.
+            // Segments below a gap are leftovers from freeing.
             break;
         }
         let end = next.and_then(|next| next.head.as_ref().ok()).map(|head| head.previous);
@@ -65,7 +61,7 @@ pub(super) fn segments<F: FileSystem>(fs: &F, dir: &Path) -> Result<Vec<Segment>
     Ok(found)
 }
 
-/// A word for a kind of record.
+/// Returns the name of a record kind.
 pub(super) const fn word(kind: Kind) -> &'static str {
     match kind {
         Kind::Promised => "promised",
@@ -83,7 +79,7 @@ pub(super) const fn word(kind: Kind) -> &'static str {
     }
 }
 
-/// What a record remembers.
+/// Describes the contents of a record.
 pub(super) fn memory(head: &RecordHead) -> String {
     let slot = head.slot;
     let ballot = head.ballot().map(|ballot| ballot.to_string()).unwrap_or_default();

@@ -1,6 +1,4 @@
-//! Columns of text.
-//!
-//! Owns: [`Table`].
+//! Formats text in aligned columns.
 
 use std::fmt;
 
@@ -11,12 +9,12 @@ pub struct Table {
 }
 
 impl Table {
-    /// A table with a heading and no rows.
+    /// Creates a table with a heading and no rows.
     pub fn new(heading: &[&str]) -> Self {
         Self { rows: vec![heading.iter().map(ToString::to_string).collect()] }
     }
 
-    /// Adds a row. One that is shorter than the heading ends early.
+    /// Adds a row, which may have fewer cells than the heading.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().collect());
     }

@@ -1,10 +1,7 @@
-//! Every damaged place of a stopped replica's directory, and what follows from it.
+//! Finds all damage in a stopped replica's directory and explains its consequences.
 //!
-//! Owns: [`verify`] and [`Verification`]. Whether a replica starts is not decided here: a start's own steps are
-//! asked.
-//! Invariants: where a start would refuse because of damage, this says so; a bit that is wrong is called by its
-//! place wherever it can be told.
-//! Source: docs/formats/log.md, section "Recovery".
+//! Whether a replica can start is decided by running recovery's own checks. Single-bit errors are
+//! located exactly where possible.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,17 +23,17 @@ use crate::meta::Meta;
 use crate::snapshots::{SNAPSHOTS_DIR, check};
 use crate::wal::{LOG_DIR, lock, read_meta};
 
-/// Longer files than this are no META.
+/// The size limit of META.
 const META_BYTES_MAX: usize = 1 << 20;
 
-/// What is to be done where the other replicas have what is lost.
+/// Advice for damage that the other replicas can repair.
 const REPAIR: &str = "what to do:\n  \
     1. Start the replica. It fetches the lost slots from the others, and does not vote\n     \
     in them until it has. `paxosctl status` shows the repair.\n  \
     2. Keep a majority of the others running. Without other replicas, restore a backup.\n  \
     3. Check the device and the system log: more data may be at risk.";
 
-/// What stood there, by what stands there now.
+/// Describes missing records and the bytes in their place.
 fn gone(there: &[u8], first: u64, last: u64) -> String {
     let there = match there {
         [] => "the file ends before them",
@@ -50,7 +47,7 @@ fn gone(there: &[u8], first: u64, last: u64) -> String {
     }
 }
 
-/// What is lost, in words.
+/// Describes the lost slots.
 fn slots(lost: &[Slot]) -> String {
     match lost {
         [slot] => format!("the data of {slot}"),
@@ -61,41 +58,43 @@ fn slots(lost: &[Slot]) -> String {
     }
 }
 
-/// What was found in a directory. Printed, it says what to do.
+/// The result of [`verify`]. Its `Display` form includes advice for the operator.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Verification {
     /// The directory.
     pub dir: PathBuf,
-    /// Whose it is, where that can be read.
+    /// The directory's owner, if META is readable.
     pub format: Option<Format>,
-    /// How many files were read.
+    /// The number of files read.
     pub files: u64,
-    /// How many bytes are in them.
+    /// The total size of those files.
     pub bytes: u64,
-    /// How many records of the log are whole.
+    /// The number of intact log records.
     pub records: u64,
-    /// The damaged places, in the order of files and offsets.
+    /// The damaged locations, ordered by file and offset.
     pub damage: Vec<Damage>,
-    /// The slots of which something is lost, if a start can say so: it gets them from the other replicas.
+    /// The slots that recovery would report as lost and fetch from the other replicas.
     pub lost: Vec<Slot>,
-    /// What a start would say to what it finds.
+    /// The result that recovery would have.
     pub start: Result<(), StorageError>,
-    /// The newest record that is damaged and the newest that a start knows of.
+    /// The newest damaged record, and the newest record that recovery sees.
     last_damaged: u64,
     last_read: u64,
 }
 
-/// Reads everything in a stopped replica's directory, and changes nothing. Waits for the disk.
+/// Checks every file in a stopped replica's directory without changing it. Blocks on the disk.
 ///
-/// Fails where nothing can be said of damage: [`StorageError::AlreadyOpen`] while a replica runs in it,
-/// [`StorageError::NotFormatted`], [`StorageError::Mismatch`] if another release wrote it, and
-/// [`StorageError::Io`].
+/// # Errors
+///
+/// Fails only if the check cannot be made: with [`StorageError::AlreadyOpen`] while a replica runs
+/// in the directory, [`StorageError::NotFormatted`], [`StorageError::Mismatch`] for another format
+/// version, or [`StorageError::Io`].
 pub fn verify(dir: impl AsRef<Path>) -> Result<Verification, StorageError> {
     verify_on(ReadOnlyFs, dir)
 }
 
-/// [`verify`] on another file system.
+/// Like [`verify`], on the given file system.
 pub fn verify_on<F: FileSystem>(
     fs: F,
     dir: impl AsRef<Path>,
@@ -150,7 +149,7 @@ pub fn verify_on<F: FileSystem>(
 }
 
 impl Verification {
-    /// Whether nothing is wrong: every byte that counts is as it was written, and a replica would start.
+    /// Returns whether nothing is damaged and a replica would start.
     pub fn is_whole(&self) -> bool {
         self.damage.is_empty() && self.start.is_ok()
     }
@@ -160,7 +159,7 @@ impl Verification {
         self.bytes += bytes;
     }
 
-    /// Reads META, as it was written where that can be told.
+    /// Checks META and returns it, with single-bit errors corrected.
     fn check_meta<F: FileSystem>(&mut self, fs: &F) -> Result<Option<Meta>, StorageError> {
         let path = self.dir.join(META);
         let meta = match read_meta(fs, &self.dir) {
@@ -243,7 +242,7 @@ impl Verification {
                 }
             }
         }
-        // A later record tells it again, or a copy that stands beside it.
+        // Nothing is lost if a later record or the adjacent copy repeats the information.
         for (damage, head) in retold {
             let is_told = if head.kind.is_fact() {
                 facts.contains(&head.facts)
@@ -256,12 +255,13 @@ impl Verification {
         }
     }
 
-    /// Whether the newest records are damaged, and nothing tells a start that they were there.
+    /// Returns whether the newest records are damaged in a way that recovery would take for a torn
+    /// write.
     fn is_unnoticed(&self) -> bool {
         self.start.is_ok() && self.last_damaged > self.last_read
     }
 
-    /// What the damage means, and what is to be done about it.
+    /// Explains the damage and what to do about it.
     fn advice(&self) -> String {
         let me = self.format.as_ref().map(|format| format.replica.number().to_string());
         let me = me.unwrap_or_else(|| "ID".to_owned());
@@ -296,7 +296,7 @@ impl Verification {
         }
     }
 
-    /// The same for programs.
+    /// Returns the report as JSON.
     pub fn as_json(&self) -> Value {
         let damage = self.damage.iter().map(|damage| {
             json!({

@@ -1,9 +1,9 @@
-//! The records of a segment one by one, past damage: for people who look, and for no start.
+//! Iterates over a segment's records for reports, continuing past damage.
 //!
-//! Owns: [`Walk`]. What damage means for a replica is decided in `verdict`, not here.
-//! Invariants: what a recovery reads as the end of the log is no damage here; a record that is called whole
-//! matches its checksum and has the next number.
-//! Source: docs/formats/log.md, section "Recovery".
+//! # Invariants
+//!
+//! - A tail that recovery treats as a torn write is not reported as damage.
+//! - A record reported as intact matches its checksum and has the expected number.
 
 use bytes::Buf;
 
@@ -13,14 +13,14 @@ use crate::layout::{
     record_len, take_record,
 };
 
-/// What stands at an offset of a segment.
+/// An item found at an offset of a segment.
 #[derive(Debug)]
 pub(crate) enum Piece<'a> {
-    /// A record as it was written.
+    /// An intact record.
     Whole { offset: u64, record: Record<'a> },
-    /// A record with one wrong bit, read as it was written.
+    /// A record with one flipped bit, corrected.
     Flipped { offset: u64, head: RecordHead, payload: Vec<u8>, at: u64, mask: u8 },
-    /// Bytes in the place of the records of these numbers.
+    /// Unreadable bytes in place of records `first` to `last`.
     Gone { offset: u64, len: u64, first: u64, last: u64 },
 }
 
@@ -32,15 +32,15 @@ pub(crate) struct Walk<'a> {
     at: usize,
     /// The number of the next record.
     lsn: u64,
-    /// Up to this number all records were durable, as far as is known yet.
+    /// The highest record known so far to have been durable.
     durable: u64,
-    /// Whether what stands beyond a gap was asked what it knows to be durable.
+    /// Whether the records beyond a gap have been scanned to update `durable`.
     asked: bool,
     done: bool,
 }
 
 impl<'a> Walk<'a> {
-    /// Of a segment's file, and where the header of the next segment says that its records end.
+    /// `end` is where the records end according to the next segment's header.
     pub(crate) fn new(bytes: &'a [u8], head: &SegmentHead, end: Option<End>) -> Self {
         let len = end.map_or(bytes.len(), |end| bytes.len().min(end.offset as usize));
         Self {
@@ -66,7 +66,7 @@ impl<'a> Walk<'a> {
         offset
     }
 
-    /// A valid record of this segment further on, with its distance.
+    /// Finds the next valid record at least `from` bytes ahead, and returns it with its distance.
     fn later(&self, from: usize) -> Option<(usize, Record<'a>)> {
         let rest = self.rest();
         let lsns = self.lsn..=self.lsn + (rest.len() / RECORD_HEADER_LEN) as u64;
@@ -77,7 +77,7 @@ impl<'a> Walk<'a> {
         })
     }
 
-    /// Asks every record beyond a gap up to which number all were durable.
+    /// Raises `durable` to the highest watermark among the records beyond a gap.
     fn ask(&mut self) {
         self.asked = true;
         let mut from = 0;
@@ -130,8 +130,8 @@ fn lsn_at(bytes: &[u8]) -> u64 {
     (&bytes[16..]).get_u64_le()
 }
 
-/// The record of this number that a change of one bit makes of these bytes: which byte, which bit, and the
-/// record as it was.
+/// Tries to recover record `lsn` by flipping one bit. Returns the byte offset, the mask and the
+/// corrected record.
 fn mend(bytes: &[u8], salt: u32, lsn: u64) -> Option<(usize, u8, Vec<u8>)> {
     let head = bytes.first_chunk::<RECORD_HEADER_LEN>()?;
     if (lsn_at(head) ^ lsn).count_ones() > 1 {
@@ -152,6 +152,6 @@ fn mend(bytes: &[u8], salt: u32, lsn: u64) -> Option<(usize, u8, Vec<u8>)> {
     let covered = bytes.get(4..record_len(len));
     let found = covered.and_then(|covered| flip::find_in(covered, salt, checksum));
     let found = found.and_then(|(byte, mask)| changed(byte, mask));
-    // A wrong length covers other bytes.
+    // If the flip is in the length, the checksum above covered the wrong bytes.
     found.or_else(|| (0..32).find_map(|bit| changed(4 + bit / 8, 1 << (bit % 8))))
 }

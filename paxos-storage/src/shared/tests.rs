@@ -1,4 +1,4 @@
-//! Callers that meet: a storage that answers when it is told to shows who waited for what.
+//! Tests group commit against a storage whose writes finish on command.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -11,14 +11,14 @@ use paxos_core::sim::Batches;
 
 use super::*;
 
-/// What the storage is to do with a call.
+/// The outcome of one `persist` call.
 enum Outcome {
     Write,
     Fail,
     Panic,
 }
 
-/// Says how many batches each call brought, and waits for its order.
+/// Reports each call's batch count, then blocks until it is given an outcome.
 struct Blocked {
     calls: Sender<usize>,
     orders: Receiver<Outcome>,
@@ -53,7 +53,7 @@ impl Storage for Blocked {
 
 type Caller = JoinHandle<Result<Vec<(GroupId, u64)>, StorageError>>;
 
-/// A caller with so many batches of a group; gives back whose proofs it got.
+/// Spawns a thread that persists `count` batches and returns the group and number of each proof.
 fn caller(log: &SharedLog, group: u64, count: usize) -> Caller {
     let mut storage = log.group(GroupId::new(group));
     let origin = Origin {
@@ -72,7 +72,7 @@ fn caller(log: &SharedLog, group: u64, count: usize) -> Caller {
     })
 }
 
-/// One caller is being written, and two others came meanwhile.
+/// Starts three callers: one is writing and two are waiting.
 fn three() -> (SharedLog, Sender<Outcome>, Receiver<usize>, [Caller; 3]) {
     let ((calls, called), (order, orders)) = (channel(), channel());
     let log = SharedLog::new(Blocked { calls, orders });
@@ -108,7 +108,7 @@ fn a_failed_write_poisons_everybody() {
     order.send(Outcome::Write).unwrap();
     assert_eq!(called.recv().unwrap(), 5);
     order.send(Outcome::Fail).unwrap();
-    // Nobody is to ask the storage again.
+    // Another call to the storage would now panic.
     drop(order);
     assert!(first.join().unwrap().is_ok(), "the earlier write still succeeds");
     for caller in [second, third, caller(&log, 1, 1)] {
@@ -121,7 +121,7 @@ fn a_failed_write_poisons_everybody() {
 fn a_caller_that_panics_leaves_nobody_waiting() {
     let (log, order, _called, [first, second, third]) = three();
     order.send(Outcome::Panic).unwrap();
-    // Nobody is to ask the storage again.
+    // Another call to the storage would now panic.
     drop(order);
     assert!(first.join().is_err());
     for caller in [second, third] {

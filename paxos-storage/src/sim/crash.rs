@@ -1,11 +1,11 @@
-//! The real log on a simulated disk, as a storage whose power can fail.
+//! Runs the real log on a simulated disk, as a storage for the `paxos-core` simulator.
 //!
-//! Owns: [`SimWal`], which gives each life of a simulated replica a log of its own on the same
-//! disk. Writes nothing that the replica did not hand out.
-//! Invariants: a power loss hits the log at any of its calls, in `persist` and in `recover`; the
-//! same seed loses the same sectors and names; damage strikes only what something later on the disk
-//! vouches for, because nothing could tell damage to the last call from a write cut short.
-//! Source: the crash model of [`super::SimFs`], under the simulator of `paxos-core`.
+//! # Invariants
+//!
+//! - A power loss can interrupt any file system call, in `persist` and in `recover`.
+//! - The same seed loses the same sectors and names.
+//! - Only records that later data vouches for are damaged, because damage to the last write is
+//!   indistinguishable from a torn write.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -24,15 +24,15 @@ use crate::snapshots::SNAPSHOTS_DIR;
 use crate::{SEGMENT_BYTES_MIN, SNAPSHOT_BLOCK_BYTES_MIN, Wal, WalOptions};
 
 const DIR: &str = "/replica";
-/// A start that the power cuts short makes fewer changes than this; one with more survives it.
+/// A power loss during recovery comes after fewer than this many disk changes.
 const CHANGES_OF_A_START: u64 = 22;
-/// One call of `persist` changes the disk so often where it rolls and frees segments.
+/// The number of disk changes in a `persist` that rolls and frees segments.
 const CHANGES_OF_A_CALL: u64 = 18;
-/// Of a thousand times that damage strikes a disk with snapshots, so many it strikes those.
+/// The chance, per thousand, that damage hits the snapshots if there are any.
 const SNAPSHOTS: u32 = 400;
-/// The bits that rot in the log of replica 1 are of so many bytes at its end.
+/// Bit rot in replica 1's log hits this many bytes at its end.
 const NEWEST_BYTES: usize = 1000;
-/// A fault that strikes one call strikes one of the next so many of its kind.
+/// A single-call fault hits one of this many next calls of its kind.
 const NEXT_CALLS: u64 = 4;
 
 /// A [`Wal`] on a [`SimFs`], for `paxos_core::sim::run_seed_on`.
@@ -43,22 +43,22 @@ pub struct SimWal {
     fs: SimFs,
     format: Format,
     wal: Option<Wal<SimFs>>,
-    /// The starts that fail before the next one succeeds.
+    /// The power losses that interrupt the next recovery attempts.
     starts_cut: Vec<Cut>,
-    /// The newest segment, and where in it that begins for which nothing later vouches.
+    /// The newest segment, and the offset from which nothing vouches for its records.
     unvouched: Option<(PathBuf, usize)>,
-    /// The disk as the life before this one left it.
+    /// The disk as it was before the current incarnation started.
     before: Option<SimFs>,
 }
 
-/// The power fails after so many changes, and of what was not synced survives what the seed says.
+/// A power loss after `changes` disk changes. `seed` selects the unsynced data that survives.
 #[derive(Clone, Copy, Debug)]
 struct Cut {
     changes: u64,
     seed: u64,
 }
 
-/// Sectors of a file that hold something, and may be damaged.
+/// The part of a file that may be damaged.
 struct Target {
     path: PathBuf,
     bytes: Vec<u8>,
@@ -75,7 +75,7 @@ impl Target {
 }
 
 impl SimWal {
-    /// A replica's log on a disk of its own, formatted when it is first recovered.
+    /// Creates a log on a new disk, to be formatted by the first recovery.
     pub fn new(format: Format) -> Self {
         Self {
             fs: SimFs::new(),
@@ -87,7 +87,7 @@ impl SimWal {
         }
     }
 
-    /// The disk, to break it further and to look at it.
+    /// Returns the disk, for inspection and further fault injection.
     pub fn disk(&self) -> &SimFs {
         &self.fs
     }
@@ -116,7 +116,7 @@ impl SimWal {
         files.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).collect()
     }
 
-    /// Whether what a file is known by was made by the last write of its life.
+    /// Updates `unvouched` to the start of the last write, or to its end if `all_vouched`.
     fn note_unvouched(&mut self, all_vouched: bool) {
         self.unvouched = self.fs.last_file("wal").and_then(|newest| {
             let (start, end) = self.fs.last_write(&newest)?;
@@ -124,7 +124,7 @@ impl SimWal {
         });
     }
 
-    /// What is durable and vouched for, file by file.
+    /// Returns the part of each segment that is durable and vouched for.
     fn targets(&self) -> Vec<Target> {
         let Some((newest, limit)) = &self.unvouched else {
             return Vec::new();
@@ -146,8 +146,8 @@ impl SimWal {
         targets
     }
 
-    /// What may be struck: the log, or where there are any, now and then the files of snapshots. A damaged
-    /// one that counted is named, whatever became durable after it.
+    /// Chooses between damaging the log and the snapshot files. Damage to a finished snapshot is
+    /// always detectable, so all of its bytes qualify.
     fn victims(&self, rng: &mut Rng) -> Vec<Target> {
         let dir = PathBuf::from(DIR).join(SNAPSHOTS_DIR);
         let files = self.fs.files().into_iter().filter(|path| path.starts_with(&dir));
@@ -180,14 +180,15 @@ impl SimWal {
             && !snapshots
             && self.format.replica == ReplicaId::new(1)
         {
-            // What was written last says the most that is said nowhere else; the simulator starts this replica soon.
+            // The newest records are the least redundant, and the simulator restarts this replica
+            // soon.
             (target, first) = (newest, newest.bytes.len().saturating_sub(NEWEST_BYTES));
         }
         let byte = rng.between(first as u64, target.bytes.len() as u64 - 1) as usize;
         Some((target.path.clone(), byte))
     }
 
-    /// A write is missing where it belongs, and lies over something else if it went astray.
+    /// Loses the write of one sector. If `misdirected`, its data also overwrites another sector.
     fn lose_write(&self, misdirected: bool, rng: &mut Rng) -> bool {
         let mut targets = self.victims(rng);
         targets.retain(|target| target.sectors() > 0);
@@ -201,7 +202,7 @@ impl SimWal {
             let over = rng.below(victim.sectors() as u64) as usize * SECTOR_LEN;
             self.fs.overwrite(&victim.path, over, target.sector(sector));
         }
-        // What stood there when this life began; zeros in a file that is younger.
+        // Restore the sector's contents from before this incarnation, or zeros for a newer file.
         let at = sector * SECTOR_LEN;
         let old = self.before.as_ref().and_then(|fs| fs.contents(&target.path));
         let old = old.and_then(|bytes| Some(bytes.get(at..at + SECTOR_LEN)?.to_vec()));
@@ -210,7 +211,7 @@ impl SimWal {
         true
     }
 
-    /// The directory is what it was before the last life began.
+    /// Reverts the disk to its state before the last incarnation.
     fn roll_back(&mut self) -> bool {
         let Some(before) = self.before.take() else {
             return false;
@@ -228,7 +229,7 @@ impl Storage for SimWal {
         for cut in std::mem::take(&mut self.starts_cut) {
             self.fs.cut_power_after(cut.changes);
             match self.start(nonce) {
-                // It may have been done with its changes; then the power goes before it answers.
+                // If recovery finished first, the power fails before its result is used.
                 Ok(_) | Err(StorageError::Io { .. }) => self.fs.crash(cut.seed),
                 Err(other) => return Err(other),
             }
@@ -265,8 +266,8 @@ impl Storage for SimWal {
         Blocking::Never
     }
 
-    /// On the same disk. Whoever holds it drops it, with all its writers, before the next life
-    /// begins: names are not guarded against the calls of a process that is dead.
+    /// The store uses the same disk. Drop it and its writers before the next recovery, because
+    /// directory operations from before a crash are not rejected.
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
         self.running().snapshots()
     }
@@ -274,25 +275,25 @@ impl Storage for SimWal {
 
 impl CrashStorage for SimWal {
     fn crash(&mut self, unproved: Vec<WriteBatch>, rng: &mut Rng) {
-        // Some calls may go through before the one that the power interrupts.
+        // Some calls may complete before the power fails.
         self.fs.cut_power_after(rng.below(CHANGES_OF_A_CALL));
         let mut left = unproved.into_iter().peekable();
         while left.peek().is_some() && self.wal.is_some() {
             let call = rng.between(1, left.len() as u64) as usize;
             let written = self.running().persist(left.by_ref().take(call).collect());
-            // Nobody is told of what became durable; the rest was never begun.
+            // The proofs are discarded, and the remaining batches are never written.
             if written.is_err() {
                 break;
             }
         }
-        // Where only the process dies, the next life reads its last writes from the page cache.
-        // Once a disk has lied, the power goes, so that the next life sees what that took.
+        // After a process crash, the next incarnation reads its last writes from the page cache. A
+        // lying disk always loses power, so that the lie has an effect.
         if rng.chance(250) && !self.fs.is_lying() {
             self.fs.kill();
         } else {
             self.fs.crash(rng.bits());
         }
-        // The dead process writes nothing more; it goes after the power did.
+        // Dropped after the crash, so that the log's destructor cannot write.
         self.wal = None;
         while rng.chance(200) {
             let (changes, seed) = (rng.below(CHANGES_OF_A_START), rng.bits());
@@ -305,7 +306,7 @@ impl CrashStorage for SimWal {
     }
 
     fn would_rot(&self, mut rng: Rng) -> Option<Slot> {
-        // Every fault begins with this draw.
+        // Mirrors the first draw in `inject`.
         rng.below(NEXT_CALLS);
         let (path, byte) = self.draw_byte(false, &mut rng)?;
         let bytes = self.fs.contents(&path)?;
@@ -339,7 +340,7 @@ impl CrashStorage for SimWal {
             DiskFault::LostWrite => return self.lose_write(false, rng),
             DiskFault::StrayWrite => return self.lose_write(true, rng),
             DiskFault::Lie if self.wal.is_some() => self.fs.lie(),
-            // A disk that loses power stops lying.
+            // A crashed disk cannot start lying, as the power loss would end it.
             DiskFault::Lie | DiskFault::LostValue => return false,
             DiskFault::RollBack => return self.roll_back(),
         }

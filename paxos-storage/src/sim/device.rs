@@ -1,12 +1,13 @@
-//! What the simulated disk holds, and how it fails.
+//! The simulated disk: page cache, device contents, directory entries and pending faults.
 //!
-//! Owns: [`Disk`]: the contents of every file as the page cache and as the device have them, the
-//! names, and the faults that wait for their call. Knows no record and no segment.
-//! Invariants: what a sync or a directory's sync returned for without an error, and did not lie
-//! about, is in the durable image; a crash leaves of the rest whole sectors and whole changes of
-//! names; the cache is what the device has after a crash.
-//! Source: "Can Applications Recover from fsync Failures?" (ATC 2020), for what a failed sync leaves
-//! behind; `TigerBeetle`'s simulated storage, for writes and reads that go astray.
+//! A failed fsync behaves as in "Can Applications Recover from fsync Failures?" (ATC 2020), and
+//! misdirected I/O as in `TigerBeetle`'s simulated storage.
+//!
+//! # Invariants
+//!
+//! - Data covered by a successful, honest fsync is on the device.
+//! - A crash keeps or drops whole sectors and whole name changes.
+//! - After a crash, the cache equals the device.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -17,13 +18,13 @@ use std::time::Duration;
 
 use super::{SECTOR_LEN, SimOp};
 
-/// Paths as they are written, which are quicker to compare than by their parts.
+/// Keyed by `OsString`, which compares faster than `Path`.
 type Names = BTreeMap<OsString, usize>;
 type Dirs = BTreeSet<OsString>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    /// Counts crashes; handles of an earlier life fail.
+    /// Counts crashes. Handles from an earlier generation fail.
     pub(super) generation: u64,
     pub(super) inodes: Vec<Inode>,
     pub(super) names: Names,
@@ -34,35 +35,35 @@ pub(super) struct Disk {
     pub(super) locks: Dirs,
     pub(super) capacity: Option<u64>,
     pub(super) faults: Vec<Fault>,
-    /// How many more changes succeed before the power goes.
+    /// The number of changes that succeed before the power fails.
     pub(super) power: Option<u64>,
     pub(super) disturbed: bool,
     pub(super) lying: bool,
-    /// How much longer every sync takes, and how much longer the next one does.
+    /// The extra latency of every fsync, and of the next one.
     pub(super) slow: Duration,
     pub(super) hang: Duration,
     pub(super) waited: Duration,
     pub(super) calls: u64,
     pub(super) changes: u64,
-    /// Numbers what is not durable yet.
+    /// Numbers unsynced changes in write order.
     order: u64,
     pub(super) trace: Option<Vec<(SimOp, PathBuf)>>,
 }
 
-/// The contents are shared with the forks of a disk until one of them changes.
+/// A file. Its contents are shared with forks of the disk until written.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
     pub(super) cache: Arc<Vec<u8>>,
     pub(super) durable: Arc<Vec<u8>>,
-    /// Each sector that differs, and when it was written last.
+    /// Each dirty sector, with the order number of its last write.
     pub(super) dirty: BTreeMap<usize, u64>,
-    /// When the size was changed last, where that is not durable.
+    /// The order number of an unsynced size change.
     pub(super) resized: Option<u64>,
     /// Sectors that cannot be read until they are written.
     pub(super) unreadable: BTreeSet<usize>,
-    /// Sectors that the device will write to another place.
+    /// Sectors that the device will write to the wrong location.
     pub(super) misdirected: BTreeMap<usize, SectorId>,
-    /// Where the last write went.
+    /// The start and end offsets of the last write.
     pub(super) last_write: (usize, usize),
 }
 
@@ -73,18 +74,18 @@ pub(super) struct SectorId {
     pub(super) sector: usize,
 }
 
-/// A change of a name that its directory's sync has not made durable.
+/// A directory change that has not been fsynced.
 #[derive(Clone, Debug)]
 pub(super) enum NameChange {
     Link(PathBuf, usize),
-    /// The file itself, so that it is the one that gets the new name, whatever a crash leaves under
+    /// Includes the inode, so that the right file gets the new name whatever a crash leaves under
     /// the old one.
     Rename(PathBuf, PathBuf, usize),
     Unlink(PathBuf),
     MakeDir(PathBuf),
 }
 
-/// What a call meets instead of success.
+/// An injected fault that fires after `skip` more calls of type `op`.
 #[derive(Clone, Debug)]
 pub(super) struct Fault {
     pub(super) op: SimOp,
@@ -95,11 +96,11 @@ pub(super) struct Fault {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Effect {
     Fail(io::ErrorKind),
-    /// The transfer goes to, or comes from, another place, which the seed names.
+    /// Redirects the transfer to a sector chosen by the seed.
     Misdirect(u64),
 }
 
-/// Something that a crash may take away or leave, by itself.
+/// A change that a crash keeps or drops as a unit.
 enum Unsynced {
     Name(NameChange),
     Size(usize),
@@ -115,7 +116,7 @@ pub(super) fn broken() -> io::Error {
 }
 
 impl Disk {
-    /// Notes a call, and fails it where that was asked for. Returns where a transfer goes astray.
+    /// Counts a call and applies any fault that is due. Returns the seed of a misdirection.
     pub(super) fn call(&mut self, op: SimOp, path: &Path) -> io::Result<Option<u64>> {
         self.calls += 1;
         if let Some(trace) = &mut self.trace {
@@ -151,7 +152,7 @@ impl Disk {
         }
     }
 
-    /// How much of a transfer goes through, where they are disturbed.
+    /// Returns how many bytes a read or write transfers, which may be fewer on a disturbed disk.
     pub(super) fn transfer(&self, len: usize) -> io::Result<usize> {
         match self.calls % 5 {
             1 if self.disturbed => Err(io::ErrorKind::Interrupted.into()),
@@ -160,7 +161,7 @@ impl Disk {
         }
     }
 
-    /// What a sync waits for.
+    /// Accounts for the latency of an fsync.
     pub(super) fn wait(&mut self) {
         self.waited += self.slow + std::mem::take(&mut self.hang);
     }
@@ -185,7 +186,7 @@ impl Disk {
         self.pending.push((order, naming));
     }
 
-    /// Writes into the cache; the sectors are dirty from here on.
+    /// Writes to the cache and marks the sectors dirty.
     pub(super) fn write(&mut self, inode: usize, bytes: &[u8], start: usize) {
         let end = start + bytes.len();
         let (first, order) = (start / SECTOR_LEN, self.order);
@@ -207,7 +208,7 @@ impl Disk {
         }
     }
 
-    /// A sector of some file that has a name, drawn by a seed; never the one that is meant.
+    /// Picks a sector of any linked file, other than `meant`.
     pub(super) fn elsewhere(&self, seed: u64, meant: SectorId) -> Option<SectorId> {
         let mut random = Random(seed);
         let candidates = self.names.values().flat_map(|inode| {
@@ -219,7 +220,7 @@ impl Disk {
         (!candidates.is_empty()).then(|| candidates[random.below(candidates.len() as u64) as usize])
     }
 
-    /// A sector goes from the cache to the device, or to where the device puts it.
+    /// Copies a sector from the cache to the device, applying any misdirection.
     fn write_back(&mut self, at: SectorId) {
         let file = &mut self.inodes[at.inode];
         let start = at.sector * SECTOR_LEN;
@@ -244,7 +245,7 @@ impl Disk {
         durable[start..end].copy_from_slice(&file.cache[start..end]);
     }
 
-    /// Everything of a file reaches the device.
+    /// Makes a whole file durable.
     pub(super) fn sync(&mut self, inode: usize) {
         let file = &mut self.inodes[inode];
         file.resized = None;
@@ -257,7 +258,8 @@ impl Disk {
         }
     }
 
-    /// Any part of what is dirty in a file reaches the device, and all of it is called clean.
+    /// Simulates a failed fsync: writes back the parts that `keep` selects and marks everything
+    /// clean.
     pub(super) fn sync_in_part(&mut self, inode: usize, mut keep: impl FnMut() -> bool) {
         let file = &mut self.inodes[inode];
         if file.resized.take().is_some() && keep() {
@@ -271,15 +273,15 @@ impl Disk {
         }
     }
 
-    /// How many sectors, sizes and changes of names are not durable.
+    /// Returns the number of unsynced sectors, sizes and name changes.
     pub(super) fn unsynced(&self) -> usize {
         let files = self.inodes.iter();
         let of_files = files.map(|file| file.dirty.len() + usize::from(file.resized.is_some()));
         self.pending.len() + of_files.sum::<usize>()
     }
 
-    /// The power goes and comes back; of what was not synced, in the order in which it was written,
-    /// survives what `keep` says. A file that is not called by any name any more is gone.
+    /// Simulates a power loss. `keep` selects the surviving unsynced changes by write order.
+    /// Unlinked files are dropped.
     pub(super) fn crash(&mut self, mut keep: impl FnMut(usize) -> bool) {
         self.end_process();
         self.faults.clear();
@@ -313,7 +315,7 @@ impl Disk {
                 Unsynced::Sector(sector_id) => self.write_back(sector_id),
             }
         }
-        // With a directory goes all that is in it.
+        // Losing a directory loses its contents.
         let lost: Vec<_> = self.dirs.difference(&self.durable_dirs).cloned().collect();
         let stays = |path: &OsString| !lost.iter().any(|dir| Path::new(path).starts_with(dir));
         self.durable_names.retain(|path, _| stays(path));
@@ -331,14 +333,14 @@ impl Disk {
         }
     }
 
-    /// Locks and handles of the process are gone.
+    /// Invalidates all locks and handles.
     pub(super) fn end_process(&mut self) {
         self.generation += 1;
         self.locks.clear();
         self.power = None;
     }
 
-    /// A bit of the device is another. The page cache has it where it reads it from there.
+    /// Flips a bit on the device, and in the cache unless the sector is dirty.
     pub(super) fn flip(&mut self, inode: usize, byte: usize, bit: u8) {
         let file = &mut self.inodes[inode];
         let shown = !file.dirty.contains_key(&(byte / SECTOR_LEN));

@@ -1,9 +1,6 @@
-//! The simulated disk as the log sees it.
+//! Implements [`FileSystem`] and [`LogFile`] on the simulated disk.
 //!
-//! Owns: [`SimFile`], [`SimLock`], and the calls of [`FileSystem`] and [`LogFile`]. Every call is
-//! noted and may be made to fail; what it does to the disk is the device's affair.
-//! Invariant: a handle of an earlier life of the process does nothing.
-//! Source: what POSIX promises of these calls, as [`crate::fs`] states it.
+//! Calls are counted and can be made to fail. A handle from before a crash has no effect.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +12,7 @@ use super::device::{Disk, Inode, NameChange, Random, SectorId, broken, lock};
 use super::{SECTOR_LEN, SimFs, SimOp};
 use crate::fs::{FileSystem, LogFile};
 
-/// An open file of [`SimFs`]. Worthless after a crash.
+/// An open file of [`SimFs`]. Every call on it fails after a crash.
 #[derive(Debug)]
 pub struct SimFile {
     disk: Arc<Mutex<Disk>>,
@@ -39,7 +36,7 @@ impl FileSystem for SimFs {
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         let disk = &mut *self.disk();
         for dir in path.ancestors().skip(1) {
-            // Where it was not made here, it was there before.
+            // Missing ancestors are treated as having existed all along.
             if disk.dirs.insert(dir.into()) {
                 disk.durable_dirs.insert(dir.into());
             }
@@ -57,7 +54,7 @@ impl FileSystem for SimFs {
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let disk = self.disk();
-        // Most names are ruled out before they are taken apart.
+        // A byte prefix test rules out most paths without parsing them.
         let written = path.as_os_str().as_encoded_bytes();
         let names: BTreeSet<_> = disk
             .names
@@ -217,7 +214,7 @@ impl LogFile for SimFile {
         disk.write(self.inode, &bytes[..len], start);
         let written = start.div_ceil(SECTOR_LEN)..end / SECTOR_LEN;
         disk.inodes[self.inode].unreadable.retain(|sector| !written.contains(sector));
-        // One sector of the write goes astray on its way to the device.
+        // The write's first sector is misdirected on write-back.
         let target = misdirected.and_then(|seed| disk.elsewhere(seed, self.at(start)));
         if let Some(target) = target {
             disk.inodes[self.inode].misdirected.insert(start / SECTOR_LEN, target);
@@ -230,7 +227,7 @@ impl LogFile for SimFile {
         let called = disk.call(SimOp::Sync, &self.path);
         disk.wait();
         if called.is_err() {
-            // Without power nothing happens to the cache before the crash.
+            // Without power, the cache stays untouched until the crash.
             if disk.power != Some(0) {
                 let mut random = Random(disk.calls);
                 disk.sync_in_part(self.inode, || random.coin());

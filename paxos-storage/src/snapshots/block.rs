@@ -1,12 +1,10 @@
-//! The blocks that an image is cut into, each with a checksum of its own.
+//! Reads and writes the checksummed blocks of an image (docs/formats/snapshot-store.md).
 //!
-//! Owns: [`Blocks`], which puts blocks into a file and takes them out of it. Knows no names and no
-//! manifests.
-//! Invariants: block n stands at n times the length of a block, compressed or not, so that any byte of an
-//! image is found without an index; all but the last are full; a block that was written for another
-//! image, or for another place in this one, is not valid here.
-//! Source: docs/formats/snapshot-store.md; "End-to-End Arguments in System Design", for checksums
-//! that are computed where the bytes are made and checked where they are used.
+//! # Invariants
+//!
+//! - Block `n` starts at `n` times the block size, compressed or not, so no index is needed.
+//! - Every block but the last is full.
+//! - A block is valid only in the image and at the position it was written for.
 
 use std::io;
 
@@ -17,30 +15,29 @@ use super::manifest::VERSION;
 use crate::fs::{LogFile, read_up_to, write_all};
 use crate::layout::Owner;
 
-/// In front of each block's bytes.
 pub(super) const BLOCK_HEADER_LEN: usize = 16;
-/// The bytes are those of the image.
+/// The encoding of an uncompressed block.
 const PLAIN: u16 = 0;
-/// They are an LZ4 block of them.
+/// The encoding of an LZ4-compressed block.
 const LZ4: u16 = 1;
 const LACKS_LZ4: &str =
     "it is compressed with LZ4, and this program was built without the feature `lz4`";
 
-/// How the image of one number is cut into blocks, and how they are salted.
+/// The block size and checksum salt of one image.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Blocks {
     block_bytes: usize,
     salt: u32,
-    /// Whether those that are written are compressed where that makes them shorter.
+    /// Whether new blocks are compressed when that makes them shorter.
     compress: bool,
 }
 
-/// What stands where a block was looked for.
+/// The result of reading a block.
 #[derive(Debug)]
 pub(super) enum Found {
-    /// Its bytes.
+    /// The block's contents.
     Whole(Bytes),
-    /// Why it is not valid.
+    /// The reason the block is invalid.
     Damaged(String),
 }
 
@@ -58,30 +55,30 @@ impl Blocks {
         Self { compress, ..self }
     }
 
-    /// How many bytes of the image a full block holds.
+    /// Returns the number of image bytes in a full block.
     pub(super) const fn capacity(self) -> usize {
         self.block_bytes - BLOCK_HEADER_LEN
     }
 
-    /// The block that a byte of the image stands in, and where in it.
+    /// Maps an image offset to a block index and an offset within the block.
     pub(super) const fn locate(self, offset: u64) -> (u64, usize) {
         let capacity = self.capacity() as u64;
         (offset / capacity, (offset % capacity) as usize)
     }
 
-    /// How many blocks an image of so many bytes has.
+    /// Returns the number of blocks in an image of `bytes` bytes.
     pub(super) const fn count(self, bytes: u64) -> u64 {
         bytes.div_ceil(self.capacity() as u64)
     }
 
-    /// Where a block of an image of so many bytes stands, and how long it can be with its header.
+    /// Returns a block's file offset and its maximum length, including the header.
     fn extent(self, index: u64, image_bytes: u64) -> (u64, usize) {
         let before = index.saturating_mul(self.capacity() as u64);
         let len = image_bytes.saturating_sub(before).min(self.capacity() as u64) as usize;
         (index.saturating_mul(self.block_bytes as u64), BLOCK_HEADER_LEN + len)
     }
 
-    /// What stands where a block is looked for, valid or not, and where that is.
+    /// Reads a block without validating it, and returns its file offset and raw bytes.
     pub(super) fn look(
         self,
         file: &impl LogFile,
@@ -99,13 +96,13 @@ impl Blocks {
         Ok((offset, bytes))
     }
 
-    /// What the checksum of each block begins with.
+    /// Returns the seed of the block checksums.
     #[cfg(feature = "ctl")]
     pub(super) const fn salt(self) -> u32 {
         self.salt
     }
 
-    /// Writes a block. Its buffer begins with room for the header.
+    /// Writes a block. `block` starts with space for the header.
     pub(super) fn put(
         self,
         file: &mut impl LogFile,
@@ -130,7 +127,7 @@ impl Blocks {
         write_all(file, block, index * self.block_bytes as u64)
     }
 
-    /// Reads a block of an image of so many bytes.
+    /// Reads, verifies and decompresses a block.
     pub(super) fn take(
         self,
         file: &impl LogFile,
@@ -164,14 +161,14 @@ impl Blocks {
         match form {
             PLAIN => Ok(Found::Whole(bytes)),
             LZ4 if cfg!(feature = "lz4") => Ok(unpack(&bytes, due)),
-            // It is not damaged, and must not be set aside.
+            // An I/O error, so that the intact snapshot is not set aside as damaged.
             LZ4 => Err(io::Error::new(io::ErrorKind::Unsupported, LACKS_LZ4)),
             _ => Ok(Found::Damaged(format!("it has the unknown encoding {form}"))),
         }
     }
 }
 
-/// The compressed bytes after room for a header, if they are fewer.
+/// Compresses `bytes` after space for a header. Returns `None` if that saves nothing.
 #[cfg(feature = "lz4")]
 fn pack(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut packed =

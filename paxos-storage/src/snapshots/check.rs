@@ -1,7 +1,6 @@
-//! Every damaged place of the snapshots, for people.
+//! Finds all damage in the finished snapshots, for reports.
 //!
-//! Owns: [`images`]. Which snapshot a start uses is decided in `stock`.
-//! Invariant: what was never finished is not looked at: it is no loss.
+//! Unfinished snapshots are skipped, as losing one is harmless.
 
 use std::path::Path;
 
@@ -16,7 +15,7 @@ use crate::flip::{find_before_checksum, find_in};
 use crate::fs::{FileSystem, read_up_to};
 use crate::layout::Owner;
 
-/// What was read, and what is damaged of it.
+/// The totals read and the damage found.
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub(crate) files: u64,
@@ -24,7 +23,7 @@ pub(crate) struct Checked {
     pub(crate) damage: Vec<Damage>,
 }
 
-/// Reads every finished snapshot in `dir`.
+/// Checks every finished snapshot in `dir`.
 pub(crate) fn images<F: FileSystem>(
     fs: &F,
     dir: &Path,

@@ -1,10 +1,10 @@
-//! What earlier lives left in the directory of snapshots, read and judged at a start.
+//! Reads the snapshot directory at startup and selects the newest intact snapshot.
 //!
-//! Owns: [`Stock`], and the decision which snapshot is the newest that is whole. Changes nothing.
-//! Invariants: every block of the newest snapshot was read and is valid before it is reported; an
-//! older one takes the place of a damaged one only where the log holds everything above it; names
-//! are durable before they are counted on.
-//! Source: docs/formats/snapshot-store.md; protocol.md, the section on snapshots; Low-Water Mark.
+//! # Invariants
+//!
+//! - Every block of the newest snapshot is verified before it is reported.
+//! - An older snapshot replaces a damaged one only if the log holds every slot after it.
+//! - The directory is fsynced before its entries are relied on.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,41 +20,40 @@ use crate::error::{corrupt, failed};
 use crate::fs::{FileSystem, read_up_to};
 use crate::layout::Owner;
 
-/// What is there at a start.
+/// One group's snapshots as found at startup.
 #[derive(Debug, Default)]
 pub(crate) struct Inventory {
-    /// Oldest first. The newest is whole; of the older ones the manifests are.
+    /// Oldest first. The newest is fully verified; of the others, only the manifests are.
     pub(super) finished: Vec<Manifest>,
-    /// An image that comes from a peer, and is newer than every finished one.
+    /// A partly received image that is newer than every finished one.
     pub(super) receiving: Option<Manifest>,
-    /// Finished once, and damaged since, while the log still held what they include.
+    /// Finished snapshots that were found damaged and are not needed.
     pub(super) damaged: Vec<At>,
-    /// Above the number of every file, those of other groups included.
+    /// An image number above those of all files, in any group.
     pub(super) next: u64,
 }
 
 impl Inventory {
-    /// The facts of the newest snapshot.
     pub(crate) fn newest(&self) -> Option<&SnapshotMeta> {
         self.finished.last().map(|manifest| &manifest.meta)
     }
 
-    /// The facts of all, oldest first.
+    /// Returns the finished snapshots, oldest first.
     pub(crate) fn all(&self) -> impl Iterator<Item = &SnapshotMeta> {
         self.finished.iter().map(|manifest| &manifest.meta)
     }
 
-    /// The facts of the one that is being received.
+    /// Returns the partly received snapshot.
     pub(crate) fn unfinished(&self) -> Option<&SnapshotMeta> {
         self.receiving.as_ref().map(|manifest| &manifest.meta)
     }
 
-    /// Of those that are damaged: the slots.
+    /// Returns the slots of the damaged snapshots.
     pub(crate) fn damaged(&self) -> impl Iterator<Item = Slot> {
         self.damaged.iter().map(|at| at.slot)
     }
 
-    /// Opens the image of a finished one; `None` if there is no such.
+    /// Opens the image of a finished snapshot, or returns `None` if it does not exist.
     pub(crate) fn open<F: FileSystem>(
         &self,
         fs: &F,
@@ -66,10 +65,10 @@ impl Inventory {
     }
 }
 
-/// Reads and judges the snapshots in `dir`, of groups whose logs were trimmed up to these slots.
+/// Reads and checks the snapshots in `dir`, given each group's last trimmed slot.
 ///
-/// Where one is damaged, or cannot be read, and no older one reaches what the log still holds, it fails with
-/// [`StorageError::Corrupt`] or [`StorageError::Io`].
+/// Fails with [`StorageError::Corrupt`] or [`StorageError::Io`] if a snapshot is damaged or
+/// unreadable and no older one reaches the start of the log.
 pub(crate) fn read<F: FileSystem>(
     fs: &F,
     dir: &Path,
@@ -79,7 +78,7 @@ pub(crate) fn read<F: FileSystem>(
     if !fs.exists(dir).map_err(failed("cannot access", dir))? {
         return Ok(trimmed.keys().map(|group| (*group, Inventory::default())).collect());
     }
-    // A process that died may have left names that are not durable; what is counted on must be.
+    // A crashed process may have left directory entries that are not durable yet.
     fs.sync_dir(dir).map_err(failed("cannot sync", dir))?;
     let names = fs.list(dir).map_err(failed("cannot list", dir))?;
     let names: Vec<_> = names.iter().filter_map(|name| Name::parse(name)).collect();
@@ -118,9 +117,9 @@ struct Damage {
 
 #[derive(Debug)]
 enum Why {
-    /// It is not what was written.
+    /// The contents are corrupt.
     Damaged(String),
-    /// The device does not give it.
+    /// The device returned an error.
     Unreadable(io::Error),
 }
 
@@ -129,7 +128,7 @@ struct Reading<'a, F> {
     dir: &'a Path,
     owner: Owner,
     group: GroupId,
-    /// What was found in this start.
+    /// The damage found so far.
     damage: Vec<Damage>,
 }
 
@@ -138,7 +137,7 @@ impl<F: FileSystem> Reading<'_, F> {
         let mut inventory = self.read_manifests(names)?;
         self.keep_whole(&mut inventory)?;
         self.judge(&inventory, trimmed)?;
-        // Of two images of one slot the later one took the other's place.
+        // Of two images for the same slot, the later one wins.
         inventory.finished.reverse();
         inventory.finished.dedup_by_key(|manifest| manifest.meta.slot);
         inventory.finished.reverse();
@@ -159,7 +158,7 @@ impl<F: FileSystem> Reading<'_, F> {
                 _ if at.group != self.group => {}
                 State::Making => {}
                 State::Damaged => inventory.damaged.push(at),
-                // What was not finished is no loss where it cannot be read.
+                // An unreadable manifest of an unfinished snapshot is simply ignored.
                 State::Receiving => {
                     let manifest = self.read_manifest(*name, at)?;
                     let has_image = names.contains(&Name::Image(at.number));
@@ -179,7 +178,7 @@ impl<F: FileSystem> Reading<'_, F> {
         Ok(inventory)
     }
 
-    /// A manifest, or what is wrong with it.
+    /// Reads a manifest. The inner error is damage, and the outer one is fatal.
     fn read_manifest(&self, name: Name, at: At) -> Result<Result<Manifest, Why>, StorageError> {
         let path = self.dir.join(name.to_string());
         let file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
@@ -209,7 +208,7 @@ impl<F: FileSystem> Reading<'_, F> {
         Ok(Ok(manifest))
     }
 
-    /// Drops snapshots from the newest down until one is whole.
+    /// Drops damaged snapshots, newest first, until one is intact.
     fn keep_whole(&mut self, inventory: &mut Inventory) -> Result<(), StorageError> {
         while let Some(newest) = inventory.finished.last() {
             let path = self.dir.join(Name::Image(newest.number).to_string());
@@ -221,7 +220,7 @@ impl<F: FileSystem> Reading<'_, F> {
         Ok(())
     }
 
-    /// Reads every block of an image; says which is not valid, if one is not.
+    /// Verifies every block of an image and returns the first problem.
     fn damage_of(&self, manifest: &Manifest, path: &Path) -> Result<Option<Why>, StorageError> {
         if !self.fs.exists(path).map_err(failed("cannot access", path))? {
             return Ok(Some(Why::Damaged("it is missing".to_owned())));
@@ -234,7 +233,7 @@ impl<F: FileSystem> Reading<'_, F> {
                 Ok(Found::Damaged(why)) => {
                     return Ok(Some(Why::Damaged(format!("block {index}: {why}"))));
                 }
-                // Another build of this program can read it.
+                // A build with the `lz4` feature can read it.
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                     return Err(failed("cannot read", path)(error));
                 }
@@ -244,11 +243,11 @@ impl<F: FileSystem> Reading<'_, F> {
         Ok(None)
     }
 
-    /// A damaged snapshot may be done without only if the log goes on from an older one.
+    /// Fails if a snapshot is damaged and the log does not continue from an intact one.
     fn judge(&mut self, inventory: &Inventory, trimmed: Slot) -> Result<(), StorageError> {
         let reached = inventory.newest().map_or(Slot::ZERO, |meta| meta.slot);
         let is_needed = |damage: &Damage| damage.at.slot >= trimmed;
-        // One that may be read the next time comes first.
+        // Report a read error first, as it may be transient.
         let is_open =
             |damage: &Damage| is_needed(damage) && matches!(damage.why, Why::Unreadable(_));
         let needed = self.damage.iter().position(is_open);

@@ -1,11 +1,10 @@
-//! What stands beside an image: whose it is, what it includes, and in which file its blocks are.
+//! The manifest format and the file names of the snapshot store (docs/formats/snapshot-store.md).
 //!
-//! Owns: [`Manifest`], its bytes, and the names of all files in the directory of snapshots. Touches
-//! no file.
-//! Invariants: a manifest is written once and never changed; its file's name says the same slot and
-//! the same number as its bytes; the number is the salt of the image's blocks, and no two images of
-//! a directory have the same one.
-//! Source: docs/formats/snapshot-store.md; Low-Water Mark.
+//! # Invariants
+//!
+//! - A manifest's contents never change.
+//! - Its file name and its contents have the same slot and image number.
+//! - An image number is unique within the directory and salts the image's blocks.
 
 use std::fmt;
 
@@ -17,18 +16,18 @@ use paxos_core::snapshot::SnapshotMeta;
 use super::block_bytes_fit;
 use crate::layout::Owner;
 
-/// The version of everything in the directory of snapshots.
+/// The format version of the snapshot store.
 pub(super) const VERSION: u16 = 3;
-/// No manifest is longer: a few memberships, each far below a mebibyte.
+/// The size limit of a manifest, which holds a few memberships of far less than 1 MiB each.
 pub(super) const MANIFEST_BYTES_MAX: usize = 16 << 20;
 
 const MAGIC: [u8; 8] = *b"PAXOSSNP";
 const FIXED_LEN: usize = 48;
 
-/// A snapshot as its files say it.
+/// The description of a stored snapshot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Manifest {
-    /// Whose directory it was written into.
+    /// The replica that wrote it.
     pub(super) owner: Owner,
     /// Names the file of the image, and salts its blocks.
     pub(super) number: u64,
@@ -37,7 +36,7 @@ pub(super) struct Manifest {
     pub(super) meta: SnapshotMeta,
 }
 
-/// Why a manifest cannot be used.
+/// The reason a manifest is unusable.
 #[derive(Debug)]
 pub(super) enum ManifestError {
     /// Another format version.
@@ -46,8 +45,7 @@ pub(super) enum ManifestError {
 }
 
 impl Manifest {
-    /// The bytes of its file. `None` if they could not be read again: the facts make no sense, or
-    /// have too many bytes.
+    /// Encodes the manifest. Returns `None` if the metadata is invalid or too large to read back.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let facts = encode_snapshot_meta(&self.meta);
         let mut out = Vec::with_capacity(FIXED_LEN + facts.len() + 4);
@@ -65,7 +63,7 @@ impl Manifest {
         readable.then_some(out)
     }
 
-    /// Reads the bytes of a file. Lengths are checked against the bytes that are there.
+    /// Decodes a manifest, checking lengths against the input.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
         let damaged = |why: &str| ManifestError::Damaged(why.to_owned());
         let body = bytes.len().checked_sub(4).filter(|len| *len >= FIXED_LEN);
@@ -108,16 +106,16 @@ impl Manifest {
     }
 }
 
-/// What a manifest's file says of the image by the end of its name.
+/// The state of a snapshot, given by its manifest's file extension.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum State {
-    /// It is being written, and its image is whole.
+    /// The local image is complete and the manifest is being written.
     Making,
-    /// Its image comes from a peer, and is not whole.
+    /// The image is being received from a peer.
     Receiving,
-    /// It is a snapshot.
+    /// The snapshot is complete and durable.
     Finished,
-    /// It was one, and is damaged: kept for people.
+    /// The snapshot was found damaged and is kept for debugging.
     Damaged,
 }
 
@@ -132,7 +130,7 @@ impl State {
     }
 }
 
-/// Which snapshot a file belongs to. Ordered by age.
+/// Identifies a snapshot. Within a group, older ones sort first.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct At {
     pub(super) group: GroupId,
@@ -148,7 +146,7 @@ pub(super) enum Name {
 }
 
 impl Name {
-    /// What a name says; `None` if it is none of ours.
+    /// Parses a file name. Returns `None` for an unrelated file.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let (stem, suffix) = name.split_once('.')?;
         let number = |digits: &str| {
@@ -166,7 +164,7 @@ impl Name {
         parts.next().is_none().then_some(Self::Manifest { state, at })
     }
 
-    /// The number of the image that it is, or belongs to.
+    /// Returns the number of the image that this file belongs to.
     pub(super) const fn number(self) -> u64 {
         match self {
             Self::Image(number) => number,

@@ -1,8 +1,6 @@
-//! The reading of one finished image.
+//! Reads a finished image, verifying each block's checksum.
 //!
-//! Owns: [`Reader`], an open file that is there until it is closed, whatever becomes of its name.
-//! Invariants: bytes are given out only of a block whose checksum was found right.
-//! Source: docs/formats/snapshot-store.md.
+//! An open image stays readable after its snapshot is removed.
 
 use std::path::PathBuf;
 
@@ -23,7 +21,7 @@ pub(super) struct Reader<File> {
     blocks: Blocks,
     slot: Slot,
     image_bytes: u64,
-    /// The block that was read last: pieces are often smaller than blocks.
+    /// The most recent block, cached because reads are often smaller than blocks.
     last: Option<(u64, Bytes)>,
 }
 

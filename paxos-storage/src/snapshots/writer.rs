@@ -1,10 +1,10 @@
-//! The writing of one image.
+//! Writes one image block by block, and computes its digest.
 //!
-//! Owns: [`Writer`], the buffer of its last block, the running digest. Removes and renames nothing
-//! itself.
-//! Invariants: what `held` counts is in the file or in the buffer; after an error nothing more is
-//! written; the image is synced as it grows, so that no sync waits for all of it.
-//! Source: docs/formats/snapshot-store.md.
+//! # Invariants
+//!
+//! - Every byte that `held` counts is in the file or in the buffer.
+//! - Nothing is written after an error.
+//! - The image is fsynced as it grows, so no single fsync has to flush all of it.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use super::{StoreState, WriterId, lock};
 use crate::error::failed;
 use crate::fs::{FileSystem, sync};
 
-/// After so many blocks the file is synced: 4 MiB of blocks of the default length.
+/// The number of blocks between fsyncs: 4 MiB at the default block size.
 const BLOCKS_UNSYNCED_MAX: u64 = 16;
 
 /// An image that is being made or received.
@@ -29,12 +29,12 @@ pub(super) struct Writer<F: FileSystem> {
     path: PathBuf,
     blocks: Blocks,
     turn: WriterId,
-    /// What it must become, where a peer said so.
+    /// The metadata that the peer offered, if the image is being received.
     offered: Option<SnapshotMeta>,
     hasher: ImageHasher,
-    /// The block that is being filled; begins with room for its header.
+    /// The current block, starting with space for its header.
     block: Vec<u8>,
-    /// Where that block goes.
+    /// The index of the current block.
     index: u64,
     unsynced: u64,
     failed: bool,
@@ -65,8 +65,8 @@ impl<F: FileSystem> Writer<F> {
         }
     }
 
-    /// Takes up what is held already: valid blocks from the first on. They are written anew, because
-    /// a sync that failed may have left them in the page cache alone, marked as clean.
+    /// Resumes after the valid blocks at the start of the file. They are rewritten, because a
+    /// failed fsync may have left them only in the page cache, marked clean.
     pub(super) fn resume(&mut self) -> Result<(), StorageError> {
         let resumed = self.try_resume();
         self.fail_on_error(resumed)
@@ -85,7 +85,7 @@ impl<F: FileSystem> Writer<F> {
         Ok(())
     }
 
-    /// Takes bytes into the block that is being filled, where they fit.
+    /// Appends bytes that fit in the current block.
     fn take(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
         self.block.extend_from_slice(bytes);
@@ -117,10 +117,10 @@ impl<F: FileSystem> Writer<F> {
         Ok(())
     }
 
-    /// Writes the block that is being filled, and begins the next one.
+    /// Writes the current block and starts the next.
     fn put_block(&mut self) -> Result<(), StorageError> {
         {
-            // Held while writing, so that nobody who was overtaken writes into another's file.
+            // Held during the write, so that a superseded writer cannot touch its successor's file.
             let kept = lock(&self.kept);
             if !kept.is_current(self.turn) {
                 return Err(self.superseded());
@@ -216,7 +216,7 @@ impl<F: FileSystem> SnapshotWriter for Writer<F> {
 }
 
 impl<F: FileSystem> Drop for Writer<F> {
-    /// What this replica was making is of no use to a later writer: the next call removes it.
+    /// Abandons a locally created image, which a later cleanup removes.
     fn drop(&mut self) {
         if let Ok(mut kept) = self.kept.lock() {
             kept.give_up_making(self.turn);

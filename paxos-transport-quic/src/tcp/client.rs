@@ -1,9 +1,11 @@
-//! A client's link over TCP: one socket with TLS, in records like those of replicas.
+//! A remote client's link over TCP: one TLS socket, with the same records as replicas use.
 //!
-//! Owns: [`Stream`], and how both ends come to one.
-//! Invariants: (1) the node speaks first, once the client's key is let in, so that a refusal is the
-//! client's error and not a link that ends; (2) whoever closes says why in a last record; (3) an end that
-//! fell silent is noticed by the system, which asks for signs of life.
+//! # Invariants
+//!
+//! - The node sends first, once the client's key is accepted, so a refusal is a connect error
+//!   rather than a dropped link.
+//! - The closing side sends its reason in a final record.
+//! - TCP keepalive detects a dead peer.
 
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll, Waker, ready};
@@ -35,9 +37,9 @@ use crate::options::Limits;
 use crate::tls::{self, SharedRoster, Trust};
 use crate::wire::Code;
 
-/// What the node says first.
+/// The node's first bytes.
 const WELCOME: [u8; 4] = *b"PXC\x01";
-/// How long the last bytes have to arrive.
+/// The time allowed for the last bytes to arrive.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One end of a link.
@@ -47,29 +49,29 @@ pub(crate) struct Stream {
     remote: SocketAddr,
 }
 
-/// Ends a link whoever holds it, and whether or not that one is busy with something else.
+/// Closes a link from outside, even while its owner is busy.
 #[derive(Debug)]
 pub(crate) struct CloseHandle(Weak<Mutex<LinkState>>);
 
-/// The socket of a link, and what is between it and its holder.
+/// A link's socket and buffers.
 struct LinkState {
-    /// Gone once it is closed.
+    /// `None` once closed.
     socket: Option<Socket>,
-    /// Records on their way into the socket.
+    /// Records not yet written to the socket.
     out: Bytes,
-    /// Whether TLS may hold what the socket did not take.
+    /// Whether the TLS layer may hold unwritten bytes.
     unflushed: bool,
-    /// What came and is no whole record yet.
+    /// Received bytes that are not yet parsed.
     received: BytesMut,
-    /// What came and was not read yet.
+    /// Parsed data that is not yet read.
     body: Bytes,
-    /// Why nothing more comes.
+    /// The close reason.
     ended: Option<String>,
-    /// Whoever waits for it.
+    /// Wakes the task that owns the link.
     holder: Option<Waker>,
-    /// Whoever cuts it may be a thread of its own.
+    /// Needed because the link may be closed from outside the runtime.
     runtime: Handle,
-    /// What it has of the listener's bounds; kept until the socket is closed.
+    /// Counts against the listener's limit until the socket is closed.
     guard: Option<ConnectionGuard>,
 }
 
@@ -102,7 +104,7 @@ pub(crate) async fn dial(
     Ok(stream)
 }
 
-/// An alert that names no certificate problem stands for a key that the listener does not know.
+/// Converts a dial error. An alert that names no certificate problem means an unknown key.
 fn refused(error: &io::Error) -> Close {
     let close = Close::of_socket(error);
     let unknown = close.by_peer && close.code == Some(Code::Key) && !close.is_about_certificate();
@@ -110,14 +112,14 @@ fn refused(error: &io::Error) -> Close {
     if unknown { Close { text, ..close } } else { close }
 }
 
-/// A socket where clients come in.
+/// A TCP listener for clients.
 pub(crate) struct Acceptor {
     listener: TcpListener,
     tls: TlsAcceptor,
 }
 
 impl Acceptor {
-    /// Those at `name`, for clients with these keys.
+    /// Listens on every address of `name`.
     pub(crate) fn open(
         name: &str,
         identity: &Identity,
@@ -136,14 +138,14 @@ impl Acceptor {
         self.listener.local_addr().ok()
     }
 
-    /// The next socket that somebody dialled.
+    /// Accepts the next socket.
     pub(crate) async fn next(&self) -> Accepted {
         let (stream, remote) = connect::next(&self.listener).await;
         Accepted { stream, remote, tls: self.tls.clone() }
     }
 }
 
-/// A socket that was taken, and nothing is known of.
+/// An accepted socket, before the TLS handshake.
 pub(crate) struct Accepted {
     stream: TcpStream,
     pub(crate) remote: SocketAddr,
@@ -151,7 +153,7 @@ pub(crate) struct Accepted {
 }
 
 impl Accepted {
-    /// Has it prove a key.
+    /// Runs the TLS handshake.
     pub(crate) async fn secure(self, limits: &Limits) -> Result<Authenticated, Close> {
         watch(&self.stream, limits);
         let secured = self.tls.accept(self.stream).await;
@@ -161,7 +163,7 @@ impl Accepted {
     }
 }
 
-/// Somebody whose key is known.
+/// A client that has completed the TLS handshake.
 pub(crate) struct Authenticated {
     socket: Socket,
     remote: SocketAddr,
@@ -169,7 +171,7 @@ pub(crate) struct Authenticated {
 }
 
 impl Authenticated {
-    /// Tells the client that it is let in, once `admit` did so; that is given what ends the link.
+    /// Passes `admit` a handle that closes the link and, if it succeeds, sends the welcome.
     pub(crate) async fn welcome(
         mut self,
         admit: impl FnOnce(CloseHandle) -> Result<ConnectionGuard, Close>,
@@ -185,11 +187,11 @@ impl Authenticated {
     }
 }
 
-/// A client that does not read is cut off by the system after so many times as long as one that is silent.
+/// The kernel drops a client that does not read after this multiple of the idle timeout.
 #[cfg(any(target_os = "android", target_os = "linux"))]
 const UNREAD_TIMES: u32 = 4;
 
-/// Has the system end a connection whose other end fell silent.
+/// Enables TCP keepalive and timeouts, so that the kernel closes a dead connection.
 fn watch(stream: &TcpStream, limits: &Limits) {
     let socket = SockRef::from(stream);
     let whole_seconds = |time: Duration| Duration::from_secs(time.as_secs().max(1));
@@ -197,8 +199,8 @@ fn watch(stream: &TcpStream, limits: &Limits) {
         .with_time(whole_seconds(limits.keep_alive))
         .with_interval(whole_seconds(limits.keep_alive));
     let tuned = socket.set_tcp_nodelay(true).and_then(|()| socket.set_tcp_keepalive(&asking));
-    // Without it what was sent and is not acknowledged is repeated for a quarter of an hour. It also ends a connection
-    // whose other end is there and reads nothing, for which whoever serves has a bound of its own.
+    // Without this, unacknowledged data is retransmitted for about 15 minutes. It also drops a live
+    // peer that reads nothing, for which the server has a separate limit.
     #[cfg(any(target_os = "android", target_os = "linux"))]
     let tuned = tuned.and_then(|()| {
         socket.set_tcp_user_timeout(Some(limits.idle_timeout.saturating_mul(UNREAD_TIMES)))
@@ -225,7 +227,7 @@ fn lock(line: &Mutex<LinkState>) -> MutexGuard<'_, LinkState> {
 }
 
 impl LinkState {
-    /// One without a socket, which is still to be welcomed.
+    /// Creates the state before the socket is attached.
     fn new() -> Self {
         Self {
             socket: None,
@@ -240,13 +242,13 @@ impl LinkState {
         }
     }
 
-    /// The socket, unless it is closed.
+    /// Returns the socket, or an error if it is closed.
     fn socket(&mut self) -> io::Result<&mut Socket> {
         let closed = self.ended.as_deref().unwrap_or("closed by this side");
         self.socket.as_mut().ok_or_else(|| aborted(closed))
     }
 
-    /// Moves what was taken into the socket.
+    /// Writes and flushes the pending records.
     fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.out.is_empty() {
             let out = self.out.clone();
@@ -266,7 +268,8 @@ impl LinkState {
 
     fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
         self.holder = Some(cx.waker().clone());
-        // What was taken goes on its way while nobody writes. Its error is told below, after what came.
+        // Keep flushing while the owner only reads. A write error surfaces below, after the
+        // received data.
         let _ = self.poll_out(cx);
         loop {
             if !self.body.is_empty() {
@@ -304,7 +307,7 @@ impl LinkState {
         }
     }
 
-    /// Takes the next record apart, if it is whole.
+    /// Parses the next record. Returns `false` if it is incomplete.
     fn unpack(&mut self) -> io::Result<bool> {
         let parsed = record::parse(&self.received).map_err(|error| aborted(error.to_string()))?;
         let Some((kind, body)) = parsed else { return Ok(false) };
@@ -317,7 +320,7 @@ impl LinkState {
         Ok(true)
     }
 
-    /// Has the rest sent, and these words after it.
+    /// Sends the pending records and the close reason in the background.
     fn close(&mut self, code: Code, reason: &str) {
         self.ended.get_or_insert_with(|| reason.to_owned());
         let Some(mut socket) = self.socket.take() else { return };
@@ -328,12 +331,13 @@ impl LinkState {
                 socket.write_all(&out).await?;
                 socket.write_all(&last).await?;
                 socket.shutdown().await?;
-                // What is closed with bytes unread takes its last words back.
+                // Closing with unread bytes would reset the connection and could discard the
+                // reason.
                 let mut rest = [0; 1024];
                 while socket.read(&mut rest).await? > 0 {}
                 io::Result::Ok(())
             };
-            // An end that is gone does not mind.
+            // Best effort: the other end may be gone.
             let _ = timeout(CLOSE_TIMEOUT, said).await;
             drop(guard);
         });
@@ -344,7 +348,7 @@ impl LinkState {
 }
 
 impl Stream {
-    /// Gives the line its socket, unless it was cut before it had one.
+    /// Attaches the socket, unless the link was already closed.
     fn begin(&self, socket: Socket, guard: Option<ConnectionGuard>) -> Result<(), Close> {
         let mut line = lock(&self.line);
         if let Some(reason) = &line.ended {

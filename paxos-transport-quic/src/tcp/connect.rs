@@ -1,12 +1,12 @@
-//! How two replicas come to a connection over TCP.
+//! Establishes TCP connections between replicas, with or without TLS.
 //!
-//! Owns: dialling and answering, TLS included, and the joining of a connection's two sockets by a token that
-//! the dialling side draws.
-//! Invariants:
-//! 1. Each socket is answered before anything is said on it, so that a refused key is the dialler's error,
-//!    and not a connection that ends for no reason.
-//! 2. The second socket joins the first only with the key that the first one proved.
-//! 3. All of it takes a bounded time, and a bounded number of sockets.
+//! A connection's two sockets are paired by a random token that the dialer chooses.
+//!
+//! # Invariants
+//!
+//! - Each socket is acknowledged before it carries frames, so a refused key is a connect error.
+//! - The second socket joins the first only if it has the same key.
+//! - Handshakes are limited in time and in number.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -40,43 +40,43 @@ use crate::pin::pin_of_proven;
 use crate::tls::{self, SharedRoster, Trust};
 use crate::wire::Code;
 
-/// Connections that the system answers before they are taken.
+/// The listen backlog.
 const BACKLOG: i32 = 256;
-/// What the system takes and does not send yet: while frames are in a queue of ours they can still be replaced.
+/// Limits unsent bytes in the kernel, as frames can be coalesced only while they are in our queue.
 #[cfg(any(target_os = "android", target_os = "linux"))]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
-/// How long is waited when the system has no socket left.
+/// The delay after a failed accept, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Windows up to this are set for the asking on every system; larger ones are left to it, which grows them as
-/// the way needs.
+/// Every system grants socket buffers up to this size. Larger windows are left to the kernel's
+/// tuning.
 const WINDOW_SET_MAX: usize = 200 << 10;
-/// Below this a socket's buffer holds less than a packet of the loopback interface, and stalls.
+/// A smaller socket buffer holds less than one loopback packet, and stalls.
 const WINDOW_SET_MIN: usize = 64 << 10;
 
-/// A socket where peers come in.
+/// A TCP listener for peers.
 pub(crate) struct Acceptor {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     waiting: Arc<Mutex<Waiting>>,
 }
 
-/// How much a socket holds, where the limits ask for little.
+/// Returns the socket buffer size to set, or `None` to leave it to the kernel.
 fn buffer_bytes(limits: &Limits) -> Option<usize> {
     let window = limits.stream_window as usize;
     (window <= WINDOW_SET_MAX).then(|| window.max(WINDOW_SET_MIN))
 }
 
-/// Binds an address, where the system answers from here on.
+/// Binds `address` and starts listening.
 pub(crate) fn listen(address: SocketAddr, limits: &Limits) -> io::Result<std::net::TcpListener> {
     let socket = RawSocket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    // Elsewhere it would let a second process in.
+    // Only on Unix: elsewhere this would let a second process bind the port.
     #[cfg(unix)]
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
     if let Some(bytes) = buffer_bytes(limits) {
-        // What is accepted inherits it.
+        // Accepted sockets inherit it.
         socket.set_recv_buffer_size(bytes)?;
     }
     socket.bind(&address.into())?;
@@ -140,7 +140,7 @@ pub(super) fn adopt(listener: std::net::TcpListener) -> Result<TcpListener, Quic
     ready.map_err(|source| QuicError::Socket { address, source })
 }
 
-/// The next socket that somebody dialled.
+/// Accepts the next socket, retrying after errors.
 pub(super) async fn next(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
@@ -153,7 +153,7 @@ pub(super) async fn next(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-/// Connects, and dials the sockets that the purpose asks for.
+/// Opens a connection with the sockets that `purpose` needs.
 pub(crate) async fn dial(
     (identity, roster): (&Identity, &SharedRoster),
     limits: &Limits,
@@ -191,7 +191,7 @@ pub(crate) async fn dial(
     Ok(Connection::new(parts, limits))
 }
 
-/// Dials one socket, and waits until it is answered.
+/// Dials one socket and waits for its acknowledgement.
 async fn open(
     remote: SocketAddr,
     opening: Opening,
@@ -208,7 +208,7 @@ async fn open(
             (socket, Some(key?))
         }
     };
-    // A refusal is there to be read, whether or not this could still be written.
+    // Ignore write errors, as the read below reports the refusal.
     if socket.write_all(&opening.encode()).await.is_ok() {
         let _ = socket.flush().await;
     }
@@ -220,7 +220,7 @@ async fn open(
     Ok((socket, key))
 }
 
-/// Speaks TLS to whoever was dialled, and says which key that proved.
+/// Runs the client side of the TLS handshake, and returns the server's key.
 pub(super) async fn secure(
     stream: TcpStream,
     config: ClientConfig,
@@ -252,17 +252,18 @@ fn tune(stream: &TcpStream, limits: &Limits) {
     }
 }
 
-/// Whose first socket waits for its second: by the key that it proved, and by its token.
+/// First sockets that wait for their second, by key and token.
 type Waiting = BTreeMap<(Option<KeyPin>, u128), oneshot::Sender<Socket>>;
 
-/// A socket that was taken, and nothing is known of.
+/// An accepted socket, before the handshake.
 struct Accepted {
     stream: TcpStream,
     remote: SocketAddr,
     registration: Registration,
 }
 
-/// Answers one socket. Nothing comes of a second one, which joins the first.
+/// Runs the accepting side of one socket's handshake. Returns `None` for a second socket, which
+/// joins the first.
 async fn welcome(
     accepted: Accepted,
     tls: Option<TlsAcceptor>,
@@ -290,7 +291,7 @@ async fn welcome(
         Lane::Control => {
             let (sender, second) = oneshot::channel();
             let mut waiting = lock();
-            // Those who did not wait to the end leave nothing behind.
+            // Remove the entries of abandoned handshakes.
             waiting.retain(|_, sender| !sender.is_closed());
             waiting.insert((key, token), sender);
             Some(second)
@@ -301,7 +302,7 @@ async fn welcome(
                 Close::ours(Code::Protocol, "a socket for the log lane belongs to no connection")
             })?;
             answer(&mut socket, lane).await.map_err(lost)?;
-            // A first one that waits no more is the dialling side's to notice.
+            // If the first socket has given up, the dialer notices the close.
             drop(first.send(socket));
             return Ok(None);
         }

@@ -1,7 +1,7 @@
-//! What a socket of the TCP transport begins with, and its records: `tcp::record` of paxos-transport-quic.
+//! The fuzz target for the TCP transport's openings and records.
 //!
-//! The first byte says which: an opening; records as they come; or records whose checksums are made right, as a
-//! hostile peer would. What the records carry, the Hello included, is as over QUIC: `quic_wire`.
+//! The first input byte selects an opening, raw records, or records with valid checksums, as a
+//! hostile peer would send. The `quic_wire` target covers their contents.
 
 use paxos_core::fuzzing::{Input, Seeds};
 use paxos_core::ids::ReplicaId;
@@ -23,7 +23,7 @@ pub fn run(data: &[u8]) {
 fn opening(data: &[u8]) {
     let Some(opening) = data.first_chunk().and_then(Opening::decode) else { return };
     let mut again = opening.encode();
-    // Kept for later versions, and not read.
+    // Reserved bytes are ignored.
     again[6..8].copy_from_slice(&data[6..8]);
     assert!(data.starts_with(&again), "an opening has one form");
 }

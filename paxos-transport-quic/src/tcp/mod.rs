@@ -1,11 +1,13 @@
-//! Connections over TCP, each lane on a socket of its own.
+//! Connections over TCP, with one socket per lane.
 //!
-//! Owns: [`Connection`], its life, and what is written to it. `receive` reads, `record` knows the bytes, and
-//! `meet` dials and answers.
-//! Invariants:
-//! 1. A lane shares no socket with another, for what is in a socket cannot be overtaken.
-//! 2. Whoever closes says why in a last record of each socket, as far as the socket takes it in time.
-//! 3. A silent connection is noticed by records of life, and ends when its last holder drops it.
+//! This module writes, `receive` reads, `record` defines the format, and `connect` does the
+//! handshake.
+//!
+//! # Invariants
+//!
+//! - Lanes never share a socket, which avoids head-of-line blocking between them.
+//! - The closing side sends its reason in a final record on each socket, time permitting.
+//! - Keep-alive records detect a dead connection, and dropping the last handle closes it.
 
 pub(crate) mod client;
 mod connect;
@@ -37,30 +39,30 @@ use crate::endpoint::Purpose;
 use crate::options::Limits;
 use crate::wire::Code;
 
-/// How long a socket may take for the reason of a close.
+/// The time limit for sending the close reason on one socket.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A socket, with or without TLS around it.
+/// A socket, with or without TLS.
 trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
 
 type Socket = Box<dyn Duplex>;
 
-/// The end of a connection: what its holders and its readers have in common.
+/// A connection's close state, shared by its handles and readers.
 #[derive(Debug)]
 struct End(watch::Sender<Ending>);
 
 #[derive(Debug, Default)]
 struct Ending {
-    /// Why it ends. The first reason counts.
+    /// The first close reason.
     close: Option<Close>,
-    /// Whether nothing more is written either, a reason included.
+    /// Whether writing has stopped, including of the reason.
     over: bool,
 }
 
 impl End {
-    /// Gives a reason. Returns whether it is the first.
+    /// Sets the close reason, and returns whether it is the first.
     fn begin(&self, close: Close, over: bool) -> bool {
         let mut first = false;
         self.0.send_modify(|ending| {
@@ -88,22 +90,22 @@ impl End {
     }
 }
 
-/// What is written to a socket.
+/// The write half of a socket.
 struct Out {
-    /// Taken out while it is written to: after a record that was left in the middle nothing can follow.
+    /// Taken during a write, so that nothing can follow a partly written record.
     half: Option<WriteHalf<Socket>>,
     records: Vec<u8>,
 }
 
 impl Out {
-    /// Writes what is in `records`, unless the connection is over before.
+    /// Writes `records`, unless the connection ends first.
     async fn write(&mut self, end: &End) -> Result<(), Close> {
         let records = &mut self.records;
         let mut half =
             self.half.take().ok_or_else(|| Close::lost("nothing more can be written"))?;
         let writing = async {
             half.write_all(records).await?;
-            // TLS may keep what the socket did not take.
+            // TLS may buffer what the socket did not accept.
             half.flush().await
         };
         let written = tokio::select! {
@@ -117,17 +119,17 @@ impl Out {
     }
 }
 
-/// One or two sockets of the same two replicas.
+/// A connection between two replicas, made of one or two sockets.
 pub(crate) struct Connection {
     end: Arc<End>,
     remote: SocketAddr,
-    /// What the other side proved; nothing without TLS.
+    /// The other side's authenticated key, or `None` without TLS.
     key: Option<KeyPin>,
     purpose: Purpose,
     sought: ReplicaId,
     outs: Vec<Arc<Mutex<Out>>>,
     incoming: SyncMutex<VecDeque<RecvStream>>,
-    /// Whoever closes it may be a thread of its own.
+    /// Needed because the connection may be closed from outside the runtime.
     runtime: Handle,
     registration: SyncMutex<Option<Registration>>,
 }
@@ -141,7 +143,7 @@ impl fmt::Debug for Connection {
     }
 }
 
-/// What a connection is made of.
+/// The result of a handshake, from which a connection is built.
 struct Parts {
     sockets: Vec<Socket>,
     remote: SocketAddr,
@@ -152,14 +154,15 @@ struct Parts {
 }
 
 impl Connection {
-    /// The first socket is that of the control lane, or of bulk; a second one that of the log.
+    /// The first socket carries the control or bulk lane, and the second the log lane.
     fn new(parts: Parts, limits: &Limits) -> Arc<Self> {
         let Parts { sockets, remote, key, purpose, sought, registration } = parts;
         let end = Arc::new(End(watch::Sender::default()));
         let (mut outs, mut incoming) = (Vec::new(), VecDeque::new());
         for socket in sockets {
             let (read, write) = tokio::io::split(socket);
-            // Of the other sockets of a link that is known once one came: an earlier release gives none there.
+            // Other sockets expect keep-alives only after the first one arrives, as an earlier
+            // release sends none there.
             let sends_keepalives = purpose == Purpose::Main && outs.is_empty();
             let limit = limits.idle_timeout;
             incoming.push_back(RecvStream::new(read, Arc::clone(&end), limit, sends_keepalives));
@@ -178,7 +181,7 @@ impl Connection {
             registration: SyncMutex::new(Some(registration)),
         });
         for out in &connection.outs {
-            // Each for itself: one that the other side does not read must not silence the others.
+            // One task per socket, so that a blocked socket does not stop the others' keep-alives.
             let (out, end) = (Arc::clone(out), Arc::clone(&end));
             tokio::spawn(keep_alive(out, Arc::downgrade(&connection), end, limits.keep_alive));
         }
@@ -210,7 +213,7 @@ impl Connection {
                     out.records.clone_from(&last);
                     let written = out.write(&connection.end).await;
                     if let (Ok(()), Some(half)) = (written, &mut out.half) {
-                        // The other side reads the reason, and then the end.
+                        // The other side reads the reason, then the end of the stream.
                         let _ = half.shutdown().await;
                     }
                 });
@@ -218,11 +221,11 @@ impl Connection {
             }
             connection.end.begin(Close::lost("closed by this side"), true);
         };
-        // After the end of the runtime it is closed without words.
+        // If the runtime has shut down, the connection closes without a reason.
         self.runtime.spawn(farewell);
     }
 
-    /// Gives the sockets back, whoever still holds the connection.
+    /// Closes the sockets, even if handles to the connection remain.
     async fn release(&self) {
         self.incoming.lock().expect("no holder of this lock panics").clear();
         for out in &self.outs {
@@ -251,7 +254,7 @@ impl Connection {
         self.key
     }
 
-    /// The replica that the dialling side looked for.
+    /// Returns the replica that the dialer asked for.
     pub(crate) fn sought(&self) -> ReplicaId {
         self.sought
     }
@@ -267,7 +270,7 @@ impl Drop for Connection {
     }
 }
 
-/// Says on a socket, once in an interval, that this side lives, and clears up after the end.
+/// Sends a keep-alive on one socket at every interval, and releases the connection after it ends.
 async fn keep_alive(
     out: Arc<Mutex<Out>>,
     connection: Weak<Connection>,
@@ -279,12 +282,12 @@ async fn keep_alive(
             () = end.over() => break,
             () = tokio::time::sleep(interval) => {}
         }
-        // Whoever holds the lock writes, which says the same.
+        // If the lock is held, data is being written, which serves as a keep-alive.
         if let Ok(mut out) = out.try_lock()
             && end.reason().is_none()
         {
             out.records.clone_from(&record::alive());
-            // Its end is noticed by those who read.
+            // The readers detect a failed socket.
             let _ = out.write(&end).await;
         }
     }
@@ -304,7 +307,7 @@ impl SendStream {
     pub(crate) async fn write(&mut self, chunks: Vec<Bytes>) -> Result<(), Close> {
         let mut chunks = VecDeque::from(chunks);
         while !chunks.is_empty() {
-            // Taken for each write, so that a close or a sign of life waits for no more than that.
+            // Locked per write, so that a close or a keep-alive waits for at most one write.
             let mut out = self.connection.outs[self.at].lock().await;
             if let Some(reason) = self.connection.close_reason() {
                 return Err(reason);
@@ -316,7 +319,7 @@ impl SendStream {
     }
 }
 
-/// The connections that a transport has over TCP, those that are being made or closed included.
+/// A transport's TCP connections, including those being opened or closed.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     entries: SyncMutex<Entries>,
@@ -325,14 +328,14 @@ pub(crate) struct Registry {
 
 #[derive(Debug, Default)]
 struct Entries {
-    /// Each with its connection as soon as there is one.
+    /// An entry's connection is empty until its handshake completes.
     taken: BTreeMap<u64, Weak<Connection>>,
     next: u64,
-    /// The code and text that everything is closed with, once the transport stops.
+    /// The close code and reason, once the transport has stopped.
     stopped: Option<(Code, String)>,
 }
 
-/// A place in the register, given back when it is dropped.
+/// An entry in the registry, removed on drop.
 #[derive(Debug)]
 pub(crate) struct Registration {
     registry: Arc<Registry>,
@@ -373,7 +376,7 @@ impl Registry {
         self.lock().taken.len()
     }
 
-    /// Closes every connection, and those that are made later too.
+    /// Closes all current and future connections.
     pub(crate) fn stop(&self, code: Code, text: &str) {
         let live: Vec<_> = {
             let mut entries = self.lock();
@@ -385,10 +388,10 @@ impl Registry {
         }
     }
 
-    /// Waits until there is none left. Cancel safe.
+    /// Waits until no connection is left. Cancel safe.
     pub(crate) async fn wait_idle(&self) {
         loop {
-            // Made before the look, so that no waking in between is missed.
+            // Created before the check, so that no wakeup is missed.
             let left = self.left.notified();
             if self.len() == 0 {
                 return;

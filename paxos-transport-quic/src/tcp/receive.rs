@@ -1,7 +1,6 @@
-//! The receiving end of a lane over TCP.
+//! Reads a lane's records from a TCP socket, using one fixed buffer.
 //!
-//! Owns: [`RecvStream`]: a socket's reading half, and the stream's bytes out of its records.
-//! Invariants: what came before the end is handed out before the end is told; memory is one buffer.
+//! Data received before a close is delivered before the close is reported.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -17,21 +16,21 @@ use crate::close::{Close, GONE};
 use crate::frames::Assembler;
 use crate::wire::Code;
 
-/// Two of the largest records: one is looked at while the next arrives.
+/// Two of the largest records, so that one can arrive while the other is processed.
 const BUFFER_BYTES: usize = 2 * (HEADER_LEN + BODY_MAX);
 
 pub(crate) struct RecvStream {
     half: ReadHalf<Socket>,
     end: Arc<End>,
-    /// For how long the other side may be silent, once it is to give signs of life here.
+    /// The idle timeout, which applies only if `sends_keepalives` is set.
     silence_max: Duration,
     sends_keepalives: bool,
     buffer: Box<[u8]>,
-    /// What was read and not looked at.
+    /// The bytes in `buffer` that are not yet parsed.
     unread: Range<usize>,
-    /// What is left of the stream's bytes in the record before that.
+    /// The unconsumed data of the current record.
     body: Range<usize>,
-    /// The end that came after them.
+    /// A close to report after that data.
     last: Option<Close>,
 }
 
@@ -45,7 +44,7 @@ fn broken(error: impl fmt::Display) -> Close {
     Close::ours(Code::Protocol, error.to_string())
 }
 
-/// Whether the other side broke the rules, as opposed to an end of whatever kind.
+/// Returns whether this side detected a protocol violation.
 fn is_fault(close: &Close) -> bool {
     close.code == Some(Code::Protocol) && !close.by_peer
 }
@@ -74,7 +73,7 @@ impl RecvStream {
         Ok(())
     }
 
-    /// Feeds what has come to `assembler`, and returns whether the stream goes on.
+    /// Feeds received data to `assembler`. Returns `false` at the end of the stream.
     pub(crate) async fn read(&mut self, assembler: &mut Assembler) -> Result<bool, Close> {
         if let Err(close) = self.wait().await {
             let close = self.ended(close);
@@ -83,7 +82,7 @@ impl RecvStream {
         while !self.body.is_empty() {
             let body = core::mem::take(&mut self.body);
             assembler.feed(&self.buffer[body]).map_err(broken)?;
-            // What the next read would find is told by that one.
+            // A close found here is reported by the next read.
             match self.advance() {
                 Ok(_) => {}
                 Err(close) => self.last = Some(close),
@@ -92,7 +91,7 @@ impl RecvStream {
         Ok(true)
     }
 
-    /// Waits for the end of the connection on a stream that is to bring nothing else.
+    /// Watches for the close in the background, on a stream that should carry no more data.
     pub(crate) fn finish(mut self) {
         tokio::spawn(async move {
             let ended = self.wait().await;
@@ -102,7 +101,8 @@ impl RecvStream {
         });
     }
 
-    /// Tells the holders of the connection that it ended, but for a fault, which they are to close it for.
+    /// Marks the connection closed. After a protocol violation the caller closes it instead, to
+    /// send the reason.
     fn ended(&self, close: Close) -> Close {
         if !is_fault(&close) {
             self.tell(close.clone());
@@ -111,7 +111,7 @@ impl RecvStream {
     }
 
     fn tell(&self, close: Close) {
-        // An end that is known may still be on its way to the other side.
+        // If a reason is already set, it may still be being sent.
         if self.end.reason().is_none() {
             self.end.begin(close, true);
         }
@@ -130,7 +130,7 @@ impl RecvStream {
         Ok(())
     }
 
-    /// Goes on to the next record, if it is here as a whole and there is something in it.
+    /// Advances to the next non-empty data record. Returns `false` if none is complete.
     fn advance(&mut self) -> Result<bool, Close> {
         while let Some((kind, within)) =
             record::parse(&self.buffer[self.unread.clone()]).map_err(broken)?
@@ -144,14 +144,14 @@ impl RecvStream {
                     return Ok(true);
                 }
                 Kind::Data => {}
-                // Whoever gives one here goes on to.
+                // A peer that sends one keep-alive on this socket will send more.
                 Kind::Alive => self.sends_keepalives = true,
             }
         }
         Ok(false)
     }
 
-    /// Reads what the socket has.
+    /// Reads more bytes from the socket.
     async fn fill(&mut self) -> Result<(), Close> {
         self.buffer.copy_within(self.unread.clone(), 0);
         self.unread = 0..self.unread.len();
@@ -166,7 +166,7 @@ impl RecvStream {
         let read = tokio::select! {
             biased;
             read = reading => read.map_err(|_| Close::lost("idle timeout"))?,
-            // Whatever ended it, nothing more is to come here.
+            // The connection was closed elsewhere.
             close = self.end.closed() => return Err(close),
         };
         match read {

@@ -1,12 +1,11 @@
-//! Records: what a socket's bytes come in.
+//! The record format on TCP sockets (docs/formats/tcp.md).
 //!
-//! Owns: the layout drawn in docs/formats/tcp.md. Knows no network.
-//! Invariants:
-//! 1. A record is believed only when all of it is here and its checksum fits: TCP's own misses a damaged
-//!    packet in some ten thousand, and without TLS nothing else would notice.
-//! 2. A record is short, so that a reason to close never waits for the end of a large frame.
+//! # Invariants
 //!
-//! Source: J. Stone, C. Partridge, "When the CRC and TCP Checksum Disagree", SIGCOMM 2000.
+//! - A record is accepted only when it is complete and its checksum matches. TCP's own checksum
+//!   misses some corruption, and without TLS nothing else would catch it (J. Stone and C.
+//!   Partridge, "When the CRC and TCP Checksum Disagree", SIGCOMM 2000).
+//! - Records are short, so a close reason never waits behind a large frame.
 
 use core::ops::Range;
 use std::collections::VecDeque;
@@ -21,28 +20,29 @@ use crate::wire::{Code, lane_index};
 
 /// `u16 length | u8 kind | u8 zero | u32 checksum`.
 pub(super) const HEADER_LEN: usize = 8;
-/// The most bytes after a header.
+/// The largest record body.
 pub(super) const BODY_MAX: usize = 32 << 10;
-/// How much is written at once: a call for each record would cost more than the copy.
+/// The target size of one write. Copying records together is cheaper than a system call for each.
 const WRITE_BYTES: usize = 2 * BODY_MAX;
-/// How much is sent of a reason to close.
+/// The most bytes of a close reason that are sent.
 const TEXT_BYTES_MAX: usize = 4 * close::TEXT_CHARS_MAX;
-/// What the dialling side says first on each socket: `"PXT" | u8 lane | u16 replica | u16 zero | u128 token`.
+/// The dialer's first bytes on each socket: `"PXT" | u8 lane | u16 replica | u16 zero | u128
+/// token`.
 pub(super) const OPENING_LEN: usize = 24;
-/// How it is answered: `"PXT" | u8 lane`.
+/// The reply: `"PXT" | u8 lane`.
 pub(super) const WELCOME_LEN: usize = 4;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Kind {
     /// Bytes of the stream.
     Data = 0,
-    /// A sign of life.
+    /// A keep-alive.
     Alive = 1,
-    /// The connection ends: a code and a text.
+    /// A close code and reason.
     Close = 2,
 }
 
-/// Why what was read is no record.
+/// The reason a record is invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(super) enum RecordError {
     #[error("a record has an invalid kind or length")]
@@ -68,7 +68,7 @@ fn push(out: &mut Vec<u8>, kind: Kind, fill: impl FnOnce(&mut Vec<u8>)) {
     header[4..].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// Moves the stream's next bytes from `chunks` into records, as many as are written at once.
+/// Moves bytes from `chunks` into records, up to the size of one write.
 pub(super) fn pack(out: &mut Vec<u8>, chunks: &mut VecDeque<Bytes>) {
     while out.len() < WRITE_BYTES && !chunks.is_empty() {
         push(out, Kind::Data, |out| {
@@ -87,7 +87,7 @@ pub(super) fn pack(out: &mut Vec<u8>, chunks: &mut VecDeque<Bytes>) {
     }
 }
 
-/// A record of these bytes, [`BODY_MAX`] at most.
+/// Encodes a data record of at most [`BODY_MAX`] bytes.
 pub(super) fn data(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_LEN + bytes.len());
     push(&mut out, Kind::Data, |out| out.extend_from_slice(bytes));
@@ -110,7 +110,7 @@ pub(super) fn close(code: Code, text: &str) -> Vec<u8> {
     out
 }
 
-/// What the other side says in a record of kind [`Kind::Close`].
+/// Decodes the body of a [`Kind::Close`] record.
 pub(super) fn parse_close(body: &[u8]) -> Close {
     let (code, text) = body.split_first_chunk().unwrap_or((&[0; 4], body));
     let code = Code::parse(VarInt::from_u32(u32::from_le_bytes(*code)));
@@ -118,7 +118,7 @@ pub(super) fn parse_close(body: &[u8]) -> Close {
     Close { code, by_peer: true, text }
 }
 
-/// The record that `bytes` begin with, and where its body is; nothing while it is not whole.
+/// Returns the kind and body range of the first record in `bytes`, or `None` if it is incomplete.
 pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Kind, Range<usize>)>, RecordError> {
     let Some((header, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else {
         return Ok(None);
@@ -143,18 +143,18 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Kind, Range<usize>)>, Record
     Ok(Some((kind, HEADER_LEN..HEADER_LEN + len)))
 }
 
-/// The answer to an opening, which also begins it.
+/// Returns the reply to an opening, which is also the opening's prefix.
 pub(super) fn welcome(lane: Lane) -> [u8; WELCOME_LEN] {
     [b'P', b'X', b'T', lane_index(lane) as u8]
 }
 
-/// What the dialling side says of a socket.
+/// The dialer's first message on a socket.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Opening {
     pub(super) lane: Lane,
-    /// Who is looked for: without keys, an address that leads elsewhere would not be noticed.
+    /// The intended replica. Without TLS, a wrong address would otherwise go unnoticed.
     pub(super) sought: ReplicaId,
-    /// What the sockets of one connection have in common.
+    /// Pairs the sockets of one connection.
     pub(super) token: u128,
 }
 
@@ -183,7 +183,7 @@ mod tests {
 
     use super::*;
 
-    /// What the records of `out` hold, together.
+    /// Concatenates the bodies of the records in `out`.
     fn unpack(mut out: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
         while !out.is_empty() {
@@ -213,7 +213,7 @@ mod tests {
         assert!(writes < 10, "{writes} writes");
     }
 
-    /// A frame whose value was damaged would be voted for, and replicas would differ.
+    /// Otherwise a replica could vote for a corrupted value and diverge.
     #[test]
     fn a_record_with_any_bit_turned_is_refused_or_waited_for() {
         let mut record = Vec::new();
@@ -221,7 +221,8 @@ mod tests {
         for bit in 0..record.len() * 8 {
             let mut damaged = record.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            // A length that grew has the reader wait; what comes next makes the checksum wrong.
+            // A corrupted length makes the reader wait for more bytes, which then fail the
+            // checksum.
             damaged.extend(vec![7; BODY_MAX]);
             assert!(parse(&damaged).is_err(), "bit {bit}");
         }

@@ -1,7 +1,7 @@
-//! Looks at the directory of a replica that does not run: what it holds, what is damaged, every record.
+//! Inspects, verifies and exports the data directory of a stopped replica.
 //!
-//! Owns: the program's course from its arguments to its exit code. What is said is `paxos_storage::report`'s.
-//! Changes nothing in a directory. A fault is one line on standard error.
+//! The reports come from `paxos_storage::report`. The directory is never changed, and an error is
+//! one line on standard error.
 
 mod cli;
 
@@ -17,7 +17,7 @@ use paxos_storage::report::{self, Entry, directory};
 
 use crate::cli::{Args, Verb};
 
-/// Something is damaged.
+/// The exit code for a damaged directory.
 const DAMAGED: u8 = 3;
 
 fn main() -> ExitCode {
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     })
 }
 
-/// Prints a line to whoever still reads.
+/// Prints a line, ignoring a closed pipe.
 fn print(text: impl fmt::Display) {
     let mut out = io::stdout().lock();
     let _written = writeln!(out, "{text}").and_then(|()| out.flush());
@@ -52,7 +52,7 @@ fn fail(text: &str, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// What a reader can do about an error: its own text is for whoever starts a replica.
+/// Rewords an error for this tool's user. The original advice is about starting a replica.
 fn explain(dir: &Path, error: &StorageError, verb: Verb) -> String {
     let dir = dir.display();
     if let StorageError::AlreadyOpen { .. } = error {
@@ -114,7 +114,7 @@ fn export(dir: &Path, args: &Args) -> Result<ExitCode, StorageError> {
     let listing = report::list(dir, args.slots().as_ref(), |entry| {
         written =
             if args.json { writeln!(out, "{}", entry.as_json()) } else { writeln!(out, "{entry}") };
-        // Nobody reads any more.
+        // Stop once the pipe is closed.
         if written.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     let _written = written.and_then(|()| out.flush());

@@ -41,7 +41,7 @@ fn a_directory_that_cannot_be_used_says_why_and_what_to_do() {
     let file = scratch.path().join("file");
     std::fs::write(&file, "").unwrap();
     let below = Wal::open_or_format(file.join("data"), &format(), small()).unwrap_err();
-    assert_says(&below, &["/file/data", "look"]);
+    assert_says(&below, &["/file/data", "check the path"]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Keeps the log working when the process runs out of file descriptors.
 //!
-//! [`RetryFs`] wraps the log's file system. When an open fails with `EMFILE` or `ENFILE`, it closes a
-//! descriptor that the process holds in reserve and retries. When the reserve is empty, it waits.
+//! [`RetryFs`] wraps the log's file system. When an open fails with `EMFILE` or `ENFILE`, it closes
+//! a descriptor that the process holds in reserve and retries. When the reserve is empty, it waits.
 //!
 //! # Invariants
 //!

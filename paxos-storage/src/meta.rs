@@ -1,4 +1,5 @@
-//! The META file, which records a directory's owner, groups and last incarnation (docs/formats/log.md).
+//! The META file, which records a directory's owner, groups and last incarnation
+//! (docs/formats/log.md).
 //!
 //! # Invariants
 //!

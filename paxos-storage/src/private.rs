@@ -1,9 +1,9 @@
 //! Creates files and directories that only the service's user can access.
 //!
-//! Files get mode 0600 and directories 0700. An entry that root creates is given to the owner of the
-//! directory that contains it, so that a tool run by an administrator leaves a service's directory
-//! usable. If that directory holds a log, the entry is given to the owner of the log, because a
-//! volume may belong to root and be shared through its group.
+//! Files get mode 0600 and directories 0700. An entry that root creates is given to the owner of
+//! the directory that contains it, so that a tool run by an administrator leaves a service's
+//! directory usable. If that directory holds a log, the entry is given to the owner of the log,
+//! because a volume may belong to root and be shared through its group.
 //!
 //! Owners and modes are changed through open descriptors, never through a symbolic link.
 

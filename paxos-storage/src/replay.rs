@@ -1,4 +1,5 @@
-//! Recovery: reads the log, decides where it ends, and makes that end durable (docs/formats/log.md).
+//! Recovery: reads the log, decides where it ends, and makes that end durable
+//! (docs/formats/log.md).
 //!
 //! # Invariants
 //!

@@ -1,8 +1,8 @@
 //! Fills a new directory under a temporary name, so that an interrupted attempt is never used.
 //!
-//! A missing directory `D` is staged in `.D.unfinished` beside it and renamed. An existing, empty one
-//! may be a mount point, so it is staged in `D/.unfinished`. That is renamed to `D/.finished` when
-//! it is complete, and its entries are then moved up.
+//! A missing directory `D` is staged in `.D.unfinished` beside it and renamed. An existing, empty
+//! one may be a mount point, so it is staged in `D/.unfinished`. That is renamed to `D/.finished`
+//! when it is complete, and its entries are then moved up.
 //!
 //! # Invariants
 //!
@@ -35,7 +35,8 @@ pub struct StagedDir {
 }
 
 impl StagedDir {
-    /// Whether `dir` is missing, empty but for `lost+found`, or left over from an interrupted attempt.
+    /// Whether `dir` is missing, empty but for `lost+found`, or left over from an interrupted
+    /// attempt.
     pub fn is_vacant(dir: &Path) -> io::Result<bool> {
         if fs::symlink_metadata(dir).is_err() || dir.join(FINISHED).is_dir() {
             return Ok(true);

@@ -1,4 +1,5 @@
-//! Encodes write batches as records in a buffer (docs/formats/log.md, "Record" and "Several groups").
+//! Encodes write batches as records in a buffer (docs/formats/log.md, "Record" and "Several
+//! groups").
 //!
 //! # Invariants
 //!

@@ -24,8 +24,8 @@ pub enum ClientKeys {
     /// Any client that can reach the port, for trusted networks. Per-key limits do not restrain a
     /// client that generates new keys.
     Anyone,
-    /// Every client whose certificate chains to this authority, is valid when it connects, and allows
-    /// TLS client authentication. Its names are not checked.
+    /// Every client whose certificate chains to this authority, is valid when it connects, and
+    /// allows TLS client authentication. Its names are not checked.
     Certified(Authority),
 }
 

@@ -28,8 +28,9 @@ const REPLICA_DOMAIN: &str = ".paxos.internal";
 /// A certificate authority that identifies the replicas of one cluster, or its clients. Cheap to
 /// clone.
 ///
-/// A replica's certificate ([`crate::Identity::with_certificates`]) must chain to this authority, be
-/// valid now, allow TLS server authentication, and have one of these as a subject alternative name:
+/// A replica's certificate ([`crate::Identity::with_certificates`]) must chain to this authority,
+/// be valid now, allow TLS server authentication, and have one of these as a subject alternative
+/// name:
 ///
 /// - The replica name, [`Authority::name_of`]. A certificate with the replica name of any cluster
 ///   is judged by that name only.

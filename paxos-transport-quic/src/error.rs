@@ -21,7 +21,8 @@ pub enum QuicError {
         /// The first bytes of the identity's pin.
         fingerprint: String,
     },
-    /// The authority does not accept the identity's certificate as this replica's, so no peer would.
+    /// The authority does not accept the identity's certificate as this replica's, so no peer
+    /// would.
     #[error("this identity cannot be used for {replica}: {reason}")]
     OwnCertificate {
         /// This replica.

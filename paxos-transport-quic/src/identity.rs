@@ -79,8 +79,8 @@ impl Identity {
         Self::from_key(key)
     }
 
-    /// Reads a file as [`Identity::from_pem`] does. Symbolic links are followed. The file's group may
-    /// read it but not write it, and other users must have no access.
+    /// Reads a file as [`Identity::from_pem`] does. Symbolic links are followed. The file's group
+    /// may read it but not write it, and other users must have no access.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, IdentityError> {
         let path = path.as_ref();
         let failed = |what| move |source| io_error(what, path, source);

@@ -1,8 +1,8 @@
 //! Reports datagrams that the local kernel refuses to send.
 //!
-//! Quinn treats such an error as packet loss, so a missing route or a local firewall rule looks like
-//! a peer that does not answer. [`SendErrors`] is quinn's tokio runtime with sockets that also log
-//! the error and pass it to the dialer.
+//! Quinn treats such an error as packet loss, so a missing route or a local firewall rule looks
+//! like a peer that does not answer. [`SendErrors`] is quinn's tokio runtime with sockets that also
+//! log the error and pass it to the dialer.
 
 use core::fmt;
 use core::pin::Pin;

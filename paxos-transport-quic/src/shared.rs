@@ -162,7 +162,11 @@ impl Shared {
         let refuse = |code, text| Err(Close::ours(code, text));
         // With several supported versions, the agreed one would apply to the following frames.
         if wire::SPOKEN.agree(hello.versions).is_none() {
-            let text = format!("protocol {} is incompatible with {}", hello.versions, wire::SPOKEN);
+            let text = format!(
+                "no common protocol version: {} offered, {} supported",
+                hello.versions,
+                wire::SPOKEN
+            );
             return refuse(Code::Version, text);
         }
         if hello.cluster != self.cluster {

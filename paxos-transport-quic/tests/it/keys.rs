@@ -213,7 +213,7 @@ async fn a_hello_that_lies_is_refused_with_its_reason() {
         (
             HelloFields { version: 9, oldest: 2, ..hello() },
             "wrong version",
-            "versions 2 to 9 is incompatible with",
+            "versions 2 to 9 offered",
         ),
     ];
     for (fields, kind, text) in cases {

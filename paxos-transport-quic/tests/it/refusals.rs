@@ -21,7 +21,7 @@ async fn addresses_that_lead_to_another_replica_are_noticed() {
     let part = if KEYS {
         "its key belongs to replica 2, not replica 3"
     } else {
-        "it looks for replica 3, and this is replica 2"
+        "it dialled replica 3, but this is replica 2"
     };
     let (peer, _) = one.refused(part).await;
     assert_eq!(peer, Some(id(3)));

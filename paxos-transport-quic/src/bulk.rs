@@ -47,7 +47,7 @@ pub(crate) fn welcome(
 /// Registers the outgoing connection. Returns `false` if its key is no longer the peer's.
 fn hold(shared: &Shared, peer: &Peer, link_number: u64, connection: &Connection) -> bool {
     let mut slot = peer.link();
-    let link = slot.as_mut().filter(|link| link.link_number == link_number);
+    let link = slot.as_mut().filter(|link| link.number == link_number);
     let is_known = is_of(shared, peer, connection);
     if let Some(link) = link.filter(|_| is_known) {
         link.bulk_to = Some(connection.clone());

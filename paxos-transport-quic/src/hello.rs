@@ -230,7 +230,7 @@ fn run(
         let task = tokio::spawn(bulk::send(Arc::clone(shared), Arc::clone(peer), link_number));
         let handle = task.abort_handle();
         match &mut *peer.link() {
-            Some(link) if link.link_number == link_number => link.bulk_out = Some(handle),
+            Some(link) if link.number == link_number => link.bulk_out = Some(handle),
             Some(_) | None => handle.abort(),
         }
     }

@@ -45,7 +45,7 @@ pub(crate) struct Link {
     /// Identifies the connection, and owns the control and log queues.
     pub(crate) connection_number: u64,
     /// Identifies the link across connections, and owns the bulk queue.
-    pub(crate) link_number: u64,
+    pub(crate) number: u64,
     pub(crate) connection: Connection,
     pub(crate) incarnation: Incarnation,
     /// The authenticated key, or `None` without TLS.
@@ -202,7 +202,7 @@ impl Peer {
             .store(limits.frame_bytes_max.min(candidate.hello.frame_max), Ordering::Relaxed);
         let mut link = Link {
             connection_number,
-            link_number: connection_number,
+            number: connection_number,
             connection: candidate.connection,
             incarnation,
             pin: candidate.pin,
@@ -218,7 +218,7 @@ impl Peer {
         let mut closing = None;
         match old {
             Some(mut old) if same_link => {
-                link.link_number = old.link_number;
+                link.number = old.number;
                 link.gate = Arc::clone(&old.gate);
                 link.bulk_in = old.bulk_in.take();
                 link.bulk_out = old.bulk_out.take();
@@ -235,7 +235,7 @@ impl Peer {
                     closing = Some(self.end(old, Code::Superseded, &reason));
                     events.push(self.down(reason));
                 }
-                self.queue(Lane::Bulk).open(link.link_number);
+                self.queue(Lane::Bulk).open(link.number);
                 events.push(TransportEvent::Up { peer: self.id, incarnation });
             }
         }
@@ -248,7 +248,7 @@ impl Peer {
         let installed = Installed {
             connection_number,
             gate: Arc::clone(&link.gate),
-            new_link: (!same_link).then_some(link.link_number),
+            new_link: (!same_link).then_some(link.number),
         };
         *slot = Some(link);
         self.linked.send_replace(true);

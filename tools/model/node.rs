@@ -406,14 +406,14 @@ impl Node {
                         .push(Point { through: Ticket::of_quorum(through), slot: Some(point) });
                 }
                 Output::QuorumReadsLost { .. } => {
-                    out.fault("a quorum read was abandoned".to_owned())
+                    out.fault("a quorum read was abandoned".to_owned());
                 }
                 Output::Halt(Halt::Removed { epoch, .. }) => {
                     out.facts.gave_up = Some(epoch);
                     out.marks.add(Mark::Removed);
                 }
                 Output::SnapshotWanted { .. } => {
-                    out.fault("a snapshot was requested, but the model never trims".to_owned())
+                    out.fault("a snapshot was requested, but the model never trims".to_owned());
                 }
                 Output::Halt(reason) => out.fault(format!("{} halts: {reason}", self.id())),
                 Output::Idle { .. } => return,

@@ -246,7 +246,7 @@ impl Worlds {
                 match self.delivery(world, place, input) {
                     Delivery::Now => {}
                     Delivery::After(first_heartbeat) => {
-                        take(place, Input::Deliver(first_heartbeat))
+                        take(place, Input::Deliver(first_heartbeat));
                     }
                     Delivery::Later => return None,
                 }

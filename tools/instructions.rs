@@ -28,7 +28,7 @@ const WORKS: [(u64, u64, u64); 4] =
     [(1, 2000, 23_400), (16, 2000, 1710), (64, 1000, 640), (1024, 100, 285)];
 
 fn main() -> ExitCode {
-    let mut numbers = env::args().skip(1).map(|word| word.parse().expect("a number"));
+    let mut numbers = env::args().skip(1).map(|word| word.parse().expect("expected a number"));
     if let (Some(batches), Some(per_batch)) = (numbers.next(), numbers.next()) {
         work(batches, per_batch);
         return ExitCode::SUCCESS;

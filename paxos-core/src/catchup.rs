@@ -21,8 +21,8 @@ pub(crate) struct Catchup {
     /// The last trimmed slot that each peer reported.
     trimmed: PeerMap<Slot>,
     asked: Option<ReplicaId>,
-    /// Peers asked since the last answer that have not trimmed further since. Every peer is asked
-    /// once before any is asked again.
+    /// Peers asked since the last answer. Every peer is asked once before any is asked again,
+    /// unless it reports a new trim.
     unanswered: BTreeSet<ReplicaId>,
     /// Whether the outstanding request is for a snapshot instead of values.
     wanted: bool,
@@ -54,8 +54,8 @@ impl Catchup {
         }
     }
 
-    /// Returns a copy for state comparison. It omits reports within `committed`, and keeps of
-    /// `noticed_at` only whether the prefix has grown since.
+    /// Returns a copy for state comparison. It drops reports at or below `committed`, and resets
+    /// `noticed_at` if the prefix has grown past it.
     #[must_use]
     pub(crate) fn normalized(&self, committed: Slot) -> Self {
         let mut catchup = self.clone();

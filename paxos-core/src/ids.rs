@@ -119,7 +119,7 @@ impl Incarnation {
     /// Returns the next incarnation on the same directory.
     #[must_use]
     pub const fn following(self, nonce: u32) -> Self {
-        let boot = self.boot.checked_add(1).expect("starts are never exhausted");
+        let boot = self.boot.checked_add(1).expect("the boot counter never overflows");
         Self { boot, nonce: self.nonce & 0xffff_0000 | nonce & 0xffff }
     }
 

@@ -484,7 +484,7 @@ mod tests {
         assert_eq!(next(0, usize::MAX), Some(1));
         assert_eq!(next(0, usize::MAX), Some(3), "slot 2 is chosen beyond a gap");
         let fits = value(5).encoded_len();
-        assert_eq!(next(4, fits - 1), None, "it is for the next message");
+        assert_eq!(next(4, fits - 1), None, "it goes in the next message");
         assert_eq!(next(4, fits), Some(5), "slot 4 is committed");
         assert_eq!(next(4, usize::MAX), None);
     }

@@ -18,17 +18,17 @@ use crate::pipeline::waiters::Waiter;
 use crate::status::ClockStatus;
 use crate::wire::frame::{HostFrame, Reading};
 
-/// The least time between two readings sent to one peer.
+/// The minimum time between two readings sent to one peer.
 const READING_INTERVAL: Duration = Duration::from_secs(1);
-/// The least time between two warnings.
+/// The minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Log time, and when peers and the operator were last told about it.
+/// Log time, and the times of the last readings and warnings.
 #[derive(Debug)]
 pub(crate) struct ClockWatch {
     pub(crate) time: LogTime,
     sent: BTreeMap<ReplicaId, Time>,
-    /// When a skewed wall clock, and when log time that is ahead, was last warned about.
+    /// The times of the last warnings about wall clock skew and about log time being ahead.
     warned_skew: Option<Time>,
     warned_ahead: Option<Time>,
     /// Whether the last line logged was a warning.
@@ -77,13 +77,13 @@ impl<W: Waiter> Driver<W> {
         move |id| membership.voter_index(id).is_some()
     }
 
-    /// The clock for the next batch.
+    /// Returns the stamp for the next batch.
     pub(super) fn stamp(&mut self) -> Stamp {
         let wall = self.read_clocks();
         self.clock_watch.time.stamp(wall, self.votes())
     }
 
-    /// A batch with this stamp was proposed.
+    /// Records that a batch with this stamp was proposed.
     pub(super) fn stamped(&mut self, stamp: Stamp) {
         self.clock_watch.time.proposed(stamp);
         if stamp.wall_refused {
@@ -91,8 +91,8 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// A peer announced its release. It gets a reading at once, so that it has one before it can
-    /// win an election.
+    /// Sends a reading to a peer that has just announced its release, so that it has one before it
+    /// can win an election.
     pub(super) fn begin_readings(&mut self, peer: ReplicaId) {
         self.clock_watch.sent.remove(&peer);
         if !self.releases.knows(peer, CLOCKS) {

@@ -52,7 +52,10 @@ pub(crate) struct Comparison {
 
 impl Comparison {
     fn note_own(&mut self, mark: SlotDigest) {
-        debug_assert!(self.own.back().is_none_or(|last| last.slot < mark.slot), "slots rise");
+        debug_assert!(
+            self.own.back().is_none_or(|last| last.slot < mark.slot),
+            "slots must increase"
+        );
         if self.own.len() == OWN_MAX {
             self.own.pop_front();
         }

@@ -1,12 +1,13 @@
 //! Refuses membership changes that would lock the cluster out.
 //!
-//! The replica checks that the leader hears a quorum of the new voters. It knows nothing of keys,
-//! and it goes on hearing a peer for an election timeout after the link was cut. A change that
-//! slips through either gap cannot be undone, because undoing it takes a quorum.
+//! The replica checks that a quorum of the new voters is reachable. But it ignores keys, and it
+//! counts a peer as reachable for an election timeout after the link was cut. A change that wrongly
+//! passes for either reason cannot be undone, because undoing it takes a quorum.
 //!
 //! # Invariants
 //!
-//! - The voters that are heard, linked and keep a valid key are a prepare and an accept quorum.
+//! - The voters with a recent heartbeat, a link and a valid key form a prepare and an accept
+//!   quorum.
 //! - A joining member, which the leader promotes without further checks, keeps its key.
 
 use paxos_core::ids::ReplicaId;
@@ -15,10 +16,10 @@ use paxos_core::output::ReconfigureError as Refused;
 
 use crate::error::ReconfigureError;
 
-/// What to do with a requested change.
+/// The decision on a requested change.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Verdict {
-    /// Hand it to the replica, which has checks of its own.
+    /// Hand it to the replica, which runs further checks.
     Propose,
     /// Ask again: a link has just ended, and may come back.
     Wait,

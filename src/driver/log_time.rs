@@ -1,8 +1,9 @@
 //! Log time: the clock that a leader stamps batches with.
 //!
-//! Log time follows the leader's wall clock and never goes back (V1), so a reading from the future
-//! cannot be taken back. This module keeps such readings out where it can, and keeps log time
-//! running where it could not. Nodes exchange a [`Reading`] about once a second for both purposes.
+//! Log time follows the leader's wall clock and never goes back (V1), so a timestamp from the
+//! future is permanent. This module avoids such timestamps where it can, and keeps log time
+//! advancing if one enters the log anyway. Nodes exchange a [`Reading`] about once a second for
+//! both purposes.
 //!
 //! # Invariants
 //!
@@ -32,12 +33,12 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    /// What a wall clock that showed this shows at `now`.
+    /// Extrapolates this wall clock sample to `now`.
     fn wall_at(self, now: Time) -> LogClock {
         plus(self.clock, now.since(self.at))
     }
 
-    /// What log time that showed this shows at `now`.
+    /// Extrapolates this log time sample to `now`, slowed by [`SLEW`].
     fn log_at(self, now: Time) -> LogClock {
         let elapsed = now.since(self.at);
         plus(self.clock, elapsed.saturating_sub(elapsed / SLEW))
@@ -86,7 +87,7 @@ impl LogTime {
         Self { highest, anchor, anchor_is_live: false, peers: BTreeMap::new() }
     }
 
-    /// Takes note of the highest stamp in the log, however it got there.
+    /// Records the highest stamp in the log, whichever leader proposed it.
     pub(super) fn observe(&mut self, highest: LogClock, now: Time) {
         if highest > self.highest {
             self.highest = highest;
@@ -111,13 +112,13 @@ impl LogTime {
         self.peers.retain(|peer, _| keep(*peer));
     }
 
-    /// What to tell peers.
+    /// Returns the reading to send to peers.
     pub(super) fn reading(&self, wall: Sample, leads: bool) -> Reading {
         let log = self.best_anchor(wall.at).log_at(wall.at);
         Reading { wall: wall.clock, log, highest: self.highest, leads }
     }
 
-    /// The clock for a new batch. Changes nothing until [`LogTime::proposed`].
+    /// Returns the stamp for a new batch. Changes nothing until [`LogTime::proposed`].
     pub(super) fn stamp(&self, wall: Sample, votes: impl Fn(ReplicaId) -> bool) -> Stamp {
         let median = self.median(wall, votes);
         let wall_refused = wall.clock > plus(median, TOLERANCE);
@@ -131,7 +132,7 @@ impl LogTime {
         }
     }
 
-    /// A batch with this stamp was proposed.
+    /// Records that a batch with this stamp was proposed.
     pub(super) fn proposed(&mut self, stamp: Stamp) {
         self.highest = self.highest.max(stamp.clock);
         (self.anchor, self.anchor_is_live) = (stamp.anchor, true);
@@ -156,8 +157,9 @@ impl LogTime {
         best.max_by_key(|sample| sample.log_at(now)).unwrap_or(self.anchor)
     }
 
-    /// The median of this node's wall clock and those of the voters that sent one. Of two middle
-    /// values it takes the lower: a late stamp can be made up for, an early one cannot.
+    /// Returns the median of this node's wall clock and those of the voters that sent one. Of two
+    /// middle values it takes the lower: a stamp that is too low can be corrected later, but one
+    /// that is too high cannot.
     fn median(&self, wall: Sample, votes: impl Fn(ReplicaId) -> bool) -> LogClock {
         let peers = self.peers.iter().filter(|(peer, _)| votes(**peer));
         let clocks = peers.map(|(_, peer)| peer.wall.wall_at(wall.at)).chain([wall.clock]);

@@ -1,5 +1,5 @@
 //! The driver: the one task that owns the replica and connects it to the transport, the storage and
-//! the apply task (the book's Singular Update Queue).
+//! the apply task (the Singular Update Queue pattern).
 //!
 //! # Invariants
 //!

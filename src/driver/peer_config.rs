@@ -133,11 +133,11 @@ mod tests {
     fn what_goes_together_is_not_named_and_what_does_not_is_named_where_it_hurts() {
         let (near, far) = (of(&Config::default()), of(&Config::wan()));
         assert_eq!(near.mismatches(&near), []);
-        assert_eq!(far.mismatches(&near), [], "it is patient with whoever is quick");
+        assert_eq!(far.mismatches(&near), [], "a long timeout tolerates fast heartbeats");
         let (timeout, interval) = (Duration::from_millis(500), Duration::from_millis(500));
         assert_eq!(near.mismatches(&far), [Mismatch::Elections { timeout, interval }]);
         let third = PeerConfig { heartbeat_interval: timeout / 3, ..near };
-        assert_eq!(near.mismatches(&third), [], "three of them fit");
+        assert_eq!(near.mismatches(&third), [], "three heartbeats fit the timeout");
 
         let small = PeerConfig { frame_bytes: 1 << 20, batch_bytes: 9, window_bytes: 8, ..near };
         assert_eq!(small.mismatches(&near), []);
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(peer_configs.record(PEER, &far).len(), 1);
         assert_eq!(peer_configs.record(PEER, &far), []);
         assert_eq!(peer_configs.mismatches(&[PEER]).len(), 1);
-        assert_eq!(peer_configs.mismatches(&[]), [], "it is no member any more");
+        assert_eq!(peer_configs.mismatches(&[]), [], "the peer was removed");
         peer_configs.begins(PEER);
         assert_eq!(peer_configs.mismatches(&[PEER]), []);
         assert_eq!(peer_configs.record(PEER, &far).len(), 1);

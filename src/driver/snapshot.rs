@@ -23,7 +23,7 @@ use crate::snapshot::frame::{self, Name, SnapshotFrame};
 use crate::snapshot::receive::Act;
 use crate::snapshot::status::SnapshotInfo;
 
-/// What to do with a received snapshot.
+/// The action to take for a received snapshot.
 #[derive(Debug)]
 enum Install {
     /// Restore the state machine from this image, then install the snapshot in the replica.

@@ -1,5 +1,5 @@
 //! The driver's snapshot state, and the policy for making snapshots and trimming the log (the
-//! book's Low-Water Mark). See protocol.md §14.
+//! Low-Water Mark pattern). See protocol.md §14.
 //!
 //! # Invariants
 //!
@@ -306,24 +306,24 @@ mod tests {
         assert_eq!(trimmable(&snapshots, 100, None), 90, "the tail stays");
         assert_eq!(trimmable(&snapshots, 100, Some(70)), 70, "a peer lacks the rest");
         assert_eq!(trimmable(&snapshots, 100, Some(20)), 50, "a peer lacks more than the reserve");
-        assert_eq!(trimmable(&snapshots, 60, None), 0, "that of 95 is not applied");
+        assert_eq!(trimmable(&snapshots, 60, None), 0, "slot 95 is not applied yet");
         snapshots.learn(meta(30, 10));
-        assert_eq!(trimmable(&snapshots, 60, None), 30, "another one is");
+        assert_eq!(trimmable(&snapshots, 60, None), 30, "slot 30 is applied");
         assert_eq!(snapshots.newest().unwrap().slot, Slot::new(95));
         snapshots.learn(meta(95, 20));
         let of = |meta: &SnapshotMeta| (meta.slot.number(), meta.bytes);
         let known: Vec<_> = snapshots.known.iter().map(of).collect();
-        assert_eq!(known, [(30, 10), (95, 20)], "another image took the place of one");
+        assert_eq!(known, [(30, 10), (95, 20)], "the new image replaces the old one");
         // For a 60 MiB image, as much log is kept for a lagging peer.
         snapshots.learn(meta(95, 60 << 20));
-        assert_eq!(trimmable(&snapshots, 100, Some(20)), 40, "another image would cost more");
-        assert_eq!(trimmable(&snapshots, 100, Some(95)), 90, "nobody needs it");
+        assert_eq!(trimmable(&snapshots, 100, Some(20)), 40, "sending the image would cost more");
+        assert_eq!(trimmable(&snapshots, 100, Some(95)), 90, "no peer needs older slots");
         let wide = NodeOptions { trim_tail_slots: 90, ..options.clone() };
         let through = snapshots.trimmable(Slot::new(100), Some(Slot::new(95)), &wide);
         assert_eq!(through, Slot::new(50), "the tail is within the reserve");
         let mut early = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
         early.learn(meta(30, 10));
-        assert_eq!(trimmable(&early, 100, None), 30, "none includes the rest");
+        assert_eq!(trimmable(&early, 100, None), 30, "no snapshot covers later slots");
         let weights = (1..=30).map(|slot| (Slot::new(slot), slot << 21)).collect();
         let mut again = Snapshots::new(
             SnapshotInit { weights, ..SnapshotInit::default() },
@@ -332,7 +332,7 @@ mod tests {
             at(0),
         );
         again.learn(meta(30, 10));
-        assert_eq!(trimmable(&again, 30, Some(2)), 5, "an earlier life left more than the reserve");
+        assert_eq!(trimmable(&again, 30, Some(2)), 5, "the log exceeded the reserve at startup");
     }
 
     /// Images must not pile up while a slow peer reads one, and a damaged one must not be offered
@@ -357,7 +357,7 @@ mod tests {
                 && snapshots.is_due(applied, &options, at(99))
         );
         snapshots.learn(meta(5, 100));
-        assert_eq!(snapshots.newest(), known.first(), "it was made anew");
+        assert_eq!(snapshots.newest(), known.first(), "the snapshot was retaken");
     }
 
     /// A sender that gave up on a rate-limited receiver would remove the snapshot, and the receiver
@@ -396,7 +396,7 @@ mod tests {
         );
         slow.senders.read(one, name, (0, 1 << 20), &slow.known, at(0));
         let read = slow.senders.next(at(0)).unwrap();
-        assert_eq!(read.len, 2_000, "an eighth of a second of half the rate");
+        assert_eq!(read.len, 2_000, "1/8 s at half the rate");
     }
 
     /// It is durable, and the state machine may not be able to make anything of it: what is older stays.
@@ -429,7 +429,7 @@ mod tests {
         assert_eq!(slots(&snapshots), [30]);
         snapshots.learn(meta(60, 10));
         snapshots.relearn(vec![meta(50, 10)]);
-        assert_eq!(slots(&snapshots), [60], "what was finished since is known");
+        assert_eq!(slots(&snapshots), [60], "the newer snapshot is kept");
     }
 
     #[test]
@@ -450,16 +450,16 @@ mod tests {
             [&never, &by_bytes, &by_slots, &by_time]
                 .map(|options| snapshots.is_due(Slot::new(applied), options, at(seconds)))
         };
-        assert_eq!(due(&mut snapshots, 0, 100), [false; 4], "there is nothing to write down");
+        assert_eq!(due(&mut snapshots, 0, 100), [false; 4], "nothing is applied yet");
         assert_eq!(due(&mut snapshots, 9, 59), [false; 4]);
         snapshots.count_delivered(Slot::new(9), 1 << 20);
         assert_eq!(due(&mut snapshots, 9, 59), [false, true, false, false]);
         assert_eq!(due(&mut snapshots, 10, 60), [false, true, true, true]);
         snapshots.learn(meta(9, 3 << 20));
         snapshots.maker.last_at = at(60);
-        assert_eq!(due(&mut snapshots, 9, 300), [false; 4], "it is written down already");
+        assert_eq!(due(&mut snapshots, 9, 300), [false; 4], "the snapshot is current");
         snapshots.count_delivered(Slot::new(10), 2 << 20);
-        assert_eq!(due(&mut snapshots, 10, 61), [false; 4], "the log took less than the image");
+        assert_eq!(due(&mut snapshots, 10, 61), [false; 4], "the log grew by less than the image");
         snapshots.count_delivered(Slot::new(11), 1 << 20);
         assert_eq!(due(&mut snapshots, 11, 61), [false, true, false, false]);
         snapshots.lacks = Slot::new(9);
@@ -467,21 +467,25 @@ mod tests {
         assert_eq!(
             due(&mut snapshots, 11, 61),
             by_bytes_alone,
-            "the newest one has what the log lost"
+            "the newest snapshot covers the lost slots"
         );
         snapshots.lacks = Slot::new(10);
-        assert_eq!(due(&mut snapshots, 11, 61), [true; 4], "peers cannot have slot 10 otherwise");
+        assert_eq!(due(&mut snapshots, 11, 61), [true; 4], "peers need a snapshot for slot 10");
         snapshots.maker.retry.failed(at(52));
         assert_eq!(due(&mut snapshots, 11, 61), [false; 4], "an attempt has just failed");
         assert_eq!(due(&mut snapshots, 11, 300), [true; 4]);
         let (peer, later) = (ReplicaId::new(2), meta(90, 10));
         snapshots.receiver.wanted(peer, Slot::new(11), at(300));
-        assert_eq!(due(&mut snapshots, 11, 300), [true; 4], "nobody has one yet");
+        assert_eq!(due(&mut snapshots, 11, 300), [true; 4], "no peer has offered one yet");
         snapshots.receiver.offered(peer, later, |_| true, at(300));
-        assert_eq!(due(&mut snapshots, 11, 300), [false; 4], "a later one is on its way");
+        assert_eq!(due(&mut snapshots, 11, 300), [false; 4], "a newer one is being received");
         snapshots.count_delivered(Slot::new(20), 4 << 20);
         let by_bytes_alone = [false, true, false, false];
-        assert_eq!(due(&mut snapshots, 20, 300), by_bytes_alone, "a log gives what was missing");
+        assert_eq!(
+            due(&mut snapshots, 20, 300),
+            by_bytes_alone,
+            "the log supplied the missing slots"
+        );
         assert_eq!(due(&mut snapshots, 21, 300), [false, true, true, false]);
     }
 }

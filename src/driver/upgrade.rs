@@ -178,12 +178,12 @@ mod tests {
         assert!(!releases.knows(PEER, DIGESTS));
         assert_eq!(releases.levels(&[PEER]), [(PEER, None)]);
         assert!(releases.record(PEER, said));
-        assert!(!releases.record(PEER, said), "that is no news");
+        assert!(!releases.record(PEER, said), "the announcement is unchanged");
         assert!(releases.knows(PEER, DIGESTS) && !releases.knows(PEER, 2));
         releases.on_down(PEER);
         assert_eq!(releases.levels(&[PEER]), [(PEER, Some(level(0, 3)))]);
         releases.begins(PEER, question());
-        assert!(!releases.knows(PEER, DIGESTS), "it may have been started with another release");
+        assert!(!releases.knows(PEER, DIGESTS), "the peer may have changed release");
         assert_eq!(releases.levels(&[PEER]), [(PEER, None)]);
     }
 

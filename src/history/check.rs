@@ -271,7 +271,7 @@ impl HistoryCheck {
         self.outbox.extend(search.next_probe().map(|slot| (from, HistoryFrame::Probe(slot))));
     }
 
-    /// Takes a peer's word for the slots below this node's digest. Rule H7.
+    /// Adopts a peer's digest for the slots that this node's digest does not cover. Rule H7.
     fn adopt(&mut self, theirs: HistoryDigest) {
         let Some(own) = self.chain.at(theirs.slot) else { return };
         let offset = theirs.sum.wrapping_sub(own.sum);

@@ -114,7 +114,7 @@ impl<C: 'static> AppliedStream<C> {
             self.shared.request_page(PageRequest { from: next, answer });
             self.ordered = Some(page);
         }
-        let Some(page) = &mut self.ordered else { unreachable!("it was ordered") };
+        let Some(page) = &mut self.ordered else { unreachable!("the page was requested") };
         let mut stopped = self.shared.stopped.subscribe();
         let page = tokio::select! {
             biased;

@@ -60,6 +60,6 @@ mod tests {
         let unheard = RaiseError::Members(vec![(PEER, None)]);
         assert!(unheard.to_string().contains("has not announced"), "{unheard}");
         assert_eq!(of(1, [None, Some(level(4, 7))]), Err(unheard));
-        assert_eq!(target(3, own, Vec::new()), Ok(level(4, 3)), "alone it decides alone");
+        assert_eq!(target(3, own, Vec::new()), Ok(level(4, 3)), "a single member needs no peers");
     }
 }

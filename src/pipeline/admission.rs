@@ -174,7 +174,7 @@ mod tests {
         let second = admitted(&admission, 2);
         assert_eq!(second, 89);
         for number in 3..7 {
-            assert!(admission.admit(ClientBucket::of(number)), "a place for client {number}");
+            assert!(admission.admit(ClientBucket::of(number)), "a permit for client {number}");
         }
         assert_eq!(admission.held(), alone + second + 4);
         admission.release(ClientBucket::of(1), alone);
@@ -205,10 +205,10 @@ mod tests {
             tally.add(Load { lane: ClientBucket::of(number), bytes: 10 });
         }
         assert_eq!((tally.len(), admission.held(), admission.landed(3)), (3, 3, 0));
-        assert!(!tally.settle(&admission), "nobody waits");
+        assert!(!tally.settle(&admission), "no client is waiting");
         assert_eq!((admission.held(), admission.landed(3), admission.landed(4)), (0, 20, 10));
         admission.wait();
-        assert!(!tally.settle(&admission), "nothing landed");
+        assert!(!tally.settle(&admission), "no command completed");
         assert!(admission.admit(ClientBucket::of(5)));
         tally.add(Load { lane: ClientBucket::of(5), bytes: 1 });
         assert!(tally.settle(&admission));

@@ -1,8 +1,8 @@
-//! Decides when to give up on commands that were passed to a former leader.
+//! Decides when to give up on commands that were sent to a former leader.
 //!
 //! A new leader re-proposes the values that it finds, so most such commands get their real outcome
 //! soon after a failover. Only after a grace period are the rest reported as `Unknown`, which is
-//! never wrong.
+//! safe because it allows either outcome.
 
 use core::time::Duration;
 
@@ -34,7 +34,8 @@ impl Failover {
         self.due
     }
 
-    /// Returns the ballot below which all leaders are deposed, once the grace period has ended.
+    /// Returns the highest ballot once the grace period has ended. Leaders with lower ballots are
+    /// deposed.
     pub(crate) fn take_due(&mut self, now: Time) -> Option<Ballot> {
         self.due.take_if(|due| *due <= now)?;
         self.highest

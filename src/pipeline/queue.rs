@@ -1,4 +1,4 @@
-//! Queues client commands and batches them for proposal or forwarding (the book's Request Batch).
+//! Queues client commands and batches them for proposal or forwarding (the Request Batch pattern).
 //!
 //! # Invariants
 //!

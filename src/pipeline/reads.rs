@@ -1,4 +1,4 @@
-//! Reads waiting for a read index (the book's Follower Reads).
+//! Reads waiting for a read index (the Follower Reads pattern).
 //!
 //! # Invariants
 //!
@@ -125,7 +125,7 @@ impl<W> Reads<W> {
 
     /// Assigns all pending reads to a new request, and returns its number.
     pub(crate) fn question(&mut self, leader: ReplicaId, now: Time) -> u64 {
-        assert!(self.question.is_none(), "one question at a time");
+        assert!(self.question.is_none(), "one request at a time");
         self.sequence += 1;
         let (sequence, waiting) = (self.sequence, core::mem::take(&mut self.pending));
         self.question = Some(Question { leader, sequence, asked_at: now, waiting });
@@ -293,18 +293,25 @@ mod tests {
         let mut reads = reads(&[1, 2]);
         let first = reads.question(LEADER, at(5));
         reads.push(waiting(3, 1000));
-        assert!(!reads.wants_question(at(5)), "one question at a time");
+        assert!(!reads.wants_question(at(5)), "one request at a time");
         assert_eq!(reads.wake_at(), Some(at(105)));
         reads.tend(at(105));
         let second = reads.question(LEADER, at(105));
         assert_ne!(first, second);
-        assert!(names(reads.answered(LEADER, first, Slot::new(9))).is_empty(), "it is too old");
+        assert!(
+            names(reads.answered(LEADER, first, Slot::new(9))).is_empty(),
+            "the answer is stale"
+        );
         assert!(names(reads.answered(ReplicaId::new(3), second, Slot::new(9))).is_empty());
         assert_eq!(names(reads.answered(LEADER, second, Slot::new(9))), [1, 2, 3]);
         assert_eq!(reads.refusals(), 0);
         assert!(reads.is_empty());
         assert_eq!(reads.recent(Duration::from_nanos(10), at(115)), Some(Slot::new(9)));
-        assert_eq!(reads.recent(Duration::from_nanos(10), at(116)), None, "asked for too long ago");
+        assert_eq!(
+            reads.recent(Duration::from_nanos(10), at(116)),
+            None,
+            "the read index is too old"
+        );
     }
 
     fn asker(peer: u16, sequence: u64) -> Asker {
@@ -325,11 +332,15 @@ mod tests {
         reads.ticketed(tickets[2], at(6));
         let Settled { waiting, askers } = reads.ready(tickets[1], Slot::new(4));
         assert_eq!((names(waiting), askers), (vec![1, 2], vec![asker(3, 7)]));
-        assert_eq!(reads.recent(Duration::ZERO, at(5)), Some(Slot::new(4)), "since it was asked");
+        assert_eq!(
+            reads.recent(Duration::ZERO, at(5)),
+            Some(Slot::new(4)),
+            "age counts from the request"
+        );
         assert!(!reads.wants_ticket());
         reads.ticketed_for(tickets[3], asker(2, 1));
         assert_eq!(reads.lost(ReadTicket::MAX), [asker(2, 1)]);
-        assert!(reads.wants_ticket(), "the own one waits again");
+        assert!(reads.wants_ticket(), "the local read is queued again");
         let (waiting, askers) = reads.drain();
         assert_eq!((names(waiting), askers), (vec![3], Vec::new()));
     }
@@ -361,7 +372,7 @@ mod tests {
         let sequence = reads.question(LEADER, at(0));
         reads.refused(LEADER, sequence, at(50));
         assert!(!reads.wants_question(at(49)) && reads.wants_question(at(50)));
-        assert_eq!(reads.refusals(), 1, "the next waits longer");
+        assert_eq!(reads.refusals(), 1, "the backoff grows");
         assert_eq!(reads.wake_at(), Some(at(50)));
         reads.question(LEADER, at(50));
         reads.give_up_on(|peer| peer != LEADER);

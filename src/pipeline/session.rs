@@ -279,12 +279,12 @@ mod tests {
         numbering.finish([place(0, 2), place(0, 4)]);
         assert_eq!(below(&session), 1, "the first is in use");
         let lost = ClientError::Unknown(Uncertainty::LinkLost);
-        let first = numbering.fail(place(0, 1), &lost).expect("it may be sent again");
+        let first = numbering.fail(place(0, 1), &lost).expect("the request can be retried");
         assert_eq!((below(&session), first.acknowledged_below().number()), (1, 1));
         drop(first);
         assert_eq!(below(&session), 3);
         let late = ClientError::Unknown(Uncertainty::Timeout);
-        assert!(numbering.fail(place(0, 3), &late).is_none(), "nobody sends it again");
+        assert!(numbering.fail(place(0, 3), &late).is_none(), "it is never retried");
         assert_eq!(below(&session), 5);
         assert_eq!(session.next_place(), place(0, 5));
     }
@@ -295,7 +295,7 @@ mod tests {
         let numbering = Arc::clone(&session.numbering);
         let (first, second) = (session.take_place(), session.take_place());
         let unknown = ClientError::Rejected(Rejection::SessionUnknown);
-        let old = numbering.fail(second, &unknown).expect("its client has to tell");
+        let old = numbering.fail(second, &unknown).expect("the client decides on a retry");
         numbering.finish([first]);
         session.leave();
         assert_eq!(session.take_place(), place(1, 1));
@@ -311,23 +311,23 @@ mod tests {
         let client = ClientId::new(7);
         let patience = Duration::from_nanos(10);
         let mut session = own_session(patience);
-        let (first, ttl) = session.ask(at(0)).expect("nothing was asked for");
+        let (first, ttl) = session.ask(at(0)).expect("no open is pending");
         assert_eq!(ttl, SessionTtl::from_millis(1000));
-        assert_eq!(session.ask(at(9)), None, "it may be opened yet");
-        let (second, _) = session.ask(at(10)).expect("it was waited for long enough");
+        assert_eq!(session.ask(at(9)), None, "the open may still succeed");
+        let (second, _) = session.ask(at(10)).expect("the open timed out");
         session.ask_again();
-        let (third, _) = session.ask(at(11)).expect("it may be lost");
+        let (third, _) = session.ask(at(11)).expect("the open may have been lost");
         assert!(first != second && second != third && first != third);
         session.opened(9);
-        assert_eq!(session.id(), None, "nobody asked for that");
-        session.opened(number_in(client, second).expect("it is of this client"));
-        session.opened(number_in(client, third).expect("it is of this client"));
+        assert_eq!(session.id(), None, "that id was never requested");
+        session.opened(number_in(client, second).expect("the id is this client's"));
+        session.opened(number_in(client, third).expect("the id is this client's"));
         assert_eq!(session.id(), Some(second));
         assert_eq!(session.ask(at(1000)), None);
         session.leave();
-        session.opened(number_in(client, third).expect("it is of this client"));
-        assert_eq!(session.id(), None, "it was asked for in the session before");
-        let (fourth, _) = session.ask(at(1000)).expect("it is another session");
+        session.opened(number_in(client, third).expect("the id is this client's"));
+        assert_eq!(session.id(), None, "that open belongs to the old session");
+        let (fourth, _) = session.ask(at(1000)).expect("a new session is needed");
         assert_eq!(number_in(client, fourth), Some(4));
         assert_eq!(number_in(ClientId::new(8), fourth), None);
     }

@@ -1,4 +1,4 @@
-//! Maps request numbers to the clients that wait for them (the book's Request Waiting List).
+//! Maps request numbers to the clients that wait for them (the Request Waiting List pattern).
 //!
 //! Waiters are stored in one chunk per batch, so finding one is usually an index operation.
 //!
@@ -285,7 +285,7 @@ mod tests {
 
     impl Waiter for Test {
         fn fail(self, error: ClientError, _: Option<Ticket>) {
-            self.1.lock().expect("one thread").push((self.0, error));
+            self.1.lock().expect("not poisoned").push((self.0, error));
         }
         fn is_gone(&self) -> bool {
             self.2
@@ -322,7 +322,7 @@ mod tests {
         assert_eq!((waiters.waiting(), waiters.answered.len()), (0, 5));
         waiters.sweep(Time::from_nanos(100), true);
         assert!(waiters.chunks.is_empty());
-        assert!(log.lock().expect("one thread").is_empty());
+        assert!(log.lock().expect("not poisoned").is_empty());
     }
 
     #[test]
@@ -335,10 +335,10 @@ mod tests {
         assert!(waiters.take(1).is_some());
         waiters.settle(Slot::new(7));
         let superseded = ClientError::Rejected(Rejection::Superseded);
-        assert_eq!(*log.lock().expect("one thread"), [(2, superseded.clone())]);
+        assert_eq!(*log.lock().expect("not poisoned"), [(2, superseded.clone())]);
         // The slot may become known only after it was applied.
         waiters.proposed(numbers(4, 1), Slot::new(7));
-        assert_eq!(log.lock().expect("one thread").last(), Some(&(4, superseded)));
+        assert_eq!(log.lock().expect("not poisoned").last(), Some(&(4, superseded)));
         assert_eq!(waiters.waiting(), 1);
         waiters.settle(Slot::new(8));
         assert_eq!(waiters.waiting(), 0);
@@ -357,7 +357,7 @@ mod tests {
         waiters.proposed(numbers(1, 2), Slot::new(4));
         waiters.given(numbers(3, 2), Some(ballot));
         waiters.skip(Slot::new(9));
-        let told = |log: &Log| log.lock().expect("one thread").clone();
+        let told = |log: &Log| log.lock().expect("not poisoned").clone();
         let unknown = ClientError::Unknown(Uncertainty::Skipped);
         assert_eq!(told(&log), [1, 2, 3, 4].map(|name| (name, unknown.clone())));
         assert_eq!((waiters.waiting(), waiters.answered.len()), (2, 4));
@@ -388,12 +388,12 @@ mod tests {
         waiters.depose(ballot(2));
         waiters.depose(ballot(2));
         let unknown = ClientError::Unknown(Uncertainty::LeaderChanged);
-        assert_eq!(*log.lock().expect("one thread"), [(1, unknown)]);
+        assert_eq!(*log.lock().expect("not poisoned"), [(1, unknown)]);
         assert_eq!((waiters.waiting(), waiters.answered.len()), (6, 2));
         assert!(waiters.take(1).is_none());
         waiters.proposed(numbers(1, 2), Slot::new(1));
         waiters.settle(Slot::new(1));
-        assert_eq!(log.lock().expect("one thread").len(), 1);
+        assert_eq!(log.lock().expect("not poisoned").len(), 1);
     }
 
     #[test]
@@ -409,7 +409,7 @@ mod tests {
         assert_eq!(waiters.waiting(), 3);
         waiters.sweep(Time::from_nanos(10), false);
         let unknown = ClientError::Unknown(Uncertainty::Timeout);
-        assert_eq!(*log.lock().expect("one thread"), [(1, unknown)]);
+        assert_eq!(*log.lock().expect("not poisoned"), [(1, unknown)]);
         waiters.sweep(Time::from_nanos(11), true);
         assert_eq!(waiters.waiting(), 1);
         waiters.fail_all(&ClientError::Unknown(Uncertainty::Stopped));
@@ -427,6 +427,6 @@ mod tests {
         }
         waiters.depose(high);
         let unknown = ClientError::Unknown(Uncertainty::LeaderChanged);
-        assert_eq!(*log.lock().expect("one thread"), [(1, unknown)]);
+        assert_eq!(*log.lock().expect("not poisoned"), [(1, unknown)]);
     }
 }

@@ -237,7 +237,7 @@ mod tests {
             bytes += 64;
         }
         limits.measure(begin);
-        assert!(!limits.has_room(A, 64, begin), "nothing landed");
+        assert!(!limits.has_room(A, 64, begin), "no command completed");
         limits.admission.land(ClientBucket::of(1), bytes as u64);
         limits.measure(begin.after(takes));
         bytes
@@ -250,11 +250,11 @@ mod tests {
         limits.take(A, WINDOW_MAX, at(0));
         assert!(limits.has_room(A, WINDOW_MAX, at(0)));
         limits.asks(B, at(1));
-        assert!(!limits.has_room(A, 1, at(1)), "both ask");
-        assert!(limits.has_room(B, WINDOW_MAX, at(1)), "that one has nothing under way");
+        assert!(!limits.has_room(A, 1, at(1)), "both clients are active");
+        assert!(limits.has_room(B, WINDOW_MAX, at(1)), "B has nothing in flight");
         limits.asks(A, at(2));
         assert!(!limits.has_room(A, 1, at(1).after(RECENT)));
-        assert!(limits.has_room(A, 1, at(2).after(RECENT)), "the other one asks no more");
+        assert!(limits.has_room(A, 1, at(2).after(RECENT)), "B has gone idle");
     }
 
     #[test]
@@ -267,11 +267,11 @@ mod tests {
             assert_eq!(limits.window, window);
         }
         round(&mut limits, at(100), MILLI * 3 / 2);
-        assert!(limits.window > window, "that is little longer");
+        assert!(limits.window > window, "the round was only slightly slower");
         for step in 0..20 {
             round(&mut limits, at(200 + 20 * step), MILLI * 2);
         }
-        assert_eq!(limits.window, WINDOW_MIN, "and never less");
+        assert_eq!(limits.window, WINDOW_MIN, "the window stops at its minimum");
     }
 
     #[test]
@@ -329,7 +329,10 @@ mod tests {
             (WINDOW_MIN + WINDOW_MIN / 4, Some(MILLI * 50))
         );
         round(&mut limits, later.after(MILLI * 100), MILLI * 50);
-        assert!(limits.window > WINDOW_MIN + WINDOW_MIN / 4, "what was long is usual");
+        assert!(
+            limits.window > WINDOW_MIN + WINDOW_MIN / 4,
+            "the slow round trip is the new baseline"
+        );
     }
 
     #[test]

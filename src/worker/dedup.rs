@@ -1,5 +1,5 @@
-//! Deduplicates commands with the session table and caches their replies (the book's Idempotent
-//! Receiver; protocol.md §13).
+//! Deduplicates commands with the session table and caches their replies (the Idempotent Receiver
+//! pattern; protocol.md §13).
 //!
 //! The table must see every batch of the log in order, from the first slot or from a snapshot.
 
@@ -15,7 +15,7 @@ use crate::codec::{Limits, checked};
 use crate::error::{ClientError, Rejection};
 use crate::metrics::Meters;
 
-/// What happens to a command in the log.
+/// The action to take for a command in the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Disposition {
     /// Passed to the state machine.

@@ -12,7 +12,7 @@ pub(crate) enum Shape {
     Split,
     /// Two groups, and one replica that reaches both.
     Bridge,
-    /// Every replica reaches only the hub, which is not the focus.
+    /// Every replica reaches only one hub replica, which is never the targeted replica.
     QuorumLoss,
     /// The replicas form a line, and each reaches only its neighbours.
     Chain,
@@ -27,7 +27,7 @@ pub(crate) fn cuts(shape: Shape, nodes: usize, focus: usize, rng: &mut Rng) -> V
     match shape {
         Shape::Isolate => cut_where(nodes, |from, to| from == focus || to == focus),
         Shape::Split => {
-            // The focus is in the smaller part.
+            // The targeted replica is in the smaller group.
             let size = 1 + rng.below(((nodes - 1) / 2).max(1) as u64) as usize;
             let mut part = vec![focus];
             part.extend(&row[..size - 1]);

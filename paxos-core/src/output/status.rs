@@ -104,8 +104,8 @@ pub struct Status {
     pub slots_being_applied: usize,
     /// Reads waiting for a read index from this leader.
     pub reads_waiting: u64,
-    /// Quorum reads waiting for a prepare quorum to answer or for their read index to be committed
-    /// here.
+    /// Quorum reads that wait either for answers from a prepare quorum, or for this replica to
+    /// commit their read index.
     pub quorum_reads_waiting: u64,
     /// The expiry of this leader's lease on its own clock, possibly in the past. Until then it
     /// serves reads without a round trip. `None` if it is not the leader or has no lease.
@@ -119,7 +119,7 @@ pub struct Status {
     pub flows: Vec<PeerFlow>,
     /// Observers that become voters once they have caught up.
     pub joining: Vec<JoiningStatus>,
-    /// The first and last slot whose data the disk lost and that are not yet repaired.
+    /// The first and last slot that the disk lost and that still need repair.
     pub repairing: Option<(Slot, Slot)>,
 }
 
@@ -176,7 +176,7 @@ pub struct Counters {
     pub values_adopted: u64,
     /// Slots that this replica, as a new leader, filled with no-ops.
     pub gaps_filled: u64,
-    /// Committed memberships that take effect.
+    /// Committed membership changes, excluding those ignored as invalid.
     pub memberships: u64,
     /// Membership changes proposed by this replica, including promotions.
     pub changes: u64,

@@ -162,11 +162,7 @@ fn a_joiner_campaigns_once_its_membership_governs_the_next_slot() {
                 bed.hear(&[1, 2], |_, _| {});
             }
             let campaigns = bed.replica.counters().campaigns > 0;
-            assert_eq!(
-                campaigns,
-                at + 1 == governs,
-                "after slot {at}; it governs from {governs} on"
-            );
+            assert_eq!(campaigns, at + 1 == governs, "after slot {at}; in effect from {governs}");
         }
     }
 }

@@ -69,7 +69,7 @@ fn q4_who_disagrees_is_neither_counted_nor_answered() {
     );
     say(&mut bed, 2, &theirs, Fetch { from: slot(1), through: Slot::MAX });
     bed.sync();
-    assert_eq!(bed.take_sent(), [], "no question is answered");
+    assert_eq!(bed.take_sent(), [], "no request is answered");
     assert_eq!((bed.role(), bed.replica.status().promised), (Role::Leader, Some(own)));
     assert_eq!(bed.replica.counters().dropped_disagreeing, before + 3);
 
@@ -100,15 +100,15 @@ fn q4_who_was_told_other_leases_is_heard_in_no_epoch() {
     bed.drain();
     let confirmed = Confirmed { ballot: own, round: 1 };
     say(&mut bed, 3, &three(), confirmed);
-    assert_eq!(bed.reads_ready, [], "it knows the epoch before");
+    assert_eq!(bed.reads_ready, [], "the peer is one epoch behind");
     // The peer has gone through the same change.
     let theirs = three().changed(Change::AddObserver(observer)).unwrap();
     say(&mut bed, 3, &theirs, confirmed);
-    assert_eq!(bed.reads_ready, [], "or the same");
+    assert_eq!(bed.reads_ready, [], "the peer is at the same epoch");
     let later = theirs.changed(Change::Leases(Some(terms))).unwrap();
     let (ballot, first, values) = (ballot(9, 3), slot(2), vec![value("b")]);
     say(&mut bed, 3, &later, Accept { ballot, committed: slot(2), first, values });
-    assert_eq!(bed.role(), Role::Leader, "or a later one");
+    assert_eq!(bed.role(), Role::Leader, "the peer is at a later epoch");
     assert_eq!(bed.replica.status().disagreeing, [(id(3), Disagreement::Quorums)]);
     bed.receive(id(2), confirmed);
     assert_eq!(bed.reads_ready.len(), 1);
@@ -188,7 +188,7 @@ fn a_quorum_that_disagrees_leaves_nobody_to_lead() {
             assert_eq!((status.role, status.connectivity), (Role::Follower, Connectivity::Partial));
         }
     }
-    assert_eq!(bed.role(), Role::Follower, "and does not campaign");
+    assert_eq!(bed.role(), Role::Follower, "it must not campaign");
     let window = Disagreement::Window;
     assert_eq!(bed.replica.status().disagreeing, [(id(2), window), (id(3), window)]);
     assert_eq!(bed.replica.status().connected_peers, []);

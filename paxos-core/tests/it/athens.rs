@@ -1,4 +1,4 @@
-//! The book's Paxos walk-through: five servers, three clients, two crashed proposers, and a value
+//! A textbook Paxos walk-through: five servers, three clients, two crashed proposers, and a value
 //! that is chosen before any server knows it.
 //!
 //! The test delivers each message explicitly to the single-decree core and compares the transcript
@@ -26,7 +26,9 @@ fn server(name: &str) -> ReplicaId {
 
 /// Completes the write and returns the message that was waiting for it.
 fn written<S, M>(write: Write<S>, gated: Gated<M>) -> M {
-    let Ok(message) = gated.open(&write.into_durable()) else { panic!("its own proof opens it") };
+    let Ok(message) = gated.open(&write.into_durable()) else {
+        panic!("the write's proof must release the message")
+    };
     message
 }
 
@@ -88,9 +90,9 @@ impl Story {
         prepare: Prepare,
         peers: [Value; 2],
     ) -> Accept<Value> {
-        assert_eq!(self.prepare(asked, prepare, asked.name), None, "one is no quorum of five");
-        assert_eq!(self.prepare(asked, prepare, peers[0]), None, "nor are two");
-        self.prepare(asked, prepare, peers[1]).expect("three are")
+        assert_eq!(self.prepare(asked, prepare, asked.name), None, "one of five is not a quorum");
+        assert_eq!(self.prepare(asked, prepare, peers[0]), None, "two of five are not a quorum");
+        self.prepare(asked, prepare, peers[1]).expect("three of five are a quorum")
     }
 
     fn accept(&mut self, asked: &mut Asked, accept: Accept<Value>, to: Value, answered: bool) {
@@ -100,7 +102,7 @@ impl Story {
         }
         let Answer::Written(write, gated) = self.acceptors.get_mut(to).unwrap().accept(accept)
         else {
-            panic!("{to} promised more");
+            panic!("{to} promised a higher ballot");
         };
         let accepted = written(write, gated);
         if answered {
@@ -129,7 +131,7 @@ fn athens_the_books_walk_through() {
     let mut ephesus = story.asked("Ephesus", "elanor");
     let prepare = story.begin(&mut ephesus);
     let accept = story.campaign(&mut ephesus, prepare, ["Cyrene", "Delphi"]);
-    assert_eq!(accept.value, "elanor", "nobody in this quorum had accepted alice");
+    assert_eq!(accept.value, "elanor", "no voter in this quorum accepted alice");
     for server in ["Ephesus", "Cyrene", "Delphi"] {
         story.accept(&mut ephesus, accept, server, server == "Ephesus");
     }

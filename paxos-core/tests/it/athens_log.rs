@@ -88,7 +88,7 @@ fn describe(body: &Body) -> String {
         | Body::Transfer(_)
         | Body::Removed(_)
         | Body::Survey(_)
-        | Body::Surveyed(_) => panic!("the story has no {}", body.name()),
+        | Body::Surveyed(_) => panic!("unexpected {} in this scenario", body.name()),
     }
 }
 

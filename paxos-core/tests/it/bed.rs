@@ -107,7 +107,7 @@ pub(crate) fn remembered(own: u16, membership: &Membership, writes: &[Write]) ->
                 recovered.governs.push(EffectiveMembership { from: *from, membership });
             }
             Write::Trimmed(slot) => recovered.trimmed = *slot,
-            Write::Refused { .. } => panic!("a refused directory is not started again"),
+            Write::Refused { .. } => panic!("a refused directory must not be restarted"),
             Write::Peer { peer, incarnation } => {
                 recovered.peers.retain(|(known, _)| known != peer);
                 recovered.peers.push((*peer, *incarnation));
@@ -303,7 +303,7 @@ impl Bed {
                 return self.replica.status().promised.unwrap();
             }
         }
-        panic!("a connected replica without a leader campaigns");
+        panic!("a connected replica without a leader must campaign");
     }
 
     /// Makes the replica leader, using empty promises from `peers`.

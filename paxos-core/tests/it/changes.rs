@@ -21,7 +21,7 @@ use world::{Met, World};
 const MOMENT: Duration = Duration::from_millis(25);
 
 fn from_env(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+    std::env::var(name).map_or(default, |text| text.parse().expect("the variable must be a number"))
 }
 
 /// Heals all faults and runs until the cluster is settled. `what` names the step in the panic
@@ -135,7 +135,7 @@ fn grow_and_shrink(seed: u64) {
             }
         }
         settle(&mut world, seed, "a step");
-        let leader = world.leader().expect("somebody leads");
+        let leader = world.leader().expect("no leader");
         assert_eq!(world.membership(leader).voters().len(), voters, "seed {seed}");
     }
     world.audit();

@@ -254,7 +254,7 @@ fn explicit_quorums_that_no_sender_writes_are_refused() {
         changed[at..at + 4].copy_from_slice(&set.to_le_bytes());
         codec::decode_membership(&changed)
     };
-    assert!(with(15, 0b011).is_ok(), "as it is");
+    assert!(with(15, 0b011).is_ok(), "the unmodified bytes decode");
     let refused = Err(DecodeError::Field("quorums"));
     for (what, at, set) in [
         ("twice", 15, 0b101),

@@ -65,7 +65,7 @@ fn a7_no_vote_against_what_is_chosen() {
     };
     bed.receive(id(2), accept(ballot(1, 2), 2, &["c", "d"], 0));
     bed.sync();
-    assert_eq!(votes(&bed), [(3, "d".to_owned())], "what else it proposes is heard");
+    assert_eq!(votes(&bed), [(3, "d".to_owned())], "other proposals are accepted");
     assert_eq!(bed.replica.counters().dropped_stale, 1);
     bed.receive(id(3), accept(ballot(2, 3), 2, &["b"], 0));
     bed.sync();
@@ -124,7 +124,7 @@ fn p5_lost_vote_is_outweighed_by_one_that_is_named() {
         let vote = SlotState::Accepted(ballot(named, 2), value("kept"));
         let vote = vec![PromiseEntry { slot: slot(1), state: vote }];
         bed.receive(id(3), promise(own, 1, Slot::ZERO, vote));
-        assert_eq!(bed.role(), role, "a vote at round {named} is named");
+        assert_eq!(bed.role(), role, "reported vote at round {named}");
     }
 }
 
@@ -151,7 +151,7 @@ fn p5_sitting_leader_asks_on_where_a_new_voter_lost_a_vote() {
         bed.hear(&[2, 3, 4], |_, heartbeat| heartbeat.promised = Some(own));
         bed.hear(&[5], |_, _| {});
     }
-    assert!(asked(&bed), "4 alone cannot say what was accepted");
+    assert!(asked(&bed), "replica 4's report is not enough");
     assert_eq!((bed.role(), bed.has_sent("Accept")), (Role::Leader, false));
     let kept = SlotState::Accepted(ballot(0, 5), value("kept"));
     bed.receive(id(5), promise(own, 9, slot(8), vec![PromiseEntry { slot: slot(9), state: kept }]));
@@ -244,7 +244,7 @@ fn x3_value_that_the_log_lacks_after_all_is_fetched() {
     let nothing = Loaded { values: Vec::new(), trimmed: Slot::ZERO };
     bed.replica.handle_loaded(ticket, nothing, bed.now);
     bed.drain();
-    assert_eq!(bed.loads, [], "it is not asked again");
+    assert_eq!(bed.loads, [], "the read is not retried");
     bed.take_sent();
     for _ in 0..3 {
         bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(4));

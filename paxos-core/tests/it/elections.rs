@@ -55,7 +55,7 @@ fn e12_a_campaign_waits_for_slow_disks() {
         wait(&mut bed, 1, &[2, 3], &[2, 3], own);
         waited += 1;
     }
-    assert!((20..=28).contains(&waited), "given up after {waited} heartbeats");
+    assert!((20..=28).contains(&waited), "gave up after {waited} heartbeats");
     wait(&mut bed, 8, &[2, 3], &[], own);
     assert_eq!(bed.replica.counters().campaigns, 2);
 }
@@ -140,7 +140,7 @@ fn e3_a_campaign_ends_when_a_leader_is_heard() {
     let mut bed = Bed::new(1, 3);
     bed.campaign(&[2, 3]);
     bed.hear(&[2], |_, heartbeat| heartbeat.leader = Some(ballot(0, 2)));
-    assert_eq!(bed.role(), Role::Candidate, "it says itself that it is cut off");
+    assert_eq!(bed.role(), Role::Candidate, "the peer reports that it is cut off");
     bed.hear(&[2], |_, heartbeat| {
         heartbeat.leader = Some(ballot(0, 2));
         heartbeat.connectivity = Connectivity::Quorum;

@@ -117,7 +117,7 @@ fn f2_a_silent_peer_is_sent_one_message() {
     assert_eq!(sent(&mut bed), [(Recipients::One(id(2)), 2, 1)]);
     assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (1, true));
     bed.receive(id(2), accepted(own, 1, 2));
-    assert_eq!((flow(&bed, 2).slots, flow(&bed, 3).slots), (0, 1), "each for itself");
+    assert_eq!((flow(&bed, 2).slots, flow(&bed, 3).slots), (0, 1), "counted per peer");
 }
 
 /// **F3** A probed peer is sent a new proposal only when nothing counts for it. It is probed no
@@ -313,7 +313,7 @@ fn a_follower_at_a_hundredth_of_the_speed_costs_the_others_nothing_and_catches_u
         assert!(lag <= u64::from(4 * WINDOW), "it lags by {lag} slots");
     }
     let (fast, slow) = (median(fast), median(slow));
-    assert!(fast > 200, "{fast} slots in {window:?} are no load");
+    assert!(fast > 200, "too little load: {fast} slots in {window:?}");
     assert!(slow * 100 >= fast * 85, "{slow} slots instead of {fast}");
     // The backlog is limited to twice the window, plus a few single-value retransmissions.
     let most = u64::from(2 * WINDOW) + 4;
@@ -322,7 +322,7 @@ fn a_follower_at_a_hundredth_of_the_speed_costs_the_others_nothing_and_catches_u
     assert!(load.script.cluster().check().chosen_prefix() > Slot::new(10 * fast));
     load.script.run_timeouts(4);
     load.script.expect_applied(&[1, 2, 3], 4);
-    assert!(load.script.status(1).flows.iter().all(|flow| flow.slots == 0), "back to zero");
+    assert!(load.script.status(1).flows.iter().all(|flow| flow.slots == 0), "flows must drain");
 }
 
 #[test]
@@ -376,7 +376,7 @@ fn what_is_fetched_waits_for_the_disk_and_for_no_timer() {
         bed.receive(id(2), Fetched { first, values, committed, trimmed });
         first = first.next();
     }
-    assert_eq!(bed.pending.len(), 6, "so many writes wait, and no more is asked for");
+    assert_eq!(bed.pending.len(), 6, "pending writes are at the limit");
     for expected in [vec![], vec![first]] {
         let write = bed.pending.remove(0);
         bed.replica.handle_durable(write.into_durable(), bed.now);

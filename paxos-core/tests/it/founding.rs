@@ -117,7 +117,7 @@ fn b1_of_the_other_cluster_there_are_slots_and_nothing_else() {
     bed.replica.handle_message(id(2), Message { origin, body: prepare.into() }, bed.now);
     bed.drain();
     bed.sync();
-    assert!(bed.has_sent("Promise"), "one of its own is");
+    assert!(bed.has_sent("Promise"), "a peer of the same cluster is answered");
 }
 
 /// **B2** Every replica of its first membership begins with the same slots, from the first one on,
@@ -126,7 +126,7 @@ fn b1_of_the_other_cluster_there_are_slots_and_nothing_else() {
 fn b2_every_replica_begins_with_the_same_slots() {
     let values = [value("a"), Value::Noop, value("b")];
     let (last, first) = writes(1, &values);
-    assert_eq!(last, slot(8), "one more closes the sessions");
+    assert_eq!(last, slot(8), "one extra slot closes the sessions");
     for own in 2..=3 {
         assert_eq!(writes(own, &values).1, first);
     }
@@ -154,7 +154,7 @@ fn b3_the_first_membership_governs_from_the_first_slot_on() {
     let (old, new) = (members(5, 8), members(3, 8));
     let before = meta(4, 50, &old);
     let after = rebase_snapshot(&before, GroupId::new(9), &new);
-    let [governs] = after.governs.as_slice() else { panic!("one membership governs") };
+    let [governs] = after.governs.as_slice() else { panic!("expected one membership") };
     assert_eq!((governs.from, &governs.membership), (Slot::FIRST, &new));
     assert_eq!((after.bytes, after.digest), (before.bytes, before.digest));
     // Snapshot metadata that does not match the membership or the session table is rejected.
@@ -196,9 +196,9 @@ fn b4_the_last_slots_close_every_session() {
             }
         }
     }
-    assert_eq!(applied, ["new", "late"], "what was applied there is applied, once");
+    assert_eq!(applied, ["new", "late"], "each command is applied once");
     assert!(table.is_empty(), "{table:?}");
-    assert_eq!(table.clock(), LogClock::from_millis(70), "time does not go back, nor on");
+    assert_eq!(table.clock(), LogClock::from_millis(70), "log time is unchanged");
     let Some(Write::Chosen { value: Value::Batch(closing), .. }) = writes.iter().rev().nth(1)
     else {
         panic!("{writes:?}")
@@ -225,7 +225,7 @@ fn b5_the_writes_say_what_is_trimmed_then_what_is_chosen_then_what_is_committed(
     assert_eq!(all.first(), Some(&Write::Trimmed(slot(4))));
     assert_eq!(all.last(), Some(&Write::Committed(last)));
     assert_eq!(chosen(&all).map(|(at, _)| at).collect::<Vec<_>>(), [5, 6, 7]);
-    assert_eq!(all.len(), 5, "and nothing else: {all:?}");
+    assert_eq!(all.len(), 5, "unexpected extras: {all:?}");
 
     // Batches are numbered consecutively and belong to an incarnation that never runs.
     let membership = members(3, 8);
@@ -305,7 +305,7 @@ fn what_is_salvaged_is_what_a_leader_would_have_adopted() {
         bed.sync();
     }
     assert_eq!(kept, bed.applied);
-    assert!(!matches!(bed.sent.first(), Some((_, Body::Prepare(_)))), "there is nobody to ask");
+    assert!(!matches!(bed.sent.first(), Some((_, Body::Prepare(_)))), "there are no peers to ask");
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn commands_that_close_many_sessions_have_a_number_each() {
     let writes = founding.finish().1.unwrap();
     let mut numbers = Vec::new();
     for (_, value) in chosen(writes.writes()).skip(1) {
-        let Value::Batch(closings) = value else { panic!("{value:?} closes nothing") };
+        let Value::Batch(closings) = value else { panic!("expected a batch, got {value:?}") };
         numbers.extend(closings.commands().iter().map(|command| command.request.number()));
     }
     assert_eq!(numbers, (1..=3000).collect::<Vec<_>>());

@@ -28,10 +28,10 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Bytes {
-    assert!(text.len().is_multiple_of(2), "hex digits come in pairs");
+    assert!(text.len().is_multiple_of(2), "odd number of hex digits");
     (0..text.len())
         .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex digits"))
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("invalid hex digit"))
         .collect()
 }
 
@@ -48,11 +48,11 @@ fn encoded() -> BTreeMap<String, Bytes> {
 
 /// Reads the entries of the file.
 pub(crate) fn stored() -> BTreeMap<String, Bytes> {
-    let text = std::fs::read_to_string(path()).expect("the golden file exists");
+    let text = std::fs::read_to_string(path()).expect("cannot read the golden file");
     text.lines()
         .filter(|line| !line.starts_with('#'))
         .map(|line| {
-            let (name, digits) = line.split_once(' ').expect("a name, a blank, hex digits");
+            let (name, digits) = line.split_once(' ').expect("expected `NAME HEX`");
             (name.to_owned(), unhex(digits))
         })
         .collect()
@@ -65,13 +65,13 @@ fn golden_bytes_are_what_is_encoded() {
         for (name, bytes) in encoded() {
             writeln!(text, "{name} {}", hex(&bytes)).expect("writing to a string cannot fail");
         }
-        std::fs::write(path(), text).expect("the golden file can be written");
+        std::fs::write(path(), text).expect("cannot write the golden file");
     }
     let (stored, encoded) = (stored(), encoded());
     let names = |map: &BTreeMap<String, Bytes>| map.keys().cloned().collect::<Vec<_>>();
     assert_eq!(names(&stored), names(&encoded), "an entry for each sample");
     for (name, bytes) in encoded {
-        assert_eq!(hex(&stored[&name]), hex(&bytes), "{name} has other bytes");
+        assert_eq!(hex(&stored[&name]), hex(&bytes), "the encoding of {name} changed");
     }
 }
 

@@ -278,7 +278,7 @@ fn a_read_of_the_log_follows_the_writes_before_it() {
                 bed.pending.push(batch);
             }
             Output::Load { .. } => break assert!(written, "the log is read before it is written"),
-            Output::Idle { .. } => panic!("slots 1 and 2 have left memory and are asked back"),
+            Output::Idle { .. } => panic!("expected a load of slots 1 and 2"),
             Output::Send { .. }
             | Output::Apply { .. }
             | Output::ReadsReady { .. }
@@ -319,7 +319,7 @@ fn the_host_reads_the_log_as_far_as_it_was_handed_out() {
     bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
     assert_eq!(bed.replica.read_log(slot(1), slot(9)), LogPage::NotYet, "it is not durable yet");
     bed.sync();
-    let (ticket, range) = bed.loads.pop().expect("what left memory is read back to be applied");
+    let (ticket, range) = bed.loads.pop().expect("evicted slots are loaded for apply");
     let values = ["a", "b"].map(value).to_vec();
     bed.replica.handle_loaded(ticket, Loaded { values, trimmed: slot(0) }, bed.now);
     bed.drain();
@@ -334,7 +334,7 @@ fn the_host_reads_the_log_as_far_as_it_was_handed_out() {
     assert_eq!(bed.applied.len(), 3, "the replica did not ask for it");
     assert_eq!(bed.replica.read_log(slot(3), slot(9)), LogPage::Values(vec![value("c")]));
     assert_eq!(bed.replica.read_log(slot(4), slot(9)), LogPage::NotYet);
-    assert_eq!(bed.replica.read_log(slot(3), slot(2)), LogPage::NotYet, "up to what was asked for");
+    assert_eq!(bed.replica.read_log(slot(3), slot(2)), LogPage::NotYet, "the range is empty");
     bed.replica.handle_snapshot(&snapshot(2, &members(3, 8)));
     bed.replica.trim(slot(2)).unwrap();
     let begin = LogPage::Trimmed { first: slot(3) };
@@ -405,7 +405,7 @@ fn the_prefix_of_one_who_vouches_is_no_watermark() {
         heartbeat.leader = Some(ballot(1, 2));
         heartbeat.committed = slot(1);
     });
-    assert_eq!(bed.committed(), slot(1), "the leader's own word is one");
+    assert_eq!(bed.committed(), slot(1), "the leader's own heartbeat commits it");
 }
 
 /// Mutant `unasked-page-leaves-a-gap`: fetched values beyond a gap are dropped, so a peer cannot

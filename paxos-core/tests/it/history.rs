@@ -216,12 +216,12 @@ fn n08_unknown_outcome() {
     script.drop_kind(Kind::Accepted, None, Some(1));
     let slot = script.propose(1, b"maybe").unwrap().slot;
     script.run_for(MOMENT);
-    assert!(script.status(1).committed < slot, "the leader knows nothing");
+    assert!(script.status(1).committed < slot, "the leader has not committed it");
     script.crash(1);
     script.drop_nothing();
     let leader = script.expect_leader_among(4, |leader| leader != 1);
     script.commit(leader, b"after", 2);
-    assert_eq!(script.payloads(slot), [b"maybe"], "it was chosen all the same");
+    assert_eq!(script.payloads(slot), [b"maybe"], "the value was still chosen");
     script.restart(1);
     script.expect_applied(&[1, 2, 3], 4);
 

@@ -37,8 +37,8 @@ fn reads_of_a_leader_cut_off(seed: u64, drift_ppm: u32, rate: u32) -> (u64, Opti
     for step in 0..600_u16 {
         let cluster = script.cluster();
         cluster.run_for(Duration::from_millis(5));
-        let asked = cluster.read(old).expect("it is up");
-        let waiting = cluster.status(old).expect("it is up").reads_waiting;
+        let asked = cluster.read(old).expect("the replica is running");
+        let waiting = cluster.status(old).expect("the replica is running").reads_waiting;
         served += u64::from(asked.is_ok() && waiting == 0);
         if let Some(violation) = cluster.violation() {
             return (served, Some(violation.invariant));
@@ -51,7 +51,7 @@ fn reads_of_a_leader_cut_off(seed: u64, drift_ppm: u32, rate: u32) -> (u64, Opti
         }
     }
     let other = leader % 3 + 1;
-    assert!(script.status(other).committed.number() > 1, "the others went on");
+    assert!(script.status(other).committed.number() > 1, "the others made progress");
     (served, None)
 }
 
@@ -65,7 +65,7 @@ fn a_lease_outlives_no_rival_while_clocks_keep_within_the_bound() {
             most = most.max(served);
         }
     }
-    assert!(most > 10, "a lease serves reads without anybody: {most}");
+    assert!(most > 10, "too few lease reads: {most}");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn r7_a_lease_is_of_those_who_govern_the_next_slot() {
     let (mut bed, own) = leader_before_others();
     bed.receive(id(4), promise(own, 2, slot(1), Vec::new()));
     confirm(&mut bed, own, &[4, 5]);
-    assert_eq!(bed.replica.status().lease_until, None, "they govern no slot that is next");
+    assert_eq!(bed.replica.status().lease_until, None, "those voters are not in effect yet");
     confirm(&mut bed, own, &[2]);
     assert!(bed.replica.status().lease_until.is_some());
     bed.replica.read(bed.now).unwrap();
@@ -158,7 +158,7 @@ fn r7_a_lease_is_of_those_who_govern_the_next_slot() {
     assert_eq!(bed.reads_ready.len(), answered);
     confirm(&mut bed, own, &[5]);
     assert_eq!(bed.reads_ready.last(), Some(&(waits, slot(8))));
-    assert_eq!(bed.replica.status().lease_until, None, "5 has not said that it knows the terms");
+    assert_eq!(bed.replica.status().lease_until, None, "5 has not acknowledged the terms");
     beat(&mut bed, 1);
     confirm(&mut bed, own, &[5]);
     assert!(bed.replica.status().lease_until.is_some());
@@ -218,11 +218,14 @@ fn a_leader_whose_next_voters_stay_with_another_steps_down() {
             bed.pass(config.heartbeat_interval);
             bed.sync();
             bed.hear(if one_answered { &[2, 3, 5] } else { &[2, 3, 4, 5] }, |_, _| {});
-            assert!(bed.now < waits_since.after(config.election_timeout * 4), "it stays");
+            assert!(
+                bed.now < waits_since.after(config.election_timeout * 4),
+                "the leader never stepped down"
+            );
         }
         let noticed = config.retransmit_interval + config.heartbeat_interval;
         let longest = config.election_timeout + config.election_jitter + noticed;
-        assert!(bed.now <= waits_since.after(longest), "it waits once");
+        assert!(bed.now <= waits_since.after(longest), "the wait is not extended");
         assert!(bed.now >= waits_since.after(config.election_timeout), "they had time to answer");
     }
 }
@@ -283,7 +286,7 @@ fn r13_leases_begin_where_new_terms_govern_and_are_known() {
     confirm(&mut bed, own, &[2, 3]);
     confirm(&mut bed, own, &[2, 3]);
     assert_eq!(bed.reads_ready.last(), Some(&(waits, slot(8))));
-    assert_eq!(bed.replica.status().lease_until, None, "they may wait for nothing after a restart");
+    assert_eq!(bed.replica.status().lease_until, None, "a restarted voter might not wait");
     beat(&mut bed, 1);
     confirm(&mut bed, own, &[3]);
     assert!(bed.replica.status().lease_until.is_some());
@@ -306,7 +309,7 @@ fn r13_whoever_grants_waits_for_the_longest_lease_that_it_knows() {
     bed.sync();
     assert_eq!(bed.replica.membership().lease(), None);
     bed.receive(id(1), Confirm { ballot: own, round: 1 });
-    assert!(!promises(&mut bed, 799), "the old terms govern up to slot 8");
+    assert!(!promises(&mut bed, 799), "the old terms apply up to slot 8");
     assert!(promises(&mut bed, 800));
     // The same applies after a restart.
     let mut bed = Bed::start(remembered(2, &before, &bed.disk), Config::default());

@@ -59,30 +59,30 @@ fn replay<S: Specification>(spec: &S, history: &History<S::Call, S::Reply>, verd
     let mut seen = vec![false; operations.len()];
     for (position, id) in order.iter().enumerate() {
         let operation = &operations[id.index()];
-        assert!(!std::mem::replace(&mut seen[id.index()], true), "once each");
+        assert!(!std::mem::replace(&mut seen[id.index()], true), "an operation appears twice");
         let key = spec.key(&operation.call);
         for later in &order[position + 1..] {
             let later = &operations[later.index()];
             if let Outcome::Returned { at, .. } = later.outcome {
                 let same = spec.key(&later.call) == key;
-                assert!(!same || at >= operation.invoked, "the order keeps real time");
+                assert!(!same || at >= operation.invoked, "the order violates real time");
             }
         }
         let reply = match &operation.outcome {
             Outcome::Returned { reply, .. } => Some(reply),
             Outcome::Pending => None,
-            Outcome::Rejected => panic!("what was rejected is in no order"),
+            Outcome::Rejected => panic!("a rejected operation is in the order"),
         };
         let place = states.iter().position(|(k, _)| *k == key).unwrap_or_else(|| {
             states.push((key.clone(), spec.initial(&key)));
             states.len() - 1
         });
         let after = spec.step(&states[place].1, &operation.call, reply);
-        states[place].1 = after.expect("the order explains each answer");
+        states[place].1 = after.expect("the order contradicts a reply");
     }
     for (operation, seen) in operations.iter().zip(seen) {
         let answered = matches!(operation.outcome, Outcome::Returned { .. });
-        assert!(seen || !answered, "what was answered is in the order");
+        assert!(seen || !answered, "an answered operation is missing");
     }
 }
 
@@ -311,7 +311,9 @@ fn finds_one_stale_read_in_a_long_history() {
     let stale = history.invoke(91, KeyValueCall::Get(9), 5_011);
     history.complete(stale, KeyValueReply::Value(Some(1)), 5_020);
     let verdict = check(&KeyValue::new(), &history, Budget::default());
-    let Err(Failure::Violation(witness)) = verdict.into_result() else { panic!("not found") };
+    let Err(Failure::Violation(witness)) = verdict.into_result() else {
+        panic!("expected a violation")
+    };
     assert_eq!((witness.key.as_str(), witness.stuck), ("9", stale));
     assert_eq!(witness.prefix.len(), 2);
     assert_eq!(witness.state, "Some(2)");
@@ -406,7 +408,7 @@ fn a_spent_budget_is_a_failure() {
     ] {
         let verdict = check(&KeyValue::new(), &history, budget);
         assert!(matches!(verdict, Verdict::Undecided { .. }), "{verdict:?}");
-        let failure = verdict.into_result().expect_err("nothing was shown");
+        let failure = verdict.into_result().expect_err("an undecided check must fail");
         assert!(failure.to_string().contains("nothing was shown"));
     }
 }

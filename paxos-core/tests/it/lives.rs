@@ -34,7 +34,7 @@ fn d7_what_a_life_told_of_its_disk_the_next_one_tells_at_once() {
             if let Output::Send { message, .. } = output {
                 break message.body;
             }
-            assert!(!matches!(output, Output::Idle { .. }), "it sends a heartbeat at once");
+            assert!(!matches!(output, Output::Idle { .. }), "expected an immediate heartbeat");
         };
         let Body::Heartbeat(first) = first else { panic!("{first:?} is sent before a heartbeat") };
         assert!(first.durable >= slot(snapshot_at.unwrap_or(3)), "{first:?}");

@@ -1,4 +1,6 @@
-//! Tests of the core's public API.
+//! Tests of the core's public API. Prefixes such as `p16` and `n10` name cases in
+//! `tests/docs/coverage.toml` at the repository root, and those such as `a1` name rules in
+//! `docs/protocol.md`.
 
 #![allow(
     clippy::unwrap_used,

@@ -131,7 +131,7 @@ fn m12_a_membership_that_cannot_follow_halts_a_replica() {
         bed.sync();
         let halted = Some(Halt::OtherFoundation { slot: slot(2) });
         assert_eq!(bed.halted, halted);
-        assert!(bed.applied.iter().all(|(at, _)| *at == slot(1)), "what follows is not applied");
+        assert!(bed.applied.iter().all(|(at, _)| *at == slot(1)), "later slots are not applied");
         let beyond = |write: &&Write| matches!(write, Write::Committed(to) if *to >= slot(2));
         assert_eq!(bed.disk.iter().filter(beyond).count(), 0);
         let mut again = Bed::start(remembered(2, &base, &bed.disk), Config::default());
@@ -235,7 +235,7 @@ fn m8_whoever_joins_may_begin_with_a_snapshot() {
     let second = base.changed(Change::AddObserver(member(4))).unwrap();
     let third = second.changed(set(&[1, 2, 3, 4], &[])).unwrap();
     let mut bed = Bed::start(blank(4, &second), Config::default());
-    assert_eq!(bed.replica.memberships_above(slot(0)), None, "it makes no snapshot");
+    assert_eq!(bed.replica.memberships_above(slot(0)), None, "no snapshot is possible");
     // After a snapshot that predates its addition, the replica is still joining.
     assert_eq!(bed.replica.install(&meta(20, &[(1, &base)]), bed.now), Ok(()));
     bed.drain();
@@ -258,7 +258,7 @@ fn m2_a_leader_that_installs_a_snapshot_asks_the_voters_it_names() {
     let own = bed.campaign(&[2, 3]);
     bed.receive(id(2), promise(own, 1, slot(20), Vec::new()));
     bed.sync();
-    assert_eq!(bed.replica.role(), Role::Leader, "it fetches what was reported");
+    assert_eq!(bed.replica.role(), Role::Leader, "it fetches the reported slots");
     let second = bed.replica.membership().changed(set(&[1, 4, 5], &[2, 3])).unwrap();
     bed.take_sent();
     assert_eq!(bed.replica.install(&meta(20, &[(9, &second)]), bed.now), Ok(()));
@@ -279,7 +279,7 @@ fn m2_a_leader_that_installs_a_snapshot_asks_the_voters_it_names() {
 fn m2_the_sitting_leader_asks_new_voters_before_it_uses_them() {
     let (mut bed, own) = leader();
     assert_eq!(change(&mut bed, set(&[1, 4, 5], &[2, 3])), Ok(slot(1)));
-    assert_eq!(prepared(&bed), [], "nobody knows yet whether the change is chosen");
+    assert_eq!(prepared(&bed), [], "the change is not known to be chosen");
     bed.take_sent();
     accept_from(&mut bed, own, &[2], 1, 1);
     let asked = Prepare { ballot: own, from: slot(2) };
@@ -349,7 +349,7 @@ fn m4_one_change_at_a_time() {
     accept_from(&mut bed, own, &[2], 1, 1);
     assert_eq!(change(&mut bed, Change::Remove(id(5))), under_way(2), "its slots are not chosen");
     accept_from(&mut bed, own, &[2], 2, 8);
-    assert_eq!(change(&mut bed, Change::Remove(id(5))), under_way(2), "the first is needed");
+    assert_eq!(change(&mut bed, Change::Remove(id(5))), under_way(2), "epoch 1 is still needed");
     hold(&mut bed, &[2, 3, 4, 5], 8);
     hold(&mut bed, &[2, 3, 4, 5], 8);
     let lags = (10..=18).fold(0, |_, number| {
@@ -402,7 +402,7 @@ fn m5_the_window_is_filled_in_one_message() {
     let filled: Vec<_> = bed.accepts().into_iter().map(|a| (a.first, a.values)).collect();
     assert_eq!(filled, [(slot(2), vec![Value::Noop; 7])]);
     accept_from(&mut bed, own, &[2], 2, 8);
-    assert_eq!((bed.committed(), bed.accepts().len()), (slot(8), 1), "and no further");
+    assert_eq!((bed.committed(), bed.accepts().len()), (slot(8), 1), "no further slot is proposed");
 }
 
 /// **M6** A membership is needed until every slot that it governs is chosen, and an accept quorum of the
@@ -422,7 +422,7 @@ fn m6_the_old_membership_is_needed_until_the_new_one_holds_its_slots() {
     bed.sync();
     bed.hear(&[3, 5, 6], |_, heartbeat| heartbeat.held = slot(8));
     hold(&mut bed, &[], 8);
-    assert!(is_peer(&bed, 3), "those who leave do not count");
+    assert!(is_peer(&bed, 3), "departing voters do not count");
     hold(&mut bed, &[2], 8);
     hold(&mut bed, &[2], 8);
     assert!(!is_peer(&bed, 3) && is_peer(&bed, 4));
@@ -453,7 +453,7 @@ fn m6_held_is_what_the_disk_has_a_record_of() {
     assert_eq!(held(&mut bed), slot(2));
     let writes = [Write::Committed(slot(2))];
     let mut bed = Bed::start(remembered(2, &first(&[1, 2, 3], &[]), &writes), Config::default());
-    assert_eq!(held(&mut bed), slot(2), "a record of an earlier life counts");
+    assert_eq!(held(&mut bed), slot(2), "an earlier incarnation's record counts");
 }
 
 #[test]
@@ -461,7 +461,7 @@ fn m6_whoever_is_removed_stops_and_says_so() {
     let mut bed = Bed::new(2, 3);
     let removed = Removed { epoch: Epoch::new(4), from: slot(70) };
     bed.receive(id(1), Removed { epoch: Epoch::FIRST, ..removed });
-    assert_eq!(bed.halted, None, "it is a member of that one");
+    assert_eq!(bed.halted, None, "it is a member of that epoch");
     bed.receive(id(1), removed);
     assert_eq!(bed.halted, Some(Halt::Removed { epoch: Epoch::new(4), from: slot(70) }));
 }
@@ -497,7 +497,7 @@ fn m6_what_was_said_of_an_earlier_absence_stops_nobody() {
     assert_eq!(bed.replica.membership().epoch(), Epoch::new(3));
     let removed = Removed { epoch: Epoch::new(2), from: slot(9) };
     bed.receive(id(1), removed);
-    assert_eq!(bed.halted, None, "that is over");
+    assert_eq!(bed.halted, None, "that epoch has ended");
     bed.receive(id(1), Removed { epoch: Epoch::new(3), from: slot(17) });
     assert_eq!(bed.halted, Some(Halt::Removed { epoch: Epoch::new(3), from: slot(17) }));
 }
@@ -514,7 +514,7 @@ fn m6_a_removed_replica_stops_when_others_hold_its_slots() {
     hold(&mut bed, &[1], 8);
     hold(&mut bed, &[2], 7);
     hold(&mut bed, &[], 0);
-    assert_eq!(bed.halted, None, "one of two is no accept quorum");
+    assert_eq!(bed.halted, None, "one of two is not an accept quorum");
     hold(&mut bed, &[2], 8);
     hold(&mut bed, &[], 0);
     assert_eq!(bed.halted, Some(Halt::Removed { epoch: Epoch::new(2), from: slot(9) }));
@@ -533,7 +533,7 @@ fn m7_who_governs_is_on_record_first() {
     bed.sync();
     bed.receive(id(1), Commit { ballot: own, committed: slot(1) });
     assert_eq!(bed.committed(), slot(1));
-    assert_eq!(bed.applied, [], "its vote is durable, and who governs is not");
+    assert_eq!(bed.applied, [], "the membership is not durable yet");
     bed.sync();
     assert_eq!(bed.applied.len(), 1);
     let at = |is: fn(&Write) -> bool| bed.disk.iter().position(is).unwrap();
@@ -599,7 +599,7 @@ fn m9_whoever_has_caught_up_is_promoted() {
     assert_eq!(change(&mut bed, Change::Replace { old: id(3), new: member(4) }), Ok(slot(21)));
     accept_from(&mut bed, own, &[2], 21, 21);
     accept_from(&mut bed, own, &[2], 22, 28);
-    assert_eq!(bed.replica.membership().voter_index(id(4)), None, "it observes");
+    assert_eq!(bed.replica.membership().voter_index(id(4)), None, "it is an observer");
     hold(&mut bed, &[2, 3], 28);
     hold(&mut bed, &[2, 3], 28);
     bed.hear(&[4], |_, heartbeat| heartbeat.held = slot(19));
@@ -627,14 +627,14 @@ fn m10_a_removed_leader_finishes_and_makes_way() {
     accept_from(&mut bed, own, &[2], 1, 1);
     bed.pass(Config::default().heartbeat_interval);
     bed.hear(&[2, 3], fit);
-    assert_eq!(bed.replica.transferring(), None, "it has slots of its own left");
+    assert_eq!(bed.replica.transferring(), None, "it still has slots to propose");
     accept_from(&mut bed, own, &[2], 2, 8);
     // The leader is no longer a voter, so its vote does not count.
     bed.receive(id(3), promise(own, 2, slot(8), Vec::new()));
     bed.receive(id(2), promise(own, 9, slot(8), Vec::new()));
     bed.propose("a");
     accept_from(&mut bed, own, &[2], 9, 9);
-    assert_eq!(bed.committed(), slot(8), "one of two is no quorum");
+    assert_eq!(bed.committed(), slot(8), "one of two is not a quorum");
     accept_from(&mut bed, own, &[3], 9, 9);
     assert_eq!(bed.committed(), slot(9));
     bed.take_sent();
@@ -664,7 +664,7 @@ fn e8_who_votes_no_more_when_its_time_comes_does_not_take_over() {
         bed.take_sent();
         accept_from(&mut bed, own, &[2], 2, 8);
         bed.pass(Config::default().heartbeat_interval);
-        assert!(!bed.has_sent("Transfer"), "told before: {told}");
+        assert!(!bed.has_sent("Transfer"), "already told: {told}");
         assert_eq!((bed.replica.transferring(), bed.role()), (None, Role::Leader));
     }
 }
@@ -692,7 +692,7 @@ fn m10_a_removed_leader_is_heard_while_it_makes_way() {
         bed.sync();
         bed.hear(&[1, 3], leads);
     }
-    assert!(is_peer(&bed, 1), "it leads on");
+    assert!(is_peer(&bed, 1), "replica 1 still leads");
     bed.take_sent();
     bed.receive(
         id(1),
@@ -719,7 +719,7 @@ fn a_read_point_is_confirmed_by_those_who_govern_the_next_slot() {
     let ticket = bed.replica.read(bed.now).unwrap();
     bed.take_sent();
     bed.drain();
-    assert!(!bed.has_sent("Confirm"), "4 and 5 may know of more");
+    assert!(!bed.has_sent("Confirm"), "4 and 5 may know of later slots");
     bed.receive(id(4), promise(own, 2, slot(8), Vec::new()));
     let asked = bed.sent_of(|body| if let Body::Confirm(c) = body { Some(*c) } else { None });
     assert_eq!(asked, [Confirm { ballot: own, round: 1 }]);
@@ -775,7 +775,7 @@ fn e2_a_leader_that_does_not_reach_the_voters_to_come_steps_down() {
     let config = Config::default();
     let mut beats = 0;
     while bed.replica.role() == Role::Leader {
-        assert!(beats < 20, "it stays");
+        assert!(beats < 20, "the leader never stepped down");
         bed.pass(config.heartbeat_interval);
         // The new voters are silent, while the old ones still form a quorum.
         bed.hear(&[2, 3, 6], |_, _| {});

@@ -22,7 +22,7 @@ fn build(voters: Vec<Member>, observers: Vec<Member>) -> Result<Membership, Memb
 fn why(refused: Result<Membership, MembershipError>) -> QuorumError {
     match refused {
         Err(MembershipError::Quorum { error, .. }) => error,
-        other => panic!("not refused for its quorums: {other:?}"),
+        other => panic!("expected a quorum error, got {other:?}"),
     }
 }
 
@@ -174,7 +174,7 @@ fn sets_follow_as_many_voters_as_there_may_be() {
     };
     let membership = build(&falling[1..]).unwrap();
     let last = membership.voters_where(|id| id == ReplicaId::new(VOTERS_MAX as u16));
-    assert!(membership.quorums().is_prepare_quorum(last), "it was given first");
+    assert!(membership.quorums().is_prepare_quorum(last), "that voter was listed first");
     assert_eq!(why(build(&falling)), QuorumError::VoterCount(VOTERS_MAX + 1));
 }
 

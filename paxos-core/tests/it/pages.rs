@@ -35,7 +35,7 @@ fn a_promise_is_cut_into_pages() {
         bed.receive(id(2), accept(ballot(1, 2), 1, &["a"; 3], 0));
         bed.receive(id(3), Prepare { ballot: ballot(2, 3), from: slot(1) });
         bed.sync();
-        let [page] = &bed.promises()[..] else { panic!("one page at a time") };
+        let [page] = &bed.promises()[..] else { panic!("expected exactly one page") };
         assert_eq!((page.entries.len(), page.through), (fit, slot(fit as u64)), "{bytes} bytes");
     }
 }
@@ -116,7 +116,7 @@ fn promises_and_votes_of_ever_higher_ballots_are_bounded_while_a_disk_hangs() {
     assert_eq!(ask(2000..2100), waiting);
     bed.sync();
     bed.receive(id(3), Prepare { ballot: ballot(5000, 3), from: slot(1) });
-    assert_eq!(bed.replica.status().promised, Some(ballot(5000, 3)), "the disk is back");
+    assert_eq!(bed.replica.status().promised, Some(ballot(5000, 3)), "the disk has recovered");
 }
 
 /// Votes beyond the limit on pending writes are dropped and counted.
@@ -129,7 +129,7 @@ fn votes_that_wait_for_the_disk_are_bounded() {
     }
     let written = bed.pending.iter().map(|batch| batch.writes().len()).sum::<usize>();
     let dropped = bed.replica.counters().dropped_beyond_window;
-    assert_eq!((written, dropped), (2, 4), "the second goes beyond the bound");
+    assert_eq!((written, dropped), (2, 4), "the second exceeds the limit");
 }
 
 /// Each complete promise extends the campaign's deadline, because slow disks deliver them one at a
@@ -232,7 +232,7 @@ fn a_trimmed_log_alone_makes_one_ask_another() {
             bed.pass(Config::default().heartbeat_interval / 2);
         }
         let asked = bed.sent.iter().rfind(|(_, body)| body.name() == "Fetch").unwrap().0;
-        let Recipients::One(asked) = asked else { panic!("one is asked at a time") };
+        let Recipients::One(asked) = asked else { panic!("expected a single recipient") };
         bed.take_sent();
         let (first, trimmed) = (slot(first), slot(trimmed));
         bed.receive(asked, Fetched { first, values: Vec::new(), committed: slot(3), trimmed });

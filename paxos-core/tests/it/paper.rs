@@ -45,7 +45,9 @@ fn v1_new_batches_never_turn_the_clock_back() {
         bed.replica.propose(vec![command("a")], clock, bed.now).unwrap();
         bed.drain();
         let accepts = bed.accepts();
-        let Value::Batch(batch) = &accepts.last().unwrap().values[0] else { panic!("a batch") };
+        let Value::Batch(batch) = &accepts.last().unwrap().values[0] else {
+            panic!("expected a batch")
+        };
         assert_eq!(batch.clock(), LogClock::from_millis(expected));
     }
 }
@@ -227,7 +229,7 @@ fn d7_a_life_that_tells_less_than_the_one_before_is_refused() {
         let prepare = Prepare { ballot: ballot(5, 2), from: slot(1) };
         bed.replica.handle_message(id(2), Message { origin, body: prepare.into() }, bed.now);
         bed.drain();
-        assert!(bed.sent.is_empty() && bed.pending.is_empty(), "not before it said what it holds");
+        assert!(bed.sent.is_empty() && bed.pending.is_empty(), "it must wait for a heartbeat");
         let heartbeat = Heartbeat { sequence: 1, durable, promised, ..bed.pulse_of_a_peer() };
         let message = Message { origin, body: heartbeat.into() };
         bed.replica.handle_message(id(2), message, bed.now);
@@ -242,7 +244,7 @@ fn d7_a_life_that_tells_less_than_the_one_before_is_refused() {
     assert!(heard(2, told, Some(promised)));
     assert!(heard(9, slot(8), Some(ballot(4, 1))), "more may have been written");
     assert!(!heard(2, slot(6), Some(promised)), "a vote is missing");
-    assert!(!heard(9, slot(6), Some(promised)), "however often it was started");
+    assert!(!heard(9, slot(6), Some(promised)), "more restarts do not help");
     assert!(!heard(2, told, Some(ballot(2, 3))), "a promise is missing");
     assert!(!heard(2, told, None), "every promise is missing");
 }
@@ -253,7 +255,7 @@ fn d6_applied_after_durable() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 1));
     assert_eq!(bed.committed(), slot(1), "others hold it durably");
-    assert!(bed.applied.is_empty(), "this replica's log does not");
+    assert!(bed.applied.is_empty(), "it is not durable locally");
     bed.sync();
     assert_eq!(bed.applied.len(), 1);
     // The same applies to fetched values.
@@ -308,7 +310,7 @@ fn a3_one_value_at_one_ballot() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 0));
     bed.receive(id(2), accept(ballot(1, 2), 1, &["b"], 0));
-    assert!(bed.halted.is_some(), "two values at one ballot prove that a promise was broken");
+    assert!(bed.halted.is_some(), "two values at one ballot must halt the replica");
 }
 
 /// **A4** A promise names the promiser's committed prefix and everything it accepted or knows to be
@@ -435,7 +437,7 @@ fn p4_new_commands_come_above_everything_named() {
     bed.sync();
     bed.receive(id(2), promise(own, 1, slot(2), vec![voted(5, 1, 2, "five")]));
     let early = bed.replica.propose(vec![command("new")], LogClock::default(), bed.now);
-    assert_eq!(early.unwrap_err().reason, NotProposed::Busy, "the reported prefix is not here");
+    assert_eq!(early.unwrap_err().reason, NotProposed::Busy, "the reported prefix is missing");
     let values = vec![value("a"), value("b")];
     bed.receive(id(2), Fetched { first: slot(1), values, committed: slot(2), trimmed: Slot::ZERO });
     assert_eq!(bed.propose("new").slot, slot(6));
@@ -450,7 +452,7 @@ fn p5_unknown_slot_needs_other_promises() {
     bed.sync();
     let lost = vec![entry(2, SlotState::Unknown(ballot(1, 2)))];
     bed.receive(id(2), promise(own, 1, Slot::ZERO, lost));
-    assert_eq!(bed.role(), Role::Candidate, "replica 2 says nothing of slot 2");
+    assert_eq!(bed.role(), Role::Candidate, "replica 2 has not covered slot 2");
     bed.receive(id(3), promise(own, 1, Slot::ZERO, Vec::new()));
     assert_eq!(bed.role(), Role::Leader);
 }
@@ -473,7 +475,7 @@ fn p6_one_value_under_one_ballot() {
             assert_eq!((accept.ballot, text(value).as_str()), (own, expected));
         }
     }
-    assert!(bed.accepts().len() > 3, "what is not accepted is sent again");
+    assert!(bed.accepts().len() > 3, "unaccepted slots are retransmitted");
 }
 
 /// **P7** A replica that promises a ballot above its own stops leading and campaigning at once.
@@ -553,7 +555,7 @@ fn l3_watermark_counts_at_its_own_ballot() {
     bed.receive(id(2), accept(ballot(1, 2), 1, &["old"], 0));
     bed.sync();
     bed.receive(id(3), Commit { ballot: ballot(2, 3), committed: slot(1) });
-    assert_eq!(bed.committed(), Slot::ZERO, "what was accepted at ballot 1.2 may not be chosen");
+    assert_eq!(bed.committed(), Slot::ZERO, "a vote at ballot 1.2 may not be chosen");
     bed.receive(id(3), accept(ballot(2, 3), 1, &["new"], 0));
     assert_eq!(bed.committed(), slot(1));
     bed.sync();
@@ -618,7 +620,7 @@ fn e1_connected_by_echo() {
     });
     assert_eq!(bed.replica.status().connected_peers, [id(2)]);
     bed.pass(Config::default().election_timeout + HEARTBEAT);
-    assert!(bed.replica.status().connected_peers.is_empty(), "the echo has grown old");
+    assert!(bed.replica.status().connected_peers.is_empty(), "the echo is stale");
 }
 
 /// **E2** A replica is quorum-connected if itself and the replicas connected to it contain both a
@@ -671,10 +673,10 @@ fn e3_who_may_campaign() {
         true
     };
     assert!(quiet(&[], |_| None), "not connected");
-    assert!(quiet(&[2, 3], |peer| (peer == 2).then_some((1, 2))), "a leader is heard");
+    assert!(quiet(&[2, 3], |peer| (peer == 2).then_some((1, 2))), "a leader is reachable");
     assert!(quiet(&[3], |_| Some((1, 2))), "replica 3 hears the leader");
-    assert!(!quiet(&[2, 3], |_| None), "nobody leads");
-    assert!(!quiet(&[3], |_| Some((1, 1))), "nobody needs to vouch for this replica itself");
+    assert!(!quiet(&[2, 3], |_| None), "there is no leader");
+    assert!(!quiet(&[3], |_| Some((1, 1))), "the reported leader is this replica");
 }
 
 /// **E4** A leader that is not quorum-connected, or whose oldest write has waited for its disk
@@ -686,7 +688,7 @@ fn e4_leader_steps_down() {
     for _ in 0..8 {
         bed.pass(HEARTBEAT);
     }
-    assert_eq!(bed.role(), Role::Follower, "nobody answers");
+    assert_eq!(bed.role(), Role::Follower, "no peer answers");
     let mut bed = Bed::new(1, 3);
     bed.lead(&[2]);
     bed.propose("stuck");
@@ -695,7 +697,7 @@ fn e4_leader_steps_down() {
         bed.pass(HEARTBEAT);
         bed.hear(&[2, 3], |_, _| {});
     }
-    assert_eq!(bed.role(), Role::Follower, "the disk is silent");
+    assert_eq!(bed.role(), Role::Follower, "the disk is stalled");
 }
 
 /// **E5** A replica that finds that it was paused re-arms its election timer and does not campaign.
@@ -705,7 +707,7 @@ fn e5_paused_replica_does_not_campaign() {
     bed.sync();
     bed.pass(Duration::ZERO);
     bed.sync();
-    assert_eq!(bed.role(), Role::Leader, "alone, it needs nobody");
+    assert_eq!(bed.role(), Role::Leader, "a single voter is a quorum");
     let mut bed = Bed::new(1, 3);
     bed.pass(HEARTBEAT);
     bed.now = bed.now.after(Duration::from_secs(5));

@@ -36,7 +36,7 @@ fn quorum_loss_moves_leadership_to_the_hub() {
         let leader = progress_within(&mut script, 4, |leader| leader == hub);
         assert_eq!(leader, hub);
         script.run_timeouts(4);
-        assert_eq!(script.leader(), Some(hub), "the hub stays");
+        assert_eq!(script.leader(), Some(hub), "the hub remains leader");
     }
 }
 
@@ -75,7 +75,7 @@ fn a_chain_keeps_one_leader() {
         script.commit(leader, &[number], 1);
         script.run_timeouts(1);
     }
-    assert_eq!(campaigns(&script), before, "nobody campaigns in a chain");
+    assert_eq!(campaigns(&script), before, "no replica campaigns in a chain");
 }
 
 #[test]
@@ -96,13 +96,13 @@ fn a_replica_that_comes_back_does_not_disturb_the_leader() {
         script.isolate(away);
         script.run_timeouts(6);
         script.commit(1, b"without it", 1);
-        assert!(script.status(away).promised <= ballot, "alone it must not campaign");
+        assert!(script.status(away).promised <= ballot, "an isolated replica must not campaign");
         script.heal();
         script.run_timeouts(6);
         script.commit(1, b"with it", 1);
         script.expect_applied(&[1, away], 2);
-        assert_eq!(script.status(1).leader, ballot, "the leader stays");
-        assert_eq!(script.status(away).leader, ballot, "who was away follows");
+        assert_eq!(script.status(1).leader, ballot, "the leader is unchanged");
+        assert_eq!(script.status(away).leader, ballot, "the returning replica follows");
     }
 }
 

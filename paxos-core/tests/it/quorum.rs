@@ -36,7 +36,8 @@ fn assert_all_pairs_intersect(system: &QuorumSystem) {
 /// n10: published teaching code takes `sorted[n / 2]` as the commit index. For even n only half of
 /// the voters hold that index, so an acknowledged value can be lost.
 ///
-/// Source: the formula in the book's replicated-log chapter, checked for n = 2, 4, 6, 8.
+/// Source: the formula in the Replicated Log chapter of "Patterns of Distributed Systems", checked
+/// for n = 2, 4, 6, 8.
 #[test]
 fn n10_half_of_an_even_cluster_is_no_quorum() {
     for voters in 1..=VOTERS_MAX {
@@ -87,7 +88,8 @@ fn bits(set: VoterSet) -> u32 {
 /// Checks a rule against every voter set, and returns whether it was accepted.
 ///
 /// For an accepted rule, prepare and accept quorums intersect, supersets of quorums are quorums,
-/// and the reported failure tolerance is exact. For a rejected rule, the error is a valid witness.
+/// and the reported failure tolerance is exact. For a rejected rule, the error must describe a real
+/// defect.
 fn judge(voters: usize, rule: &QuorumRule) -> bool {
     let all = (1_u32 << voters) - 1;
     let system = match QuorumSystem::new(voters, rule.clone()) {
@@ -104,7 +106,10 @@ fn judge(voters: usize, rule: &QuorumRule) -> bool {
         assert_eq!(prepare, suffices(voters, rule, Phase::Prepare, some), "{rule:?} {some:b}");
         assert_eq!(accept, suffices(voters, rule, Phase::Accept, some), "{rule:?} {some:b}");
         let rest = set(all & !some);
-        assert!(!(prepare && system.is_accept_quorum(rest)), "{rule:?}: {some:b} and its rest");
+        assert!(
+            !(prepare && system.is_accept_quorum(rest)),
+            "{rule:?}: {some:b} and its complement"
+        );
         for voter in 0..voters {
             let more = set(some | 1 << voter);
             assert!(!prepare || system.is_prepare_quorum(more), "{rule:?} {some:b} and {voter}");
@@ -169,7 +174,7 @@ fn is_witnessed(voters: usize, rule: &QuorumRule, error: QuorumError) -> bool {
         QuorumError::VoterCount(_) | QuorumError::WeightCount { .. } | QuorumError::Grid { .. } => {
             false
         }
-        _ => panic!("{error:?} is not known to this test"),
+        _ => panic!("unexpected error: {error:?}"),
     }
 }
 
@@ -222,8 +227,8 @@ fn weights_intersect_for_one_to_nine_voters_or_cannot_be_built() {
     assert!(built > 5000 && refused > 5000 && lucky > 100, "{built} {refused} {lucky}");
 }
 
-/// Tries every pair of set families for up to three voters, including redundant ones. For four
-/// voters, it tries only families in which no set contains another.
+/// Tries every pair of prepare and accept quorum lists for up to three voters, including redundant
+/// lists. For four voters, it tries only lists in which no quorum contains another.
 #[test]
 fn sets_intersect_for_one_to_four_voters_or_cannot_be_built() {
     let mut all_built = Vec::new();
@@ -249,14 +254,14 @@ fn sets_intersect_for_one_to_four_voters_or_cannot_be_built() {
         }
         all_built.push(built);
     }
-    // One voter has one system. Two voters have seven: {0,1} paired with {0,1}, {0}, {1} or both
-    // singletons, in either direction.
+    // One voter allows one valid quorum system. Two voters allow seven: {0,1} paired with {0,1},
+    // {0}, {1} or both singletons, in either direction.
     assert_eq!(all_built[..2], [1, 7]);
     assert!(all_built[2] > 30 && all_built[3] > 1000, "{all_built:?}");
 }
 
-/// Tries random families for five to seven voters, and the families of sets that intersect all
-/// their members.
+/// Tries random quorum lists for five to seven voters. Each is paired with another random list, and
+/// with the minimal sets that intersect every quorum in it.
 #[test]
 fn sets_intersect_for_five_to_seven_voters_or_cannot_be_built() {
     let mut rng = Rng::new(7);
@@ -293,7 +298,7 @@ fn sets_intersect_for_five_to_seven_voters_or_cannot_be_built() {
     assert!(built > 300 && refused > 300, "{built} {refused}");
 }
 
-/// A grid's quorums are its full rows and columns. An incomplete row is no quorum, however many
+/// A grid's quorums are its full rows and columns. An incomplete row is not a quorum, however many
 /// other voters are present.
 #[test]
 fn grids_need_a_full_row_and_a_full_column() {
@@ -305,9 +310,12 @@ fn grids_need_a_full_row_and_a_full_column() {
             assert_eq!(system.tolerates(), Tolerance { prepare: rows - 1, accept: columns - 1 });
             let holes = VoterSet::first(voters);
             let diagonal = (0..rows).map(|row| row * columns + row % columns).collect();
-            assert!(!system.is_prepare_quorum(holes.without(diagonal)), "a hole in each row");
+            assert!(!system.is_prepare_quorum(holes.without(diagonal)), "every row lacks a voter");
             let diagonal = (0..columns).map(|column| (column % rows) * columns + column).collect();
-            assert!(!system.is_accept_quorum(holes.without(diagonal)), "a hole in each column");
+            assert!(
+                !system.is_accept_quorum(holes.without(diagonal)),
+                "every column lacks a voter"
+            );
         }
     }
     for (rows, columns) in [(0, 3), (3, 0), (4, 8), (usize::MAX, 2)] {
@@ -382,7 +390,7 @@ fn thresholds_that_miss_each_other_are_searched_within_bounds() {
     let Err(QuorumError::Apart { prepare, accept }) =
         QuorumSystem::new(VOTERS_MAX, rule(30_000, 31_000))
     else {
-        panic!("fifteen voters and the other sixteen");
+        panic!("expected disjoint quorums of 15 and 16 voters");
     };
     assert!(!prepare.meets(accept));
     assert_eq!((prepare.len(), accept.len()), (15, 16));
@@ -436,7 +444,7 @@ fn named(rule: &str, voters: u16) -> QuorumRule {
             let (prepare, accept) = if weights.len() == 3 { (3, 2) } else { (4, 4) };
             QuorumRule::Weights { weights: weights.to_vec(), prepare, accept }
         }
-        _ => panic!("{rule} is a rule"),
+        _ => panic!("unknown rule: {rule}"),
     }
 }
 

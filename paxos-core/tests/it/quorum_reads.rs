@@ -87,22 +87,22 @@ fn r10_the_point_is_the_highest_slot_that_a_prepare_quorum_names() {
     answer(&mut bed, 2, 1, 0, 2);
     answer(&mut bed, 2, 1, 0, 2);
     catch_up(&mut bed, 5, &["a", "b"]);
-    assert_eq!(bed.quorum_reads_ready, [], "one voter twice, and itself, are two of five");
+    assert_eq!(bed.quorum_reads_ready, [], "a duplicate answer counts once");
     answer(&mut bed, 4, 1, 0, 1);
     assert_eq!(bed.quorum_reads_ready, [(second, slot(2))]);
     assert!(first < second && second < late);
-    assert_eq!(bed.role(), Role::Follower, "and nobody leads");
+    assert_eq!(bed.role(), Role::Follower, "no leader is needed");
     assert_eq!(
         rounds(&mut bed),
         [(2, 2), (3, 2), (4, 2), (5, 2)],
-        "the next round for the late one"
+        "the late read gets the next round"
     );
     assert_eq!(bed.replica.status().quorum_reads_waiting, 1);
     answer(&mut bed, 3, 1, 0, 1);
     answer(&mut bed, 5, 2, 0, 1);
-    assert_eq!(bed.quorum_reads_ready.len(), 1, "an answer to the round before is none to this");
+    assert_eq!(bed.quorum_reads_ready.len(), 1, "a stale answer does not count");
     answer(&mut bed, 3, 2, 0, 1);
-    assert_eq!(bed.quorum_reads_ready.last(), Some(&(late, slot(2))), "its own is counted too");
+    assert_eq!(bed.quorum_reads_ready.last(), Some(&(late, slot(2))), "the local vote counts too");
     assert_eq!(bed.replica.status().quorum_reads_waiting, 0);
     let counters = bed.replica.counters();
     assert_eq!((counters.surveys, counters.quorum_reads_asked), (2, 3));
@@ -114,13 +114,13 @@ fn r10_a_slot_that_is_not_settled_holds_its_reads_up() {
     let mut bed = Bed::new(1, 3);
     let ticket = read(&mut bed);
     answer(&mut bed, 2, 1, 1, 2);
-    assert_eq!(bed.quorum_reads_ready, [], "it was accepted there, and may be chosen");
+    assert_eq!(bed.quorum_reads_ready, [], "a peer's vote may be chosen");
     bed.take_sent();
     bed.pass(Config::default().heartbeat_interval);
     let fetches = |(to, body): &(Recipients, Body)| {
         *to == Recipients::One(id(2)) && matches!(body, Body::Fetch(Fetch { .. }))
     };
-    assert!(bed.take_sent().iter().any(fetches), "what the answer said is committed is fetched");
+    assert!(bed.take_sent().iter().any(fetches), "the reported prefix is fetched");
     catch_up(&mut bed, 2, &["a"]);
     assert_eq!(bed.quorum_reads_ready, []);
     catch_up(&mut bed, 2, &["a", "b"]);
@@ -165,11 +165,11 @@ fn r11_a_voter_names_the_highest_slot_that_it_knows_of() {
     let mut bed = Bed::new(1, 3);
     assert_eq!(named(&mut bed), (slot(0), slot(0)));
     bed.receive(id(2), accept(1, 0, 1, &["a", "b", "c"]));
-    assert_eq!(named(&mut bed), (slot(0), slot(3)), "what is not durable may be counted soon");
+    assert_eq!(named(&mut bed), (slot(0), slot(3)), "a pending vote is reported too");
     bed.sync();
     assert_eq!(named(&mut bed), (slot(0), slot(3)));
     bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
-    assert_eq!(named(&mut bed), (slot(3), slot(3)), "the votes are forgotten, and covered");
+    assert_eq!(named(&mut bed), (slot(3), slot(3)), "the prefix covers the votes");
     // A vote beyond a gap left by lost Accepts.
     bed.receive(id(2), accept(1, 3, 7, &["g"]));
     assert_eq!(named(&mut bed), (slot(3), slot(7)));
@@ -229,12 +229,12 @@ fn r12_an_answer_to_an_earlier_life_counts_for_nothing() {
     let membership = members(3, 8);
     let mut bed = Bed::start(remembered(1, &membership, &[]), Config::default());
     let ticket = read(&mut bed);
-    assert_eq!(rounds(&mut bed), [(2, 1), (3, 1)], "as in the life before");
+    assert_eq!(rounds(&mut bed), [(2, 1), (3, 1)], "round numbers restart");
     let asker = Incarnation::new(1, 0);
     assert_ne!(asker, bed.replica.incarnation());
     let (committed, highest) = (slot(0), slot(0));
     bed.receive(id(2), Surveyed { asker, round: 1, committed, highest });
-    assert_eq!(bed.quorum_reads_ready, [], "that was named before the read was asked");
+    assert_eq!(bed.quorum_reads_ready, [], "the answer predates the read");
     answer(&mut bed, 2, 2, 0, 0);
     assert_eq!(bed.quorum_reads_ready, [], "that round has not begun");
     answer(&mut bed, 2, 1, 0, 0);
@@ -280,8 +280,8 @@ fn r12_a_replica_that_reaches_no_quorum_says_so_in_time() {
     assert_eq!(bed.quorum_reads_lost, [(ticket, QuorumReadLoss::Unreached)]);
     assert!(asked.contains(&(2, 1)) && asked.contains(&(3, 1)), "asked again: {asked:?}");
     answer(&mut bed, 2, 1, 0, 0);
-    assert_eq!(bed.quorum_reads_ready, [], "nobody waits for that");
-    assert!(asked.contains(&(2, 2)), "the late one has its own round: {asked:?}");
+    assert_eq!(bed.quorum_reads_ready, [], "no read is waiting");
+    assert!(asked.contains(&(2, 2)), "the late read gets a new round: {asked:?}");
     while bed.quorum_reads_lost.len() < 2 {
         bed.pass(Duration::from_millis(10));
     }
@@ -302,7 +302,7 @@ fn r12_a_slot_that_nobody_settles_fails_its_reads_in_time() {
     answer(&mut bed, 2, 1, 0, 4);
     rounds(&mut bed);
     bed.pass(config.retransmit_interval);
-    assert_eq!(rounds(&mut bed), [(2, 2), (3, 2)], "they may have forgotten it");
+    assert_eq!(rounds(&mut bed), [(2, 2), (3, 2)], "the peers may have forgotten it");
     answer(&mut bed, 3, 2, 0, 4);
     while bed.quorum_reads_lost.is_empty() {
         bed.pass(Duration::from_millis(10));
@@ -320,7 +320,7 @@ fn r12_a_slot_that_nobody_settles_fails_its_reads_in_time() {
     assert_eq!(bed.quorum_reads_ready, []);
     bed.pass(config.retransmit_interval);
     answer(&mut bed, 2, 2, 0, 0);
-    assert_eq!(bed.quorum_reads_ready, [(second, slot(0))], "both have the lower point");
+    assert_eq!(bed.quorum_reads_ready, [(second, slot(0))], "both report the lower index");
 }
 
 /// Leader reads and quorum reads have independent tickets. Also checks that a zero timeout is
@@ -461,7 +461,7 @@ fn r12_a_round_that_is_asked_again_keeps_its_time() {
     let (values, trimmed) = (log_of_handover(&second), slot(0));
     bed.receive(id(2), Fetched { first: slot(1), values, committed: slot(9), trimmed });
     bed.sync();
-    assert!(rounds(&mut bed).contains(&(5, 2)), "those who govern slot 10 are asked");
+    assert!(rounds(&mut bed).contains(&(5, 2)), "the voters of slot 10 are asked");
     bed.pass(patience / 2);
     assert_eq!(bed.quorum_reads_lost, [(ticket, QuorumReadLoss::Unreached)]);
 }

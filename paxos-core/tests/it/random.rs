@@ -7,7 +7,7 @@ use paxos_core::sim::{Limits, Mark, Profile, Totals, run_seed};
 
 fn from_env(name: &str, usual: u64) -> u64 {
     env::var(name).map_or(usual, |text| {
-        text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text}"))
+        text.parse().unwrap_or_else(|_| panic!("{name} must be a number, got {text}"))
     })
 }
 

@@ -44,7 +44,7 @@ fn r1_no_read_point_before_the_past_is_known() {
     bed.replica.read(bed.now).unwrap();
     bed.drain();
     bed.sync();
-    assert_eq!(rounds(&mut bed), [], "what was named may have been chosen, and is not known to be");
+    assert_eq!(rounds(&mut bed), [], "reported slots are not committed yet");
     bed.receive(id(2), accepted(own, 1, 1));
     assert_eq!(rounds(&mut bed), [(Recipients::AllPeers, 1)]);
     bed.receive(id(3), Confirmed { ballot: own, round: 1 });
@@ -84,15 +84,15 @@ fn r2_a_round_that_began_later_confirms_a_read() {
     bed.receive(id(3), Confirmed { ballot: own, round: 2 });
     bed.receive(id(4), Confirmed { ballot: own, round: 1 });
     bed.receive(id(4), Confirmed { ballot: own, round: 1 });
-    assert_eq!(bed.reads_ready, [], "another ballot, another round, and one voter twice");
+    assert_eq!(bed.reads_ready, [], "stale and duplicate answers are ignored");
     bed.receive(id(5), Confirmed { ballot: own, round: 1 });
     assert_eq!(bed.reads_ready, [(second, slot(1))]);
     assert!(first < second && second < late);
-    assert_eq!(rounds(&mut bed), [(Recipients::AllPeers, 2)], "the next round for the late one");
+    assert_eq!(rounds(&mut bed), [(Recipients::AllPeers, 2)], "the late read gets the next round");
     assert_eq!(bed.replica.status().reads_waiting, 1);
     bed.receive(id(2), Confirmed { ballot: own, round: 2 });
     bed.receive(id(3), Confirmed { ballot: own, round: 1 });
-    assert_eq!(bed.reads_ready.len(), 1, "what is late confirms the round before");
+    assert_eq!(bed.reads_ready.len(), 1, "a late answer confirms only its round");
     bed.receive(id(3), Confirmed { ballot: own, round: 2 });
     assert_eq!(bed.reads_ready.last(), Some(&(late, slot(1))));
     assert_eq!(bed.replica.status().reads_waiting, 0);
@@ -123,12 +123,12 @@ fn r3_who_promised_more_does_not_confirm() {
     let confirmed =
         |round, number| Body::from(Confirmed { ballot: ballot(round, 2), round: number });
     assert_eq!(ask(&mut bed, 3, 8), [(to, confirmed(3, 8))]);
-    assert_eq!(ask(&mut bed, 4, 9), [(to, confirmed(4, 9))], "and promises nothing by it");
+    assert_eq!(ask(&mut bed, 4, 9), [(to, confirmed(4, 9))], "confirming is not promising");
     assert_eq!(bed.replica.status().promised, Some(ballot(3, 2)));
     let reject = Reject { refused: ballot(2, 2), promised: ballot(3, 2) };
     assert_eq!(ask(&mut bed, 2, 7), [(to, reject.into())]);
     bed.receive(id(3), Confirm { ballot: ballot(9, 2), round: 1 });
-    assert_eq!(bed.take_sent(), [], "the leader of the ballot is another");
+    assert_eq!(bed.take_sent(), [], "the sender does not own the ballot");
 }
 
 /// **R4** A read is answered from a state that has applied its read point.
@@ -174,9 +174,9 @@ fn r5_a_reign_that_ends_loses_its_reads() {
     assert!(again > own);
     let next = bed.replica.read(bed.now).unwrap();
     bed.drain();
-    assert_eq!(rounds(&mut bed), [(Recipients::AllPeers, 2)], "no number twice");
+    assert_eq!(rounds(&mut bed), [(Recipients::AllPeers, 2)], "round numbers are not reused");
     bed.receive(id(3), Confirmed { ballot: again, round: 1 });
-    assert_eq!(bed.reads_ready, [], "an answer of the first reign counts for nothing");
+    assert_eq!(bed.reads_ready, [], "an answer to an old ballot is ignored");
     bed.receive(id(3), Confirmed { ballot: again, round: 2 });
     assert_eq!(bed.reads_ready, [(next, slot(0))]);
 }
@@ -230,7 +230,7 @@ fn a_grid_elects_by_a_row_and_chooses_and_confirms_by_a_column() {
     bed.sync();
     for peer in [2, 4, 5] {
         bed.receive(id(peer), promise(own, 1, slot(0), Vec::new()));
-        assert_eq!(bed.role(), Role::Candidate, "columns elect nobody: {peer}");
+        assert_eq!(bed.role(), Role::Candidate, "a column cannot elect: {peer}");
     }
     bed.receive(id(3), promise(own, 1, slot(0), Vec::new()));
     assert_eq!(bed.role(), Role::Leader, "1, 2 and 3 are a row");
@@ -239,7 +239,7 @@ fn a_grid_elects_by_a_row_and_chooses_and_confirms_by_a_column() {
     bed.sync();
     for peer in [2, 3] {
         bed.receive(id(peer), accepted(own, 1, 1));
-        assert_eq!(bed.committed(), slot(0), "a row chooses nothing");
+        assert_eq!(bed.committed(), slot(0), "a row cannot choose");
     }
     bed.receive(id(5), accepted(own, 1, 1));
     assert_eq!(bed.committed(), slot(1), "2 and 5 are a column");
@@ -248,7 +248,7 @@ fn a_grid_elects_by_a_row_and_chooses_and_confirms_by_a_column() {
     bed.drain();
     for peer in [2, 3] {
         bed.receive(id(peer), Confirmed { ballot: own, round: 1 });
-        assert_eq!(bed.reads_ready, [], "a row confirms nothing");
+        assert_eq!(bed.reads_ready, [], "a row cannot confirm");
     }
     bed.receive(id(4), Confirmed { ballot: own, round: 1 });
     assert_eq!(bed.reads_ready, [(ticket, slot(1))], "1 and 4 are a column");
@@ -297,7 +297,7 @@ fn r7_a_lease_counts_from_when_it_was_asked_for() {
     assert_eq!(
         rounds(&mut bed),
         [(Recipients::AllPeers, 1)],
-        "a lease is asked for before any read"
+        "the lease is requested before any read"
     );
     assert_eq!(bed.replica.status().lease_until, None);
     bed.now = bed.now.after(Duration::from_millis(50));
@@ -313,7 +313,7 @@ fn r7_a_lease_counts_from_when_it_was_asked_for() {
     bed.now = asked_at.after(held);
     let waits = bed.replica.read(bed.now).unwrap();
     bed.drain();
-    assert_eq!(bed.reads_ready.len(), 1, "the lease is over");
+    assert_eq!(bed.reads_ready.len(), 1, "the lease has expired");
     assert!(bed.replica.counters().read_rounds > 1);
     let round = bed.replica.counters().read_rounds;
     bed.receive(id(2), Confirmed { ballot: own, round });
@@ -336,7 +336,7 @@ fn r6_a_grantor_promises_nobody_else() {
     assert_eq!(bed.take_sent(), [(Recipients::One(id(2)), confirmed(7))]);
     let granted_at = bed.now;
     assert_eq!(promised(&mut bed, 2, 3), None);
-    assert_eq!(bed.take_sent(), [], "not even a Reject: it will ask again");
+    assert_eq!(bed.take_sent(), [], "no Reject: the candidate will retry");
     assert_eq!(bed.replica.counters().prepares_withheld, 1);
     // Rounds of other replicas, and late rounds of a lower ballot, are not confirmed because they
     // could not be grants.
@@ -437,7 +437,7 @@ fn r8_a_lease_that_was_given_up_binds_nobody() {
         bed.receive(id(3), Prepare { ballot: ballot(2, 3), from: slot(1) });
         bed.replica.status().promised.is_some()
     };
-    assert!(!promises(6), "the grant is of a later round");
+    assert!(!promises(6), "the grant is for a later round");
     assert!(promises(7));
 }
 
@@ -483,7 +483,7 @@ fn an_election_timeout_below_the_lease_is_refused() {
     assert!(error.contains("election_timeout must be at least the lease"), "{error}");
     let ms = Duration::from_millis;
     assert_eq!(LeaseTerms::new(ms(400), 1_000_000), Err(LeaseError));
-    assert_eq!(LeaseTerms::new(ms(400), 0), Err(LeaseError), "no clock is perfect");
+    assert_eq!(LeaseTerms::new(ms(400), 0), Err(LeaseError), "zero drift is invalid");
     assert_eq!(LeaseTerms::new(Duration::ZERO, 1), Err(LeaseError));
     assert_eq!(LeaseTerms::new(ms(60_001), 1), Err(LeaseError));
     assert!(LeaseTerms::new(ms(1000), 1).unwrap().leader_duration() < ms(1000));

@@ -82,7 +82,7 @@ fn a_leader_that_cannot_fetch_what_was_reported_makes_way() {
         bed.pass(HEARTBEAT);
         bed.hear(&[2], |_, _| {});
     }
-    assert!(bed.replica.counters().step_downs > 0, "nobody serves slots 1 to 5");
+    assert!(bed.replica.counters().step_downs > 0, "no peer serves slots 1 to 5");
     // A new election succeeds without that replica's promise.
     let again = match bed.role() {
         Role::Candidate => bed.replica.status().promised.unwrap(),
@@ -119,7 +119,7 @@ fn a_wiped_directory_is_refused_however_often_it_starts() {
         bed.replica.handle_message(id(2), Message { origin, body }, bed.now);
         bed.drain();
         bed.sync();
-        assert!(!bed.has_sent("Promise"), "start {boot} of another directory");
+        assert!(!bed.has_sent("Promise"), "boot {boot} of another directory");
         assert!(bed.has_sent("Refused"));
         bed.take_sent();
     }
@@ -210,7 +210,7 @@ fn a_replica_whose_disk_stalls_does_not_campaign() {
     bed.take_sent();
     bed.sync();
     let prepares = bed.sent_of(|body| if let Body::Prepare(p) = body { Some(*p) } else { None });
-    assert!(prepares.len() <= 1, "only the last question is of interest: {prepares:?}");
+    assert!(prepares.len() <= 1, "only the last Prepare is kept: {prepares:?}");
 }
 
 /// The record that marks a directory as refused was output together with the halt, so a host that
@@ -220,7 +220,7 @@ fn a_refusal_is_durable_before_the_halt_is_told() {
     let mut bed = Bed::new(1, 3);
     let remembered = Incarnation::new(7, 0x5555_0000);
     bed.receive(id(2), Refused { refused: bed.replica.incarnation(), remembered });
-    assert!(bed.halted.is_none(), "it is not remembered yet");
+    assert!(bed.halted.is_none(), "it is not recorded yet");
     bed.sync();
     assert!(bed.disk.contains(&Write::Refused { by: id(2), remembered }));
     assert!(matches!(bed.halted, Some(Halt::Refused { .. })));
@@ -305,7 +305,7 @@ fn no_vote_is_written_far_above_the_recorded_prefix() {
             | Write::Trimmed(_)
             | Write::Refused { .. }
             | Write::Governs { .. }
-            | Write::Peer { .. } => panic!("votes alone were asked for, not {write:?}"),
+            | Write::Peer { .. } => panic!("expected only votes, got {write:?}"),
         }
     }
 }
@@ -327,9 +327,9 @@ fn a_page_is_asked_of_whoever_gave_the_one_before() {
             .collect::<Vec<_>>()
         };
     let of = |peer, from| (Recipients::One(id(peer)), slot(from));
-    assert_eq!(asked(&mut bed), [of(2, 1)], "too much to be in flight: it is asked for at once");
+    assert_eq!(asked(&mut bed), [of(2, 1)], "a large gap is fetched immediately");
     bed.pass(Config::default().fetch_timeout);
-    assert_eq!(asked(&mut bed), [of(3, 1)], "the other one, as there was no answer");
+    assert_eq!(asked(&mut bed), [of(3, 1)], "no answer, so the other peer is asked");
     for page in 1..4 {
         let values = vec![value("a")];
         let (first, committed) = (slot(page), slot(2000));
@@ -338,7 +338,7 @@ fn a_page_is_asked_of_whoever_gave_the_one_before() {
         bed.sync();
     }
     bed.pass(Config::default().fetch_timeout);
-    assert_eq!(asked(&mut bed), [of(2, 4)], "it answers no more");
+    assert_eq!(asked(&mut bed), [of(2, 4)], "the peer stopped answering");
 }
 
 /// After losing Accepts, a leader retransmitted only one page per voter per interval, however
@@ -372,9 +372,9 @@ fn the_next_page_of_repetitions_follows_the_answer_to_the_one_before() {
     let first = bed.committed().next();
     assert_eq!(again(&mut bed), [(id(2), first), (id(3), first)], "a page to each");
     bed.receive(id(2), accepted(ballot, first.number(), first.number()));
-    assert_eq!(again(&mut bed), [(id(2), first.next())], "the next to the one that answered");
+    assert_eq!(again(&mut bed), [(id(2), first.next())], "only the peer that answered");
     bed.receive(id(2), accepted(ballot, first.number(), first.number()));
-    assert_eq!(again(&mut bed), [], "an answer that is repeated asks for nothing");
+    assert_eq!(again(&mut bed), [], "a duplicate answer triggers nothing");
     bed.receive(id(2), accepted(ballot, first.number() + 1, first.number() + 1));
     assert_eq!(again(&mut bed), [(id(2), first.plus(2))]);
 }
@@ -418,7 +418,7 @@ fn a_refusal_out_of_the_past_unseats_nobody() {
         bed.hear(&[2], |_, _| {});
     }
     bed.receive(id(3), refusal);
-    assert_eq!(bed.role(), Role::Leader, "nothing was exchanged with it for an election timeout");
+    assert_eq!(bed.role(), Role::Leader, "no contact with 3 for an election timeout");
     bed.hear(&[3], |_, _| {});
     bed.receive(id(3), refusal);
     assert_eq!(bed.role(), Role::Follower);
@@ -500,6 +500,6 @@ fn whoever_was_asked_for_a_promise_does_not_hurry_when_the_leader_before_is_gone
             bed.pass(HEARTBEAT);
             hear(&mut bed, None);
         }
-        assert_eq!(bed.role(), Role::Candidate, "the other had an election timeout");
+        assert_eq!(bed.role(), Role::Candidate, "the other replica's turn has passed");
     }
 }

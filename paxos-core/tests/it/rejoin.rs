@@ -20,7 +20,7 @@ const fn ms(millis: u64) -> Duration {
 
 fn from_env(name: &str) -> Option<u64> {
     let text = env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text}")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, got {text}")))
 }
 
 /// Returns options for three or five replicas, with random timers, window and clock skew.
@@ -62,7 +62,7 @@ fn comes_back(seed: u64, away_for: Option<Duration>) {
     let mut script = Script::with(options);
     script.expect_leader(12);
     script.run_timeouts(4);
-    let leader = script.leader().expect("nothing disturbs it");
+    let leader = script.leader().expect("no leader despite no faults");
     let (delay_min, delay_max) = (ms(1), rng.duration(ms(2), heartbeat / 4));
     script.cluster().network().set_quality(LinkQuality {
         delay_min,
@@ -86,7 +86,7 @@ fn comes_back(seed: u64, away_for: Option<Duration>) {
     for number in 0..8_u8 {
         script.run_for(away_for / 8);
         script.commit(leader, &[number], 2);
-        assert_eq!(promises(&mut script), before, "seed {seed}: somebody campaigned meanwhile");
+        assert_eq!(promises(&mut script), before, "seed {seed}: unexpected campaign meanwhile");
     }
     script.heal();
     script.run_timeouts(20);
@@ -94,7 +94,7 @@ fn comes_back(seed: u64, away_for: Option<Duration>) {
     script.expect("it has caught up", 20, |cluster| {
         cluster.status(id(away)).is_some_and(|status| status.applied >= prefix)
     });
-    assert_eq!(promises(&mut script), before, "seed {seed}: somebody campaigned");
+    assert_eq!(promises(&mut script), before, "seed {seed}: unexpected campaign");
     for replica in 1..=replicas {
         assert_eq!(script.status(replica).leader, reign, "seed {seed}: replica {replica}");
     }

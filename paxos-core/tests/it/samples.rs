@@ -48,7 +48,7 @@ fn member(id: u16, addresses: &[&str], keys: &[u8]) -> Member {
 }
 
 fn lease() -> LeaseTerms {
-    LeaseTerms::new(Duration::from_millis(400), 2000).expect("the terms are within their bounds")
+    LeaseTerms::new(Duration::from_millis(400), 2000).expect("the terms are within the limits")
 }
 
 /// Returns a membership for each quorum rule and each optional part.
@@ -78,7 +78,7 @@ pub(crate) fn memberships() -> Vec<(&'static str, Membership)> {
         of(QuorumRule::Majority, Vec::new()).with_former([left(7, &[0x77]), left(5, &[1, 2])]);
     let founded = Membership::majority(voters()).expect("three voters are enough");
     let observer = Change::AddObserver(member(9, &["nine:1"], &[]));
-    let founded = founded.changed(observer).expect("nobody else has its id");
+    let founded = founded.changed(observer).expect("the id is unused");
     let counts = QuorumRule::Counts { prepare: 3, accept: 1 };
     let weights = QuorumRule::Weights { weights: vec![3, 1, 1], prepare: 3, accept: 3 };
     let all = |sets: &[&[usize]]| -> Vec<VoterSet> {

@@ -54,14 +54,14 @@ fn every_script_says_what_happened_to_whom_and_where_that_is_told() {
         let text = fs::read_to_string(&path).unwrap();
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         let header: Vec<&str> = text.lines().take_while(|line| line.starts_with('#')).collect();
-        assert!(header.len() >= 2, "{name} has a header of two lines or more");
+        assert!(header.len() >= 2, "{name} needs a header of at least two lines");
         let source = header.last().unwrap();
         assert!(source.starts_with("# Source: "), "{name}: {source}");
         // The file name starts with scenario ids, each of which must appear in the header.
         for id in name.split('_').take_while(|word| is_id(word)) {
-            assert!(header.iter().any(|line| line.contains(id)), "{name}: {id} in its header");
+            assert!(header.iter().any(|line| line.contains(id)), "{name}: the header lacks {id}");
         }
-        assert!(is_id(name.split('_').next().unwrap()), "{name} begins with the id of a story");
+        assert!(is_id(name.split('_').next().unwrap()), "{name} must begin with a case id");
     }
 }
 

@@ -48,7 +48,7 @@ fn s1_a_request_is_applied_where_it_first_may_be() {
         assert_eq!(ask(&mut table, 1, request), Verdict::Apply, "{request}");
         assert_eq!(ask(&mut table, 1, request), Verdict::Repeated, "{request}");
     }
-    assert_eq!(ask(&mut table, 2, 3), Verdict::Apply, "another session's");
+    assert_eq!(ask(&mut table, 2, 3), Verdict::Apply, "a different session");
     for request in [0, 1, 2, 3, 4, 5, u64::MAX] {
         assert_eq!(ask(&mut table, 1, request), Verdict::Repeated, "{request}");
     }
@@ -64,7 +64,7 @@ fn s1_a_request_is_applied_where_it_first_may_be() {
         assert_eq!(ask(&mut table, 1, request), Verdict::Crowded, "{request}");
     }
     for request in [6, 7, 11, 19, 9] {
-        assert_eq!(ask(&mut table, 1, request), Verdict::Apply, "it makes no run more: {request}");
+        assert_eq!(ask(&mut table, 1, request), Verdict::Apply, "it adds no run: {request}");
     }
     assert_eq!(ask(&mut table, 1, 30), Verdict::Crowded);
     assert_eq!(ask(&mut table, 1, 8), Verdict::Apply, "two runs become one");
@@ -101,7 +101,7 @@ fn s2_what_is_acknowledged_is_not_applied() {
 fn s3_an_unknown_session_applies_nothing() {
     let mut table = table(&[]);
     assert_eq!(ask(&mut table, 1, 1), Verdict::NoSession);
-    assert!(!table.contains(id(1)), "asking opens nothing");
+    assert!(!table.contains(id(1)), "a request does not open a session");
     table.open(id(1), TTL);
     assert_eq!(ask(&mut table, 1, 1), Verdict::Apply);
     table.close(id(1));
@@ -120,11 +120,11 @@ fn s4_sessions_expire_by_the_clock_of_batches_and_give_way_by_their_last_use() {
     assert_eq!(table.begin(clock(1000)), 0);
     table.open(id(1), TTL);
     table.open(id(2), TTL);
-    assert_eq!(table.begin(clock(1100)), 0, "not more than its time to live");
+    assert_eq!(table.begin(clock(1100)), 0, "the TTL is not exceeded yet");
     assert_eq!(ask(&mut table, 1, 1), Verdict::Apply);
     // An adopted batch may have a lower clock than an earlier one, which has no effect.
     assert_eq!(table.begin(clock(500)), 0);
-    assert_eq!(ask(&mut table, 1, 2), Verdict::Apply, "at 1,100 as well");
+    assert_eq!(ask(&mut table, 1, 2), Verdict::Apply, "still open at 1,100");
     assert_eq!(table.begin(clock(1101)), 1);
     assert!(table.contains(id(1)) && !table.contains(id(2)));
     assert_eq!(table.begin(clock(1200)), 0);
@@ -136,11 +136,11 @@ fn s4_sessions_expire_by_the_clock_of_batches_and_give_way_by_their_last_use() {
     table.open(id(4), TTL);
     table.open(id(5), TTL);
     assert_eq!(ask(&mut table, 3, 1), Verdict::Apply);
-    assert_eq!(table.open(id(4), TTL), None, "that is a use as well");
+    assert_eq!(table.open(id(4), TTL), None, "reopening counts as a use");
     assert_eq!(table.open(id(6), TTL), Some(id(5)));
     assert_eq!(table.len(), 3);
     assert_eq!(table.open(id(7), TTL), Some(id(3)));
-    assert_eq!(table.begin(clock(u64::MAX)), 3, "time is up for those");
+    assert_eq!(table.begin(clock(u64::MAX)), 3, "the remaining sessions expire");
     table.open(id(8), SessionTtl::from_millis(u64::MAX));
     assert_eq!(table.begin(clock(u64::MAX)), 0);
 }
@@ -176,7 +176,7 @@ fn s5_replies_that_are_kept_decide_nothing() {
     assert_eq!(kept(2, 1, &[1; 90]), [None, Some(90), None, None, None, None]);
     assert_eq!(keeps.reply(id(1), number(5)), None);
     assert_eq!(keeps.clone().without_replies(), none);
-    assert_eq!(keeps.encode_without_replies(), none.encode(), "a snapshot holds none of them");
+    assert_eq!(keeps.encode_without_replies(), none.encode(), "a snapshot holds no replies");
     assert_ne!(keeps.encode(), none.encode());
     for request in 1..6 {
         assert_eq!(ask(&mut keeps, 1, request), Verdict::Repeated, "{request}");

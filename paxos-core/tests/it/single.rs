@@ -27,7 +27,9 @@ fn three() -> Membership {
 }
 
 fn written<S, M>(write: Write<S>, gated: Gated<M>) -> M {
-    let Ok(message) = gated.open(&write.into_durable()) else { panic!("its own proof opens it") };
+    let Ok(message) = gated.open(&write.into_durable()) else {
+        panic!("the write's proof must release the message")
+    };
     message
 }
 
@@ -95,11 +97,11 @@ fn a_gate_opens_by_a_proof_of_its_own_write_or_a_later_one() {
     let (first, early) = ask(&mut one, 1);
     let (second, late) = ask(&mut one, 2);
     let (foreign, _) = ask(&mut other, 1);
-    let early = early.open(&foreign.into_durable()).expect_err("another's disk");
-    let late = late.open(&first.into_durable()).expect_err("an earlier write");
+    let early = early.open(&foreign.into_durable()).expect_err("the proof is from another replica");
+    let late = late.open(&first.into_durable()).expect_err("the proof is for an earlier write");
     let proof = second.into_durable();
     assert_eq!(late.open(&proof).unwrap(), free(ballot(2, 1)));
-    assert_eq!(early.open(&proof).unwrap(), free(ballot(1, 1)), "the later write holds it too");
+    assert_eq!(early.open(&proof).unwrap(), free(ballot(1, 1)), "a later proof covers it too");
 }
 
 /// px-5, q2: a reply counts only for the current ballot, only from a voter, and only once.
@@ -108,23 +110,27 @@ fn a_proposer_counts_voters_once_and_for_its_ballot_alone() {
     let mut proposer = Proposer::new(id(1), three(), "own");
     let first = begin(&mut proposer).ballot;
     assert_eq!(proposer.on_promise(id(2), free(ballot(9, 2))), None);
-    assert_eq!(proposer.on_promise(id(7), free(first)), None, "no voter");
+    assert_eq!(proposer.on_promise(id(7), free(first)), None, "not a voter");
     assert_eq!(proposer.on_promise(id(2), free(first)), None);
-    assert_eq!(proposer.on_promise(id(2), free(first)), None, "the same voter");
+    assert_eq!(proposer.on_promise(id(2), free(first)), None, "a duplicate promise");
     let second = begin(&mut proposer).ballot;
     assert!(second > first);
-    assert_eq!(proposer.on_promise(id(3), free(first)), None, "an attempt that was given up");
+    assert_eq!(proposer.on_promise(id(3), free(first)), None, "an abandoned ballot");
     assert_eq!(proposer.on_promise(id(1), free(second)), None);
     let accept = proposer.on_promise(id(3), free(second)).unwrap();
     assert_eq!(accept, Accept { ballot: second, value: "own" });
-    assert_eq!(proposer.on_promise(id(2), free(second)), None, "one proposal for a ballot");
+    assert_eq!(proposer.on_promise(id(2), free(second)), None, "one proposal per ballot");
 
     assert_eq!(proposer.on_accepted(id(1), Accepted { ballot: first }), None);
     assert_eq!(proposer.on_accepted(id(1), Accepted { ballot: second }), None);
     assert_eq!(proposer.on_accepted(id(1), Accepted { ballot: second }), None);
     assert_eq!(proposer.on_accepted(id(7), Accepted { ballot: second }), None);
     assert_eq!(proposer.on_accepted(id(2), Accepted { ballot: second }), Some("own"));
-    assert_eq!(proposer.on_accepted(id(3), Accepted { ballot: second }), None, "told once");
+    assert_eq!(
+        proposer.on_accepted(id(3), Accepted { ballot: second }),
+        None,
+        "reported only once"
+    );
 }
 
 /// P2 for a single value: the value with the highest ballot wins, in any arrival order.
@@ -176,7 +182,7 @@ fn c1_a_register_proposes_a_change_of_the_highest_value() {
         Some(Accept { ballot: own, value: 42 })
     );
     assert_eq!(register.on_promise(id(1), free(own), &mut change), None);
-    assert_eq!(asked, 1, "once for a ballot");
+    assert_eq!(asked, 1, "once per ballot");
 }
 
 /// **C2** A client of a register is answered, a read's too, only when an accept quorum has accepted
@@ -190,8 +196,8 @@ fn c2_a_register_answers_when_its_own_ballot_is_chosen() {
     let read = |found: Option<u64>| found.unwrap_or(0);
     assert_eq!(register.on_promise(id(2), named, read), None);
     let accept = register.on_promise(id(3), named, read);
-    assert_eq!(accept, Some(Accept { ballot: own, value: 41 }), "to read is to change nothing");
-    assert_eq!(register.on_accepted(id(2), Accepted { ballot: own }), None, "one disk");
+    assert_eq!(accept, Some(Accept { ballot: own, value: 41 }), "a read keeps the value");
+    assert_eq!(register.on_accepted(id(2), Accepted { ballot: own }), None, "only one vote");
     assert_eq!(register.on_accepted(id(3), Accepted { ballot: ballot(1, 0) }), None);
     assert_eq!(register.on_accepted(id(3), Accepted { ballot: own }), Some(41));
 }
@@ -281,11 +287,11 @@ impl Proposes for Register<Vec<Ballot>> {
 
     fn judge(chosen: &[(Ballot, Vec<Ballot>)]) {
         for (ballot, value) in chosen {
-            assert_eq!(value.last(), Some(ballot), "a change is its own ballot's: {chosen:?}");
+            assert_eq!(value.last(), Some(ballot), "a change ends with its ballot: {chosen:?}");
             assert!(value.is_sorted_by(|one, next| one < next), "applied once: {chosen:?}");
         }
         for pair in chosen.windows(2) {
-            assert!(pair[1].1.starts_with(&pair[0].1), "a chain: {chosen:?}");
+            assert!(pair[1].1.starts_with(&pair[0].1), "each value extends the last: {chosen:?}");
         }
     }
 }
@@ -372,7 +378,11 @@ impl<P: Proposes> World<P> {
         });
         for other in others {
             let mut proposer = self.proposer_of(ballot);
-            assert_eq!(proposer.accepted(id(first), Accepted { ballot }), None, "one is no quorum");
+            assert_eq!(
+                proposer.accepted(id(first), Accepted { ballot }),
+                None,
+                "one vote is not a quorum"
+            );
             if let Some(value) = proposer.accepted(id(other), Accepted { ballot }) {
                 let chosen = self.chosen();
                 assert!(chosen.contains(&(ballot, value.clone())), "{value:?} {chosen:?}");
@@ -482,7 +492,7 @@ fn one_value_is_chosen_in_every_order_of_events() {
     assert_eq!(
         (worlds, outcomes.len(), twice),
         (2684, 5, 1),
-        "once chosen again at a higher ballot"
+        "one run chooses again at a higher ballot"
     );
 }
 

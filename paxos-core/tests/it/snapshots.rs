@@ -38,7 +38,7 @@ fn holding(texts: &[&str]) -> Bed {
 fn install(bed: &mut Bed, meta: &SnapshotMeta) -> Result<(), InstallError> {
     let accepts = bed.replica.accepts_snapshot(meta);
     let result = bed.replica.install(meta, bed.now);
-    assert_eq!(accepts, result, "it says beforehand what it takes");
+    assert_eq!(accepts, result, "the check must predict the install");
     bed.drain();
     result
 }
@@ -183,11 +183,15 @@ fn n8_an_older_snapshot_serves_where_the_log_reaches_back_to_it() {
     let mut again = Bed::start(recovered, Config::default());
     let status = again.replica.status();
     assert_eq!((status.trimmed, status.applied), (slot(2), slot(2)));
-    assert_eq!(status.committed, slot(4), "the log says so, whatever the snapshot");
+    assert_eq!(status.committed, slot(4), "the log sets the committed prefix");
     again.replica.handle_snapshot(&meta(2));
     let refused = TrimError { applied: slot(2), snapshot: slot(2) };
-    assert_eq!(again.replica.trim(slot(3)), Err(refused), "the damaged one does not count");
-    assert_eq!(again.replica.accepts_snapshot(&meta(5)), Ok(()), "a peer's may take its place");
+    assert_eq!(again.replica.trim(slot(3)), Err(refused), "the damaged snapshot does not count");
+    assert_eq!(
+        again.replica.accepts_snapshot(&meta(5)),
+        Ok(()),
+        "a peer's snapshot may replace it"
+    );
     bed.replica.trim(slot(3)).unwrap();
     bed.drain();
     bed.sync();
@@ -212,7 +216,7 @@ fn p17_a_snapshot_that_names_other_voters_is_refused() {
     assert_eq!(install(&mut bed, &others), Err(InstallError::Membership));
     let mut late = meta(4);
     late.governs[0].from = slot(6);
-    assert_eq!(install(&mut bed, &late), Err(InstallError::Membership), "nobody governs slot 5");
+    assert_eq!(install(&mut bed, &late), Err(InstallError::Membership), "slot 5 has no membership");
     let foreign = SnapshotMeta { group: GroupId::new(7), ..meta(4) };
     let refused = install(&mut bed, &foreign);
     assert_eq!(refused, Err(InstallError::Foreign { group: GroupId::new(7) }));
@@ -263,7 +267,7 @@ fn n4_r35_what_was_on_its_way_to_the_state_machine_is_not_applied_after_the_inst
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
     bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
     bed.sync();
-    let (ticket, _) = bed.loads.pop().expect("what left memory is read back to be applied");
+    let (ticket, _) = bed.loads.pop().expect("evicted slots are loaded for apply");
     assert_eq!(install(&mut bed, &meta(5)), Ok(()));
     // The load finds the log trimmed. This is not data loss, and any values that it returns are
     // ignored.
@@ -381,7 +385,7 @@ fn n6_r36_a_replica_behind_every_log_asks_for_a_snapshot() {
     bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
     assert_eq!((fetches(&bed), bed.wanted.len()), (1, 0));
     bed.receive(id(2), gone(1, 20, 40));
-    assert_eq!((fetches(&bed), bed.wanted.len()), (2, 0), "the other may reach back");
+    assert_eq!((fetches(&bed), bed.wanted.len()), (2, 0), "the other peer may have the slots");
     // A duplicate reply triggers no further fetch.
     bed.receive(id(2), gone(1, 20, 40));
     assert_eq!(fetches(&bed), 2);
@@ -389,7 +393,7 @@ fn n6_r36_a_replica_behind_every_log_asks_for_a_snapshot() {
     assert_eq!((fetches(&bed), bed.wanted.clone()), (2, vec![(id(2), Slot::ZERO)]));
     bed.receive(id(3), gone(1, 30, 40));
     bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
-    assert_eq!(bed.wanted.len(), 1, "once in a fetch timeout");
+    assert_eq!(bed.wanted.len(), 1, "once per fetch timeout");
     for _ in 0..4 {
         bed.pass(Config::default().fetch_timeout / 2);
         bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
@@ -441,7 +445,9 @@ fn n7_new_batches_are_stamped_above_the_snapshot() {
         bed.replica.propose(vec![command("a")], LogClock::from_millis(3), bed.now).unwrap();
         bed.drain();
         let accepts = bed.accepts();
-        let Value::Batch(batch) = &accepts.last().unwrap().values[0] else { panic!("a batch") };
+        let Value::Batch(batch) = &accepts.last().unwrap().values[0] else {
+            panic!("expected a batch")
+        };
         Batch::clock(batch)
     };
     let mut bed = Bed::new(1, 3);

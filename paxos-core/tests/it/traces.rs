@@ -54,7 +54,7 @@ fn messages_as_bytes_and_as_they_are_make_the_same_run() {
         let bytes = run_seed(seed, &limits);
         let shared = run_seed(seed, &Limits { codec: false, ..limits });
         assert_eq!(bytes.trace.to_string(), shared.trace.to_string(), "seed {seed}");
-        assert_ne!(bytes.hash, shared.hash, "a packet is another thing than a message");
+        assert_ne!(bytes.hash, shared.hash, "packets and messages hash differently");
     }
 }
 

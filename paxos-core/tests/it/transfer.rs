@@ -65,7 +65,7 @@ fn try_propose(bed: &mut Bed) -> Option<NotProposed> {
     let tried = bed.replica.propose(commands.clone(), LogClock::default(), bed.now);
     bed.drain();
     tried.err().map(|refused| {
-        assert_eq!(refused.commands, commands, "what is not proposed is handed back");
+        assert_eq!(refused.commands, commands, "unproposed commands are returned");
         refused.reason
     })
 }
@@ -86,22 +86,22 @@ fn e7_no_slot_is_assigned_for_an_election_timeout() {
     assert_eq!(transfer(&mut bed, 2), Ok(()));
     let held = Some(NotProposed::Transferring { to: id(2) });
     assert_eq!(try_propose(&mut bed), held);
-    assert_eq!(transfers(&mut bed), [], "what is in flight may still be chosen here");
+    assert_eq!(transfers(&mut bed), [], "slots are still in flight");
     bed.receive(id(3), accepted(own, 1, 1));
     let said = (Recipients::One(id(2)), Transfer { ballot: own, committed: slot(1), released: 0 });
-    assert_eq!(transfers(&mut bed), [said], "to the one that is to lead, and nobody else");
+    assert_eq!(transfers(&mut bed), [said], "sent only to the target");
     assert_eq!(try_propose(&mut bed), held);
     for _ in 0..4 {
         bed.pass(HEARTBEAT);
         bed.hear(&[2, 3], well);
         assert_eq!(bed.replica.transferring(), Some(id(2)));
-        assert_eq!(transfers(&mut bed), [said], "it may be lost, and is said again");
+        assert_eq!(transfers(&mut bed), [said], "Transfer is retransmitted");
     }
     bed.pass(HEARTBEAT);
     bed.hear(&[2, 3], well);
     assert_eq!((bed.role(), bed.replica.transferring()), (Role::Leader, None));
     assert_eq!(bed.replica.counters().transfers_given_up, 1);
-    assert_eq!(try_propose(&mut bed), None, "it goes on as before");
+    assert_eq!(try_propose(&mut bed), None, "the leader proposes again");
     bed.pass(HEARTBEAT);
     assert_eq!(transfers(&mut bed), []);
 }
@@ -175,14 +175,14 @@ fn e8_who_may_take_over() {
     assert_eq!(
         bed.replica.transfer_candidates(),
         [id(3), id(2)],
-        "who votes is near, whatever it said before"
+        "a recent vote shows that a peer is caught up"
     );
     bed.hear(&[2], prefix(0));
     bed.receive(id(2), accepted(ballot(own.round() + 7, 1), 9, 9));
     assert_eq!(
         bed.replica.transfer_candidates(),
         [id(3)],
-        "a vote under another ballot says nothing"
+        "a vote at another ballot does not count"
     );
     bed.receive(id(2), accepted(own, 2, 2));
     assert_eq!(transfer(&mut bed, 2), Ok(()));
@@ -239,20 +239,20 @@ fn e9_who_hears_a_transfer_campaigns() {
         assert_eq!(bed.role(), Role::Follower, "{other} is not the ballot that it follows");
     }
     bed.receive(id(3), asked(led));
-    assert_eq!(bed.role(), Role::Follower, "it is not of the one who leads");
+    assert_eq!(bed.role(), Role::Follower, "the sender is not the leader");
     assert_eq!(bed.replica.counters().transfers_ignored, 2);
     bed.receive(id(1), asked(led));
     assert_eq!(bed.role(), Role::Candidate);
     let own = bed.replica.status().promised.unwrap();
-    assert!(own > ballot(5, 1), "above every ballot that was heard of");
+    assert!(own > ballot(5, 1), "above every ballot seen");
     bed.receive(id(1), asked(led));
-    assert_eq!(bed.replica.counters().campaigns, 1, "a second copy begins nothing");
+    assert_eq!(bed.replica.counters().campaigns, 1, "a duplicate starts no campaign");
     // The old leader has not seen the campaign yet and still reports itself as healthy.
     bed.hear(&[1], |peer, heartbeat| {
         well(peer, heartbeat);
         heartbeat.leader = Some(led);
     });
-    assert_eq!(bed.role(), Role::Candidate, "that leader made way itself");
+    assert_eq!(bed.role(), Role::Candidate, "that leader started the transfer");
     bed.sync();
     bed.receive(id(3), promise(own, 1, Slot::ZERO, Vec::new()));
     assert_eq!(bed.replica.leader(), Some(own));
@@ -346,7 +346,7 @@ fn a_leader_that_made_way_does_not_outbid_its_heir() {
             bed.pass(HEARTBEAT);
             bed.hear(&[2, 3], well);
         }
-        assert_eq!(bed.replica.counters().campaigns, 1, "the one before it led");
+        assert_eq!(bed.replica.counters().campaigns, 1, "only the earlier campaign");
     }
 }
 
@@ -400,13 +400,17 @@ fn e10_who_is_preferred_campaigns_first() {
                 return step * HEARTBEAT / 4;
             }
         }
-        panic!("it waits for ever")
+        panic!("the replica never campaigned")
     };
     let usual = campaigns_after(1, 1, Connectivity::Quorum);
     assert_eq!(campaigns_after(2, 1, Connectivity::Quorum), usual);
     let jitter = Config::default().election_jitter;
-    assert_eq!(campaigns_after(0, 1, Connectivity::Quorum), usual + jitter, "and no longer");
-    assert_eq!(campaigns_after(0, 1, Connectivity::Partial), usual, "who cannot lead is no reason");
+    assert_eq!(campaigns_after(0, 1, Connectivity::Quorum), usual + jitter, "the delay is limited");
+    assert_eq!(
+        campaigns_after(0, 1, Connectivity::Partial),
+        usual,
+        "a peer that cannot lead is ignored"
+    );
 }
 
 /// Regression: two replicas that were waiting for snapshots won three elections in a row over three
@@ -425,11 +429,15 @@ fn e10_who_needs_a_snapshot_campaigns_last() {
             bed.receive(id(2), Fetched { first, values: Vec::new(), committed, trimmed });
             bed.role() == Role::Candidate
         });
-        steps.expect("it does not wait for ever") * HEARTBEAT / 4
+        steps.expect("the replica never campaigned") * HEARTBEAT / 4
     };
     let usual = campaigns_after(0, Connectivity::Quorum);
     assert_eq!(campaigns_after(1, Connectivity::Quorum), usual + Config::default().election_jitter);
-    assert_eq!(campaigns_after(1, Connectivity::Partial), usual, "who cannot lead is no reason");
+    assert_eq!(
+        campaigns_after(1, Connectivity::Partial),
+        usual,
+        "a peer that cannot lead is ignored"
+    );
 }
 
 /// Runs until the leader starts a transfer, and returns the number of heartbeats and the target.
@@ -460,7 +468,7 @@ fn e11_the_preferred_voter_leads_and_cannot_flap() {
     let mut bed = with_priority(1, 1);
     let own = bed.lead(&[2]);
     let four = 4 * 5;
-    assert_eq!(makes_way(&mut bed, priorities(5, 7)), Some((four, id(3))), "the most preferred");
+    assert_eq!(makes_way(&mut bed, priorities(5, 7)), Some((four, id(3))), "highest priority");
     let said = (Recipients::One(id(3)), Transfer { ballot: own, committed: slot(0), released: 0 });
     assert!(transfers(&mut bed).contains(&said));
     // The target does not take over, and the delay doubles with each attempt.
@@ -477,14 +485,14 @@ fn e11_the_preferred_voter_leads_and_cannot_flap() {
         bed.lead(&[2]);
         makes_way(&mut bed, tell)
     };
-    assert_eq!(quiet(7, &priorities(5, 7)), None, "nobody is preferred");
+    assert_eq!(quiet(7, &priorities(5, 7)), None, "no peer has a higher priority");
     assert_eq!(
         quiet(1, &|peer, heartbeat| {
             priorities(5, 7)(peer, heartbeat);
             heartbeat.connectivity = Connectivity::Partial;
         }),
         None,
-        "nobody could lead"
+        "no peer can lead"
     );
 }
 
@@ -521,11 +529,15 @@ fn e11_who_gets_the_lead_back_soon_keeps_it_longer() {
         bed.lead(&[3])
     };
     let own = lose_and_regain(&mut bed, own, 5);
-    assert_eq!(makes_way(&mut bed, priorities(5, 0)), Some((2 * four, id(2))), "twice as long");
+    assert_eq!(
+        makes_way(&mut bed, priorities(5, 0)),
+        Some((2 * four, id(2))),
+        "the backoff doubles"
+    );
     let own = lose_and_regain(&mut bed, own, 5);
     assert_eq!(makes_way(&mut bed, priorities(5, 0)), Some((4 * four, id(2))));
     lose_and_regain(&mut bed, own, 20 * four);
-    assert_eq!(makes_way(&mut bed, priorities(5, 0)), Some((four, id(2))), "that is long ago");
+    assert_eq!(makes_way(&mut bed, priorities(5, 0)), Some((four, id(2))), "the backoff has reset");
 }
 
 /// A Transfer with a ballot that the replica does not follow starts no campaign, but acts as a

@@ -22,7 +22,7 @@ fn assert_refused<T>(result: Result<T, StorageError>) {
         Err(StorageError::Refused { by, remembered }) => {
             assert_eq!((by, remembered), (PEER, REMEMBERED));
         }
-        other => panic!("it was refused: {other:?}"),
+        other => panic!("expected a refusal, got {other:?}"),
     }
 }
 
@@ -97,7 +97,7 @@ fn n07_a_refused_directory_is_never_started_again() {
         assert_refused(wal.recover(1));
         let changes = [SimOp::Write, SimOp::Sync, SimOp::Create, SimOp::Rename, SimOp::Remove];
         let calls = fs.trace();
-        assert!(!calls.iter().any(|(op, _)| changes.contains(op)), "nothing changed: {calls:?}");
+        assert!(!calls.iter().any(|(op, _)| changes.contains(op)), "unexpected writes: {calls:?}");
         assert!(matches!(wal.recover(1), Err(StorageError::Poisoned)));
     }
     assert_eq!(fs.contents("/data/META").unwrap(), meta);

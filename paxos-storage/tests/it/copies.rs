@@ -71,7 +71,7 @@ fn an_old_vote_is_never_taken_for_the_chosen_value() {
             let is_lost = log.recovered[QUIET].lost == [Slot::FIRST];
             assert_eq!(found.is_empty(), is_lost, "{calls} calls, {damaged:?}");
             assert!(found.iter().all(|(_, value)| *value == chosen), "{calls} calls, {damaged:?}");
-            assert!(is_lost || damaged.len() < standing.len(), "{calls} calls: nothing is left");
+            assert!(is_lost || damaged.len() < standing.len(), "{calls} calls: no copy is left");
             lost += usize::from(is_lost);
         }
     }
@@ -453,7 +453,7 @@ fn a_value_longer_than_a_segment_is_written_again() {
     write_busy(&mut log, 1, 16);
     fs.set_capacity(Some(fs.used() + 80_000));
     write_busy(&mut log, 17, 6);
-    assert_eq!(places(&fs, 7).len(), 1, "there was no room for a copy");
+    assert_eq!(places(&fs, 7).len(), 1, "no disk space for a copy");
     fs.set_capacity(None);
     let mut most = 0;
     for slot in 23..600 {
@@ -647,7 +647,7 @@ fn random_damage_hides_no_loss_of_any_group() {
         let (fs, mut pasts, mut proved) = (SimFs::new(), Pasts::default(), [0; 3]);
         let (mut damaged, mut is_torn) = (0, false);
         for life in 0..6 {
-            let case = format!("seed {seed}, life {life}");
+            let case = format!("seed {seed}, run {life}");
             let mut log = match Several::open(&fs, 3) {
                 Ok(log) => log,
                 Err(StorageError::Corrupt { what }) if damaged > 1 => {

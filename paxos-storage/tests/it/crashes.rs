@@ -174,6 +174,6 @@ fn whatever_was_proved_survives_any_crash_and_the_rest_is_a_prefix() {
         lost += lost_here;
         torn += torn_here;
     }
-    assert!(lost > 100, "the crashes hit writes: {lost} facts lost");
-    assert!(torn > 100, "some were torn: {torn}");
+    assert!(lost > 100, "too few writes lost: {lost}");
+    assert!(torn > 100, "too few torn writes: {torn}");
 }

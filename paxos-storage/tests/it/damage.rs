@@ -96,7 +96,7 @@ fn survivors(
             Found::Lost(lost)
         }
         Err(StorageError::Corrupt { what: message }) => {
-            assert!(message.contains(".wal"), "names the file: {message}");
+            assert!(message.contains(".wal"), "no file name in: {message}");
             Found::Corrupt
         }
         Err(error) => panic!("{what}: {error}"),
@@ -118,18 +118,18 @@ fn t14_n13_a_log_cut_at_any_byte_is_a_prefix_or_corrupt() {
         let found = survivors(&fs, bytes[..len].to_vec(), &prefixes, &format!("cut at {len}"));
         match found {
             Found::Prefix(count) => {
-                assert!(count >= last, "a longer log says no less: {len}");
+                assert!(count >= last, "a longer log recovers less: {len}");
                 last = count;
             }
-            Found::Lost(slots) => panic!("nothing vouches for {slots} slots: {len}"),
+            Found::Lost(slots) => panic!("{slots} slots wrongly reported lost: {len}"),
             Found::Corrupt => {
-                assert_eq!(last, 0, "past its head a cut log is a prefix: {len}");
+                assert_eq!(last, 0, "only a cut in the header is corrupt: {len}");
                 corrupt += 1;
             }
         }
     }
-    assert_eq!(last, writes.len(), "the whole log says everything");
-    assert!(corrupt > 4096, "a segment without its head is corrupt: {corrupt}");
+    assert_eq!(last, writes.len(), "the full log recovers every write");
+    assert!(corrupt > 4096, "a truncated header is corrupt: {corrupt}");
 }
 
 /// A flipped bit among acknowledged records must never be treated as the end of the log, as etcd's
@@ -162,7 +162,7 @@ fn t14_a_log_with_any_bit_flipped_is_a_prefix_or_says_what_is_lost() {
                 assert_eq!(slots, 1, "one record is lost: byte {byte}");
                 lost += 1;
             }
-            Found::Corrupt => panic!("byte {byte} bit {bit}: a single flip stops nothing"),
+            Found::Corrupt => panic!("byte {byte} bit {bit}: one flip must not be fatal"),
         }
     }
     assert!(lost > 1000 && prefix > 100 && whole > 1000, "{lost} {prefix} {whole}");
@@ -186,7 +186,7 @@ fn t14_after_a_clean_close_no_flip_in_a_record_goes_unnoticed() {
         match survivors(&fs, damaged, &prefixes, &format!("byte {byte}")) {
             Found::Prefix(count) => assert_eq!(count, writes.len(), "byte {byte}"),
             Found::Lost(slots) => lost += slots,
-            Found::Corrupt => panic!("byte {byte}: a single flip stops nothing"),
+            Found::Corrupt => panic!("byte {byte}: one flip must not be fatal"),
         }
     }
     assert!(lost > 300, "{lost}");
@@ -305,7 +305,7 @@ fn x1_what_is_whole_beyond_damage_counts() {
 fn x1_a_flip_in_the_newest_records_of_a_start_stops_nothing() {
     let fs = SimFs::new();
     let log = open(&fs).unwrap();
-    assert_eq!(segments(&fs).len(), 1, "the one that formatting made is gone");
+    assert_eq!(segments(&fs).len(), 1, "the initial segment is freed");
     fs.kill();
     drop(log);
     let newest = newest_segment(&fs);
@@ -373,7 +373,7 @@ fn x1_committed_slots_without_a_value_are_lost() {
     damage_value(&fs, 0x74);
     let mut log = open(&fs).unwrap();
     assert_eq!(log.recovered.lost, [1, 2].map(Slot::new));
-    assert_eq!(log.load(2, 2).trimmed, Slot::new(2), "whoever asks for it is told that it is gone");
+    assert_eq!(log.load(2, 2).trimmed, Slot::new(2), "a load reports the trim");
 }
 
 /// Regression: the trim position was stored at the start of the oldest segment. When that was
@@ -456,7 +456,9 @@ fn x1_an_unreadable_sector_loses_the_slots_in_it_and_no_more() {
     }
     let worn = fs.fork();
     worn.wear_out(&segment, end - 200);
-    let Err(error) = open(&worn) else { panic!("its last record may have been any") };
+    let Err(error) = open(&worn) else {
+        panic!("an unidentifiable last record must fail the open")
+    };
     assert!(matches!(error, StorageError::Io { .. }), "{error}");
 }
 
@@ -532,7 +534,7 @@ fn t16_the_watermark_advances_with_every_call() {
     // then one record per write. Each number is the distance back to the last record known to be
     // fsynced.
     assert_eq!(seen[..4], [1, 2, 1, 2]);
-    assert_eq!(seen[4..], [1].repeat(small_writes().len()), "each call was synced before the next");
+    assert_eq!(seen[4..], [1].repeat(small_writes().len()), "each call is fsynced before the next");
 }
 
 /// A missing segment is detected in the middle or at either end. If it is the newest, the error
@@ -581,7 +583,7 @@ fn the_only_segment_of_a_life_is_missed_by_its_name() {
         let missing = newest_segment(&fs);
         paxos_storage::fs::FileSystem::remove(&fs, &missing).unwrap();
         let Err(StorageError::Corrupt { what }) = open(&fs).map(|log| log.recovered) else {
-            panic!("{} is missing after {lives} lives", missing.display());
+            panic!("opened without {} after {lives} restarts", missing.display());
         };
         let name = missing.file_name().unwrap().to_str().unwrap();
         assert!(what.contains(&format!("segment {name}")), "{name}: {what}");
@@ -604,10 +606,10 @@ fn a_full_disk_puts_off_what_meta_counts_on() {
         slot += 1;
         log.write(vec![accepted(slot, 1, value(slot, 1000))]).unwrap();
     }
-    assert_eq!(fs.contents("/data/META").unwrap(), before, "there is no space for another");
+    assert_eq!(fs.contents("/data/META").unwrap(), before, "no space to rewrite META");
     fs.set_capacity(None);
     log.write(vec![Write::Committed(Slot::new(slot))]).unwrap();
-    assert_ne!(fs.contents("/data/META").unwrap(), before, "the next call notes it");
+    assert_ne!(fs.contents("/data/META").unwrap(), before, "the next call updates META");
 }
 
 /// If only META is missing, the log is reported as damaged instead of being reformatted.
@@ -631,7 +633,7 @@ fn a_log_without_its_meta_is_damaged_and_not_new() {
     ];
     for attempt in attempts {
         let Err(StorageError::Corrupt { what }) = attempt.map(|_| ()) else {
-            panic!("it is no new directory");
+            panic!("expected a corruption error");
         };
         assert!(what.contains("/data/META") && what.contains("missing"), "{what}");
         assert!(what.contains("keep the directory as it is"), "{what}");

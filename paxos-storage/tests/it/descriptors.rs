@@ -39,7 +39,7 @@ fn is_limited_child(test: &str) -> bool {
 
 fn exhaust() -> Vec<File> {
     let files = (0..128).map_while(|_| File::open("/dev/null").ok()).collect::<Vec<_>>();
-    assert!(files.len() < 128, "the limit is in force");
+    assert!(files.len() < 128, "the descriptor limit must apply");
     files
 }
 
@@ -105,7 +105,9 @@ fn snapshots_wait_for_a_descriptor_until_shutdown_and_do_not_starve_the_log() {
     let until_it_waits = || loop {
         match opened.recv_timeout(Duration::from_millis(300)) {
             Ok(()) => {}
-            Err(error) => break assert_eq!(error, RecvTimeoutError::Timeout, "it gave up"),
+            Err(error) => {
+                break assert_eq!(error, RecvTimeoutError::Timeout, "the storage gave up");
+            }
         }
     };
     opened.recv_timeout(PATIENCE).unwrap();

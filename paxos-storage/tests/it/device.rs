@@ -72,7 +72,7 @@ fn a_directory_that_was_not_synced_is_lost_with_all_that_is_in_it() {
         fs.create_dir(Path::new("/d/e")).unwrap();
         drop(fs.create(Path::new("/d/e/file")).unwrap());
         fs.sync_dir(Path::new("/d/e")).unwrap();
-        assert_eq!(fs.unsynced(), 1, "the directory is not in its own");
+        assert_eq!(fs.unsynced(), 1, "the parent directory is not fsynced");
         fs.crash_keeping(|change| change < at);
         assert_eq!(fs.exists(Path::new("/d/e/file")).unwrap(), left);
         assert_eq!(fs.exists(Path::new("/d/e")).unwrap(), left);
@@ -97,17 +97,17 @@ fn a_write_that_goes_astray_is_noticed_after_the_crash_and_not_before() {
     fs.misdirect(SimOp::Write, 0, 5);
     file.write_at(&[9; SECTOR_LEN], SECTOR_LEN as u64).unwrap();
     file.sync_data().unwrap();
-    assert_eq!(sectors(&fs), [1, 9, 3, 4], "the cache shows what was meant");
+    assert_eq!(sectors(&fs), [1, 9, 3, 4], "the cache shows the intended write");
     fs.crash_keeping(|_| true);
     let found = sectors(&fs);
-    assert_eq!(found[1], 2, "it never came to where it was meant");
+    assert_eq!(found[1], 2, "the write missed its sector");
     let there: Vec<_> = found.iter().filter(|sector| **sector == 9).collect();
-    assert_eq!(there.len(), 1, "but elsewhere: {found:?}");
+    assert_eq!(there.len(), 1, "the write hit another sector: {found:?}");
     let mut file = fs.open(Path::new(FILE)).unwrap();
     file.write_at(&[7; SECTOR_LEN], 0).unwrap();
     file.sync_data().unwrap();
     fs.crash_keeping(|_| false);
-    assert_eq!(sectors(&fs)[0], 7, "only once");
+    assert_eq!(sectors(&fs)[0], 7, "the fault fires only once");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn rot_is_on_the_device_and_shows_where_the_cache_holds_nothing_newer() {
     fs.crash_keeping(|_| false);
     assert_eq!(sectors(&fs), [1 ^ 8, 2 ^ 1]);
     fs.rot(FILE, 99_999, 0);
-    assert_eq!(sectors(&fs), [1 ^ 8, 2 ^ 1], "there is no such byte");
+    assert_eq!(sectors(&fs), [1 ^ 8, 2 ^ 1], "the offset is out of range");
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_disk_that_lies_makes_nothing_durable_until_it_crashed() {
     file.write_at(&[9; SECTOR_LEN], 0).unwrap();
     file.sync_data().unwrap();
     fs.crash_keeping(|_| false);
-    assert_eq!(sectors(&fs), [9], "it does not lie any more");
+    assert_eq!(sectors(&fs), [9], "fsync works again");
 }
 
 type Call = fn(&mut SimFile) -> std::io::Result<()>;

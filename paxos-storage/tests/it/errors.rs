@@ -16,7 +16,7 @@ use crate::support::{DIR, accepted, format, newest_segment, open, small, value};
 /// Asserts that the message is one line and contains all `parts`.
 fn assert_says(error: &StorageError, parts: &[&str]) {
     let text = error.to_string();
-    assert!(!text.contains('\n'), "one line: {text}");
+    assert!(!text.contains('\n'), "expected one line: {text}");
     for part in parts {
         assert!(text.contains(part), "{part:?} is missing in: {text}");
     }

@@ -24,7 +24,7 @@ fn t17_wal_3_a_failed_sync_or_write_poisons_for_ever() {
         fs.fail(op, 0, ErrorKind::Other);
         let error = log.write(vec![accepted(2, 1, value(2, 3000))]).unwrap_err();
         let StorageError::Io { what, .. } = &error else { panic!("{error}") };
-        assert!(what.contains("/data/wal/"), "names the file: {what}");
+        assert!(what.contains("/data/wal/"), "no file name in: {what}");
         let _ = fs.trace();
         for _ in 0..3 {
             let later = log.write(vec![accepted(3, 1, value(3, 10))]);
@@ -34,7 +34,7 @@ fn t17_wal_3_a_failed_sync_or_write_poisons_for_ever() {
         let again = log.storage.recover(1);
         assert!(matches!(again, Err(StorageError::Poisoned)));
         drop(log);
-        assert_eq!(fs.trace(), [], "nothing was tried again");
+        assert_eq!(fs.trace(), [], "nothing is retried");
         fs.crash(3);
         let mut log = open(&fs).unwrap();
         assert_eq!(log.load(1, 1).values, [value(1, 3000)]);
@@ -76,7 +76,7 @@ fn t18_the_tail_is_durable_again_before_the_first_answer() {
     fs.cut_power_after(1);
     assert!(log.write(vec![Write::Promised(ballot(5))]).is_err());
     fs.kill();
-    assert!(!fs.is_durable(&old), "the tail is in the cache alone");
+    assert!(!fs.is_durable(&old), "the tail is only in the cache");
     let mut wal = open_wal(&fs).unwrap();
     let _ = fs.trace();
     let recovered = wal.recover(1).unwrap();
@@ -87,8 +87,8 @@ fn t18_the_tail_is_durable_again_before_the_first_answer() {
     let named =
         calls.iter().position(|(op, path)| *op == SimOp::Rename && *path == newest).unwrap();
     let before = &calls[..named];
-    assert_eq!(before.last().unwrap().0, SimOp::Sync, "synced, then named");
-    assert_eq!(calls[named + 1].0, SimOp::SyncDir, "and the name as well");
+    assert_eq!(before.last().unwrap().0, SimOp::Sync, "fsync precedes the rename");
+    assert_eq!(calls[named + 1].0, SimOp::SyncDir, "the directory is fsynced too");
     // The boot counter in META is updated first.
     let meta = before.iter().position(|(op, path)| {
         *op == SimOp::Rename && path.file_name().is_some_and(|name| name == "META")
@@ -139,7 +139,7 @@ fn t19_a_full_disk_refuses_commands_and_takes_promises_and_recovers_after_a_trim
     while log.storage.room() == Room::Ample {
         slot += 1;
         log.write(vec![accepted(slot, 1, value(slot, 1000))]).unwrap();
-        assert!(slot < 200, "a full disk is noticed when a spare is made");
+        assert!(slot < 200, "creating a spare must detect the full disk");
     }
     // Promises and votes still fit.
     log.write(vec![Write::Promised(ballot(8))]).unwrap();
@@ -192,7 +192,7 @@ fn t19_p31_a_life_begins_on_a_full_disk_and_takes_promises() {
                 let _died = open(&fs).map(drop);
                 fs.kill();
             }
-            let mut log = open(&fs).unwrap_or_else(|error| panic!("life {life}: {error}"));
+            let mut log = open(&fs).unwrap_or_else(|error| panic!("run {life}: {error}"));
             assert_eq!(log.recovered.votes.len() as u64, slot);
             assert_eq!(log.recovered.promised, Some(ballot(8 + life)));
             log.write(vec![Write::Promised(ballot(9 + life))]).unwrap();
@@ -239,7 +239,7 @@ fn t19_a_nearly_full_disk_has_room_for_small_segments() {
     let mut write = |log: &mut Open<Wal<SimFs>>| {
         slot += 1;
         log.write(vec![accepted(slot, 1, value(slot, 1000))]).unwrap();
-        assert!(slot < 500, "the segments are as long as ever");
+        assert!(slot < 500, "the segment size never changed");
     };
     while newest(&fs) == SEGMENT_BYTES_MIN {
         write(&mut log);
@@ -282,7 +282,7 @@ fn t19_out_of_space_for_good_is_an_error_and_loses_nothing() {
     let mut slot = 0;
     let error = loop {
         slot += 1;
-        assert!(slot < 1000, "the disk is full");
+        assert!(slot < 1000, "the disk never filled up");
         match log.write(vec![accepted(slot, 1, value(slot, 1000))]) {
             Ok(()) => {}
             Err(error) => break error,

@@ -106,7 +106,7 @@ fn a_newer_version_in_any_header_is_refused() {
     }
     let end = at + (104 + len_at(at) as usize).next_multiple_of(8);
     let sealed = |bytes: &[u8]| crc32c::crc32c_append(salt, &bytes[at + 4..end]).to_le_bytes();
-    assert_eq!(sealed(&segment), segment[at..at + 4], "docs/formats/log.md says how");
+    assert_eq!(sealed(&segment), segment[at..at + 4], "checksum per docs/formats/log.md");
     let mut newer = segment.clone();
     newer[at + 10] += 1;
     let crc = sealed(&newer);

@@ -152,7 +152,10 @@ fn a_group_of_somebody_else_is_not_added() {
     }
     drop(wal);
     let missing = Wal::open_on(fs, DIR, &format_of(1), small()).map(drop);
-    assert!(matches!(missing, Err(StorageError::Mismatch { .. })), "opening founds nothing");
+    assert!(
+        matches!(missing, Err(StorageError::Mismatch { .. })),
+        "opening must not create a group"
+    );
 }
 
 /// A lagging group needs a few records in the oldest segment. Without rewriting, everything that a
@@ -176,7 +179,7 @@ fn a_lagging_group_does_not_keep_the_disk_from_another() {
     };
     let segment = small().segment_bytes;
     assert!(most_used(40) < 9 * segment, "{} segments", most_used(40) / segment);
-    assert!(most_used(0) > 100 * segment, "without it the log grows as the busy group writes");
+    assert!(most_used(0) > 100 * segment, "without rewriting, the log keeps growing");
 }
 
 /// A lagging group with much live data is rewritten repeatedly, and the log stays within a small
@@ -477,7 +480,7 @@ fn a_lost_block_is_held_against_the_groups_that_were_in_it() {
             assert_eq!(hidden_loss(found, whole, whole), None, "{start}, group {group}");
         }
         if start >= silent_since {
-            assert!(found[2] == whole[2], "{start}: it wrote before");
+            assert!(found[2] == whole[2], "{start}: earlier writes survive");
             assert!(!found[0].0.lost.is_empty() && !found[1].0.lost.is_empty(), "{start}");
         }
         repaired += 1;

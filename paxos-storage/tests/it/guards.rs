@@ -30,7 +30,7 @@ fn a_segment_of_another_history_is_refused() {
     };
     let ((fs, path), (other, _)) = (history(1), history(2));
     fs.replace(&path, other.contents(&path).unwrap());
-    let Err(error) = open(&fs) else { panic!("it starts with a vote that it never cast") };
+    let Err(error) = open(&fs) else { panic!("recovered a vote that was never cast") };
     assert!(error.to_string().contains("disagrees about where this one ends"), "{error}");
 }
 
@@ -51,7 +51,7 @@ fn no_flip_in_a_segment_that_was_taken_over_goes_unnoticed() {
     segments.pop();
     let older = segments.pop().unwrap();
     let bytes = fs.contents(&older).unwrap();
-    assert!(bytes.len() > 4096 + 4 * 104, "the records of the first life stand in it");
+    assert!(bytes.len() > 4096 + 4 * 104, "the file holds the first run's records");
     let mut noticed = 0;
     for place in 4096..bytes.len() {
         let copy = SimFs::new();

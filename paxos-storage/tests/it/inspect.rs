@@ -138,6 +138,8 @@ fn a_refused_directory_can_be_looked_at_and_a_damaged_one_says_what_is_damaged()
     for at in [20, 2048 + 20] {
         fs.overwrite(&newest, at, &[0xff; 8]);
     }
-    let Err(StorageError::Corrupt { what }) = inspect(&fs) else { panic!("it is damaged") };
+    let Err(StorageError::Corrupt { what }) = inspect(&fs) else {
+        panic!("expected a corruption error")
+    };
     assert!(what.contains(newest.to_str().unwrap()), "{what}");
 }

@@ -1,4 +1,5 @@
-//! Tests of the storages' public API, on the simulated and the real file system.
+//! Tests of the storages' public API, on the simulated and the real file system. Prefixes such as
+//! `p20` and `t14` name cases in `tests/docs/coverage.toml` at the repository root.
 
 mod repair;
 mod shelf;

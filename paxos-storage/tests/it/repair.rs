@@ -94,7 +94,7 @@ impl World {
     fn propose(&mut self, seed: u64) {
         let now = self.now;
         let Value::Batch(batch) = value(seed, 3 + seed as usize % 60) else { unreachable!() };
-        let leader = self.leader().expect("somebody leads");
+        let leader = self.leader().expect("no leader");
         let clock = LogClock::from_millis(seed);
         leader.replica.propose(batch.commands().to_vec(), clock, now).unwrap();
         self.settle();
@@ -125,7 +125,7 @@ impl Node {
                     self.replica.handle_durable(durable, now);
                 }
                 Output::Load { ticket, range } => {
-                    let log = self.log.as_mut().expect("the others have all of it in memory");
+                    let log = self.log.as_mut().expect("the peers keep their logs in memory");
                     let loaded = log.load(range).unwrap();
                     self.replica.handle_loaded(ticket, loaded, now);
                 }
@@ -139,7 +139,7 @@ impl Node {
                 | Output::ReadsReady { .. }
                 | Output::ReadsLost { .. }
                 | Output::QuorumReadsReady { .. }
-                | Output::QuorumReadsLost { .. } => unreachable!("nobody reads or trims"),
+                | Output::QuorumReadsLost { .. } => unreachable!("this test has no reads or trims"),
             }
         }
     }

@@ -39,11 +39,11 @@ fn every_script_of_the_core_tells_the_same_on_the_log() {
         let (script, told) = played(&path);
         let (told, script) = (without_lives(&told), without_lives(&script));
         let differs = told.lines().zip(script.lines()).find(|(told, expected)| told != expected);
-        assert_eq!(differs, None, "{}: the log on the left", path.display());
+        assert_eq!(differs, None, "{}: left is the real log", path.display());
         assert_eq!(told.len(), script.len(), "{}", path.display());
         count += 1;
     }
-    assert!(count > 0, "there are scripts");
+    assert!(count > 0, "no scripts found");
 }
 
 #[test]
@@ -51,13 +51,13 @@ fn every_script_of_a_disk_tells_what_happens() {
     let write = std::env::var_os("SCRIPTS").is_some_and(|word| word == "write");
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let scripts: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
-    assert!(!scripts.is_empty(), "there are scripts");
+    assert!(!scripts.is_empty(), "no scripts found");
     for path in scripts {
         let (script, told) = played(&path);
         if write {
             fs::write(&path, told).unwrap();
         } else {
-            assert!(told == script, "{} happened otherwise:\n{told}", path.display());
+            assert!(told == script, "the transcript of {} changed:\n{told}", path.display());
         }
     }
 }

@@ -95,7 +95,7 @@ impl Tally {
         let mut log = open(fs).unwrap_or_else(|error| panic!("{}: {error}", case()));
         let mut store = store_of(&mut log);
         let accused = crate::shelf::files(fs).iter().any(|name| name.ends_with(".damaged"));
-        assert!(!accused, "{}: a crash is no damage", case());
+        assert!(!accused, "{}: a crash was reported as damage", case());
         let listed = store.list(GROUP).unwrap();
         assert_eq!(log.recovered.snapshot.as_ref(), listed.last(), "{}", case());
         let newest = listed.last().map_or(0, |meta| meta.slot.number());
@@ -116,7 +116,7 @@ impl Tally {
         let facts = meta(20, &bytes);
         fill(store.receive(&facts).unwrap(), &facts, &bytes).unwrap();
         store.remove_below(GROUP, Slot::new(20)).unwrap();
-        assert_eq!(crate::shelf::files(fs).len(), 2, "{}: no litter", case());
+        assert_eq!(crate::shelf::files(fs).len(), 2, "{}: leftover files", case());
     }
 
     fn tear(&mut self, point: &Point, changes: u64) {
@@ -190,7 +190,7 @@ fn sweep(every: usize) -> Tally {
         }
         changes += 1;
     }
-    assert!(changes > 45, "the story has many changes: {changes}");
+    assert!(changes > 45, "too few changes: {changes}");
     tally.check(&run(None).unwrap().fs, STEPS.len() - 1, &|| "all of it".to_owned());
     assert!(tally.ahead > 20 && tally.behind > 200, "cuts on both sides of the commit: {tally:?}");
     tally
@@ -270,7 +270,7 @@ fn t17_what_a_failed_sync_left_of_an_image_is_written_anew() {
         let mut log = open(&fs).unwrap();
         let mut store = store_of(&mut log);
         let writer = store.receive(&facts).unwrap();
-        assert_eq!(writer.held(), 16 * CAPACITY as u64, "the cache shows it");
+        assert_eq!(writer.held(), 16 * CAPACITY as u64, "the data is in the cache");
         fill(writer, &facts, &bytes).unwrap();
         fs.crash_keeping(|_| false);
         let mut log = open(&fs).unwrap();

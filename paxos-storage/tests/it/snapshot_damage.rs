@@ -211,7 +211,7 @@ fn a_damaged_snapshot_is_set_aside() {
     let mut store = store_of(&mut log);
     assert_eq!(list(&mut store), [5]);
     let found = files(&fs);
-    assert_eq!(found.len(), 4, "the newest damaged one alone is kept: {found:?}");
+    assert_eq!(found.len(), 4, "only the newest damaged one is kept: {found:?}");
     let again = make(&mut store, 10, &kept.images[1]).unwrap();
     assert_eq!(read(&mut store, &again).unwrap().unwrap(), kept.images[1]);
     make(&mut store, 11, &kept.images[1]).unwrap();
@@ -293,7 +293,7 @@ fn what_is_held_of_a_damaged_image_is_what_stands_before_the_damage() {
         flipped[place] ^= 4;
         let fs = with(&fs, &manifest_path, Some(flipped));
         let mut log = open(&fs).unwrap();
-        assert_eq!(files(&fs), Vec::<String>::new(), "byte {place}: it is of no use");
+        assert_eq!(files(&fs), Vec::<String>::new(), "byte {place}: must be removed");
         assert_eq!(store_of(&mut log).receive(&facts).unwrap().held(), 0, "byte {place}");
     }
 }

@@ -50,7 +50,7 @@ fn a_failure_while_a_snapshot_is_written_is_of_that_snapshot_alone() {
                             failures += 1;
                             assert_eq!(source.kind(), kind, "{case}");
                             assert_eq!(list(&mut store), [5], "{case}");
-                            assert_eq!(files(&fs), before, "{case}: no litter");
+                            assert_eq!(files(&fs), before, "{case}: leftover files");
                         }
                         Err(error) => panic!("{case}: {error}"),
                     }
@@ -66,7 +66,7 @@ fn a_failure_while_a_snapshot_is_written_is_of_that_snapshot_alone() {
                     assert_eq!(log.recovered.votes.len(), 1, "{case}");
                     let mut store = store_of(&mut log);
                     assert_eq!(read(&mut store, &facts).unwrap().unwrap(), bytes, "{case}");
-                    assert_eq!(files(&fs).len(), 4, "{case}: no litter");
+                    assert_eq!(files(&fs).len(), 4, "{case}: leftover files");
                     if !struck {
                         assert!(done.is_ok(), "{case}");
                         break;
@@ -98,7 +98,7 @@ fn t19_a_disk_too_full_for_a_snapshot_leaves_the_log_alone() {
                     full += 1;
                     assert_eq!(source.kind(), ErrorKind::StorageFull, "{name} {room}");
                     assert!(what.contains("free some space"), "{what}");
-                    assert_eq!(fs.used(), used, "{name} {room}: given back");
+                    assert_eq!(fs.used(), used, "{name} {room}: space is freed");
                     assert_eq!(files(&fs), Vec::<String>::new(), "{name} {room}");
                 }
                 Err(error) => panic!("{name} {room}: {error}"),

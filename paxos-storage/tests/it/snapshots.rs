@@ -221,7 +221,7 @@ fn another_image_is_received_from_its_beginning() {
             assert_eq!(store.receive(&facts).unwrap().held(), 2 * CAPACITY as u64);
             assert_eq!(store.receive(other).unwrap().held(), 0);
             assert_eq!(store.unfinished(GROUP).unwrap().as_ref(), Some(other));
-            assert_eq!(store.receive(&facts).unwrap().held(), 0, "it made way");
+            assert_eq!(store.receive(&facts).unwrap().held(), 0, "the partial image was replaced");
         }
     };
     let mut log = open(&fs).unwrap();
@@ -252,7 +252,7 @@ fn lies_are_refused(log: &mut Open<impl Storage>) {
     let mut writer = store.receive(&facts).unwrap();
     writer.write(&bytes).unwrap();
     corrupt(writer.write(&[1]), "is longer than the");
-    assert!(writer.write(&[]).is_err(), "and stays so");
+    assert!(writer.write(&[]).is_err(), "the writer stays failed");
     assert!(writer.finish(&facts).is_err());
     let mut writer = store.create(GROUP).unwrap();
     writer.write(&flipped).unwrap();
@@ -468,7 +468,7 @@ fn a_snapshot_from_elsewhere_is_refused() {
         own.replace(&path, foreign.contents(&path).unwrap());
     }
     let Err(StorageError::Mismatch { what }) = open(&own).map(|log| log.recovered) else {
-        panic!("it was taken for this replica's own")
+        panic!("another replica's snapshot was accepted")
     };
     assert!(what.contains(".manifest belongs to") && what.contains("replica 3"), "{what}");
 }

@@ -76,7 +76,7 @@ fn who_governs_survives_every_trim_and_crash() {
         log.write(vec![Write::Committed(through), Write::Trimmed(through)]).unwrap();
         fs.crash(seed + 100);
         let mut log = open(&fs).unwrap();
-        assert_eq!(log.recovered.governs, all, "the third is to come, the first was needed last");
+        assert_eq!(log.recovered.governs, all, "all three memberships are still needed");
         for slot in 400..600 {
             log.write(vec![accepted(slot, 1, value(slot % 200, 1000))]).unwrap();
         }
@@ -121,7 +121,7 @@ fn r36_no_write_waits_for_the_files_that_a_trim_gives_up() {
     log.write(vec![accepted(400, 1, value(1, 1000))]).unwrap();
     assert!(later.fs.used() > before / 2, "the files are still there");
     assert_eq!(later.go_on(), 1, "one job removes them all");
-    assert!(later.fs.used() < before / 2, "and nothing else was waited for");
+    assert!(later.fs.used() < before / 2, "that job must free the space");
     log.write(vec![accepted(401, 1, value(1, 1000))]).unwrap();
     drop(log);
     assert_eq!(open(&later.fs).unwrap().recovered.votes.len(), 11);

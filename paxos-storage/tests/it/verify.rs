@@ -109,7 +109,7 @@ fn p20_a_write_that_was_cut_short_is_no_damage() {
         let inspection = paxos_storage::inspect::Inspection::open_on(fs.clone(), DIR).unwrap();
         torn += u32::from(inspection.torn_bytes() > 0);
     }
-    assert!(torn > 10, "{torn} writes were cut short");
+    assert!(torn > 10, "too few torn writes: {torn}");
 }
 
 /// Covers a zeroed sector, a truncated file and missing files.

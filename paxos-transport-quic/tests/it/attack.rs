@@ -1,6 +1,6 @@
 //! A misbehaving peer for tests. It builds connections directly from the format specifications,
 //! with arbitrary keys and bytes.
-#![allow(dead_code, reason = "where there are no keys, nobody shows a wrong one")]
+#![allow(dead_code, reason = "the wrong-key helpers are unused without TLS")]
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -119,9 +119,9 @@ pub(crate) async fn refused_by_tls(target: SocketAddr, crypto: ClientConfig) {
         Ok(Raw::Quic { connection, .. }) => {
             let closed = tokio::time::timeout(PATIENCE, connection.closed()).await.unwrap();
             let by_tls = matches!(closed, ConnectionError::ConnectionClosed(_));
-            assert!(by_tls, "it was welcomed, and then: {closed}");
+            assert!(by_tls, "the handshake succeeded before the close: {closed}");
         }
-        Ok(Raw::Tcp { .. }) => panic!("it was welcomed"),
+        Ok(Raw::Tcp { .. }) => panic!("the handshake must fail"),
         Err(_) => {}
     }
 }
@@ -195,7 +195,7 @@ impl Raw {
             let config = quinn::ClientConfig::new(Arc::new(crypto));
             let connecting = endpoint.connect_with(config, target, "replica.paxos.internal");
             let Err(connecting) = connecting.unwrap().into_0rtt() else {
-                panic!("early data is possible");
+                panic!("0-RTT must be available");
             };
             let connection = connecting.await.map_err(|error| error.to_string())?;
             return Ok(Self::Quic { _endpoint: endpoint, connection, stream: None });
@@ -238,7 +238,7 @@ impl Raw {
             let mut body = vec![0; usize::from(u16::from_le_bytes([header[0], header[1]]))];
             socket.read_exact(&mut body).await.unwrap();
             let sum = crc32c::crc32c_append(crc32c::crc32c(&header[..4]), &body);
-            assert_eq!(header[4..], sum.to_le_bytes(), "the checksum is that of header and body");
+            assert_eq!(header[4..], sum.to_le_bytes(), "the checksum covers header and body");
             if header[2] != 1 {
                 return (header[2], body);
             }
@@ -257,7 +257,7 @@ impl Raw {
             Self::Tcp { sockets, heard } => {
                 while heard.len() < len {
                     let (kind, body) = Self::record(&mut sockets[0]).await;
-                    assert_eq!(kind, 0, "bytes of the stream");
+                    assert_eq!(kind, 0, "expected a data record");
                     heard.extend(body);
                 }
                 heard[..len].to_vec()
@@ -273,7 +273,7 @@ impl Raw {
                     ConnectionError::ApplicationClosed(close) => {
                         String::from_utf8(close.reason.to_vec()).unwrap()
                     }
-                    error => panic!("closed with a code of the protocol, and not by {error}"),
+                    error => panic!("expected a protocol close code, got {error}"),
                 },
                 Self::Tcp { sockets, .. } => loop {
                     let (kind, body) = Self::record(&mut sockets[0]).await;
@@ -283,7 +283,7 @@ impl Raw {
                 },
             }
         };
-        tokio::time::timeout(PATIENCE, closed).await.expect("the connection is closed in time")
+        tokio::time::timeout(PATIENCE, closed).await.expect("timed out waiting for the close")
     }
 
     /// Closes the connection without a reason.
@@ -323,7 +323,7 @@ pub(crate) async fn socket(
 
 pub(crate) async fn write(socket: &mut Box<dyn Duplex>, bytes: &[u8]) {
     let written = tokio::time::timeout(PATIENCE, socket.write_all(bytes)).await;
-    written.expect("the other side reads").unwrap();
+    written.expect("timed out writing to the peer").unwrap();
     socket.flush().await.unwrap();
 }
 

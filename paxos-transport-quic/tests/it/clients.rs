@@ -84,7 +84,7 @@ impl Port {
 
     async fn accept(&mut self) -> Box<dyn ClientLink> {
         let accepted = poll_fn(|cx| self.listener.poll_accept(cx));
-        soon(accepted).await.expect("the listener goes on")
+        soon(accepted).await.expect("the listener is still open")
     }
 
     /// Establishes a link and returns the client's end and the node's end.
@@ -95,7 +95,7 @@ impl Port {
 }
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("waited in vain")
+    tokio::time::timeout(PATIENCE, future).await.expect("timed out")
 }
 
 async fn read(link: &mut dyn ClientLink) -> io::Result<Vec<u8>> {
@@ -164,11 +164,7 @@ async fn c1_a_key_that_is_not_let_in_gets_no_link_and_its_client_is_told() {
         let words = soon(refused).await;
         assert!(words.contains("not an allowed client key"), "{words}");
         let (_ours, theirs) = port.link(&welcome).await;
-        assert_eq!(
-            theirs.key(),
-            Some(welcome.pin()),
-            "the first link is that of the client let in"
-        );
+        assert_eq!(theirs.key(), Some(welcome.pin()), "the first link is the admitted client's");
         // A port that is open to anyone admits the same key.
         let mut anyone = Port::open(over, ClientKeys::Anyone);
         let (_ours, theirs) = anyone.link(&stranger).await;
@@ -278,11 +274,11 @@ async fn c5_connections_are_bounded_and_a_place_is_free_when_one_ends() {
         let (_one, _theirs) = port.link(&client).await;
         let (two, theirs) = port.link(&client).await;
         let refused = soon(port.dial(&client)).await.map(drop);
-        assert!(refused.is_err(), "two is the bound");
+        assert!(refused.is_err(), "the limit is two");
         drop((two, theirs));
         let deadline = std::time::Instant::now() + PATIENCE;
         while soon(port.dial(&client)).await.is_err() {
-            assert!(std::time::Instant::now() < deadline, "no place became free");
+            assert!(std::time::Instant::now() < deadline, "no connection was released");
         }
     }
 }

@@ -52,7 +52,7 @@ async fn t08_broken_frames_end_the_link_with_a_reason() {
         let reason = connection.closed().await;
         assert!(reason.contains(text), "{reason}");
         let reason = attack.host.down(2).await;
-        assert!(reason.contains(text), "this side's own operator is told too: {reason}");
+        assert!(reason.contains(text), "the reason is also reported locally: {reason}");
     }
     // Half a frame followed by a close delivers nothing.
     let mut connection = attack.link().await;
@@ -114,15 +114,15 @@ async fn t08_a_slow_hello_is_cut_off_and_delays_nobody() {
     slow.say(&opening(0, &hello())[..20]).await;
     // A valid connection is served in the meantime.
     let _linked = attack.link().await;
-    assert!(began.elapsed() < limits.handshake_timeout, "nobody waited");
+    assert!(began.elapsed() < limits.handshake_timeout, "no handshake timed out");
     for mut connection in [silent, slow] {
         assert!(connection.closed().await.contains("no Hello within"));
     }
     assert!(began.elapsed() < PATIENCE / 2);
     let (peer, reason) = attack.host.refused("no Hello").await;
-    assert_eq!(peer, KEYS.then_some(id(2)), "a key says whose it is before a word was said");
+    assert_eq!(peer, KEYS.then_some(id(2)), "the key identifies the peer before Hello");
     assert!(reason.starts_with("too slow"), "{reason}");
-    assert_eq!(attack.host.handle.links().len(), 1, "the honest one is linked");
+    assert_eq!(attack.host.handle.links().len(), 1, "the honest peer is linked");
 }
 
 /// A length that no version's Hello can have is refused immediately, without allocating or waiting.
@@ -170,7 +170,7 @@ async fn a_flood_of_handshakes_is_bounded_and_passes() {
         most > 0 && handle.connections() == 0
     })
     .await;
-    assert!(attack.host.transport.counters().handshakes_refused > 0, "who was turned away counts");
+    assert!(attack.host.transport.counters().handshakes_refused > 0, "refusals are counted");
     // Connections whose close is not yet acknowledged count in addition to those in progress.
     assert!(most <= 3 * limits.handshakes_max, "{most} connections at once");
     for connecting in flood {

@@ -21,7 +21,7 @@ fn a_key_file_is_made_once_and_read_back() {
     assert_eq!(Identity::load(&path).unwrap().pin(), made.pin());
     assert_eq!(Identity::load_or_generate(&path).unwrap().pin(), made.pin());
     let entries = fs::read_dir(directory.path()).unwrap().count();
-    assert_eq!(entries, 1, "no draft is left behind");
+    assert_eq!(entries, 1, "no temporary file is left");
     assert_ne!(Identity::generate().unwrap().pin(), made.pin());
 }
 
@@ -40,7 +40,7 @@ fn an_exposed_or_broken_key_file_is_refused_by_name() {
     fs::write(&path, "no key").unwrap();
     let error = Identity::load_or_generate(&path).unwrap_err();
     assert!(matches!(error, IdentityError::Malformed { .. }), "{error}");
-    assert_eq!(fs::read(&path).unwrap(), b"no key", "what is there is not replaced");
+    assert_eq!(fs::read(&path).unwrap(), b"no key", "the existing file is kept");
 }
 
 #[test]

@@ -41,7 +41,7 @@ async fn t01_an_unpinned_key_gets_no_link_and_both_sides_say_why() {
     assert_eq!(peer, Some(id(1)));
     assert!(reason.starts_with("wrong key: refused by the peer"), "{reason}");
     let (peer, reason) = one.refused("not pinned").await;
-    assert_eq!(peer, None, "nobody knows whose key it is");
+    assert_eq!(peer, None, "the key is unknown");
     assert!(reason.starts_with("wrong key: its key "), "{reason}");
     assert!(!reason.contains("OtherError"), "{reason}");
     one.no_up().await;
@@ -144,7 +144,7 @@ async fn a_replica_changes_its_key_without_a_restart() {
     assert!(events.is_empty(), "the link with the old key stays: {events:?}");
     hosts[0].handle.set_membership(&with(vec![next.pin()])).unwrap();
     assert!(hosts[0].down(2).await.contains("key was removed"));
-    assert_eq!(hosts[0].up(2).await, life(1), "it is the same life, by the new key");
+    assert_eq!(hosts[0].up(2).await, life(1), "same incarnation, new key");
 }
 
 /// Counts the session tickets that a server issues.
@@ -242,7 +242,7 @@ async fn a_key_that_is_not_pinned_does_not_survive_the_handshake() {
     attack.key = KeyPair::generate().unwrap();
     attack.refused_by_tls(attack.crypto(Aim::Link)).await;
     let (peer, reason) = attack.host.refused("not pinned").await;
-    assert_eq!(peer, None, "nobody knows whose key it is: {reason}");
+    assert_eq!(peer, None, "the key is unknown: {reason}");
 }
 
 /// Presents the certificate of one key and signs with another.

@@ -54,7 +54,7 @@ async fn a_full_log_lane_refuses_the_newest_and_says_when_there_is_room() {
     // The peer does not read, so the lane fills up and stays full.
     let mut full_since = None;
     while full_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(200)) {
-        assert!(Instant::now() < deadline, "a lane has a bound");
+        assert!(Instant::now() < deadline, "the lane never filled up");
         match one.send(2, numbered(Lane::Log, queued)) {
             Sent::Queued => {
                 queued += 1;
@@ -64,11 +64,11 @@ async fn a_full_log_lane_refuses_the_newest_and_says_when_there_is_room() {
                 full_since.get_or_insert_with(Instant::now);
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            sent => panic!("the link is up: {sent:?}"),
+            sent => panic!("expected a live link, got {sent:?}"),
         }
     }
     // The windows and queues limit the total of queued, in-flight and received frames.
-    assert!(queued < 1000, "{queued} frames of 1000 bytes were taken");
+    assert!(queued < 1000, "{queued} frames of 1000 bytes were queued");
     assert!(one.transport.counters().refused_full > 0);
     for expected in 0..queued {
         assert_eq!(number(&other.frame().await), expected, "nothing in the middle is lost");
@@ -119,7 +119,7 @@ async fn a_queued_frame_gives_way_to_a_newer_one_of_its_key() {
     assert_eq!(number(&other.frame().await), 0);
     let deadline = Instant::now() + PATIENCE;
     while one.send(2, keyed(Lane::Log, 1, &b"key 1: old!"[..])) == Sent::Full {
-        assert!(Instant::now() < deadline, "room comes back");
+        assert!(Instant::now() < deadline, "the lane never drained");
         other.frame().await;
     }
     for attempt in 0..1000_u32 {
@@ -178,7 +178,7 @@ async fn t04_a_bulk_transfer_does_not_delay_control() {
         }
         medians.push(median);
     }
-    panic!("half of the beats took more than {medians:?}");
+    panic!("median heartbeat latencies too high: {medians:?}");
 }
 
 /// Returns the median latency of a small control frame while the bulk lane is saturated.
@@ -274,5 +274,5 @@ async fn a_full_log_lane_does_not_delay_control() {
     while &other.frame().await[..] != b"beat" {
         before += 1;
     }
-    assert!(before < queued / 2, "{before} of {queued} frames of the log came first");
+    assert!(before < queued / 2, "{before} of {queued} log frames came first");
 }

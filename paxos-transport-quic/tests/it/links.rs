@@ -172,7 +172,7 @@ async fn nothing_of_a_link_comes_after_its_end() {
         match hosts[0].next_within(PATIENCE).await {
             Some(TransportEvent::Frame { .. }) => frames += 1,
             Some(TransportEvent::Down { .. }) => break,
-            event => panic!("frames, then the end, and not {event:?} after {frames} frames"),
+            event => panic!("expected a frame or Down, got {event:?} after {frames} frames"),
         }
     }
     let after = hosts[0].all_within(Duration::from_millis(50)).await;

@@ -123,13 +123,17 @@ async fn links_live_on_while_every_tenth_datagram_is_lost() {
     for number in 0..count {
         match hosts[1].next_within(PATIENCE).await {
             Some(TransportEvent::Frame { bytes, .. }) => {
-                assert_eq!(bytes[..4], number.to_le_bytes(), "none is missing, and in order");
+                assert_eq!(
+                    bytes[..4],
+                    number.to_le_bytes(),
+                    "frames arrive in order, without gaps"
+                );
             }
-            other => panic!("frame {number} was to come, and not {other:?}"),
+            other => panic!("expected frame {number}, got {other:?}"),
         }
     }
     for host in &hosts {
-        assert_eq!(host.transport.counters().links_up, 1, "the link is the first one");
+        assert_eq!(host.transport.counters().links_up, 1, "the link never reconnected");
     }
     let [sent, lost] = [&runtime.0.sent, &runtime.0.lost].map(|of| of.load(Ordering::Relaxed));
     assert!(sent > 1000 && lost > sent / 20, "{lost} of {sent} were lost");
@@ -168,5 +172,5 @@ async fn t06_a_lost_heartbeat_is_repeated_within_milliseconds() {
     }
     // Use the best time: a busy machine is often slow, but waiting for the timer is slow every
     // time.
-    assert!(fastest < Duration::from_millis(25), "repeated after {fastest:?} at best");
+    assert!(fastest < Duration::from_millis(25), "fastest retransmission took {fastest:?}");
 }

@@ -73,7 +73,7 @@ async fn a_silent_link_is_given_up_and_an_idle_one_is_not() {
     };
     let ([mut one, mut two], blocked) = piped::<2>(&limits).await;
     let idle = one.all_within(limits.idle_timeout * 3 / 2).await;
-    assert!(idle.is_empty(), "signs of life keep it: {idle:?}");
+    assert!(idle.is_empty(), "keepalives keep the link up: {idle:?}");
     for silent in [&blocked[..], &blocked[..1], &blocked[1..]] {
         // A socket is monitored only after its first keep-alive.
         let more = one.all_within(limits.keep_alive * 10).await;
@@ -109,12 +109,12 @@ async fn a_silent_bulk_connection_is_made_anew() {
     let deadline = Instant::now() + PATIENCE;
     let mut arrived = false;
     while !arrived {
-        assert!(Instant::now() < deadline, "nothing comes any more");
+        assert!(Instant::now() < deadline, "timed out waiting for a frame");
         one.send(2, frame(Lane::Bulk, "more"));
         let came = two.all_within(Duration::from_millis(50)).await;
         arrived = came.iter().any(|event| matches!(event, TransportEvent::Frame { .. }));
     }
-    assert_eq!(one.handle.links().len(), 1, "heartbeats went on");
+    assert_eq!(one.handle.links().len(), 1, "heartbeats continued");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,7 +141,7 @@ async fn a_carrier_is_changed_replica_by_replica() {
         std::net::UdpSocket::bind(address)
     });
     let Ok(udp) = udp.into_iter().collect::<Result<Vec<_>, _>>() else {
-        panic!("the ports are free for UDP as well");
+        panic!("the UDP ports must be free too");
     };
     let members: Vec<Member> = seats.iter().map(|seat| seat.member.clone()).collect();
     let members = membership(members);
@@ -192,7 +192,7 @@ async fn a_second_socket_joins_by_its_token_and_its_key() {
     let first = attack.crypto(Aim::Link);
     let _control = attack::socket(attack.target, &first, 0, 7).await.unwrap();
     let refused = attack::socket(attack.target, &first, 1, 8).await;
-    assert!(refused.is_err(), "another token");
+    assert!(refused.is_err(), "the token differs");
     if CARRIER == Carrier::Tcp {
         // Another key of the same member, which would be valid for a separate connection.
         attack.rekey();
@@ -201,7 +201,7 @@ async fn a_second_socket_joins_by_its_token_and_its_key() {
         attack.host.handle.set_membership(&membership(members)).unwrap();
         let second = attack.crypto(Aim::Link);
         let refused = attack::socket(attack.target, &second, 1, 7).await;
-        assert!(refused.is_err(), "another key");
+        assert!(refused.is_err(), "the key differs");
     }
     attack::socket(attack.target, &first, 1, 7).await.unwrap();
 }

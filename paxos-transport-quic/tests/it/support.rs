@@ -169,7 +169,7 @@ impl Host {
         let found = loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let Some(event) = self.next_within(left).await else {
-                panic!("waited in vain for {what}; seen: {kept:?}");
+                panic!("timed out waiting for {what}; seen: {kept:?}");
             };
             match wanted(&event) {
                 Some(found) => break found,
@@ -249,7 +249,7 @@ impl Host {
 pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !holds() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -1,6 +1,6 @@
 use super::*;
 
-/// The true time when a test begins, and an error of ten years, in milliseconds.
+/// The true time when a test begins, in milliseconds.
 const TODAY: u64 = 1_800_000_000_000;
 const DECADE: u64 = 315_360_000_000;
 const HOUR: u64 = 3_600_000;
@@ -13,7 +13,7 @@ fn clock(millis: u64) -> LogClock {
     LogClock::from_millis(millis)
 }
 
-/// A wall clock that showed `start` when the test began, read `elapsed` later.
+/// Samples a wall clock `elapsed` milliseconds after it showed `start`.
 fn wall(start: u64, elapsed: u64) -> Sample {
     Sample { clock: clock(start + elapsed), at: at(elapsed) }
 }
@@ -24,7 +24,7 @@ fn propose(time: &mut LogTime, wall: Sample) -> u64 {
     stamp.clock.millis()
 }
 
-/// A node whose log ends at `TODAY`, and whose peers 2, 3, ... have these wall clocks.
+/// Returns a node whose last stamp is `TODAY`, and whose peers 2, 3, ... have these wall clocks.
 fn among(walls: &[u64]) -> LogTime {
     let mut time = LogTime::new(clock(TODAY), at(0));
     for (peer, start) in (2..).zip(walls) {

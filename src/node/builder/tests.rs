@@ -125,7 +125,7 @@ async fn n8_an_older_snapshot_serves_where_the_log_has_every_slot_above_it() {
     assert_eq!(goes_on(0, &[5, 9]).await.unwrap(), 3);
     let error = goes_on(6, &[9]).await.unwrap_err();
     let StartError::Restore { slot, trimmed, why } = error else { panic!("{error}") };
-    assert_eq!((slot, trimmed), (Slot::new(9), Slot::new(6)), "slot 6 is in no log");
+    assert_eq!((slot, trimmed), (Slot::new(9), Slot::new(6)), "slot 6 is trimmed");
     assert!(why.to_string().contains("not that of slot 9"), "{why}");
     // If several fail, the error names the newest.
     let error = goes_on(0, &[3, 5, 9]).await.unwrap_err();

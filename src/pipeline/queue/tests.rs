@@ -24,7 +24,7 @@ fn ask(queue: &mut Queue<u32>, client: u64, name: u32, len: usize, deadline: Tim
     let asked = RequestKind::Command(SessionTag::Single, Payload::one(vec![0; len].into()));
     let request = Request { asked, deadline, waiter: name, lane: ClientBucket::of(client) };
     let (RequestKind::Command(stamp, payload), waiting) = request.into_waiting() else {
-        unreachable!("it is a command")
+        unreachable!("expected a command")
     };
     queue.push(stamp, payload, waiting, NOW);
 }
@@ -147,7 +147,7 @@ fn own_commands_without_end_leave_every_second_parcel_to_peers_in_turn() {
     for _ in 0..8 {
         let proposal = queue.next(NOW).unwrap();
         assert!(proposal.bytes <= room_for_four);
-        assert!(proposal.numbers.count >= 1, "own commands go on");
+        assert!(proposal.numbers.count >= 1, "local commands are not starved");
         served.push(proposal.forwards.iter().map(|f| (f.from.number(), f.sequence)).collect());
     }
     let served: Vec<Vec<(u16, u64)>> = served;

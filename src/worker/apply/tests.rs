@@ -261,7 +261,11 @@ async fn each_request_is_answered_by_its_fate() {
     let (mut again, mut next) = (bed.wait(4), bed.wait(5));
     bed.apply(vec![request(4, 1, 1, 100), request(5, 2, 1, 200)]).await;
     let slot = Slot::new(3);
-    assert_eq!(again.try_recv().unwrap(), Ok(Applied { slot, reply: 1 }), "the reply of the first");
+    assert_eq!(
+        again.try_recv().unwrap(),
+        Ok(Applied { slot, reply: 1 }),
+        "a retry gets the cached reply"
+    );
     assert_eq!(next.try_recv().unwrap(), Ok(Applied { slot, reply: 2 }));
     let mut stale = bed.wait(6);
     bed.apply(vec![request(6, 2, 3, 200)]).await;
@@ -387,7 +391,7 @@ async fn h1_a_digest_is_that_of_the_slot_that_it_names() {
     let sum = |slots: u128| slots * (slots + 1) / 2 * 100;
     let expected = [(3, sum(3)), (6, sum(6)), (9, sum(9)), (12, sum(9))];
     assert_eq!(marks(&mut fresh), expected);
-    assert_eq!(marks(&mut ahead), expected[1..3], "slot 3 lies below what it includes");
+    assert_eq!(marks(&mut ahead), expected[1..3], "its state is already past slot 3");
 }
 
 /// **U4** The level never falls: each number of it is the highest that was named in a slot.

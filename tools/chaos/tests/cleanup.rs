@@ -35,7 +35,7 @@ fn servers_and_directories_of_a_run_are_removed_and_nothing_else() {
     let input = ours.stdin.take();
     let waiting = std::thread::spawn(move || ours.wait().unwrap());
     clean_up_after(announced.as_bytes());
-    assert_eq!(waiting.join().unwrap().code(), None, "it was killed");
+    assert_eq!(waiting.join().unwrap().code(), None, "the process was killed");
     drop(input);
     assert!(!dir.exists());
     assert!(other.exists(), "a directory without the run prefix must stay");

@@ -197,7 +197,7 @@ impl Shared {
 /// Classifies a reply by Maelstrom's error codes.
 fn outcome_of(reply: &Value) -> Outcome {
     let told = match (reply["type"].as_str(), reply["code"].as_u64()) {
-        (Some("read_ok"), _) => Reply::Value(reply["value"].as_u64().expect("a value")),
+        (Some("read_ok"), _) => Reply::Value(reply["value"].as_u64().expect("expected a value")),
         (Some("write_ok"), _) => Reply::Written,
         (Some("cas_ok"), _) => Reply::Swapped,
         (Some("error"), Some(20)) => Reply::Absent,

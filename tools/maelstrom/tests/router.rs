@@ -183,7 +183,8 @@ fn carry(
         match lines.recv_timeout(sleep) {
             Ok(line) => {
                 let message: Value = serde_json::from_str(&line).expect("nodes write only JSON");
-                let name = |field: &str| message[field].as_str().expect("a name").to_owned();
+                let name =
+                    |field: &str| message[field].as_str().expect("expected a name").to_owned();
                 let (src, dest) = (name("src"), name("dest"));
                 let mut state = state.lock().unwrap();
                 if let Some(from) = node_of(&src) {

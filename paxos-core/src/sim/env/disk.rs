@@ -518,6 +518,6 @@ mod tests {
         assert_eq!(disk.delay(), ms(5), "it hangs once");
         disk.calm();
         assert_eq!(disk.delay(), Duration::ZERO);
-        assert!(!disk.inject(DiskFault::Rot, rng), "memory does not rot");
+        assert!(!disk.inject(DiskFault::Rot, rng), "memory is never corrupted");
     }
 }

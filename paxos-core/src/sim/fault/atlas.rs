@@ -169,9 +169,9 @@ mod tests {
                 let name = format!("{fault:?}");
                 seen.insert(name.split('(').next().map(str::to_owned));
             }
-            assert!(lies.len() <= 1, "seed {seed}: damage or lies");
+            assert!(lies.len() <= 1, "seed {seed}: damage or faked fsyncs");
         }
         assert_eq!(seen.len(), 14, "{seen:?}");
-        assert!(none > 2000, "most runs keep all: {none}");
+        assert!(none > 2000, "most runs destroy no disk: {none}");
     }
 }

@@ -130,7 +130,7 @@ impl Plan {
         }
         let options = draw_options(seed, limits, &mut rng);
         let options = with_newcomers(options, limits);
-        // A few runs are long enough for long pauses to end.
+        // One run in ten is longer, so that long pauses end within it.
         let length = if rng.chance(100) { (4000, 9000) } else { (1500, 3500) };
         let end = Time::ZERO.after(rng.duration(ms(length.0), ms(length.1)));
         let mut faults = if profile == Profile::Uniform {
@@ -152,8 +152,8 @@ impl Plan {
         Self { options, faults: in_order(faults), forced, end, doomed, profile }
     }
 
-    /// Adds address changes to some plans for hosts, whose set of members is fixed. Uses a separate
-    /// generator so that it does not shift the other draws.
+    /// Adds address changes to 30% of the plans for whole-node runs, which cannot add or remove
+    /// members. Uses a separate generator so that it does not shift the other draws.
     #[must_use]
     pub(crate) fn with_moves(mut self) -> Self {
         if Rng::new(self.options.seed ^ 0x00c4_a9e2).chance(300) {
@@ -170,8 +170,8 @@ impl Plan {
         let mut rng = Rng::new(seed ^ 0x0005_9075);
         let mut options = draw_options(seed, limits, &mut rng);
         if scenario == Scenario::OldCopyElects {
-            // Disable snapshots: their crashes could make a peer forget the state it needs to
-            // refuse the copy.
+            // Disable snapshots: a crash during one could make a peer forget the state that it
+            // needs to reject the old copy of the directory.
             (options.lives_apart, options.trim) = (true, false);
         }
         let (faults, end) = scenario.draw(&options, &mut rng);

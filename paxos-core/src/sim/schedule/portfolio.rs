@@ -423,7 +423,7 @@ mod tests {
             lopsided += usize::from(struck.iter().max() >= Some(&4));
         }
         assert!((400..950).contains(&without_pause), "{without_pause} of 1000 without a pause");
-        assert!(lopsided > 20, "{lopsided} of 1000 strike one replica again and again");
+        assert!(lopsided > 20, "{lopsided} of 1000 mostly target one replica");
     }
 
     #[test]

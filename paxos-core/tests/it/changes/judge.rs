@@ -61,17 +61,25 @@ impl Judge {
                 self.promise(by, *ballot);
                 let votes = self.votes.entry(*slot).or_default();
                 let vote = votes.entry(*ballot).or_insert((value.clone(), BTreeSet::new()));
-                assert_eq!(vote.0, *value, "one value at {ballot} in {slot}");
+                assert_eq!(vote.0, *value, "two values at {ballot} in {slot}");
                 vote.1.insert(by);
                 self.count(*slot);
             }
             Write::Chosen { slot, value } => {
-                assert_eq!(self.chosen.get(slot), Some(value), "{by} takes {slot} for chosen");
+                assert_eq!(
+                    self.chosen.get(slot),
+                    Some(value),
+                    "{by} wrongly treats {slot} as chosen"
+                );
             }
             Write::Committed(through) => assert!(*through <= self.prefix, "{by} records {through}"),
             Write::Governs { from, membership } => {
                 let held = self.governs.iter().any(|known| known == &(*from, membership.clone()));
-                assert!(held, "{by} records that {} governs from {from}", membership.epoch());
+                assert!(
+                    held,
+                    "{by} wrongly records {} as in effect from {from}",
+                    membership.epoch()
+                );
             }
             Write::Trimmed(_) | Write::Refused { .. } | Write::Peer { .. } => {}
         }
@@ -86,7 +94,7 @@ impl Judge {
     fn count(&mut self, at: Slot) {
         let membership = self.governing(at);
         let window = u64::from(membership.window());
-        assert!(at.distance_from(self.prefix) <= 2 * window, "{at} is voted in too early");
+        assert!(at.distance_from(self.prefix) <= 2 * window, "vote in {at} is beyond the window");
         for (ballot, (value, voters)) in &self.votes[&at] {
             let set = membership.voters_where(|id| voters.contains(&id));
             if membership.quorums().is_accept_quorum(set) {
@@ -95,7 +103,7 @@ impl Judge {
                     fresh.push((at, *ballot));
                     value.clone()
                 });
-                assert_eq!(chosen, value, "agreement in {at}, at {ballot}");
+                assert_eq!(chosen, value, "two values chosen in {at}, at {ballot}");
             }
         }
         self.extend();
@@ -110,7 +118,10 @@ impl Judge {
             if follows && self.prefix >= *from && next.window() == newest.window() {
                 let from = self.prefix.plus(u64::from(next.window()));
                 self.governs.push((from, next.clone()));
-                assert!(self.votes.range(from..).next().is_none(), "nobody was this far");
+                assert!(
+                    self.votes.range(from..).next().is_none(),
+                    "a slot of the new membership has votes"
+                );
             }
         }
     }
@@ -142,15 +153,15 @@ impl Judge {
             membership.quorums().is_prepare_quorum(set)
         };
         let safe = permits(None) || votes().any(|(b, v)| v.0 == *value && permits(Some(*b)));
-        assert!(safe, "{ballot} proposes in {at} what no prepare quorum of its voters permits");
+        assert!(safe, "{ballot} proposes in {at} a value that no prepare quorum permits");
     }
 
     /// Asserts that replica `id`, which halted as removed in `epoch`, is no longer needed.
     pub(super) fn may_stop(&self, id: ReplicaId, epoch: Epoch) {
         let membership = self.governs.iter().find(|(_, m)| m.epoch() == epoch);
-        let (from, membership) = membership.expect("it was told of one that governs");
+        let (from, membership) = membership.expect("the epoch was never in effect");
         assert!(!membership.contains(id), "{id} is a member of {epoch}");
-        assert!(self.prefix >= from.previous(), "the slots of those before {epoch} are chosen");
+        assert!(self.prefix >= from.previous(), "slots before {epoch} are not all chosen");
     }
 }
 

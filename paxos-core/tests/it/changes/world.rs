@@ -265,7 +265,7 @@ impl World {
                 Output::Apply { slot, value } => {
                     assert_eq!(self.judge.chosen.get(&slot), Some(&value), "{of} applies {slot}");
                     node.applied.push(value);
-                    assert_eq!(node.applied.len() as u64, slot.number(), "in order, each once");
+                    assert_eq!(node.applied.len() as u64, slot.number(), "slot out of order");
                     replica.handle_applied(slot, now);
                     if let Some(request) = self.proposed.remove(&(of, slot)) {
                         self.acknowledge(of, slot, request);
@@ -372,7 +372,7 @@ impl World {
         if replica.incarnation().boot() != boot {
             return;
         }
-        let batch = node.pending.pop_front().expect("each proof is of a batch");
+        let batch = node.pending.pop_front().expect("a proof needs a pending batch");
         for write in batch.writes() {
             self.judge.durable(of, write);
         }
@@ -635,7 +635,7 @@ impl World {
     /// Checks that there is a leader, no change or promotion is pending, all members have applied
     /// the same log, and all non-members have stopped.
     pub(super) fn is_settled(&self) -> Result<(), String> {
-        let leader = self.leader().ok_or("nobody leads")?;
+        let leader = self.leader().ok_or("no leader")?;
         let replica = self.nodes[&leader].replica.as_ref().unwrap();
         let membership = replica.membership();
         if !membership.joining().is_empty() {
@@ -669,7 +669,7 @@ impl World {
     pub(super) fn audit(&mut self) {
         for (at, request) in &self.acknowledged {
             let Some(Value::Batch(batch)) = self.judge.chosen.get(at) else {
-                panic!("what was acknowledged in {at} is gone");
+                panic!("the value acknowledged in {at} is lost");
             };
             assert_eq!(batch.commands()[0].request, RequestNumber::new(*request));
         }
@@ -697,7 +697,7 @@ fn served(reads: &mut BTreeMap<ReadTicket, Slot>, through: ReadTicket, point: Sl
     let later = reads.split_off(&ReadTicket::new(through.number() + 1));
     let answered = std::mem::replace(reads, later);
     for (ticket, known) in &answered {
-        assert!(point >= *known, "the point of read {ticket:?} is stale");
+        assert!(point >= *known, "read {ticket:?} has a stale read index");
     }
     answered.len() as u64
 }

@@ -35,7 +35,7 @@ fn m2_a_late_promise_may_report_a_longer_prefix() {
     let values = vec![value("x"), value("y")];
     let (committed, trimmed) = (slot(10), Slot::ZERO);
     bed.receive(id(4), Fetched { first: slot(9), values, committed, trimmed });
-    assert_eq!((bed.role(), bed.committed()), (Role::Leader, slot(10)), "nobody overtook it");
+    assert_eq!((bed.role(), bed.committed()), (Role::Leader, slot(10)), "it was not preempted");
     assert_eq!(bed.propose("a").slot, slot(11));
 }
 
@@ -51,7 +51,7 @@ fn a_leader_that_gets_no_nearer_to_a_prefix_reported_late_steps_down_within_one_
     while bed.role() == Role::Leader {
         assert!(
             bed.now < since.after(config.election_timeout + config.election_jitter),
-            "it stays"
+            "the leader never stepped down"
         );
         bed.pass(config.heartbeat_interval);
         bed.sync();

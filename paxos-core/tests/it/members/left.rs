@@ -27,7 +27,7 @@ fn m11_whoever_left_is_told_so_once_nobody_needs_it() {
     accept_from(&mut bed, own, &[2, 3], 1, 1);
     assert_eq!(bed.replica.membership().former(), [left(4)]);
     accept_from(&mut bed, own, &[2, 3], 2, 8);
-    assert!(bed.replica.removal_notice().is_none(), "its slots may not be held");
+    assert!(bed.replica.removal_notice().is_none(), "its slots may not be durable yet");
     for _ in 0..2 {
         hold(&mut bed, &[2, 3], 8);
     }
@@ -45,7 +45,7 @@ fn m11_the_last_to_leave_are_remembered_unless_they_come_back() {
         membership = membership.changed(change).unwrap();
         membership.former().to_vec()
     };
-    assert_eq!(apply(Change::Remove(id(2))), [], "nobody could prove to be it");
+    assert_eq!(apply(Change::Remove(id(2))), [], "it has no key to authenticate with");
     let last = FORMER_MAX as u16 + 5;
     for number in 3..=last {
         apply(Change::AddObserver(keyed(number)));
@@ -55,5 +55,5 @@ fn m11_the_last_to_leave_are_remembered_unless_they_come_back() {
     let remembered = (last + 1 - FORMER_MAX as u16..=last).filter(|number| *number != last - 1);
     assert_eq!(former, remembered.map(left).collect::<Vec<_>>());
     let former = apply(Change::Remove(id(last - 1)));
-    assert_eq!(former.last(), Some(&left(last - 1)), "in the order in which they left");
+    assert_eq!(former.last(), Some(&left(last - 1)), "ordered by removal");
 }

@@ -23,7 +23,7 @@ fn a_leader_says_whom_it_has_to_do_with() {
     hold(&mut bed, &[2, 3], 8);
     let joining = bed.replica.status().joining;
     let of: Vec<_> = joining.iter().map(|of| (of.id, of.replaces, of.held)).collect();
-    assert_eq!(of, [(id(7), None, Slot::ZERO)], "it has told of nothing yet");
+    assert_eq!(of, [(id(7), None, Slot::ZERO)], "it has reported no progress yet");
 }
 
 /// A replica that was never a member is not sent Removed.

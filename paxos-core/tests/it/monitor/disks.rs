@@ -102,7 +102,7 @@ fn q2_a_repeated_promise_adds_nothing() {
     let mut broken = run.clone();
     let page = promise(B1, 0, 1, None, &[]);
     broken[position(&run, &delivered(R3, R0, page))] = delivered(R1, R0, page);
-    let (_, verdict) = observe(&broken, 5, 4).expect_err("two are no quorum of five");
+    let (_, verdict) = observe(&broken, 5, 4).expect_err("two of five are not a quorum");
     assert_eq!((verdict.rule, verdict.invariant), (Rule::Q2, Invariant::S8), "{verdict}");
 }
 
@@ -118,7 +118,7 @@ fn q2_a_repeated_vote_adds_nothing() {
     let mut broken = run.clone();
     let told = accepted(B1, 1);
     broken[position(&run, &delivered(R3, R0, told))] = delivered(R1, R0, told);
-    let (_, verdict) = observe(&broken, 5, 4).expect_err("two are no quorum of five");
+    let (_, verdict) = observe(&broken, 5, 4).expect_err("two of five are not a quorum");
     assert_eq!((verdict.rule, verdict.invariant), (Rule::L1, Invariant::S13), "{verdict}");
 }
 

@@ -231,7 +231,7 @@ fn l3_a_watermark_settles_votes_of_its_ballot_alone() {
     for old in [left(R1, R2, accepted(B2, 3)), delivered(R1, R2, accepted(B2, 3))] {
         let at = position(&broken, &old);
         let (Event::Left { message, .. } | Event::Delivered { message, .. }) = old else {
-            panic!("both are messages")
+            panic!("expected a delivered message")
         };
         if matches!(old, Event::Left { .. }) {
             broken[at] = left(R0, R2, message);

@@ -236,12 +236,12 @@ fn observe(run: &Run, voters: u8, window: u64) -> Result<Monitor, (usize, Verdic
 }
 
 fn accepts(run: &Run) -> Monitor {
-    observe(run, 3, 4).unwrap_or_else(|(_, verdict)| panic!("a legal run: {verdict}"))
+    observe(run, 3, 4).unwrap_or_else(|(_, verdict)| panic!("a legal run was rejected: {verdict}"))
 }
 
 fn rejects(run: &Run, rule: Rule, invariant: Invariant) {
     match observe(run, 3, 4) {
-        Ok(_) => panic!("accepted, though {rule:?} is broken"),
+        Ok(_) => panic!("the run violates {rule:?} but was accepted"),
         Err((_, verdict)) => {
             assert_eq!((verdict.rule, verdict.invariant), (rule, invariant), "{verdict}");
         }

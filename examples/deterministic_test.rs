@@ -1,10 +1,10 @@
-//! Testing a state machine of your own: twenty clusters of nodes, with everything going wrong.
-#![allow(clippy::print_stdout, reason = "a program talks to its user")]
+//! Tests a state machine in the simulator: twenty seeded cluster runs with injected faults.
+#![allow(clippy::print_stdout, reason = "an example prints")]
 
 use paxos::sim::{Failure, Question, Simulation, digest_of};
 use paxos::{Batch, StateMachine, async_trait};
 
-/// A guest list, which tells each guest their place.
+/// A guest list. Adding a guest returns their position.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 struct Guests(Vec<String>);
 

@@ -1,5 +1,5 @@
-//! A replicated counter: three replicas, durable, over QUIC with mutual TLS, in one program.
-//! On three machines each one starts its own replica; only the keys' pins are exchanged before.
+//! A replicated counter: three durable replicas in one process, linked by QUIC with mutual TLS. On
+//! three machines, each would start one replica after exchanging key pins with the others.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
@@ -9,7 +9,7 @@ use paxos::quic::{Identity, QuicOptions, QuicTransport};
 use paxos::storage::{Wal, WalOptions};
 use paxos::{Batch, ClusterId, Format, GroupId, Member, Membership, Node, ReplicaId, StateMachine};
 
-/// The state: what every replica holds.
+/// The replicated state.
 struct Counter(u64);
 
 #[paxos::async_trait]
@@ -37,7 +37,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let dir = env::args().nth(1).unwrap_or("quickstart-data".into());
     let home = |id: u16| Path::new(&dir).join(id.to_string());
 
-    // Each replica makes its key once, and tells the others its pin and where it can be reached.
+    // Each replica generates its key once, and shares its pin (public key hash) and address.
     let (mut members, mut identities) = (Vec::new(), Vec::new());
     for id in 1..=3 {
         fs::create_dir_all(home(id))?;
@@ -48,7 +48,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     let membership = Membership::majority(members)?;
 
-    // The same on every machine, with another id.
+    // Every replica starts the same way. Only the id differs.
     let mut nodes = Vec::new();
     for (id, identity) in (1..=3).zip(identities) {
         let format = Format {
@@ -57,8 +57,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             replica: ReplicaId::new(id),
             membership: membership.clone(),
         };
-        // Formats what is missing. Where a disk may fail to be mounted, use Wal::format once, then
-        // Wal::open: an empty log under a known id is refused by the others, for good.
+        // Creates the log if it is missing. If a disk might fail to mount, call Wal::format once
+        // and Wal::open afterwards: peers permanently reject a known id with an empty log.
         let options = WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() };
         let storage = Wal::open_or_format(home(id).join("log"), &format, options)?;
         let transport = QuicTransport::new(QuicOptions::new(&format, identity))?;
@@ -66,7 +66,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         nodes.push(node.start(Counter(0)).await?);
     }
 
-    // Every node takes every command.
+    // Any node accepts commands and queries.
     let before = nodes[0].client().query(()).await?;
     println!("the counter was {before} when this run began");
     for (id, node) in (1..).zip(&nodes) {

@@ -1,8 +1,9 @@
-//! A register that three files keep, changed by compare-and-set: consensus without a log and without
-//! a leader, from the core for one value. One of the three is always allowed to be away.
+//! A compare-and-set register stored in three files, built on single-value Paxos with no log and no
+//! leader. It stays available while one of the three servers is down.
 //!
-//! Each change is a ballot of its own, so two proposers that work at once only cost each other
-//! retries. Here they take turns, and messages are calls: what matters is what is on which disk when.
+//! Each change runs its own ballot, so concurrent proposers can only force each other to retry.
+//! Here they take turns and messages are function calls, which leaves the essential part: what must
+//! be on disk before each reply.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
@@ -14,16 +15,16 @@ use paxos::{Ballot, Membership, ReplicaId};
 
 type Failure = Box<dyn Error>;
 
-/// A server: an acceptor whose state is a line in a file.
+/// An acceptor whose state is one line in a file.
 struct Server {
     id: ReplicaId,
     path: PathBuf,
-    away: bool,
+    is_down: bool,
 }
 
 impl Server {
-    /// As its disk remembers it: this server crashes after every message.
-    fn wake(&self) -> Result<Acceptor<u64>, Failure> {
+    /// Loads the acceptor from disk. This happens for every message, as if the server had crashed.
+    fn load(&self) -> Result<Acceptor<u64>, Failure> {
         if !self.path.exists() {
             return Ok(Acceptor::new(self.id));
         }
@@ -36,8 +37,8 @@ impl Server {
         Ok(Acceptor::recover(self.id, Remembered { promised: Some(ballot(0)?), accepted }))
     }
 
-    /// On stable storage when this returns: a new file, synced, in place of the old one.
-    fn keep(&self, state: &Remembered<u64>) -> io::Result<()> {
+    /// Stores the state durably: writes a new file, fsyncs it and renames it over the old one.
+    fn store(&self, state: &Remembered<u64>) -> io::Result<()> {
         let words = |ballot: Ballot| format!("{} {} ", ballot.round(), ballot.leader().number());
         let promised = state.promised.map(words).unwrap_or_default();
         let vote = |(ballot, value)| format!("{}{value}", words(ballot));
@@ -51,21 +52,21 @@ impl Server {
     }
 }
 
-/// One change, in a ballot of its own. Nothing comes back where no quorum answered: the change may
-/// be found by a later one, or never.
+/// Runs one ballot that applies `change`. Returns `None` if no quorum accepted it, in which case a
+/// later ballot may or may not adopt the change.
 fn change(
     proposer: &mut Register<u64>,
     servers: &[Server],
     change: impl Fn(u64) -> u64,
 ) -> Result<Option<u64>, Failure> {
     let (write, gated) = proposer.prepare();
-    // The proposers of this program live as long as it does, and need no disk for their ballots.
+    // These proposers never restart, so they need not persist their ballots.
     let Ok(prepare) = gated.open(&write.into_durable()) else { return Ok(None) };
     let (mut accept, mut settled) = (None, None);
-    for server in servers.iter().filter(|server| !server.away) {
-        match server.wake()?.prepare(prepare) {
+    for server in servers.iter().filter(|server| !server.is_down) {
+        match server.load()?.prepare(prepare) {
             Answer::Written(write, gated) => {
-                server.keep(write.state())?;
+                server.store(write.state())?;
                 if let Ok(promise) = gated.open(&write.into_durable()) {
                     let found = |value: Option<u64>| change(value.unwrap_or(0));
                     accept = accept.or(proposer.on_promise(server.id, promise, found));
@@ -75,10 +76,10 @@ fn change(
         }
     }
     let Some(accept) = accept else { return Ok(None) };
-    for server in servers.iter().filter(|server| !server.away) {
-        match server.wake()?.accept(accept) {
+    for server in servers.iter().filter(|server| !server.is_down) {
+        match server.load()?.accept(accept) {
             Answer::Written(write, gated) => {
-                server.keep(write.state())?;
+                server.store(write.state())?;
                 if let Ok(accepted) = gated.open(&write.into_durable()) {
                     settled = settled.or(proposer.on_accepted(server.id, accepted));
                 }
@@ -93,16 +94,16 @@ fn main() -> Result<(), Failure> {
     let folder = env::temp_dir().join(format!("paxos-register-{}", std::process::id()));
     fs::create_dir_all(&folder)?;
     let ids = [1, 2, 3].map(ReplicaId::new);
-    let server = |id: ReplicaId| Server { id, path: folder.join(id.to_string()), away: false };
+    let server = |id: ReplicaId| Server { id, path: folder.join(id.to_string()), is_down: false };
     let mut servers = ids.map(server);
     let membership = Membership::voters_only(ids)?;
     let mut proposers = [ids[0], ids[1]].map(|id| Register::recover(id, membership.clone(), None));
 
     let (mut settled, mut tries) = (0, 0);
     for round in 0..10 {
-        // A different server is away each time, and what it missed it never learns; nor need it.
+        // A different server is down in each round. It never has to catch up on what it missed.
         for (place, server) in servers.iter_mut().enumerate() {
-            server.away = place == round % 3;
+            server.is_down = place == round % 3;
         }
         let proposer = &mut proposers[round % 2];
         settled = loop {
@@ -126,10 +127,10 @@ fn main() -> Result<(), Failure> {
         println!("if it is {expected}, make it {new}: {word}, it is {value}");
     }
 
-    servers[0].away = true;
-    servers[1].away = true;
+    servers[0].is_down = true;
+    servers[1].is_down = true;
     let alone = change(&mut proposers[0], &servers, |value| value)?;
-    println!("with one server of three, a read says {alone:?}");
+    println!("with one server of three, a read returns {alone:?}");
     fs::remove_dir_all(&folder)?;
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A program without a replica: it reaches three nodes over QUIC, with a key of its own that opens no
-//! port but those for clients. The nodes run in this program too, so that it runs alone.
+//! A client that hosts no replica. It reaches three nodes over QUIC, with a key that is valid only
+//! on their client ports. The nodes run in this process to keep the example self-contained.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
@@ -45,7 +45,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let members: Vec<_> = (1..).zip(&keys).map(member).collect();
     let membership = Membership::majority(members.clone())?;
 
-    // A node lets in whom it is told to: the client's operator tells the pin of the client's key.
+    // Nodes accept only configured clients, so each is given the pin of the client's key.
     let client_key = Identity::generate()?;
     let (mut running, mut addresses) = (Vec::new(), Vec::new());
     for (mut member, key) in members.into_iter().zip(keys) {
@@ -62,7 +62,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         running.push((node, serving));
     }
 
-    // Elsewhere: a program that knows the nodes' addresses and pins, and its own key.
+    // The client side, normally another program. It needs its key and the nodes' addresses and
+    // pins.
     let connector = QuicConnector::new(&addresses, client_key)?;
     let client = RemoteClient::<Counter>::connect(connector, RemoteOptions::new(cluster)).await?;
     println!("the counter is {}", client.execute(7).await?);

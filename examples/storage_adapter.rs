@@ -1,9 +1,8 @@
-//! A storage of your own: what a replica must remember, kept in somebody else's store, and tested by the suite that
-//! every adapter runs.
+//! A custom `Storage` on top of redb, checked by the library's conformance suite.
 //!
-//! The store is redb, whose transactions are atomic and durable once they are committed. So a call of `persist` is one
-//! transaction, and that is nearly all there is to it. docs/adapters.md tells why each part is as it is.
-#![allow(clippy::print_stdout, reason = "a program talks to its user")]
+//! A committed redb transaction is atomic and durable, so each `persist` call is simply one
+//! transaction. docs/adapters.md explains the requirements behind each part.
+#![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::error::Error;
 use std::io;
@@ -26,15 +25,15 @@ use redb::{
     Database, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, WriteTransaction,
 };
 
-/// Slot to ballot (round and leader), kind of the value, and its bytes.
+/// Maps a slot to its vote: ballot round, ballot leader, value kind and value bytes.
 const VOTES: TableDefinition<u64, (u64, u16, u8, &[u8])> = TableDefinition::new("votes");
-/// Slot to the chosen value.
+/// Maps a slot to the kind and bytes of its chosen value.
 const CHOSEN: TableDefinition<u64, (u8, &[u8])> = TableDefinition::new("chosen");
-/// The newest life seen of each peer.
+/// The latest incarnation seen of each peer.
 const PEERS: TableDefinition<u16, u64> = TableDefinition::new("peers");
-/// Who governs from a slot on; from slot 0 on, the membership of the format.
-const GOVERNS: TableDefinition<u64, &[u8]> = TableDefinition::new("governs");
-/// Single facts, by the names below.
+/// Maps a slot to the membership in effect from that slot on. Slot 0 holds the initial membership.
+const MEMBERSHIPS: TableDefinition<u64, &[u8]> = TableDefinition::new("governs");
+/// Named scalar values, such as the promised ballot and the committed slot.
 const FACTS: TableDefinition<&str, (u64, u64)> = TableDefinition::new("facts");
 
 struct Store {
@@ -43,13 +42,13 @@ struct Store {
     failed: bool,
 }
 
-/// Whatever the store says, it is final: what was being written may be there or not.
+/// Wraps a redb error. It is fatal, because the write may or may not have happened.
 fn io(error: impl Into<redb::Error>) -> StorageError {
     StorageError::Io { what: "the store failed".to_owned(), source: io::Error::other(error.into()) }
 }
 
 fn corrupt(error: impl std::fmt::Display) -> StorageError {
-    StorageError::Corrupt { what: format!("the store holds what nobody wrote: {error}") }
+    StorageError::Corrupt { what: format!("the store holds an undecodable record: {error}") }
 }
 
 fn value(kind: u8, bytes: &[u8]) -> Result<Value, StorageError> {
@@ -57,30 +56,31 @@ fn value(kind: u8, bytes: &[u8]) -> Result<Value, StorageError> {
 }
 
 impl Store {
-    /// Opens the log of a replica, or makes it. A wiped one is refused by the peers, who remember its lives.
+    /// Opens or creates a replica's log. Peers reject a wiped log, because they remember its
+    /// incarnation.
     fn open(path: &Path, format: &Format) -> Result<Self, StorageError> {
         let database = Database::create(path).map_err(io)?;
         let write = database.begin_write().map_err(io)?;
         {
             let bits = format.cluster.bits();
-            let whose = [
+            let identity = [
                 ("cluster", (bits as u64, (bits >> 64) as u64)),
                 ("group and replica", (format.group.number(), format.replica.number().into())),
             ];
             let mut facts = write.open_table(FACTS).map_err(io)?;
-            for (name, due) in whose {
+            for (name, expected) in identity {
                 let found = facts.get(name).map_err(io)?.map(|found| found.value());
-                if found.is_some_and(|found| found != due) {
-                    let what = format!("{} is of another {name}", path.display());
+                if found.is_some_and(|found| found != expected) {
+                    let what = format!("{} belongs to another {name}", path.display());
                     return Err(StorageError::Mismatch { what });
                 }
-                facts.insert(name, due).map_err(io)?;
+                facts.insert(name, expected).map_err(io)?;
             }
-            let mut governs = write.open_table(GOVERNS).map_err(io)?;
+            let mut governs = write.open_table(MEMBERSHIPS).map_err(io)?;
             if governs.get(0).map_err(io)?.is_none() {
                 governs.insert(0, &encode_membership(&format.membership)[..]).map_err(io)?;
             }
-            // Readers expect every table.
+            // Create the remaining tables, which readers expect to exist.
             write.open_table(VOTES).map_err(io)?;
             write.open_table(CHOSEN).map_err(io)?;
             write.open_table(PEERS).map_err(io)?;
@@ -89,7 +89,7 @@ impl Store {
         Ok(Self { database, format: format.clone(), failed: false })
     }
 
-    fn begin_life(&self, nonce: u32) -> Result<Recovered, StorageError> {
+    fn start_incarnation(&self, nonce: u32) -> Result<Recovered, StorageError> {
         let write = self.database.begin_write().map_err(io)?;
         let recovered = {
             let mut facts = write.open_table(FACTS).map_err(io)?;
@@ -100,16 +100,17 @@ impl Store {
                 let (by, remembered) = (replica(by), Incarnation::from_bits(remembered));
                 return Err(StorageError::Refused { by, remembered });
             }
-            let last = fact("life")?.map(|(life, _)| Incarnation::from_bits(life));
-            let life = last.map_or(Incarnation::first(nonce), |last| last.following(nonce));
-            let mut recovered = Recovered::formatted(self.format.clone(), life);
+            let last =
+                fact("incarnation")?.map(|(incarnation, _)| Incarnation::from_bits(incarnation));
+            let incarnation = last.map_or(Incarnation::first(nonce), |last| last.following(nonce));
+            let mut recovered = Recovered::formatted(self.format.clone(), incarnation);
             recovered.start = if last.is_none() { Start::First } else { Start::Again };
             recovered.promised =
                 fact("promised")?.map(|(round, leader)| Ballot::new(round, replica(leader)));
             recovered.committed = Slot::new(fact("committed")?.unwrap_or_default().0);
             recovered.trimmed = Slot::new(fact("trimmed")?.unwrap_or_default().0);
             recovered.clock = LogClock::from_millis(fact("clock")?.unwrap_or_default().0);
-            facts.insert("life", (life.bits(), 0)).map_err(io)?;
+            facts.insert("incarnation", (incarnation.bits(), 0)).map_err(io)?;
             read_tables(&write, &mut recovered)?;
             recovered
         };
@@ -117,7 +118,7 @@ impl Store {
         Ok(recovered)
     }
 
-    /// All batches in one transaction: with a sync, which is the default of the store.
+    /// Writes all batches in one transaction. redb fsyncs on commit by default.
     fn write(&self, batches: &[WriteBatch]) -> Result<(), StorageError> {
         let write = self.database.begin_write().map_err(io)?;
         {
@@ -145,11 +146,11 @@ fn read_tables(write: &WriteTransaction, recovered: &mut Recovered) -> Result<()
         recovered.chosen.push((Slot::new(slot.value()), value(kind, bytes)?));
     }
     for entry in write.open_table(PEERS).map_err(io)?.iter().map_err(io)? {
-        let (peer, life) = entry.map_err(io)?;
+        let (peer, incarnation) = entry.map_err(io)?;
         let peer = ReplicaId::new(peer.value());
-        recovered.peers.push((peer, Incarnation::from_bits(life.value())));
+        recovered.peers.push((peer, Incarnation::from_bits(incarnation.value())));
     }
-    for entry in write.open_table(GOVERNS).map_err(io)?.iter().map_err(io)? {
+    for entry in write.open_table(MEMBERSHIPS).map_err(io)?.iter().map_err(io)? {
         let (from, bytes) = entry.map_err(io)?;
         let membership = decode_membership(bytes.value()).map_err(corrupt)?;
         match from.value() {
@@ -166,7 +167,7 @@ fn replica(number: u64) -> ReplicaId {
 
 type Facts<'a> = Table<'a, &'static str, (u64, u64)>;
 
-/// Ballots, prefixes and the clock never go back.
+/// Stores `fact` only if it is higher. Ballots, prefixes and the clock never decrease.
 fn raise(facts: &mut Facts<'_>, name: &str, fact: (u64, u64)) -> Result<(), StorageError> {
     let found = facts.get(name).map_err(io)?.map(|found| found.value());
     if found < Some(fact) {
@@ -207,7 +208,7 @@ fn put(write: &WriteTransaction, facts: &mut Facts<'_>, fact: &Write) -> Result<
             peers.insert(peer.number(), incarnation.bits()).map_err(io)?;
         }
         Write::Governs { from, membership } => {
-            let mut governs = write.open_table(GOVERNS).map_err(io)?;
+            let mut governs = write.open_table(MEMBERSHIPS).map_err(io)?;
             governs.insert(from.number(), &encode_membership(membership)[..]).map_err(io)?;
         }
         Write::Refused { by, remembered } => {
@@ -220,7 +221,7 @@ fn put(write: &WriteTransaction, facts: &mut Facts<'_>, fact: &Write) -> Result<
 
 impl Storage for Store {
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
-        self.begin_life(nonce).map(|recovered| vec![recovered])
+        self.start_incarnation(nonce).map(|recovered| vec![recovered])
     }
 
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
@@ -228,7 +229,7 @@ impl Storage for Store {
             return Err(StorageError::Poisoned);
         }
         self.write(&batches).inspect_err(|_| self.failed = true)?;
-        // The one line that everything hangs on: only what the store has synced is called durable.
+        // Safety depends on this line: report a batch as durable only after its fsync.
         Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
     }
 
@@ -265,7 +266,7 @@ impl Storage for Store {
     }
 }
 
-/// A file for each testbed. Its power cannot be cut, so here only processes die.
+/// A testbed backed by one file. It can simulate a process crash, but not a power loss.
 struct File(PathBuf);
 
 impl Testbed for File {

@@ -1,14 +1,17 @@
-//! One replica of a counter on each of three machines. First, on each, with its number and its address:
+//! A replicated counter with one replica on each of three machines.
+//!
+//! Build it with `cargo build --release --example three_machines`. On each machine, run it with the
+//! replica's number and UDP address. This generates a key and prints one line:
 //!
 //!     three_machines 1 10.0.0.1:7200
 //!
-//! makes its key and prints its line. The three lines are the file `members`, the same on all machines. Then, on each,
+//! Collect the three lines in a file `members`, copy it to all machines, and start each replica:
 //!
 //!     three_machines 1 members
 //!
-//! runs the replica. Keys and logs stay in `replica-1` and so on, and never leave their machine. `cargo build --release --example
-//! three_machines` makes the program; its port is one for UDP. Where the address is not the machine's own, add
-//! `.listen("[::]:7200")` to the transport's options. Install a `tracing` subscriber to be told why a peer is not reached.
+//! The key and the log are kept in `replica-1` and so on, and never leave their machine. If the
+//! address is not assigned to a local interface, add `.listen("[::]:7200")` to the transport
+//! options. Install a `tracing` subscriber to see why a peer is unreachable.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
@@ -39,7 +42,7 @@ impl StateMachine for Counter {
     }
 }
 
-/// Reads a line of the list: number, address, and the pin of the key.
+/// Parses a line of the members file: number, address and key pin.
 fn member(line: &str) -> Option<Member> {
     let mut words = line.split_whitespace();
     let id = ReplicaId::new(words.next()?.parse().ok()?);
@@ -64,23 +67,26 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Ok(());
     }
 
-    // The members that the cluster began with. Later changes are in the log: this list stays as it is.
+    // The initial membership. Later changes are stored in the log, so this file never changes.
     let members = fs::read_to_string(second)?;
-    let members = members.lines().map(|line| member(line).ok_or(format!("what is \"{line}\"?")));
+    let members = members.lines().map(|line| {
+        member(line).ok_or(format!("expected NUMBER HOST:PORT PIN in {second}, got {line:?}"))
+    });
     let format = Format {
-        // Draw one of your own, once for each cluster: it keeps strangers apart.
+        // Pick a random id for each cluster. Replicas reject messages from other clusters.
         cluster: ClusterId::new(0x3_c0de),
         group: GroupId::default(),
         replica: ReplicaId::new(id.parse()?),
         membership: Membership::majority(members.collect::<Result<_, _>>()?)?,
     };
     let log = Path::new(&home).join("log");
-    // Where its disk may fail to be mounted, use `Wal::open` after the first start: a log that is gone is an error then.
+    // If the disk might fail to mount, use `Wal::open` after the first start, so that a missing log
+    // is an error.
     let storage = Wal::open_or_format(log, &format, WalOptions::default())?;
     let transport = QuicTransport::new(QuicOptions::new(&format, identity))?;
     let node = Node::builder().storage(storage).transport(transport).start(Counter(0)).await?;
 
-    // Until two of the machines are up, nobody leads and commands are rejected: ask again.
+    // Until two machines are up there is no leader and commands are rejected, so keep retrying.
     let client = node.client();
     let counting = async {
         let mut each_second = tokio::time::interval(Duration::from_secs(1));

@@ -1,9 +1,10 @@
-//! A state machine that keeps its state on a disk of its own, in an embedded store.
+//! A state machine that stores accounts and deposits in its own redb database.
 //!
-//! Owns: [`Ledger`], accounts and the numbers of the deposits that made them; its tables. Knows no log.
-//! Invariants: (1) the applied slot and the digest are written in the transaction that changes what they
-//! speak of; (2) a batch is in the store as a whole or not at all; (3) an error of the store ends in a panic,
-//! which stops this replica and no other.
+//! # Invariants
+//!
+//! - The applied slot and the digest are written in the same transaction as the changes they cover.
+//! - A batch is stored completely or not at all.
+//! - A database error panics, which stops only this replica.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -19,42 +20,42 @@ use redb::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What each account holds.
+/// The balance of each account.
 const ACCOUNTS: TableDefinition<u64, u64> = TableDefinition::new("accounts");
-/// How often the deposit of each number was applied: once.
+/// How many times each deposit was applied. Always one, unless there is a bug.
 const DEPOSITS: TableDefinition<u64, u64> = TableDefinition::new("deposits");
-/// The applied slot and the digest, at zero.
-const PLACE: TableDefinition<u64, (u64, u128)> = TableDefinition::new("place");
+/// The applied slot and the digest, under key 0.
+const PROGRESS: TableDefinition<u64, (u64, u128)> = TableDefinition::new("place");
 
-/// Entries of an image that are read at once.
+/// Number of entries in one snapshot chunk.
 const PIECE: usize = 1024;
-/// Table, key and value of an entry of an image.
+/// Size of a snapshot entry: table, key and value.
 const ENTRY_LEN: usize = 17;
 
-/// Puts an amount on an account.
+/// Adds an amount to an account.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct Deposit {
-    /// Each has its own.
+    /// A unique id.
     pub(crate) number: u64,
     pub(crate) account: u64,
     pub(crate) amount: u64,
 }
 
-/// What is asked of the ledger.
+/// A query on the ledger.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Question {
-    /// How often this deposit was applied.
+pub(crate) enum Query {
+    /// The number of times that this deposit was applied.
     Times(u64),
     /// The sum of all accounts, and the number of deposits.
     Total,
 }
 
-/// When what was applied is made to survive a crash.
+/// How often the database is fsynced.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Sync {
-    /// After so many slots. What a crash takes away is in the log, and is given again.
+    /// Every this many slots. Batches lost in a crash are replayed from the log.
     Slots(u64),
-    /// With each batch: twice as many syncs as the log alone needs.
+    /// After every batch, which doubles the number of fsyncs compared with the log alone.
     Always,
 }
 
@@ -65,13 +66,13 @@ pub(crate) struct Ledger {
     applied: Slot,
     /// The sum of the entries' digests.
     sum: u128,
-    /// Up to here the store's own disk has it.
+    /// The last slot that is durable in the database.
     synced: Slot,
 }
 
-/// This replica's store failed: it must not go on, as others may not fail here.
+/// Panics on a database error. Continuing could make this replica diverge from the others.
 fn or_stop<T>(result: Result<T, impl Display>, what: &str) -> T {
-    result.unwrap_or_else(|error| panic!("the store failed, {what}: {error}"))
+    result.unwrap_or_else(|error| panic!("the store failed while {what}: {error}"))
 }
 
 fn entry(table: u8, key: u64, value: u64) -> u128 {
@@ -82,7 +83,7 @@ fn entry(table: u8, key: u64, value: u64) -> u128 {
     hasher.finish().0
 }
 
-/// Adds to what a key holds, in the table and in the sum of digests.
+/// Adds to a key's value, updates the digest sum, and returns the new value.
 fn add(rows: &mut Table<'_, u64, u64>, table: u8, key: u64, more: u64, sum: &mut u128) -> u64 {
     let held = or_stop(rows.get(key), "reading").map_or(0, |held| held.value());
     let after = held.saturating_add(more);
@@ -95,14 +96,14 @@ fn add(rows: &mut Table<'_, u64, u64>, table: u8, key: u64, more: u64, sum: &mut
 }
 
 impl Ledger {
-    /// Opens the store of this file, or makes it.
+    /// Opens or creates the database.
     pub(crate) fn open(path: &Path, sync: Sync) -> Result<Self, redb::Error> {
         let store = Database::create(path)?;
         let write = store.begin_write()?;
         let (applied, sum) = {
             write.open_table(ACCOUNTS)?;
             write.open_table(DEPOSITS)?;
-            let place = write.open_table(PLACE)?;
+            let place = write.open_table(PROGRESS)?;
             let held = place.get(0)?;
             held.map_or((0, 0), |held| held.value())
         };
@@ -111,16 +112,16 @@ impl Ledger {
         Ok(Self { store: Arc::new(store), sync, applied, sum, synced: applied })
     }
 
-    /// Begins a transaction, which ends durably or not.
+    /// Begins a write transaction with the given durability.
     fn begin(&self, durability: Durability) -> WriteTransaction {
         let mut write = or_stop(self.store.begin_write(), "beginning");
         or_stop(write.set_durability(durability), "beginning");
         write
     }
 
-    /// Writes down what the state includes, and ends the transaction of what changed it.
+    /// Records the applied slot and the digest, and commits the transaction.
     fn commit(&mut self, write: WriteTransaction, applied: Slot, sum: u128) {
-        let mut place = or_stop(write.open_table(PLACE), "opening");
+        let mut place = or_stop(write.open_table(PROGRESS), "opening");
         or_stop(place.insert(0, (applied.number(), sum)), "writing");
         drop(place);
         or_stop(write.commit(), "committing");
@@ -149,7 +150,7 @@ impl Ledger {
         balances
     }
 
-    /// Replaces everything, in one transaction.
+    /// Replaces the whole state with a snapshot, in one transaction.
     fn replace(&mut self, slot: Slot, image: &[u8]) {
         let write = self.begin(Durability::Immediate);
         let mut sum = 0;
@@ -169,7 +170,8 @@ impl Ledger {
     }
 }
 
-/// The next entries of a table from this key on, and the key to go on from.
+/// Encodes a chunk of a table starting at key `from`, and returns it with the next chunk's first
+/// key.
 fn piece(
     read: &redb::ReadTransaction,
     table: u8,
@@ -196,23 +198,23 @@ fn piece(
 impl StateMachine for Ledger {
     type Command = Deposit;
     type Reply = u64;
-    type Query = Question;
+    type Query = Query;
     type Answer = (u64, u64);
 
     async fn apply(&mut self, batch: Batch<Deposit>) -> Vec<u64> {
-        // A commit that is made durable waits for the disk, and must not hold up others meanwhile.
+        // A durable commit blocks on the disk, and must not stall other tasks.
         tokio::task::block_in_place(|| self.apply_batch(&batch))
     }
 
-    async fn query(&self, question: Question) -> (u64, u64) {
+    async fn query(&self, query: Query) -> (u64, u64) {
         let read = or_stop(self.store.begin_read(), "reading");
         let deposits = or_stop(read.open_table(DEPOSITS), "opening");
-        match question {
-            Question::Times(number) => {
+        match query {
+            Query::Times(number) => {
                 let times = or_stop(deposits.get(number), "reading");
                 (times.map_or(0, |times| times.value()), 0)
             }
-            Question::Total => {
+            Query::Total => {
                 let accounts = or_stop(read.open_table(ACCOUNTS), "opening");
                 let rows = or_stop(accounts.iter(), "reading");
                 let sum = rows.map(|row| or_stop(row, "reading").1.value()).sum();
@@ -226,7 +228,8 @@ impl StateMachine for Ledger {
     }
 
     fn skipped(&mut self, through: Slot) {
-        // Written down with the next batch: what is given again until then holds no command.
+        // Persisted with the next batch. Skipped slots hold no commands, so replaying them is
+        // harmless.
         self.applied = self.applied.max(through);
     }
 
@@ -237,7 +240,7 @@ impl StateMachine for Ledger {
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         let read = self.store.begin_read();
         let read = read.map_err(|error| SnapshotError::Io(std::io::Error::other(error)))?;
-        // The transaction goes on seeing this state, whatever is applied meanwhile.
+        // The read transaction keeps seeing this state while later batches are applied.
         let pieces = stream::unfold(Some((read, 0, 0)), |at| async move {
             let (read, table, from) = at?;
             let (bytes, next) = match piece(&read, table, from) {

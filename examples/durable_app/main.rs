@@ -1,13 +1,13 @@
-//! A state machine with a durable state of its own, killed again and again: what was acknowledged is there, and
-//! nothing is there twice.
+//! A state machine with its own durable state, killed repeatedly to show that every acknowledged
+//! command is applied exactly once.
 //!
-//!     cargo run --release --example durable_app            the trial below, in a directory of its own
-//!     cargo run --release --example durable_app -- DIR     the replica alone, as the trial starts it
+//!     cargo run --release --example durable_app            run the trial in a temporary directory
+//!     cargo run --release --example durable_app -- DIR     run only the replica, as the trial does
 //!
-//! The trial starts a replica as another process, lets it take deposits, kills it with SIGKILL, and starts it
-//! again. In some lives the store is made durable seldom, and is behind the log then. In others it is with
-//! each batch, and the last deposit is followed by nothing: then it is ahead of what the log has recorded as
-//! committed, as that is written with the next slot.
+//! The trial starts a replica as a child process, lets it make deposits, kills it with SIGKILL and
+//! restarts it. In some runs the database is rarely fsynced, so it ends up behind the log. In the
+//! others it is fsynced after every batch and ends up ahead of the log's committed slot, which is
+//! only recorded with the next write.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
@@ -30,19 +30,19 @@ use paxos::{
     StateMachine,
 };
 
-use ledger::{Deposit, Ledger, Question, Sync};
+use ledger::{Deposit, Ledger, Query, Sync};
 
-/// Clients of the replica, each of which waits for its answer before it asks again.
+/// Number of concurrent clients. Each has one command in flight.
 const CLIENTS: u64 = 16;
-/// The replica is killed once so many deposits of its life were acknowledged.
-const PER_LIFE: [usize; 4] = [700, 300, 1100, 500];
-/// A state that is made durable seldom is so after this many slots.
+/// Number of acknowledged deposits after which each run is killed.
+const DEPOSITS_PER_RUN: [usize; 4] = [700, 300, 1100, 500];
+/// Slots between fsyncs of the database in the runs that rarely fsync.
 const SELDOM: u64 = 64;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Starts the replica of a directory, and says what it begins with.
-async fn start(dir: &Path, sync: Sync) -> Outcome<(Node<Ledger>, Began)> {
+/// Starts the replica in `dir`, and returns it with the positions that it recovered.
+async fn start(dir: &Path, sync: Sync) -> Outcome<(Node<Ledger>, Recovered)> {
     let replica = ReplicaId::new(1);
     let format = Format {
         cluster: ClusterId::new(0xacc0),
@@ -57,12 +57,12 @@ async fn start(dir: &Path, sync: Sync) -> Outcome<(Node<Ledger>, Began)> {
     let options = NodeOptions { snapshot_slots: 400, ..NodeOptions::default() };
     let parts = Node::builder().storage(log).transport(transport).options(options);
     let node = parts.start(ledger).await?;
-    // Read before the replica has committed anything in this life: it waits for an election first.
+    // This is still the recovered value: nothing new is committed before the first election.
     let recorded = node.status().replica.committed.number();
-    Ok((node, Began { included, recorded }))
+    Ok((node, Recovered { included, recorded }))
 }
 
-/// Has deposits made one after another, and writes down which were acknowledged.
+/// Makes deposits one at a time, and prints each one that is acknowledged.
 async fn deposit(client: Client<Ledger>, next: Arc<AtomicU64>, end: u64) {
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
@@ -76,11 +76,11 @@ async fn deposit(client: Client<Ledger>, next: Arc<AtomicU64>, end: u64) {
     }
 }
 
-/// Runs the replica of a directory, and has these deposits made: by one client after another where each is to
-/// be durable in the store, and else by many at once.
+/// Runs the replica in `dir` and makes the deposits in `numbers`: from one client with
+/// `Sync::Always`, otherwise from many.
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn serve(dir: &Path, sync: Sync, numbers: Range<u64>) -> Outcome<()> {
-    let (node, Began { included, recorded }) = start(dir, sync).await?;
+    let (node, Recovered { included, recorded }) = start(dir, sync).await?;
     println!("started {included} {recorded}");
     let clients = if sync == Sync::Always { 1 } else { CLIENTS };
     let next = Arc::new(AtomicU64::new(numbers.start));
@@ -92,49 +92,55 @@ async fn serve(dir: &Path, sync: Sync, numbers: Range<u64>) -> Outcome<()> {
     Err(node.stopped().await.to_string().into())
 }
 
-/// What a life began with.
+/// The positions that a replica recovered at startup.
 #[derive(Clone, Copy)]
-struct Began {
-    /// The last slot that the store held.
+struct Recovered {
+    /// The last slot in the database.
     included: u64,
     /// The last slot that the log had recorded as committed.
     recorded: u64,
 }
 
-struct Life {
+struct Run {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Drop for Life {
+impl Drop for Run {
     fn drop(&mut self) {
-        // It may be gone already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl Life {
-    fn begin(dir: &Path, sync: Sync, numbers: Range<u64>) -> Outcome<(Self, Began)> {
+impl Run {
+    fn begin(dir: &Path, sync: Sync, numbers: Range<u64>) -> Outcome<(Self, Recovered)> {
         let mut command = Command::new(env::current_exe()?);
         command.arg(dir).arg(word(sync)).stdout(Stdio::piped());
         command.args([numbers.start.to_string(), numbers.end.to_string()]);
         let mut child = command.spawn()?;
         let out = child.stdout.take().ok_or("the replica has no output")?;
         let mut lines = BufReader::new(out).lines();
-        let line = lines.next().ok_or("the replica ended before it began")??;
+        let line = lines.next().ok_or("the replica exited during startup")??;
         let mut numbers = line.split(' ').skip(1).map(str::parse);
-        let mut number = || numbers.next().ok_or("no number")?.map_err(Box::<dyn Error>::from);
-        let began = Began { included: number()?, recorded: number()? };
-        Ok((Self { child, lines }, began))
+        let mut number = || {
+            numbers
+                .next()
+                .ok_or("missing slot in the startup line")?
+                .map_err(Box::<dyn Error>::from)
+        };
+        let recovered = Recovered { included: number()?, recorded: number()? };
+        Ok((Self { child, lines }, recovered))
     }
 
-    /// Reads what it acknowledged, and kills it after so many. What it said before it died counts.
+    /// Collects acknowledgements and kills the process after `count` of them. Any that it printed
+    /// before dying are collected too.
     fn run(mut self, count: usize, acknowledged: &mut BTreeSet<u64>) -> Outcome<()> {
         let mut seen = 0;
         for line in self.lines.by_ref() {
             let line = line?;
-            // Cut off by the end, it says nothing.
+            // Skip failures and incomplete lines.
             let Some(number) = line.strip_prefix("did ").and_then(|number| number.parse().ok())
             else {
                 continue;
@@ -145,77 +151,79 @@ impl Life {
                 self.child.kill()?;
             }
         }
-        if seen < count { Err("the replica ended by itself".into()) } else { Ok(()) }
+        if seen < count { Err("the replica exited before it was killed".into()) } else { Ok(()) }
     }
 }
 
-/// Asks the replica, in this process, for everything.
+/// Starts the replica in this process and checks every deposit.
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn audit(dir: &Path, acknowledged: &BTreeSet<u64>, end: u64) -> Outcome<(u64, Began)> {
-    let (node, began) = start(dir, Sync::Slots(SELDOM)).await?;
+async fn audit(dir: &Path, acknowledged: &BTreeSet<u64>, end: u64) -> Outcome<(u64, Recovered)> {
+    let (node, recovered) = start(dir, Sync::Slots(SELDOM)).await?;
     let client = node.client();
     let mut applied = 0;
     for number in 0..end {
-        let (times, _) = client.query(Question::Times(number)).await?;
+        let (times, _) = client.query(Query::Times(number)).await?;
         if times > 1 || (times == 0 && acknowledged.contains(&number)) {
             return Err(format!("deposit {number} was applied {times} times").into());
         }
         applied += times;
     }
-    let (sum, deposits) = client.query(Question::Total).await?;
+    let (sum, deposits) = client.query(Query::Total).await?;
     if (sum, deposits) != (applied * 3, applied) {
         return Err(format!("{applied} deposits of 3 make {sum}, in {deposits} rows").into());
     }
     node.shutdown().await;
-    Ok((applied, began))
+    Ok((applied, recovered))
 }
 
 fn word(sync: Sync) -> &'static str {
     if sync == Sync::Always { "always" } else { "seldom" }
 }
 
-/// Says what a life left behind, as the next one found it.
-fn report(life: usize, sync: Sync, acknowledged: usize, found: Began) {
-    let Began { included, recorded } = found;
+/// Prints the state that a run left behind, as recovered by the next one.
+fn report(run_number: usize, sync: Sync, acknowledged: usize, found: Recovered) {
+    let Recovered { included, recorded } = found;
     let place = match included.cmp(&recorded) {
         Cmp::Less => format!("{} behind", recorded - included),
         Cmp::Equal => "level".to_owned(),
         Cmp::Greater => format!("{} ahead", included - recorded),
     };
     let durable = word(sync);
-    println!("{life:>4}  {durable:>7}  {acknowledged:>12}  {included:>5}  {recorded:>12}  {place}");
+    println!(
+        "{run_number:>4}  {durable:>7}  {acknowledged:>12}  {included:>5}  {recorded:>12}  {place}"
+    );
 }
 
 fn trial(dir: &Path) -> Outcome<()> {
     let mut acknowledged = BTreeSet::new();
     let (mut end, mut ahead) = (0, 0);
     let mut last: Option<(usize, Sync, usize)> = None;
-    let mut found = |life: &mut Option<(usize, Sync, usize)>, began: Began| {
-        if let Some((life, sync, count)) = life.take() {
-            report(life, sync, count, began);
-            ahead += usize::from(began.included > began.recorded);
+    let mut found = |run_number: &mut Option<(usize, Sync, usize)>, recovered: Recovered| {
+        if let Some((run_number, sync, count)) = run_number.take() {
+            report(run_number, sync, count, recovered);
+            ahead += usize::from(recovered.included > recovered.recorded);
         }
     };
-    println!("life  durable  acknowledged  store  log's record  so the store was, after SIGKILL");
-    for (life, count) in PER_LIFE.into_iter().enumerate() {
-        let sync = if life % 2 == 0 { Sync::Slots(SELDOM) } else { Sync::Always };
+    println!(" run    fsync  acknowledged  store  log's commit  store vs. log after SIGKILL");
+    for (run_number, count) in DEPOSITS_PER_RUN.into_iter().enumerate() {
+        let sync = if run_number % 2 == 0 { Sync::Slots(SELDOM) } else { Sync::Always };
         let first = end;
         end = if sync == Sync::Always { first + count as u64 } else { u64::MAX };
-        let (process, began) = Life::begin(dir, sync, first..end)?;
-        found(&mut last, began);
+        let (process, recovered) = Run::begin(dir, sync, first..end)?;
+        found(&mut last, recovered);
         process.run(count, &mut acknowledged)?;
-        last = Some((life + 1, sync, count));
-        // A number that may be in the log is never used again.
+        last = Some((run_number + 1, sync, count));
+        // Skip the numbers that may have been in flight, so that none is reused.
         end = acknowledged.last().map_or(0, |last| last + CLIENTS + 1);
     }
-    let (applied, began) = audit(dir, &acknowledged, end)?;
-    found(&mut last, began);
+    let (applied, recovered) = audit(dir, &acknowledged, end)?;
+    found(&mut last, recovered);
     if ahead == 0 {
-        return Err("no store was ever ahead of its log's record".into());
+        return Err("the store was never ahead of the log's committed slot".into());
     }
     let count = acknowledged.len();
     let others = applied - count as u64;
-    println!("{count} acknowledged and {others} that were on their way are there, each once");
+    println!("{count} acknowledged and {others} in-flight deposits were applied exactly once");
     Ok(())
 }
 
@@ -235,7 +243,7 @@ fn run() -> Outcome<()> {
     if outcome.is_ok() {
         fs::remove_dir_all(&dir)?;
     } else {
-        println!("what is left is in {}", dir.display());
+        println!("the trial's files are kept in {}", dir.display());
     }
     outcome
 }

@@ -1,8 +1,7 @@
-//! The replica's admin endpoint, which `paxosctl` talks to.
+//! Opens the replica's admin socket, which `paxosctl` connects to.
 //!
-//! Owns: where the socket is. Invariant: a replica whose directory cannot have a socket, because its path is
-//! too long, or the disk is full, serves without one, and says so; where an option names a path that cannot
-//! be had, it does not start.
+//! If the default socket cannot be created (its path is too long, or the disk is full), the replica
+//! logs a warning and runs without one. If the path came from `--admin`, it fails to start.
 
 use paxos::Node;
 use paxos::admin::{AdminOptions, AdminServing};
@@ -10,10 +9,10 @@ use paxos::admin::{AdminOptions, AdminServing};
 use crate::config::Settings;
 use crate::machine::Machine;
 
-/// The socket's name in a replica's directory, where `paxosctl` looks for it.
+/// The name under which `paxosctl` looks for the socket in a replica's directory.
 const SOCKET: &str = "admin.sock";
 
-/// Opens the endpoint of a node. The error is one line.
+/// Starts the node's admin endpoint.
 pub(crate) async fn open(
     node: &Node<Machine>,
     settings: &Settings,
@@ -24,7 +23,7 @@ pub(crate) async fn open(
         Ok(serving) => Ok(Some(serving)),
         Err(error) if settings.admin.is_some() => Err(format!("no admin socket: {error}")),
         Err(error) => {
-            tracing::warn!(%error, "no admin socket: --admin names another path");
+            tracing::warn!(%error, "no admin socket: choose another path with --admin");
             Ok(None)
         }
     }

@@ -61,12 +61,12 @@ pub(crate) fn unknown_subcommand(sub: &[u8], of: &str) -> String {
     format!("ERR unknown subcommand '{}'. kv does not support it for {of}.", shown(sub))
 }
 
-/// An argument as an error may show it: short, and printable.
+/// Shortens and escapes an argument for an error reply.
 pub(crate) fn shown(argument: &[u8]) -> String {
     argument[..argument.len().min(64)].escape_ascii().to_string()
 }
 
-/// The name in capitals; one that is too long to be any comes out empty.
+/// Returns the name in upper case, or an empty slice if it is too long to be valid.
 pub(crate) fn uppercase<'room>(name: &[u8], room: &'room mut [u8; NAME_MAX]) -> &'room [u8] {
     let Some(upper) = room.get_mut(..name.len()) else {
         return &[];

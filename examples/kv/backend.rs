@@ -1,7 +1,4 @@
-//! What the server of the Redis protocol needs from the replicated map.
-//!
-//! Owns: [`Backend`], the seam between connections and the node, and [`Failure`], the documented
-//! first words of replies to commands that were not carried out for certain.
+//! The interface between client connections and the replicated map.
 
 use std::fmt;
 use std::future::Future;
@@ -11,28 +8,27 @@ use serde::{Deserialize, Serialize};
 use crate::command::InfoSection;
 use crate::store::{Op, Outcome, Read};
 
-/// What became of a group of operations: the outcomes of the first of them, and those left over
-/// because the outcomes grew too large for one reply. At least one outcome if there was an
-/// operation.
+/// The result of a group of operations. `outcomes` covers a prefix, non-empty unless the group was
+/// empty. `rest` was not executed because the outcomes grew too large for one reply.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Executed<T> {
     pub(crate) outcomes: Vec<Outcome>,
     pub(crate) rest: Vec<T>,
 }
 
-/// Why operations have no outcome. All but `Unknown` say that they were certainly not applied, and
-/// never will be.
+/// The reason why a group has no outcomes, and the first word of the error reply. Every variant
+/// except `Unknown` guarantees that the operations were not applied and never will be.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Failure {
-    /// `BUSY`: too much is under way, or the disk is full. Try again later.
+    /// `BUSY`: too many requests are in flight, or the disk is full. Retry later.
     Busy(String),
-    /// `NOLEADER`: no replica leads. Try again later, or elsewhere.
+    /// `NOLEADER`: there is no leader. Retry later or on another replica.
     NoLeader(String),
-    /// `TOOLARGE`: over a limit. Will never work.
+    /// `TOOLARGE`: over a size limit. Retrying will not help.
     TooLarge(String),
-    /// `UNKNOWN`: may have been applied, or may still be.
+    /// `UNKNOWN`: the operations may have been applied, or may still be.
     Unknown(String),
-    /// `ERR`: a fault of this program.
+    /// `ERR`: an internal error.
     Fault(String),
 }
 
@@ -48,18 +44,18 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The replicated map, as a connection uses it.
+/// The replicated map, as seen by a connection.
 pub(crate) trait Backend: Clone + Send + Sync + 'static {
-    /// Executes operations in order, with nothing between them.
+    /// Executes operations in order, without interleaving others.
     fn execute(&self, ops: Vec<Op>) -> impl Future<Output = Result<Executed<Op>, Failure>> + Send;
 
-    /// Executes operations that change nothing, on a state that includes every write acknowledged
-    /// before the call.
+    /// Executes read-only operations. Unless `--reads` allows stale reads, they see every write
+    /// acknowledged before the call.
     fn read(
         &self,
         reads: Vec<Read>,
     ) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send;
 
-    /// What this process knows of itself.
+    /// Returns a section of `INFO`, from local state.
     fn info(&self, section: InfoSection) -> String;
 }

@@ -1,13 +1,13 @@
-//! A bound on what all connections hold together.
+//! A memory budget shared by all connections.
 //!
-//! Owns: the count of free bytes. Invariant: what is leased never exceeds the bound, and a dropped
-//! lease gives everything back. Waits for nothing: who gets no room says so to its client, for
-//! waiting while holding a half-received request could wait for ever.
+//! Reservations never exceed the budget, and dropping one returns its bytes. Reserving never waits,
+//! because connections that hold half-received requests could deadlock. A connection that gets no
+//! memory reports an error to its client instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Bytes that connections may take for large requests and replies.
+/// Bytes available to connections for requests and replies.
 #[derive(Debug)]
 pub(crate) struct Budget {
     free: AtomicUsize,
@@ -18,7 +18,7 @@ impl Budget {
         Arc::new(Self { free: AtomicUsize::new(bytes) })
     }
 
-    /// The bytes not leased.
+    /// Returns the number of unreserved bytes.
     pub(crate) fn free(&self) -> usize {
         self.free.load(Ordering::Relaxed)
     }
@@ -30,20 +30,20 @@ impl Budget {
     }
 }
 
-/// What one connection holds.
+/// One connection's share of the budget.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct Reservation {
     budget: Arc<Budget>,
     held: usize,
 }
 
-impl Lease {
+impl Reservation {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self { budget, held: 0 }
     }
 
-    /// Takes or gives back, so that `bytes` are held. False, and nothing changed, if there is not
-    /// enough.
+    /// Grows or shrinks the reservation to `bytes`. Returns false and changes nothing if the budget
+    /// is exhausted.
     #[must_use]
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         if bytes > self.held {
@@ -58,7 +58,7 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.free.fetch_add(self.held, Ordering::Relaxed);
     }

@@ -1,475 +1,316 @@
-//! The command line.
-//!
-//! Owns: the options and their texts. Reads no file. Every mistake is one line.
+//! The command line: subcommands, options and help texts.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::RangedU64ValueParser;
+use clap::{Args, Parser, Subcommand};
 use paxos::quic::Carrier;
 use paxos::{Consistency, ReplicaId};
 
 use crate::limits::{
     LEASE_MILLIS, REPLICAS_MAX, SNAPSHOT_MIB, SNAPSHOT_MIB_DEFAULT, SNAPSHOT_RATE_DEFAULT, THREADS,
 };
+use crate::usage::{self, Parsed};
 
-/// What `kv --help` prints.
-pub(crate) const HELP: &str = "\
-kv - a replicated key-value server that speaks the Redis protocol
+const AFTER_HELP: &str = "\
+Examples:
+  kv                      Run three replicas in this process
+  kv init DIR --replicas 3
+  kv serve DIR/1          Run one of the replicas that `kv init` created
+In the repository, replace `kv` with `cargo run --release --example kv --`.
 
-usage:
-  kv [--data DIR] [--base-port P] [--reads HOW] [--snapshot-mib N] [--transport HOW]
-                                     three replicas in this process, durable under DIR
-                                     (default ./kv-data), clients on ports P+1 to P+3
-  kv init DIR --replicas N | --hosts HOST,HOST.. [--base-port P] [--lease MS] [--from FILE]
-                                     lay out DIR/1 to DIR/N, each with config.toml, key and data,
-                                     for N (1 to 9) replicas that run as processes of their own,
-                                     here or each on its host; replica i takes clients on port P+i
-                                     of its machine alone, peers on port P+100+i
-  kv join DIR --of NODE --replica N [--base-port P | --clients HOST:PORT --listen HOST:PORT]
-              [--replace OLD]        lay out DIR for a replica that is to join a running cluster, alone or in
-                                     the place of replica OLD, and print how it becomes a member; NODE is
-                                     DIR/I or DIR of one that runs, or a file with what
-                                     `paxosctl members --json` printed
-  kv serve DIR/I [--reads HOW] [--snapshot-mib N] [--snapshot-rate N] [--transport HOW]
-           [--admin PATH] [--trace-out FILE] [--threads N]
-                                     run the replica of that directory
-  kv adopt DIR/I                     write DIR/I/config.toml anew after `paxosctl recover DIR/I`: the
-                                     cluster and its members, as the replica's directory says them
-  kv --help                          this text
-  kv --version                       the version
+Environment:
+  KV_LOG  Log level on standard error: error, warn, info (default) or debug
 
-`kv` stands for the built program; in the repository it is run by cargo, as in
-  cargo run --release --example kv -- init DIR --replicas 3
+The first word of an error reply tells the client what happened to its command:
+  BUSY, NOLEADER, TOOLARGE  Not applied, and never will be
+  UNKNOWN                   May have been applied, or may still be
+  ERR, NOPROTO, EXECABORT   Not applied, as in Redis
 
-options:
-  --data DIR       where `kv` alone keeps its three replicas
-  --replicas N     how many replicas `kv init` lays out, for this machine
-  --hosts H1,H2..  where replicas 1, 2 and so on are to run: names or addresses by which the others reach
-                   them. Copy DIR/i to its host, and to no other place
-  --base-port P    default 7000; written down when a directory is laid out
-  --reads HOW      what a command that only reads is answered from: `linearizable` (the default), a
-                   state that includes all that anybody was told before; `quorum`, the same by
-                   asking a quorum instead of the leader; or `stale:MS`, one that lacks at most what
-                   was told in the last MS milliseconds, which spares the question
-  --lease MS       written down: voters promise the leader to elect nobody else for MS milliseconds
-                   (200 to 500), so that it serves linearizable reads without asking them. Rests on
-                   clocks that run true to one part in ten, and never stand still
-  --from FILE      the replicas begin with a backup, which `paxosctl export` wrote: a new cluster with
-                   the old one's keys and values. Clients' sessions of the old cluster are ended
-  --snapshot-mib N a snapshot of the map is written after N MiB of log (1 to 65536, default 64), or as
-                   many as the last one had, if that is more; the log before it is removed
-  --snapshot-rate N a snapshot is written, sent to replicas that need one, and fetched from others, with
-                   N MiB a second (1 to 65536, default 64) at most
-  --transport HOW  what links between replicas go over: `quic` (the default); `tcp`, with the same keys;
-                   or `tcp-plain`, where whoever reaches the peers' port is believed and reads
-                   everything. Further ones, after commas, are listened on too: a running cluster
-                   goes from tcp to quic with `tcp,quic`, `quic,tcp` and `quic`, each on one
-                   replica after the other. `kv` alone also takes `memory`: no sockets between them
-  --admin PATH     the socket for paxosctl, instead of DIR/I/admin.sock: for directories whose paths are
-                   too long for a socket, about 100 bytes
-  --threads N      threads for clients, peers and commands (1 to 64, default one for each processor). With one a
-                   single client is answered sooner, as no thread has to wake another; but heartbeats wait for
-                   commands that take long
-  --trace-out FILE writes the replica's messages, writes and values as JSON, one object a line
+docs/kv.md lists the Redis commands and the limits.";
 
-environment:
-  KV_LOG           how much is logged to standard error: error, warn, info (the default) or debug
+pub(crate) const BASE_PORT_DEFAULT: u16 = 7000;
 
-docs/kv.md lists the Redis commands and the limits.
+/// Peer ports start 100 above the client ports, and the last replica's must fit in 16 bits.
+const BASE_PORT_MAX: u16 = u16::MAX - 100 - REPLICAS_MAX;
 
-error replies begin with a word that says what became of the command:
-  BUSY, NOLEADER, TOOLARGE   certainly not carried out, and never will be
-  UNKNOWN                    may have been applied, or may still be
-  ERR, NOPROTO, EXECABORT    not carried out, as with Redis itself
-";
-
-const BASE_PORT_DEFAULT: u16 = 7000;
-/// Where replicas run that are laid out for this machine.
+/// The host of replicas that run on this machine.
 pub(crate) const LOOPBACK: &str = "127.0.0.1";
-/// Peers' ports begin 100 above the clients', so the highest is this much above the base.
-const PORTS_ABOVE_BASE: u16 = 100 + REPLICAS_MAX;
 
-/// How often snapshots are written, and how fast they travel.
+/// A replicated key-value server that speaks the Redis protocol
+///
+/// Without a subcommand, runs three durable replicas in this process.
+#[derive(Debug, Parser)]
+#[command(name = "kv", version, propagate_version = true, after_help = AFTER_HELP)]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Invocation>,
+    #[command(flatten)]
+    demo: DemoOptions,
+}
+
+/// A parsed command line.
+#[derive(Clone, Debug, Eq, PartialEq, Subcommand)]
+pub(crate) enum Invocation {
+    /// The help or version text to print.
+    #[command(skip)]
+    Print(String),
+    /// No subcommand: three replicas in this process.
+    #[command(skip)]
+    Demo(DemoOptions),
+    /// Create the directories of a new cluster, one per replica
+    #[command(display_name = "kv")]
+    Init(InitOptions),
+    /// Run one replica
+    #[command(display_name = "kv")]
+    Serve(ServeOptions),
+    /// Create the directory of a replica that will join a running cluster, and print the `paxosctl`
+    /// command that adds it
+    #[command(display_name = "kv")]
+    Join(JoinOptions),
+    /// Rewrite the cluster id and members in config.toml from the replica's log, after
+    /// `paxosctl recover`
+    #[command(display_name = "kv")]
+    Adopt {
+        /// The replica's directory
+        dir: PathBuf,
+    },
+}
+
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
+pub(crate) struct DemoOptions {
+    /// Directory that holds the three replicas
+    #[arg(long, value_name = "DIR", default_value = "kv-data")]
+    pub(crate) data: PathBuf,
+    /// Clients connect on ports P+1 to P+3. Stored on the first start [default: 7000]
+    #[arg(long, value_name = "P", value_parser = up_to(BASE_PORT_MAX))]
+    pub(crate) base_port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) run: RunOptions,
+    /// Transport between replicas: as for `kv serve`, or `memory` for no sockets
+    #[arg(long, value_name = "LIST", default_value = "quic", value_parser = demo_transport)]
+    pub(crate) transport: Carriers,
+}
+
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
+pub(crate) struct RunOptions {
+    /// Consistency of read-only commands: `linearizable`, `quorum` or `stale:MS`
+    ///
+    /// `linearizable` sees every acknowledged write. `quorum` does too, but asks a quorum instead of
+    /// the leader. `stale:MS` saves that round trip and may miss the last MS milliseconds of writes.
+    #[arg(long, value_name = "MODE", default_value = "linearizable", value_parser = reads)]
+    pub(crate) reads: Consistency,
+    /// Write a snapshot and trim the log after N MiB of log (1 to 65536)
+    ///
+    /// If the last snapshot is larger than N MiB, its size is used instead.
+    #[arg(long, value_name = "N", default_value_t = SNAPSHOT_MIB_DEFAULT, value_parser = mib())]
+    pub(crate) snapshot_mib: u64,
+}
+
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
+pub(crate) struct InitOptions {
+    /// Where to create DIR/1 to DIR/N, each with a config.toml, a key and a log
+    pub(crate) dir: PathBuf,
+    /// Number of replicas, all on this machine (1 to 9)
+    #[arg(long, value_name = "N", value_parser = up_to(REPLICAS_MAX))]
+    #[arg(required_unless_present = "hosts", conflicts_with = "hosts")]
+    pub(crate) replicas: Option<u16>,
+    /// Name or address at which peers reach each replica. Copy DIR/i to host i and nowhere else
+    #[arg(long, value_name = "HOST,...", value_parser = hosts)]
+    pub(crate) hosts: Option<Hosts>,
+    /// Replica i listens for clients on loopback port P+i, and for peers on port P+100+i
+    #[arg(long, value_name = "P", default_value_t = BASE_PORT_DEFAULT)]
+    #[arg(value_parser = up_to(BASE_PORT_MAX))]
+    pub(crate) base_port: u16,
+    /// Enable leader leases of MS milliseconds (200 to 500)
+    ///
+    /// Voters elect no other leader during a lease, so the leader serves linearizable reads without
+    /// contacting them. Clocks must drift by at most 10% and never stop.
+    #[arg(long, value_name = "MS", value_parser = lease)]
+    pub(crate) lease: Option<Duration>,
+    /// Bootstrap from a backup written by `paxosctl export`
+    ///
+    /// The new cluster has the old one's keys and values. The old cluster's client sessions end.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from: Option<PathBuf>,
+}
+
+impl InitOptions {
+    /// Returns the host of each replica, in id order.
+    pub(crate) fn hosts(&self) -> Hosts {
+        let local = || vec![LOOPBACK.to_owned(); self.replicas.unwrap_or_default().into()];
+        self.hosts.clone().unwrap_or_else(local)
+    }
+}
+
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
+pub(crate) struct ServeOptions {
+    /// The replica's directory, such as DIR/1 after `kv init DIR`
+    pub(crate) dir: PathBuf,
+    #[command(flatten)]
+    pub(crate) run: RunOptions,
+    /// Limit writing, sending and fetching snapshots to N MiB per second (1 to 65536)
+    #[arg(long, value_name = "N", default_value_t = SNAPSHOT_RATE_DEFAULT, value_parser = mib())]
+    pub(crate) snapshot_rate: u64,
+    /// Transport between replicas: `quic`, `tcp` (TLS, same keys) or `tcp-plain` (no authentication
+    /// or encryption)
+    ///
+    /// Given a comma-separated list, the replica dials with the first and listens on all. To move a
+    /// running cluster from TCP to QUIC, do rolling restarts with `tcp,quic`, `quic,tcp` and `quic`.
+    #[arg(long, value_name = "LIST", default_value = "quic", value_parser = transport)]
+    pub(crate) transport: Carriers,
+    /// Admin socket for `paxosctl`, instead of DIR/admin.sock (a socket path is limited to about 100
+    /// bytes)
+    #[arg(long, value_name = "PATH")]
+    pub(crate) admin: Option<PathBuf>,
+    /// Write the replica's messages, writes and values to FILE, one JSON object per line
+    #[arg(long, value_name = "FILE")]
+    pub(crate) trace_out: Option<PathBuf>,
+    /// Worker threads for clients, peers and commands (1 to 64) [default: one per CPU]
+    ///
+    /// One thread gives a single client the lowest latency, but slow commands then delay heartbeats.
+    #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::from(THREADS))]
+    pub(crate) threads: Option<usize>,
+}
+
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
+pub(crate) struct JoinOptions {
+    /// The directory to create
+    pub(crate) dir: PathBuf,
+    /// Source of the current membership: the directory of a running replica or cluster, or a file with
+    /// the output of `paxosctl members --json`
+    #[arg(long, value_name = "NODE")]
+    pub(crate) of: PathBuf,
+    /// Id of the new replica. Ids above 9 need --clients and --listen
+    #[arg(long, value_name = "N", value_parser = replica)]
+    pub(crate) replica: ReplicaId,
+    /// Listen for clients on port P+N and for peers on port P+100+N
+    #[arg(long, value_name = "P", default_value_t = BASE_PORT_DEFAULT)]
+    #[arg(value_parser = up_to(BASE_PORT_MAX))]
+    pub(crate) base_port: u16,
+    /// Client address, instead of the one derived from the base port
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub(crate) clients: Option<String>,
+    /// Peer address, instead of the one derived from the base port
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub(crate) listen: Option<String>,
+    /// Id of the voter that the new replica replaces
+    #[arg(long = "replace", value_name = "OLD", value_parser = replica)]
+    pub(crate) replaces: Option<ReplicaId>,
+}
+
+/// Peer transports: the first is dialled and all are listened on. Empty for in-process links.
+///
+/// The alias makes `clap` parse the list as one value, and not as a repeated option.
+pub(crate) type Carriers = Vec<Carrier>;
+
+/// One host per replica. An alias for the same reason as [`Carriers`].
+pub(crate) type Hosts = Vec<String>;
+
+/// Snapshot frequency and rate limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct SnapshotPace {
-    /// One after so many MiB of log.
+pub(crate) struct SnapshotPolicy {
+    /// MiB of log between snapshots.
     pub(crate) every_mib: u64,
-    /// So many MiB a second at most, each way.
+    /// Rate limit, applied separately to writing, sending and receiving.
     pub(crate) mib_per_second: u64,
 }
 
-impl Default for SnapshotPace {
+impl Default for SnapshotPolicy {
     fn default() -> Self {
         Self { every_mib: SNAPSHOT_MIB_DEFAULT, mib_per_second: SNAPSHOT_RATE_DEFAULT }
     }
 }
 
-/// What links between replicas go over.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Links {
-    /// Queues within the process.
-    Memory,
-    /// What peers are dialled over, and what else is listened on.
-    Sockets(Vec<Carrier>),
-}
-
-impl Default for Links {
-    fn default() -> Self {
-        Self::Sockets(vec![Carrier::default()])
-    }
-}
-
-/// What the command line asks for.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Invocation {
-    Help,
-    Version,
-    /// Three replicas in this process.
-    Demo {
-        data: PathBuf,
-        /// `None`: as the directory was laid out, or the default.
-        base_port: Option<u16>,
-        reads: Consistency,
-        snapshot_mib: u64,
-        links: Links,
-    },
-    /// Lay out directories.
-    Init {
-        dir: PathBuf,
-        /// Where its replicas run, by their numbers.
-        hosts: Vec<String>,
-        base_port: u16,
-        /// The leases of its leader.
-        lease: Option<Duration>,
-        /// The backup that it begins with.
-        from: Option<PathBuf>,
-    },
-    /// Write a config anew.
-    Adopt {
-        dir: PathBuf,
-    },
-    /// Lay out a replica that joins.
-    Join(Newcomer),
-    /// One replica.
-    Serve {
-        dir: PathBuf,
-        /// What peers are dialled over, and what else is listened on.
-        carriers: Vec<Carrier>,
-        reads: Consistency,
-        /// Where its events are written.
-        trace_out: Option<PathBuf>,
-        pace: SnapshotPace,
-        /// Where its admin socket is; `None`: in its directory.
-        admin: Option<PathBuf>,
-        /// How many threads there are for clients, peers and commands; `None`: one for each processor.
-        threads: Option<usize>,
-    },
-}
-
-/// What the command line says of the new replica.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Newcomer {
-    /// Its directory.
-    pub(crate) dir: PathBuf,
-    /// A node of the cluster, or a file with what one answered.
-    pub(crate) of: PathBuf,
-    pub(crate) replica: ReplicaId,
-    pub(crate) base_port: u16,
-    /// Where clients connect, if not on the port that comes of the base.
-    pub(crate) clients: Option<String>,
-    /// Where peers connect, if not there.
-    pub(crate) listen: Option<String>,
-    /// The voter whose place it takes.
-    pub(crate) replaces: Option<ReplicaId>,
-}
-
-/// Understands the arguments after the program's name.
+/// Parses the arguments that follow the program name. The error is one line.
 pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invocation, String> {
-    let mut given = Given::default();
-    let mut arguments = arguments.into_iter();
-    while let Some(argument) = arguments.next() {
-        let (name, inline) = match argument.split_once('=') {
-            Some((name, value)) if name.starts_with("--") => (name.to_owned(), Some(value.into())),
-            _ => (argument, None),
-        };
-        if name.starts_with("--") {
-            given.options.push(name.clone());
-        }
-        let mut value = || {
-            inline
-                .clone()
-                .or_else(|| arguments.next())
-                .ok_or_else(|| format!("{name} needs a value; see kv --help"))
-        };
-        match name.as_str() {
-            "--help" | "-h" | "help" => return Ok(Invocation::Help),
-            "--version" | "-V" => return Ok(Invocation::Version),
-            "--data" => given.data = Some(PathBuf::from(value()?)),
-            "--base-port" => given.base_port = Some(base_port(&value()?)?),
-            "--trace-out" => given.trace_out = Some(PathBuf::from(value()?)),
-            "--admin" => given.admin = Some(PathBuf::from(value()?)),
-            "--threads" => given.threads = Some(threads(&value()?)?),
-            "--from" => given.from = Some(PathBuf::from(value()?)),
-            "--reads" => given.reads = Some(reads(&value()?)?),
-            "--snapshot-mib" => given.snapshot_mib = Some(snapshot_mib(&value()?)?),
-            "--transport" => given.links = Some(links(&value()?)?),
-            "--snapshot-rate" => given.snapshot_rate = Some(snapshot_rate(&value()?)?),
-            "--lease" => given.lease = Some(lease(&value()?)?),
-            "--replicas" => given.replicas = Some(replicas(&value()?)?),
-            "--hosts" => given.hosts = Some(hosts(&value()?)?),
-            "--of" => given.of = Some(PathBuf::from(value()?)),
-            "--replica" => given.replica = Some(replica(&name, &value()?)?),
-            "--replace" => given.replace = Some(replica(&name, &value()?)?),
-            "--clients" => given.clients = Some(address(&name, value()?)?),
-            "--listen" => given.listen = Some(address(&name, value()?)?),
-            option if option.starts_with('-') => {
-                return Err(format!("unknown option {option}; see kv --help"));
-            }
-            _ => given.words.push(name),
-        }
+    let mut arguments: Vec<_> = arguments.into_iter().collect();
+    // `help` works wherever `--help` does.
+    if let Some(at) = usage::positionals(&arguments).into_iter().find(|&at| arguments[at] == "help")
+    {
+        arguments[at] = "--help".into();
     }
-    given.into_invocation()
+    let invocation = match usage::parse(arguments)? {
+        Parsed::Print(text) => Invocation::Print(text),
+        Parsed::Run(Cli { command, demo }) => command.unwrap_or(Invocation::Demo(demo)),
+    };
+    if let Invocation::Join(join) = &invocation
+        && join.replica.number() > REPLICAS_MAX
+        && (join.clients.is_none() || join.listen.is_none())
+    {
+        return Err(format!("replica ids above {REPLICAS_MAX} need --clients and --listen"));
+    }
+    Ok(invocation)
 }
 
-#[derive(Debug, Default)]
-struct Given {
-    words: Vec<String>,
-    /// The names of the options.
-    options: Vec<String>,
-    data: Option<PathBuf>,
-    base_port: Option<u16>,
-    replicas: Option<u16>,
-    hosts: Option<Vec<String>>,
-    reads: Option<Consistency>,
-    lease: Option<Duration>,
-    trace_out: Option<PathBuf>,
-    snapshot_mib: Option<u64>,
-    snapshot_rate: Option<u64>,
-    links: Option<Links>,
-    admin: Option<PathBuf>,
-    threads: Option<usize>,
-    from: Option<PathBuf>,
-    of: Option<PathBuf>,
-    replica: Option<u16>,
-    replace: Option<u16>,
-    clients: Option<String>,
-    listen: Option<String>,
+fn up_to(max: u16) -> RangedU64ValueParser<u16> {
+    (1..=u64::from(max)).into()
 }
 
-impl Given {
-    /// A command that does not take an option that was given says so.
-    fn only(&self, command: &str, taken: &str) -> Result<(), String> {
-        match self.options.iter().find(|option| !taken.split(' ').any(|name| name == *option)) {
-            Some(option) => Err(format!("{command} takes no {option}; see kv --help")),
-            None => Ok(()),
-        }
-    }
-
-    /// What `kv join` needs and nothing else takes.
-    fn into_newcomer(self, dir: PathBuf) -> Result<Newcomer, String> {
-        self.only("kv join", "--of --replica --base-port --clients --listen --replace")?;
-        let of = self.of.ok_or("kv join needs --of NODE; see kv --help")?;
-        let id = self.replica.ok_or("kv join needs --replica N; see kv --help")?;
-        let base_port = self.base_port.unwrap_or(BASE_PORT_DEFAULT);
-        let own_ports = self.clients.is_some() && self.listen.is_some();
-        if !own_ports && id > REPLICAS_MAX {
-            return Err(format!(
-                "above replica {REPLICAS_MAX} kv join needs --clients and --listen"
-            ));
-        }
-        let replica = ReplicaId::new(id);
-        Ok(Newcomer {
-            dir,
-            of,
-            replica,
-            base_port,
-            clients: self.clients,
-            listen: self.listen,
-            replaces: self.replace.map(ReplicaId::new),
-        })
-    }
-
-    fn into_serve(self, dir: PathBuf) -> Result<Invocation, String> {
-        self.only(
-            "kv serve",
-            "--reads --snapshot-mib --snapshot-rate --transport --admin --trace-out --threads",
-        )?;
-        let (reads, trace_out) = (self.reads.unwrap_or_default(), self.trace_out);
-        let snapshot_mib = self.snapshot_mib.unwrap_or(SNAPSHOT_MIB_DEFAULT);
-        let snapshot_rate = self.snapshot_rate.unwrap_or(SNAPSHOT_RATE_DEFAULT);
-        let admin = self.admin;
-        let pace = SnapshotPace { every_mib: snapshot_mib, mib_per_second: snapshot_rate };
-        let Links::Sockets(carriers) = self.links.unwrap_or_default() else {
-            return Err(
-                "--transport memory links the replicas of one process: run kv alone".to_owned()
-            );
-        };
-        let threads = self.threads;
-        Ok(Invocation::Serve { dir, carriers, reads, trace_out, pace, admin, threads })
-    }
-
-    fn into_invocation(self) -> Result<Invocation, String> {
-        let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
-        match words[..] {
-            [] => {
-                self.only("kv alone", "--data --base-port --reads --snapshot-mib --transport")?;
-                Ok(Invocation::Demo {
-                    data: self.data.unwrap_or_else(|| "kv-data".into()),
-                    base_port: self.base_port,
-                    reads: self.reads.unwrap_or_default(),
-                    snapshot_mib: self.snapshot_mib.unwrap_or(SNAPSHOT_MIB_DEFAULT),
-                    links: self.links.unwrap_or_default(),
-                })
-            }
-            ["init", dir] => {
-                self.only("kv init", "--replicas --hosts --base-port --lease --from")?;
-                Ok(Invocation::Init {
-                    dir: dir.into(),
-                    hosts: replicas_at(self.replicas, self.hosts)?,
-                    base_port: self.base_port.unwrap_or(BASE_PORT_DEFAULT),
-                    lease: self.lease,
-                    from: self.from,
-                })
-            }
-            ["adopt", dir] => {
-                self.only("kv adopt", "")?;
-                Ok(Invocation::Adopt { dir: dir.into() })
-            }
-            ["join", dir] => {
-                let dir = dir.into();
-                self.into_newcomer(dir).map(Invocation::Join)
-            }
-            ["serve", dir] => {
-                let dir = dir.into();
-                self.into_serve(dir)
-            }
-            ["init" | "serve" | "adopt" | "join"] => {
-                Err(format!("kv {} needs a directory; see kv --help", words[0]))
-            }
-            ["init" | "serve" | "adopt" | "join", _, extra, ..] => {
-                Err(format!("unexpected argument {extra}; see kv --help"))
-            }
-            [other, ..] => Err(format!("unknown command {other}; see kv --help")),
-        }
-    }
+fn mib() -> RangedU64ValueParser {
+    SNAPSHOT_MIB.into()
 }
 
-/// The base port of a cluster that is laid out without naming one.
-pub(crate) fn base_port_or_default(given: Option<u16>) -> u16 {
-    given.unwrap_or(BASE_PORT_DEFAULT)
+fn replica(text: &str) -> Result<ReplicaId, &'static str> {
+    let id = text.parse().ok().filter(|id| *id > 0);
+    id.map(ReplicaId::new).ok_or("expected a replica id from 1 to 65535")
 }
 
-fn base_port(text: &str) -> Result<u16, String> {
-    let highest = u16::MAX - PORTS_ABOVE_BASE;
-    match text.parse() {
-        Ok(port) if port >= 1 && port <= highest => Ok(port),
-        _ => Err(format!("--base-port is 1 to {highest}, not {text}")),
-    }
-}
-
-fn replica(name: &str, text: &str) -> Result<u16, String> {
-    match text.parse() {
-        Ok(id) if id > 0 => Ok(id),
-        _ => Err(format!("{name} is the number of a replica, 1 or above, not {text}")),
-    }
-}
-
-/// Where the replicas run that are to be laid out.
-fn replicas_at(replicas: Option<u16>, hosts: Option<Vec<String>>) -> Result<Vec<String>, String> {
-    match (replicas, hosts) {
-        (Some(replicas), None) => Ok(vec![LOOPBACK.to_owned(); replicas.into()]),
-        (None, Some(hosts)) => Ok(hosts),
-        (None, None) => Err("kv init needs --replicas N or --hosts".to_owned()),
-        (Some(_), Some(_)) => Err("kv init takes --replicas or --hosts, not both".to_owned()),
-    }
-}
-
-/// One host for each replica. A machine may have more than one of them, which serves tests alone.
-fn hosts(text: &str) -> Result<Vec<String>, String> {
-    let hosts: Vec<String> = text.split(',').map(ToOwned::to_owned).collect();
-    // An address of version 6 stands in brackets.
+/// Parses the host list. A host may appear more than once, which is useful only in tests.
+fn hosts(text: &str) -> Result<Hosts, String> {
+    let hosts: Hosts = text.split(',').map(ToOwned::to_owned).collect();
+    // IPv6 addresses are written in brackets.
     let is_host = |host: &String| {
         let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         !host.is_empty() && !host.contains(is_forbidden) && (bare.is_some() || !host.contains(':'))
     };
     match hosts.iter().find(|host| !is_host(host)) {
-        Some(host) => Err(format!(
-            "--hosts is names or addresses without ports, with commas between, not {host:?}"
-        )),
+        Some(host) => Err(format!("expected a name or address without a port, got {host:?}")),
         None if hosts.len() > usize::from(REPLICAS_MAX) => {
-            Err(format!("--hosts is 1 to {REPLICAS_MAX} hosts, not {}", hosts.len()))
+            Err(format!("expected 1 to {REPLICAS_MAX} hosts, got {}", hosts.len()))
         }
         None => Ok(hosts),
     }
 }
 
-/// Whether no host name or address can contain this character.
+/// Returns whether this character is invalid in a host name or address.
 pub(crate) fn is_forbidden(character: char) -> bool {
     character.is_control() || character.is_whitespace() || "/\\\"".contains(character)
 }
 
-fn address(name: &str, text: String) -> Result<String, String> {
+fn address(text: &str) -> Result<String, &'static str> {
     let parts = text.rsplit_once(':').filter(|_| !text.contains(is_forbidden));
     if parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
-        Ok(text)
+        Ok(text.to_owned())
     } else {
-        Err(format!("{name} is HOST:PORT, not {}", text.escape_debug()))
+        Err("expected HOST:PORT")
     }
 }
 
-fn reads(text: &str) -> Result<Consistency, String> {
+fn reads(text: &str) -> Result<Consistency, &'static str> {
     let lag = |millis: &str| millis.parse().ok().map(Duration::from_millis);
     match text.strip_prefix("stale:").map(lag) {
         None if text == "linearizable" => Ok(Consistency::Linearizable),
         None if text == "quorum" => Ok(Consistency::Quorum),
         Some(Some(lag_max)) => Ok(Consistency::Stale { lag_max }),
-        None | Some(None) => {
-            Err(format!("--reads is linearizable, quorum or stale:MS, not {text}"))
-        }
+        None | Some(None) => Err("expected linearizable, quorum or stale:MS"),
     }
 }
 
-fn links(text: &str) -> Result<Links, String> {
+fn transport(text: &str) -> Result<Carriers, &'static str> {
     if text == "memory" {
-        return Ok(Links::Memory);
+        return Err("`memory` links replicas in one process: run kv without a subcommand");
     }
-    let named: Result<_, _> = text.split(',').map(str::parse).collect();
-    named.map(Links::Sockets).map_err(|_| {
-        format!("--transport is quic, tcp or tcp-plain, or several of them, not {text}")
-    })
+    let carriers: Result<_, _> = text.split(',').map(str::parse).collect();
+    carriers.map_err(|_| "expected quic, tcp, tcp-plain or a comma-separated list of them")
 }
 
-fn snapshot_mib(text: &str) -> Result<u64, String> {
-    match text.parse() {
-        Ok(mib) if SNAPSHOT_MIB.contains(&mib) => Ok(mib),
-        _ => Err(format!("--snapshot-mib is 1 to 65536, not {text}")),
-    }
+fn demo_transport(text: &str) -> Result<Carriers, &'static str> {
+    if text == "memory" { Ok(Vec::new()) } else { transport(text) }
 }
 
-fn snapshot_rate(text: &str) -> Result<u64, String> {
-    match text.parse() {
-        Ok(mib) if SNAPSHOT_MIB.contains(&mib) => Ok(mib),
-        _ => Err(format!("--snapshot-rate is 1 to 65536, not {text}")),
-    }
-}
-
-fn threads(text: &str) -> Result<usize, String> {
-    match text.parse() {
-        Ok(threads) if THREADS.contains(&threads) => Ok(threads),
-        _ => Err(format!("--threads is 1 to 64, not {text}")),
-    }
-}
-
-fn lease(text: &str) -> Result<Duration, String> {
-    match text.parse() {
-        Ok(millis) if LEASE_MILLIS.contains(&millis) => Ok(Duration::from_millis(millis)),
-        _ => Err(format!("--lease is 200 to 500 milliseconds, not {text}")),
-    }
-}
-
-fn replicas(text: &str) -> Result<u16, String> {
-    match text.parse() {
-        Ok(count) if (1..=REPLICAS_MAX).contains(&count) => Ok(count),
-        _ => Err(format!("--replicas is 1 to {REPLICAS_MAX}, not {text}")),
-    }
+fn lease(text: &str) -> Result<Duration, &'static str> {
+    let millis = text.parse().ok().filter(|millis| LEASE_MILLIS.contains(millis));
+    millis.map(Duration::from_millis).ok_or("expected 200 to 500 milliseconds")
 }

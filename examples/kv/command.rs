@@ -1,8 +1,7 @@
-//! What a request asks for: an operation on the map, or something that this process answers itself.
+//! Parses a request's arguments into a map operation or a locally answered command.
 //!
-//! Owns: the names of commands, their arguments' number and kind, the texts of their errors (as
-//! Redis words them, for clients match on them), and the replies that need no replicated state.
-//! Invariant: a request that passes here can be executed; limits on keys and values hold behind it.
+//! Error texts follow Redis, because clients match on them. Key and value limits are enforced here,
+//! so an operation that this module returns can be executed.
 
 use bytes::Bytes;
 
@@ -15,7 +14,7 @@ use crate::resp::{Reply, parse_integer};
 use crate::session::{self, SessionCommand};
 use crate::store::{Condition, Op, Outcome, Read, Refusal, Write};
 
-/// What to do about a request.
+/// A parsed request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Request {
     /// A command that a transaction can queue. It has an operation on the map exactly if its reply
@@ -83,7 +82,7 @@ impl Shape {
     }
 }
 
-/// Which part of `INFO` is wanted.
+/// A section of `INFO`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum InfoSection {
     All,
@@ -99,8 +98,8 @@ pub(crate) enum InfoSection {
 /// An operation, and the shape of its reply.
 type Shaped = (Op, Shape);
 
-/// Turns a request into what to do. Takes the arguments out of the list.
-pub(crate) fn understand(arguments: &mut Vec<Bytes>) -> Request {
+/// Parses a request, moving its arguments out of the list.
+pub(crate) fn parse(arguments: &mut Vec<Bytes>) -> Request {
     let mut upper = [0; NAME_MAX];
     let name = uppercase(&arguments[0], &mut upper);
     dispatch(name, arguments).unwrap_or_else(|error| Request::ready(Reply::Error(error)))
@@ -117,7 +116,7 @@ fn dispatch(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> 
     }
 }
 
-/// Commands that read the map.
+/// Parses the commands that read the map.
 fn read(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String> {
     let given = arguments.len();
     let exactly = |count: usize| wrong_number_unless(given == count, name);
@@ -157,7 +156,7 @@ fn read(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String> 
     Ok(Some((Op::Read(read), shape)))
 }
 
-/// Commands that may change the map.
+/// Parses the commands that may change the map.
 fn write(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String> {
     let given = arguments.len();
     let exactly = |count: usize| wrong_number_unless(given == count, name);
@@ -200,7 +199,7 @@ fn write(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String>
     Ok(Some((Op::Write(write), shape)))
 }
 
-/// Commands that are answered without the map.
+/// Parses the commands that do not use the map.
 fn local(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> {
     let given = arguments.len();
     let alone = |request| wrong_number_unless(given == 1, name).map(|()| request);
@@ -228,7 +227,7 @@ fn local(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> {
         b"SETEX" | b"PSETEX" | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" => {
             return Err(format!("ERR {} is not supported: keys do not expire here", shown(name)));
         }
-        // A page in a browser on this machine can reach this port.
+        // A web page in a local browser can send HTTP requests to this port.
         b"POST" | b"HOST:" => {
             let why = "ERR this is not an HTTP server: nothing was done";
             return Ok(Request::Close(Reply::Error(why.into())));
@@ -254,7 +253,7 @@ fn local(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> {
     Ok(Request::ready(reply))
 }
 
-/// The condition of a `SET`, and whether it returns the old value.
+/// Returns the condition of a `SET`, and whether it asks for the old value.
 fn set_options(options: &[Bytes]) -> Result<(Condition, bool), String> {
     let mut condition = Condition::Always;
     let mut old = false;
@@ -309,7 +308,7 @@ fn msetex(arguments: &mut [Bytes]) -> Result<Write, String> {
     mset(pairs)
 }
 
-/// Tables of commands are for clients' hints: this server has none.
+/// Answers `COMMAND` with empty tables. Clients use them only for hints.
 fn command(arguments: &[Bytes]) -> Result<Reply, String> {
     let mut upper = [0; NAME_MAX];
     match arguments.first().map(|sub| uppercase(sub, &mut upper)) {
@@ -368,7 +367,7 @@ fn info_sections(names: &[Bytes]) -> Vec<InfoSection> {
 
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 
-/// The reply to an operation that changed nothing.
+/// Returns the error reply for a refused operation.
 fn refusal(refusal: Refusal) -> String {
     match refusal {
         Refusal::NotAnInteger => NOT_AN_INTEGER.into(),
@@ -378,7 +377,7 @@ fn refusal(refusal: Refusal) -> String {
              nothing was done"
         ),
         Refusal::ReplyTooLarge => format!(
-            "TOOLARGE the values are more than the {} bytes of one reply: ask for fewer keys",
+            "TOOLARGE the values exceed the reply limit of {} bytes: request fewer keys",
             crate::limits::REPLY_BYTES_MAX
         ),
     }

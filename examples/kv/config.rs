@@ -1,8 +1,10 @@
-//! A replica's `config.toml`.
+//! Reads, validates and writes a replica's `config.toml`.
 //!
-//! Owns: its keys, their checks and its text. Opens nothing that it names.
-//! Invariants: what [`Settings::text`] writes, [`load`] reads back; an unknown key is an error, for
-//! it may be a misspelt one; every error names the file, and the line where there is one.
+//! # Invariants
+//!
+//! - [`load`] reads back whatever [`Settings::text`] writes.
+//! - An unknown key is an error, because it may be a typo.
+//! - Every error names the file, and the line if there is one.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -20,39 +22,38 @@ use paxos::{ClusterId, Consistency, Epoch, Format, GroupId, ReplicaId};
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::cli::{SnapshotPace, is_forbidden};
+use crate::cli::{SnapshotPolicy, is_forbidden};
 use crate::limits::{LEASE_DRIFT_PPM, LEASE_MILLIS};
 
-/// The name of the file in a replica's directory.
+/// The config file's name in a replica's directory.
 pub(crate) const FILE: &str = "config.toml";
-/// A file that is larger is not a config.
+/// Larger files are rejected without being read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What a replica's directory says.
+/// A replica's settings, from its config file and the command line.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Settings {
-    /// Cluster, replica and first membership.
+    /// Cluster id, replica id and initial membership.
     pub(crate) format: Format,
-    /// Where clients connect: `host:port`.
+    /// Client listen address, as `host:port`.
     pub(crate) clients: String,
-    /// Where peers connect: `host:port`.
+    /// Peer listen address, as `host:port`.
     pub(crate) listen: String,
-    /// The log's directory.
+    /// The log directory.
     pub(crate) data: PathBuf,
-    /// The key file.
+    /// The private key file.
     pub(crate) key: PathBuf,
-    /// Where all this is written.
+    /// Path of the config file.
     pub(crate) file: PathBuf,
-    /// What peers are dialled over, and what else is listened on: an option, and not in the file. None where they are
-    /// linked within the process.
+    /// From `--transport`. Empty for in-process links.
     pub(crate) carriers: Vec<Carrier>,
-    /// What reads are answered from: an option, and not in the file.
+    /// From `--reads`.
     pub(crate) reads: Consistency,
-    /// When snapshots are written, and how they travel: options, and not in the file.
-    pub(crate) pace: SnapshotPace,
-    /// Where the replica's events are written, if anywhere: an option, and not in the file.
+    /// From `--snapshot-mib` and `--snapshot-rate`.
+    pub(crate) snapshots: SnapshotPolicy,
+    /// From `--trace-out`.
     pub(crate) trace_out: Option<PathBuf>,
-    /// The admin socket, if an option says where it is; else it is in the replica's directory.
+    /// From `--admin`. `None` puts the socket in the replica's directory.
     pub(crate) admin: Option<PathBuf>,
 }
 
@@ -80,10 +81,10 @@ struct FileMember {
     observes: bool,
 }
 
-/// A mistake, and where in the text it stands.
-type Mistake = (Option<Range<usize>>, String);
+/// An error's byte range in the file, if known, and its message.
+type Invalid = (Option<Range<usize>>, String);
 
-/// Reads the config of a replica's directory.
+/// Reads the config file in a replica's directory.
 pub(crate) fn load(dir: &Path) -> Result<Settings, String> {
     let path = dir.join(FILE);
     let failed = |error| unreadable(dir, &path, &error);
@@ -95,7 +96,7 @@ pub(crate) fn load(dir: &Path) -> Result<Settings, String> {
     if text.trim().is_empty() {
         return Err(format!("{} is empty: restore it", path.display()));
     }
-    understand(&text, dir).map_err(|(span, what)| {
+    parse(&text, dir).map_err(|(span, what)| {
         let line = span.map(|span| 1 + text[..span.start].matches('\n').count());
         match line {
             Some(line) => format!("{}, line {line}: {what}", path.display()),
@@ -111,15 +112,15 @@ fn unreadable(dir: &Path, path: &Path, error: &io::Error) -> String {
     let action = if error.kind() != io::ErrorKind::NotFound {
         String::new()
     } else if dir.join("1").join(FILE).exists() {
-        format!(": name one replica's directory, as in {}", dir.join("1").display())
+        format!(": pass one replica's directory, such as {}", dir.join("1").display())
     } else {
-        ": name DIR/I, lay a new cluster out with `kv init`, or replace a replica that lost its disk with `kv join`"
+        ": pass a replica's directory, create a cluster with `kv init`, or replace a replica that lost its disk with `kv join`"
             .to_owned()
     };
     format!("cannot read {}: {error}{action}", path.display())
 }
 
-fn understand(text: &str, dir: &Path) -> Result<Settings, Mistake> {
+fn parse(text: &str, dir: &Path) -> Result<Settings, Invalid> {
     let file: File = toml::from_str(text).map_err(|error| {
         let message = error.message().replace('\n', ", ");
         let is_toml = toml::from_str::<toml::Table>(text).is_ok();
@@ -129,14 +130,14 @@ fn understand(text: &str, dir: &Path) -> Result<Settings, Mistake> {
     let cluster = file.cluster.get_ref();
     let cluster = match u128::from_str_radix(cluster, 16) {
         Ok(bits) if cluster.len() == 32 => ClusterId::new(bits),
-        _ => return Err(mistake(&file.cluster, "cluster is 32 hexadecimal digits")),
+        _ => return Err(invalid(&file.cluster, "cluster must be 32 hexadecimal digits")),
     };
     check_address(&file.clients, "clients")?;
     check_address(&file.listen, "listen")?;
     let epoch = match &file.epoch {
         None => Epoch::FIRST,
         Some(number) if *number.get_ref() > 0 => Epoch::new(*number.get_ref()),
-        Some(number) => return Err(mistake(number, "epoch is 1 or above")),
+        Some(number) => return Err(invalid(number, "epoch must be at least 1")),
     };
     let (mut voters, mut observers) = (Vec::new(), Vec::new());
     for one in file.member.get_ref() {
@@ -151,11 +152,11 @@ fn understand(text: &str, dir: &Path) -> Result<Settings, Mistake> {
         Some(millis) if LEASE_MILLIS.contains(millis.get_ref()) => {
             with_lease(membership, Some(Duration::from_millis(*millis.get_ref())))
         }
-        Some(millis) => return Err(mistake(millis, "lease_ms is 200 to 500")),
+        Some(millis) => return Err(invalid(millis, "lease_ms must be 200 to 500")),
     };
     let replica = ReplicaId::new(*file.replica.get_ref());
     if !membership.contains(replica) {
-        return Err(mistake(&file.replica, "replica is not among the members"));
+        return Err(invalid(&file.replica, "replica is not among the members"));
     }
     Ok(Settings {
         format: Format { cluster, group: GroupId::new(0), replica, membership },
@@ -166,18 +167,18 @@ fn understand(text: &str, dir: &Path) -> Result<Settings, Mistake> {
         file: dir.join(FILE),
         carriers: vec![Carrier::default()],
         reads: Consistency::default(),
-        pace: SnapshotPace::default(),
+        snapshots: SnapshotPolicy::default(),
         trace_out: None,
         admin: None,
     })
 }
 
-/// Majorities of these members, from the first slot on.
+/// Returns an initial membership of these voters, with majority quorums.
 pub(crate) fn membership(members: Vec<Member>) -> Result<Membership, MembershipError> {
     Membership::new(Epoch::FIRST, members, Vec::new(), QuorumRule::Majority, WINDOW_DEFAULT)
 }
 
-/// The same, with leases that last so long.
+/// Enables leader leases of the given duration, if there is one.
 pub(crate) fn with_lease(membership: Membership, lease: Option<Duration>) -> Membership {
     let Some(duration) = lease else {
         return membership;
@@ -186,12 +187,12 @@ pub(crate) fn with_lease(membership: Membership, lease: Option<Duration>) -> Mem
     membership.with_lease(terms)
 }
 
-fn member(member: &FileMember) -> Result<Member, Mistake> {
+fn member(member: &FileMember) -> Result<Member, Invalid> {
     check_address(&member.address, "address")?;
     let pin = parse_pin(member.pin.get_ref())
-        .ok_or_else(|| mistake(&member.pin, "pin is 64 hexadecimal digits"))?;
+        .ok_or_else(|| invalid(&member.pin, "pin must be 64 hexadecimal digits"))?;
     if member.id == 0 {
-        return Err(mistake(&member.address, "a member's id is 1 or above"));
+        return Err(invalid(&member.address, "a member's id must be at least 1"));
     }
     Ok(Member {
         id: ReplicaId::new(member.id),
@@ -200,19 +201,19 @@ fn member(member: &FileMember) -> Result<Member, Mistake> {
     })
 }
 
-fn mistake<T>(at: &Spanned<T>, what: &str) -> Mistake {
+fn invalid<T>(at: &Spanned<T>, what: &str) -> Invalid {
     (Some(at.span()), what.to_owned())
 }
 
-/// A host or address, a colon and a port; names are looked up later.
-fn check_address(address: &Spanned<String>, name: &str) -> Result<(), Mistake> {
+/// Checks the `HOST:PORT` form. Names are resolved later.
+fn check_address(address: &Spanned<String>, name: &str) -> Result<(), Invalid> {
     if address.get_ref().contains(char::is_control) {
-        return Err(mistake(address, &format!("{name} contains a control character")));
+        return Err(invalid(address, &format!("{name} contains a control character")));
     }
     let parts = address.get_ref().rsplit_once(':');
     match parts.map(|(host, port)| (host, port.parse::<u16>())) {
         Some((host, Ok(_))) if !host.is_empty() => Ok(()),
-        _ => Err(mistake(address, &format!("{name} is HOST:PORT"))),
+        _ => Err(invalid(address, &format!("{name} must be HOST:PORT"))),
     }
 }
 
@@ -228,27 +229,25 @@ fn parse_pin(text: &str) -> Option<KeyPin> {
 }
 
 impl Settings {
-    /// The text of the file. Paths are written relative to the directory.
+    /// Renders the config file. `data` and `key` are relative to the replica's directory.
     pub(crate) fn text(&self, data: &str, key: &str) -> String {
         let mut text = format!(
             "# {replica} of {count}. Start it with: kv serve THIS_DIRECTORY\n\
-             # Keys that this file does not show are errors, and so are their misspellings.\n\
+             # Unknown keys are errors.\n\
              \n\
-             # The cluster's name, the same in the directory of every replica. A message of another\n\
-             # cluster is refused.\n\
+             # The cluster id, the same for all replicas. Messages from other clusters are rejected.\n\
              cluster = \"{cluster}\"\n\
-             # Which member this is. Never give a used id to an empty directory: it may have\n\
-             # forgotten votes, and the others will refuse it.\n\
+             # This replica's id. Never reuse an id with an empty directory: its votes are lost, and\n\
+             # the other replicas will reject it.\n\
              replica = {id}\n\
-             # Where clients that speak the Redis protocol connect. There are no passwords: keep it\n\
-             # on a network that you trust.\n\
+             # Address for Redis clients. There is no authentication, so use a trusted network.\n\
              clients = \"{clients}\"\n\
-             # Where this replica listens for the others (QUIC over UDP, authenticated both ways,\n\
-             # unless `kv serve --transport` says otherwise).\n\
+             # Address for the other replicas: mutually authenticated QUIC over UDP, unless\n\
+             # `kv serve --transport` selects another transport.\n\
              listen = \"{listen}\"\n\
-             # The log, relative to this file. On a disk that keeps what was synced.\n\
+             # The log directory, relative to this file. Its disk must honour fsync.\n\
              data = \"{data}\"\n\
-             # This replica's private key, mode 0600 or 0440, relative to this file.\n\
+             # This replica's private key, relative to this file. Its mode must be 0600 or 0440.\n\
              key = \"{key}\"\n",
             replica = self.format.replica,
             count = self.format.membership.voters().len(),
@@ -260,8 +259,8 @@ impl Settings {
         if let Some(lease) = self.format.membership.lease() {
             write!(
                 text,
-                "# For how long voters elect nobody else, so that the leader answers reads without asking\n\
-                 # them. The same in every directory.\n\
+                "# Leader lease, the same for all replicas. Voters elect no other leader for this long,\n\
+                 # so the leader serves reads without contacting them.\n\
                  lease_ms = {}\n",
                 lease.duration().as_millis()
             )
@@ -272,21 +271,21 @@ impl Settings {
     }
 }
 
-/// The members, and what is said of them.
+/// Appends the member list and its explanatory comment.
 fn push_members(text: &mut String, membership: &Membership) {
     if membership.epoch() == Epoch::FIRST {
         text.push_str(
-            "\n# Everybody who votes, this replica included: the same list in every directory. `pin` is\n\
-             # the SHA-256 of the public key; `address` is where the others reach the member. Changes\n\
-             # are made by paxosctl, and remembered in the log: the ids in this list stay as they\n\
-             # are. An address written here is tried as well as those in the log.\n",
+            "\n# The initial voters, including this replica: the same list for all replicas. Change\n\
+             # members with paxosctl, which records them in the log, and leave these ids as they are.\n\
+             # `pin` is the SHA-256 of the member's public key. Peers try `address` in addition to\n\
+             # the addresses in the log.\n",
         );
     } else {
         write!(
             text,
-            "\n# The members when this replica came, and their number: changes since are in the log, and\n\
-             # the ids in this list stay as they are. `pin` is the SHA-256 of the public key; `address`\n\
-             # is where the others reach the member, and is tried as well as those in the log.\n\
+            "\n# The membership and its epoch when this replica joined. Later changes are in the log,\n\
+             # so leave these ids as they are. `pin` is the SHA-256 of the member's public key. Peers\n\
+             # try `address` in addition to the addresses in the log.\n\
              epoch = {}\n",
             membership.epoch().number()
         )

@@ -1,17 +1,16 @@
-//! One client: its requests in, their replies out, in order.
+//! One client connection: reads requests and writes their replies in order.
 //!
-//! Owns: one socket and what is read from it. May not touch the map but through [`Backend`].
-//! Invariants: commands take effect in the order in which they were sent, and each sees those
-//! before it; replies come in the same order; what the connection holds is leased from the
-//! [`Budget`](crate::budget::Budget).
+//! All requests received so far are executed as one group, which becomes one log command, or one
+//! query if it only reads. The next group is submitted once the previous one has its outcomes, and
+//! meanwhile further requests accumulate in the socket. A pipeline therefore costs one consensus
+//! round, and a retry cannot reorder it. A transaction is a separate command that follows the group
+//! before it. These are the Request Pipeline and Request Batch patterns.
 //!
-//! Everything that one read brought is executed as one group, which is one command of the log, and
-//! the next group is submitted when the replies of the last one are known. So a pipeline costs one
-//! round of the log, its order cannot be lost to a retry that overtakes, and while a group is under
-//! way the client's next requests gather in the socket and become the next group. A group of reads
-//! alone is not written to the log as a command: it is a query.
-//! A transaction is a command of its own, after the group before it.
-//! Source: the book's Request Pipeline and Request Batch, on the side of the clients.
+//! # Invariants
+//!
+//! - Commands take effect in the order sent, and each sees the ones before it.
+//! - Replies are written in the same order.
+//! - Buffer memory is reserved from the [`Budget`](crate::budget::Budget).
 
 use std::io;
 use std::mem;
@@ -25,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::backend::{Backend, Failure};
-use crate::budget::Lease;
+use crate::budget::Reservation;
 use crate::command::{self, Deferred, Request};
 use crate::group::Group;
 use crate::limits::{
@@ -39,7 +38,7 @@ use crate::session::{Session, SessionCommand};
 use crate::store::Outcome;
 use crate::transaction::Transaction;
 
-/// What is said in one place of the replies.
+/// An entry in the queue of replies.
 #[derive(Debug)]
 enum Planned {
     Reply(Deferred),
@@ -47,27 +46,27 @@ enum Planned {
     Exec(Box<Transaction>),
 }
 
-/// What follows when the planned replies are sent.
+/// The step that follows sending the planned replies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Next {
-    /// More bytes are needed.
+    /// Read more bytes.
     Receive,
-    /// The group was full: what is received already may hold more requests.
+    /// The group was full, and the buffer may hold more requests.
     Again,
-    /// The client or its fault ended the connection.
+    /// Close the connection, on request or after a protocol error.
     Close,
 }
 
-/// A client's connection.
+/// A client connection.
 #[derive(Debug)]
 pub(crate) struct Connection<B> {
     socket: TcpStream,
     backend: B,
     shared: Arc<Shared>,
-    lease: Lease,
+    reservation: Reservation,
     read_ahead: ReadAhead,
     parser: Parser,
-    /// The arguments of one request; kept for its allocation.
+    /// The current request's arguments. A field so that the allocation is reused.
     arguments: Vec<Bytes>,
     plan: Vec<Planned>,
     group: Group,
@@ -84,7 +83,7 @@ impl<B: Backend> Connection<B> {
             transaction: None,
             socket,
             backend,
-            lease: Lease::new(Arc::clone(&shared.budget)),
+            reservation: Reservation::new(Arc::clone(&shared.budget)),
             read_ahead: ReadAhead::new(Arc::clone(&shared.budget)),
             shared,
             parser: Parser::new(),
@@ -95,8 +94,8 @@ impl<B: Backend> Connection<B> {
         }
     }
 
-    /// Serves the client until it leaves, breaks the protocol, or `closing` turns true; requests
-    /// that were read by then are answered first.
+    /// Serves the client until it disconnects, violates the protocol, or `closing` becomes true.
+    /// Requests already read are answered first.
     pub(crate) async fn run(mut self, mut closing: watch::Receiver<bool>) -> io::Result<()> {
         self.socket.set_nodelay(true)?;
         loop {
@@ -117,31 +116,33 @@ impl<B: Backend> Connection<B> {
         }
     }
 
-    /// Waits for bytes from the client, and takes what else lies in its socket, up to a group: a pipeline
-    /// that came in pieces would go through the log in pieces. Cancel safe. False if there will be
-    /// none, or no room.
+    /// Waits for input, then drains the socket up to the size of a group, so that a pipeline is not
+    /// split into several log commands. Returns false at end of input or if the budget is
+    /// exhausted.
+    ///
+    /// Cancel safe.
     async fn receive(&mut self) -> io::Result<bool> {
         if self.parser.capacity() > WRITE_BYTES {
             self.parser.shrink();
         }
         let was_read_ahead = self.read_ahead.move_to(self.parser.buffer_mut());
-        if !self.make_room() {
-            self.say(no_room());
+        if !self.grow_input() {
+            self.write_error(buffers_full());
             self.flush().await?;
             return Ok(false);
         }
         if was_read_ahead {
             return Ok(true);
         }
-        let mut room = self.room();
+        let mut spare_capacity = self.spare_capacity();
         let mut read = self.socket.read_buf(self.parser.buffer_mut()).await?;
         let is_open = read > 0;
         while read > 0
-            && read == room
+            && read == spare_capacity
             && self.parser.unread() < GROUP_BYTES_SOFT
-            && self.make_room()
+            && self.grow_input()
         {
-            room = self.room();
+            spare_capacity = self.spare_capacity();
             read = match self.socket.try_read_buf(self.parser.buffer_mut()) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 read => read?,
@@ -150,14 +151,15 @@ impl<B: Backend> Connection<B> {
         Ok(is_open)
     }
 
-    /// Makes room for one read, more the more is there already. False if the server has none left.
-    fn make_room(&mut self) -> bool {
+    /// Grows the input buffer for one read, in proportion to its contents. Returns false if the
+    /// budget is exhausted.
+    fn grow_input(&mut self) -> bool {
         let buffer = self.parser.buffer_mut();
         buffer.reserve(READ_BYTES_MIN.max(buffer.len().min(WRITE_BYTES)));
-        self.lease.resize(self.parser.capacity() + self.out.capacity())
+        self.reservation.resize(self.parser.capacity() + self.out.capacity())
     }
 
-    fn room(&mut self) -> usize {
+    fn spare_capacity(&mut self) -> usize {
         let buffer = self.parser.buffer_mut();
         buffer.capacity() - buffer.len()
     }
@@ -176,7 +178,7 @@ impl<B: Backend> Connection<B> {
                     if let Some(transaction) = &mut self.transaction {
                         transaction.retain(&mut self.arguments);
                     }
-                    command::understand(&mut self.arguments)
+                    command::parse(&mut self.arguments)
                 }
                 Err(error) if error.is_recoverable() => {
                     Request::ready(Reply::Error(error.to_string()))
@@ -231,7 +233,7 @@ impl<B: Backend> Connection<B> {
         None
     }
 
-    /// Executes the group and sends what was planned.
+    /// Executes the group and sends the planned replies.
     async fn answer(&mut self) -> io::Result<()> {
         let mut plan = mem::take(&mut self.plan);
         let mut group = mem::take(&mut self.group);
@@ -286,7 +288,7 @@ impl<B: Backend> Connection<B> {
         match reply {
             Deferred::Outcome(shape) => match outcomes.next() {
                 Some(outcome) => shape.reply(outcome),
-                None => Reply::Error("ERR this command has no outcome: a bug".into()),
+                None => Reply::Error("ERR internal error: the command has no outcome".into()),
             },
             Deferred::Ready(reply) => reply,
             Deferred::Info(sections) => {
@@ -297,13 +299,13 @@ impl<B: Backend> Connection<B> {
         }
     }
 
-    /// Leases the bytes that the values of replies take until they are sent.
+    /// Reserves memory for reply values until they are sent.
     async fn hold(&mut self, bytes: usize) -> io::Result<()> {
-        if bytes < WRITE_BYTES || self.lease.resize(self.parser.capacity() + bytes) {
+        if bytes < WRITE_BYTES || self.reservation.resize(self.parser.capacity() + bytes) {
             return Ok(());
         }
-        self.say(
-            "UNKNOWN the replies do not fit the server's buffers at this moment; the commands were \
+        self.write_error(
+            "UNKNOWN the server's buffers are too full for the replies; the commands were \
              applied"
                 .into(),
         );
@@ -322,7 +324,7 @@ impl<B: Backend> Connection<B> {
         Ok(())
     }
 
-    /// A large value is sent from where it lies; anything else is copied to the other replies.
+    /// Writes a large value directly to the socket, and buffers anything else.
     async fn write_item(&mut self, reply: Reply) -> io::Result<()> {
         if let Reply::Bulk(value) = &reply
             && value.len() >= WRITE_BYTES
@@ -340,7 +342,7 @@ impl<B: Backend> Connection<B> {
         Ok(())
     }
 
-    fn say(&mut self, error: String) {
+    fn write_error(&mut self, error: String) {
         Reply::Error(error).write(self.session.protocol, &mut self.out);
     }
 
@@ -350,25 +352,25 @@ impl<B: Backend> Connection<B> {
         }
         send(&mut self.socket, &mut self.read_ahead, &self.out).await?;
         self.out.clear();
-        // What long replies needed is not kept for ever.
+        // Release the capacity that large replies needed.
         self.out.shrink_to(OUT_BYTES_KEPT);
         Ok(())
     }
 
-    /// Closes so that the last reply arrives: unread requests would otherwise turn the close into a
-    /// reset, which discards it at the client.
+    /// Closes gracefully. Closing with unread input would send a TCP reset, which can discard the
+    /// last reply at the client.
     async fn end(mut self) -> io::Result<()> {
         self.socket.shutdown().await?;
-        let mut scrap = vec![0; 64 << 10];
+        let mut discarded = vec![0; 64 << 10];
         let drained = async {
-            while self.socket.read(&mut scrap).await? > 0 {}
+            while self.socket.read(&mut discarded).await? > 0 {}
             Ok(())
         };
         timeout(LINGER_TIMEOUT, drained).await.unwrap_or(Ok(()))
     }
 }
 
-/// Writes all of it, or gives the client up.
+/// Writes all of `bytes`, or fails after [`WRITE_TIMEOUT`].
 async fn send(socket: &mut TcpStream, read_ahead: &mut ReadAhead, bytes: &[u8]) -> io::Result<()> {
     let (reader, mut writer) = socket.split();
     tokio::select! {
@@ -380,6 +382,6 @@ async fn send(socket: &mut TcpStream, read_ahead: &mut ReadAhead, bytes: &[u8]) 
     }
 }
 
-fn no_room() -> String {
-    Failure::Busy("the buffers for clients' requests are full".into()).to_string()
+fn buffers_full() -> String {
+    Failure::Busy("the server's request buffers are full".into()).to_string()
 }

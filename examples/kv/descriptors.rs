@@ -52,7 +52,7 @@ impl Allowance {
         Self { clients, reserve }
     }
 
-    /// Transport limits under which strangers on the peers' TCP port stay within the reserve.
+    /// Transport limits under which unauthenticated connections to the peer port stay within the reserve.
     pub(crate) fn transport_limits(self) -> Limits {
         let limits = Limits::default();
         if self.reserve == RESERVE_MAX {

@@ -1,14 +1,14 @@
-//! A hash of one key and its value that is the same in every process, release and machine.
+//! A hash of a key and its value that is the same in every process, release and machine.
 //!
-//! Owns: the mixing function. Invariant: its results never change, for replicas of different
-//! releases compare them. It finds accidents, not forgeries: replicas trust each other.
+//! Its results must never change, because replicas of different releases compare them. It is not
+//! cryptographic: it detects accidental divergence between replicas that trust each other.
 
-/// Odd, and without a pattern: digits of the golden ratio and of square roots.
+/// Odd mixing constants, taken from the golden ratio and from square roots.
 const K: [u64; 4] =
     [0x9e37_79b9_7f4a_7c15, 0x6a09_e667_f3bc_c909, 0xbb67_ae85_84ca_a73b, 0x3c6e_f372_fe94_f82b];
 
-/// The hash of an entry. The hash of a map is the wrapping sum of its entries' hashes, whatever the
-/// order: adding, replacing and removing one takes time that does not depend on the others.
+/// Hashes one entry. A map's hash is the wrapping sum of its entries' hashes, so it is independent
+/// of order and can be updated without reading other entries.
 pub(crate) fn entry(key: &[u8], value: &[u8]) -> u128 {
     let mut lanes = [K[0] ^ key.len() as u64, K[1] ^ value.len() as u64];
     absorb(&mut lanes, key);
@@ -18,13 +18,13 @@ pub(crate) fn entry(key: &[u8], value: &[u8]) -> u128 {
         | u128::from(fold(second ^ K[0], first.rotate_left(32) ^ K[1]))
 }
 
-/// One number out of many, such as the parts of a state hash.
+/// Combines two hashes into one.
 pub(crate) fn combine(parts: [u128; 2]) -> u128 {
     entry(&parts[0].to_le_bytes(), &parts[1].to_le_bytes())
 }
 
-/// Takes in bytes, 16 at a time; the last piece is filled up with zeros, which the lengths that
-/// stand at the beginning tell apart from zeros of the data.
+/// Mixes in 16 bytes at a time, padding the last block with zeros. The lengths are mixed in first,
+/// so padding cannot be confused with data.
 fn absorb(lanes: &mut [u64; 2], bytes: &[u8]) {
     let mut pieces = bytes.chunks_exact(16);
     for piece in &mut pieces {
@@ -45,7 +45,7 @@ fn absorb_piece(lanes: &mut [u64; 2], piece: &[u8; 16]) {
     lanes[1] = lanes[1].rotate_left(29).wrapping_add(fold(high ^ lanes[0] ^ K[0], low ^ K[1]));
 }
 
-/// Both halves of the product, folded into one.
+/// Returns the XOR of the two halves of the 128-bit product.
 fn fold(a: u64, b: u64) -> u64 {
     let product = u128::from(a) * u128::from(b);
     (product as u64) ^ ((product >> 64) as u64)

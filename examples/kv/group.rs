@@ -5,7 +5,7 @@ use std::mem;
 use crate::backend::{Backend, Executed, Failure};
 use crate::store::{Op, Outcome, Read};
 
-/// The operations of a group, by what the cheapest way to execute them is.
+/// The operations of a group. Reads are kept apart because a query is cheaper than a command.
 #[derive(Debug)]
 pub(crate) enum Group {
     Reads(Vec<Read>),

@@ -1,13 +1,14 @@
-//! The map as the bytes of a snapshot: drawn below.
-//!
-//! Owns: [`write`] and [`Reader`]. Little-endian, versioned.
-//! Invariants: equal stores have equal bytes; nothing is allocated by a claimed length beyond what a key
-//! and a value may have.
+//! The snapshot format of the map: versioned and little-endian.
 //!
 //! ```text
 //! magic "KVIMAGE" u8 x 7 · version u8 · writes u64 · keys u64
 //! each key: its length u32 · its value's length u32 · key · value
 //! ```
+//!
+//! # Invariants
+//!
+//! - Equal stores produce equal bytes.
+//! - A declared length causes no allocation before its bytes arrive.
 
 use std::io;
 
@@ -18,10 +19,10 @@ use crate::map::Map;
 const MAGIC: [u8; 8] = *b"KVIMAGE\x01";
 const HEAD_LEN: usize = 24;
 const ENTRY_HEAD_LEN: usize = 8;
-/// Entries are put together up to so many bytes.
+/// Target size of one chunk of the image.
 const PIECE_BYTES: usize = 128 << 10;
 
-/// The image of a map that so many writes led to, piece by piece.
+/// Encodes a map and its write count as a sequence of chunks.
 pub(crate) fn write(map: Map, writes: u64) -> impl Iterator<Item = Bytes> + Send {
     let mut head = BytesMut::with_capacity(HEAD_LEN);
     head.put_slice(&MAGIC);
@@ -44,21 +45,21 @@ pub(crate) fn write(map: Map, writes: u64) -> impl Iterator<Item = Bytes> + Send
     std::iter::once(head.freeze()).chain(pieces)
 }
 
-/// What an image holds, as far as it was read.
+/// An incremental decoder of an image.
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
     rest: BytesMut,
-    /// Writes and keys.
+    /// The write count and key count, once the header is read.
     head: Option<(u64, u64)>,
     read: u64,
 }
 
-fn wrong(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("no image of a kv map: {what}"))
+fn invalid(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid kv snapshot: {what}"))
 }
 
 impl Reader {
-    /// Takes the next bytes in, and gives the entries that are whole to `each`.
+    /// Consumes a chunk and passes every complete entry to `each`.
     pub(crate) fn take(
         &mut self,
         piece: &[u8],
@@ -69,7 +70,7 @@ impl Reader {
             let mut magic = [0; 8];
             self.rest.copy_to_slice(&mut magic);
             if magic != MAGIC {
-                return Err(wrong("it begins otherwise"));
+                return Err(invalid("invalid magic bytes or version"));
             }
             self.head = Some((self.rest.get_u64_le(), self.rest.get_u64_le()));
         }
@@ -84,7 +85,7 @@ impl Reader {
                 break;
             }
             self.rest.advance(ENTRY_HEAD_LEN);
-            // Copied, so that an entry that stays does not keep the others of its piece.
+            // Copy, so that a long-lived entry does not keep its whole chunk alive.
             let key = Bytes::copy_from_slice(&self.rest.split_to(key));
             let value = Bytes::copy_from_slice(&self.rest.split_to(value));
             self.read += 1;
@@ -93,12 +94,12 @@ impl Reader {
         Ok(())
     }
 
-    /// The number of writes, if all was read.
+    /// Returns the write count, or an error if the image is incomplete.
     pub(crate) fn finish(self) -> io::Result<u64> {
         match self.head {
             Some((writes, keys)) if keys == self.read && self.rest.is_empty() => Ok(writes),
-            Some(_) => Err(wrong("it holds another number of keys")),
-            None => Err(wrong("it ends too early")),
+            Some(_) => Err(invalid("the entries do not match the key count in the header")),
+            None => Err(invalid("truncated header")),
         }
     }
 }

@@ -1,6 +1,4 @@
-//! The text of `INFO`.
-//!
-//! Owns: the names of its sections and lines, which scripts match on. Reads only copies.
+//! Renders the `INFO` reply. Scripts depend on its section and field names.
 
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
@@ -9,40 +7,40 @@ use paxos::{Metrics, NodeStatus, Room, Slot, SnapshotStatus};
 use tokio::runtime::Handle;
 
 use crate::command::InfoSection;
-use crate::machine::Image;
+use crate::machine::Summary;
 use crate::memory;
 use crate::server::Shared;
 
-/// What `INFO` answers.
+/// Returns the text of one section, or of all.
 pub(crate) fn text(
     section: InfoSection,
     status: &NodeStatus,
     metrics: &Metrics,
-    image: &Image,
+    summary: &Summary,
     shared: &Shared,
 ) -> String {
     let sections = match section {
         InfoSection::All => vec![
             server(shared),
             clients(shared),
-            memory_use(image, shared),
+            memory_use(summary, shared),
             stats(metrics, shared),
-            paxos(status, image),
+            paxos(status, summary),
             snapshots(&status.snapshots, metrics),
-            keyspace(image),
+            keyspace(summary),
         ],
         InfoSection::Server => vec![server(shared)],
         InfoSection::Clients => vec![clients(shared)],
-        InfoSection::Memory => vec![memory_use(image, shared)],
+        InfoSection::Memory => vec![memory_use(summary, shared)],
         InfoSection::Stats => vec![stats(metrics, shared)],
-        InfoSection::Paxos => vec![paxos(status, image)],
+        InfoSection::Paxos => vec![paxos(status, summary)],
         InfoSection::Snapshots => vec![snapshots(&status.snapshots, metrics)],
-        InfoSection::Keyspace => vec![keyspace(image)],
+        InfoSection::Keyspace => vec![keyspace(summary)],
     };
     sections.join("\r\n")
 }
 
-/// One section: a heading and its lines.
+/// Builder for a section: a heading and its fields.
 #[derive(Debug)]
 struct Section(String);
 
@@ -74,12 +72,12 @@ fn clients(shared: &Shared) -> String {
         .0
 }
 
-fn memory_use(image: &Image, shared: &Shared) -> String {
-    let data = memory::data_bytes(image);
+fn memory_use(summary: &Summary, shared: &Shared) -> String {
+    let data = memory::data_bytes(summary);
     Section::new("Memory")
         .line("used_memory_rss", memory::resident_bytes().unwrap_or(0))
         .line("used_memory_rss_bound", shared.memory_bound as u64 + data)
-        .line("used_memory_dataset", image.bytes)
+        .line("used_memory_dataset", summary.bytes)
         .line("client_buffers_free", shared.budget.free())
         .0
 }
@@ -117,7 +115,7 @@ fn stats(metrics: &Metrics, shared: &Shared) -> String {
         .0
 }
 
-fn paxos(status: &NodeStatus, image: &Image) -> String {
+fn paxos(status: &NodeStatus, summary: &Summary) -> String {
     let (replica, compared) = (&status.replica, &status.comparison);
     let ballot = |ballot: Option<paxos::core::ballot::Ballot>| {
         ballot.map_or_else(|| "none".into(), |ballot| ballot.to_string())
@@ -133,8 +131,8 @@ fn paxos(status: &NodeStatus, image: &Image) -> String {
         .line("leader_ballot", ballot(replica.leader))
         .line("epoch", replica.epoch.number())
         .line("committed", replica.committed.number())
-        .line("applied", image.applied.number())
-        .line("state_hash", format_args!("{:032x}", image.hash))
+        .line("applied", summary.applied.number())
+        .line("state_hash", format_args!("{:032x}", summary.hash))
         .line("state_compared", compared.confirmed.map_or(0, Slot::number))
         .line("state_differs_from", compared.differing.map_or(0, |other| other.peer.number()))
         .line("connected_peers", replica.connected_peers.len())
@@ -170,11 +168,11 @@ fn snapshots(status: &SnapshotStatus, metrics: &Metrics) -> String {
         .0
 }
 
-fn keyspace(image: &Image) -> String {
+fn keyspace(summary: &Summary) -> String {
     let section = Section::new("Keyspace");
-    if image.keys == 0 {
+    if summary.keys == 0 {
         return section.0;
     }
-    let line = format!("keys={},expires=0,avg_ttl=0", image.keys);
+    let line = format!("keys={},expires=0,avg_ttl=0", summary.keys);
     section.line("db0", line).0
 }

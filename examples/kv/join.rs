@@ -1,7 +1,7 @@
-//! Lays out the directory of a replica that is to join a cluster.
+//! `kv join`: creates the directory of a replica that will join a running cluster.
 //!
-//! Owns: what `kv join` asks, writes and prints. Invariants: nothing that is there is touched; the directory
-//! cannot be served before it is complete; the cluster is asked and not changed.
+//! It queries the cluster but does not change it. Existing files are never modified, and the
+//! directory cannot be served until it is complete.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -13,65 +13,65 @@ use paxos::admin::{Answer, MembersReport, Request};
 use paxos::core::codec::decode_membership;
 use paxos::{Change, Format, KeyPin, Member, Membership};
 
-use crate::cli::Newcomer;
+use crate::cli::JoinOptions;
 use crate::setup::{cannot, clients_of, generate_key, listen_of, stage, write_home};
 
-/// A node that is asked answers within this time, or is taken for one that does not run.
+/// A node that does not answer within this time is treated as down.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const SOCKET: &str = "admin.sock";
 
-/// What is to be done next.
+/// The steps left to the operator.
 #[derive(Debug)]
-pub(crate) struct Laid {
-    /// The line that makes it a member.
-    pub(crate) order: String,
-    /// Whether nobody of the cluster runs here, as far as was said.
-    pub(crate) is_elsewhere: bool,
+pub(crate) struct JoinInstructions {
+    /// The `paxosctl` command that adds the replica.
+    pub(crate) command: String,
+    /// Whether the cluster runs on other machines.
+    pub(crate) is_remote: bool,
     pub(crate) dir: PathBuf,
 }
 
-/// Writes the directory.
-pub(crate) fn join(newcomer: &Newcomer) -> Result<Laid, String> {
-    let Newcomer { dir, of, replica, replaces, .. } = newcomer;
-    // Whoever gave a file has the cluster on other machines.
-    let is_elsewhere = of.is_file();
-    if is_elsewhere && newcomer.listen.is_none() {
-        return Err("the members are elsewhere: say with --listen HOST:PORT where they are to reach this replica".to_owned());
+/// Creates the new replica's directory.
+pub(crate) fn join(options: &JoinOptions) -> Result<JoinInstructions, String> {
+    let JoinOptions { dir, of, replica, replaces, .. } = options;
+    // A members file, as opposed to a socket, implies that the cluster runs on other machines.
+    let is_remote = of.is_file();
+    if is_remote && options.listen.is_none() {
+        return Err("--of names a file, so the cluster is remote: pass --listen HOST:PORT with this replica's peer address".to_owned());
     }
-    let listen = listen(newcomer);
+    let listen = listen(options);
     let staged = stage(dir)?;
     let report = members(of)?;
     let known = membership(&report)?;
-    let pin = lay_out(newcomer, &report, &known, staged.path())?;
+    let pin = lay_out(options, &report, &known, staged.path())?;
     staged.commit().map_err(|error| cannot("create", dir, &error))?;
     let pin = pin.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
     let verb = replaces.map_or("add".to_owned(), |old| format!("replace --old {}", old.number()));
-    let order = format!(
+    let command = format!(
         "paxosctl {verb} --replica {} --address {} --key {pin} {}",
         replica.number(),
         listen,
-        if is_elsewhere { "NODE".into() } else { of.display().to_string() }
+        if is_remote { "NODE".into() } else { of.display().to_string() }
     );
-    Ok(Laid { order, is_elsewhere, dir: dir.clone() })
+    Ok(JoinInstructions { command, is_remote, dir: dir.clone() })
 }
 
 fn lay_out(
-    newcomer: &Newcomer,
+    options: &JoinOptions,
     report: &MembersReport,
     known: &Membership,
     home: &Path,
 ) -> Result<KeyPin, String> {
-    let Newcomer { replica, base_port, clients, replaces, .. } = newcomer;
+    let JoinOptions { replica, base_port, clients, replaces, .. } = options;
     let own = clients_of(replica.number(), *base_port);
-    let (clients, listen) = (clients.as_deref().unwrap_or(&own), listen(newcomer));
+    let (clients, listen) = (clients.as_deref().unwrap_or(&own), listen(options));
     let pin = generate_key(home)?;
     if known.contains(*replica) || known.former().iter().any(|left| left.id == *replica) {
         return Err(format!(
-            "{replica} is a member, or was one: choose an id that no replica of this cluster ever had"
+            "{replica} is a member, or was one: choose an id that this cluster has never used"
         ));
     }
     let member = Member { id: *replica, addresses: vec![listen.clone()], keys: vec![pin] };
-    // What `paxosctl` will ask for: the directory is of the membership that comes of it.
+    // The directory stores the membership that the `paxosctl` command will produce.
     let change = match *replaces {
         Some(old) => Change::Replace { old, new: member },
         None => Change::AddVoter(member),
@@ -83,10 +83,10 @@ fn lay_out(
     Ok(pin)
 }
 
-/// Where peers reach it.
-fn listen(newcomer: &Newcomer) -> String {
-    let usual = || listen_of(newcomer.replica.number(), newcomer.base_port);
-    newcomer.listen.clone().unwrap_or_else(usual)
+/// Returns the new replica's peer address.
+fn listen(options: &JoinOptions) -> String {
+    let usual = || listen_of(options.replica.number(), options.base_port);
+    options.listen.clone().unwrap_or_else(usual)
 }
 
 fn membership(report: &MembersReport) -> Result<Membership, String> {
@@ -96,16 +96,16 @@ fn membership(report: &MembersReport) -> Result<Membership, String> {
         .map(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok())
         .collect();
     let membership = bytes.and_then(|bytes| decode_membership(&bytes).ok());
-    membership.ok_or_else(|| "the membership that the node told is not understood".to_owned())
+    membership.ok_or_else(|| "cannot decode the membership that the node reported".to_owned())
 }
 
-/// What a node says of the members, or the one of several that knows the newest.
+/// Reads the member list from a file or a node. Given several nodes, returns the newest list.
 fn members(of: &Path) -> Result<MembersReport, String> {
     let is_file = fs::metadata(of).is_ok_and(|metadata| metadata.is_file());
     if is_file {
         let text = fs::read_to_string(of).map_err(|error| cannot("read", of, &error))?;
         return serde_json::from_str(&text).map_err(|error| {
-            format!("{} is not what `paxosctl members --json` prints: {error}", of.display())
+            format!("{} is not the output of `paxosctl members --json`: {error}", of.display())
         });
     }
     let answers: Vec<_> = sockets(of)?.iter().map(|socket| ask(socket)).collect();
@@ -130,8 +130,8 @@ fn sockets(of: &Path) -> Result<Vec<PathBuf>, String> {
     found.sort();
     if found.is_empty() {
         return Err(format!(
-            "{} holds no {SOCKET}: name the directory of a replica that runs, its socket, or a file with what \
-             `paxosctl members --json` printed",
+            "{} holds no {SOCKET}: pass a running replica's directory, its socket, or a file with the output of \
+             `paxosctl members --json`",
             of.display()
         ));
     }
@@ -148,7 +148,7 @@ fn ask(socket: &Path) -> Result<MembersReport, String> {
     match Answer::from_line(&line) {
         Ok(Answer::Members(report)) => Ok(*report),
         Ok(Answer::Error(fault)) => Err(format!("{}: {fault}", socket.display())),
-        Ok(_) => Err(format!("{} answered something else than was asked", socket.display())),
+        Ok(_) => Err(format!("{} sent an unexpected reply", socket.display())),
         Err(error) => Err(format!("{}: {error}", socket.display())),
     }
 }

@@ -13,7 +13,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::console::{self, LogWriter};
 
-/// Starts logging. `KV_LOG` may say `error`, `warn`, `info` (the default) or `debug`.
+/// Starts logging at the level in `KV_LOG`: `error`, `warn`, `info` (the default) or `debug`.
 pub(crate) fn start() -> Result<(), String> {
     console::start()?;
     let level = match std::env::var("KV_LOG").as_deref() {

@@ -1,9 +1,9 @@
-//! The replicated map as a state machine of the library.
+//! Implements the library's `StateMachine` for the map.
 //!
-//! Owns: the [`Store`], the form of its commands in the log, and what it publishes of itself.
-//! Invariants: a command's form in the log never changes its meaning (later forms are added at the
-//! end of [`Command`]); the published slot and hash belong together.
-//! Pattern: Replicated Log (the state machine at its end).
+//! # Invariants
+//!
+//! - The encoding of a logged command never changes. New variants go at the end of [`Command`].
+//! - The published slot and hash describe the same state.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,40 +15,39 @@ use crate::backend::Executed;
 use crate::image::Reader;
 use crate::store::{Op, Read, Store};
 
-/// A command of the log.
+/// A command in the replicated log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Command {
-    /// Operations of one client, executed in order with nothing between them.
+    /// One client's operations, executed in order without interleaving others.
     Many(Vec<Op>),
 }
 
-/// What the map is after a slot.
+/// Statistics of the map as of one slot.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Image {
-    /// The last slot that is applied.
+pub(crate) struct Summary {
+    /// The last applied slot.
     pub(crate) applied: Slot,
-    /// [`Store::hash`] after it.
+    /// [`Store::hash`] after that slot.
     pub(crate) hash: u128,
     pub(crate) keys: u64,
-    /// Bytes of keys and values.
+    /// Total size of keys and values.
     pub(crate) bytes: u64,
 }
 
-/// Where the state machine says what it is, for whoever asks without waiting for it.
+/// The latest [`Summary`], which `INFO` reads without waiting for the state machine.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Published(Arc<Mutex<Image>>);
+pub(crate) struct Published(Arc<Mutex<Summary>>);
 
 impl Published {
-    pub(crate) fn image(&self) -> Image {
+    pub(crate) fn summary(&self) -> Summary {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set(&self, image: Image) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = image;
+    fn set(&self, summary: Summary) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = summary;
     }
 }
 
-/// The state machine.
 #[derive(Debug, Default)]
 pub(crate) struct Machine {
     store: Store,
@@ -56,7 +55,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// An empty map: it is rebuilt from the newest snapshot and the log.
+    /// Creates an empty map. The node rebuilds it from the latest snapshot and the log.
     pub(crate) fn new(published: Published) -> Self {
         let machine = Self { store: Store::default(), published };
         machine.publish(Slot::ZERO);
@@ -64,7 +63,7 @@ impl Machine {
     }
 
     fn publish(&self, applied: Slot) {
-        self.published.set(Image {
+        self.published.set(Summary {
             applied,
             hash: self.store.hash(),
             keys: self.store.keys(),
@@ -99,13 +98,13 @@ impl StateMachine for Machine {
         let (mut store, mut reader) = (Store::default(), Reader::default());
         while let Some(piece) = from.next().await {
             let piece = piece.map_err(SnapshotError::Io)?;
-            let taken = reader.take(&piece, |key, value| store.recall(&key, value));
+            let taken = reader.take(&piece, |key, value| store.restore_entry(&key, value));
             taken.map_err(SnapshotError::Io)?;
         }
-        store.recalled(reader.finish().map_err(SnapshotError::Io)?);
+        store.restore_write_count(reader.finish().map_err(SnapshotError::Io)?);
         let old = core::mem::replace(&mut self.store, store);
-        // To give up a gibibyte of entries takes a second, for which nothing here should wait.
-        std::thread::spawn(move || old.give_up());
+        // Freeing a GiB of entries takes about a second, so do it on another thread.
+        std::thread::spawn(move || old.drop_gradually());
         self.publish(slot);
         Ok(())
     }

@@ -1,10 +1,10 @@
 //! A replicated key-value server that speaks the Redis protocol.
 //!
-//! `kv` alone runs three replicas in one process; `kv init` and `kv serve` run each as a process of
-//! its own. `kv --help` says the rest.
+//! Without a subcommand, `kv` runs three replicas in one process. `kv init` and `kv serve` run one
+//! replica per process. See `kv --help`.
 //!
-//! Owns: the program's course from its arguments to its exit. Every fault before the start is one
-//! line on standard error and a non-zero exit; a node that stops by itself ends the process.
+//! A startup error prints one line on standard error and exits non-zero. The process also exits if
+//! a node stops by itself.
 
 mod acceptor;
 mod admin;
@@ -35,6 +35,7 @@ mod session;
 mod setup;
 mod store;
 mod transaction;
+mod usage;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -47,34 +48,37 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::budget::Budget;
-use crate::cli::{Invocation, LOOPBACK, Links, Newcomer, SnapshotPace};
+use crate::cli::{
+    BASE_PORT_DEFAULT, InitOptions, Invocation, JoinOptions, LOOPBACK, SnapshotPolicy,
+};
 use crate::config::Settings;
 use crate::console::say;
 use crate::descriptors::Allowance;
-use crate::join::Laid;
+use crate::join::JoinInstructions;
 use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::replica::{Prepared, Replica};
 use crate::setup::Plan;
 
-/// Threads give up each other's memory here: docs/adr/0015-kv-allocator.md.
+/// Threads here often free memory that other threads allocated; see
+/// docs/adr/0015-kv-allocator.md.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The command line was not understood.
+/// Exit code for an invalid command line.
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     let invocation = match cli::parse(std::env::args().skip(1)) {
         Ok(invocation) => invocation,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             return ExitCode::from(EXIT_USAGE);
         }
     };
     let code = match run(invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             ExitCode::FAILURE
         }
     };
@@ -84,62 +88,43 @@ fn main() -> ExitCode {
 
 fn run(invocation: Invocation) -> Result<(), String> {
     match invocation {
-        Invocation::Help => {
-            say(cli::HELP.trim_end());
+        Invocation::Print(text) => {
+            say(text);
             Ok(())
         }
-        Invocation::Version => {
-            say(concat!("kv ", env!("CARGO_PKG_VERSION")));
-            Ok(())
-        }
-        Invocation::Init { dir, hosts, base_port, lease, from } => {
-            let backup = from.map(Backup::open).transpose().map_err(|error| error.to_string())?;
-            let from = backup.as_ref();
-            setup::init(&dir, Plan { hosts: &hosts, base_port, lease, from })?;
-            let (dir, replicas) = (dir.display(), hosts.len());
-            if let Some(backup) = &backup {
-                say(begins_with(backup));
-            }
-            // By the name under which it was found, so that the lines can be used as they are.
-            let program = std::env::args().next().unwrap_or_else(|| "kv".into());
-            if hosts.iter().all(|host| host == LOOPBACK) {
-                say(format_args!("{dir} is laid out for {replicas} replicas. Start each with:"));
-                (1..=replicas).for_each(|id| say(format_args!("  {program} serve {dir}/{id}")));
-                return Ok(());
-            }
-            say(format_args!(
-                "{dir} is laid out for {replicas} hosts. Move each directory to its own:"
-            ));
-            for (id, host) in (1..).zip(&hosts) {
-                say(format_args!("  {dir}/{id} to {host}, and there: {program} serve {id}"));
-            }
-            Ok(())
-        }
+        Invocation::Init(options) => init(&options),
         Invocation::Adopt { dir } => {
             let Format { cluster, membership, .. } = setup::adopt(&dir)?.format;
             let voters = membership.voters().iter().map(|member| member.id.to_string());
             let voters = voters.collect::<Vec<_>>().join(", ");
             let dir = dir.display();
-            say(format_args!("{dir} is of cluster {cluster} now; its voters: {voters}"));
+            say(format_args!("{dir} now belongs to cluster {cluster}, with voters {voters}"));
             Ok(())
         }
-        Invocation::Join(newcomer) => lay_out_newcomer(&newcomer),
-        Invocation::Serve { dir, carriers, reads, trace_out, pace, admin, threads } => {
-            let given = config::load(&dir)?;
-            let settings = Settings { carriers, reads, pace, trace_out, admin, ..given };
-            start(vec![settings], threads, "kv serve")
-        }
-        Invocation::Demo { data, base_port, reads, snapshot_mib, links } => {
-            let carriers = match links {
-                Links::Memory => Vec::new(),
-                Links::Sockets(carriers) => carriers,
+        Invocation::Join(options) => prepare_join(&options),
+        Invocation::Serve(options) => {
+            let settings = Settings {
+                carriers: options.transport,
+                reads: options.run.reads,
+                snapshots: SnapshotPolicy {
+                    every_mib: options.run.snapshot_mib,
+                    mib_per_second: options.snapshot_rate,
+                },
+                trace_out: options.trace_out,
+                admin: options.admin,
+                ..config::load(&options.dir)?
             };
-            let settings = demo_settings(&data, base_port)?.into_iter();
-            let pace = SnapshotPace { every_mib: snapshot_mib, ..SnapshotPace::default() };
+            start(vec![settings], options.threads, "kv serve")
+        }
+        Invocation::Demo(options) => {
+            let settings = demo_settings(&options.data, options.base_port)?.into_iter();
             let settings = settings.map(|settings| Settings {
-                carriers: carriers.clone(),
-                reads,
-                pace,
+                carriers: options.transport.clone(),
+                reads: options.run.reads,
+                snapshots: SnapshotPolicy {
+                    every_mib: options.run.snapshot_mib,
+                    ..settings.snapshots
+                },
                 ..settings
             });
             start(settings.collect(), None, "kv")
@@ -147,26 +132,50 @@ fn run(invocation: Invocation) -> Result<(), String> {
     }
 }
 
-/// Lays a replica out that is to join, and says how it does.
-fn lay_out_newcomer(newcomer: &Newcomer) -> Result<(), String> {
-    let Laid { order, is_elsewhere, dir } = join::join(newcomer)?;
+/// Creates the directories of a new cluster and prints how to start each replica.
+fn init(options: &InitOptions) -> Result<(), String> {
+    let (hosts, base_port, lease) = (options.hosts(), options.base_port, options.lease);
+    let backup = options.from.as_ref().map(Backup::open).transpose();
+    let backup = backup.map_err(|error| error.to_string())?;
+    setup::init(&options.dir, Plan { hosts: &hosts, base_port, lease, from: backup.as_ref() })?;
+    let (dir, replicas) = (options.dir.display(), hosts.len());
+    if let Some(backup) = &backup {
+        say(describe_backup(backup));
+    }
+    // Use the name that the program was run under, so that the lines can be pasted into a shell.
+    let program = std::env::args().next().unwrap_or_else(|| "kv".into());
+    if hosts.iter().all(|host| host == LOOPBACK) {
+        say(format_args!("{dir} is laid out for {replicas} replicas. Start each with:"));
+        (1..=replicas).for_each(|id| say(format_args!("  {program} serve {dir}/{id}")));
+        return Ok(());
+    }
+    say(format_args!("{dir} is laid out for {replicas} hosts. Move each directory to its host:"));
+    for (id, host) in (1..).zip(&hosts) {
+        say(format_args!("  {dir}/{id} to {host}, and there: {program} serve {id}"));
+    }
+    Ok(())
+}
+
+/// Creates the directory of a joining replica and prints how to add and start it.
+fn prepare_join(options: &JoinOptions) -> Result<(), String> {
+    let JoinInstructions { command, is_remote, dir } = join::join(options)?;
     let program = std::env::args().next().unwrap_or_else(|| "kv".into());
     say(format_args!(
         "{} is laid out for {}. Make it a member with:",
         dir.display(),
-        newcomer.replica
+        options.replica
     ));
-    say(format_args!("  {order}"));
-    if is_elsewhere {
-        say("where NODE is the directory of the replica that leads, on its machine,");
+    say(format_args!("  {command}"));
+    if is_remote {
+        say("where NODE is the leader's directory, on the leader's machine,");
     }
     say("and start it with:");
     say(format_args!("  {program} serve {}", dir.display()));
     Ok(())
 }
 
-/// What a new cluster begins with.
-fn begins_with(backup: &Backup) -> String {
+/// Describes the backup from which a new cluster is bootstrapped.
+fn describe_backup(backup: &Backup) -> String {
     let info = backup.info();
     let (cluster, last) = (info.origin.cluster, info.last);
     let image = info.snapshot.map(|image| {
@@ -174,18 +183,18 @@ fn begins_with(backup: &Backup) -> String {
         format!("a snapshot of {slot}, {bytes} bytes with digest {digest}, and ")
     });
     let image = image.unwrap_or_default();
-    format!("begins with cluster {cluster} up to {last}: {image}{} slots of log", info.values)
+    format!("restored from cluster {cluster} up to {last}: {image}{} slots of log", info.values)
 }
 
-/// The three replicas of `kv` alone, laid out at the first start.
+/// Loads the settings of the three demo replicas, creating their directories on the first start.
 fn demo_settings(data: &Path, base_port: Option<u16>) -> Result<Vec<Settings>, String> {
     const REPLICAS: u16 = 3;
     let known = data.join("1").join(config::FILE);
     if StagedDir::is_vacant(data).map_err(|error| setup::cannot("read", data, &error))? {
-        setup::init_on_free_ports(data, REPLICAS, cli::base_port_or_default(base_port))?;
+        setup::init_on_free_ports(data, REPLICAS, base_port.unwrap_or(BASE_PORT_DEFAULT))?;
     } else if !known.exists() {
         return Err(format!(
-            "{} exists, and holds no replicas of kv: name another directory with --data",
+            "{} exists but holds no replicas of kv: choose another directory with --data",
             data.display()
         ));
     }
@@ -194,15 +203,15 @@ fn demo_settings(data: &Path, base_port: Option<u16>) -> Result<Vec<Settings>, S
     let laid_out = settings[0].clients.clone();
     match base_port {
         Some(port) if !laid_out.ends_with(&format!(":{}", port + 1)) => Err(format!(
-            "{} was laid out for clients on {laid_out}: leave --base-port away, change the config \
-             files in it, or name another directory with --data",
+            "{} was laid out for clients on {laid_out}: omit --base-port, edit the config \
+             files in it, or choose another directory with --data",
             data.display()
         )),
         _ => Ok(settings),
     }
 }
 
-/// Runs replicas until a signal comes or one of them stops by itself.
+/// Runs the replicas until a signal arrives or one of them stops by itself.
 fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Result<(), String> {
     log::start()?;
     let mut builder = Builder::new_multi_thread();
@@ -212,7 +221,7 @@ fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Resu
     let runtime = builder
         .enable_all()
         .build()
-        .map_err(|error| format!("the asynchronous runtime cannot start: {error}"))?;
+        .map_err(|error| format!("cannot start the async runtime: {error}"))?;
     runtime.block_on(async {
         let budget = Budget::new(BUFFERS_BYTES_MAX);
         let members = settings[0].format.membership.voters().len();
@@ -232,41 +241,42 @@ fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Resu
         }
         banner(&replicas, bound);
         let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
-        let own_end = tokio::select! {
+        let failed = tokio::select! {
             name = signal => {
                 say(format_args!("{program}: {name}, stopping"));
                 None
             }
             ((id, reason), _, _) = stopped => Some((id, reason)),
         };
-        end(replicas, own_end, program).await
+        end(replicas, failed, program).await
     })
 }
 
-/// Ends all replicas at once, and says how.
+/// Shuts all replicas down concurrently and reports the result. A second signal aborts the wait.
 async fn end(
     replicas: Vec<Replica>,
-    own_end: Option<(ReplicaId, StopReason)>,
+    failed: Option<(ReplicaId, StopReason)>,
     program: &str,
 ) -> Result<(), String> {
-    let impatient = interrupted()?;
+    let second_signal = interrupted()?;
     let ended = join_all(replicas.into_iter().map(Replica::shutdown));
     let reasons = tokio::select! {
         reasons = ended => reasons,
-        name = impatient => return Err(format!("{name} again: not waiting any longer")),
+        name = second_signal => return Err(format!("{name} again: exiting without a clean shutdown")),
     };
-    if let Some((id, reason)) = own_end {
+    if let Some((id, reason)) = failed {
         return Err(format!("{id} stopped by itself: {reason}"));
     }
     let trouble = reasons.into_iter().find(|reason| !matches!(reason, StopReason::Shutdown));
     if let Some(reason) = trouble {
-        return Err(format!("a replica did not stop in order: {reason}"));
+        return Err(format!("a replica did not shut down cleanly: {reason}"));
     }
-    say(format_args!("{program}: stopped; what was acknowledged is on disk"));
+    say(format_args!("{program}: stopped; all acknowledged writes are on disk"));
     Ok(())
 }
 
-/// Listens for the signals that ask a program to end, from now on; resolves with the name of one.
+/// Installs SIGINT and SIGTERM handlers now, and returns a future for the first signal's
+/// description.
 fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
     let listen = |kind| signal(kind).map_err(|error| format!("cannot listen for signals: {error}"));
     let mut interrupt = listen(SignalKind::interrupt())?;
@@ -274,7 +284,7 @@ fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => "interrupted",
-            _ = terminate.recv() => "asked to terminate",
+            _ = terminate.recv() => "terminated",
         }
     })
 }
@@ -298,9 +308,9 @@ fn banner(replicas: &[Replica], bound: usize) {
     };
     for admin in replicas.iter().filter_map(|replica| replica.admin.as_ref()) {
         let path = admin.path().display();
-        say(format_args!("admin socket, for `paxosctl status` and its like: {path}"));
+        say(format_args!("admin socket for paxosctl: {path}"));
     }
-    // The directory that holds those of all replicas.
+    // The parent of the replica directories.
     let home = |replica: &Replica| {
         let home = replica.settings.file.ancestors().nth(2);
         home.unwrap_or(Path::new(".")).to_owned()
@@ -313,7 +323,7 @@ fn banner(replicas: &[Replica], bound: usize) {
              redis-cli -p {0} info paxos\n  \
              redis-benchmark -p {0} -t set,get,incr -n 100000 -c 50 -P 16\n  \
              cargo run --release --features ctl --bin paxosctl -- status {2}\n\
-             Ctrl-C stops all; started again, everything is still there.",
+             Ctrl-C stops the cluster. Its data is kept for the next start.",
             port(first),
             port(last),
             home(first).display()
@@ -321,7 +331,7 @@ fn banner(replicas: &[Replica], bound: usize) {
     }
 }
 
-/// Prints a line about a fault.
-fn complain(text: &str) {
+/// Prints an error as one line on standard error.
+fn print_error(text: &str) {
     console::error_line(&format!("kv: {}", text.replace('\n', " ")));
 }

@@ -1,15 +1,16 @@
-//! A map that can be copied at once, and is then shared until it is written.
+//! A copy-on-write map that is cloned in constant time, for snapshots.
 //!
-//! Owns: [`Map`]. Knows no operations and no images.
-//! Invariants: a copy never changes, whatever is written to the map afterwards; what is iterated over
-//! comes in an order that depends on the keys alone.
+//! A stable hash spreads the keys over 65,536 small sorted tables. Tables are held in groups, and
+//! groups in a root, each behind an `Arc`. A clone shares the root. A write to shared data copies
+//! the root (4,096 pointers), one group (16) and one table (16 entries at a million keys), each at
+//! most once, which takes microseconds. Every copied pointer increments a reference count that is
+//! unlikely to be cached, and these misses dominate the first writes after a clone. That is why
+//! groups are small and each entry is a single pointer.
 //!
-//! Keys are spread over 65,536 small sorted tables by a hash that is the same everywhere. Tables stand
-//! in groups, groups in a root, each behind an `Arc`. A copy is one more owner of the root. A write to
-//! what is shared copies the root once (4,096 pointers), a group once (16) and a table once, which at a
-//! million keys has 16 entries: some microseconds, whatever the map holds. Each pointer copied counts
-//! one more owner in memory that is in no cache, so the copies of the first writes are what a reader
-//! of the map waits for: hence many small groups, and one pointer for each entry.
+//! # Invariants
+//!
+//! - Writes to a map never affect its clones.
+//! - Iteration order depends only on the keys.
 
 use std::sync::Arc;
 
@@ -27,7 +28,6 @@ type Entry = Arc<(Bytes, Bytes)>;
 type Table = Vec<Entry>;
 type Group = [Arc<Table>; TABLES];
 
-/// The map.
 #[derive(Clone, Debug)]
 pub(crate) struct Map {
     root: Arc<Vec<Arc<Group>>>,
@@ -52,7 +52,7 @@ fn find(table: &Table, key: &[u8]) -> Result<usize, usize> {
 }
 
 impl Map {
-    /// How many keys have a value.
+    /// Returns the number of keys.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -73,8 +73,7 @@ impl Map {
         Arc::make_mut(&mut group[table])
     }
 
-    /// Gives the key this value, and returns the one before. Where there was one, the map keeps its
-    /// key's bytes.
+    /// Sets a key and returns its previous value. An existing entry keeps its key allocation.
     pub(crate) fn insert(&mut self, key: &Bytes, value: Bytes) -> Option<Bytes> {
         let table = self.table(key);
         match find(table, key) {
@@ -94,9 +93,9 @@ impl Map {
         }
     }
 
-    /// Takes the key's value away, and returns it.
+    /// Removes a key and returns its value.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Bytes> {
-        // What is not there is not copied.
+        // Avoid copying shared tables for a missing key.
         if !self.contains(key) {
             return None;
         }
@@ -107,16 +106,17 @@ impl Map {
         Some(entry.1.clone())
     }
 
-    /// Drops what nobody else has, step by step: whoever waits for this processor has a turn after each.
-    pub(crate) fn give_up(self) {
+    /// Drops the map one group at a time, yielding the CPU after each.
+    pub(crate) fn drop_gradually(self) {
         for group in Arc::unwrap_or_clone(self.root) {
             drop(group);
             std::thread::yield_now();
         }
     }
 
-    /// All keys and values, in an order of their own. What was read is given up at once, so that
-    /// freeing what nobody else has any more does not come all at the end, beside the map's writer.
+    /// Iterates over all entries in an unspecified but deterministic order. Tables are released as
+    /// they are visited, so that their memory is not freed in one burst that competes with the
+    /// writer.
     pub(crate) fn into_entries(self) -> impl Iterator<Item = (Bytes, Bytes)> + Send {
         let groups = std::iter::once(self.root).flat_map(Arc::unwrap_or_clone);
         groups.flat_map(Arc::unwrap_or_clone).flat_map(|table: Arc<Table>| {

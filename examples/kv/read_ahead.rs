@@ -3,7 +3,7 @@
 //! redis-py does that. Once requests and replies both exceed the socket buffers, each side would
 //! wait for the other to read. So while a write is stalled, the connection keeps reading.
 //!
-//! Invariant: these buffers are leased, and take only the first half of the budget.
+//! Invariant: these buffers are reserved from the budget, and take only the first half of it.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::tcp::ReadHalf;
 
-use crate::budget::{Budget, Lease};
+use crate::budget::{Budget, Reservation};
 use crate::limits::{BUFFERS_BYTES_MAX, GROUP_BYTES_SOFT};
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -26,12 +26,12 @@ const STALL: Duration = Duration::from_millis(100);
 pub(crate) struct ReadAhead {
     chunks: VecDeque<Vec<u8>>,
     budget: Arc<Budget>,
-    lease: Lease,
+    reservation: Reservation,
 }
 
 impl ReadAhead {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
-        Self { chunks: VecDeque::new(), lease: Lease::new(Arc::clone(&budget)), budget }
+        Self { chunks: VecDeque::new(), reservation: Reservation::new(Arc::clone(&budget)), budget }
     }
 
     /// Reads for as long as there is room. Never resolves: run it beside a write. Cancel safe.
@@ -47,7 +47,7 @@ impl ReadAhead {
     fn open_chunk(&mut self) -> Option<&mut Vec<u8>> {
         if self.chunks.back().is_none_or(|chunk| chunk.len() >= CHUNK_BYTES) {
             let is_plentiful = self.budget.free() > BUFFERS_BYTES_MAX / 2;
-            if !is_plentiful || !self.lease.resize((self.chunks.len() + 1) * CHUNK_BYTES) {
+            if !is_plentiful || !self.reservation.resize((self.chunks.len() + 1) * CHUNK_BYTES) {
                 return None;
             }
             self.chunks.push_back(Vec::with_capacity(CHUNK_BYTES));
@@ -63,8 +63,8 @@ impl ReadAhead {
         let before = buffer.len();
         let count = self.chunks.len().min(GROUP_BYTES_SOFT / CHUNK_BYTES);
         self.chunks.drain(..count).for_each(|chunk| buffer.extend_from_slice(&chunk));
-        let released = self.lease.resize(self.chunks.len() * CHUNK_BYTES);
-        debug_assert!(released, "shrinking a lease cannot fail");
+        let released = self.reservation.resize(self.chunks.len() * CHUNK_BYTES);
+        debug_assert!(released, "shrinking a reservation cannot fail");
         buffer.len() > before
     }
 }

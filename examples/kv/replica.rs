@@ -1,8 +1,8 @@
-//! One replica, from its directory to its clients.
+//! Assembles one replica from its log, transport, node and Redis server, and maps node errors to
+//! replies.
 //!
-//! Owns: the order in which the parts are put together, the bounds that are given to each, and
-//! what a client is told about an error of the node. Invariant: nothing is listened to before the
-//! log is locked, so that a second process on one directory disturbs nobody.
+//! The log is locked before any port is bound, so a second process on the same directory fails
+//! without disturbing the first.
 
 use std::future::Future;
 use std::io;
@@ -33,29 +33,29 @@ use crate::machine::{Command, Machine, Published};
 use crate::server::{self, Shared};
 use crate::store::{Op, Read};
 
-/// The log in segments that are small enough for an example.
+/// Returns log options with small segments, suitable for an example.
 pub(crate) fn wal_options() -> WalOptions {
     WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() }
 }
 
-/// The protocol's bounds: the defaults, but for less memory and a larger batch.
+/// Returns the default protocol settings, with less memory and a larger batch.
 pub(crate) fn protocol_config() -> Config {
     Config { window_bytes_max: 32 << 20, batch_bytes_max: BATCH_BYTES_MAX, ..Config::default() }
 }
 
-/// The node's bounds: a connection has one request under way at a time.
+/// Returns the node's limits. Each connection has at most one request in flight.
 pub(crate) fn node_options() -> NodeOptions {
     NodeOptions {
         requests_max: CONNECTIONS_MAX,
         forwarded_bytes_max: 32 << 20,
-        // A command that went out on a link that is replaced may be lost without a word: whoever sent
-        // it is told within two seconds that its fate is unknown.
+        // A forwarded command can be lost silently when a peer link is replaced. The client then
+        // gets `UNKNOWN` within two seconds.
         request_timeout: Duration::from_secs(2),
         ..NodeOptions::default()
     }
 }
 
-/// A replica whose log is locked and whose ports are bound, and that has said nothing yet.
+/// A replica that has locked its log and bound its ports, but has not started.
 #[derive(Debug)]
 pub(crate) struct Prepared {
     settings: Settings,
@@ -64,26 +64,27 @@ pub(crate) struct Prepared {
     peers: Peers,
 }
 
-/// How it reaches the others.
+/// The transport to the other replicas.
 #[derive(Debug)]
 enum Peers {
     Memory(MemoryTransport),
     Sockets(Box<QuicTransport>),
 }
 
-/// A replica that runs.
+/// A running replica.
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) settings: Settings,
     node: Arc<Node<Machine>>,
-    /// Closes with it.
+    /// The admin endpoint, which closes on drop.
     pub(crate) admin: Option<AdminServing>,
     server: JoinHandle<()>,
     closing: watch::Sender<bool>,
 }
 
 impl Prepared {
-    /// Takes hold of everything that a replica needs; without carriers its peers are on `network`. The error is one line.
+    /// Loads the key, locks the log and binds the ports. If no transport is configured, the replica
+    /// reaches its peers through `network`.
     pub(crate) async fn new(
         settings: Settings,
         network: &MemoryNetwork,
@@ -94,19 +95,22 @@ impl Prepared {
             let action = ": restore it from a backup, or leave this replica off";
             format!("{error}{}", if missing { action } else { "" })
         })?;
-        let log = WalOptions { recycled_bytes_max: settings.pace.every_mib << 20, ..wal_options() };
+        let log =
+            WalOptions { recycled_bytes_max: settings.snapshots.every_mib << 20, ..wal_options() };
         let wal =
             Wal::open(&settings.data, &settings.format, log).map_err(|error| error.to_string())?;
         let listener = TcpListener::bind(&settings.clients)
             .await
-            .map_err(|error| no_clients(&settings, &error))?;
+            .map_err(|error| client_port_error(&settings, &error))?;
         let peers = if let [dialled, others @ ..] = &settings.carriers[..] {
             let options = QuicOptions::new(&settings.format, identity).listen(&settings.listen);
             let options =
                 others.iter().copied().fold(options.carrier(*dialled), QuicOptions::also_listen);
             let options = options.limits(allowance.transport_limits());
             Peers::Sockets(
-                QuicTransport::new(options).map_err(|error| no_peers(&settings, &error))?.into(),
+                QuicTransport::new(options)
+                    .map_err(|error| transport_error(&settings, &error))?
+                    .into(),
             )
         } else {
             Peers::Memory(network.transport(settings.format.replica))
@@ -114,7 +118,7 @@ impl Prepared {
         Ok(Self { settings, wal, listener, peers })
     }
 
-    /// Starts it. The error is one line.
+    /// Starts the node, its admin endpoint and the Redis server.
     pub(crate) async fn start(
         self,
         budget: Arc<Budget>,
@@ -122,8 +126,8 @@ impl Prepared {
         clients_max: usize,
     ) -> Result<Replica, String> {
         let published = Published::default();
-        let pace = self.settings.pace;
-        let (log_bytes, rate) = (pace.every_mib << 20, pace.mib_per_second << 20);
+        let snapshots = self.settings.snapshots;
+        let (log_bytes, rate) = (snapshots.every_mib << 20, snapshots.mib_per_second << 20);
         let mut options = NodeOptions {
             snapshot_log_bytes: log_bytes,
             trim_reserve_bytes: log_bytes,
@@ -169,41 +173,40 @@ impl Prepared {
     }
 }
 
-/// Why clients cannot be listened for, and what to do about it.
-fn no_clients(settings: &Settings, error: &io::Error) -> String {
+/// Formats the error for a client port that cannot be bound.
+fn client_port_error(settings: &Settings, error: &io::Error) -> String {
     let (clients, file) = (&settings.clients, settings.file.display());
     let why = if error.kind() == io::ErrorKind::AddrInUse {
-        format!("it is in use: stop what listens there, or change `clients` in {file}")
+        format!("the port is in use: stop the process that uses it, or change `clients` in {file}")
     } else {
         error.to_string()
     };
     format!("cannot listen for clients on {clients}: {why}")
 }
 
-/// Why there is no transport, and what to do about it.
+/// Formats the error for a peer transport that cannot start.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "errors that the library adds later are told in its own words"
+    reason = "errors that the library adds later use its own message"
 )]
-fn no_peers(settings: &Settings, error: &QuicError) -> String {
+fn transport_error(settings: &Settings, error: &QuicError) -> String {
     let (key, file) = (settings.key.display(), settings.file.display());
     match error {
         QuicError::OwnKey { .. } => {
             format!("{error}: restore this replica's own {key}, or its `pin` in {file}")
         }
         QuicError::InUse { .. } => format!(
-            "cannot listen for peers: {error}: stop what uses it, or change `listen` in {file}, \
-             and tell the others by `paxosctl move`"
+            "cannot listen for peers: {error}: stop the process that uses it, or change `listen` in {file}, \
+             and announce it with `paxosctl move`"
         ),
         QuicError::Address { .. } => {
             format!("cannot listen for peers: {error}: see `listen` in {file}")
         }
-        _ => format!("no transport to the peers: {error}"),
+        _ => format!("cannot start the peer transport: {error}"),
     }
 }
 
 impl Replica {
-    /// Its id.
     pub(crate) fn id(&self) -> ReplicaId {
         self.settings.format.replica
     }
@@ -213,18 +216,18 @@ impl Replica {
         (self.id(), self.node.stopped().await)
     }
 
-    /// Answers what clients have sent, then ends connections, node and log.
+    /// Answers the requests already received, then closes the connections, the node and the log.
     pub(crate) async fn shutdown(self) -> StopReason {
         self.closing.send_replace(true);
         if let Err(error) = self.server.await {
-            tracing::error!(%error, "the server of the Redis protocol broke");
+            tracing::error!(%error, "the Redis server task failed");
         }
         self.node.begin_shutdown();
         self.node.stopped().await
     }
 }
 
-/// What connections use.
+/// The [`Backend`] of a running node.
 #[derive(Debug)]
 pub(crate) struct NodeBackend {
     client: Client<Machine>,
@@ -234,7 +237,7 @@ pub(crate) struct NodeBackend {
     shared: Arc<Shared>,
 }
 
-// Derived, it would ask that the state machine be cloned.
+// A derive would require the state machine to be `Clone`.
 impl Clone for NodeBackend {
     fn clone(&self) -> Self {
         Self {
@@ -266,16 +269,16 @@ impl Backend for NodeBackend {
             section,
             &self.node.status(),
             &self.node.metrics(),
-            &self.published.image(),
+            &self.published.summary(),
             &self.shared,
         )
     }
 }
 
-/// What a client is told.
+/// Maps a node error to the reply that the client gets.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "errors that the library adds later are told in its own words"
+    reason = "errors that the library adds later use its own message"
 )]
 fn failure(error: ClientError) -> Failure {
     match error {
@@ -292,7 +295,7 @@ fn failure(error: ClientError) -> Failure {
             other => Failure::Fault(other.to_string()),
         },
         ClientError::Unknown(uncertainty) => Failure::Unknown(match uncertainty {
-            Uncertainty::Timeout => "no reply came in time".into(),
+            Uncertainty::Timeout => "timed out waiting for the reply".into(),
             other => other.to_string(),
         }),
         other => Failure::Unknown(other.to_string()),

@@ -1,11 +1,13 @@
-//! The Redis protocol, versions 2 and 3: requests in, replies out.
+//! The Redis protocol (RESP2 and RESP3): an incremental request parser and a reply encoder.
 //!
-//! Owns: the bytes of one connection that are read and not yet understood ([`Parser`]), and the
-//! shape of every reply ([`Reply`]). Knows no command and opens no socket.
-//! Invariants: a byte is looked at once, however the network cut it; arguments are slices of the
-//! receive buffer; nothing is allocated for a length that is only claimed; no input panics.
-//! Source: the protocol's public description; docs/adr/0003-resp-parser.md says why it is not a
-//! crate.
+//! docs/adr/0003-resp-parser.md explains why this is not a crate.
+//!
+//! # Invariants
+//!
+//! - Each byte is examined once, however the input is fragmented.
+//! - Arguments are slices of the receive buffer.
+//! - A declared length causes no allocation before its bytes arrive.
+//! - No input causes a panic.
 
 use std::fmt;
 use std::ops::Range;
@@ -14,33 +16,33 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::limits::{ARGUMENTS_MAX, DISCARDED_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX};
 
-/// Longer than the line of any length in 64 bits.
+/// Longer than the length line of any 64-bit number.
 const LENGTH_LINE_MAX: usize = 32;
 
-/// Why bytes are not a request.
+/// A malformed or oversized request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum ProtocolError {
-    /// The number of arguments is not a number.
+    /// The argument count is not a number.
     MultibulkLength,
-    /// The length of an argument is not a number, or negative.
+    /// An argument's length is negative or not a number.
     BulkLength,
-    /// An argument that does not begin with `$`.
+    /// An argument does not start with `$`.
     ExpectedDollar(u8),
-    /// An argument that does not end where its length said.
+    /// An argument is not followed by CRLF at its declared length.
     ExpectedEnd,
-    /// A line that is longer than it may be.
+    /// An inline command is too long.
     InlineTooLong,
-    /// An inline command whose quotes do not match.
+    /// An inline command has unbalanced quotes.
     Quotes,
-    /// More arguments than a request may have.
+    /// The request has too many arguments.
     TooManyArguments(usize),
-    /// More bytes than a request may have.
+    /// The request has too many bytes.
     RequestTooLarge(usize),
 }
 
 impl ProtocolError {
-    /// Whether the parser discards the request and goes on. After other errors it is unknown where
-    /// the next request begins, and the connection must end.
+    /// Returns whether the parser can skip the request and continue. After any other error the
+    /// start of the next request is unknown, so the connection must close.
     pub(crate) fn is_recoverable(&self) -> bool {
         matches!(self, Self::TooManyArguments(size) | Self::RequestTooLarge(size) if *size <= DISCARDED_MAX)
     }
@@ -54,9 +56,9 @@ impl fmt::Display for ProtocolError {
             Self::ExpectedDollar(got) => {
                 write!(f, "ERR Protocol error: expected '$', got '{}'", got.escape_ascii())
             }
-            Self::ExpectedEnd => f.write_str(
-                "ERR Protocol error: an argument does not end where its length says it does",
-            ),
+            Self::ExpectedEnd => {
+                f.write_str("ERR Protocol error: an argument does not end at its declared length")
+            }
             Self::InlineTooLong => f.write_str("ERR Protocol error: too big inline request"),
             Self::Quotes => f.write_str("ERR Protocol error: unbalanced quotes in request"),
             Self::TooManyArguments(count) => write!(
@@ -73,27 +75,27 @@ impl fmt::Display for ProtocolError {
     }
 }
 
-/// What the next byte belongs to.
+/// Parser state: the element that the next byte belongs to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Expecting {
     /// A new request.
     Request,
-    /// The length of the next of `left` arguments.
+    /// The length of the next argument, with `left` arguments remaining.
     Length { left: usize },
-    /// The `bytes` of the next of `left` arguments, and the line's end after them.
+    /// An argument of `bytes` bytes and its CRLF, with `left` arguments remaining.
     Argument { left: usize, bytes: usize },
 }
 
-/// Cuts what a connection received into requests.
+/// Splits a connection's input into requests.
 #[derive(Debug)]
 pub(crate) struct Parser {
     buffer: BytesMut,
-    /// Everything before this place in the buffer is understood.
+    /// Offset in the buffer up to which the input is parsed.
     at: usize,
     expecting: Expecting,
-    /// The arguments of the present request, as places in the buffer.
+    /// Buffer ranges of the current request's arguments.
     ranges: Vec<Range<usize>>,
-    /// Whether the present request is over a limit, and its bytes are dropped as they arrive.
+    /// Whether the current request is over a limit, so that its bytes are dropped as they arrive.
     discarding: bool,
 }
 
@@ -108,31 +110,33 @@ impl Parser {
         }
     }
 
-    /// Where received bytes are put: at its end.
+    /// Returns the buffer to which the caller appends received bytes.
     pub(crate) fn buffer_mut(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// The bytes received and not yet handed out as requests.
+    /// Returns the number of bytes received but not yet returned as requests.
     pub(crate) fn unread(&self) -> usize {
         self.buffer.len()
     }
 
-    /// The bytes that the buffer takes.
+    /// Returns the buffer's capacity.
     pub(crate) fn capacity(&self) -> usize {
         self.buffer.capacity()
     }
 
-    /// Gives back what a large request made the buffer grow to. Only while it is empty.
+    /// Frees the buffer if it is empty.
     pub(crate) fn shrink(&mut self) {
         if self.buffer.is_empty() {
             self.buffer = BytesMut::new();
         }
     }
 
-    /// Puts the arguments of the next request, its name first, into `arguments`, or says that more
-    /// bytes are needed. An empty request is skipped. Call it again only after an error that
-    /// [is recoverable](ProtocolError::is_recoverable).
+    /// Stores the next request in `arguments`, command name first. Returns false if more input is
+    /// needed. Empty requests are skipped.
+    ///
+    /// After an error, call it again only if the error [is
+    /// recoverable](ProtocolError::is_recoverable).
     pub(crate) fn next(&mut self, arguments: &mut Vec<Bytes>) -> Result<bool, ProtocolError> {
         arguments.clear();
         loop {
@@ -182,20 +186,20 @@ impl Parser {
         self.discarding = self.expecting != Expecting::Request;
     }
 
-    /// Cuts what is understood off the buffer.
+    /// Splits the parsed bytes off the buffer.
     fn take(&mut self) -> Bytes {
         let taken = self.buffer.split_to(self.at).freeze();
         self.at = 0;
         taken
     }
 
-    /// `*` and the number of arguments.
+    /// Parses `*` and the argument count.
     fn count(&mut self) -> Result<bool, ProtocolError> {
         let Some(count) = self.length_line(ProtocolError::MultibulkLength)? else {
             return Ok(false);
         };
         let Ok(left) = usize::try_from(count) else {
-            // A negative number of arguments is an empty request, as Redis has it.
+            // As in Redis, a negative count is an empty request.
             return Ok(true);
         };
         if left > 0 {
@@ -208,7 +212,7 @@ impl Parser {
         Ok(true)
     }
 
-    /// `$` and the length of an argument.
+    /// Parses `$` and an argument's length.
     fn length(&mut self, left: usize) -> Result<bool, ProtocolError> {
         match self.buffer.get(self.at) {
             None => return Ok(false),
@@ -246,7 +250,7 @@ impl Parser {
         Ok(true)
     }
 
-    /// A type byte, a decimal number and the line's end; `None` while the end is not there.
+    /// Parses a type byte, a decimal number and CRLF. Returns `None` if the line is incomplete.
     fn length_line(&mut self, wrong: ProtocolError) -> Result<Option<i64>, ProtocolError> {
         let rest = &self.buffer[self.at + 1..];
         let seen = &rest[..rest.len().min(LENGTH_LINE_MAX)];
@@ -263,11 +267,11 @@ impl Parser {
         Ok(Some(number))
     }
 
-    /// A line of words, as a person types it into a plain connection. An empty line has none.
+    /// Parses an inline command: a line of words, as typed into telnet.
     fn inline(&mut self, arguments: &mut Vec<Bytes>) -> Result<bool, ProtocolError> {
         let unseen = &self.buffer[self.at..];
         let found = unseen.iter().position(|&byte| byte == b'\n');
-        // Without an end, the next call goes on where this one stopped.
+        // If the line is incomplete, the next call resumes here.
         self.at += found.unwrap_or(unseen.len());
         if self.at > INLINE_BYTES_MAX {
             return Err(ProtocolError::InlineTooLong);
@@ -285,7 +289,7 @@ impl Parser {
     }
 }
 
-/// A decimal number in the one way of writing it: no plus sign, no leading zero, no space.
+/// Parses a canonical decimal integer: no plus sign, leading zero or space.
 pub(crate) fn parse_integer(digits: &[u8]) -> Option<i64> {
     let magnitude = digits.strip_prefix(b"-").unwrap_or(digits);
     let plain = match magnitude {
@@ -299,8 +303,8 @@ pub(crate) fn parse_integer(digits: &[u8]) -> Option<i64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// Splits a line at spaces. Quoted words may hold spaces; in double quotes `\n`, `\r`, `\t`, `\\`,
-/// `\"` and `\xHH` stand for bytes.
+/// Splits a line at whitespace. Quoted words may contain spaces. Double quotes support the escapes
+/// `\n`, `\r`, `\t`, `\\`, `\"` and `\xHH`.
 fn split_words(line: &[u8], words: &mut Vec<Bytes>) -> Result<(), ProtocolError> {
     let mut rest = line.trim_ascii_start();
     while let Some(&first) = rest.first() {
@@ -371,7 +375,7 @@ fn single_quoted<'a>(rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Pro
     }
 }
 
-/// The value of a digit that is known to be one.
+/// Returns the value of a valid hexadecimal digit.
 fn hex_digit(digit: u8) -> u8 {
     match digit {
         b'0'..=b'9' => digit - b'0',
@@ -387,20 +391,18 @@ pub(crate) enum Protocol {
     Resp3 = 3,
 }
 
-/// One reply, or a part of one: an array is its head followed by its items.
+/// A reply, or an element of one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reply {
-    /// A short text.
+    /// A simple string.
     Simple(&'static str),
-    /// An error; its first word says which. Line ends in it are replaced.
+    /// An error whose first word is its code. CR and LF are replaced by spaces.
     Error(String),
-    /// A number.
     Integer(i64),
-    /// Bytes.
+    /// A binary-safe string.
     Bulk(Bytes),
-    /// The absence of bytes.
+    /// A missing value.
     Nil,
-    /// Several replies as one.
     Array(Vec<Reply>),
     /// Named replies. In RESP2, an array of alternating names and replies.
     Map(Vec<(&'static str, Reply)>),
@@ -411,12 +413,12 @@ pub(crate) enum Reply {
 impl Reply {
     pub(crate) const OK: Self = Self::Simple("OK");
 
-    /// A bulk reply of a text.
+    /// Returns a bulk reply holding `text`.
     pub(crate) fn text(text: &'static str) -> Self {
         Self::Bulk(Bytes::from_static(text.as_bytes()))
     }
 
-    /// Puts the bytes of this reply behind what is in `out`.
+    /// Appends the encoded reply to `out`.
     pub(crate) fn write(&self, protocol: Protocol, out: &mut Vec<u8>) {
         match self {
             Self::Simple(text) => write_line(out, b'+', text.as_bytes()),
@@ -470,12 +472,12 @@ fn write_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The length line of a bulk reply; the bytes and a line end follow.
+/// Writes the header of a bulk reply. The caller writes the bytes and CRLF.
 pub(crate) fn write_bulk_head(out: &mut Vec<u8>, bytes: usize) {
     write_length(out, b'$', bytes);
 }
 
-/// The length line of an array; its items follow.
+/// Writes the header of an array. The caller writes the items.
 pub(crate) fn write_array_head(out: &mut Vec<u8>, items: usize) {
     write_length(out, b'*', items);
 }
@@ -496,9 +498,9 @@ fn write_number(out: &mut Vec<u8>, kind: u8, number: i64) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The decimal digits of a number, without an allocation.
+/// Appends a number in decimal, without a temporary allocation.
 pub(crate) fn write_decimal(out: &mut Vec<u8>, number: i64) {
-    // The longest is the smallest: a sign and 19 digits.
+    // `i64::MIN` is the longest: a sign and 19 digits.
     let mut digits = [0_u8; 20];
     let mut at = digits.len();
     let mut rest = number.unsigned_abs();

@@ -1,7 +1,6 @@
-//! Listens for clients of one replica and runs their connections.
+//! Accepts the clients of one replica and runs their connections.
 //!
-//! Owns: the listener, the count of connections and what they share. Knows nothing of requests.
-//! Invariants: at most [`Shared::clients_max`] connections; when [`serve`] returns, none is left.
+//! At most [`Shared::clients_max`] connections are served at a time.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -22,19 +21,19 @@ use crate::limits::DRAIN_TIMEOUT;
 /// The reply to a connection over the limit. Clients match on Redis's wording.
 const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
 
-/// What the connections of one replica share.
+/// State shared by the connections of one replica.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) started: Instant,
-    /// The most bytes that the process takes besides its data.
+    /// Upper limit on the process's memory, excluding keys and values.
     pub(crate) memory_bound: usize,
-    /// The most connections at a time.
+    /// Maximum number of connections.
     pub(crate) clients_max: usize,
-    /// Bytes that connections may hold.
+    /// Buffer memory for the connections.
     pub(crate) budget: Arc<Budget>,
     /// Commands answered.
     pub(crate) commands: AtomicU64,
-    /// Connections taken since the start.
+    /// Connections accepted since startup.
     pub(crate) accepted: AtomicU64,
     /// Connections refused because there were too many.
     pub(crate) refused: AtomicU64,
@@ -55,14 +54,14 @@ impl Shared {
         })
     }
 
-    /// The connections open at the moment.
+    /// Returns the number of open connections.
     pub(crate) fn connections(&self) -> usize {
         self.clients_max - self.slots.available_permits()
     }
 }
 
-/// Serves clients until `closing` turns true; then takes no more, and gives those that are there
-/// [`DRAIN_TIMEOUT`] to get the replies to what they sent.
+/// Serves clients until `closing` becomes true. Then stops accepting, and gives open connections
+/// [`DRAIN_TIMEOUT`] to receive their outstanding replies.
 pub(crate) async fn serve<B: Backend>(
     listener: TcpListener,
     backend: B,
@@ -90,7 +89,7 @@ pub(crate) async fn serve<B: Backend>(
         let (alive, closing) = (alive.clone(), closing.clone());
         tokio::spawn(async move {
             if let Err(error) = connection.run(closing).await {
-                tracing::debug!(%error, "a client's connection broke");
+                tracing::debug!(%error, "client connection failed");
             }
             drop((slot, alive));
         });
@@ -99,7 +98,7 @@ pub(crate) async fn serve<B: Backend>(
     if timeout(DRAIN_TIMEOUT, all_gone.recv()).await.is_err() {
         tracing::warn!(
             connections = shared.connections(),
-            "clients did not take their replies in time and are cut off"
+            "closing clients that did not read their replies in time"
         );
     }
 }

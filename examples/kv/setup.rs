@@ -1,10 +1,9 @@
-//! Lays out the directories of a new cluster.
+//! `kv init` and `kv adopt`: creates replica directories and rewrites their config.
 //!
-//! Owns: what `kv init` and `kv adopt` write. Invariants: nothing that is there is touched; a replica's directory
-//! cannot be served before it is complete.
+//! `kv init` never modifies existing files, and a directory cannot be served until it is complete.
 //!
-//! The log is formatted here, and only opened later: a replica whose log is gone may have
-//! forgotten votes, and is not started as if it were new.
+//! The log is formatted here, and `kv serve` only opens it. A replica whose log is missing may have
+//! forgotten votes, so it must not start as if it were new.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -19,33 +18,33 @@ use paxos::storage::inspect::Inspection;
 use paxos::storage::{StagedDir, Wal, private};
 use paxos::{ClusterId, Consistency, Format, GroupId, KeyPin, Member, ReplicaId};
 
-use crate::cli::{LOOPBACK, SnapshotPace};
+use crate::cli::{LOOPBACK, SnapshotPolicy};
 use crate::config::{self, FILE, Settings};
 use crate::replica::wal_options;
 
 const KEY_FILE: &str = "key.pem";
 const DATA_DIR: &str = "data";
-/// The peers' ports begin so far above the clients'.
+/// Offset of the peer ports from the client ports.
 const PEER_PORTS: u16 = 100;
 
-/// What a cluster is laid out as.
+/// Parameters of a new cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan<'a> {
-    /// Where replicas 1, 2 and so on run.
+    /// The host of each replica, in id order.
     pub(crate) hosts: &'a [String],
     pub(crate) base_port: u16,
     pub(crate) lease: Option<Duration>,
-    /// What all replicas begin with.
+    /// The backup to bootstrap from.
     pub(crate) from: Option<&'a Backup>,
 }
 
-/// Writes `dir/1` and on, one for each host.
+/// Creates `dir/1`, `dir/2` and so on, one directory per host.
 pub(crate) fn init(dir: &Path, plan: Plan<'_>) -> Result<(), String> {
     init_if(dir, plan, || Ok(()))
 }
 
-/// As [`init`], but leaves nothing behind where a port of a replica is taken: a layout for ports
-/// that never worked would stand in the way of a start with others.
+/// Like [`init`], but creates nothing if one of the ports is in use. Otherwise the stored ports
+/// would block a retry with another `--base-port`.
 pub(crate) fn init_on_free_ports(dir: &Path, replicas: u16, base_port: u16) -> Result<(), String> {
     let probe_all = || (1..=replicas).try_for_each(|id| probe(id, base_port));
     let hosts = vec![LOOPBACK.to_owned(); replicas.into()];
@@ -81,11 +80,12 @@ pub(crate) fn generate_key(home: &Path) -> Result<KeyPin, String> {
     Ok(identity.pin())
 }
 
-/// Binds what a replica will bind, for a moment.
+/// Checks that a replica's ports are free by binding them briefly.
 fn probe(id: u16, base_port: u16) -> Result<(), String> {
     let refused = |who: &str, address: &str, error: &io::Error| {
         let why = if error.kind() == io::ErrorKind::AddrInUse {
-            "it is in use: stop what listens there, or give another --base-port".to_owned()
+            "the port is in use: stop the process that uses it, or choose another --base-port"
+                .to_owned()
         } else {
             error.to_string()
         };
@@ -106,7 +106,7 @@ fn lay_out(dir: &Path, plan: Plan<'_>) -> Result<(), String> {
         let home = dir.join(id.to_string());
         private::create_dir(&home).map_err(|error| cannot("create", &home, &error))?;
         let pin = generate_key(&home)?;
-        // The keys are drawn at random, so what is made of their hashes is as unique as they are.
+        // The keys are random, so a cluster id derived from their hashes is unique.
         let half = pin.first_chunk().expect("a pin has 32 bytes");
         cluster ^= u128::from_le_bytes(*half).rotate_left(u32::from(id));
         members.push(Member {
@@ -134,7 +134,7 @@ fn lay_out(dir: &Path, plan: Plan<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Writes the config beside the key, and formats the log.
+/// Writes the config file and formats the log in a replica's directory.
 pub(crate) fn write_home(
     home: &Path,
     format: Format,
@@ -150,7 +150,7 @@ pub(crate) fn write_home(
         file: home.join(FILE),
         carriers: vec![Carrier::default()],
         reads: Consistency::default(),
-        pace: SnapshotPace::default(),
+        snapshots: SnapshotPolicy::default(),
         trace_out: None,
         admin: None,
     };
@@ -161,15 +161,15 @@ pub(crate) fn write_home(
     Wal::format(&settings.data, &settings.format, wal_options()).map_err(|error| error.to_string())
 }
 
-/// Writes the config of a replica anew from what its data directory says, as after `paxosctl recover`: the
-/// cluster, and who its members are. Ports and paths stay. Returns what is written there now.
+/// Rewrites the cluster id and members in a replica's config from its log, as needed after
+/// `paxosctl recover`. Keeps ports and paths, and returns the new settings.
 pub(crate) fn adopt(dir: &Path) -> Result<Settings, String> {
     let settings = config::load(dir)?;
     let inspection = Inspection::open(&settings.data).map_err(|error| error.to_string())?;
     let format = inspection.format().clone();
     if format.replica != settings.format.replica {
         return Err(format!(
-            "{} is of {}, and {} of {}: they do not belong together",
+            "{} belongs to {}, but {} is for {}: use the files of one replica",
             settings.data.display(),
             format.replica,
             settings.file.display(),
@@ -207,12 +207,12 @@ fn replace_file(dir: &Path, path: &Path, text: &str) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Where clients of a replica connect that is laid out with the others.
+/// Returns a replica's default client address.
 pub(crate) fn clients_of(id: u16, base_port: u16) -> String {
     format!("{LOOPBACK}:{}", base_port + id)
 }
 
-/// Where its peers connect, if it runs on this machine.
+/// Returns the default peer address of a replica on this machine.
 pub(crate) fn listen_of(id: u16, base_port: u16) -> String {
     format!("{LOOPBACK}:{}", peers_port(id, base_port))
 }

@@ -1,10 +1,10 @@
-//! The replicated map: what each operation does to it, and a hash of what it holds.
+//! The replicated map: its operations and its state hash.
 //!
-//! Owns: [`Store`], [`Op`] and [`Outcome`]. Knows no log, no network and no protocol of clients.
-//! Invariants: the outcome and the next state depend on the present state and the operations
-//! alone, so that replicas that execute the same log hold the same map; `digest` is the sum of the
-//! entries' hashes.
-//! Source: the book's Replicated Log, on the side of the state machine.
+//! # Invariants
+//!
+//! - The outcome and the next state depend only on the current state and the operation, so replicas
+//!   that apply the same log hold the same map.
+//! - `digest` is the sum of the entries' hashes.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use crate::limits::{REPLY_BYTES_MAX, REPLY_BYTES_SOFT, VALUE_BYTES_MAX};
 use crate::map::Map;
 use crate::resp::parse_integer;
 
-/// An operation that changes nothing.
+/// A read-only operation.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Read {
     Get(Bytes),
@@ -26,13 +26,13 @@ pub(crate) enum Read {
     DbSize,
 }
 
-/// When a `SET` is carried out.
+/// The precondition of a `SET`.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Condition {
     Always,
-    /// Only if the key has no value.
+    /// The key must not exist.
     Absent,
-    /// Only if it has one.
+    /// The key must exist.
     Present,
 }
 
@@ -43,7 +43,7 @@ pub(crate) enum Write {
         key: Bytes,
         value: Bytes,
         condition: Condition,
-        /// Whether the outcome is the old value.
+        /// Whether to return the old value.
         old: bool,
     },
     GetDel(Bytes),
@@ -66,32 +66,32 @@ pub(crate) enum Op {
     Write(Write),
 }
 
-/// Why an operation changed nothing.
+/// The reason why an operation was refused. The map is unchanged.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Refusal {
-    /// The value is not a number.
+    /// The value is not an integer.
     NotAnInteger,
-    /// The sum does not fit.
+    /// The result would overflow an `i64`.
     Overflow,
-    /// The value would be larger than a value may be.
+    /// The value would exceed [`VALUE_BYTES_MAX`].
     ValueTooLarge,
-    /// The values asked for are more than one reply may hold.
+    /// The requested values exceed [`REPLY_BYTES_MAX`].
     ReplyTooLarge,
 }
 
-/// What an operation came to.
+/// The result of one operation.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Outcome {
     Done,
     Integer(i64),
-    /// A value, or its absence.
+    /// `None` if there is no value to return.
     Value(Option<Bytes>),
     Values(Vec<Option<Bytes>>),
     Refused(Refusal),
 }
 
 impl Outcome {
-    /// The bytes of values in it.
+    /// Returns the total size of the values in this outcome.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Value(Some(value)) => value.len(),
@@ -101,21 +101,21 @@ impl Outcome {
     }
 }
 
-/// The map.
+/// The map, with its size and hash maintained incrementally.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
     values: Map,
-    /// The bytes of keys and values.
+    /// Total size of keys and values.
     bytes: u64,
     /// The sum of the entries' hashes.
     digest: u128,
-    /// How many writes were executed, so that a write executed twice shows in the hash.
+    /// Number of writes executed. It is part of the hash, so that a duplicated write is detected.
     writes: u64,
 }
 
 impl Store {
-    /// Executes operations in order, until their outcomes hold [`REPLY_BYTES_SOFT`] or more; what
-    /// is left over then was not executed and is handed back.
+    /// Executes operations in order until their outcomes reach [`REPLY_BYTES_SOFT`], and returns
+    /// the rest unexecuted.
     pub(crate) fn execute(&mut self, ops: Vec<Op>) -> Executed<Op> {
         bounded(ops, |op| match op {
             Op::Read(read) => self.read(&read),
@@ -123,42 +123,42 @@ impl Store {
         })
     }
 
-    /// The same for operations that change nothing.
+    /// Like [`Store::execute`], for read-only operations.
     pub(crate) fn execute_reads(&self, reads: Vec<Read>) -> Executed<Read> {
         bounded(reads, |read| self.read(&read))
     }
 
-    /// The image of what it holds, piece by piece. Taken at once; what is executed later is not in it.
+    /// Returns a snapshot of the current contents, in chunks. Later writes do not affect it.
     pub(crate) fn image(&self) -> impl Iterator<Item = Bytes> + Send + use<> {
         image::write(self.values.clone(), self.writes)
     }
 
-    /// Takes in an entry of an image, into an empty store.
-    pub(crate) fn recall(&mut self, key: &Bytes, value: Bytes) {
+    /// Inserts an entry from a snapshot. Restoring starts from an empty store.
+    pub(crate) fn restore_entry(&mut self, key: &Bytes, value: Bytes) {
         self.put(key, value);
     }
 
-    /// The image of which all entries were taken in says that so many writes led to it.
-    pub(crate) fn recalled(&mut self, writes: u64) {
+    /// Sets the write count recorded in the snapshot, after all its entries are restored.
+    pub(crate) fn restore_write_count(&mut self, writes: u64) {
         self.writes = writes;
     }
 
-    /// Drops what it holds, step by step.
-    pub(crate) fn give_up(self) {
-        self.values.give_up();
+    /// Frees the contents in small steps.
+    pub(crate) fn drop_gradually(self) {
+        self.values.drop_gradually();
     }
 
-    /// How many keys have a value.
+    /// Returns the number of keys.
     pub(crate) fn keys(&self) -> u64 {
         self.values.len() as u64
     }
 
-    /// The bytes of keys and values.
+    /// Returns the total size of keys and values.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// A hash of the contents and of the number of writes that led to them.
+    /// Returns a hash of the contents and the write count.
     pub(crate) fn hash(&self) -> u128 {
         let counts = u128::from(self.keys()) << 64 | u128::from(self.writes);
         digest::combine([self.digest, counts])
@@ -241,7 +241,7 @@ impl Store {
         length(bytes)
     }
 
-    /// Returns the value before.
+    /// Sets a key and returns its previous value.
     fn put(&mut self, key: &Bytes, value: Bytes) -> Option<Bytes> {
         self.digest = self.digest.wrapping_add(digest::entry(key, &value));
         self.bytes += value.len() as u64;
@@ -264,7 +264,7 @@ impl Store {
     }
 }
 
-/// Executes from the front until the outcomes are many bytes.
+/// Executes a prefix of `ops`, stopping once the outcomes reach [`REPLY_BYTES_SOFT`].
 fn bounded<T>(ops: Vec<T>, mut execute: impl FnMut(T) -> Outcome) -> Executed<T> {
     let mut outcomes = Vec::with_capacity(ops.len());
     let mut bytes = 0;

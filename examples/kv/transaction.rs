@@ -20,7 +20,7 @@ use std::vec::IntoIter;
 use bytes::Bytes;
 
 use crate::backend::{Backend, Failure};
-use crate::budget::{Budget, Lease};
+use crate::budget::{Budget, Reservation};
 use crate::command::Deferred;
 use crate::group::Group;
 use crate::limits::{REPLY_BYTES_SOFT, TRANSACTION_ARGUMENTS_MAX, TRANSACTION_BYTES_MAX};
@@ -37,15 +37,22 @@ pub(crate) struct Transaction {
     replies: Vec<Deferred>,
     bytes: usize,
     arguments: usize,
-    lease: Lease,
+    reservation: Reservation,
     /// Whether a command was refused, so that `EXEC` must apply nothing.
     aborted: bool,
 }
 
 impl Transaction {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
-        let lease = Lease::new(budget);
-        Self { ops: Vec::new(), replies: Vec::new(), bytes: 0, arguments: 0, lease, aborted: false }
+        let reservation = Reservation::new(budget);
+        Self {
+            ops: Vec::new(),
+            replies: Vec::new(),
+            bytes: 0,
+            arguments: 0,
+            reservation,
+            aborted: false,
+        }
     }
 
     /// Copies a request out of the receive buffer, which it would keep alive, and counts its size.
@@ -81,7 +88,7 @@ impl Transaction {
                  {TRANSACTION_ARGUMENTS_MAX} arguments: split it, or pipeline without MULTI"
             )));
         }
-        if !self.lease.resize(self.bytes + self.arguments * ARGUMENT_OVERHEAD_BYTES) {
+        if !self.reservation.resize(self.bytes + self.arguments * ARGUMENT_OVERHEAD_BYTES) {
             return Err(Failure::Busy("the buffers for clients' requests are full".into()));
         }
         Ok(())
@@ -89,8 +96,8 @@ impl Transaction {
 
     fn abort(&mut self) {
         (self.ops, self.replies, self.aborted) = (Vec::new(), Vec::new(), true);
-        let released = self.lease.resize(0);
-        debug_assert!(released, "shrinking a lease cannot fail");
+        let released = self.reservation.resize(0);
+        debug_assert!(released, "shrinking a reservation cannot fail");
     }
 
     /// Applies the transaction. The error is the reply to `EXEC`.
@@ -124,11 +131,14 @@ impl Transaction {
         for (key, outcome) in keys.iter().zip(&mut applied) {
             prefetched_bytes += outcome.bytes();
             if let (Some(scratch), Outcome::Value(Some(value))) = (&mut scratch, outcome) {
-                scratch.recall(key, value);
+                scratch.restore_entry(key, value);
             }
         }
         let ops = mem::take(&mut self.ops).into_iter();
-        Ok((self.replies, Outcomes { ops, applied, scratch, prefetched_bytes, _lease: self.lease }))
+        Ok((
+            self.replies,
+            Outcomes { ops, applied, scratch, prefetched_bytes, _lease: self.reservation },
+        ))
     }
 }
 
@@ -142,7 +152,7 @@ pub(crate) struct Outcomes {
     /// `None` if the transaction returns no values.
     scratch: Option<Store>,
     pub(crate) prefetched_bytes: usize,
-    _lease: Lease,
+    _lease: Reservation,
 }
 
 impl Iterator for Outcomes {

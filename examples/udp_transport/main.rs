@@ -1,5 +1,5 @@
-//! Three replicas of a counter over a transport that is not the library's: `transport.rs`, in under a hundred lines.
-//! [docs/adapters.md](../../docs/adapters.md) says what a transport has to do.
+//! A replicated counter over a custom transport, which is implemented in `transport.rs`.
+//! [docs/adapters.md](../../docs/adapters.md) describes what a transport must do.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for id in ids {
         addresses.insert(id, UdpSocket::bind("127.0.0.1:0")?.local_addr()?);
     }
-    // What is sent at once has to fit a datagram.
+    // Every message must fit in a datagram.
     let bytes = FRAME_BYTES_MAX / 2;
     let config = Config { batch_bytes_max: bytes, page_bytes_max: bytes, ..Config::default() };
     let mut nodes = Vec::new();

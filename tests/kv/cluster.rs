@@ -1,4 +1,4 @@
-//! The program as processes: started, watched, killed.
+//! Helpers that start, observe and kill `kv` processes.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -16,23 +16,23 @@ use tempfile::TempDir;
 use crate::client::{Answer, Client};
 use crate::examples::{PATIENCE, built, wait_for};
 
-/// The program.
+/// Returns the path of the `kv` executable.
 pub(crate) fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| built(&["kv"]).join("kv"))
 }
 
-/// Runs the program to its end.
+/// Runs `kv` to completion.
 pub(crate) fn run<A: AsRef<OsStr>>(arguments: &[A]) -> Output {
     let mut child = Command::new(binary());
     child.args(arguments).stdin(Stdio::null());
     child.output().unwrap()
 }
 
-/// A base port whose ports for nine replicas are free, and not given to another test.
+/// Returns a base port with free ports for nine replicas, not shared with another test.
 pub(crate) fn free_base_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Below the ports that systems give to clients. Test processes begin at different places.
+    // Stay below the ephemeral range. Each test process starts at a different offset.
     let start = (std::process::id() % 50) as u16;
     for _ in 0..50 {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -49,12 +49,12 @@ pub(crate) fn free_base_port() -> u16 {
     panic!("no free ports");
 }
 
-/// A running program whose output is collected. Killed when dropped.
+/// A running process whose output is collected. Killed on drop.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
     output: Arc<Mutex<String>>,
-    /// Those who read its output, until it ends.
+    /// The threads that collect the output.
     readers: Vec<JoinHandle<()>>,
 }
 
@@ -78,7 +78,7 @@ impl Process {
         Self { child, output, readers }
     }
 
-    /// Starts it with standard output and standard error on `stream`, which is not collected.
+    /// Starts `kv` with standard output and standard error on `stream`, which is not collected.
     pub(crate) fn start_writing_to<A: AsRef<OsStr>>(arguments: &[A], stream: &OwnedFd) -> Self {
         let mut command = Command::new(binary());
         command.args(arguments).stdin(Stdio::null());
@@ -90,7 +90,7 @@ impl Process {
         self.output.lock().unwrap().clone()
     }
 
-    /// `kill -SIGNAL`.
+    /// Sends a signal, such as `TERM`.
     pub(crate) fn signal(&self, signal: &str) {
         let status = Command::new("kill")
             .args([format!("-{signal}"), self.child.id().to_string()])
@@ -99,18 +99,18 @@ impl Process {
         assert!(status.success());
     }
 
-    /// `kill -9`, and waits for the end.
+    /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Whether it runs no more.
+    /// Returns whether the process has exited.
     pub(crate) fn has_ended(&mut self) -> bool {
         self.child.try_wait().unwrap().is_some()
     }
 
-    /// Waits for the end and all output, and returns the exit code.
+    /// Waits for the exit and all output, and returns the exit code.
     pub(crate) fn wait(&mut self) -> i32 {
         let status = wait_for("the end of the process", || self.child.try_wait().unwrap());
         self.readers.drain(..).for_each(|reader| reader.join().unwrap());
@@ -140,17 +140,17 @@ fn collect(stream: impl Read + Send + 'static, output: &Arc<Mutex<String>>) -> J
     })
 }
 
-/// A laid-out cluster, of which any replicas may run.
+/// A cluster's directories and the replicas that are running.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     scratch: TempDir,
     base_port: u16,
-    /// The process of replica i stands at i - 1.
+    /// Replica i's process is at index i - 1.
     pub(crate) processes: Vec<Option<Process>>,
 }
 
 impl Cluster {
-    /// Lays out replicas that do not run.
+    /// Creates a cluster without starting it.
     pub(crate) fn laid_out(replicas: u16) -> Self {
         let scratch = tempfile::tempdir().unwrap();
         let base_port = free_base_port();
@@ -166,7 +166,7 @@ impl Cluster {
         Self { scratch, base_port, processes: (0..replicas).map(|_| None).collect() }
     }
 
-    /// Lays out replicas and starts them all.
+    /// Creates a cluster and starts all replicas.
     pub(crate) fn started(replicas: u16) -> Self {
         let mut cluster = Self::laid_out(replicas);
         for id in 1..=replicas {
@@ -179,12 +179,12 @@ impl Cluster {
         1..=self.processes.len() as u16
     }
 
-    /// The directory of a replica.
+    /// Returns a replica's directory.
     pub(crate) fn home(&self, id: u16) -> PathBuf {
         self.scratch.path().join("c").join(id.to_string())
     }
 
-    /// A directory beside those of the replicas.
+    /// Returns a scratch directory outside the replicas' directories.
     pub(crate) fn scratch(&self) -> &Path {
         self.scratch.path()
     }
@@ -197,7 +197,7 @@ impl Cluster {
         self.start_with(id, &[]);
     }
 
-    /// Starts a replica with more arguments.
+    /// Starts a replica with extra arguments.
     pub(crate) fn start_with(&mut self, id: u16, more: &[&str]) {
         let home = self.home(id);
         let more = more.iter().map(OsStr::new);
@@ -211,22 +211,22 @@ impl Cluster {
         self.processes[usize::from(id) - 1].as_mut().unwrap()
     }
 
-    /// `kill -9`.
+    /// Kills a replica with SIGKILL.
     pub(crate) fn kill(&mut self, id: u16) {
         self.process(id).kill();
     }
 
-    /// A connection, as soon as the replica takes one.
+    /// Connects to a replica, waiting until it accepts.
     pub(crate) fn client(&self, id: u16) -> Client {
         wait_for("a connection", || Client::connect(("127.0.0.1", self.port(id)), PATIENCE).ok())
     }
 
-    /// A line of `INFO paxos`; `None` if the replica does not answer.
+    /// Returns a field of `INFO paxos`, or `None` if the replica does not answer.
     pub(crate) fn info(&self, id: u16, name: &str) -> Option<String> {
         self.info_of("paxos", id, name)
     }
 
-    /// A line of a section of `INFO`.
+    /// Returns a field of an `INFO` section.
     pub(crate) fn info_of(&self, section: &str, id: u16, name: &str) -> Option<String> {
         let address = ("127.0.0.1", self.port(id));
         let mut client = Client::connect(address, PATIENCE).ok()?;
@@ -239,14 +239,14 @@ impl Cluster {
         Some(line.unwrap_or_else(|| panic!("no {name} in {text}")).to_owned())
     }
 
-    /// Waits for a leader that leads by its own word.
+    /// Waits until a replica reports that it is the leader.
     pub(crate) fn leader(&self) -> u16 {
         wait_for("a leader", || {
             self.ids().find(|&id| self.info(id, "role").as_deref() == Some("leader"))
         })
     }
 
-    /// Waits until all replicas hold the same at the same slot.
+    /// Waits until all replicas have the same state hash at the same slot.
     pub(crate) fn wait_until_equal(&self) {
         wait_for("equal state hashes at one slot", || {
             let images = self.ids().map(|id| {
@@ -260,14 +260,14 @@ impl Cluster {
     }
 }
 
-/// Replaces a text in a file; it must be there.
+/// Replaces text in a file, and panics if it is missing.
 pub(crate) fn edit(file: &Path, from: &str, to: &str) {
     let text = fs::read_to_string(file).unwrap();
     assert!(text.contains(from), "{from} in {text}");
     fs::write(file, text.replace(from, to)).unwrap();
 }
 
-/// The text between quotes after `key = ` in a config, `n`-th of its kind.
+/// Returns the `nth` quoted value of `key` in a replica's config.
 pub(crate) fn setting(home: &Path, key: &str, nth: usize) -> String {
     let text = fs::read_to_string(home.join("config.toml")).unwrap();
     let start = format!("{key} = \"");
@@ -275,7 +275,7 @@ pub(crate) fn setting(home: &Path, key: &str, nth: usize) -> String {
     lines.nth(nth).unwrap().trim_end_matches('"').to_owned()
 }
 
-/// Copies a directory: its files and directories, and not the socket that a running replica has in it.
+/// Copies a directory recursively, skipping sockets.
 pub(crate) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {

@@ -1,17 +1,17 @@
-//! What each command does, as lines of requests and the replies that Redis gives.
+//! Command semantics, checked against the replies that Redis gives.
 
 use bytes::Bytes;
 
-use crate::command::{Deferred, Request, understand};
+use crate::command::{Deferred, Request, parse};
 use crate::resp::Reply;
 use crate::session::Session;
 use crate::store::{Op, Outcome, Store, Write};
 
-/// The reply to a line of words.
+/// Executes a command line and returns its reply.
 fn say(store: &mut Store, line: &str) -> Reply {
     let mut arguments: Vec<_> =
         line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-    match understand(&mut arguments) {
+    match parse(&mut arguments) {
         Request::Command(None, Deferred::Ready(reply)) => reply,
         Request::Command(None, Deferred::Session(command)) => Session::new(None).execute(command),
         Request::Command(Some(op), Deferred::Outcome(shape)) => {
@@ -41,7 +41,7 @@ fn shown(reply: &Reply) -> String {
     }
 }
 
-/// Lines said to one store in this order, and what each is answered.
+/// Commands that run in order on one store, with their expected replies.
 const SCRIPT: &[(&str, &str)] = &[
     ("PING", "PONG"),
     ("ping hello", "\"hello\""),
@@ -147,7 +147,7 @@ fn equal_contents_by_equal_writes_have_equal_hashes_and_others_differ() {
     assert_ne!(one.hash(), run(&["SET a 2", "SET b 1"]).hash());
     assert_ne!(run(&["SET ab c"]).hash(), run(&["SET a bc"]).hash());
     assert_ne!(run(&["SET a 1"]).hash(), run(&["SET a 1", "SET a 1"]).hash());
-    // What is gone leaves nothing but the count of writes.
+    // Deleted keys affect the hash only through the write count.
     let emptied = run(&["MSET a 1 b 2", "APPEND a 5", "INCR b", "GETDEL a", "DEL b"]);
     let busy = run(&["SET x 1", "SET x 2", "SET x 3", "SET x 4", "DEL x"]);
     assert_eq!(emptied.hash(), busy.hash());
@@ -155,7 +155,7 @@ fn equal_contents_by_equal_writes_have_equal_hashes_and_others_differ() {
     assert_eq!((one.keys(), one.bytes()), (2, 4));
 }
 
-/// The hash is compared between replicas of different releases.
+/// Replicas of different releases compare this hash.
 #[test]
 fn the_hash_is_the_same_in_every_release() {
     let mut store = Store::default();

@@ -1,4 +1,5 @@
-//! A flipped bit in the log of a real replica: it says what it lost, gets it from the others, and may lead next.
+//! Bit flips in a replica's log: it reports the loss, repairs it from its peers, and can lead
+//! again.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,13 +13,14 @@ use crate::cluster::Cluster;
 use crate::examples::wait_for;
 use crate::paxosctl::{ask, everybody};
 
-/// Numbers that look random.
+/// Returns the next pseudo-random number.
 fn scatter(state: &mut u64) -> u64 {
     *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     *state >> 33
 }
 
-/// Flips one bit in the records of a stopped replica's log: any bit, or one of a key that somebody set. Returns where.
+/// Flips one bit in a stopped replica's log, either in any record or in a written key, and returns
+/// its location.
 fn flip(data: &Path, is_any: bool, state: &mut u64) -> String {
     let segments = Inspection::open(data).unwrap().segments();
     let mut places = Vec::new();
@@ -36,8 +38,8 @@ fn flip(data: &Path, is_any: bool, state: &mut u64) -> String {
     format!("{}, byte {byte}, bit {bit}", path.display())
 }
 
-/// So many times: a replica is stopped, a bit of its log flipped, and it is started again; every other time it leads
-/// next. All that was acknowledged is there at each replica in the end.
+/// Repeatedly stops a replica, flips a bit in its log and restarts it, making it the leader every
+/// other time. In the end, every replica has every acknowledged write.
 fn flipped(times: u64, is_any: bool) {
     let mut cluster = Cluster::started(3);
     cluster.leader();
@@ -57,7 +59,7 @@ fn flipped(times: u64, is_any: bool) {
         cluster.process(id).signal("TERM");
         assert_eq!(cluster.process(id).wait(), 0);
         let data = cluster.home(id).join("data");
-        // What an earlier flip damaged is made good, and still stands there.
+        // Damage from earlier flips is still in the file, but has been repaired.
         let before = verify(&data).unwrap();
         assert_eq!(before.lost, []);
         let place = flip(&data, is_any, &mut state);
@@ -95,7 +97,7 @@ fn flipped(times: u64, is_any: bool) {
     );
 }
 
-/// A replica with a damaged log was refused for ever, and had to be replaced under another id.
+/// A replica with a damaged log rejoins under its own id.
 #[test]
 fn p20_a_flipped_bit_is_repaired_by_the_next_start() {
     flipped(4, false);

@@ -1,4 +1,4 @@
-//! A socket that sends and hears nothing.
+//! A UDP socket that sends but never receives.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -19,7 +19,7 @@ impl Deaf {
     }
 }
 
-/// What the system does not take is as lost as what is not heard.
+/// Always writable: datagrams that the kernel rejects are dropped.
 #[derive(Debug)]
 struct Ready;
 

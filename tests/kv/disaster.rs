@@ -1,5 +1,5 @@
-//! Backups, and what an operator does when replicas are lost for good: the commands of docs/admin.md, run as
-//! they stand there, against real processes.
+//! Backups and disaster recovery: runs the commands in docs/admin.md verbatim against real
+//! processes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use crate::paxosctl::{PAXOSCTL, ask, complaint, done, everybody, json, paxosctl,
 
 const YES: &str = "--yes-lose-what-only-others-have";
 
-/// The commands of the block after a heading of docs/admin.md, word by word.
+/// Returns the commands in the code block under a heading of docs/admin.md, split into words.
 fn documented(heading: &str) -> Vec<Vec<String>> {
     let document = include_str!("../../docs/admin.md");
     let (_, section) =
@@ -27,7 +27,7 @@ fn documented(heading: &str) -> Vec<Vec<String>> {
     lines.collect()
 }
 
-/// A command of the document, in the directory that `c` is in.
+/// Builds a documented command that runs in the parent directory of `c`.
 fn command(words: &[String], within: &Path) -> Command {
     let program = match words[0].as_str() {
         "paxosctl" => Path::new(PAXOSCTL),
@@ -43,7 +43,7 @@ fn run(words: &[String], within: &Path) -> Output {
     command(words, within).output().unwrap()
 }
 
-/// Sets keys until one is not acknowledged, or all are; tells which were.
+/// Sets keys until one is not acknowledged, and returns the acknowledged ones.
 fn set(client: &mut Client, keys: std::ops::Range<u64>) -> BTreeMap<String, String> {
     let mut told = BTreeMap::new();
     for number in keys {
@@ -57,7 +57,7 @@ fn set(client: &mut Client, keys: std::ops::Range<u64>) -> BTreeMap<String, Stri
 
 fn expect(client: &mut Client, told: &BTreeMap<String, String>) {
     for (key, value) in told {
-        // A leader that has just begun, and a machine that is busy.
+        // Retry, because the leader may be new or the machine busy.
         wait_for(key, || match client.say(&format!("GET {key}")).unwrap() {
             Answer::Bulk(found) => {
                 assert_eq!(String::from_utf8(found).unwrap(), *value, "{key}");
@@ -76,7 +76,7 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// The replica that leads, first in the directories: so that the document's `c/1` is the survivor.
+/// Makes replica 1 the leader, so that the document's `c/1` is the survivor.
 fn led_by_the_first(cluster: &Cluster) {
     wait_for("the first one to lead", || {
         if settled(cluster) == 1 {
@@ -96,7 +96,7 @@ fn a_majority_is_lost_for_good_and_the_documented_commands_bring_the_store_back(
     done("snapshot", &cluster.home(1), &[]);
     told.extend(set(&mut client, 150..300));
     assert!(told.len() > 250, "{}", told.len());
-    // Two are lost for good while somebody writes on, until nobody answers.
+    // Two replicas are lost permanently while a client writes until it gets no reply.
     led_by_the_first(&cluster);
     let writer = thread::spawn(move || {
         let mut told = BTreeMap::new();
@@ -126,12 +126,12 @@ fn a_majority_is_lost_for_good_and_the_documented_commands_bring_the_store_back(
     for said in ["replica 1 of cluster", "kept:", "lost:", "ended:", "never start them again"] {
         assert!(words.contains(said), "{words}");
     }
-    assert!(words.contains("kept too:"), "what nobody answered for is kept, too: {words}");
+    assert!(words.contains("kept too:"), "unacknowledged writes are kept too: {words}");
     assert_eq!(names(&cluster.home(1)), before, "nothing was changed");
     let recovered = run(recover, &within);
     assert_eq!(recovered.status.code(), Some(0), "{recovered:?}");
     assert!(cluster.home(1).join(format!("data.of-cluster-{old}")).exists());
-    // Whoever forgets the next command is told.
+    // Skipping the next command gives a clear error.
     let early = complaint_of_kv(&run(serve, &within));
     assert!(early.contains("belongs to cluster") && early.contains(&old), "{early}");
     let adopted = run(adopt, &within);
@@ -157,7 +157,7 @@ fn a_majority_is_lost_for_good_and_the_documented_commands_bring_the_store_back(
     three_again(&mut cluster, &told);
 }
 
-/// By the commands of the other section: a backup of the one that is left, and a cluster that begins with it.
+/// Follows the backup section: exports the survivor and bootstraps a new cluster from the backup.
 fn three_again(cluster: &mut Cluster, told: &BTreeMap<String, String>) {
     let within = cluster.scratch().to_owned();
     let commands = documented("Backups");
@@ -179,16 +179,16 @@ fn three_again(cluster: &mut Cluster, told: &BTreeMap<String, String>) {
     drop(processes);
 }
 
-/// The one line of a `kv` that did not start.
+/// Returns the error line of a `kv` that failed to start.
 fn complaint_of_kv(output: &Output) -> String {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
-/// Members of the old cluster come back, one after the other.
+/// Restarts the old cluster's members one by one, and checks that they are rejected.
 fn the_dead_are_refused(cluster: &mut Cluster) {
     cluster.start(2);
-    // Both sides say so, in words.
+    // Both sides log the reason.
     let words = "is not pinned for any member";
     wait_for(words, || {
         let output = cluster.process(1).output();
@@ -199,10 +199,10 @@ fn the_dead_are_refused(cluster: &mut Cluster) {
         let output = cluster.process(2).output();
         output.lines().any(|line| line.contains(refused)).then_some(())
     });
-    // It has no leader, and does nothing for its clients.
+    // The old member has no leader and rejects writes.
     let mut client = cluster.client(2);
     assert_eq!(client.say("SET stray x").unwrap().error_word(), "NOLEADER");
-    // Two of them are the old cluster; they go on by themselves, and nothing of them gets here.
+    // Two old members form a quorum of the old cluster. Their writes do not reach the new one.
     cluster.start(3);
     wait_for("the old cluster", || {
         (client.say("SET stray x").unwrap() == Answer::ok()).then_some(())
@@ -213,7 +213,8 @@ fn the_dead_are_refused(cluster: &mut Cluster) {
     cluster.kill(3);
 }
 
-/// Killed at whatever moment, a recovery leaves the old directory, or the new one, or what is run to its end.
+/// A recovery killed at any point leaves the old directory, the new one, or a state that a rerun
+/// completes.
 #[test]
 fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
     let mut cluster = Cluster::started(1);
@@ -235,7 +236,7 @@ fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        // Not a wait for anything: where the kill strikes is to differ from round to round.
+        // The sleep varies the point at which the kill lands.
         thread::sleep(pause);
         child.kill().unwrap();
         let whole = child.wait().unwrap().success();
@@ -246,7 +247,7 @@ fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
         let seen = json(&done("log inspect", &home, &["--json"]));
         assert_ne!(seen["cluster"], old.as_str(), "round {round}");
         assert_eq!(seen["voters"], serde_json::json!([1]));
-        // The old one is there, by its name.
+        // The old log is kept under the old cluster's id.
         let kept = home.join(format!("data.of-cluster-{old}"));
         let seen = json(&done("log inspect", &kept, &["--json"]));
         assert_eq!(seen["cluster"], old.as_str());
@@ -256,12 +257,12 @@ fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
         }
     }
     println!("{} killed on the way, {} at their end", ended[0], ended[1]);
-    assert!(ended[0] > 0, "some were killed on their way");
+    assert!(ended[0] > 0, "no recovery was killed midway");
     cluster.start(1);
     expect(&mut cluster.client(1), &told);
 }
 
-/// All stop in order, and all start again: nothing is lost, and they do not fight for the lead.
+/// After a clean shutdown and restart of all replicas, no write is lost and few elections are held.
 #[test]
 fn a_whole_cluster_stops_and_starts_again() {
     let mut cluster = Cluster::started(3);
@@ -285,7 +286,7 @@ fn a_whole_cluster_stops_and_starts_again() {
         for id in cluster.ids() {
             assert_eq!(cluster.process(id).wait(), 0);
             let output = cluster.process(id).output();
-            assert!(output.contains("what was acknowledged is on disk"), "{output}");
+            assert!(output.contains("all acknowledged writes are on disk"), "{output}");
         }
         let began = Instant::now();
         for id in cluster.ids() {
@@ -302,7 +303,8 @@ fn a_whole_cluster_stops_and_starts_again() {
         settled(&cluster);
         let rounds = round(&cluster) - before;
         println!("{rounds} ballots were used for that");
-        // One is needed; a busy machine may delay heartbeats, and a leader that stops hands over.
+        // One election is needed. A busy machine may delay heartbeats, and a stopping leader
+        // transfers leadership.
         assert!(rounds <= 12, "{rounds} ballots");
     }
     cluster.wait_until_equal();
@@ -332,7 +334,7 @@ fn an_operator_makes_snapshots_trims_logs_and_looks_at_directories() {
     let trimmed = text(&done("trim", &home, &[]));
     assert!(trimmed.ends_with(&format!("begins after slot {slot}\n")), "{trimmed}");
 
-    // Of a running node, into a file that is not there yet.
+    // Export from a running node into a new file.
     let file = cluster.scratch().join("b");
     let file = file.to_str().unwrap();
     let exported = json(&done("export", &home, &[file, "--json"]));
@@ -359,7 +361,7 @@ fn an_operator_makes_snapshots_trims_logs_and_looks_at_directories() {
         assert!(shown.contains(said), "{shown}");
     }
 
-    // Of a stopped one, by its directory; what was damaged on its way is not begun with.
+    // Export from a stopped node's directory. A damaged backup is rejected.
     let other = cluster.scratch().join("o");
     let other = other.to_str().unwrap();
     let text_of = text(&done("export", &home, &[other]));

@@ -15,7 +15,7 @@ use crate::client::{Answer, Client};
 use crate::cluster::{Cluster, copy_dir};
 use crate::examples::{PATIENCE, wait_for};
 
-/// Writes keys through whichever replica answers, and remembers what was acknowledged.
+/// Writes keys through any replica that answers, and records the acknowledged ones.
 pub(crate) struct Writer {
     acknowledged: Arc<Mutex<BTreeMap<String, String>>>,
     count: Arc<AtomicUsize>,
@@ -50,7 +50,7 @@ impl Writer {
                         counter.fetch_add(1, Ordering::Relaxed);
                         client = Some(connection);
                     }
-                    // It may or may not be there: nobody was told that it is.
+                    // Not acknowledged, so the key may or may not exist.
                     Ok(Answer::Error(_)) | Err(_) => {}
                     Ok(other) => panic!("{other:?}"),
                 }
@@ -59,7 +59,7 @@ impl Writer {
         Self { acknowledged, count, done, thread }
     }
 
-    /// Waits until so many more writes were acknowledged.
+    /// Waits until `more` further writes are acknowledged.
     pub(crate) fn wait_for_more(&self, more: usize) {
         let goal = self.count.load(Ordering::Relaxed) + more;
         wait_for("acknowledged writes", || {
@@ -74,7 +74,7 @@ impl Writer {
     }
 }
 
-/// Kill one replica after another with -9, then all of them at once, under two writers.
+/// Kills each replica in turn, then all at once, while two clients write.
 #[test]
 fn no_acknowledged_key_is_lost_by_kill_9_of_each_and_of_all() {
     let mut cluster = Cluster::started(3);
@@ -107,18 +107,18 @@ fn no_acknowledged_key_is_lost_by_kill_9_of_each_and_of_all() {
     }
 }
 
-/// Counts one number up, again and again.
+/// A client that keeps incrementing one counter.
 struct Counting {
-    /// The highest that was acknowledged.
+    /// The highest acknowledged value.
     acknowledged: Arc<AtomicI64>,
-    /// How often nobody could say whether it was counted.
+    /// Number of increments with an unknown outcome.
     unknown: Arc<AtomicI64>,
     done: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
 impl Counting {
-    /// Goes on from one.
+    /// Starts incrementing a counter whose value is 1.
     fn start(mut client: Client) -> Self {
         let acknowledged = Arc::new(AtomicI64::new(1));
         let unknown = Arc::new(AtomicI64::new(0));
@@ -132,7 +132,7 @@ impl Counting {
                         assert!(n > before, "{n} after {before}");
                     }
                     error @ Answer::Error(_) => {
-                        // One that is rejected was not counted by the server either.
+                        // Any other error means that the increment was not applied.
                         if error.error_word() == "UNKNOWN" {
                             lost.fetch_add(1, Ordering::SeqCst);
                         }
@@ -151,7 +151,7 @@ impl Counting {
         });
     }
 
-    /// What the number may be in the end.
+    /// Stops the client and returns the range of possible final values.
     fn stop(self) -> RangeInclusive<i64> {
         self.done.store(true, Ordering::Relaxed);
         self.thread.join().unwrap();
@@ -160,12 +160,13 @@ impl Counting {
     }
 }
 
-/// A leader that is paused for five seconds misses an election; what it says afterwards must know
-/// of it.
+/// A leader paused for five seconds misses an election. Its later replies must reflect the new
+/// leader's writes.
 #[test]
 fn a_paused_leader_serves_no_stale_read_and_loses_no_write() {
-    // A machine that is busy may be slow once; who waits for the leader that is paused is so each time. An
-    // election is shorter than the first bound, and a request's own time longer.
+    // Try up to three times: a busy machine may be slow once, but waiting for the paused leader
+    // would be slow every time. The first limit lies between the election time and the request
+    // timeout.
     let mut seen = Vec::new();
     while seen.len() < 3 {
         let (away, back) = pause_a_leader();
@@ -178,8 +179,8 @@ fn a_paused_leader_serves_no_stale_read_and_loses_no_write() {
     panic!("service was away, and back at the resumed replica, after {seen:?}");
 }
 
-/// Pauses a leader while somebody counts. Gives how long nobody served, and how long the replica that had led
-/// did not when it went on.
+/// Pauses the leader while a client increments. Returns how long the cluster was unavailable, and
+/// how long the old leader was unavailable after it resumed.
 fn pause_a_leader() -> (Duration, Duration) {
     let mut cluster = Cluster::started(3);
     let leader = cluster.leader();
@@ -193,10 +194,10 @@ fn pause_a_leader() -> (Duration, Duration) {
     let paused = Instant::now();
     counting.wait_for_more(20);
     let away = paused.elapsed();
-    // The pause is a given time, not the wait for a condition.
+    // The pause has a fixed length.
     thread::sleep(Duration::from_secs(5).saturating_sub(paused.elapsed()));
 
-    // The question reaches the sleeping leader before it can know of any later ballot.
+    // The read reaches the paused leader before it can learn of a later ballot.
     let floor = counting.acknowledged.load(Ordering::SeqCst);
     at_leader.send(&["GET", "n"]).unwrap();
     cluster.process(leader).signal("CONT");
@@ -227,7 +228,8 @@ fn pause_a_leader() -> (Duration, Duration) {
     (away, back)
 }
 
-/// A single process with all three replicas keeps everything over an orderly end and a kill, whatever links them.
+/// Three replicas in one process keep their data across a clean shutdown and a kill, on every
+/// transport.
 #[test]
 fn kv_alone_starts_again_where_it_was() {
     let scratch = tempfile::tempdir().unwrap();
@@ -249,7 +251,7 @@ fn kv_alone_starts_again_where_it_was() {
                 None
             }
         });
-        // What nobody could answer for may have been counted.
+        // Increments with an unknown outcome may have been applied.
         assert!((last + 1..=last + 1 + unknown).contains(&answer), "{}", process.output());
         last = answer;
         if round == 1 {
@@ -262,11 +264,11 @@ fn kv_alone_starts_again_where_it_was() {
     }
 }
 
-/// A file system of its own, taken away at the end.
+/// A temporary file system that is unmounted on drop.
 struct Mounted(PathBuf);
 
 impl Mounted {
-    /// Puts one of so many MiB in the place of a directory, with what is in that.
+    /// Mounts a file system of `mib` MiB over a directory, keeping the directory's contents.
     fn over(dir: &Path, mib: u32) -> Self {
         let aside = dir.with_extension("aside");
         fs::rename(dir, &aside).unwrap();
@@ -274,7 +276,7 @@ impl Mounted {
         let size = format!("size={mib}m");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir);
-        assert!(mount.status().unwrap().success(), "this takes the right to mount");
+        assert!(mount.status().unwrap().success(), "mounting needs privileges");
         let mounted = Self(dir.to_owned());
         for entry in fs::read_dir(&aside).unwrap() {
             let entry = entry.unwrap();
@@ -291,15 +293,15 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // A process that was killed a moment ago may still hold it.
+        // Unmount lazily, because a process that was just killed may still use it.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
 
-/// p31, on a disk that is really full: the replica says so and the others serve; once there is space it goes
-/// on by itself.
+/// p31, on a real full disk: the replica reports it while the others keep serving, and recovers by
+/// itself once there is space.
 #[test]
-#[ignore = "mounts a file system of 20 MiB, which takes the right to"]
+#[ignore = "mounts a file system of 20 MiB, which needs privileges"]
 fn p31_a_full_disk_under_one_replica_is_borne_and_left_behind() {
     let mut cluster = Cluster::laid_out(3);
     let small = Mounted::over(&cluster.home(1).join("data"), 20);
@@ -320,7 +322,7 @@ fn p31_a_full_disk_under_one_replica_is_borne_and_left_behind() {
         for number in from..to {
             let client = &mut clients[number as usize % 2];
             let key = format!("key {number}");
-            // While the lead goes to another, or a command's fate is unknown, it is said again.
+            // Retry during a leadership transfer, or if the outcome is unknown.
             wait_for("a write", || match client.call(&["SET", &key, &value]) {
                 Ok(Answer::Simple(_)) => Some(()),
                 Ok(Answer::Error(_)) => None,

@@ -14,7 +14,8 @@ fn stop(cluster: &mut Cluster, id: u16) {
     assert_eq!(cluster.process(id).wait(), 0);
 }
 
-/// The warnings of a transfer, the leader's shutdown and a follower's, on all replicas.
+/// Returns the warnings that any replica logs during a transfer, a leader's shutdown and a
+/// follower's shutdown.
 fn warnings_of_handovers(transport: &str) -> Vec<String> {
     let mut cluster = Cluster::laid_out(5);
     let ids: Vec<u16> = cluster.ids().collect();

@@ -1,6 +1,6 @@
-//! A hostile source beside a cluster under load: what strangers can cost, and a member in wrong hands.
+//! Runs a cluster under load while unauthenticated clients and a compromised member attack it.
 //!
-//! docs/security.md names the command of the long run, and what it showed.
+//! docs/security.md gives the command for the long run, and its results.
 #![allow(clippy::cast_precision_loss, reason = "rates are printed with two digits")]
 
 use std::net::SocketAddr;
@@ -14,14 +14,14 @@ use crate::cluster::Cluster;
 use crate::examples::wait_for;
 use crate::source::{PATTERNS, TRAITOR, attack};
 
-/// So many requests of one client wait for their answers at once.
+/// Number of requests in flight per client.
 const PIPELINE: usize = 32;
 
-/// Clients that write without a pause, one at each replica.
+/// Clients that write continuously, one per replica.
 struct Load {
     done: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
-    /// Answers that were errors.
+    /// Number of error replies.
     refused: Arc<AtomicU64>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -49,7 +49,7 @@ impl Load {
         Self { done, written, refused, threads }
     }
 
-    /// Writes a second, in the time that `meanwhile` takes.
+    /// Returns the writes per second while `meanwhile` runs.
     fn rate<T>(&self, meanwhile: impl FnOnce() -> T) -> (f64, T) {
         let (begin, before) = (Instant::now(), self.written.load(Ordering::Relaxed));
         let result = meanwhile();
@@ -63,14 +63,15 @@ impl Load {
     }
 }
 
-/// How often a link between honest replicas ended.
+/// Returns the number of disconnects between honest replicas.
 fn links_lost(cluster: &mut Cluster) -> usize {
     let hostile = format!("peer=replica {TRAITOR}");
     let lost = |line: &&str| line.contains("link down") && !line.contains(&hostile);
     (1..TRAITOR).map(|id| cluster.process(id).output().lines().filter(lost).count()).sum()
 }
 
-/// The most memory of a replica, and whether each is within what it says of itself.
+/// Returns the highest memory use of any replica, and checks that each is within its reported
+/// limit.
 fn memory(cluster: &Cluster) -> u64 {
     let memory = (1..TRAITOR).map(|id| {
         let read = |name| cluster.info_of("memory", id, name).unwrap().parse::<u64>().unwrap();
@@ -84,10 +85,11 @@ fn memory(cluster: &Cluster) -> u64 {
     memory.max().unwrap()
 }
 
-/// Each pattern for so long; the writes beside it are at least this part of those before.
+/// Runs each attack for `time`, and checks that the write rate stays at or above the fraction
+/// `least` of the baseline.
 fn withstand(time: Duration, least: f64) {
     let mut cluster = Cluster::laid_out(TRAITOR);
-    // Of four members three vote for everything: one honest link less, and nothing is written.
+    // The quorum needs all three honest members, so losing one of their links stops writes.
     (1..TRAITOR).for_each(|id| cluster.start_with(id, &["--transport", "quic,tcp"]));
     cluster.leader();
     let targets: Vec<SocketAddr> =
@@ -129,7 +131,7 @@ fn withstand(time: Duration, least: f64) {
         assert!(acts > 0 && share > 0.0, "it attacks");
         let lost = links_lost(&mut cluster) - before;
         before += lost;
-        // A second is too short for a rate: what counts then is that writes go on.
+        // One second is too short to measure a rate, so only check that writes continue.
         let written = load.written.load(Ordering::Relaxed);
         wait_for("a write", || (load.written.load(Ordering::Relaxed) > written).then_some(()));
         if lost > 0 || beside < quiet * least {
@@ -140,14 +142,14 @@ fn withstand(time: Duration, least: f64) {
     assert!(faults.is_empty(), "{faults:?}");
 }
 
-/// What it costs is the long run's to say.
+/// Only the long run measures the cost in throughput.
 #[test]
 fn hostile_sources_stop_no_replica_and_no_link() {
     withstand(Duration::from_secs(1), 0.0);
 }
 
 #[test]
-#[ignore = "takes seven minutes, and means something in a release build on a machine that does nothing else"]
+#[ignore = "takes seven minutes, and needs a release build on an idle machine"]
 fn hostile_sources_leave_half_the_throughput() {
     let seconds = std::env::var("HOSTILE_SECONDS").map_or(60, |text| text.parse().unwrap());
     withstand(Duration::from_secs(seconds), 0.5);

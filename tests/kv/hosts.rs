@@ -19,8 +19,8 @@ fn control_characters_are_refused_and_never_printed() {
     edit(&home.join("config.toml"), "address = \"", "address = \"\\u001b[2J");
     let (home, dir) = (home.to_str().unwrap(), new.to_str().unwrap());
     for (arguments, expected) in [
-        (&["init", dir, "--hosts", "a\u{1b}b"][..], "--hosts is"),
-        (&["init", dir, "--hosts", "a\"b"], "--hosts is"),
+        (&["init", dir, "--hosts", "a\u{1b}b"][..], "a name or address without a port"),
+        (&["init", dir, "--hosts", "a\"b"], "a name or address without a port"),
         (&["join", dir, "--of", home, "--replica", "2", "--listen", "a\u{1b}:1"], "HOST:PORT"),
         (&["serve", home], "address contains a control character"),
     ] {

@@ -1,8 +1,8 @@
-//! Directories that may have forgotten votes, or are another's: each is refused, and is told what to
-//! do, and the others go on.
+//! A directory that may have lost votes, or belongs to another replica, is rejected with advice
+//! while the other replicas keep running.
 //!
-//! Votes that the refusal rests on are made to have been heard, without waiting for time to pass:
-//! while one of three is down, what is acknowledged was voted for by both others.
+//! To guarantee that a replica has voted without sleeping, these tests stop one of the three: every
+//! acknowledged write then has the votes of both others.
 
 use std::fs;
 use std::path::Path;
@@ -11,15 +11,15 @@ use crate::client::Answer;
 use crate::cluster::{Cluster, Process, copy_dir, edit, free_base_port, run, setting};
 use crate::examples::wait_for;
 
-/// What leads out of a refusal.
-const WAY_BACK: [&str; 2] =
+/// The remedies that a rejection must mention.
+const REMEDIES: [&str; 2] =
     ["restore this replica's newest data directory", "replace this replica"];
 
 fn follower_of(cluster: &Cluster, leader: u16) -> u16 {
     cluster.ids().find(|id| *id != leader).unwrap()
 }
 
-/// A command is acknowledged, whoever leads.
+/// Writes through a replica until the command is acknowledged.
 fn write(cluster: &Cluster, through: u16) {
     wait_for("an acknowledged command", || {
         let answer = cluster.client(through).say("INCR n").ok()?;
@@ -27,12 +27,12 @@ fn write(cluster: &Cluster, through: u16) {
     });
 }
 
-/// The replica stops by itself and says why, and its directory does not start again.
-fn assert_refused_for_good(cluster: &mut Cluster, id: u16, why: &str) {
+/// Asserts that the replica stops with this reason, and that its directory cannot be started again.
+fn assert_rejected_permanently(cluster: &mut Cluster, id: u16, why: &str) {
     assert_ne!(cluster.process(id).wait(), 0);
     let output = cluster.process(id).output();
     assert!(output.contains("stopped by itself"), "{output}");
-    for words in [why].into_iter().chain(WAY_BACK) {
+    for words in [why].into_iter().chain(REMEDIES) {
         assert!(output.contains(words), "{words} in {output}");
     }
     assert_never_starts(&cluster.home(id));
@@ -42,12 +42,12 @@ fn assert_never_starts(home: &Path) {
     let again = run(&["serve".as_ref(), home.as_os_str()]);
     assert!(!again.status.success());
     let line = String::from_utf8(again.stderr).unwrap();
-    for words in ["refused this directory"].into_iter().chain(WAY_BACK) {
+    for words in ["refused this directory"].into_iter().chain(REMEDIES) {
         assert!(line.contains(words), "{words} in {line}");
     }
 }
 
-/// Three that serve, and one of them that is stopped: (the leader, one that follows, the third).
+/// Starts three replicas. Returns the cluster, the leader, a follower and the third replica.
 fn three_and_roles() -> (Cluster, u16, u16, u16) {
     let cluster = Cluster::started(3);
     let leader = cluster.leader();
@@ -57,8 +57,8 @@ fn three_and_roles() -> (Cluster, u16, u16, u16) {
     (cluster, leader, follower, third)
 }
 
-/// A disk dies, and last night's backup of the directory is put in its place: the replica was never
-/// started in between, so that the counter of its lives is what the others expect.
+/// A disk fails and is restored from a backup. The replica has not restarted since the backup, so
+/// its incarnation is the one that its peers expect.
 #[test]
 fn a_restored_backup_that_forgot_votes_of_the_same_life() {
     let (mut cluster, leader, victim, third) = three_and_roles();
@@ -74,12 +74,12 @@ fn a_restored_backup_that_forgot_votes_of_the_same_life() {
     fs::remove_dir_all(cluster.home(victim).join("data")).unwrap();
     fs::rename(&backup, cluster.home(victim).join("data")).unwrap();
     cluster.start(victim);
-    assert_refused_for_good(&mut cluster, victim, "it is a backup or an old copy");
+    assert_rejected_permanently(&mut cluster, victim, "it is a backup or an old copy");
     cluster.start(third);
     write(&cluster, leader);
 }
 
-/// The same, after the replica was started again: the counter alone tells.
+/// As above, but the replica restarted after the backup, so the incarnation reveals the rollback.
 #[test]
 fn a_restored_backup_of_an_earlier_life() {
     let (mut cluster, leader, victim, _) = three_and_roles();
@@ -94,11 +94,11 @@ fn a_restored_backup_of_an_earlier_life() {
     fs::remove_dir_all(cluster.home(victim).join("data")).unwrap();
     fs::rename(&backup, cluster.home(victim).join("data")).unwrap();
     cluster.start(victim);
-    assert_refused_for_good(&mut cluster, victim, "is an old copy");
+    assert_rejected_permanently(&mut cluster, victim, "is an old copy");
     write(&cluster, leader);
 }
 
-/// A copy of a running replica's directory is started elsewhere, with the same id and key.
+/// A copy of a running replica's directory is started with the same id and key.
 #[test]
 fn a_copy_beside_the_original_that_runs() {
     let (mut cluster, leader, original, third) = three_and_roles();
@@ -116,11 +116,11 @@ fn a_copy_beside_the_original_that_runs() {
     assert!(output.contains("stopped by itself"), "{output}");
     assert!(output.contains("may have forgotten votes"), "{output}");
     assert_never_starts(&copy);
-    // The original votes on: with the third down, nothing is chosen without it.
+    // The original still votes: with the third replica down, no write succeeds without it.
     write(&cluster, leader);
 }
 
-/// Gives a copied directory ports of its own.
+/// Gives a copied directory different ports.
 fn elsewhere(home: &Path) -> &Path {
     let base = free_base_port();
     let config = home.join("config.toml");
@@ -131,7 +131,7 @@ fn elsewhere(home: &Path) -> &Path {
     home
 }
 
-/// Two copies of a stopped directory are started at once: both are in the life that comes next.
+/// Two copies of a stopped replica's directory start at once, both in the next incarnation.
 #[test]
 fn two_copies_of_one_directory_at_once() {
     let (mut cluster, leader, victim, _) = three_and_roles();
@@ -141,7 +141,7 @@ fn two_copies_of_one_directory_at_once() {
     copy_dir(&cluster.home(victim), &copy);
     cluster.start(victim);
     let mut second = Process::start(&["serve".as_ref(), elsewhere(&copy).as_os_str()]);
-    // One of them is heard by the leader and the other told to go, by the leader or at its link.
+    // The leader accepts one. The other is rejected, by the leader or by the transport.
     let refused = |output: &str| {
         output.contains("runs in two processes") || output.contains("a second process on a copy")
     };
@@ -153,7 +153,7 @@ fn two_copies_of_one_directory_at_once() {
     write(&cluster, leader);
 }
 
-/// An operator lays out the lost replica anew with `kv init`: a new cluster, with keys of its own.
+/// An operator recreates a lost replica with `kv init`, which makes a new cluster with new keys.
 #[test]
 fn a_replica_that_is_laid_out_anew() {
     let (mut cluster, leader, victim, _) = three_and_roles();
@@ -163,14 +163,14 @@ fn a_replica_that_is_laid_out_anew() {
     let config = fs::read_to_string(home.join("config.toml")).unwrap();
     fs::remove_dir_all(&home).unwrap();
     copy_dir(&anew.home(victim), &home);
-    // The old config with the new keys and the new log: the log is of another cluster.
+    // The old config with the new key and log: the log belongs to another cluster.
     let new_config = fs::read_to_string(home.join("config.toml")).unwrap();
     fs::write(home.join("config.toml"), &config).unwrap();
     let output = run(&["serve".as_ref(), home.as_os_str()]);
     assert!(!output.status.success());
     let line = String::from_utf8(output.stderr).unwrap();
     assert!(line.contains("cluster"), "{line}");
-    // All of it new, at the old addresses: the others do not know its key.
+    // Everything new, at the old addresses: the peers do not know the key.
     fs::write(home.join("config.toml"), new_config).unwrap();
     let path = home.join("config.toml");
     let mut text = fs::read_to_string(&path).unwrap();
@@ -190,7 +190,7 @@ fn a_replica_that_is_laid_out_anew() {
     write(&cluster, leader);
 }
 
-/// The directory is there and empty: it was never formatted, and nothing is laid out by itself.
+/// An empty data directory is rejected as unformatted, and is not formatted automatically.
 #[test]
 fn an_emptied_directory() {
     let (mut cluster, leader, victim, _) = three_and_roles();
@@ -198,12 +198,12 @@ fn an_emptied_directory() {
     let data = cluster.home(victim).join("data");
     fs::remove_dir_all(&data).unwrap();
     fs::create_dir(&data).unwrap();
-    // The second start finds what the first one left there.
+    // The second start must not be fooled by anything that the first one left behind.
     for _ in 0..2 {
         let output = run(&["serve".as_ref(), cluster.home(victim).as_os_str()]);
         assert!(!output.status.success());
         let line = String::from_utf8(output.stderr).unwrap();
-        for words in ["was never formatted"].into_iter().chain(WAY_BACK) {
+        for words in ["was never formatted"].into_iter().chain(REMEDIES) {
             assert!(line.contains(words), "{words} in {line}");
         }
     }

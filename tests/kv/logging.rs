@@ -1,4 +1,4 @@
-//! What is logged: when, by whom, and how loudly.
+//! Log lines: their timestamps, replica ids and levels.
 
 use crate::client::Answer;
 use crate::cluster::{Cluster, Process, free_base_port};
@@ -41,7 +41,7 @@ fn lines_of_three_in_one_process_say_whose_they_are() {
     }
 }
 
-/// Two voters are a step of growing, and no place to stay.
+/// Two voters are a step towards three, not a configuration to keep.
 #[test]
 fn an_even_number_of_voters_is_a_warning() {
     let mut cluster = Cluster::laid_out(2);

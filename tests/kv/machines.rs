@@ -1,4 +1,4 @@
-//! A cluster whose replicas run on machines of their own, which are addresses of this one here.
+//! A multi-host cluster, with local addresses as the hosts.
 
 use std::fs;
 
@@ -6,7 +6,8 @@ use crate::client::{Answer, Client};
 use crate::cluster::{Process, free_base_port, run};
 use crate::examples::{PATIENCE, wait_for};
 
-/// The steps of docs/operations.md: laid out in one place, moved, started.
+/// Follows docs/operations.md: create the directories in one place, move them, and start each
+/// replica.
 #[cfg(target_os = "linux")]
 #[test]
 fn each_replica_is_moved_to_its_host_and_started_there() {

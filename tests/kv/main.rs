@@ -1,5 +1,5 @@
-//! Tests of the example `kv`: its parts with a map that is not replicated, and the program itself
-//! as processes that are killed, paused and misled.
+//! Tests of the `kv` example: its components over an unreplicated map, and the program itself as
+//! processes that are killed, paused and misconfigured.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(
     clippy::wildcard_enum_match_arm,
@@ -52,6 +52,8 @@ mod session;
 mod store;
 #[path = "../../examples/kv/transaction.rs"]
 mod transaction;
+#[path = "../../examples/kv/usage.rs"]
+mod usage;
 
 mod client;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

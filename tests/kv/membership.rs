@@ -1,4 +1,4 @@
-//! Members that come and go while clients write: real processes, one of them killed in each step.
+//! Membership changes on real processes under write load, with one process killed in each step.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::cluster::{Cluster, Process, run};
 use crate::examples::wait_for;
 
 const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
-/// A client tries elsewhere after this time.
+/// Time after which a client tries another replica.
 const IMPATIENCE: Duration = Duration::from_secs(3);
 
 fn paxosctl(line: &str) -> Output {
@@ -27,7 +27,7 @@ fn place(cluster: &Cluster) -> String {
     cluster.scratch().join("c").to_str().unwrap().to_owned()
 }
 
-/// The membership that the leader tells, once it is the only one that is needed.
+/// Returns the leader's membership, once no change is pending.
 fn members(cluster: &Cluster) -> Option<Value> {
     let output = paxosctl(&format!("members --json {}", place(cluster)));
     let report: Value = serde_json::from_slice(&output.stdout).ok()?;
@@ -47,7 +47,7 @@ fn wait_for_voters(cluster: &Cluster, voters: &BTreeSet<u16>) {
     });
 }
 
-/// Asks for a change until it is made. It may have been made though nobody answered.
+/// Retries a change until it is in effect. An attempt that got no reply may have succeeded.
 fn change(cluster: &Cluster, order: &str) {
     wait_for(order, || {
         let output = paxosctl(&format!("{order} {}", place(cluster)));
@@ -58,7 +58,7 @@ fn change(cluster: &Cluster, order: &str) {
     });
 }
 
-/// `kv join`, and the line that it says to go on with, without the place that it names.
+/// Runs `kv join` and returns the `paxosctl` command that it prints, without the node argument.
 fn join(cluster: &Cluster, id: u16, more: &[&str]) -> String {
     let (home, of) = (cluster.home(id), place(cluster));
     let (id, port) = (id.to_string(), (cluster.port(0)).to_string());
@@ -72,19 +72,19 @@ fn join(cluster: &Cluster, id: u16, more: &[&str]) -> String {
     order.unwrap().strip_suffix(&of).unwrap().trim_end().to_owned()
 }
 
-/// Counters that clients raise, and what they were told.
+/// Clients that increment a counter and record the replies.
 struct Load {
     running: Arc<AtomicBool>,
     ports: Arc<Mutex<Vec<u16>>>,
     clients: Vec<JoinHandle<Heard>>,
 }
 
-/// What one client was told.
+/// The history of one client.
 #[derive(Default)]
 struct Heard {
-    /// When it asked, when it was told, and the number.
+    /// Request time, reply time and value of each increment.
     told: Vec<(Instant, Instant, i64)>,
-    /// What may have been carried out without a word.
+    /// Number of increments with an unknown outcome.
     unknown: usize,
 }
 
@@ -132,24 +132,27 @@ impl Load {
         *self.ports.lock().unwrap() = members.iter().map(|id| cluster.port(*id)).collect();
     }
 
-    /// Ends, and judges what was told: every number once, later ones to those who asked later, and no more
-    /// of them missing than there may be.
+    /// Stops the clients and checks that values are unique, respect real-time order, and have no
+    /// more gaps than there were unknown outcomes.
     fn judge(self) -> usize {
         self.running.store(false, Ordering::SeqCst);
         let heard: Vec<_> = self.clients.into_iter().map(|client| client.join().unwrap()).collect();
         let unknown: usize = heard.iter().map(|heard| heard.unknown).sum();
         let mut told: Vec<_> = heard.into_iter().flat_map(|heard| heard.told).collect();
         told.sort_by_key(|(_, _, number)| *number);
-        assert!(told.windows(2).all(|pair| pair[0].2 < pair[1].2), "a number was told twice");
+        assert!(told.windows(2).all(|pair| pair[0].2 < pair[1].2), "a value was returned twice");
         let mut latest = told[0].0;
         for (asked, answered, number) in &told {
-            assert!(*answered >= latest, "{number} was told before a lower one was asked for");
+            assert!(
+                *answered >= latest,
+                "{number} was returned before a lower value was requested"
+            );
             latest = latest.max(*asked);
         }
         let highest = usize::try_from(told.last().unwrap().2).unwrap();
         assert!(
             highest - told.len() <= unknown,
-            "{highest}, {} told, {unknown} unknown",
+            "{highest}, {} acknowledged, {unknown} unknown",
             told.len()
         );
         told.len()
@@ -165,14 +168,14 @@ fn leader(cluster: &Cluster) -> u16 {
     wait_for("a leader", || members(cluster)?["leader"].as_u64()) as u16
 }
 
-/// Who is killed in a step: the leader and another one in turn.
+/// Picks the replica to kill in a step, alternating between the leader and a follower.
 fn victim(cluster: &Cluster, voters: &BTreeSet<u16>, step: usize) -> u16 {
     let leader = leader(cluster);
     let other = voters.iter().copied().find(|id| *id != leader);
     if step.is_multiple_of(2) { leader } else { other.unwrap_or(leader) }
 }
 
-/// Brings the cluster to so many voters, and kills one on the way.
+/// Changes the cluster to `to` voters, killing one replica along the way.
 fn step(cluster: &mut Cluster, load: &Load, voters: &mut BTreeSet<u16>, to: usize, number: usize) {
     let mut killed = false;
     while voters.len() != to {
@@ -188,7 +191,7 @@ fn step(cluster: &mut Cluster, load: &Load, voters: &mut BTreeSet<u16>, to: usiz
             }
             voters.insert(new);
         } else {
-            // The leader every other time.
+            // Pick the leader every other time.
             let leader = leader(cluster);
             let other = voters.iter().copied().find(|id| *id != leader).unwrap();
             let gone = if voters.len().is_multiple_of(2) { leader } else { other };
@@ -236,12 +239,12 @@ fn r46_one_three_one_under_load_with_a_kill_in_each_step() {
 }
 
 #[test]
-#[ignore = "half a minute: all of it"]
+#[ignore = "takes half a minute"]
 fn r46_one_three_five_three_one_three_under_load_with_a_kill_in_each_step() {
     walk(&[3, 5, 3, 1, 3]);
 }
 
-/// The commands of the guide, as they stand there: what an operator types whose replica lost its disk.
+/// Runs the operations guide's commands for a replica that lost its disk, verbatim.
 #[test]
 fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
     let guide = fs::read_to_string("docs/operations.md").unwrap();
@@ -255,7 +258,7 @@ fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
     cluster.kill(3);
     fs::remove_dir_all(cluster.home(3)).unwrap();
 
-    // Only the place and its ports are those of the test.
+    // Substitute only the test's directory and ports.
     let place = place(&cluster);
     let typed = |command: &str| -> Vec<String> {
         let words = command.split_whitespace().skip(1);
@@ -289,8 +292,8 @@ fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
     assert_eq!(third.wait(), 0);
 }
 
-/// Whoever removed it was started anew since, and its log begins after that. It is told by the first one that it
-/// still knows, and stops: it used to be refused for ever, by a text about keys.
+/// The replicas that removed it have since restarted and trimmed that part of the log. The first
+/// peer that it reaches must still report the removal, not an unknown key.
 #[test]
 fn a_replica_that_comes_back_long_after_it_was_removed_is_told_so_and_stops() {
     let mut cluster = Cluster::started(3);
@@ -373,7 +376,7 @@ fn mistakes_about_members_are_told_and_change_nothing() {
     for (dir, id, of, words) in [
         (&taken, "4", c.as_str(), "exists already"),
         (&home, "3", c.as_str(), "replica 3 is a member, or was one"),
-        (&home, "0", c.as_str(), "1 or above, not 0"),
+        (&home, "0", c.as_str(), "'0' for '--replica <N>': expected a replica id from 1"),
         (&home, "4", "/nonexistent", "no node of the cluster answers"),
         (&home, "4", cluster.scratch().to_str().unwrap(), "holds no admin.sock"),
     ] {

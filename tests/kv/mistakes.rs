@@ -1,4 +1,4 @@
-//! Everything that can be wrong at the start: one clear line, and an exit that is not zero.
+//! Startup errors: each prints one clear line and exits non-zero.
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};
@@ -8,7 +8,7 @@ use std::process::Output;
 use crate::cluster::{Cluster, Process, free_base_port, run};
 use crate::examples::wait_for;
 
-/// The one line that a failing program prints.
+/// Returns the single error line of a failed run.
 fn line_of(output: &Output) -> String {
     assert!(!output.status.success(), "{output:?}");
     let errors = String::from_utf8(output.stderr.clone()).unwrap();
@@ -187,14 +187,14 @@ fn a_busy_port_of_any_replica_stops_kv_alone_before_it_starts_any() {
     let line = line_of(&run(&["--data", data.to_str().unwrap(), "--base-port", &port]));
     assert!(line.contains("replica 3"), "{line}");
     assert!(line.contains(&format!("127.0.0.1:{}", base + 103)), "{line}");
-    // Nothing was laid out for ports that never worked, so the next start may name others.
+    // The failed start created nothing, so the next one can use other ports.
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
     let other = free_base_port().to_string();
     let mut kv = Process::start(&["--data", data.to_str().unwrap(), "--base-port", &other]);
     wait_for("a start", || kv.output().contains("Ctrl-C").then_some(()));
     kv.signal("INT");
     assert_eq!(kv.wait(), 0);
-    // Once laid out, it stays: what is in it may be needed.
+    // Existing directories are never replaced, because they may hold data.
     let line = {
         let busy = (base + 103).to_string();
         line_of(&run(&["--data", data.to_str().unwrap(), "--base-port", &busy]))
@@ -246,7 +246,7 @@ fn a_start_says_who_it_is_and_how_much_memory_it_may_take() {
     let mut cluster = Cluster::started(1);
     cluster.leader();
     for text in ["replica 1 of cluster", "clients on 127.0.0.1:", "memory stays under"] {
-        // It may lead before what it prints was read.
+        // The replica may become leader before its banner has been read.
         wait_for(text, || cluster.process(1).output().contains(text).then_some(()));
     }
     let resident = wait_for("memory figures", || {

@@ -1,4 +1,4 @@
-//! The parser of the Redis protocol: however the network cuts it, whatever the bytes are.
+//! The RESP parser, with arbitrary bytes and arbitrary fragmentation.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::resp::{Parser, Protocol, ProtocolError, Reply, parse_integer};
 
 type Requests = Vec<Vec<Bytes>>;
 
-/// Feeds pieces and collects what comes out until they end or break the protocol.
+/// Feeds the pieces to a parser and collects requests until the input ends or is invalid.
 fn requests<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
 ) -> (Requests, Result<usize, ProtocolError>) {
@@ -166,7 +166,7 @@ fn arguments_are_slices_of_what_was_received() {
     }
 }
 
-/// A small generator, so that a failure can be run again.
+/// A small seeded generator, so that failures are reproducible.
 fn random(state: &mut u64) -> u64 {
     *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     *state >> 33

@@ -1,4 +1,4 @@
-//! The operators' program against real processes: what it prints, and the exit codes that scripts rely on.
+//! `paxosctl` against real processes: its output, and the exit codes that scripts rely on.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -18,7 +18,7 @@ pub(crate) fn paxosctl<A: AsRef<std::ffi::OsStr>>(arguments: &[A]) -> Output {
     Command::new(PAXOSCTL).args(arguments).stdin(Stdio::null()).output().unwrap()
 }
 
-/// Runs a verb on this place, with these options.
+/// Runs a subcommand against a node or a directory of nodes.
 pub(crate) fn ask(verb: &str, place: &Path, options: &[&str]) -> Output {
     let mut arguments: Vec<_> = verb.split(' ').map(str::to_owned).collect();
     arguments.push(place.to_str().unwrap().to_owned());
@@ -30,7 +30,7 @@ pub(crate) fn text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// The one line on standard error of a run that ended with this code.
+/// Asserts the exit code and returns the single line on standard error.
 pub(crate) fn complaint(output: &Output, code: i32) -> String {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     let line = String::from_utf8(output.stderr.clone()).unwrap();
@@ -42,12 +42,12 @@ pub(crate) fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Asks until it is done: the machine may be busy, and the leader change by itself.
+/// Retries a subcommand until it succeeds, because a busy machine can cause leader changes.
 pub(crate) fn done(verb: &str, place: &Path, options: &[&str]) -> Output {
     wait_for(verb, || Some(ask(verb, place, options)).filter(|output| output.status.success()))
 }
 
-/// Asks until it is refused for this reason.
+/// Retries a subcommand until it is refused for this reason.
 fn refused(verb: &str, place: &Path, options: &[&str], reason: &str) {
     wait_for(reason, || complaint(&ask(verb, place, options), 1).contains(reason).then_some(()));
 }
@@ -56,7 +56,7 @@ pub(crate) fn everybody(cluster: &Cluster) -> std::path::PathBuf {
     cluster.scratch().join("c")
 }
 
-/// Waits until every replica takes part, and one leads by the word of all.
+/// Waits until all replicas are connected and agree on the leader.
 pub(crate) fn settled(cluster: &Cluster) -> u64 {
     let place = everybody(cluster);
     wait_for("a leader that all know", || {
@@ -125,7 +125,7 @@ fn a_watch_prints_each_change() {
         || lines.next().map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
     assert_eq!(next().unwrap()["leader"], leader);
     let moved = json(&done("transfer-leader", &everybody(&cluster), &["--json"]));
-    // In between it may have known of nobody.
+    // The node may report no leader in between.
     let told = core::iter::from_fn(&mut next)
         .any(|line| line["leader"] == moved["leader"] && line["ballot"] == moved["ballot"]);
     assert!(told, "{moved}");
@@ -141,7 +141,8 @@ fn an_order_without_an_answer_may_have_been_carried_out() {
     let cluster = Cluster::started(3);
     let leader = settled(&cluster);
     let socket = cluster.home(leader as u16).join("admin.sock");
-    // Refused until the others are connected, which nobody hears.
+    // The request is refused until the peers are connected, and the reply is never read, so keep
+    // sending it.
     wait_for("another leader", || {
         let mut operator = UnixStream::connect(&socket).unwrap();
         operator.write_all(b"{\"v\":1,\"verb\":\"transfer\"}\n").unwrap();
@@ -155,9 +156,9 @@ fn who_does_not_answer_is_told_from_who_refuses() {
     let mut cluster = Cluster::started(3);
     let (leader, place) = (settled(&cluster), everybody(&cluster));
     let paused = (leader % 3 + 1) as u16;
-    // A paused process takes connections, and says nothing.
+    // A paused process accepts connections but never replies.
     cluster.process(paused).signal("STOP");
-    // The signal takes its time on a busy machine.
+    // On a busy machine the signal takes a while to arrive.
     let (output, took) = wait_for("silence", || {
         let began = Instant::now();
         let output = ask("status", &cluster.home(paused), &["--timeout", "0.5"]);
@@ -177,19 +178,19 @@ fn who_does_not_answer_is_told_from_who_refuses() {
     assert_eq!(error["code"], "no_answer", "{output:?}");
     cluster.process(paused).signal("CONT");
 
-    // A killed one leaves its socket, which its next life replaces.
+    // A killed process leaves its socket behind, and replaces it on restart.
     cluster.kill(paused);
     assert!(cluster.home(paused).join("admin.sock").exists());
     let output = ask("status", &cluster.home(paused), &[]);
     assert!(complaint(&output, 3).contains("not running"));
     cluster.start(paused);
     settled(&cluster);
-    // An orderly end takes the socket along.
+    // A clean shutdown removes the socket.
     cluster.process(paused).signal("TERM");
     assert_eq!(cluster.process(paused).wait(), 0);
     assert!(!cluster.home(paused).join("admin.sock").exists());
     assert!(complaint(&ask("status", &cluster.home(paused), &[]), 3).contains("no socket"));
-    // It is one of several that were named, and hides none of the others.
+    // One stopped node among several does not hide the others' status.
     let homes: Vec<_> = cluster.ids().map(|id| cluster.home(id)).collect();
     let mut arguments = vec!["status".as_ref()];
     arguments.extend(homes.iter().map(|home| home.as_os_str()));
@@ -243,18 +244,18 @@ fn the_socket_can_be_elsewhere_and_a_replica_serves_without_one_that_cannot_be()
     assert!(!home.join("admin.sock").exists());
     process.signal("TERM");
     assert_eq!(process.wait(), 0);
-    // One that is asked for, and cannot be had, is a reason not to start.
+    // A socket given with `--admin` that cannot be created prevents startup.
     fs::write(&elsewhere, "mine").unwrap();
     let mut process = serve(&home, &elsewhere);
     assert_eq!(process.wait(), 1);
     let words = "is there and is no socket";
     wait_for(words, || process.output().contains(words).then_some(()));
-    // In a directory whose path is too long it is left away.
+    // If the default socket's path is too long, the replica runs without one.
     let deep = cluster.scratch().join("d".repeat(100));
     fs::create_dir(&deep).unwrap();
     fs::rename(&home, deep.join("1")).unwrap();
     let process = Process::start(&["serve".as_ref(), deep.join("1").as_os_str()]);
-    let words = "no admin socket: --admin names another path";
+    let words = "no admin socket: choose another path with --admin";
     wait_for(words, || process.output().contains(words).then_some(()));
     cluster.processes[0] = Some(process);
     assert_eq!(cluster.leader(), 1);

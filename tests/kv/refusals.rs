@@ -1,11 +1,11 @@
-//! Replicas that are not who the others expect are refused, and both sides say why.
+//! A replica with an unexpected identity is rejected, and both sides log the reason.
 
 use std::fs;
 
 use crate::cluster::{Cluster, copy_dir, edit, setting};
 use crate::examples::wait_for;
 
-/// Waits until both replicas have said the same, and sees that they are not linked.
+/// Waits until both replicas log the reason, and checks that they are not connected.
 fn assert_refused_on_both_sides(cluster: &mut Cluster, ids: [u16; 2], why: &str) {
     for id in ids {
         wait_for(&format!("a refusal at {id} that says: {why}"), || {
@@ -24,7 +24,7 @@ fn assert_refused_on_both_sides(cluster: &mut Cluster, ids: [u16; 2], why: &str)
 fn an_unknown_key() {
     let mut cluster = Cluster::laid_out(3);
     let stranger = Cluster::laid_out(1);
-    // Replica 3 believes in a key of its own that the others were never told of.
+    // Replica 3 uses a key that the others do not know.
     let home = cluster.home(3);
     let (known, unknown) = (setting(&home, "pin", 2), setting(&stranger.home(1), "pin", 0));
     edit(&home.join("config.toml"), &known, &unknown);
@@ -38,7 +38,7 @@ fn an_unknown_key() {
 fn another_cluster() {
     let mut cluster = Cluster::laid_out(3);
     let other = Cluster::laid_out(3);
-    // Replica 3 has the right key and the log and name of another cluster.
+    // Replica 3 has the right key, but another cluster's log and id.
     let home = cluster.home(3);
     let (ours, theirs) = (setting(&home, "cluster", 0), setting(&other.home(3), "cluster", 0));
     edit(&home.join("config.toml"), &ours, &theirs);
@@ -52,7 +52,7 @@ fn another_cluster() {
 #[test]
 fn anothers_id() {
     let mut cluster = Cluster::laid_out(3);
-    // Replica 3's key, in the directory of one that says it is replica 2.
+    // A replica that claims id 2 uses replica 3's key.
     let home = cluster.home(2);
     let (two, three) = (setting(&home, "pin", 1), setting(&home, "pin", 2));
     let config = home.join("config.toml");

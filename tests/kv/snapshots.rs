@@ -1,4 +1,4 @@
-//! The map's images, and processes whose disks stay bounded.
+//! The map's snapshot images, and bounded disk use in real processes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -65,9 +65,9 @@ fn equal_maps_have_equal_images_whatever_led_to_them_and_are_restored_whole() {
     for piece in [1, 7, 1000, image.len()] {
         let (mut store, mut reader) = (Store::default(), Reader::default());
         for piece in image.chunks(piece) {
-            reader.take(piece, |key, value| store.recall(&key, value)).unwrap();
+            reader.take(piece, |key, value| store.restore_entry(&key, value)).unwrap();
         }
-        store.recalled(reader.finish().unwrap());
+        store.restore_write_count(reader.finish().unwrap());
         assert_eq!((store.hash(), store.bytes()), (rising.hash(), rising.bytes()));
         assert_eq!(image_of(&store), image);
     }
@@ -81,11 +81,10 @@ fn equal_maps_have_equal_images_whatever_led_to_them_and_are_restored_whole() {
     assert_eq!(pieces.len(), 1);
 }
 
-/// What apply waits for: to get hold of an image, and to write to what the image shares. Printed, and
-/// judged in a release build: a million values of 1 KiB, and batches of a thousand while the image is
-/// written.
+/// Measures the pauses in apply from taking a snapshot and from copy-on-write, with a million 1 KiB
+/// values and batches of a thousand writes. The limit is asserted only in release builds.
 #[test]
-#[ignore = "takes 3 GiB of memory, and means something in a release build only"]
+#[ignore = "takes 3 GiB of memory, and needs a release build"]
 fn a_snapshot_of_a_gib_pauses_apply_no_longer_than_five_milliseconds() {
     const KEYS: u64 = 1 << 20;
     let set = |number: u64| {
@@ -132,13 +131,13 @@ fn a_snapshot_of_a_gib_pauses_apply_no_longer_than_five_milliseconds() {
     );
 }
 
-/// The bytes of all files beneath a directory.
+/// Returns the total size of the files under a directory.
 pub(crate) fn disk_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).map(|entries| entries.flatten().collect::<Vec<_>>());
     let bytes = entries.unwrap_or_default().into_iter().map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
         Ok(metadata) => metadata.len(),
-        // It was removed meanwhile.
+        // The file was removed concurrently.
         Err(_) => 0,
     });
     bytes.sum()
@@ -148,7 +147,7 @@ const VALUE_BYTES: usize = 16 << 10;
 const KEYS: usize = 100;
 const MIB: u64 = 1 << 20;
 
-/// Writes so many MiB, over and over the same keys.
+/// Writes `mib` MiB, reusing the same keys.
 fn write(cluster: &Cluster, id: u16, mib: usize) {
     let mut client = cluster.client(id);
     let value = vec![b'x'; VALUE_BYTES];
@@ -167,16 +166,15 @@ fn write(cluster: &Cluster, id: u16, mib: usize) {
                 left -= 1;
                 continue;
             }
-            // An election. The next round has all keys again.
+            // An election is in progress. The next round writes all keys again.
             refused += 1;
             assert!(answer.is_of_the_moment() && refused < 1000, "{answer:?}");
         }
     }
 }
 
-/// LWM-1: however much is written, the disk holds the state twice, the log between two snapshots, and
-/// the files of the log that are in use. One that was killed meanwhile, and is behind the log of both
-/// others, is sent a snapshot.
+/// LWM-1: however much is written, the disk holds only two snapshots, the log between them and the
+/// segments in use. A replica that was down and is behind both peers' logs receives a snapshot.
 #[test]
 fn lwm_1_the_disk_stays_bounded_and_a_replica_that_was_away_is_sent_a_snapshot() {
     let mut cluster = Cluster::laid_out(3);
@@ -188,8 +186,8 @@ fn lwm_1_the_disk_stays_bounded_and_a_replica_that_was_away_is_sent_a_snapshot()
     write(&cluster, 1, 1);
     cluster.wait_until_equal();
     cluster.kill(3);
-    // Twice the image of 100 values; the log before and after a snapshot; files of 4 MiB: one that is
-    // written, one that is trimmed half, and spares.
+    // Two images of 100 values, the log before and after a snapshot, and 4 MiB segments: one
+    // active, one half trimmed, and spares.
     let bound = 2 * 2 * MIB + 2 * 2 * MIB + 6 * 4 * MIB;
     for round in 0..3 {
         write(&cluster, 1 + round % 2, 16);
@@ -206,7 +204,7 @@ fn lwm_1_the_disk_stays_bounded_and_a_replica_that_was_away_is_sent_a_snapshot()
     wait_for("a snapshot", || number(&cluster, 3, "snapshots_restored").filter(|n| *n == 1));
     cluster.wait_until_equal();
     assert!(disk_bytes(&cluster.home(3)) < bound);
-    // All of them go on from their own.
+    // Each replica restarts from its own snapshot.
     for id in 1..=3 {
         cluster.kill(id);
     }

@@ -1,6 +1,6 @@
-//! Where attacks come from: a thread with all that it needs, which keeps itself to a quarter of a core.
+//! The attacker for the tests in `hostile.rs`: one thread, limited to a quarter of a core.
 //!
-//! It goes for the ports of the peers, by QUIC and by TCP, of each replica in turn.
+//! It targets each test replica's peer port in turn, over QUIC and TCP.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -25,26 +25,26 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::setting;
 use crate::deaf::Deaf;
 
-/// The source has one part in so many of a core.
+/// The attacker uses 1/`SHARE` of a core.
 const SHARE: u32 = 4;
-/// The member whose key the source has. It does not run otherwise.
+/// The member whose key the attacker holds. That replica is not running.
 pub(crate) const TRAITOR: u16 = 4;
-/// How long one act may take.
+/// Time limit for one action.
 const ACT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Pattern {
-    /// First packets of nobody, and whole handshakes with a key that no one knows.
+    /// Bogus initial packets, and full handshakes with an unknown key.
     Flood,
-    /// Bytes without sense where a packet, a handshake, a Hello or a frame is to come.
+    /// Random bytes in place of a packet, a handshake, a Hello or a frame.
     Garbage,
-    /// Handshakes and Hellos, a byte now and then.
+    /// Handshakes and Hellos sent one byte at a time.
     Slow,
-    /// Lengths of 4 GiB, and the largest that is allowed with a part of what it announces.
+    /// Declared lengths of 4 GiB, and frames of the maximum length that are never completed.
     Claims,
-    /// First packets in order, from somebody who never hears the answer; sockets that say nothing.
+    /// Valid initial packets whose replies are ignored, and idle TCP connections.
     Halves,
-    /// A member that is linked, and sends frames without sense as fast as it can.
+    /// An authenticated member that sends garbage frames as fast as it can.
     Traitor,
 }
 
@@ -57,21 +57,21 @@ pub(crate) const PATTERNS: [Pattern; 6] = [
     Pattern::Traitor,
 ];
 
-/// What this thread has had of a processor.
+/// Returns this thread's CPU time.
 fn on_cpu() -> Duration {
     let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     Duration::from_nanos(text.split(' ').next().unwrap().parse().unwrap())
 }
 
-/// The source, shared by its tasks, which all run on one thread.
-struct Source {
+/// State shared by the attacker's tasks, which all run on one thread.
+struct Attacker {
     targets: Vec<SocketAddr>,
     cluster: u128,
     endpoint: Endpoint,
     deaf: Endpoint,
-    /// Proves a key that is nobody's.
+    /// Authenticates with an unknown key.
     stranger: ClientConfig,
-    /// Proves a member's.
+    /// Authenticates with a member's key.
     member: ClientConfig,
     bulk: ClientConfig,
     began: (Instant, Duration),
@@ -79,8 +79,8 @@ struct Source {
     random: AtomicU64,
 }
 
-impl Source {
-    /// For a thread with a runtime of its own.
+impl Attacker {
+    /// Must be called on a thread that has its own runtime.
     fn new(targets: Vec<SocketAddr>, home: &Path) -> Self {
         let pem = fs::read_to_string(home.join("key.pem")).unwrap();
         let key = KeyPair::from_pem(&pem).unwrap();
@@ -102,12 +102,12 @@ impl Source {
         }
     }
 
-    /// What it has had of a processor.
+    /// Returns the CPU time used so far.
     fn had(&self) -> Duration {
         on_cpu().saturating_sub(self.began.1)
     }
 
-    /// Counts an act, and waits until the source has a share of the processor left for it.
+    /// Counts an action, and waits until the attacker is within its CPU share.
     async fn next(&self) {
         self.acts.fetch_add(1, Ordering::Relaxed);
         loop {
@@ -137,7 +137,7 @@ impl Source {
         timeout(ACT_MAX, connecting).await.ok()?.ok()
     }
 
-    /// A prelude and a Hello of docs/formats/quic.md.
+    /// Returns a prelude and a Hello, as in docs/formats/quic.md.
     fn hello(&self, lane: u8) -> Vec<u8> {
         let mut bytes = vec![b'P', b'X', b'Q', lane];
         bytes.extend(frame_header(48, 0x10));
@@ -151,7 +151,7 @@ impl Source {
         bytes
     }
 
-    /// Says this as a member, on a connection of its own, and waits for what comes of it.
+    /// Sends bytes as a member on a new connection, and waits for the result.
     async fn say(&self, target: SocketAddr, bytes: &[u8]) {
         let Some(connection) = self.connect(target, &self.member).await else { return };
         let Ok(mut stream) = connection.open_uni().await else { return };
@@ -163,7 +163,8 @@ impl Source {
     async fn flood(&self, target: SocketAddr) {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         for _ in 0..16 {
-            // A long header with version 1 and two connection ids, no token, and a packet of nobody's.
+            // A long header with version 1, two connection ids and no token, followed by a random
+            // payload.
             let mut packet = vec![0xc3, 0, 0, 0, 1, 8];
             packet.extend(self.noise(8));
             packet.push(8);
@@ -184,7 +185,7 @@ impl Source {
                 let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
                 let _sent = socket.send_to(&noise, target).await;
             }
-            // In place of a handshake, and within one.
+            // Garbage in place of a handshake, or inside one.
             kind @ (1 | 2) => {
                 let Ok(mut socket) = TcpStream::connect(target).await else { return };
                 let head: &[u8] = if kind == 1 { &[] } else { &[22, 3, 1, 4, 0xb0, 1, 0, 4, 0xac] };
@@ -231,8 +232,8 @@ impl Source {
         self.say(target, &bytes).await;
     }
 
-    /// Frames that are whole, and whose bodies no release would send.
-    async fn betray(&self, target: SocketAddr, place: usize) {
+    /// Sends well-formed frames with invalid bodies.
+    async fn send_bad_frames(&self, target: SocketAddr, place: usize) {
         let lane = if place < 3 { 0 } else { 2 };
         let config = if lane == 0 { &self.member } else { &self.bulk };
         let Some(connection) = self.connect(target, config).await else { return };
@@ -257,7 +258,7 @@ impl Source {
         }
     }
 
-    /// Begins handshakes and hears no answer; opens sockets and says nothing.
+    /// Starts handshakes without reading the replies, and opens idle connections.
     async fn halves(&self) {
         let (mut begun, mut silent) = (VecDeque::new(), VecDeque::new());
         for target in self.targets.iter().cycle() {
@@ -276,7 +277,7 @@ impl Source {
         }
     }
 
-    /// Attacks until it is dropped.
+    /// Runs the attack until the future is dropped.
     async fn attack(self: Arc<Self>, pattern: Pattern) {
         let places = match pattern {
             Pattern::Flood => 12,
@@ -286,7 +287,7 @@ impl Source {
         };
         for place in 0..places {
             let source = Arc::clone(&self);
-            // Those of one place take turns: a member has one link at a time.
+            // Each task acts sequentially. A member has only one link at a time.
             tokio::spawn(async move {
                 let target = source.targets[place % source.targets.len()];
                 loop {
@@ -296,7 +297,7 @@ impl Source {
                         Pattern::Garbage => source.garbage(target).await,
                         Pattern::Slow => source.slow(target, place).await,
                         Pattern::Claims => source.claims(target).await,
-                        Pattern::Traitor => source.betray(target, place).await,
+                        Pattern::Traitor => source.send_bad_frames(target, place).await,
                         Pattern::Halves => return,
                     }
                 }
@@ -306,7 +307,8 @@ impl Source {
     }
 }
 
-/// Does it for so long, and says how often, and by which part of a core.
+/// Runs an attack for the given time, and returns the number of actions and the share of a core
+/// used.
 pub(crate) fn attack(
     targets: Vec<SocketAddr>,
     home: &Path,
@@ -315,7 +317,7 @@ pub(crate) fn attack(
 ) -> (u64, f64) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let source = Arc::new(Source::new(targets, home));
+        let source = Arc::new(Attacker::new(targets, home));
         let _over = timeout(time, Arc::clone(&source).attack(pattern)).await;
         let share = source.had().as_secs_f64() / source.began.0.elapsed().as_secs_f64();
         (source.acts.load(Ordering::Relaxed), share)
@@ -327,7 +329,7 @@ fn frame_header(len: u32, channel: u8) -> [u8; 8] {
     [a, b, c, d, channel, 0, 1, 0]
 }
 
-/// Proves this key to whoever asks, and asks nothing.
+/// Returns a client config that presents this key and does not verify the server.
 fn config_of(key: &KeyPair, protocol: &[u8]) -> ClientConfig {
     let certificate = CertificateParams::new(Vec::new()).unwrap().self_signed(key).unwrap();
     let private = PrivatePkcs8KeyDer::from(key.serialize_der());
@@ -336,23 +338,23 @@ fn config_of(key: &KeyPair, protocol: &[u8]) -> ClientConfig {
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Credulous))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
         .with_client_auth_cert(vec![certificate.der().clone()], private.into())
         .unwrap();
     crypto.alpn_protocols = vec![protocol.to_vec()];
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(crypto).unwrap()));
     let mut transport = quinn::TransportConfig::default();
-    // What nobody answers is given up without a word.
+    // Unanswered connections time out silently.
     transport.max_idle_timeout(Some(ACT_MAX.try_into().unwrap()));
     config.transport_config(Arc::new(transport));
     config
 }
 
-/// Believes every server.
+/// A verifier that accepts any server certificate.
 #[derive(Debug)]
-struct Credulous;
+struct AcceptAnyServer;
 
-impl ServerCertVerifier for Credulous {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

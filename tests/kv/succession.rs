@@ -1,16 +1,16 @@
-//! How long processes are without a leader when theirs is killed.
+//! Failover time of real processes when the leader is killed.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::cluster::Cluster;
 
-/// What a follower waits at the longest before it campaigns: one and a half times the election timeout of `kv`.
+/// The longest wait before a follower campaigns: 1.5 times `kv`'s election timeout.
 const LONGEST: Duration = Duration::from_millis(750);
-/// Two syncs and four round trips on one machine, and the look that finds the new leader.
+/// Allowance for two fsyncs, four local round trips and the poll that finds the new leader.
 const ROUNDS: Duration = Duration::from_millis(5);
 
-/// Kills the leader, and says after how long another one leads by its own word.
+/// Kills the leader and returns the time until another replica reports that it leads.
 fn depose(cluster: &mut Cluster) -> Duration {
     let old = cluster.leader();
     let others: Vec<u16> = cluster.ids().filter(|id| *id != old).collect();
@@ -18,7 +18,7 @@ fn depose(cluster: &mut Cluster) -> Duration {
     let begin = Instant::now();
     let leads = |id: &u16| cluster.info(*id, "role").as_deref() == Some("leader");
     while !others.iter().any(leads) {
-        assert!(begin.elapsed() < Duration::from_secs(30), "nobody leads");
+        assert!(begin.elapsed() < Duration::from_secs(30), "no leader");
         thread::sleep(Duration::from_millis(1));
     }
     let took = begin.elapsed();
@@ -27,9 +27,9 @@ fn depose(cluster: &mut Cluster) -> Duration {
     took
 }
 
-/// `KV_KILLS` says how often instead.
+/// `KV_KILLS` overrides the number of kills.
 #[test]
-#[ignore = "takes some minutes, and means something on a machine that does nothing else"]
+#[ignore = "takes some minutes, and needs an idle machine"]
 fn a_leader_that_is_killed_has_an_heir_within_an_election_timeout() {
     let kills = std::env::var("KV_KILLS").map_or(100, |text| text.parse().unwrap());
     let mut cluster = Cluster::started(3);

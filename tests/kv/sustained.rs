@@ -1,8 +1,8 @@
-//! Processes under load for long, with snapshots: what disk and memory they take, and how replicas catch up
-//! that were away or are killed meanwhile.
+//! Long runs under load with snapshots: disk and memory use, and catch-up of replicas that were
+//! down.
 //!
-//! The long ones are ignored, and mean something in a release build on a machine that does nothing else:
-//! docs/performance.md names their commands. What they measured is printed.
+//! The long tests are ignored by default, and are meaningful only in a release build on an idle
+//! machine. They print their measurements.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::snapshots::disk_bytes;
 
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: u64 = 1024;
-/// So many requests of one client wait for their answers at once.
+/// Number of requests in flight per client.
 const PIPELINE: u64 = 64;
 /// The election timeout of `kv`.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A size that a long test has unless the environment says otherwise.
+/// Returns a test size from the environment, or its default.
 fn size(name: &str, usual: u64) -> u64 {
     std::env::var(name).map_or(usual, |text| text.parse().unwrap())
 }
@@ -30,7 +30,7 @@ fn number(cluster: &Cluster, section: &str, id: u16, name: &str) -> Option<u64> 
     cluster.info_of(section, id, name)?.parse().ok()
 }
 
-/// Waits for as long as it takes, and says how long that was.
+/// Waits for a condition, and returns its value and the time taken.
 fn wait_long<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> (T, Duration) {
     let begin = Instant::now();
     loop {
@@ -42,13 +42,13 @@ fn wait_long<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> (T, Duration
     }
 }
 
-/// Writes values under the keys from the first to the last, pipelined. Each is acknowledged in the end: one that
-/// came during an election is written again, which changes nothing.
+/// Writes the given keys, pipelined, until all are acknowledged. Writes that fail during an
+/// election are retried, which is idempotent.
 fn write(client: &mut Client, keys: impl IntoIterator<Item = u64>) -> u64 {
     write_values_of(VALUE_BYTES, client, keys)
 }
 
-/// The same with values of so many bytes.
+/// Like [`write`], with values of the given size.
 fn write_values_of(bytes: u64, client: &mut Client, keys: impl IntoIterator<Item = u64>) -> u64 {
     let mut keys = keys.into_iter();
     let (mut again, mut waiting) = (Vec::new(), VecDeque::new());
@@ -73,13 +73,13 @@ fn write_values_of(bytes: u64, client: &mut Client, keys: impl IntoIterator<Item
     }
 }
 
-/// Numbers that look random.
+/// Returns the next pseudo-random number.
 fn scatter(state: &mut u64) -> u64 {
     *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     *state >> 33
 }
 
-/// Clients of some replicas that write without a pause.
+/// Clients that write continuously to some of the replicas.
 struct Load {
     done: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
@@ -119,7 +119,7 @@ impl Load {
     }
 }
 
-/// Writes each of so many keys once, from several clients.
+/// Writes each of `keys` keys once, from several clients.
 fn fill(cluster: &Cluster, ids: &[u16], keys: u64) {
     let clients = 4;
     thread::scope(|scope| {
@@ -130,18 +130,18 @@ fn fill(cluster: &Cluster, ids: &[u16], keys: u64) {
     });
 }
 
-/// LWM-1: two million writes of 1 KiB to 10,000 keys. `KV_WRITES` says how many instead.
+/// LWM-1: two million writes of 1 KiB to 10,000 keys. `KV_WRITES` overrides the number of writes.
 #[test]
-#[ignore = "writes 6 GiB, and means something in a release build only"]
+#[ignore = "writes 6 GiB, and needs a release build"]
 fn lwm_1_disk_and_memory_stay_bounded_under_two_million_writes() {
     const KEYS: u64 = 10_000;
     let writes = size("KV_WRITES", 2_000_000);
     let mut cluster = Cluster::laid_out(3);
     (1..=3).for_each(|id| cluster.start(id));
     cluster.leader();
-    // What `kv` says of itself: 64 MiB of log between two snapshots, as much in reserve behind them, and the
-    // window while one is written; heads and checksums with all of it; two images; files of 4 MiB, of which
-    // one is written, one trimmed by half, and some wait.
+    // The limit follows from `kv`'s settings: 64 MiB of log between snapshots, as much in reserve,
+    // and the window while a snapshot is written, all with headers and checksums; two images; and 4
+    // MiB segments (one active, one half trimmed, and spares).
     let (log, reserve, window, image) = (64, 64, 32, KEYS * (VALUE_BYTES + 64) / MIB + 1);
     let bound = ((log + reserve + window) * 9 / 8 + 2 * image + 6 * 4) * MIB;
     println!("bound of the disk of each replica: {} MiB", bound / MIB);
@@ -183,10 +183,11 @@ fn lwm_1_disk_and_memory_stay_bounded_under_two_million_writes() {
     }
 }
 
-/// After two million writes of 64 bytes, in which the log is trimmed for the first times, ten million more. The mean
-/// memory of each process in each million is within a tenth of that in the first of them.
+/// Warms up with two million 64-byte writes, which trim the log for the first times, then makes ten
+/// million more. Each process's mean memory per million writes stays within 10% of that in the
+/// first measured million.
 #[test]
-#[ignore = "takes minutes, and means something in a release build only"]
+#[ignore = "takes minutes, and needs a release build"]
 fn memory_is_flat_over_ten_million_commands() {
     const MILLION: u64 = 1_000_000;
     const WARM_UP: u64 = 2;
@@ -216,14 +217,14 @@ fn memory_is_flat_over_ten_million_commands() {
     }
 }
 
-/// How far a replica is with what it receives: bytes held, and all.
+/// Returns the received and total bytes of the snapshot that a replica is fetching.
 fn receiving(cluster: &Cluster, id: u16) -> Option<(u64, u64)> {
     let line = cluster.info_of("snapshots", id, "snapshot_receiving")?;
     let (held, bytes) = line.split_once(':')?.1.split_once('/')?;
     Some((held.parse().ok()?, bytes.parse().ok()?))
 }
 
-/// A cluster of three whose third replica is down, and needs a snapshot with so many keys.
+/// Returns a cluster of three whose third replica is down and needs a snapshot of `keys` keys.
 fn left_behind(keys: u64, more: &[&str]) -> Cluster {
     let mut cluster = Cluster::laid_out(3);
     (1..=3).for_each(|id| cluster.start_with(id, more));
@@ -236,8 +237,8 @@ fn left_behind(keys: u64, more: &[&str]) -> Cluster {
     fill(&cluster, &[1, 2], keys);
     let trimmed = |id| number(&cluster, "paxos", id, "trimmed");
     let last = |id| number(&cluster, "snapshots", id, "snapshot_bytes");
-    // More of the log, until both have the whole state in a snapshot, and nothing older. Of a large state one is
-    // made when the log has grown by as much.
+    // Keep writing until both replicas have the whole state in a snapshot and have trimmed the
+    // older log. A large state is snapshotted only once the log has grown by its size.
     let more_keys = 4 * MIB / VALUE_BYTES;
     for round in 0.. {
         let whole = |id| last(id) > Some(keys * VALUE_BYTES) && trimmed(id) > Some(applied + 1);
@@ -250,8 +251,8 @@ fn left_behind(keys: u64, more: &[&str]) -> Cluster {
     cluster
 }
 
-/// p27: the receiver is killed at so many points of a transfer, drawn at random, and goes on each time; in
-/// the end all hold the same. Gives how often it was killed.
+/// p27: kills the receiver at `points` random points of a snapshot transfer. It resumes each time,
+/// and all replicas end up equal. Returns the number of kills.
 fn kill_the_receiver(keys: u64, points: u64, more: &[&str]) -> u64 {
     let mut cluster = left_behind(keys, more);
     let mut state = keys;
@@ -277,7 +278,7 @@ fn kill_the_receiver(keys: u64, points: u64, more: &[&str]) -> u64 {
     if cluster.process(3).has_ended() {
         cluster.start_with(3, more);
     }
-    // It may have been killed when it had all of it, and go on from there.
+    // The receiver may have been killed after it had the whole snapshot.
     wait_long("a snapshot", || {
         number(&cluster, "snapshots", 3, "snapshot_slot").filter(|slot| *slot > 0)
     });
@@ -292,19 +293,19 @@ fn kill_the_receiver(keys: u64, points: u64, more: &[&str]) -> u64 {
 #[test]
 fn p27_a_receiver_that_is_killed_at_many_points_ends_equal() {
     let kills = kill_the_receiver(8 * 1024, 20, &["--snapshot-mib", "2", "--snapshot-rate", "2"]);
-    // A machine that is busy with others may let it come to its end before.
+    // On a busy machine the transfer may finish before all kills happen.
     assert!(kills >= 5, "{kills}");
 }
 
-/// `KV_STATE_MIB` says how large the state is instead.
+/// `KV_STATE_MIB` overrides the size of the state.
 #[test]
-#[ignore = "takes 6 GiB of memory and 12 GiB of disk, and means something in a release build only"]
+#[ignore = "takes 6 GiB of memory and 12 GiB of disk, and needs a release build"]
 fn p27_a_receiver_of_a_gib_that_is_killed_at_many_points_ends_equal() {
     let keys = size("KV_STATE_MIB", 1024) * MIB / VALUE_BYTES;
     assert_eq!(kill_the_receiver(keys, 20, &[]), 20);
 }
 
-/// How heartbeats came, as a replica saw it.
+/// Returns a replica's heartbeat statistics.
 fn heartbeats(cluster: &Cluster, id: u16) -> [u64; 4] {
     [
         "heartbeats_received",
@@ -315,8 +316,8 @@ fn heartbeats(cluster: &Cluster, id: u16) -> [u64; 4] {
     .map(|name| number(cluster, "stats", id, name).unwrap())
 }
 
-/// The same of a replica that starts again and has nothing to fetch, from as many heartbeats: how late
-/// this machine's clocks and threads are by themselves.
+/// Returns the statistics of `count` heartbeats after a restart with nothing to fetch. This is the
+/// machine's baseline delay.
 fn heartbeats_of_a_calm_start(cluster: &mut Cluster, id: u16, count: u64) -> [u64; 4] {
     cluster.kill(id);
     cluster.start(id);
@@ -326,11 +327,10 @@ fn heartbeats_of_a_calm_start(cluster: &mut Cluster, id: u16, count: u64) -> [u6
     heartbeats(cluster, id)
 }
 
-/// r36: the third replica was down past two snapshots of a state of 1 GiB and comes back, while
-/// others write or not: it catches up, and nobody campaigns. What it sees of heartbeats, from its start until it
-/// has restored the snapshot, is what they suffer from the transfer; the 99th percentile of their delay is
-/// below `late`. That of a start without a transfer is printed beside it. Then it fetches what was written since, as fast
-/// as it can.
+/// r36: the third replica misses two snapshots of a 1 GiB state and then restarts, with or without
+/// write load. It must catch up without causing an election. The 99th percentile of heartbeat delay
+/// during the transfer must be below `late`, and the baseline is printed next to it. The replica
+/// then fetches the later writes at full speed.
 fn come_back(is_loaded: bool, late: Duration) {
     let keys = size("KV_STATE_MIB", 1024) * MIB / VALUE_BYTES;
     let mut cluster = Cluster::laid_out(3);
@@ -402,13 +402,13 @@ fn come_back(is_loaded: bool, late: Duration) {
 }
 
 #[test]
-#[ignore = "takes 6 GiB of memory and 12 GiB of disk, and means something in a release build only"]
+#[ignore = "takes 6 GiB of memory and 12 GiB of disk, and needs a release build"]
 fn r36_a_gib_comes_to_a_replica_of_an_idle_cluster_and_heartbeats_are_in_time() {
     come_back(false, Duration::from_millis(2));
 }
 
 #[test]
-#[ignore = "takes 6 GiB of memory and 12 GiB of disk, and means something in a release build only"]
+#[ignore = "takes 6 GiB of memory and 12 GiB of disk, and needs a release build"]
 fn r36_a_gib_comes_to_a_replica_at_full_load_without_an_election() {
     come_back(true, ELECTION_TIMEOUT / 10);
 }

@@ -1,11 +1,11 @@
-//! Replicas whose links go over something else than QUIC.
+//! Clusters that use a transport other than QUIC.
 
 use crate::client::Answer;
 use crate::cluster::Cluster;
 use crate::examples::wait_for;
 use crate::faults::Writer;
 
-/// Starts all replicas with their links over this.
+/// Starts all replicas with this transport.
 fn over(transport: &str) -> Cluster {
     let mut cluster = Cluster::laid_out(3);
     for id in cluster.ids() {
@@ -14,7 +14,7 @@ fn over(transport: &str) -> Cluster {
     cluster
 }
 
-/// Each step is on all replicas before the next begins, so that everybody can be dialled at any time.
+/// Each step reaches all replicas before the next begins, so every replica can always be dialled.
 #[test]
 fn a_cluster_goes_from_tcp_to_quic_replica_by_replica_and_loses_no_write() {
     let mut cluster = over("tcp");

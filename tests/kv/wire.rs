@@ -1,4 +1,4 @@
-//! The server on a real socket with a map that is not replicated.
+//! The Redis server on a real socket, backed by an unreplicated map.
 
 use std::future::{Future, ready};
 use std::sync::{Arc, Mutex};
@@ -22,12 +22,12 @@ use crate::store::{Op, Read, Store};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A map of this process alone, that can be told to fail.
+/// An in-process map with failure injection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Local {
     store: Arc<Mutex<Store>>,
     pub(crate) failure: Arc<Mutex<Option<Failure>>>,
-    /// How many operations each group had.
+    /// The number of operations in each group.
     pub(crate) groups: Arc<Mutex<Vec<usize>>>,
 }
 
@@ -91,7 +91,7 @@ impl Server {
         Client::connect(self.address, PATIENCE).unwrap()
     }
 
-    /// Stops, and checks that nothing is left leased.
+    /// Stops the server and checks that the whole buffer budget was released.
     pub(crate) fn stop(self, budget: usize) {
         self.closing.send_replace(true);
         self.runtime.block_on(self.task).unwrap();
@@ -147,7 +147,7 @@ fn a_breach_of_the_protocol_is_answered_and_closes() {
     let mut client = server.client();
     let mut stream = encode(&["SET", "a", "1"]);
     stream.extend_from_slice(b"*1\r\n:5\r\n");
-    // More that was under way must not turn the answer into a reset.
+    // Further input in flight must not turn the reply into a TCP reset.
     stream.extend(encode(&["SET", "b", &"x".repeat(100_000)]));
     client.send_raw(&stream).unwrap();
     assert_eq!(client.receive().unwrap(), Answer::ok());
@@ -178,7 +178,7 @@ fn sizes_up_to_the_limits_work_and_beyond_them_are_named() {
     assert_eq!(client.call(&long_key).unwrap().error_word(), "TOOLARGE");
     let long_value = [b"SET".as_slice(), b"k", &vec![0; VALUE_BYTES_MAX + 1]];
     assert_eq!(client.call(&long_value).unwrap().error_word(), "TOOLARGE");
-    // Three of these are more than one reply holds, but as a pipeline they are three replies.
+    // Three of these exceed the limit of one reply, but a pipeline returns them as three replies.
     let mget = [b"MGET".as_slice(), &key, &key, &key];
     assert_eq!(client.call(&mget).unwrap().error_word(), "TOOLARGE");
     for _ in 0..20 {
@@ -286,7 +286,7 @@ fn quit_answers_and_closes() {
     server.stop(BUFFERS_BYTES_MAX);
 }
 
-/// A page in a browser can have lines sent to a port of its own machine.
+/// A web page can send HTTP requests to a local port.
 #[test]
 fn lines_of_an_http_request_are_not_executed() {
     let server = Server::start();

@@ -1,7 +1,4 @@
-//! What etcd's clients ask over gRPC, and who answers it.
-//!
-//! Owns: [`answer`], the table of methods, and the glue between one of them and gRPC. A method that is not in the table
-//! is answered `Unimplemented`, which clients report as such.
+//! Routes etcd's gRPC methods to their handlers. Any other method returns `Unimplemented`.
 
 pub(crate) mod cluster;
 mod convert;
@@ -26,7 +23,7 @@ use tonic_prost::ProstCodec;
 use crate::api::watch::Needs;
 use crate::member::Member;
 
-/// Answers one call.
+/// Handles one gRPC call.
 pub(crate) async fn answer(member: Member, call: Request<Incoming>) -> Response<Body> {
     let needs = needs(call.headers());
     if needs == Needs::Leader && member.leader().is_none() {
@@ -37,41 +34,42 @@ pub(crate) async fn answer(member: Member, call: Request<Incoming>) -> Response<
         return unknown(&path);
     };
     match method {
-        "KV/Range" => one(member, call, keys::range).await,
-        "KV/Put" => one(member, call, keys::put).await,
-        "KV/DeleteRange" => one(member, call, keys::delete).await,
-        "KV/Txn" => one(member, call, keys::txn).await,
-        "KV/Compact" => one(member, call, keys::compaction).await,
+        "KV/Range" => unary(member, call, keys::range).await,
+        "KV/Put" => unary(member, call, keys::put).await,
+        "KV/DeleteRange" => unary(member, call, keys::delete).await,
+        "KV/Txn" => unary(member, call, keys::txn).await,
+        "KV/Compact" => unary(member, call, keys::compaction).await,
         "Watch/Watch" => {
-            many(member, call, move |member, requests| watch::watch(member, requests, needs)).await
+            streaming(member, call, move |member, requests| watch::watch(member, requests, needs))
+                .await
         }
-        "Lease/LeaseGrant" => one(member, call, leases::grant).await,
-        "Lease/LeaseRevoke" => one(member, call, leases::revoke).await,
-        "Lease/LeaseKeepAlive" => many(member, call, leases::keep_alive).await,
-        "Lease/LeaseTimeToLive" => one(member, call, leases::time_to_live).await,
-        "Lease/LeaseLeases" => one(member, call, leases::list).await,
-        "Cluster/MemberList" => one(member, call, cluster::members).await,
-        "Maintenance/Status" => one(member, call, cluster::status).await,
-        "Maintenance/Alarm" => one(member, call, cluster::alarms).await,
-        "Maintenance/HashKV" => one(member, call, cluster::hash).await,
-        "Maintenance/MoveLeader" => one(member, call, cluster::move_leader).await,
+        "Lease/LeaseGrant" => unary(member, call, leases::grant).await,
+        "Lease/LeaseRevoke" => unary(member, call, leases::revoke).await,
+        "Lease/LeaseKeepAlive" => streaming(member, call, leases::keep_alive).await,
+        "Lease/LeaseTimeToLive" => unary(member, call, leases::time_to_live).await,
+        "Lease/LeaseLeases" => unary(member, call, leases::list).await,
+        "Cluster/MemberList" => unary(member, call, cluster::members).await,
+        "Maintenance/Status" => unary(member, call, cluster::status).await,
+        "Maintenance/Alarm" => unary(member, call, cluster::alarms).await,
+        "Maintenance/HashKV" => unary(member, call, cluster::hash).await,
+        "Maintenance/MoveLeader" => unary(member, call, cluster::move_leader).await,
         _ => unknown(&path),
     }
 }
 
-/// What a client says of the leader with each call.
+/// Reads the `hasleader` header, with which a client asks to fail if there is no leader.
 fn needs(headers: &HeaderMap) -> Needs {
     let needed = headers.get("hasleader").is_some_and(|value| value == "true");
     if needed { Needs::Leader } else { Needs::Nothing }
 }
 
 fn unknown(path: &str) -> Response<Body> {
-    let text = format!("{path} is not among what the consistent core serves");
+    let text = format!("{path} is not implemented by the consistent core");
     Status::unimplemented(text).into_http()
 }
 
-/// Answers a call that is one message by one message.
-async fn one<A, B, F, O>(member: Member, call: Request<Incoming>, answer: F) -> Response<Body>
+/// Handles a unary call.
+async fn unary<A, B, F, O>(member: Member, call: Request<Incoming>, answer: F) -> Response<Body>
 where
     A: Message + Default + 'static,
     B: Message + 'static,
@@ -82,8 +80,8 @@ where
     Grpc::new(codec).unary(Bound { member, answer }, call).await
 }
 
-/// Answers a call that is a stream by a stream.
-async fn many<A, B, F, O>(member: Member, call: Request<Incoming>, answer: F) -> Response<Body>
+/// Handles a bidirectional streaming call.
+async fn streaming<A, B, F, O>(member: Member, call: Request<Incoming>, answer: F) -> Response<Body>
 where
     A: Message + Default + 'static,
     B: Message + 'static,
@@ -94,7 +92,7 @@ where
     Grpc::new(codec).streaming(Bound { member, answer }, call).await
 }
 
-/// A function with the member that it is to ask.
+/// A handler and the member that it runs on, as a tonic service.
 struct Bound<F> {
     member: Member,
     answer: F,

@@ -1,114 +1,86 @@
-//! The command line.
-//!
-//! Owns: the options and their texts. Reads no file. Every mistake is one line.
+//! The command line: subcommands, options and help texts.
 
 use std::path::PathBuf;
 
+use clap::builder::RangedU64ValueParser;
+use clap::{Parser, Subcommand};
 use paxos::quic::Carrier;
 
-/// What `consistent-core --help` prints.
-pub(crate) const HELP: &str = "\
-consistent-core - a small linearizable store with leases and watches, for etcd's clients
+use crate::usage::{self, Parsed};
 
-usage:
-  consistent-core [--data DIR] [--port P]   three members in this process, durable under DIR
-                                            (default ./consistent-core-data), clients on ports P to P+2
-  consistent-core init DIR [--replicas N] [--port P]
-                                            lay out DIR/1 to DIR/N (1 to 9, default 3), each for a
-                                            process of its own
-  consistent-core serve DIR/I [--transport HOW]
-                                            run the member of that directory
-  consistent-core --help                    this text
-
-options:
-  --port P         where the first member's clients connect, default 2379; peers have the ports 100 above.
-                   Written down when a directory is laid out
-  --transport HOW  what links between members go over: `quic` (the default), `tcp`, or `tcp-plain`, where
-                   whoever reaches the port is believed. Further ones, after commas, are listened on too
-
-It serves what etcd 3.4 does of: KV, Watch, Lease, and of Maintenance and Cluster: Status, HashKV, MoveLeader and
-MemberList. Everything else is answered `Unimplemented`: users and roles, alarms, defragmentation, snapshots over
-gRPC, changes of the members (`paxosctl` removes them; none can be added). There is no TLS for clients.
-";
+const AFTER_HELP: &str = "\
+Serves etcd 3.4's KV, Watch and Lease services, and Status, HashKV, MoveLeader and MemberList.
+Everything else returns `Unimplemented`: users and roles, alarms, defragmentation, snapshots over
+gRPC and membership changes (`paxosctl` can remove members; none can be added). Client connections
+have no TLS.";
 
 const PORT_DEFAULT: u16 = 2379;
-/// The highest port that leaves room for nine members and their peers.
+
+/// The highest first port for which the client and peer ports of nine members fit in 16 bits.
 const PORT_MAX: u16 = u16::MAX - 109;
 
-/// What the command line asks for.
-#[derive(Clone, Debug, Eq, PartialEq)]
+/// A small linearizable store with leases and watches, for etcd clients
+///
+/// Without a subcommand, runs three durable members in this process.
+#[derive(Debug, Parser)]
+#[command(name = "consistent-core", after_help = AFTER_HELP)]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Invocation>,
+    /// Directory that holds the three members
+    #[arg(long, value_name = "DIR", default_value = "consistent-core-data")]
+    data: PathBuf,
+    /// Clients connect on ports P to P+2, and peers 100 ports higher. Stored on the first start
+    #[arg(long, value_name = "P", default_value_t = PORT_DEFAULT, value_parser = up_to(PORT_MAX))]
+    port: u16,
+}
+
+/// A parsed command line.
+#[derive(Clone, Debug, Eq, PartialEq, Subcommand)]
 pub(crate) enum Invocation {
-    Help,
-    /// Three members in this process.
-    Demo {
-        data: PathBuf,
-        port: u16,
-    },
+    /// The help text to print.
+    #[command(skip)]
+    Print(String),
+    /// No subcommand: three members in this process.
+    #[command(skip)]
+    Demo { data: PathBuf, port: u16 },
+    /// Create the directories of a new cluster, one per member
     Init {
+        /// Where to create DIR/1 to DIR/N
         dir: PathBuf,
+        /// Number of members (1 to 9)
+        #[arg(long, value_name = "N", default_value_t = 3, value_parser = up_to(9))]
         replicas: u16,
+        /// Client port of the first member. Peer ports are 100 higher
+        #[arg(long, value_name = "P", default_value_t = PORT_DEFAULT)]
+        #[arg(value_parser = up_to(PORT_MAX))]
         port: u16,
     },
+    /// Run one member
     Serve {
+        /// The member's directory, such as DIR/1 after `consistent-core init DIR`
         dir: PathBuf,
+        /// Transport between members: `quic`, `tcp` or `tcp-plain` (no authentication or encryption)
+        ///
+        /// Given a comma-separated list, the member dials with the first and listens on all.
+        #[arg(long = "transport", value_name = "LIST", default_value = "quic")]
+        #[arg(value_delimiter = ',', action = clap::ArgAction::Set)]
         carriers: Vec<Carrier>,
     },
 }
 
-/// Understands the arguments. The error is one line.
+/// Parses the arguments that follow the program name. The error is one line.
 pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invocation, String> {
-    let mut arguments = arguments.into_iter();
-    let (mut words, mut data, mut port) = (Vec::new(), None, None);
-    let (mut replicas, mut carriers) = (None, None);
-    while let Some(argument) = arguments.next() {
-        if !argument.starts_with("--") {
-            words.push(argument);
-            continue;
+    Ok(match usage::parse(arguments.into_iter().collect())? {
+        Parsed::Print(text) => Invocation::Print(text),
+        Parsed::Run(Cli { command, data, port }) => {
+            command.unwrap_or(Invocation::Demo { data, port })
         }
-        if argument == "--help" {
-            return Ok(Invocation::Help);
-        }
-        let mut value = || arguments.next().ok_or_else(|| format!("{argument} needs a value"));
-        match &argument[..] {
-            "--data" => data = Some(PathBuf::from(value()?)),
-            "--port" => port = Some(number("--port", &value()?, PORT_MAX)?),
-            "--replicas" => replicas = Some(number("--replicas", &value()?, 9)?),
-            "--transport" => {
-                let named = value()?;
-                let named = named.split(',').map(str::parse).collect::<Result<Vec<Carrier>, _>>();
-                carriers = Some(named.map_err(|error| error.to_string())?);
-            }
-            _ => return Err(format!("there is no option {argument}: see --help")),
-        }
-    }
-    let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let (given_port, port) = (port, port.unwrap_or(PORT_DEFAULT));
-    let (invocation, misplaced) = match words[..] {
-        [] => {
-            let data = data.unwrap_or_else(|| "consistent-core-data".into());
-            (Invocation::Demo { data, port }, replicas.is_some() || carriers.is_some())
-        }
-        ["init", dir] => {
-            let (dir, replicas) = (dir.into(), replicas.unwrap_or(3));
-            (Invocation::Init { dir, replicas, port }, data.is_some() || carriers.is_some())
-        }
-        ["serve", dir] => {
-            let carriers = carriers.unwrap_or_else(|| vec![Carrier::default()]);
-            let misplaced = data.is_some() || given_port.is_some() || replicas.is_some();
-            (Invocation::Serve { dir: dir.into(), carriers }, misplaced)
-        }
-        _ => return Err(format!("not understood: {}: see --help", words.join(" "))),
-    };
-    if misplaced {
-        Err("an option does not belong there: see --help".into())
-    } else {
-        Ok(invocation)
-    }
+    })
 }
 
-fn number(option: &str, text: &str, max: u16) -> Result<u16, String> {
-    let number = text.parse().ok().filter(|number| (1..=max).contains(number));
-    number.ok_or_else(|| format!("{option} is a number from 1 to {max}, not {text}"))
+fn up_to(max: u16) -> RangedU64ValueParser<u16> {
+    (1..=u64::from(max)).into()
 }
 
 #[cfg(test)]
@@ -128,11 +100,13 @@ mod tests {
         let serve =
             Invocation::Serve { dir: "x/1".into(), carriers: vec![Carrier::Tcp, Carrier::Quic] };
         assert_eq!(parsed("serve x/1 --transport tcp,quic"), Ok(serve));
-        assert_eq!(parsed("serve x --help"), Ok(Invocation::Help));
+        assert_eq!(parsed("--port 1 --port 5 init x"), parsed("init x --port 5"));
+        let help = parsed("serve x --help");
+        assert!(matches!(help, Ok(Invocation::Print(text)) if text.contains("--transport")));
     }
 
     #[test]
-    fn mistakes_are_told() {
+    fn rejects_invalid_command_lines() {
         for line in [
             "serve",
             "init",

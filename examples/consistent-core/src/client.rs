@@ -1,6 +1,5 @@
-//! A client of etcd's interface, as small as tests and measurements need it. It speaks to an etcd as well.
-//!
-//! Owns: [`Client`], one connection, and [`Watching`], a stream of watches on it. Neither tries anything again.
+//! A minimal etcd v3 client for tests and benchmarks. It also works against etcd, and never
+//! retries.
 
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ impl Client {
         channel.map(Self).map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    /// Calls a method that gives one answer to one request.
+    /// Calls a unary method.
     pub(crate) async fn call<A, B>(
         &self,
         method: &'static str,
@@ -51,7 +50,7 @@ impl Client {
         Ok(answer.into_inner())
     }
 
-    /// Puts a value, and gives its revision.
+    /// Puts a value and returns its revision.
     pub(crate) async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -69,12 +68,12 @@ impl Client {
         self.call("/etcdserverpb.KV/Range", Request::new(request)).await
     }
 
-    /// Opens a stream for watches.
+    /// Opens a watch stream.
     pub(crate) async fn watch(&self) -> Result<Watching, Status> {
         self.watch_with(MetadataMap::new()).await
     }
 
-    /// Opens one that is to end when its member has had no leader for long.
+    /// Opens a watch stream that fails if its member has no leader for a while.
     pub(crate) async fn watch_while_led(&self) -> Result<Watching, Status> {
         let mut metadata = MetadataMap::new();
         metadata.insert("hasleader", MetadataValue::from_static("true"));
@@ -99,21 +98,21 @@ impl Client {
     }
 }
 
-/// The revision in an answer.
+/// Returns the revision in a response header.
 pub(crate) fn revision(header: Option<ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// A stream of watches.
+/// A watch stream.
 #[derive(Debug)]
 pub(crate) struct Watching {
-    /// Without it nothing more is asked, and what was asked goes on.
+    /// Dropping this closes the sending side. Existing watches continue.
     pub(crate) requests: mpsc::UnboundedSender<WatchRequest>,
     answers: Streaming<WatchResponse>,
 }
 
 impl Watching {
-    /// Asks for something. Where the stream has ended, [`next`](Self::next) says so.
+    /// Sends a request. If the stream has ended, [`next`](Self::next) reports it.
     pub(crate) fn ask(&self, union: WatchRequestUnion) {
         let _sent = self.requests.send(WatchRequest { request_union: Some(union) });
     }
@@ -122,7 +121,7 @@ impl Watching {
         self.ask(WatchRequestUnion::CreateRequest(request));
     }
 
-    /// The next answer. The end of the stream is an error.
+    /// Returns the next response. The end of the stream is an error.
     pub(crate) async fn next(&mut self) -> Result<WatchResponse, Status> {
         let ended = || Err(Status::unavailable("the stream has ended"));
         self.answers.next().await.unwrap_or_else(ended)

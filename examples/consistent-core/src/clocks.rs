@@ -1,12 +1,14 @@
-//! When leases are over, by this node's monotonic clock (the book's Lease).
+//! Lease expiry, timed by this node's monotonic clock (the Lease pattern).
 //!
-//! Owns: [`Clocks`], and [`keep`], the task by which a leader ends what is over.
-//! Invariant: no lease ends before its whole time has passed since the node that ends it applied its last renewal,
-//! and since that node began to lead.
+//! Every node restarts a lease's timer when it applies a renewal, and the leader proposes `Expire`
+//! for timers that run out. `Expire` names the lease's generation, so a renewal that reaches the
+//! log first cancels it. A leader change restarts all timers: holders may get extra time, but never
+//! less.
 //!
-//! All nodes note what they apply, and the one that leads proposes an end where time is over. The end names the
-//! generation that it was found out of, so a renewal that reaches the log first makes it void. After a change of
-//! leader every lease has its full time again: holders get more time, never less.
+//! # Invariants
+//!
+//! - A node expires a lease only after a full TTL has passed both since it applied the last renewal
+//!   and since it became leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,16 +24,16 @@ use crate::store::Command;
 use crate::store::entry::LeaseId;
 use crate::store::leases::{Generation, Lease};
 
-/// How often the clocks are looked at.
+/// Interval between expiry checks.
 const TICK: Duration = Duration::from_millis(100);
-/// So many leases are ended at once; the others wait for the next look.
-const ENDED_AT_ONCE: usize = 256;
+/// Maximum number of leases expired per check.
+const EXPIRE_BATCH_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     ttl: Duration,
     generation: Generation,
-    /// Where its time is beyond what a clock can show, it never ends.
+    /// The deadline, or `None` (never) if it overflows `Instant`.
     end: Option<Instant>,
 }
 
@@ -62,7 +64,7 @@ impl Running {
     }
 }
 
-/// One clock for each lease.
+/// The timers of all leases.
 #[derive(Debug, Default)]
 pub(crate) struct Clocks(Mutex<Running>);
 
@@ -71,8 +73,8 @@ impl Clocks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This is what a lease is after a command that was about it; its time begins anew if it was renewed.
-    pub(crate) fn note(&self, id: LeaseId, lease: Option<&Lease>) {
+    /// Updates a lease's timer after a command on that lease. A new generation restarts the timer.
+    pub(crate) fn update(&self, id: LeaseId, lease: Option<&Lease>) {
         let mut running = self.running();
         match lease {
             None => running.clear(id),
@@ -85,14 +87,14 @@ impl Clocks {
         }
     }
 
-    /// These are all leases that there are.
+    /// Replaces all timers, after a snapshot is restored.
     pub(crate) fn replace<'a>(&self, leases: impl Iterator<Item = (LeaseId, &'a Lease)>) {
         let (mut running, now) = (Running::default(), Instant::now());
         leases.for_each(|(id, lease)| running.set(id, Clock::begin(lease, now)));
         *self.running() = running;
     }
 
-    /// Gives every lease its full time again.
+    /// Restarts every timer with its full TTL.
     fn restart(&self, now: Instant) {
         let mut running = self.running();
         let clocks = std::mem::take(&mut *running).clocks;
@@ -101,15 +103,15 @@ impl Clocks {
         }
     }
 
-    /// Leases whose time is over, the oldest first.
-    fn over(&self, now: Instant) -> Vec<(LeaseId, Generation)> {
+    /// Returns the expired leases, oldest first.
+    fn expired(&self, now: Instant) -> Vec<(LeaseId, Generation)> {
         let running = self.running();
-        let over = running.ends.iter().take_while(|(end, _)| *end <= now).take(ENDED_AT_ONCE);
-        over.map(|(_, id)| (*id, running.clocks[id].generation)).collect()
+        let expired = running.ends.iter().take_while(|(end, _)| *end <= now).take(EXPIRE_BATCH_MAX);
+        expired.map(|(_, id)| (*id, running.clocks[id].generation)).collect()
     }
 
-    /// How long a lease still holds, as far as this node knows. One that is over, and whose end is not in the log
-    /// yet, holds for no time.
+    /// Returns a lease's remaining time on this node: zero if it has expired but is not yet
+    /// revoked.
     pub(crate) fn remaining(&self, id: LeaseId) -> Option<Duration> {
         let clock = *self.running().clocks.get(&id)?;
         let end = clock.end.map(|end| end.saturating_duration_since(Instant::now()));
@@ -117,8 +119,8 @@ impl Clocks {
     }
 }
 
-/// Ends leases while this node leads, until it is aborted.
-pub(crate) async fn keep(
+/// Expires leases whenever this node is the leader. Runs until aborted.
+pub(crate) async fn expire_leases(
     clocks: Arc<Clocks>,
     client: Client<Machine>,
     mut leadership: watch::Receiver<Leadership>,
@@ -127,7 +129,7 @@ pub(crate) async fn keep(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        // One reign is never taken for another, however short the time between.
+        // `has_changed` also catches leadership that was lost and regained between two ticks.
         let leads = {
             let seen = leadership.borrow_and_update();
             if seen.has_changed() {
@@ -138,9 +140,9 @@ pub(crate) async fn keep(
         if !leads {
             continue;
         }
-        let over = clocks.over(Instant::now()).into_iter();
-        let ends = over.map(|(id, generation)| client.execute(Command::Expire(id, generation)));
-        // Where one failed, the lease is still over at the next look.
+        let expired = clocks.expired(Instant::now()).into_iter();
+        let ends = expired.map(|(id, generation)| client.execute(Command::Expire(id, generation)));
+        // A failed expiry is retried on the next tick.
         join_all(ends).await;
     }
 }
@@ -156,37 +158,37 @@ mod tests {
     #[test]
     fn a_lease_is_over_after_its_time_and_not_before() {
         let (clocks, id, begin) = (Clocks::default(), LeaseId(1), Instant::now());
-        clocks.note(id, Some(&lease(10, 3)));
+        clocks.update(id, Some(&lease(10, 3)));
         let noted = Instant::now();
         let ttl = Duration::from_secs(10);
-        assert_eq!(clocks.over(begin + Duration::from_millis(9_999)), []);
-        assert_eq!(clocks.over(noted + ttl), [(id, Generation(3))]);
-        clocks.note(id, None);
-        assert_eq!(clocks.over(noted + ttl), []);
+        assert_eq!(clocks.expired(begin + Duration::from_millis(9_999)), []);
+        assert_eq!(clocks.expired(noted + ttl), [(id, Generation(3))]);
+        clocks.update(id, None);
+        assert_eq!(clocks.expired(noted + ttl), []);
         assert_eq!(clocks.remaining(id), None);
     }
 
     #[test]
     fn a_renewal_and_a_new_leader_give_the_full_time_again() {
         let (clocks, id) = (Clocks::default(), LeaseId(1));
-        clocks.note(id, Some(&lease(10, 0)));
+        clocks.update(id, Some(&lease(10, 0)));
         let later = Instant::now() + Duration::from_secs(9);
         clocks.restart(later);
-        assert_eq!(clocks.over(later + Duration::from_secs(9)), []);
-        assert_eq!(clocks.over(later + Duration::from_secs(10)), [(id, Generation(0))]);
-        // What does not renew it leaves its clock alone.
-        clocks.note(id, Some(&lease(10, 0)));
-        assert_eq!(clocks.over(later + Duration::from_secs(10)).len(), 1);
-        clocks.note(id, Some(&lease(10, 1)));
-        assert_eq!(clocks.over(Instant::now() + Duration::from_secs(9)), []);
-        assert_eq!(clocks.over(Instant::now() + Duration::from_secs(10)), [(id, Generation(1))]);
+        assert_eq!(clocks.expired(later + Duration::from_secs(9)), []);
+        assert_eq!(clocks.expired(later + Duration::from_secs(10)), [(id, Generation(0))]);
+        // A command that does not renew the lease leaves its timer unchanged.
+        clocks.update(id, Some(&lease(10, 0)));
+        assert_eq!(clocks.expired(later + Duration::from_secs(10)).len(), 1);
+        clocks.update(id, Some(&lease(10, 1)));
+        assert_eq!(clocks.expired(Instant::now() + Duration::from_secs(9)), []);
+        assert_eq!(clocks.expired(Instant::now() + Duration::from_secs(10)), [(id, Generation(1))]);
     }
 
     #[test]
     fn a_time_beyond_all_clocks_has_no_end() {
         let clocks = Clocks::default();
         clocks.replace([(LeaseId(1), &lease(i64::MAX, 0))].into_iter());
-        assert_eq!(clocks.over(Instant::now() + Duration::from_secs(1 << 40)), []);
+        assert_eq!(clocks.expired(Instant::now() + Duration::from_secs(1 << 40)), []);
         assert!(clocks.remaining(LeaseId(1)).is_some());
     }
 }

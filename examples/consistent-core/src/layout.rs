@@ -1,8 +1,7 @@
-//! Who the members are and where, as each member's directory says it.
+//! A member's directory: its config file, key and log.
 //!
-//! Owns: [`Layout`], its file, and how the directories of a new core are written. Invariants: nothing that is there is
-//! touched; a directory's log is formatted here and only opened later, for one whose log is gone may have forgotten
-//! votes, and is not started as if it were new.
+//! [`init`] never modifies existing files. It formats the log, and a starting member only opens it:
+//! a member whose log is missing may have forgotten votes, so it must not start as if it were new.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -13,19 +12,19 @@ use paxos::storage::{StagedDir, Wal, WalOptions, private};
 use paxos::{ClusterId, Format, GroupId, KeyPin, Member, Membership, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-/// The file's name in a member's directory.
+/// The config file's name in a member's directory.
 const FILE: &str = "core.toml";
 const KEY: &str = "key.pem";
 const LOG: &str = "log";
-/// The peers' ports begin so far above the clients'.
+/// Offset of the peer ports from the client ports.
 const PEER_PORTS: u16 = 100;
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    /// The cluster's name: 32 hexadecimal digits.
+    /// The cluster id, as 32 hexadecimal digits.
     cluster: String,
-    /// Which of the members this directory is of.
+    /// The id of the member that owns this directory.
     replica: u16,
     member: Vec<FileMember>,
 }
@@ -34,49 +33,49 @@ struct File {
 #[serde(deny_unknown_fields)]
 struct FileMember {
     id: u16,
-    /// Where clients connect: `HOST:PORT`.
+    /// Client address, as `HOST:PORT`.
     clients: String,
-    /// Where the other members connect: `HOST:PORT`.
+    /// Peer address, as `HOST:PORT`.
     peers: String,
-    /// The SHA-256 of its public key: 64 hexadecimal digits.
+    /// SHA-256 of the member's public key, as 64 hexadecimal digits.
     pin: String,
 }
 
-/// What a member knows before it starts.
+/// A member's configuration, loaded from its directory.
 #[derive(Debug)]
 pub(crate) struct Layout {
     pub(crate) format: Format,
     pub(crate) replica: ReplicaId,
-    /// Where the clients of each member connect.
+    /// The client address of each member.
     clients: Vec<(ReplicaId, String)>,
     home: PathBuf,
 }
 
-/// The log in segments that are small enough for an example.
+/// Returns log options with small segments, suitable for an example.
 fn wal_options() -> WalOptions {
     WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() }
 }
 
 impl Layout {
-    /// Reads a member's directory. The error is one line.
+    /// Reads the config file in a member's directory.
     pub(crate) fn load(home: &Path) -> Result<Self, String> {
         let path = home.join(FILE);
         let text = fs::read_to_string(&path).map_err(|error| {
             let missing = error.kind() == io::ErrorKind::NotFound;
-            let action = if missing { ": lay it out with `consistent-core init`" } else { "" };
+            let action = if missing { ": create it with `consistent-core init`" } else { "" };
             format!("cannot read {}: {error}{action}", path.display())
         })?;
         let wrong = |what: &str| format!("{}: {what}", path.display());
         let file: File = toml::from_str(&text).map_err(|error| wrong(error.message()))?;
-        let cluster = number_of::<16>(&file.cluster).map(u128::from_be_bytes);
-        let cluster = cluster.ok_or_else(|| wrong("cluster is 32 hexadecimal digits"))?;
+        let cluster = decode_hex::<16>(&file.cluster).map(u128::from_be_bytes);
+        let cluster = cluster.ok_or_else(|| wrong("cluster must be 32 hexadecimal digits"))?;
         let mut members = Vec::new();
         for member in &file.member {
             if member.clients.contains(char::is_control) {
                 return Err(wrong("clients contains a control character"));
             }
-            let pin = number_of::<32>(&member.pin);
-            let pin: KeyPin = pin.ok_or_else(|| wrong("a pin is 64 hexadecimal digits"))?;
+            let pin = decode_hex::<32>(&member.pin);
+            let pin: KeyPin = pin.ok_or_else(|| wrong("pin must be 64 hexadecimal digits"))?;
             let (id, addresses) = (ReplicaId::new(member.id), vec![member.peers.clone()]);
             members.push(Member { id, addresses, keys: vec![pin] });
         }
@@ -100,18 +99,18 @@ impl Layout {
         })
     }
 
-    /// Where the clients of a member connect, if it was there when this one was laid out.
+    /// Returns a member's client address, if the config file lists that member.
     pub(crate) fn clients_of(&self, id: ReplicaId) -> Option<&str> {
         let of = self.clients.iter().find(|(replica, _)| *replica == id);
         of.map(|(_, address)| &address[..])
     }
 
-    /// Where this one's clients connect.
+    /// Returns this member's client address.
     pub(crate) fn clients(&self) -> &str {
-        self.clients_of(self.replica).expect("this one is among the members")
+        self.clients_of(self.replica).expect("load checked that this replica is a member")
     }
 
-    /// The cluster's name as clients have it, which is shorter.
+    /// Returns the cluster id folded to the 64 bits that etcd clients expect.
     pub(crate) fn cluster_number(&self) -> u64 {
         let bits = self.format.cluster.bits();
         bits as u64 ^ (bits >> 64) as u64
@@ -126,18 +125,18 @@ impl Layout {
         log.map_err(|error| error.to_string())
     }
 
-    /// The socket for `paxosctl`.
+    /// Returns the path of the socket for `paxosctl`.
     pub(crate) fn admin_socket(&self) -> PathBuf {
         self.home.join("admin.sock")
     }
 }
 
-/// Whether [`init`] can use the directory: it is missing, or empty.
+/// Returns whether the directory is missing or empty, as [`init`] requires.
 pub(crate) fn is_vacant(dir: &Path) -> Result<bool, String> {
     StagedDir::is_vacant(dir).map_err(|error| format!("cannot read {}: {error}", dir.display()))
 }
 
-/// Lays out `dir/1` to `dir/replicas`, whose clients connect on ports from this one on.
+/// Creates `dir/1` to `dir/replicas`, with consecutive client ports starting at `port`.
 pub(crate) fn init(dir: &Path, replicas: u16, port: u16) -> Result<(), String> {
     let cannot =
         |path: &Path, error: io::Error| format!("cannot create {}: {error}", path.display());
@@ -150,7 +149,7 @@ pub(crate) fn init(dir: &Path, replicas: u16, port: u16) -> Result<(), String> {
         let identity = Identity::load_or_generate(&key);
         let pin = identity.map_err(|error| error.to_string())?.pin();
         private::inherit_owner(&key).map_err(|error| cannot(&key, error))?;
-        // The keys are drawn at random, so what is made of their hashes is as unique as they are.
+        // The keys are random, so a cluster id derived from their hashes is unique.
         let half = pin.first_chunk().expect("a pin has 32 bytes");
         cluster ^= u128::from_le_bytes(*half).rotate_left(u32::from(id));
         let address = |port: u16| format!("127.0.0.1:{port}");
@@ -175,8 +174,8 @@ pub(crate) fn init(dir: &Path, replicas: u16, port: u16) -> Result<(), String> {
     staged.commit().map_err(|error| cannot(dir, error))
 }
 
-/// So many bytes, written as hexadecimal digits.
-fn number_of<const LEN: usize>(text: &str) -> Option<[u8; LEN]> {
+/// Decodes exactly `LEN` bytes of hexadecimal.
+fn decode_hex<const LEN: usize>(text: &str) -> Option<[u8; LEN]> {
     let mut bytes = [0; LEN];
     if text.len() != 2 * LEN || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return None;

@@ -1,8 +1,7 @@
-//! The store as a state machine of the library.
+//! Implements the library's `StateMachine` for the store (the Consistent Core pattern).
 //!
-//! Owns: [`Machine`]; the [`Query`]s that it answers; what it publishes of itself, [`Pulse`].
-//! Invariant: what is published is of a state between two slots, never of one within a slot.
-//! Pattern: Consistent Core (the state machine at its end).
+//! The published [`Summary`] always describes the state between two slots, never a partly applied
+//! one.
 
 use std::sync::Arc;
 
@@ -15,96 +14,95 @@ use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
 use crate::store::image::{Reader, Writer};
 use crate::store::leases::Lease;
 use crate::store::span::Span;
-use crate::store::txn::{Done, Previous, Txn};
+use crate::store::txn::{Previous, Txn, TxnResult};
 use crate::store::{Command, Refusal, Reply, Store};
 
-/// So many changes are looked through for one question at most, and some more of the same revision: what is
-/// applied waits for no longer.
-const LOOKED_THROUGH_MAX: usize = 4096;
-/// A page ends when its keys and values have so many bytes.
+/// A query stops at the first revision boundary after scanning this many changes, so that it does
+/// not delay applying commands for long.
+const SCAN_CHANGES_MAX: usize = 4096;
+/// A page ends once its keys and values reach this size.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// What is asked without changing anything.
+/// A read-only request.
 #[derive(Debug)]
 pub(crate) enum Query {
-    /// A transaction that only reads.
+    /// A read-only transaction.
     Read(Txn),
-    /// What was changed from a revision on.
+    /// The changes since a revision.
     Changes(ChangesQuery),
     Lease(LeaseId),
     Leases,
 }
 
-/// Which changes are wanted.
+/// Selects the changes to return.
 #[derive(Clone, Debug)]
 pub(crate) struct ChangesQuery {
     pub(crate) from: Revision,
-    /// In any of these.
+    /// A change matches if its key is in any of these spans.
     pub(crate) spans: Arc<[Span]>,
     pub(crate) previous: Previous,
 }
 
 #[derive(Debug)]
 pub(crate) enum Answer {
-    Read(Result<Done, Refusal>),
+    Read(Result<TxnResult, Refusal>),
     Changes(Result<Page, Refusal>),
     Lease(Option<Lease>),
     Leases(Vec<LeaseId>),
 }
 
-/// Whole revisions, in order and without a gap.
+/// The events of consecutive, complete revisions.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
-    /// Everything from the revision that was asked for up to this one is in the page.
+    /// The last revision that the page covers.
     pub(crate) through: Revision,
     pub(crate) events: Vec<Event>,
 }
 
-/// A change, and what the key had before, if that is wanted and known.
+/// A change, with the key's previous entry if it was requested and is not compacted.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
     pub(crate) change: Change,
     pub(crate) previous: Option<KeyValue>,
 }
 
-/// What anybody may see of the state without asking for it.
+/// Statistics of the store, readable without a query.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Pulse {
+pub(crate) struct Summary {
     pub(crate) revision: Revision,
     pub(crate) trimmed: Revision,
     pub(crate) keys: u64,
-    /// Bytes of keys and values.
+    /// Total size of keys and values.
     pub(crate) bytes: u64,
     pub(crate) leases: u64,
-    /// The last slot that is applied, and the digest of the state after it.
+    /// The last applied slot. `digest` is the state digest after it.
     pub(crate) applied: Slot,
     pub(crate) digest: u128,
 }
 
-/// The state machine.
 #[derive(Debug)]
 pub(crate) struct Machine {
     store: Store,
-    pulse: watch::Sender<Pulse>,
+    summary: watch::Sender<Summary>,
     clocks: Arc<Clocks>,
 }
 
 impl Machine {
-    /// An empty store: it is rebuilt from the newest snapshot and the log.
+    /// Creates an empty store. The node rebuilds it from the latest snapshot and the log.
     pub(crate) fn new(clocks: Arc<Clocks>) -> Self {
-        let machine = Self { store: Store::default(), pulse: watch::Sender::default(), clocks };
+        let machine = Self { store: Store::default(), summary: watch::Sender::default(), clocks };
         machine.publish(Slot::ZERO);
         machine
     }
 
-    /// Tells of each change of the state.
-    pub(crate) fn pulse(&self) -> watch::Receiver<Pulse> {
-        self.pulse.subscribe()
+    /// Subscribes to the summary, which is updated after every state change.
+    pub(crate) fn summary(&self) -> watch::Receiver<Summary> {
+        self.summary.subscribe()
     }
 
     fn publish(&self, applied: Slot) {
         let (keys, bytes) = self.store.size();
-        self.pulse.send_replace(Pulse {
+        self.summary.send_replace(Summary {
             revision: self.store.revision(),
             trimmed: self.store.trimmed(),
             keys,
@@ -119,7 +117,7 @@ impl Machine {
         let mut page = Page { through: Revision(query.from.0 - 1), events: Vec::new() };
         let (mut looked, mut bytes) = (0, 0);
         for (revision, changes) in self.store.changes(query.from)? {
-            if looked >= LOOKED_THROUGH_MAX || bytes >= PAGE_BYTES {
+            if looked >= SCAN_CHANGES_MAX || bytes >= PAGE_BYTES {
                 return Ok(page);
             }
             looked += changes.len();
@@ -137,7 +135,7 @@ impl Machine {
             }
             page.through = revision;
         }
-        // Nothing was changed between the last change and now.
+        // The scan reached the end of the history, so the page is up to date.
         page.through = page.through.max(self.store.revision());
         Ok(page)
     }
@@ -154,7 +152,7 @@ impl StateMachine for Machine {
         let execute = |command: Command| {
             let reply = self.store.execute(&command);
             if let Some(id) = command.lease() {
-                self.clocks.note(id, self.store.lease(id));
+                self.clocks.update(id, self.store.lease(id));
             }
             reply
         };
@@ -184,7 +182,7 @@ impl StateMachine for Machine {
         }
         let store = reader.finish().map_err(SnapshotError::Io)?;
         let old = std::mem::replace(&mut self.store, store);
-        // To give up many entries takes a while, for which nothing here should wait.
+        // Freeing many entries is slow, so do it on another thread.
         std::thread::spawn(move || drop(old));
         self.clocks.replace(self.store.leases());
         self.publish(slot);

@@ -1,14 +1,13 @@
-//! A consistent core: a small linearizable store with leases and watches, which etcd's own tools and clients can use
-//! unchanged. `consistent-core --help` says how it is run; docs/consistent-core.md how it is made.
+//! A consistent core: a small linearizable store with leases and watches that etcd's tools and
+//! clients can use unchanged. See `consistent-core --help` for usage and docs/consistent-core.md
+//! for the design.
 //!
 //!     clients --gRPC--> server -> api -> member -> the library's Client -> log -> machine -> store
-//!                                  ^                                                          |
-//!                                  +---- watches read on from their place <--- pulse ---------+
+//!                                  ^                                                 |
+//!                                  +------ watches read each new revision <- summary +
 //!
-//! The state machine (`store`, under `machine`) knows no front end; the front end (`api`) decides nothing that has to be
-//! the same on all members.
-//!
-//! Owns: the program's course from its arguments to its exit.
+//! The state machine (`machine` and `store`) is independent of the front end (`api`). The front end
+//! makes no decision that must be the same on all members.
 
 #[path = "../../kv/acceptor.rs"]
 mod acceptor;
@@ -32,6 +31,8 @@ mod server;
 mod store;
 #[cfg(test)]
 mod tests;
+#[path = "../../kv/usage.rs"]
+mod usage;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -49,7 +50,7 @@ use crate::descriptors::Allowance;
 use crate::layout::Layout;
 use crate::replica::Replica;
 
-/// The command line was not understood.
+/// Exit code for an invalid command line.
 const EXIT_USAGE: u8 = 2;
 const DEMO_REPLICAS: u16 = 3;
 
@@ -57,14 +58,14 @@ fn main() -> ExitCode {
     let invocation = match cli::parse(std::env::args().skip(1)) {
         Ok(invocation) => invocation,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             return ExitCode::from(EXIT_USAGE);
         }
     };
     let code = match run(invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             ExitCode::FAILURE
         }
     };
@@ -74,15 +75,16 @@ fn main() -> ExitCode {
 
 fn run(invocation: Invocation) -> Result<(), String> {
     match invocation {
-        Invocation::Help => {
-            say(cli::HELP.trim_end());
+        Invocation::Print(text) => {
+            say(text);
             Ok(())
         }
         Invocation::Init { dir, replicas, port } => {
             layout::init(&dir, replicas, port)?;
             let dir = dir.display();
             say(format_args!("{dir} is laid out for {replicas} members. Start each with:"));
-            // By the name under which it was found, so that the lines can be used as they are.
+            // Use the name that the program was run under, so that the lines can be pasted into a
+            // shell.
             let program = std::env::args().next().unwrap_or_else(|| "consistent-core".into());
             (1..=replicas).for_each(|id| say(format_args!("  {program} serve {dir}/{id}")));
             Ok(())
@@ -98,7 +100,7 @@ fn run(invocation: Invocation) -> Result<(), String> {
     }
 }
 
-/// Runs members until a signal comes or one of them stops by itself.
+/// Runs the members until a signal arrives or one of them stops by itself.
 fn start(homes: &[PathBuf], carriers: &[Carrier]) -> Result<(), String> {
     console::start()?;
     let level = std::env::var("CORE_LOG").ok().and_then(|level| level.parse().ok());
@@ -107,7 +109,7 @@ fn start(homes: &[PathBuf], carriers: &[Carrier]) -> Result<(), String> {
         .with_writer(|| LogWriter)
         .init();
     let runtime = tokio::runtime::Runtime::new()
-        .map_err(|error| format!("the asynchronous runtime cannot start: {error}"))?;
+        .map_err(|error| format!("cannot start the async runtime: {error}"))?;
     runtime.block_on(async {
         let signal = interrupted()?;
         let allowance = Allowance::claim(homes.len(), server::CONNECTIONS_MAX)?;
@@ -118,7 +120,7 @@ fn start(homes: &[PathBuf], carriers: &[Carrier]) -> Result<(), String> {
         }
         banner(&replicas, homes);
         let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
-        let own_end = tokio::select! {
+        let failed = tokio::select! {
             name = signal => {
                 say(format_args!("consistent-core: {name}, stopping"));
                 None
@@ -126,17 +128,18 @@ fn start(homes: &[PathBuf], carriers: &[Carrier]) -> Result<(), String> {
             (reason, at, _) = stopped => Some((replicas[at].layout.replica, reason)),
         };
         let reasons = join_all(replicas.into_iter().map(Replica::shutdown)).await;
-        if let Some((id, reason)) = own_end {
+        if let Some((id, reason)) = failed {
             return Err(format!("{id} stopped by itself: {reason}"));
         }
         match reasons.into_iter().find(|reason| !matches!(reason, StopReason::Shutdown)) {
-            Some(reason) => Err(format!("a member did not stop in order: {reason}")),
+            Some(reason) => Err(format!("a member did not shut down cleanly: {reason}")),
             None => Ok(()),
         }
     })
 }
 
-/// Listens for the signals that ask a program to end, from now on; resolves with the name of one.
+/// Installs SIGINT and SIGTERM handlers now, and returns a future for the first signal's
+/// description.
 fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
     let listen = |kind| signal(kind).map_err(|error| format!("cannot listen for signals: {error}"));
     let mut interrupt = listen(SignalKind::interrupt())?;
@@ -144,7 +147,7 @@ fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => "interrupted",
-            _ = terminate.recv() => "asked to terminate",
+            _ = terminate.recv() => "terminated",
         }
     })
 }
@@ -171,13 +174,13 @@ fn banner(replicas: &[Replica], homes: &[PathBuf]) {
              etcdctl --endpoints {all} lock my-lock sleep 10\n  \
              etcdctl --endpoints {all} endpoint status -w table\n  \
              paxosctl status {}\n\
-             Ctrl-C stops all; started again, everything is still there.",
+             Ctrl-C stops the cluster. Its data is kept for the next start.",
             home.display()
         ));
     }
 }
 
-/// Prints a line about a fault.
-fn complain(text: &str) {
+/// Prints an error as one line on standard error.
+fn print_error(text: &str) {
     console::error_line(&format!("consistent-core: {}", text.replace('\n', " ")));
 }

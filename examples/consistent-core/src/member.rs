@@ -1,6 +1,4 @@
-//! One member of the core, as those who answer its clients see it.
-//!
-//! Owns: [`Member`]: how a command or a question reaches the node, and what every answer says of the cluster.
+//! The handle through which request handlers reach the node and build response headers.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -13,16 +11,16 @@ use crate::api::fault;
 use crate::api::messages::ResponseHeader;
 use crate::clocks::Clocks;
 use crate::layout::Layout;
-use crate::machine::{Answer, Machine, Pulse, Query};
+use crate::machine::{Answer, Machine, Query, Summary};
 use crate::store::entry::Revision;
 use crate::store::{Command, Reply};
 
-/// How new a state a question is answered from.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Freshness {
-    /// It includes everything that anybody was answered before.
+    /// Sees every acknowledged write.
     Linearizable,
-    /// Whatever this member has: the answer needs no other one.
+    /// Sees the local state, without contacting other members.
     Serializable,
 }
 
@@ -35,25 +33,25 @@ impl From<Freshness> for Consistency {
     }
 }
 
-/// A handle; clones are of the same connection.
+/// A handle to the local member. Clones belong to the same client connection.
 pub(crate) struct Member {
     pub(crate) node: Arc<Node<Machine>>,
     client: Client<Machine>,
     pub(crate) clocks: Arc<Clocks>,
-    pub(crate) pulse: watch::Receiver<Pulse>,
+    pub(crate) summary: watch::Receiver<Summary>,
     pub(crate) layout: Arc<Layout>,
-    /// How many watches there are, of all its clients.
+    /// Number of watches across all clients of this member.
     pub(crate) watches: Arc<AtomicU64>,
 }
 
-// Derived, it would ask that the state machine be cloned.
+// A derive would require the state machine to be `Clone`.
 impl Clone for Member {
     fn clone(&self) -> Self {
         Self {
             node: Arc::clone(&self.node),
             client: self.client.clone(),
             clocks: Arc::clone(&self.clocks),
-            pulse: self.pulse.clone(),
+            summary: self.summary.clone(),
             layout: Arc::clone(&self.layout),
             watches: Arc::clone(&self.watches),
         }
@@ -64,13 +62,13 @@ impl Member {
     pub(crate) fn new(
         node: Arc<Node<Machine>>,
         clocks: Arc<Clocks>,
-        pulse: watch::Receiver<Pulse>,
+        summary: watch::Receiver<Summary>,
         layout: Arc<Layout>,
     ) -> Self {
-        Self { client: node.client(), node, clocks, pulse, layout, watches: Arc::default() }
+        Self { client: node.client(), node, clocks, summary, layout, watches: Arc::default() }
     }
 
-    /// For another connection: the node takes from each in turn.
+    /// Returns a handle for a new connection. The node schedules connections fairly.
     pub(crate) fn connect(&self) -> Self {
         let mut other = self.clone();
         other.client = self.node.client();
@@ -78,15 +76,15 @@ impl Member {
     }
 
     pub(crate) async fn execute(&self, command: Command) -> Result<Reply, Status> {
-        let reply = self.client.execute(command).await.map_err(fault::unanswered)?;
+        let reply = self.client.execute(command).await.map_err(fault::client_error)?;
         if let Reply::Refused(why) = reply { Err(fault::refused(why)) } else { Ok(reply) }
     }
 
     pub(crate) async fn ask(&self, freshness: Freshness, query: Query) -> Result<Answer, Status> {
-        self.client.read(freshness.into(), query).await.map_err(fault::unanswered)
+        self.client.read(freshness.into(), query).await.map_err(fault::client_error)
     }
 
-    /// The leader's ballot, as far as this member knows.
+    /// Returns the leader's ballot, if this member knows a leader.
     pub(crate) fn leader(&self) -> Option<Ballot> {
         match *self.node.leadership().borrow() {
             Leadership::Leads(ballot) | Leadership::Follows(ballot) => Some(ballot),
@@ -94,7 +92,7 @@ impl Member {
         }
     }
 
-    /// Stands in every answer. What etcd calls a term is the round of a ballot.
+    /// Returns the header that every response carries. The ballot's round serves as etcd's term.
     pub(crate) fn header(&self, revision: Revision) -> ResponseHeader {
         let promised = || self.node.status().replica.promised;
         let ballot = self.leader().or_else(promised);
@@ -106,9 +104,9 @@ impl Member {
         }
     }
 
-    /// The same with this member's newest revision.
+    /// Returns a header with this member's latest revision.
     pub(crate) fn header_now(&self) -> ResponseHeader {
-        let revision = self.pulse.borrow().revision;
+        let revision = self.summary.borrow().revision;
         self.header(revision)
     }
 }

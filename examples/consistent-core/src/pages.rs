@@ -1,7 +1,7 @@
-//! What the client port says over plain HTTP.
+//! Plain HTTP endpoints on the client port.
 //!
-//! Owns: `/`, a page that shows the cluster live; `/status`, on which it rests; `/health`, `/healthz`, `/readyz`, `/version`
-//! and `/metrics`. Each is a copy of what is known at this moment.
+//! `/` is a live view of the cluster, built on `/status`. The others are `/health`, `/healthz`,
+//! `/readyz`, `/version` and `/metrics`. All are answered from local state.
 
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
@@ -13,14 +13,14 @@ use paxos::Ballot;
 use serde::Serialize;
 use tonic::body::Body;
 
-use crate::api::cluster::INTERFACE;
+use crate::api::cluster::ETCD_VERSION;
 use crate::member::Member;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const HTML: &str = "text/html; charset=utf-8";
 
-/// Answers a request by its path.
+/// Routes a request by its path.
 pub(crate) fn answer<B>(member: &Member, request: &Request<B>) -> Response<Body> {
     let led = member.leader().is_some();
     let ready = if led { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -31,26 +31,28 @@ pub(crate) fn answer<B>(member: &Member, request: &Request<B>) -> Response<Body>
         "/healthz" => (StatusCode::OK, TEXT, "ok\n".to_owned()),
         "/readyz" => (ready, TEXT, if led { "ok\n" } else { "no leader\n" }.to_owned()),
         "/version" => {
-            let versions = format!(r#"{{"etcdserver":"{INTERFACE}","etcdcluster":"{INTERFACE}"}}"#);
+            let versions =
+                format!(r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{ETCD_VERSION}"}}"#);
             (StatusCode::OK, JSON, versions)
         }
         "/metrics" => (StatusCode::OK, TEXT, Status::of(member).metrics()),
-        _ => (StatusCode::NOT_FOUND, TEXT, "nothing is here\n".to_owned()),
+        _ => (StatusCode::NOT_FOUND, TEXT, "not found\n".to_owned()),
     };
     let response = Response::builder()
         .status(status)
         .header(header::CONTENT_TYPE, kind)
-        // One member's page asks the others too. Nothing here is secret, or changes anything.
+        // The page also queries the other members. These endpoints are read-only and hold no
+        // secrets.
         .header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
     response.body(Body::new(Full::new(Bytes::from(text)))).expect("the parts are constants")
 }
 
-/// What a member says of itself.
+/// The body of `/status`.
 #[derive(Debug, Serialize)]
 struct Status {
     cluster: String,
     member: u16,
-    /// Where the clients of each member connect.
+    /// The client address of each member.
     members: Vec<(u16, String)>,
     leader: Option<u16>,
     ballot: Option<String>,
@@ -63,13 +65,13 @@ struct Status {
     leases: u64,
     watches: u64,
     memory: u64,
-    /// The same on all members that have applied as much.
+    /// Equal on all members that have applied the same slot.
     digest: String,
 }
 
 impl Status {
     fn of(member: &Member) -> Self {
-        let (pulse, status) = (*member.pulse.borrow(), member.node.status());
+        let (summary, status) = (*member.summary.borrow(), member.node.status());
         let (membership, leader) = (member.node.membership(), member.leader());
         let members = membership.members().filter_map(|one| {
             let clients = member.layout.clients_of(one.id)?;
@@ -81,42 +83,42 @@ impl Status {
             members: members.collect(),
             leader: leader.map(|ballot| ballot.leader().number()),
             ballot: leader.as_ref().map(Ballot::to_string),
-            committed: status.replica.committed.number().max(pulse.applied.number()),
-            applied: pulse.applied.number(),
-            revision: pulse.revision.0,
-            compacted: pulse.trimmed.0,
-            keys: pulse.keys,
-            bytes: pulse.bytes,
-            leases: pulse.leases,
+            committed: status.replica.committed.number().max(summary.applied.number()),
+            applied: summary.applied.number(),
+            revision: summary.revision.0,
+            compacted: summary.trimmed.0,
+            keys: summary.keys,
+            bytes: summary.bytes,
+            leases: summary.leases,
             watches: member.watches.load(Ordering::Relaxed),
             memory: resident_bytes(),
-            digest: format!("{:032x}", pulse.digest),
+            digest: format!("{:032x}", summary.digest),
         }
     }
 
     fn json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and texts are JSON")
+        serde_json::to_string(self).expect("the status serializes to JSON")
     }
 
-    /// Gauges, in the text format of Prometheus.
+    /// Renders the gauges in the Prometheus text format.
     fn metrics(&self) -> String {
         let leads = self.leader == Some(self.member);
         let gauges = [
             ("core_revision", "The newest revision.", self.revision.unsigned_abs()),
-            (
-                "core_compacted",
-                "The revision with which the history begins.",
-                self.compacted.unsigned_abs(),
-            ),
+            ("core_compacted", "The oldest readable revision.", self.compacted.unsigned_abs()),
             ("core_keys", "Keys that have a value.", self.keys),
             ("core_bytes", "Bytes of these keys and values.", self.bytes),
             ("core_leases", "Leases that are granted.", self.leases),
             ("core_watches", "Watches of this member's clients.", self.watches),
             ("core_leads", "Whether this member leads.", leads.into()),
-            ("core_has_leader", "Whether it knows a leader.", self.leader.is_some().into()),
+            (
+                "core_has_leader",
+                "Whether this member knows a leader.",
+                self.leader.is_some().into(),
+            ),
             ("core_committed_slot", "The last slot that is committed.", self.committed),
             ("core_applied_slot", "The last slot that is applied.", self.applied),
-            // By this name `etcdctl check datascale` asks.
+            // `etcdctl check datascale` looks for this name.
             ("process_resident_memory_bytes", "Resident memory size in bytes.", self.memory),
         ];
         let mut text = String::new();
@@ -128,7 +130,7 @@ impl Status {
     }
 }
 
-/// What the process has in memory; zero where the system does not say.
+/// Returns the resident set size, or zero if the system does not report it.
 fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

@@ -1,7 +1,7 @@
-//! One member, from its directory to its clients.
+//! Assembles one member from its log, transport, node and gRPC server.
 //!
-//! Owns: [`Replica`], and the order in which its parts are put together. Invariant: nothing is listened to before the
-//! log is locked, so that a second process on one directory disturbs nobody.
+//! The log is locked before any port is bound, so a second process on the same directory fails
+//! without disturbing the first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,34 +19,35 @@ use crate::machine::{Machine, Query};
 use crate::member::Member;
 use crate::server;
 
-/// A request of etcd may have a mebibyte and a half.
+/// Large enough for an etcd request, which can be 1.5 MiB.
 const BATCH_BYTES_MAX: usize = 2 << 20;
-/// Below the five seconds for which `etcdctl` waits, so that it is told why there is no answer.
+/// Shorter than `etcdctl`'s five-second timeout, so that it receives the reason for a failure.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A member that runs.
+/// A running member.
 pub(crate) struct Replica {
     pub(crate) layout: Arc<Layout>,
     node: Arc<Node<Machine>>,
-    /// Closes with it.
+    /// The admin endpoint, which closes on drop.
     _admin: Option<AdminServing>,
     tasks: [JoinHandle<()>; 2],
 }
 
-/// Waits until the state has what its log has, and what the others have, if they can be asked: whoever asks this member
-/// alone would be answered from a state out of the past, and be told of old changes as new ones.
+/// Waits until the state machine has replayed the local log and, if a quorum is reachable, caught
+/// up with the cluster. Otherwise serializable reads would see an old state, and watches would
+/// report old changes as new.
 async fn catch_up(node: &Node<Machine>) {
     let own = Consistency::AtLeast(node.status().replica.committed);
     let replayed = node.client().with_timeout(Duration::MAX).read(own, Query::Leases).await;
-    // Without a majority it serves what it has.
+    // Without a quorum this fails, and the member serves its local state.
     let caught_up = node.client().query(Query::Leases).await;
     if let Err(error) = replayed.and(caught_up) {
-        tracing::info!(%error, "serves what it has: the others were not asked");
+        tracing::info!(%error, "cannot catch up with the cluster; serving the local state");
     }
 }
 
 impl Replica {
-    /// Starts the member of a directory. The error is one line.
+    /// Starts the member.
     pub(crate) async fn start(
         layout: Layout,
         carriers: &[Carrier],
@@ -63,10 +64,11 @@ impl Replica {
             options = others.iter().fold(options, |options, other| options.also_listen(*other));
         }
         let transport = QuicTransport::new(options.limits(allowance.transport_limits()));
-        let transport = transport.map_err(|error| format!("no transport to the peers: {error}"))?;
+        let transport =
+            transport.map_err(|error| format!("cannot start the peer transport: {error}"))?;
         let clocks = Arc::new(Clocks::default());
         let machine = Machine::new(Arc::clone(&clocks));
-        let pulse = machine.pulse();
+        let summary = machine.summary();
         let node = Node::builder()
             .storage(log)
             .transport(transport)
@@ -78,13 +80,13 @@ impl Replica {
         let admin = node.serve_admin(AdminOptions::socket(layout.admin_socket())).await;
         let admin = admin.map_err(|error| tracing::warn!(%error, "no admin socket")).ok();
         let node = Arc::new(node);
-        let keeper = clocks::keep(Arc::clone(&clocks), node.client(), node.leadership());
-        let member = Member::new(Arc::clone(&node), clocks, pulse, Arc::clone(&layout));
+        let expiry = clocks::expire_leases(Arc::clone(&clocks), node.client(), node.leadership());
+        let member = Member::new(Arc::clone(&node), clocks, summary, Arc::clone(&layout));
         let serving = async move {
             catch_up(&member.node).await;
             server::serve(listener, member, allowance.clients).await;
         };
-        let tasks = [tokio::spawn(serving), tokio::spawn(keeper)];
+        let tasks = [tokio::spawn(serving), tokio::spawn(expiry)];
         Ok(Self { layout, node, _admin: admin, tasks })
     }
 
@@ -93,11 +95,11 @@ impl Replica {
         self.node.stopped().await
     }
 
-    /// Ends connections, node and log.
+    /// Closes the connections, the node and the log.
     pub(crate) async fn shutdown(self) -> StopReason {
         for task in self.tasks {
             task.abort();
-            // It says that it was aborted.
+            // The result only reports the abort.
             let _ended = task.await;
         }
         self.node.begin_shutdown();

@@ -1,6 +1,4 @@
-//! Client connections: gRPC, and HTTP for those who look after the cluster, on one port as etcd has it.
-//!
-//! Owns: [`serve`], the bounds on connections, and which of the two is asked for.
+//! Accepts client connections. As in etcd, gRPC and the HTTP status pages share one port.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,16 +22,16 @@ use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
 use crate::member::Member;
 use crate::{api, pages};
 
-/// The most clients of one member at a time, if the limit on open files allows.
+/// Maximum number of clients per member, if the open-file limit allows.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
-/// So many calls of one connection are answered at once.
+/// Maximum number of concurrent calls per connection.
 const CALLS_MAX: u32 = 4096;
-/// A client that does not answer for so long is gone, whatever became of its connection.
-const SILENT_MAX: Duration = Duration::from_secs(20);
-const ASKED_EACH: Duration = Duration::from_secs(30);
+/// A client that does not answer a keep-alive ping within this time is disconnected.
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 const REFUSAL: &str = "max number of clients reached: close idle connections or use another member";
 
-/// Serves up to `clients_max` clients until it is dropped, and all connections with it.
+/// Serves up to `clients_max` clients. Dropping the future closes all connections.
 pub(crate) async fn serve(listener: TcpListener, member: Member, clients_max: usize) {
     let mut acceptor = Acceptor::new(listener, Arc::new(Semaphore::new(clients_max)));
     let mut connections = JoinSet::new();
@@ -73,7 +71,7 @@ async fn refuse(stream: TcpStream, _permit: OwnedSemaphorePermit) {
 }
 
 async fn connection(stream: TcpStream, member: Member, _permit: OwnedSemaphorePermit) {
-    // Answers are small, and are waited for.
+    // Responses are small and latency-sensitive.
     let _set = stream.set_nodelay(true);
     let answer = service_fn(move |call: Request<Incoming>| {
         let member = member.clone();
@@ -91,9 +89,9 @@ async fn connection(stream: TcpStream, member: Member, _permit: OwnedSemaphorePe
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(CALLS_MAX)
-        .keep_alive_interval(ASKED_EACH)
-        .keep_alive_timeout(SILENT_MAX);
-    // Most ends of connections are no news, and the client knows the others.
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT);
+    // Connection errors are routine, and the client sees the ones that matter.
     if let Err(error) = server.serve_connection(TokioIo::new(stream), answer).await {
         tracing::debug!(%error, "a connection ended");
     }

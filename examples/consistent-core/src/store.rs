@@ -1,10 +1,10 @@
-//! The replicated state: keys with their history, and leases.
+//! The replicated state: versioned keys and leases, with no I/O and no clock.
 //!
-//! Owns: [`Store`], its [`Command`]s and what they come to. Knows no log, no network, no clock and no protocol of
-//! clients.
-//! Invariants: (1) the next state and the reply depend on the present state and the command alone; (2) a command
-//! that is refused changes nothing; (3) each that changes a key makes one revision, whatever it changes.
-//! Patterns: Versioned Value, Lease, and what State Watch needs of a store.
+//! # Invariants
+//!
+//! - The reply and the next state depend only on the current state and the command.
+//! - A refused command changes nothing.
+//! - A command that changes keys creates exactly one revision.
 
 pub(crate) mod entry;
 mod history;
@@ -25,35 +25,36 @@ use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
 use crate::store::history::History;
 use crate::store::leases::{Generation, Lease, Leases};
 use crate::store::range::{Range, number};
-use crate::store::txn::{Delete, Done, Op, Outcome, Previous, Put, Txn};
+use crate::store::txn::{Delete, Op, Outcome, Previous, Put, Txn, TxnResult};
 
-/// With each command so many trimmed changes are swept out: more than a command can add.
-const SWEPT_AT_ONCE: usize = 2048;
+/// Number of compacted changes freed per command. It is more than a command can add.
+const SWEEP_CHANGES_MAX: usize = 2048;
 
-/// What a command may answer in keys and values. Each replica keeps the answer, for a client that asks again.
+/// Maximum size of the keys and values in a command's reply. Every replica keeps the reply in case
+/// the client retries.
 const WRITE_BYTES_MAX: usize = 16 << 20;
-/// What a question may.
+/// Maximum size of the keys and values in a query's answer.
 const READ_BYTES_MAX: usize = 1 << 30;
 
-/// What the log holds. Later forms are added at the end.
+/// A command in the replicated log. New variants go at the end.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Command {
     Txn(Txn),
-    /// Forgets what was before a revision.
+    /// Compacts the history before a revision.
     Trim(Revision),
     Grant {
         id: LeaseId,
         ttl: i64,
     },
     Renew(LeaseId),
-    /// Ends a lease because its holder says so.
+    /// Ends a lease at a client's request.
     Revoke(LeaseId),
-    /// Ends a lease because its time was over, unless it was renewed since that was found out.
+    /// Ends a timed-out lease, unless it has been renewed since this generation.
     Expire(LeaseId, Generation),
 }
 
 impl Command {
-    /// The lease that it is about.
+    /// Returns the lease that this command acts on.
     pub(crate) fn lease(&self) -> Option<LeaseId> {
         match self {
             Self::Txn(_) | Self::Trim(_) => None,
@@ -64,45 +65,45 @@ impl Command {
     }
 }
 
-/// What a command came to.
+/// The result of a command.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Reply {
-    Txn(Done),
-    /// A lease holds for so many seconds from now on.
+    Txn(TxnResult),
+    /// The lease is valid for `ttl` seconds from now.
     Leased {
         revision: Revision,
         ttl: i64,
     },
-    /// It is done, and there is no more to say than the newest revision.
+    /// Success, with the latest revision.
     Plain(Revision),
     Refused(Refusal),
 }
 
-/// Why a command or a question was refused.
+/// The reason why a command or query was refused.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Refusal {
-    /// The history begins with this revision, later than was asked for.
+    /// The requested revision is compacted. Holds the oldest available revision.
     Trimmed(Revision),
-    /// There is no such revision yet.
+    /// The requested revision does not exist yet.
     Future,
-    /// A put is to keep what the key has, and the key has nothing.
+    /// A put asks to keep the value or lease of a key that does not exist.
     NoSuchKey,
     NoSuchLease,
     LeaseExists,
     TtlTooLarge,
-    /// It would answer with more than is borne.
+    /// The reply would exceed the size limit.
     AnswerTooLarge,
 }
 
-/// Everything that is replicated. A clone costs nothing.
+/// The whole replicated state. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
     history: History,
     leases: Leases,
 }
 
-/// The branches that a transaction takes, all conditions judged by the state before it.
-struct Chosen<'a> {
+/// The branches that a transaction takes. All conditions are evaluated on the state before it.
+struct Branches<'a> {
     held: bool,
     steps: Vec<Step<'a>>,
 }
@@ -111,12 +112,12 @@ enum Step<'a> {
     Range(&'a Range),
     Put(&'a Put),
     Delete(&'a Delete),
-    Txn(Chosen<'a>),
+    Txn(Branches<'a>),
 }
 
 impl Store {
     pub(crate) fn execute(&mut self, command: &Command) -> Reply {
-        self.history.sweep(SWEPT_AT_ONCE);
+        self.history.sweep(SWEEP_CHANGES_MAX);
         let outcome = match command {
             Command::Txn(txn) => self.transact(txn, WRITE_BYTES_MAX).map(Reply::Txn),
             Command::Trim(before) => self.history.trim(*before).map(|()| self.plain()),
@@ -140,7 +141,7 @@ impl Store {
         Reply::Leased { revision: self.history.revision(), ttl }
     }
 
-    /// Ends a lease with all its keys, in one revision.
+    /// Ends a lease and deletes its keys in one revision.
     fn end(&mut self, id: LeaseId) -> Result<Reply, Refusal> {
         for key in self.leases.end(id)? {
             self.history.delete(key);
@@ -149,30 +150,30 @@ impl Store {
         Ok(self.plain())
     }
 
-    /// Carries out a transaction whose form was checked.
-    fn transact(&mut self, txn: &Txn, mut bytes_max: usize) -> Result<Done, Refusal> {
+    /// Executes a transaction that has passed [`Txn::check`].
+    fn transact(&mut self, txn: &Txn, mut bytes_max: usize) -> Result<TxnResult, Refusal> {
         let chosen = self.choose(txn)?;
-        // How much it answers is known when it was carried out.
-        let before = txn.tells().then(|| self.clone());
-        match self.carry_out(&chosen, &mut bytes_max) {
+        // The reply's size is known only after execution, so keep a copy to roll back to.
+        let before = txn.returns_data().then(|| self.clone());
+        match self.execute_branches(&chosen, &mut bytes_max) {
             Ok(mut done) => {
                 done.revision = self.history.finish();
                 Ok(done)
             }
             Err(refusal) => {
-                *self = before.expect("only what is told can be too much");
+                *self = before.expect("only a reply with data can be too large");
                 Err(refusal)
             }
         }
     }
 
-    /// Answers a transaction that only reads.
-    pub(crate) fn read(&self, txn: &Txn) -> Result<Done, Refusal> {
+    /// Executes a read-only transaction.
+    pub(crate) fn read(&self, txn: &Txn) -> Result<TxnResult, Refusal> {
         self.clone().transact(txn, READ_BYTES_MAX)
     }
 
-    /// Judges all conditions, and refuses what cannot be carried out.
-    fn choose<'a>(&self, txn: &'a Txn) -> Result<Chosen<'a>, Refusal> {
+    /// Evaluates all conditions, and refuses the transaction if a selected operation would fail.
+    fn choose<'a>(&self, txn: &'a Txn) -> Result<Branches<'a>, Refusal> {
         let held = txn.conditions.iter().all(|condition| {
             let mut entries = self.history.entries(&condition.span).peekable();
             if entries.peek().is_none() {
@@ -183,16 +184,18 @@ impl Store {
         let ops = if held { &txn.then } else { &txn.otherwise };
         let steps = ops.iter().map(|op| {
             Ok(match op {
-                Op::Range(range) => self.history.admit(range.at).map(|()| Step::Range(range))?,
-                Op::Put(put) => self.admit(put).map(|()| Step::Put(put))?,
+                Op::Range(range) => {
+                    self.history.check_readable(range.at).map(|()| Step::Range(range))?
+                }
+                Op::Put(put) => self.check_put(put).map(|()| Step::Put(put))?,
                 Op::Delete(delete) => Step::Delete(delete),
                 Op::Txn(inner) => Step::Txn(self.choose(inner)?),
             })
         });
-        Ok(Chosen { held, steps: steps.collect::<Result<_, _>>()? })
+        Ok(Branches { held, steps: steps.collect::<Result<_, _>>()? })
     }
 
-    fn admit(&self, put: &Put) -> Result<(), Refusal> {
+    fn check_put(&self, put: &Put) -> Result<(), Refusal> {
         let keeps = put.value.is_none() || put.lease.is_none();
         if keeps && self.history.latest(&put.key).is_none() {
             return Err(Refusal::NoSuchKey);
@@ -205,19 +208,23 @@ impl Store {
         }
     }
 
-    fn carry_out(&mut self, chosen: &Chosen<'_>, left: &mut usize) -> Result<Done, Refusal> {
+    fn execute_branches(
+        &mut self,
+        chosen: &Branches<'_>,
+        left: &mut usize,
+    ) -> Result<TxnResult, Refusal> {
         let mut outcomes = Vec::with_capacity(chosen.steps.len());
         for step in &chosen.steps {
             let outcome = match step {
                 Step::Range(range) => Outcome::Range(self.history.range(range)),
                 Step::Put(put) => self.put(put),
                 Step::Delete(delete) => self.delete(delete),
-                Step::Txn(inner) => Outcome::Txn(self.carry_out(inner, left)?),
+                Step::Txn(inner) => Outcome::Txn(self.execute_branches(inner, left)?),
             };
             *left = left.checked_sub(outcome.len()).ok_or(Refusal::AnswerTooLarge)?;
             outcomes.push(outcome);
         }
-        Ok(Done { revision: self.history.revision(), held: chosen.held, outcomes })
+        Ok(TxnResult { revision: self.history.revision(), held: chosen.held, outcomes })
     }
 
     fn put(&mut self, put: &Put) -> Outcome {
@@ -246,17 +253,17 @@ impl Store {
         Outcome::Delete { revision: self.history.newest(), deleted, previous }
     }
 
-    /// The newest revision.
+    /// Returns the latest revision.
     pub(crate) fn revision(&self) -> Revision {
         self.history.revision()
     }
 
-    /// The oldest revision that can be asked for.
+    /// Returns the oldest readable revision.
     pub(crate) fn trimmed(&self) -> Revision {
         self.history.trimmed()
     }
 
-    /// How many keys have a value, and how many bytes both have.
+    /// Returns the number of keys, and the total size of keys and values.
     pub(crate) fn size(&self) -> (u64, u64) {
         let present = self.history.present();
         (present.keys, present.bytes)
@@ -274,7 +281,7 @@ impl Store {
         self.leases.iter()
     }
 
-    /// What each revision from this one on changed, in order.
+    /// Returns the changes of each revision from `from` on, in order.
     pub(crate) fn changes(
         &self,
         from: Revision,
@@ -285,12 +292,12 @@ impl Store {
         Ok(self.history.changes(from))
     }
 
-    /// What a key had before a revision, unless that is forgotten.
+    /// Returns a key's entry just before `revision`, unless that state is compacted.
     pub(crate) fn before(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
         self.history.before(key, revision)
     }
 
-    /// Equal for equal states.
+    /// Returns a hash that is equal for equal states.
     pub(crate) fn digest(&self) -> u128 {
         let newest = self.leases.newest().0.cast_signed();
         let numbers = [self.revision().0, self.trimmed().0, newest].map(i64::to_le_bytes).concat();

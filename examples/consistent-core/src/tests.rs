@@ -1,10 +1,7 @@
-//! Members in this process, and a client that speaks to them as etcd's do.
+//! Tests that run members in this process and talk to them over etcd's gRPC API.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a failed unwrap is a failed test, and its message says where"
-)]
-#![allow(clippy::print_stderr, reason = "says what was not checked")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::print_stderr, reason = "reports skipped checks")]
 
 use std::time::Duration;
 
@@ -33,7 +30,7 @@ use ports::free_ports;
 const MEMBERS: u16 = 3;
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A core of three members, of which some run.
+/// A three-member cluster, of which some members are running.
 struct Core {
     port: u16,
     replicas: Vec<Replica>,
@@ -65,7 +62,7 @@ impl Core {
     }
 }
 
-/// The next answer of a stream, which does not take for ever.
+/// Returns the stream's next response, with a timeout.
 async fn next(watching: &mut Watching) -> WatchResponse {
     timeout(PATIENCE, watching.next()).await.unwrap().unwrap()
 }
@@ -80,8 +77,8 @@ fn prefix(key: &'static str, end: &'static str, start_revision: i64) -> WatchCre
     WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() }
 }
 
-/// Key, value and revision of each event.
-fn told(answer: &WatchResponse) -> Vec<(String, String, i64)> {
+/// Returns the key, value and revision of each event.
+fn events(answer: &WatchResponse) -> Vec<(String, String, i64)> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let entries = answer.events.iter().map(|event| event.kv.as_ref().unwrap());
     entries.map(|kv| (text(&kv.key), text(&kv.value), kv.mod_revision)).collect()
@@ -97,16 +94,16 @@ async fn many_watches_share_a_stream_and_each_is_told_its_own() {
     let past = create(&mut watching, prefix("a", "b", first)).await;
     assert!(past.created && past.watch_id == 0);
     let answer = next(&mut watching).await;
-    assert_eq!(told(&answer), [("a1".into(), "x".into(), first)]);
+    assert_eq!(events(&answer), [("a1".into(), "x".into(), first)]);
     let own = WatchCreateRequest { watch_id: 7, filters: vec![0], ..prefix("b", "c", 0) };
     assert_eq!(create(&mut watching, own.clone()).await.watch_id, 7);
     let twice = create(&mut watching, own).await;
     assert!(twice.canceled && twice.created && !twice.cancel_reason.is_empty());
-    // Its puts are filtered out, so the next word is of the other watch.
+    // Watch 7 filters out puts, so the next response belongs to the other watch.
     writer.put("b1", "z").await.unwrap();
     let latest = writer.put("a2", "w").await.unwrap();
     let answer = next(&mut watching).await;
-    assert_eq!((answer.watch_id, told(&answer)), (0, vec![("a2".into(), "w".into(), latest)]));
+    assert_eq!((answer.watch_id, events(&answer)), (0, vec![("a2".into(), "w".into(), latest)]));
     watching.ask(WatchRequestUnion::ProgressRequest(WatchProgressRequest {}));
     let progress = next(&mut watching).await;
     assert!(progress.watch_id == -1 && progress.header.unwrap().revision >= latest);
@@ -115,7 +112,7 @@ async fn many_watches_share_a_stream_and_each_is_told_its_own() {
     core.end().await;
 }
 
-/// As `grpcurl` does, which says all that it has to say and listens.
+/// `grpcurl` closes its sending side and then keeps listening.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_goes_on_when_nothing_more_is_asked() {
     let core = Core::start(MEMBERS).await;
@@ -125,7 +122,7 @@ async fn a_watch_goes_on_when_nothing_more_is_asked() {
     watching.requests = mpsc::unbounded_channel().0;
     assert!(next(&mut watching).await.created);
     let revision = client.put("k", "v").await.unwrap();
-    assert_eq!(told(&next(&mut watching).await), [("k".into(), "v".into(), revision)]);
+    assert_eq!(events(&next(&mut watching).await), [("k".into(), "v".into(), revision)]);
     core.end().await;
 }
 
@@ -144,11 +141,11 @@ async fn n14_a_watch_of_what_is_compacted_is_told_where_the_history_begins() {
     let end = next(&mut watching).await;
     assert!(end.canceled && end.compact_revision == revision);
     assert!(create(&mut watching, prefix("k", "", revision)).await.created);
-    assert_eq!(told(&next(&mut watching).await), [("k".into(), "2".into(), revision)]);
+    assert_eq!(events(&next(&mut watching).await), [("k".into(), "2".into(), revision)]);
     core.end().await;
 }
 
-/// Far more is written than is kept for a client that does not read; it then reads all of it.
+/// Writes far more than the server buffers for a client, which then reads all of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_does_not_read_misses_nothing() {
     const PUTS: usize = 400;
@@ -163,7 +160,9 @@ async fn a_client_that_does_not_read_misses_nothing() {
     }
     let mut heard = Vec::new();
     while heard.len() < PUTS {
-        heard.extend(told(&next(&mut watching).await).into_iter().map(|(_, _, revision)| revision));
+        heard.extend(
+            events(&next(&mut watching).await).into_iter().map(|(_, _, revision)| revision),
+        );
     }
     assert_eq!(heard, revisions);
     core.end().await;
@@ -205,7 +204,7 @@ async fn members_agree_on_the_state_and_say_who_they_are() {
     let mut hashes = Vec::new();
     for at in 0..MEMBERS {
         let client = core.client(at).await;
-        // Linearizable, so the member has it afterwards.
+        // A linearizable read makes this member catch up.
         let range = client.get("k").await.unwrap();
         let header = range.header.unwrap();
         assert_eq!((header.revision, header.member_id), (revision, u64::from(at + 1)));
@@ -242,7 +241,7 @@ async fn what_is_not_served_is_unimplemented() {
     core.end().await;
 }
 
-/// In a browser, if there is one.
+/// Renders the page in Chromium, if it is installed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_shows_each_member_and_who_leads() {
     let core = Core::start(MEMBERS).await;

@@ -1,11 +1,9 @@
-//! The program as its users have it: with etcd's own `etcdctl`, from the path or `ETCDCTL`. Where there is none, these
-//! tests say so and check nothing; those in `src/` do without it.
+//! End-to-end tests with etcd's `etcdctl`, found through `ETCDCTL` or the path.
+//!
+//! Without it, these tests print a note and pass. The tests in `src/` do not need it.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a failed unwrap is a failed test, and its message says where"
-)]
-#![allow(clippy::print_stderr, reason = "says what was not checked")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::print_stderr, reason = "reports skipped checks")]
 
 mod ports;
 
@@ -33,12 +31,12 @@ fn etcdctl() -> Option<Command> {
     Some(command)
 }
 
-/// Kills its process when it goes.
+/// A child process that is killed on drop.
 struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may be gone already.
+        // The process may have exited already.
         let _killed = self.0.kill();
         let _ended = self.0.wait();
     }
@@ -77,7 +75,7 @@ impl Cluster {
         self.members[usize::from(at)] = Some(Process(member.spawn().unwrap()));
     }
 
-    /// As a crash does.
+    /// Kills a member with SIGKILL.
     fn kill(&mut self, at: u16) {
         self.members[usize::from(at)] = None;
     }
@@ -90,7 +88,7 @@ impl Cluster {
         (0..MEMBERS).map(|at| self.endpoint(at)).collect::<Vec<_>>().join(",")
     }
 
-    /// `etcdctl` with all endpoints.
+    /// Returns an `etcdctl` command with all endpoints.
     fn ctl(&self) -> Command {
         let mut command = etcdctl().unwrap();
         command.args(["--endpoints", &self.endpoints()]);
@@ -101,7 +99,7 @@ impl Cluster {
         self.ctl().args(arguments).output().unwrap()
     }
 
-    /// What it says when all is well.
+    /// Runs a command that must succeed, and returns its output.
     fn say(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -133,19 +131,19 @@ impl Cluster {
                     return at;
                 }
             }
-            assert!(begin.elapsed() < PATIENCE, "nobody leads");
+            assert!(begin.elapsed() < PATIENCE, "no leader");
             thread::sleep(Duration::from_millis(50));
         }
     }
 }
 
-/// Reads lines until there are enough.
+/// Reads `count` lines of a process's output.
 fn lines(child: &mut Process, count: usize) -> Vec<String> {
     let reader = BufReader::new(child.0.stdout.as_mut().unwrap());
     reader.lines().take(count).map(Result::unwrap).collect()
 }
 
-/// A watch of everything from a revision on goes through two changes of leader, and misses nothing and repeats nothing.
+/// A watch continues through two leader changes with no missing or repeated event.
 #[test]
 fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
     const PUTS: usize = 600;
@@ -164,7 +162,7 @@ fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
             cluster.await_leader();
             cluster.raise(leader);
         }
-        // Where nobody can say what became of it, it is put again: the watch is told both.
+        // Retry a put whose outcome is unknown. The watch may then see both.
         let begin = Instant::now();
         while !cluster.run(&["put", "k", &number.to_string()]).status.success() {
             assert!(begin.elapsed() < PATIENCE, "put {number} fails");
@@ -172,7 +170,7 @@ fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
         put += 1;
     }
     assert_eq!(put, PUTS);
-    // Each version of the key is one event: its kind, key and value.
+    // Each version of the key is one event, printed as kind, key and value.
     let entry = cluster.say(&["get", "k", "-w", "json"]);
     let (_, version) = entry.split_once("\"version\":").unwrap();
     let version: usize = version.split([',', '}']).next().unwrap().parse().unwrap();
@@ -185,7 +183,8 @@ fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
     assert_eq!(distinct, (0..PUTS).collect::<Vec<_>>(), "an event is missing");
 }
 
-/// The holder of a lock is killed, and the next one has it when the lease is over, never before.
+/// When a lock's holder is killed, the next waiter gets the lock after the lease expires, never
+/// before.
 #[test]
 fn a_lock_goes_on_when_its_holder_is_killed() {
     if etcdctl().is_none() {
@@ -210,8 +209,8 @@ fn a_lock_goes_on_when_its_holder_is_killed() {
     assert!(waited < Duration::from_secs(6), "long after the lease was over: {waited:?}");
 }
 
-/// Two stand for a leader's place: the second has it when the first was killed and its lease is over, and whoever
-/// listens is told of both. Leases of `etcdctl elect` have a minute.
+/// Of two candidates, the second is elected once the first is killed and its lease expires, and an
+/// observer sees both. `etcdctl elect` uses one-minute leases.
 #[test]
 fn the_next_is_elected_when_the_first_is_killed() {
     if etcdctl().is_none() {
@@ -233,8 +232,8 @@ fn the_next_is_elected_when_the_first_is_killed() {
     assert_eq!(lines(&mut listening, 2)[1], "second");
 }
 
-/// A service that renews its lease is in the registry for much longer than the lease has time, and goes soon after it
-/// was killed; whoever read the registry and watches on from there is told.
+/// A service that renews its lease stays registered well beyond the TTL, and disappears soon after
+/// it is killed. A client that reads the registry and then watches it sees the deletion.
 #[test]
 fn a_service_is_registered_while_it_lives() {
     if etcdctl().is_none() {
@@ -261,8 +260,8 @@ fn a_service_is_registered_while_it_lives() {
     assert_eq!(lines(&mut watch, 2), ["DELETE", "services/web/1"]);
 }
 
-/// The leader is killed shortly before a lease is over: its holder is given more time, never less, and all members tell
-/// of the end at one revision.
+/// The leader is killed shortly before a lease expires. The holder gets extra time, never less, and
+/// all members report the expiry at the same revision.
 #[test]
 fn a_lease_is_not_over_early_because_the_leader_is_killed() {
     if etcdctl().is_none() {
@@ -280,7 +279,7 @@ fn a_lease_is_not_over_early_because_the_leader_is_killed() {
     let led = Instant::now();
     cluster.raise(leader);
     while !cluster.say(&["get", "k"]).is_empty() {
-        assert!(led.elapsed() < PATIENCE, "it is never over");
+        assert!(led.elapsed() < PATIENCE, "the lease never expired");
         thread::sleep(Duration::from_millis(50));
     }
     assert!(led.elapsed() > Duration::from_millis(3500), "early: {:?}", led.elapsed());
@@ -297,7 +296,8 @@ fn a_lease_is_not_over_early_because_the_leader_is_killed() {
     assert_eq!(ends.len(), 1, "{ends:?}");
 }
 
-/// Without a majority a put fails with etcd's words before etcdctl loses patience, and a serializable read is answered.
+/// Without a quorum, a put fails with etcd's message before `etcdctl` times out, and a serializable
+/// read succeeds.
 #[test]
 fn one_of_three_answers_what_it_can() {
     if etcdctl().is_none() {
@@ -310,7 +310,7 @@ fn one_of_three_answers_what_it_can() {
         .say(&["--endpoints", &cluster.endpoint(0), "get", "k", "--consistency=s"])
         .is_empty()
     {
-        assert!(begin.elapsed() < PATIENCE, "the first member never hears of it");
+        assert!(begin.elapsed() < PATIENCE, "the first member did not apply the write");
     }
     cluster.kill(1);
     cluster.kill(2);
@@ -326,7 +326,7 @@ fn one_of_three_answers_what_it_can() {
     assert!(cluster.say(&["get", "k"]).starts_with("k\n"));
 }
 
-/// Where etcd is too, the two say the same to every command of `commands.txt`.
+/// If etcd is installed, checks that both give the same output for every command in `commands.txt`.
 #[test]
 fn etcdctl_sees_no_difference() {
     let etcd = std::env::var_os("ETCD").unwrap_or_else(|| "etcd".into());
@@ -346,8 +346,8 @@ fn etcdctl_sees_no_difference() {
     assert!(status.success(), "{said}");
 }
 
-/// Many ask for one lock, each many times, while members are killed and paused. What each does while it has the lock
-/// fails if another does it too.
+/// Several clients take one lock repeatedly while members are killed and paused. The critical
+/// section fails if two clients are in it at once.
 #[test]
 #[ignore = "takes some minutes"]
 fn two_never_hold_a_lock() {
@@ -375,8 +375,9 @@ fn two_never_hold_a_lock() {
                 for command in &mut commands {
                     let output = command.output().unwrap();
                     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-                    // Whoever could not lock did nothing; whoever was not alone says so.
-                    assert!(!said.contains("File exists"), "two held it: {said}");
+                    // A client that did not get the lock did nothing. An overlap shows up as this
+                    // error.
+                    assert!(!said.contains("File exists"), "two clients held the lock: {said}");
                     held += usize::from(output.status.success());
                 }
                 held

@@ -1,7 +1,5 @@
-//! The services `Cluster` and `Maintenance`, as far as they are served: who the members are, how this one is, and
-//! having another lead.
-//!
-//! Owns: one function for each of their methods.
+//! The supported methods of the `Cluster` and `Maintenance` services: member list, status, alarms,
+//! state hash and leadership transfer.
 
 use paxos::{Ballot, ReplicaId, Room};
 use tonic::Status;
@@ -15,8 +13,8 @@ use crate::api::messages::{
 use crate::member::Member;
 use crate::store::entry::Revision;
 
-/// The release of etcd whose interface this is; clients compare it with what they need.
-pub(crate) const INTERFACE: &str = "3.4.0";
+/// The etcd API version that is reported to clients, which check it for compatibility.
+pub(crate) const ETCD_VERSION: &str = "3.4.0";
 
 pub(crate) async fn members(
     member: Member,
@@ -34,41 +32,44 @@ pub(crate) async fn members(
         }
     });
     let members = described.collect();
-    // It is of no revision.
+    // The member list has no revision.
     Ok(MemberListResponse { header: Some(member.header(Revision::default())), members })
 }
 
-/// What etcd calls an index is a slot.
+/// Returns this member's status. Slots serve as etcd's Raft indexes.
 pub(crate) async fn status(
     member: Member,
     StatusRequest {}: StatusRequest,
 ) -> Result<StatusResponse, Status> {
-    let (pulse, status) = (*member.pulse.borrow(), member.node.status());
+    let (summary, status) = (*member.summary.borrow(), member.node.status());
     let leader = member.leader();
-    let bytes = i64::try_from(pulse.bytes).unwrap_or(i64::MAX);
+    let bytes = i64::try_from(summary.bytes).unwrap_or(i64::MAX);
     let no_leader = fault::no_leader().message().to_owned();
-    let header = member.header(pulse.revision);
+    let header = member.header(summary.revision);
     let membership = member.node.membership();
     Ok(StatusResponse {
         header: Some(header),
-        version: INTERFACE.to_owned(),
+        version: ETCD_VERSION.to_owned(),
         db_size: bytes,
         leader: leader.map_or(0, |ballot| ballot.leader().number().into()),
-        raft_index: status.replica.committed.number().max(pulse.applied.number()),
+        raft_index: status.replica.committed.number().max(summary.applied.number()),
         raft_term: header.raft_term,
-        raft_applied_index: pulse.applied.number(),
+        raft_applied_index: summary.applied.number(),
         errors: if leader.is_none() { vec![no_leader] } else { Vec::new() },
         db_size_in_use: bytes,
         is_learner: membership.voter_index(member.layout.replica).is_none(),
     })
 }
 
-/// A member whose log has no space says so until it has: nobody raises an alarm here, or ends one.
+/// Reports a `NOSPACE` alarm while this member's disk is full. Clients cannot raise or clear
+/// alarms.
 pub(crate) async fn alarms(member: Member, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     const GET: i32 = 0;
     const NO_SPACE: i32 = 1;
     if request.action != GET {
-        return Err(Status::unimplemented("alarms end here with what they are about"));
+        return Err(Status::unimplemented(
+            "alarms cannot be raised or cleared: they end when their cause does",
+        ));
     }
     let full = member.node.status().room == Room::Full;
     let alarm = AlarmMember { member_id: member.layout.replica.number().into(), alarm: NO_SPACE };
@@ -76,15 +77,15 @@ pub(crate) async fn alarms(member: Member, request: AlarmRequest) -> Result<Alar
     Ok(AlarmResponse { header: Some(member.header_now()), alarms })
 }
 
-/// Folds the digest of the present state, which is the only one that is kept.
+/// Returns the state digest folded to 32 bits. Only the latest revision has one.
 pub(crate) async fn hash(member: Member, request: HashKvRequest) -> Result<HashKvResponse, Status> {
-    let pulse = *member.pulse.borrow();
-    if request.revision != 0 && request.revision != pulse.revision.0 {
-        return Err(Status::unimplemented("only the newest revision has a hash here"));
+    let summary = *member.summary.borrow();
+    if request.revision != 0 && request.revision != summary.revision.0 {
+        return Err(Status::unimplemented("only the latest revision can be hashed"));
     }
-    let hash = (0..4).fold(0, |hash, part| hash ^ (pulse.digest >> (32 * part)) as u32);
-    let header = Some(member.header(pulse.revision));
-    Ok(HashKvResponse { header, hash, compact_revision: pulse.trimmed.0 })
+    let hash = (0..4).fold(0, |hash, part| hash ^ (summary.digest >> (32 * part)) as u32);
+    let header = Some(member.header(summary.revision));
+    Ok(HashKvResponse { header, hash, compact_revision: summary.trimmed.0 })
 }
 
 pub(crate) async fn move_leader(
@@ -96,6 +97,6 @@ pub(crate) async fn move_leader(
     }
     let target = u16::try_from(request.target_id).map(ReplicaId::new);
     let target = target.map_err(|_| Status::not_found("etcdserver: member not found"))?;
-    member.node.transfer(target).await.map_err(fault::not_moved)?;
+    member.node.transfer(target).await.map_err(fault::transfer_error)?;
     Ok(MoveLeaderResponse { header: Some(member.header_now()) })
 }

@@ -1,7 +1,6 @@
-//! Between the messages of clients and what the store knows.
+//! Conversions between etcd's messages and the store's types.
 //!
-//! Owns: every conversion, in both directions. Headers of answers within a transaction carry the revision alone, as
-//! etcd's do.
+//! As in etcd, the header of a response inside a transaction carries only the revision.
 
 use tonic::Status;
 
@@ -11,7 +10,7 @@ use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
 use crate::store::range::{By, Direction, Range, Sort, Wanted, Within};
 use crate::store::span::Span;
 use crate::store::txn::{
-    Condition, Delete, Done, Op, Operand, Outcome, Previous, Put, Relation, Txn,
+    Condition, Delete, Op, Operand, Outcome, Previous, Put, Relation, Txn, TxnResult,
 };
 
 pub(crate) fn previous(wanted: bool) -> Previous {
@@ -29,7 +28,7 @@ pub(crate) fn range(request: wire::RangeRequest) -> Range {
     let direction = match request.sort_order {
         1 => Some(Direction::Rising),
         2 => Some(Direction::Falling),
-        // By their keys they come anyway.
+        // Entries are already in key order.
         _ => (by != By::Key).then_some(Direction::Rising),
     };
     let within = |min, max| Within { min: Revision(min), max: Revision(max) };
@@ -93,11 +92,11 @@ fn condition(compare: wire::Compare) -> Result<Condition, Status> {
         2 => Relation::Less,
         3 => Relation::NotEqual,
         other => {
-            let text = format!("etcdserver: no comparison has the number {other}");
+            let text = format!("etcdserver: unknown comparison result {other}");
             return Err(Status::invalid_argument(text));
         }
     };
-    // Where the number is zero the client may leave it away.
+    // A client may omit an operand that is zero.
     let operand = match (compare.target_union, compare.target) {
         (Some(TargetUnion::Version(version)), _) => Operand::Version(version),
         (Some(TargetUnion::CreateRevision(at)), _) => Operand::Created(Revision(at)),
@@ -138,7 +137,7 @@ impl From<crate::machine::Event> for wire::Event {
     }
 }
 
-/// What stands in an answer within a transaction.
+/// Returns the header of a response inside a transaction.
 fn inner(revision: Revision) -> ResponseHeader {
     ResponseHeader { revision: revision.0, ..ResponseHeader::default() }
 }
@@ -165,7 +164,7 @@ impl From<Outcome> for Response {
                 })
             }
             Outcome::Txn(done) => {
-                // What is within has no header of its own.
+                // A nested transaction has an empty header.
                 let header = Some(ResponseHeader::default());
                 Self::ResponseTxn(wire::TxnResponse { header, ..done.into() })
             }
@@ -173,8 +172,8 @@ impl From<Outcome> for Response {
     }
 }
 
-impl From<Done> for wire::TxnResponse {
-    fn from(done: Done) -> Self {
+impl From<TxnResult> for wire::TxnResponse {
+    fn from(done: TxnResult) -> Self {
         let responses = done.outcomes.into_iter();
         let responses =
             responses.map(|outcome| wire::ResponseOp { response: Some(outcome.into()) });

@@ -1,7 +1,7 @@
-//! What clients are told when something goes wrong: etcd's codes and words, on which its clients rely.
+//! Maps errors to etcd's status codes and messages, which its clients depend on.
 //!
-//! Owns: the table from this program's errors to theirs. A client sends a read again on `Unavailable`, and a write
-//! only if it never left; so a write whose fate is unknown may have that code.
+//! On `Unavailable`, a client retries a read, but retries a write only if it was never sent. That
+//! code is therefore safe for a write whose outcome is unknown.
 
 use paxos::{ClientError, Rejection, TransferError, Uncertainty};
 use tonic::{Code, Status};
@@ -17,17 +17,17 @@ pub(crate) fn timed_out() -> Status {
     Status::unavailable("etcdserver: request timed out")
 }
 
-/// Whether a member that says so may answer the same question soon.
-pub(crate) fn passes(status: &Status) -> bool {
+/// Returns whether the same request may succeed on this member shortly.
+pub(crate) fn is_transient(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted || status.message() == timed_out().message()
 }
 
-/// A put that leaves the value as it is has none.
+/// The error for a put that has both `ignore_value` and a value.
 pub(crate) fn value_provided() -> Status {
     Status::invalid_argument("etcdserver: value is provided")
 }
 
-/// A put that leaves the lease as it is names none.
+/// The error for a put that has both `ignore_lease` and a lease.
 pub(crate) fn lease_provided() -> Status {
     Status::invalid_argument("etcdserver: lease is provided")
 }
@@ -59,9 +59,9 @@ pub(crate) fn refused(why: Refusal) -> Status {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "errors that the library adds later are told in its own words"
+    reason = "errors that the library adds later use its own message"
 )]
-pub(crate) fn unanswered(error: ClientError) -> Status {
+pub(crate) fn client_error(error: ClientError) -> Status {
     match error {
         ClientError::Rejected(rejection) => match rejection {
             Rejection::NoLeader => no_leader(),
@@ -85,6 +85,6 @@ pub(crate) fn unanswered(error: ClientError) -> Status {
     }
 }
 
-pub(crate) fn not_moved(error: TransferError) -> Status {
+pub(crate) fn transfer_error(error: TransferError) -> Status {
     Status::unavailable(format!("etcdserver: {error}"))
 }

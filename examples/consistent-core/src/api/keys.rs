@@ -1,6 +1,4 @@
-//! The service `KV`: reading, writing, deleting, transactions and compaction.
-//!
-//! Owns: one function for each of its methods.
+//! The `KV` service: reads, writes, deletes, transactions and compaction.
 
 use tonic::Status;
 
@@ -12,33 +10,33 @@ use crate::api::{convert, fault};
 use crate::machine::{Answer, Query};
 use crate::member::{Freshness, Member};
 use crate::store::entry::Revision;
-use crate::store::txn::{Done, Op, Txn};
+use crate::store::txn::{Op, Txn, TxnResult};
 use crate::store::{Command, Reply};
 
-/// The answer is of another kind than the question.
-pub(crate) fn mixed_up() -> Status {
-    Status::internal("the answer does not belong to the question")
+/// The error for a reply whose type does not match the request.
+pub(crate) fn unexpected_reply() -> Status {
+    Status::internal("the reply type does not match the request")
 }
 
-/// Carries out a transaction: from the log if it may write, and else from the state alone.
-async fn transact(member: &Member, txn: Txn, freshness: Freshness) -> Result<Done, Status> {
+/// Executes a transaction: as a query if it only reads, otherwise through the log.
+async fn transact(member: &Member, txn: Txn, freshness: Freshness) -> Result<TxnResult, Status> {
     txn.check().map_err(fault::malformed)?;
     if txn.only_reads() {
         return match member.ask(freshness, Query::Read(txn)).await? {
             Answer::Read(done) => done.map_err(fault::refused),
-            _ => Err(mixed_up()),
+            _ => Err(unexpected_reply()),
         };
     }
     match member.execute(Command::Txn(txn)).await? {
         Reply::Txn(done) => Ok(done),
-        _ => Err(mixed_up()),
+        _ => Err(unexpected_reply()),
     }
 }
 
-/// Carries out one operation.
+/// Executes one operation as a transaction.
 async fn single(member: &Member, op: Op, freshness: Freshness) -> Result<Response, Status> {
     let done = transact(member, op.into(), freshness).await?;
-    done.outcomes.into_iter().next().map(Into::into).ok_or_else(mixed_up)
+    done.outcomes.into_iter().next().map(Into::into).ok_or_else(unexpected_reply)
 }
 
 pub(crate) async fn range(member: Member, request: RangeRequest) -> Result<RangeResponse, Status> {
@@ -49,7 +47,7 @@ pub(crate) async fn range(member: Member, request: RangeRequest) -> Result<Range
             let revision = answer.header.map_or(0, |header| header.revision);
             Ok(RangeResponse { header: Some(member.header(Revision(revision))), ..answer })
         }
-        _ => Err(mixed_up()),
+        _ => Err(unexpected_reply()),
     }
 }
 
@@ -60,7 +58,7 @@ pub(crate) async fn put(member: Member, request: PutRequest) -> Result<PutRespon
             let revision = answer.header.map_or(0, |header| header.revision);
             Ok(PutResponse { header: Some(member.header(Revision(revision))), ..answer })
         }
-        _ => Err(mixed_up()),
+        _ => Err(unexpected_reply()),
     }
 }
 
@@ -74,7 +72,7 @@ pub(crate) async fn delete(
             let revision = answer.header.map_or(0, |header| header.revision);
             Ok(DeleteRangeResponse { header: Some(member.header(Revision(revision))), ..answer })
         }
-        _ => Err(mixed_up()),
+        _ => Err(unexpected_reply()),
     }
 }
 
@@ -84,13 +82,14 @@ pub(crate) async fn txn(member: Member, request: TxnRequest) -> Result<TxnRespon
     Ok(TxnResponse { header, ..done.into() })
 }
 
-/// What is compacted can be asked for no more at once, and is swept out later, so `physical` changes nothing.
+/// Compacts the history. Old revisions become unreadable at once and are freed later, so `physical`
+/// is ignored.
 pub(crate) async fn compaction(
     member: Member,
     request: CompactionRequest,
 ) -> Result<CompactionResponse, Status> {
     match member.execute(Command::Trim(Revision(request.revision))).await? {
         Reply::Plain(revision) => Ok(CompactionResponse { header: Some(member.header(revision)) }),
-        _ => Err(mixed_up()),
+        _ => Err(unexpected_reply()),
     }
 }

@@ -1,6 +1,4 @@
-//! The service `Lease`.
-//!
-//! Owns: one function for each of its methods, and the names of leases that clients leave to us.
+//! The `Lease` service.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use futures::stream::{BoxStream, StreamExt};
 use tonic::{Code, Status, Streaming};
 
-use crate::api::keys::mixed_up;
+use crate::api::keys::unexpected_reply;
 use crate::api::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -19,10 +17,10 @@ use crate::member::{Freshness, Member};
 use crate::store::entry::LeaseId;
 use crate::store::{Command, Reply};
 
-/// So many renewals of one stream are on their way at once.
-const RENEWED_AT_ONCE: usize = 64;
+/// Maximum number of renewals in flight per stream.
+const RENEWALS_IN_FLIGHT: usize = 64;
 
-/// A name that nobody else gives: member, time since 1970 in milliseconds, and a counter.
+/// Generates a lease id from the member id, the Unix time in milliseconds and a counter.
 fn new_id(member: &Member) -> LeaseId {
     static COUNTER: AtomicU64 = AtomicU64::new(0);
     let count = COUNTER.fetch_add(1, Ordering::Relaxed) & 0xff;
@@ -39,11 +37,11 @@ pub(crate) async fn grant(
     loop {
         let id = if request.id == 0 { new_id(&member) } else { LeaseId(request.id) };
         let reply = match member.execute(Command::Grant { id, ttl: request.ttl }).await {
-            // A name of ours was taken by a client of its own choice.
+            // The generated id is taken, for example by a client that chose it. Try another.
             Err(status) if status.code() == Code::FailedPrecondition && request.id == 0 => continue,
             reply => reply?,
         };
-        let Reply::Leased { revision, ttl } = reply else { return Err(mixed_up()) };
+        let Reply::Leased { revision, ttl } = reply else { return Err(unexpected_reply()) };
         let header = Some(member.header(revision));
         return Ok(LeaseGrantResponse { header, id: id.0, ttl, error: String::new() });
     }
@@ -55,11 +53,11 @@ pub(crate) async fn revoke(
 ) -> Result<LeaseRevokeResponse, Status> {
     match member.execute(Command::Revoke(LeaseId(request.id))).await? {
         Reply::Plain(revision) => Ok(LeaseRevokeResponse { header: Some(member.header(revision)) }),
-        _ => Err(mixed_up()),
+        _ => Err(unexpected_reply()),
     }
 }
 
-/// Renews each lease that comes. One that is not there any more has no time left, which is no error.
+/// Renews each lease named on the stream. A missing lease gets a TTL of zero, not an error.
 pub(crate) async fn keep_alive(
     member: Member,
     requests: Streaming<LeaseKeepAliveRequest>,
@@ -70,18 +68,18 @@ pub(crate) async fn keep_alive(
             let id = request?.id;
             let (revision, ttl) = match member.execute(Command::Renew(LeaseId(id))).await {
                 Err(status) if status.code() == Code::NotFound => {
-                    (member.pulse.borrow().revision, 0)
+                    (member.summary.borrow().revision, 0)
                 }
                 reply => match reply? {
                     Reply::Leased { revision, ttl } => (revision, ttl),
-                    _ => return Err(mixed_up()),
+                    _ => return Err(unexpected_reply()),
                 },
             };
             Ok(LeaseKeepAliveResponse { header: Some(member.header(revision)), id, ttl })
         }
     };
-    // What is wrong ends the stream, and the client opens another.
-    let answers = requests.map(renew).buffered(RENEWED_AT_ONCE);
+    // The first error ends the stream, and the client opens a new one.
+    let answers = requests.map(renew).buffered(RENEWALS_IN_FLIGHT);
     let until_wrong = answers.scan(false, |over, answer| {
         let next = (!*over).then_some(answer);
         *over = matches!(next, Some(Err(_)));
@@ -96,7 +94,7 @@ pub(crate) async fn time_to_live(
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     let id = LeaseId(request.id);
     let answer = member.ask(Freshness::Linearizable, Query::Lease(id)).await?;
-    let Answer::Lease(lease) = answer else { return Err(mixed_up()) };
+    let Answer::Lease(lease) = answer else { return Err(unexpected_reply()) };
     let header = Some(member.header_now());
     let Some(lease) = lease else {
         let nothing = LeaseTimeToLiveResponse::default();
@@ -117,6 +115,6 @@ pub(crate) async fn list(
             let leases = ids.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
             Ok(LeaseLeasesResponse { header: Some(member.header_now()), leases })
         }
-        _ => Err(mixed_up()),
+        _ => Err(unexpected_reply()),
     }
 }

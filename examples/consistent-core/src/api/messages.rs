@@ -1,15 +1,14 @@
-//! The messages of etcd's public interface, version 3, as far as they are served.
+//! The messages of etcd's v3 API that this server supports.
 //!
-//! Owns: their fields and numbers, which are facts of that interface and never change. Knows nothing else. Names are
-//! as there, so that its documentation can be read beside them; what this program says of each stands where it is
-//! answered.
+//! Names and field numbers match etcd's definitions, so etcd's documentation applies. Differences
+//! in behaviour are documented on the handlers.
 
 #![allow(clippy::enum_variant_names, reason = "names are as in etcd's interface")]
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-/// In every answer.
+/// The header of every response.
 #[derive(Clone, Copy, Message, PartialEq)]
 pub(crate) struct ResponseHeader {
     #[prost(uint64, tag = "1")]
@@ -48,10 +47,10 @@ pub(crate) struct RangeRequest {
     pub(crate) limit: i64,
     #[prost(int64, tag = "4")]
     pub(crate) revision: i64,
-    /// None, ascending, descending.
+    /// 0 none, 1 ascending, 2 descending.
     #[prost(int32, tag = "5")]
     pub(crate) sort_order: i32,
-    /// Key, version, create revision, mod revision, value.
+    /// 0 key, 1 version, 2 create revision, 3 mod revision, 4 value.
     #[prost(int32, tag = "6")]
     pub(crate) sort_target: i32,
     #[prost(bool, tag = "7")]
@@ -164,10 +163,10 @@ pub(crate) enum Response {
 
 #[derive(Clone, Message, PartialEq)]
 pub(crate) struct Compare {
-    /// Equal, greater, less, not equal.
+    /// 0 equal, 1 greater, 2 less, 3 not equal.
     #[prost(int32, tag = "1")]
     pub(crate) result: i32,
-    /// Version, create revision, mod revision, value, lease.
+    /// 0 version, 1 create revision, 2 mod revision, 3 value, 4 lease.
     #[prost(int32, tag = "2")]
     pub(crate) target: i32,
     #[prost(bytes = "bytes", tag = "3")]
@@ -252,7 +251,7 @@ pub(crate) struct WatchCreateRequest {
     pub(crate) start_revision: i64,
     #[prost(bool, tag = "4")]
     pub(crate) progress_notify: bool,
-    /// No puts, no deletes.
+    /// 0 omits puts, 1 omits deletes.
     #[prost(int32, repeated, tag = "5")]
     pub(crate) filters: Vec<i32>,
     #[prost(bool, tag = "6")]
@@ -294,7 +293,7 @@ pub(crate) struct WatchResponse {
 
 #[derive(Clone, Message, PartialEq)]
 pub(crate) struct Event {
-    /// Put, delete.
+    /// 0 put, 1 delete.
     #[prost(int32, tag = "1")]
     pub(crate) r#type: i32,
     #[prost(message, optional, tag = "2")]
@@ -472,12 +471,12 @@ pub(crate) struct MoveLeaderResponse {
 
 #[derive(Clone, Copy, Message, PartialEq)]
 pub(crate) struct AlarmRequest {
-    /// Get, activate, deactivate.
+    /// 0 get, 1 activate, 2 deactivate.
     #[prost(int32, tag = "1")]
     pub(crate) action: i32,
     #[prost(uint64, tag = "2")]
     pub(crate) member_id: u64,
-    /// None, no space, corrupt.
+    /// 0 none, 1 no space, 2 corrupt.
     #[prost(int32, tag = "3")]
     pub(crate) alarm: i32,
 }

@@ -1,11 +1,15 @@
-//! The service `Watch`: many watches over one stream (the book's State Watch).
+//! The `Watch` service: many watches multiplexed on one stream (the State Watch pattern).
 //!
-//! Owns: [`watch`], and a session for each stream. A watch is a place in the history of the member that it is asked of:
-//! the session reads on from there whenever there is more, and sends it on. Nothing is queued but one page, so a
-//! client that does not read costs no more, delays nobody, and goes on where it was; or is told that its place is
-//! compacted by then.
-//! Invariants: each watch is told every revision from its first one on, in order, and whole, in one message; its place
-//! is a revision, which means the same on every member.
+//! A watch is a cursor into the member's history. The stream's session reads from the cursors
+//! whenever there are new revisions, and buffers only one page. A slow client therefore uses no
+//! extra memory and delays no other client. It resumes where it stopped, or learns that its
+//! revision was compacted.
+//!
+//! # Invariants
+//!
+//! - A watch receives every revision from its start revision on, in order.
+//! - The events of one revision are never split across messages.
+//! - A cursor is a revision, so it is valid on every member.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,7 +21,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::{Status, Streaming};
 
-use crate::api::keys::mixed_up;
+use crate::api::keys::unexpected_reply;
 use crate::api::messages::{
     Event as WireEvent, ResponseHeader, WatchCreateRequest, WatchRequest, WatchRequestUnion,
     WatchResponse,
@@ -30,37 +34,37 @@ use crate::store::entry::{Change, Revision};
 use crate::store::span::Span;
 use crate::store::txn::Previous;
 
-/// Answers that wait for the connection to take them.
-const SENT_AHEAD: usize = 4;
-/// So many watches one stream may have.
+/// Capacity of the channel from a session to its connection.
+const CHANNEL_CAPACITY: usize = 4;
+/// Maximum number of watches per stream.
 const WATCHES_MAX: usize = 10_000;
-/// With more answers that wait, nothing more is heard from a client.
+/// The session stops reading requests while this many responses are queued.
 const READY_MAX: usize = 64;
-/// A watch that wants to hear that nothing has happened does so after this time.
+/// Idle time after which a watch with `progress_notify` gets a notification.
 const PROGRESS: Duration = Duration::from_secs(600);
-/// A stream that needs a leader ends when there was none for so long.
+/// A stream that requires a leader ends after this long without one.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 const TICK: Duration = Duration::from_millis(500);
-/// A member that has too much to do is asked again after this time.
+/// Delay before retrying a read on a busy member.
 const BUSY: Duration = Duration::from_millis(50);
 
 type Answers = BoxStream<'static, Result<WatchResponse, Status>>;
 
-/// Whether a stream ends with its member's knowledge of a leader.
+/// Whether a stream requires its member to know a leader.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Needs {
     Leader,
     Nothing,
 }
 
-/// Serves a stream until its client leaves.
-#[allow(clippy::unused_async, reason = "it is called as the other methods are")]
+/// Serves a stream until the client disconnects.
+#[allow(clippy::unused_async, reason = "all handlers have the same signature")]
 pub(crate) async fn watch(
     member: Member,
     requests: Streaming<WatchRequest>,
     needs: Needs,
 ) -> Result<Answers, Status> {
-    let (answers, mut taken) = mpsc::channel(SENT_AHEAD);
+    let (answers, mut taken) = mpsc::channel(CHANNEL_CAPACITY);
     let session = Session {
         member,
         needs,
@@ -69,7 +73,7 @@ pub(crate) async fn watch(
         next_id: 0,
         ready: VecDeque::new(),
         page: None,
-        heard: Instant::now(),
+        leader_seen: Instant::now(),
     };
     tokio::spawn(session.run(requests, answers));
     Ok(stream::poll_fn(move |context| taken.poll_recv(context)).boxed())
@@ -78,12 +82,12 @@ pub(crate) async fn watch(
 #[derive(Debug)]
 struct Watch {
     span: Span,
-    /// The first revision that it was not told.
+    /// The first revision not yet delivered.
     next: Revision,
     puts: bool,
     deletes: bool,
     previous: Previous,
-    /// When it was told something last, if it wants to hear that nothing has happened.
+    /// Time of the last response, if the watch asked for progress notifications.
     progress: Option<Instant>,
 }
 
@@ -101,15 +105,15 @@ struct Session {
     member: Member,
     needs: Needs,
     watches: BTreeMap<i64, Watch>,
-    /// Of all watches, until one comes or goes.
+    /// Cached spans of all watches. Cleared when a watch is added or removed.
     spans: Option<Arc<[Span]>>,
     next_id: i64,
-    /// What is to be sent before anything else is read.
+    /// Responses to send before more history is read.
     ready: VecDeque<WatchResponse>,
-    /// What was read, until each watch was told its own of it.
+    /// The current page, and the watches that have not yet received their part of it.
     page: Option<(Page, BTreeSet<i64>)>,
-    /// When there was a leader last.
-    heard: Instant,
+    /// The last time that this member knew a leader.
+    leader_seen: Instant,
 }
 
 impl Session {
@@ -120,49 +124,49 @@ impl Session {
     ) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut pulse = self.member.pulse.clone();
-        let mut asks = true;
+        let mut summary = self.member.summary.clone();
+        let mut is_receiving = true;
         loop {
-            let now = pulse.borrow_and_update().revision;
-            if self.ready.is_empty() && !self.tell_next() {
-                if let Err(status) = self.read_on(now).await {
-                    // Nobody may be there any more to hear it.
+            let now = summary.borrow_and_update().revision;
+            if self.ready.is_empty() && !self.queue_next() {
+                if let Err(status) = self.read_page(now).await {
+                    // The client may have disconnected.
                     let _sent = answers.send(Err(status)).await;
                     return;
                 }
-                self.tell_next();
+                self.queue_next();
             }
             let more = self.first().is_some_and(|first| first <= now) && self.ready.is_empty();
             tokio::select! {
                 permit = answers.reserve(), if !self.ready.is_empty() => match permit {
-                    Ok(permit) => permit.send(Ok(self.ready.pop_front().expect("it is not empty"))),
+                    Ok(permit) => permit.send(Ok(self.ready.pop_front().expect("the branch requires a queued response"))),
                     Err(_) => return,
                 },
-                request = requests.message(), if asks && self.ready.len() < READY_MAX => match request {
-                    Ok(Some(request)) => self.hear(request),
-                    // It has said all that it will, and may go on listening.
-                    Ok(None) => asks = false,
+                request = requests.message(), if is_receiving && self.ready.len() < READY_MAX => match request {
+                    Ok(Some(request)) => self.on_request(request),
+                    // The client closed its sending side, but may still be listening.
+                    Ok(None) => is_receiving = false,
                     Err(_) => return,
                 },
                 () = answers.closed() => return,
-                changed = pulse.changed() => if changed.is_err() { return },
-                _ = tick.tick() => if let Err(status) = self.look_around() {
+                changed = summary.changed() => if changed.is_err() { return },
+                _ = tick.tick() => if let Err(status) = self.on_tick() {
                     let _sent = answers.send(Err(status)).await;
                     return;
                 },
-                // The page held nothing for anybody here, and is not the last.
+                // The page had no matching events, and more pages follow.
                 () = std::future::ready(()), if more => {}
             }
         }
     }
 
-    /// The first revision that some watch was not told.
+    /// Returns the earliest revision that some watch has not received.
     fn first(&self) -> Option<Revision> {
         self.watches.values().map(|watch| watch.next).min()
     }
 
-    /// Reads the next page for those that are furthest behind.
-    async fn read_on(&mut self, now: Revision) -> Result<(), Status> {
+    /// Reads the next page, starting at the watch that is furthest behind.
+    async fn read_page(&mut self, now: Revision) -> Result<(), Status> {
         let Some(from) = self.first().filter(|from| *from <= now) else { return Ok(()) };
         let all = || self.watches.values().map(|watch| watch.span.clone()).collect();
         let spans = Arc::clone(self.spans.get_or_insert_with(all));
@@ -173,21 +177,21 @@ impl Session {
             Ok(Answer::Changes(Ok(page))) => {
                 self.page = Some((page, self.watches.keys().copied().collect()));
             }
-            Ok(Answer::Changes(Err(Refusal::Trimmed(trimmed)))) => self.give_up(trimmed),
+            Ok(Answer::Changes(Err(Refusal::Trimmed(trimmed)))) => self.cancel_compacted(trimmed),
             Ok(Answer::Changes(Err(why))) => return Err(fault::refused(why)),
-            Ok(_) => return Err(mixed_up()),
-            // The watch loses nothing by waiting, and would not survive being told.
-            Err(busy) if fault::passes(&busy) => sleep(BUSY).await,
+            Ok(_) => return Err(unexpected_reply()),
+            // Waiting loses no events, whereas an error would end the watch.
+            Err(busy) if fault::is_transient(&busy) => sleep(BUSY).await,
             Err(status) => return Err(status),
         }
         Ok(())
     }
 
-    /// Makes the next answer of what was read; false if nobody wants any more of it.
-    fn tell_next(&mut self) -> bool {
-        let Some((page, untold)) = &mut self.page else { return false };
+    /// Queues the next response from the current page. Returns false once the page is exhausted.
+    fn queue_next(&mut self) -> bool {
+        let Some((page, pending)) = &mut self.page else { return false };
         let header = self.member.header(page.through);
-        while let Some(id) = untold.pop_first() {
+        while let Some(id) = pending.pop_first() {
             let Some(watch) = self.watches.get_mut(&id) else { continue };
             let wanted = page.events.iter().filter(|event| watch.wants(event));
             let events: Vec<_> = wanted
@@ -211,8 +215,8 @@ impl Session {
         false
     }
 
-    /// Ends the watches whose place is forgotten, and says from where on the history is known.
-    fn give_up(&mut self, trimmed: Revision) {
+    /// Cancels the watches whose cursor was compacted, reporting the oldest available revision.
+    fn cancel_compacted(&mut self, trimmed: Revision) {
         let header = Some(self.member.header_now());
         let lost = self.watches.iter().filter(|(_, watch)| watch.next < trimmed);
         for watch_id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -230,7 +234,7 @@ impl Session {
         Some(watch)
     }
 
-    fn hear(&mut self, request: WatchRequest) {
+    fn on_request(&mut self, request: WatchRequest) {
         let header = Some(self.member.header_now());
         let answer = match request.request_union {
             None => return,
@@ -241,7 +245,7 @@ impl Session {
                 }
                 WatchResponse { header, watch_id: request.watch_id, canceled: true, ..none() }
             }
-            // Of the stream, and not of one watch.
+            // Progress applies to the whole stream, not to one watch.
             Some(WatchRequestUnion::ProgressRequest(_)) => {
                 WatchResponse { header: Some(self.reached()), watch_id: -1, ..none() }
             }
@@ -249,15 +253,15 @@ impl Session {
         self.ready.push_back(answer);
     }
 
-    /// The revision up to which every watch was told everything.
+    /// Returns a header with the revision through which all watches are up to date.
     fn reached(&self) -> ResponseHeader {
-        let now = self.member.pulse.borrow().revision;
-        let told = self.first().map_or(now, |first| Revision(first.0 - 1).min(now));
-        self.member.header(told)
+        let now = self.member.summary.borrow().revision;
+        let delivered = self.first().map_or(now, |first| Revision(first.0 - 1).min(now));
+        self.member.header(delivered)
     }
 
     fn create(&mut self, request: WatchCreateRequest) -> WatchResponse {
-        let now = self.member.pulse.borrow().revision;
+        let now = self.member.summary.borrow().revision;
         let header = Some(self.member.header(now));
         let refused = |watch_id, why: &str| WatchResponse {
             header,
@@ -282,7 +286,7 @@ impl Session {
         if self.watches.len() >= WATCHES_MAX {
             return refused(-1, "etcdserver: too many watches on one stream");
         }
-        // Of no key all are meant, as no key is below one zero byte.
+        // Treat an empty key as `\0`, the smallest valid key.
         let key = if request.key.is_empty() { vec![0].into() } else { request.key };
         let next =
             if request.start_revision > 0 { Revision(request.start_revision) } else { now.next() };
@@ -295,9 +299,9 @@ impl Session {
             progress: request.progress_notify.then(Instant::now),
         };
         self.watches.insert(id, watch);
-        if let Some((_, untold)) = &mut self.page {
-            // What was read was read for others.
-            untold.remove(&id);
+        if let Some((_, pending)) = &mut self.page {
+            // The current page was not read for this watch.
+            pending.remove(&id);
         }
         self.member.watches.fetch_add(1, Ordering::Relaxed);
         self.spans = None;
@@ -305,17 +309,17 @@ impl Session {
         WatchResponse { header, watch_id: id, created: true, ..none() }
     }
 
-    /// Says where nothing has happened for long, and ends a stream whose member has no leader.
-    fn look_around(&mut self) -> Result<(), Status> {
+    /// Queues progress notifications, and fails a stream that requires a leader and has none.
+    fn on_tick(&mut self) -> Result<(), Status> {
         if self.member.leader().is_some() {
-            self.heard = Instant::now();
-        } else if self.needs == Needs::Leader && self.heard.elapsed() >= LEADERLESS_MAX {
+            self.leader_seen = Instant::now();
+        } else if self.needs == Needs::Leader && self.leader_seen.elapsed() >= LEADERLESS_MAX {
             return Err(fault::no_leader());
         }
-        let now = self.member.pulse.borrow().revision;
+        let now = self.member.summary.borrow().revision;
         let header = Some(self.member.header(now));
         for (watch_id, watch) in &mut self.watches {
-            let silent = watch.progress.is_some_and(|told| told.elapsed() >= PROGRESS);
+            let silent = watch.progress.is_some_and(|delivered| delivered.elapsed() >= PROGRESS);
             if silent && watch.next > now {
                 watch.progress = Some(Instant::now());
                 self.ready.push_back(WatchResponse { header, watch_id: *watch_id, ..none() });

@@ -1,6 +1,4 @@
-//! A key with its value, and the numbers that say when it came to be so (the book's Versioned Value).
-//!
-//! Owns: [`Revision`], [`LeaseId`], [`KeyValue`] and [`Change`].
+//! Entries, their revisions and their changes (the Versioned Value pattern).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Revision(pub(crate) i64);
 
 impl Revision {
-    /// Of a store in which nothing was written.
+    /// The revision of an empty store.
     pub(crate) const FIRST: Self = Self(1);
 
     pub(crate) fn next(self) -> Self {
@@ -18,7 +16,7 @@ impl Revision {
     }
 }
 
-/// Names a lease. Zero is none.
+/// A lease id. Zero means no lease.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct LeaseId(pub(crate) i64);
 
@@ -26,23 +24,23 @@ impl LeaseId {
     pub(crate) const NONE: Self = Self(0);
 }
 
-/// A key that has a value.
+/// An existing key, with its value and metadata.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct KeyValue {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
-    /// When the key came to have a value. Whoever holds a lock by a key has a fencing token in it: it is
+    /// The revision that created the key. For a key used as a lock this is a fencing token: it is
     /// higher for each later holder.
     pub(crate) created: Revision,
-    /// When it was given this one.
+    /// The revision of the last put.
     pub(crate) modified: Revision,
-    /// How often it was given one since it was created; begins with 1.
+    /// Number of puts since the key was created, starting at 1.
     pub(crate) version: i64,
-    /// With which lease it goes, if any.
+    /// The lease that the key is attached to, or [`LeaseId::NONE`].
     pub(crate) lease: LeaseId,
 }
 
-/// What a revision did to a key.
+/// A change to one key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Change {
     Put(KeyValue),
@@ -64,7 +62,7 @@ impl Change {
         }
     }
 
-    /// What the key has after it.
+    /// Returns the key's entry after this change.
     pub(crate) fn entry(&self) -> Option<&KeyValue> {
         match self {
             Self::Put(entry) => Some(entry),

@@ -1,9 +1,10 @@
-//! Every kept version of every key (the book's Versioned Value).
+//! All retained versions of all keys, indexed by key and by revision.
 //!
-//! Owns: [`History`]: which revision there is, what each one changed, and from which on that is known. Knows no
-//! transactions and no leases.
-//! Invariants: (1) a revision is of one write transaction, and changes something; (2) what was trimmed cannot be
-//! asked for, whether or not it was swept out yet; (3) a clone costs nothing, and does not see what is changed later.
+//! # Invariants
+//!
+//! - Each revision belongs to one write transaction and changes at least one key.
+//! - Compacted revisions are unreadable, whether or not they have been freed yet.
+//! - Cloning is cheap, and a clone does not see later changes.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -14,45 +15,46 @@ use rpds::RedBlackTreeMapSync;
 use crate::digest;
 use crate::store::Refusal;
 use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
-use crate::store::range::{Range, Ranged};
+use crate::store::range::{Range, RangeResult};
 use crate::store::span::Span;
 
-/// All changes of one key that are kept, oldest first. The last one is how it is now.
+/// The retained changes of one key, oldest first.
 type Versions = Vec<Change>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct History {
     keys: RedBlackTreeMapSync<Bytes, Versions>,
     log: RedBlackTreeMapSync<Revision, Arc<[Change]>>,
-    /// What the present transaction has changed.
+    /// The changes of the transaction in progress.
     pending: Vec<Change>,
     revision: Revision,
-    /// States before this revision cannot be asked for, nor can changes.
+    /// The oldest readable revision.
     trimmed: Revision,
-    /// What earlier revisions changed is swept out.
+    /// Revisions before this one have been freed.
     swept: Revision,
-    present: Present,
+    present: Totals,
 }
 
-/// Sums over the keys that have a value now.
+/// Totals over the keys that currently exist.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Present {
+pub(crate) struct Totals {
     pub(crate) keys: u64,
-    /// Bytes of keys and values.
+    /// Total size of keys and values.
     pub(crate) bytes: u64,
-    /// The sum of the hashes of the entries, whatever their order.
+    /// Sum of the entries' hashes, which is independent of their order.
     pub(crate) digest: u128,
 }
 
 impl Default for History {
     fn default() -> Self {
-        Self::founded(Revision::default())
+        Self::starting_at(Revision::default())
     }
 }
 
 impl History {
-    /// An empty one that begins with the state at a revision, which [`History::found`] tells.
-    pub(crate) fn founded(trimmed: Revision) -> Self {
+    /// Creates an empty history that starts at `trimmed`. [`History::restore_entry`] fills in the
+    /// state at that revision.
+    pub(crate) fn starting_at(trimmed: Revision) -> Self {
         Self {
             keys: RedBlackTreeMapSync::new_sync(),
             log: RedBlackTreeMapSync::new_sync(),
@@ -60,16 +62,17 @@ impl History {
             revision: trimmed.max(Revision::FIRST),
             trimmed,
             swept: trimmed,
-            present: Present::default(),
+            present: Totals::default(),
         }
     }
 
-    /// The last one that is finished.
+    /// Returns the last finished revision.
     pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The one that the present transaction makes, or the last one if it has changed nothing so far.
+    /// Returns the revision that the transaction in progress creates, or the last finished one if
+    /// it has changed nothing yet.
     pub(crate) fn newest(&self) -> Revision {
         if self.pending.is_empty() { self.revision } else { self.revision.next() }
     }
@@ -78,16 +81,16 @@ impl History {
         self.trimmed
     }
 
-    pub(crate) fn present(&self) -> Present {
+    pub(crate) fn present(&self) -> Totals {
         self.present
     }
 
-    /// What a key has now, as far as the present transaction came.
+    /// Returns a key's current entry, including changes of the transaction in progress.
     pub(crate) fn latest(&self, key: &[u8]) -> Option<&KeyValue> {
         self.keys.get(key)?.last()?.entry()
     }
 
-    /// The keys of a span that have a value now, as far as the present transaction came.
+    /// Returns the current entries in a span, including changes of the transaction in progress.
     pub(crate) fn entries(&self, span: &Span) -> impl Iterator<Item = &KeyValue> {
         self.entries_at(span, self.revision.next())
     }
@@ -97,8 +100,8 @@ impl History {
         within.filter_map(move |(_, versions)| version_at(versions, at))
     }
 
-    /// Whether the state of that revision can be asked for.
-    pub(crate) fn admit(&self, at: Option<Revision>) -> Result<(), Refusal> {
+    /// Checks that a revision is neither compacted nor in the future.
+    pub(crate) fn check_readable(&self, at: Option<Revision>) -> Result<(), Refusal> {
         match at {
             Some(at) if at > self.revision => Err(Refusal::Future),
             Some(at) if at < self.trimmed => Err(Refusal::Trimmed(self.trimmed)),
@@ -106,14 +109,14 @@ impl History {
         }
     }
 
-    /// Answers a question that [`History::admit`] lets pass.
-    pub(crate) fn range(&self, range: &Range) -> Ranged {
+    /// Executes a range read whose revision has passed [`History::check_readable`].
+    pub(crate) fn range(&self, range: &Range) -> RangeResult {
         let now = self.newest();
         let at = range.at.unwrap_or(now);
-        Ranged::choose(range, now, self.entries_at(&range.span, at))
+        RangeResult::choose(range, now, self.entries_at(&range.span, at))
     }
 
-    /// Gives a key a value, in the present transaction.
+    /// Sets a key in the transaction in progress.
     pub(crate) fn put(&mut self, key: Bytes, value: Bytes, lease: LeaseId) {
         let modified = self.revision.next();
         let before = self.latest(&key);
@@ -122,18 +125,18 @@ impl History {
         self.push(Change::Put(KeyValue { key, value, created, modified, version, lease }));
     }
 
-    /// Takes the value of a key that has one away, in the present transaction.
+    /// Deletes an existing key in the transaction in progress.
     pub(crate) fn delete(&mut self, key: Bytes) {
         self.push(Change::Delete { key, at: self.revision.next() });
     }
 
     fn push(&mut self, change: Change) {
         if let Some(before) = self.latest(change.key()) {
-            let sum = Present::of(before);
+            let sum = Totals::of(before);
             self.present = self.present.without(sum);
         }
         if let Some(entry) = change.entry() {
-            self.present = self.present.with(Present::of(entry));
+            self.present = self.present.with(Totals::of(entry));
         }
         if let Some(versions) = self.keys.get_mut(change.key()) {
             versions.push(change.clone());
@@ -143,7 +146,7 @@ impl History {
         self.pending.push(change);
     }
 
-    /// Ends the present transaction: a revision, if it changed anything.
+    /// Finishes the transaction, creating a revision if it changed anything.
     pub(crate) fn finish(&mut self) -> Revision {
         if !self.pending.is_empty() {
             self.revision = self.revision.next();
@@ -153,18 +156,18 @@ impl History {
         self.revision
     }
 
-    /// Forgets what was before a revision. Cheap: [`History::sweep`] does the work.
+    /// Marks the revisions before `before` as compacted. [`History::sweep`] frees them later.
     pub(crate) fn trim(&mut self, before: Revision) -> Result<(), Refusal> {
         if before <= self.trimmed {
             return Err(Refusal::Trimmed(self.trimmed));
         }
-        self.admit(Some(before))?;
+        self.check_readable(Some(before))?;
         self.trimmed = before;
         Ok(())
     }
 
-    /// Sweeps out what cannot be asked for any more, about so many changes at most, so that nobody waits
-    /// while a long history is trimmed.
+    /// Frees about `changes_max` compacted changes, so that compacting a long history causes no
+    /// pause.
     pub(crate) fn sweep(&mut self, changes_max: usize) {
         let mut left = changes_max;
         while self.swept < self.trimmed && left > 0 {
@@ -182,7 +185,8 @@ impl History {
         let trimmed = self.trimmed;
         let Some(versions) = self.keys.get_mut(key) else { return };
         let known = versions.partition_point(|change| change.revision() <= trimmed);
-        // The last of these is how the key was when the history begins; where it had no value, that needs no word.
+        // The last of these is the key's state at the oldest readable revision. Keep it unless it
+        // is a delete.
         let base = known.saturating_sub(1);
         let needless = versions
             .get(base)
@@ -193,13 +197,13 @@ impl History {
         }
     }
 
-    /// How many revisions still take up space.
+    /// Returns the number of revisions not yet freed.
     #[cfg(test)]
     pub(crate) fn kept(&self) -> usize {
         self.log.size()
     }
 
-    /// What each revision from this one on changed, in order.
+    /// Returns the changes of each revision from `from` on, in order.
     pub(crate) fn changes(
         &self,
         from: Revision,
@@ -208,7 +212,7 @@ impl History {
         self.log.range(from..).map(|(revision, changes)| (*revision, changes))
     }
 
-    /// What a key had before a revision, unless that is forgotten.
+    /// Returns a key's entry just before `revision`, unless that state is compacted.
     pub(crate) fn before(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
         let before = Revision(revision.0 - 1);
         if before < self.trimmed {
@@ -217,22 +221,22 @@ impl History {
         version_at(self.keys.get(key)?, before)
     }
 
-    /// The first key after this one that had a value when the history begins.
+    /// Returns the first entry after `key` in the state at the oldest readable revision.
     pub(crate) fn base_after(&self, key: &[u8]) -> Option<&KeyValue> {
         let after = self.keys.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
         after.into_iter().find_map(|(_, versions)| version_at(versions, self.trimmed))
     }
 
-    /// Tells a founded history an entry of the state with which it begins.
-    pub(crate) fn found(&mut self, entry: KeyValue) {
-        self.present = self.present.with(Present::of(&entry));
+    /// Restores one entry of the state at the oldest readable revision.
+    pub(crate) fn restore_entry(&mut self, entry: KeyValue) {
+        self.present = self.present.with(Totals::of(&entry));
         self.keys.insert_mut(entry.key.clone(), vec![Change::Put(entry)]);
     }
 
-    /// Tells a founded history what a revision changed, one after another; false if that is not the next one.
-    pub(crate) fn recall(&mut self, revision: Revision, changes: Vec<Change>) -> bool {
+    /// Restores the changes of one revision. Returns false if it is not the next revision.
+    pub(crate) fn restore_revision(&mut self, revision: Revision, changes: Vec<Change>) -> bool {
         if revision == self.trimmed {
-            // It is part of the state with which all begins.
+            // The restored entries already include these changes.
             self.log.insert_mut(revision, changes.into());
             return true;
         }
@@ -248,7 +252,7 @@ fn version_at(versions: &Versions, at: Revision) -> Option<&KeyValue> {
     versions[..known].last()?.entry()
 }
 
-impl Present {
+impl Totals {
     fn of(entry: &KeyValue) -> Self {
         let numbers = [entry.created.0, entry.modified.0, entry.version, entry.lease.0];
         let numbers = numbers.map(i64::to_le_bytes).concat();

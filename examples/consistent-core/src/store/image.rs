@@ -1,14 +1,16 @@
-//! The state as the bytes of a snapshot: drawn below.
-//!
-//! Owns: [`Writer`] and [`Reader`]. Invariants: equal states have equal bytes, whatever was swept out of them; a
-//! record's length is bounded before anything is allocated for it.
+//! The snapshot format of the store.
 //!
 //! ```text
 //! magic "CCIMAGE" u8 x 7 · version u8, 2 · records
-//! each record: its length u32, little-endian · a Record as postcard writes it
-//! order: Head · a Lease for each · an Entry for each key that had a value when the history begins
-//!        · a Change for each since, that revision's included · End
+//! each record: length u32, little-endian · a Record encoded with postcard
+//! order: Head · one Lease per lease · one Entry per key at the oldest readable revision
+//!        · one Change per change in that revision and later ones · End
 //! ```
+//!
+//! # Invariants
+//!
+//! - Equal states produce equal bytes, however much compacted history has been freed.
+//! - A record's length is checked before memory is allocated for it.
 
 use std::io;
 
@@ -22,9 +24,9 @@ use crate::store::leases::{Generation, Leases};
 
 const MAGIC: [u8; 8] = *b"CCIMAGE\x02";
 const LENGTH_LEN: usize = 4;
-/// Records are put together up to so many bytes.
+/// Target size of one chunk of the image.
 const PIECE_BYTES: usize = 128 << 10;
-/// A key with its value, and some more: the log takes none that is larger.
+/// Maximum record size. It exceeds any key and value that the log accepts.
 const RECORD_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -36,71 +38,73 @@ enum Record {
     End { revision: Revision },
 }
 
-/// Which record comes next.
+/// The position of the next record to write.
 #[derive(Debug)]
-enum Place {
+enum Position {
     Head,
-    /// The first lease after this one, or of all.
+    /// The first lease after this one, or the very first for `None`.
     Lease(Option<LeaseId>),
     /// The first key after this one.
     Entry(Bytes),
-    /// This change of this revision.
+    /// The change at this index in this revision.
     Change(Revision, usize),
     End,
     Over,
 }
 
-/// Writes an image, piece by piece. The state is as it was when this was made.
+/// Encodes, in chunks, the state that the store had when the writer was created.
 #[derive(Debug)]
 pub(crate) struct Writer {
     store: Store,
-    place: Place,
+    place: Position,
 }
 
 impl Writer {
     pub(crate) fn new(store: &Store) -> Self {
-        Self { store: store.clone(), place: Place::Head }
+        Self { store: store.clone(), place: Position::Head }
     }
 
     fn record(&mut self) -> Option<Record> {
         let history = &self.store.history;
         loop {
             let (record, next) = match &self.place {
-                Place::Head => {
+                Position::Head => {
                     let trimmed = history.trimmed();
                     let newest = self.store.leases.newest();
-                    (Some(Record::Head { trimmed, newest }), Place::Lease(None))
+                    (Some(Record::Head { trimmed, newest }), Position::Lease(None))
                 }
-                Place::Lease(after) => match self.store.leases.after(*after) {
+                Position::Lease(after) => match self.store.leases.after(*after) {
                     Some((id, lease)) => {
                         let (ttl, generation) = (lease.ttl, lease.generation);
-                        (Some(Record::Lease { id, ttl, generation }), Place::Lease(Some(id)))
+                        (Some(Record::Lease { id, ttl, generation }), Position::Lease(Some(id)))
                     }
-                    None => (None, Place::Entry(Bytes::new())),
+                    None => (None, Position::Entry(Bytes::new())),
                 },
-                Place::Entry(after) => match history.base_after(after) {
+                Position::Entry(after) => match history.base_after(after) {
                     Some(entry) => {
                         let key = entry.key.clone();
-                        (Some(Record::Entry(entry.clone())), Place::Entry(key))
+                        (Some(Record::Entry(entry.clone())), Position::Entry(key))
                     }
-                    None => (None, Place::Change(history.trimmed(), 0)),
+                    None => (None, Position::Change(history.trimmed(), 0)),
                 },
-                Place::Change(from, at) => match history.changes(*from).next() {
+                Position::Change(from, at) => match history.changes(*from).next() {
                     Some((revision, changes)) => {
-                        // What begins anew in a later revision begins with its first change.
+                        // A later revision starts at its first change.
                         let at = if revision == *from { *at } else { 0 };
                         match changes.get(at) {
                             Some(change) => {
-                                let next = Place::Change(revision, at + 1);
+                                let next = Position::Change(revision, at + 1);
                                 (Some(Record::Change(change.clone())), next)
                             }
-                            None => (None, Place::Change(revision.next(), 0)),
+                            None => (None, Position::Change(revision.next(), 0)),
                         }
                     }
-                    None => (None, Place::End),
+                    None => (None, Position::End),
                 },
-                Place::End => (Some(Record::End { revision: history.revision() }), Place::Over),
-                Place::Over => return None,
+                Position::End => {
+                    (Some(Record::End { revision: history.revision() }), Position::Over)
+                }
+                Position::Over => return None,
             };
             self.place = next;
             if record.is_some() {
@@ -115,7 +119,7 @@ impl Iterator for Writer {
 
     fn next(&mut self) -> Option<io::Result<Bytes>> {
         let mut piece = BytesMut::new();
-        if matches!(self.place, Place::Head) {
+        if matches!(self.place, Position::Head) {
             piece.put_slice(&MAGIC);
         }
         while piece.len() < PIECE_BYTES
@@ -133,23 +137,23 @@ impl Iterator for Writer {
     }
 }
 
-/// A state, as far as its image was read.
+/// An incremental decoder of an image.
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
     rest: BytesMut,
     begun: bool,
     ended: bool,
-    /// Of one revision, until the next one begins.
+    /// The changes of the revision being read.
     changes: Vec<Change>,
     store: Store,
 }
 
-fn wrong(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("no image of a consistent core: {what}"))
+fn invalid(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid consistent-core snapshot: {what}"))
 }
 
 impl Reader {
-    /// Takes the next bytes in.
+    /// Consumes the next chunk.
     pub(crate) fn take(&mut self, piece: &[u8]) -> io::Result<()> {
         self.rest.extend_from_slice(piece);
         if !self.begun {
@@ -157,7 +161,7 @@ impl Reader {
                 return Ok(());
             }
             if !self.rest.starts_with(&MAGIC) {
-                return Err(wrong("it begins otherwise"));
+                return Err(invalid("wrong magic bytes or version"));
             }
             self.rest.advance(MAGIC.len());
             self.begun = true;
@@ -165,39 +169,40 @@ impl Reader {
         while let Some(length) = self.rest.first_chunk::<LENGTH_LEN>() {
             let length = u32::from_le_bytes(*length) as usize;
             if length > RECORD_BYTES_MAX {
-                return Err(wrong("a record is too long"));
+                return Err(invalid("a record is too long"));
             }
             let Some(record) = self.rest.get(LENGTH_LEN..LENGTH_LEN + length) else { break };
-            let record = postcard::from_bytes(record).map_err(|_| wrong("a record is damaged"))?;
+            let record =
+                postcard::from_bytes(record).map_err(|_| invalid("a record is damaged"))?;
             self.rest.advance(LENGTH_LEN + length);
-            self.recall(record)?;
+            self.restore(record)?;
         }
         Ok(())
     }
 
-    fn recall(&mut self, record: Record) -> io::Result<()> {
+    fn restore(&mut self, record: Record) -> io::Result<()> {
         let Store { history, leases } = &mut self.store;
         match record {
-            _ if self.ended => return Err(wrong("it goes on after its end")),
+            _ if self.ended => return Err(invalid("a record follows the end record")),
             Record::Head { trimmed, newest } => {
-                *history = History::founded(trimmed);
-                *leases = Leases::founded(newest);
+                *history = History::starting_at(trimmed);
+                *leases = Leases::starting_after(newest);
             }
-            Record::Lease { id, ttl, generation } => leases.recall(id, ttl, generation),
+            Record::Lease { id, ttl, generation } => leases.insert(id, ttl, generation),
             Record::Entry(entry) => {
                 leases.move_key(&entry.key, LeaseId::NONE, entry.lease);
-                history.found(entry);
+                history.restore_entry(entry);
             }
             Record::Change(change) => {
                 if self.changes.last().is_some_and(|last| last.revision() != change.revision()) {
-                    self.settle()?;
+                    self.finish_revision()?;
                 }
                 self.changes.push(change);
             }
             Record::End { revision } => {
-                self.settle()?;
+                self.finish_revision()?;
                 if self.store.history.revision() != revision {
-                    return Err(wrong("revisions are missing"));
+                    return Err(invalid("revisions are missing"));
                 }
                 self.ended = true;
             }
@@ -205,12 +210,12 @@ impl Reader {
         Ok(())
     }
 
-    /// Takes in the changes of one revision.
-    fn settle(&mut self) -> io::Result<()> {
+    /// Applies the buffered changes of one revision.
+    fn finish_revision(&mut self) -> io::Result<()> {
         let Store { history, leases } = &mut self.store;
         let changes = std::mem::take(&mut self.changes);
         let Some(revision) = changes.first().map(Change::revision) else { return Ok(()) };
-        // What the first revision changed is part of the state that was told before.
+        // The `Entry` records already include the changes of the oldest revision.
         if revision > history.trimmed() {
             let held = |entry: Option<&KeyValue>| entry.map_or(LeaseId::NONE, |entry| entry.lease);
             for change in &changes {
@@ -218,19 +223,19 @@ impl Reader {
                 leases.move_key(change.key(), before, held(change.entry()));
             }
         }
-        if history.recall(revision, changes) {
+        if history.restore_revision(revision, changes) {
             Ok(())
         } else {
-            Err(wrong("its revisions have gaps"))
+            Err(invalid("the revisions are not consecutive"))
         }
     }
 
-    /// The state, if all was read.
+    /// Returns the store, or an error if the image is incomplete.
     pub(crate) fn finish(self) -> io::Result<Store> {
         if self.ended && self.rest.is_empty() {
             Ok(self.store)
         } else {
-            Err(wrong("it ends too early"))
+            Err(invalid("truncated image"))
         }
     }
 }

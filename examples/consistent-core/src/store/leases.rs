@@ -1,8 +1,8 @@
-//! Which leases there are, and which keys go with them (the book's Lease).
+//! The replicated lease table: each lease's TTL and attached keys.
 //!
-//! Owns: [`Leases`] and [`Lease`]. Knows no clock: when a lease is over is found out elsewhere, and comes as a
-//! command that names the generation it was found out of.
-//! Invariant: a lease names exactly the keys whose value was put with it.
+//! There is no clock here. The leader detects expiry and proposes it as a command.
+//!
+//! A lease lists exactly the keys whose current value is attached to it.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -15,20 +15,20 @@ use crate::digest;
 use crate::store::Refusal;
 use crate::store::entry::LeaseId;
 
-/// The least time of a lease, in seconds: longer than the cluster takes to find a new leader.
+/// Minimum TTL in seconds. It is longer than a leader election takes.
 const TTL_MIN: i64 = 2;
-/// The longest one, as etcd has it: a lease of 285 years is a mistake in the unit.
+/// Maximum TTL in seconds, as in etcd. A lease of 285 years suggests a unit mistake.
 const TTL_MAX: i64 = 9_000_000_000;
 
-/// Which grant or renewal, of all that there were. An end that was found out of an earlier one is void, also where a
-/// lease was granted again under its old name.
+/// A counter over all grants and renewals. An expiry for an older generation is ignored, even if
+/// the lease was granted again under the same id.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct Generation(pub(crate) u64);
 
-/// What was granted.
+/// A granted lease.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Lease {
-    /// For so many seconds from each renewal on.
+    /// Seconds from each renewal until expiry.
     pub(crate) ttl: i64,
     pub(crate) generation: Generation,
     pub(crate) keys: BTreeSet<Bytes>,
@@ -37,21 +37,21 @@ pub(crate) struct Lease {
 #[derive(Clone, Debug)]
 pub(crate) struct Leases {
     granted: RedBlackTreeMapSync<LeaseId, Lease>,
-    /// The newest of all leases, ended ones included.
+    /// The highest generation issued, including those of ended leases.
     newest: Generation,
-    /// The sum of their hashes.
+    /// Sum of the leases' hashes.
     digest: u128,
 }
 
 impl Default for Leases {
     fn default() -> Self {
-        Self::founded(Generation::default())
+        Self::starting_after(Generation::default())
     }
 }
 
 impl Leases {
-    /// None yet, and none with an earlier generation.
-    pub(crate) fn founded(newest: Generation) -> Self {
+    /// Creates an empty table that issues generations after `newest`.
+    pub(crate) fn starting_after(newest: Generation) -> Self {
         Self { granted: RedBlackTreeMapSync::new_sync(), newest, digest: 0 }
     }
 
@@ -76,7 +76,7 @@ impl Leases {
         self.granted.size() as u64
     }
 
-    /// The first lease after this one, or of all.
+    /// Returns the first lease after `id`, or the very first for `None`.
     pub(crate) fn after(&self, id: Option<LeaseId>) -> Option<(LeaseId, &Lease)> {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
         let mut after = self.granted.range((from, Bound::Unbounded));
@@ -87,7 +87,7 @@ impl Leases {
         self.digest
     }
 
-    /// Returns the time that is granted, which may be more than was asked for.
+    /// Grants a lease and returns its TTL, which may be longer than requested.
     pub(crate) fn grant(&mut self, id: LeaseId, ttl: i64) -> Result<i64, Refusal> {
         if id == LeaseId::NONE {
             return Err(Refusal::NoSuchLease);
@@ -100,17 +100,17 @@ impl Leases {
         }
         let ttl = ttl.max(TTL_MIN);
         let generation = self.next();
-        self.recall(id, ttl, generation);
+        self.insert(id, ttl, generation);
         Ok(ttl)
     }
 
-    /// Takes in a lease as it was; its keys are attached one by one.
-    pub(crate) fn recall(&mut self, id: LeaseId, ttl: i64, generation: Generation) {
+    /// Inserts a lease without keys. [`Leases::move_key`] attaches them.
+    pub(crate) fn insert(&mut self, id: LeaseId, ttl: i64, generation: Generation) {
         self.digest = self.digest.wrapping_add(hash(id, ttl, generation));
         self.granted.insert_mut(id, Lease { ttl, generation, keys: BTreeSet::new() });
     }
 
-    /// Lets the time begin anew, and returns it.
+    /// Starts a new generation of the lease and returns its TTL.
     pub(crate) fn renew(&mut self, id: LeaseId) -> Result<i64, Refusal> {
         if !self.granted.contains_key(&id) {
             return Err(Refusal::NoSuchLease);
@@ -124,7 +124,7 @@ impl Leases {
         Ok(lease.ttl)
     }
 
-    /// Ends a lease, and names the keys that go with it.
+    /// Removes a lease and returns its keys.
     pub(crate) fn end(&mut self, id: LeaseId) -> Result<BTreeSet<Bytes>, Refusal> {
         let lease = self.granted.get(&id).ok_or(Refusal::NoSuchLease)?;
         let keys = lease.keys.clone();
@@ -133,7 +133,7 @@ impl Leases {
         Ok(keys)
     }
 
-    /// A key goes with another lease from now on, or with none.
+    /// Moves a key between leases. Either may be [`LeaseId::NONE`].
     pub(crate) fn move_key(&mut self, key: &Bytes, from: LeaseId, to: LeaseId) {
         if from == to {
             return;

@@ -1,39 +1,37 @@
-//! Reading keys.
-//!
-//! Owns: [`Range`], what may be asked, and [`Ranged`], the answer.
+//! Range reads: filtering, sorting and limits.
 
 use serde::{Deserialize, Serialize};
 
 use crate::store::entry::{KeyValue, Revision};
 use crate::store::span::Span;
 
-/// A question for keys.
+/// A range read.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Range {
     pub(crate) span: Span,
-    /// As of when; now if it says nothing.
+    /// The revision to read at. `None` means the latest.
     pub(crate) at: Option<Revision>,
-    /// How many entries at most.
+    /// Maximum number of entries to return.
     pub(crate) limit: Option<usize>,
-    /// By their keys, rising, if it says nothing.
+    /// `None` means ascending by key.
     pub(crate) sort: Option<Sort>,
     pub(crate) wanted: Wanted,
-    /// Only entries that were created, and modified, within these.
+    /// Filters on the create revision and, below, on the mod revision.
     pub(crate) created: Within,
     pub(crate) modified: Within,
 }
 
-/// What is wanted of each key.
+/// The data to return for each key.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Wanted {
     Entries,
-    /// Without the values.
+    /// Entries without their values.
     Keys,
-    /// How many there are, and no more.
+    /// Only the number of keys.
     Count,
 }
 
-/// In which order entries are given.
+/// The order of the returned entries.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Sort {
     pub(crate) by: By,
@@ -55,7 +53,7 @@ pub(crate) enum Direction {
     Falling,
 }
 
-/// Revisions from one to another, both included; zero is no bound.
+/// An inclusive range of revisions. Zero means unbounded.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Within {
     pub(crate) min: Revision,
@@ -68,20 +66,20 @@ impl Within {
     }
 }
 
-/// What was found.
+/// The result of a range read.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Ranged {
-    /// The newest revision then, whichever was asked for.
+pub(crate) struct RangeResult {
+    /// The latest revision at the time of the read, whichever revision was requested.
     pub(crate) revision: Revision,
     pub(crate) entries: Vec<KeyValue>,
-    /// Whether the limit kept some back.
+    /// Whether the limit cut off some entries.
     pub(crate) more: bool,
-    /// How many keys there are, whatever the limit and the bounds of revisions.
+    /// Number of keys in the span, ignoring the limit and the revision filters.
     pub(crate) count: i64,
 }
 
-impl Ranged {
-    /// Chooses among the entries of the span, which come in the order of their keys.
+impl RangeResult {
+    /// Builds the result from the span's entries, which must be in key order.
     pub(crate) fn choose<'a>(
         range: &Range,
         revision: Revision,
@@ -95,7 +93,7 @@ impl Ranged {
                 count: number(found.count()),
             };
         }
-        // One more than is wanted tells that there are more. What is sorted is sorted as a whole.
+        // One entry beyond the limit shows that there are more. Sorting needs all entries.
         let limit = range.limit.unwrap_or(usize::MAX);
         let kept = if range.sort.is_some() { usize::MAX } else { limit.saturating_add(1) };
         let (mut chosen, mut count) = (Vec::new(), 0);
@@ -136,7 +134,7 @@ impl Sort {
     }
 }
 
-/// A count as clients have it.
+/// Converts a count to etcd's integer type.
 pub(crate) fn number(count: usize) -> i64 {
     i64::try_from(count).expect("a count in memory fits 63 bits")
 }

@@ -1,25 +1,23 @@
-//! Which keys are meant.
-//!
-//! Owns: [`Span`], and how a request's `key` and `range_end` name one.
+//! Key ranges, as given by a request's `key` and `range_end`.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// One key, or neighbours in the order of their bytes.
+/// One key, or a contiguous range of keys in byte order.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Span {
     One(Bytes),
-    /// From the first on, without the second. Holds nothing where that is not above the first.
+    /// A half-open range. Empty unless the end is above the start.
     Between(Bytes, Bytes),
-    /// From this one on.
+    /// This key and all above it.
     From(Bytes),
 }
 
 impl Span {
-    /// No end is one key, and an end of one zero byte is no end. All keys with a prefix are those up to the prefix
-    /// with its last byte raised by one.
+    /// Follows etcd: an empty `range_end` selects one key, and `\0` means no upper bound. For a
+    /// prefix, clients pass the prefix with its last byte incremented.
     pub(crate) fn new(key: Bytes, range_end: Bytes) -> Self {
         match &range_end[..] {
             [] => Self::One(key),
@@ -42,13 +40,13 @@ impl Span {
         }
     }
 
-    /// For a sorted map, which has no patience with an end below its beginning.
+    /// Returns bounds that are valid for a sorted map, which rejects an end below the start.
     pub(crate) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         let first = &self.first()[..];
         let end = match self {
             Self::One(_) => Bound::Included(first),
             Self::Between(_, end) if end[..] > *first => Bound::Excluded(&end[..]),
-            // Of the empty key, which none has: nothing.
+            // The empty key never exists, so this matches nothing.
             Self::Between(..) => return (Bound::Included(&[]), Bound::Included(&[])),
             Self::From(_) => Bound::Unbounded,
         };

@@ -1,9 +1,7 @@
-//! The store beside a naive one, which keeps every state whole.
+//! Tests of the store, including a comparison with a naive model that keeps a full copy of every
+//! state.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a failed unwrap is a failed test, and its message says where"
-)]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::collections::BTreeMap;
 
@@ -14,14 +12,14 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::image::{Reader, Writer};
-use super::range::{By, Direction, Ranged, Sort, Wanted, Within};
+use super::range::{By, Direction, RangeResult, Sort, Wanted, Within};
 use super::span::Span;
 use super::txn::{Condition, Malformed, Operand, Relation};
 use super::*;
 
 type State = BTreeMap<Bytes, KeyValue>;
 
-/// Every state that there was, by its revision.
+/// The model: every past state, indexed by revision.
 #[derive(Debug)]
 struct Naive {
     states: Vec<State>,
@@ -49,7 +47,7 @@ impl Naive {
                 let done = self.transact(txn, before, &mut after);
                 done.map_or_else(Reply::Refused, |done| {
                     let revision = self.settle(after);
-                    Reply::Txn(Done { revision, ..done })
+                    Reply::Txn(TxnResult { revision, ..done })
                 })
             }
             Command::Trim(before) if *before <= self.trimmed => {
@@ -86,7 +84,7 @@ impl Naive {
     }
 
     fn settle(&mut self, after: State) -> Revision {
-        // A key that is put is another entry, be its value the same.
+        // A put changes the entry even if the value is the same.
         if after != *self.states.last().unwrap() {
             self.states.push(after);
         }
@@ -102,7 +100,7 @@ impl Naive {
         Reply::Plain(self.settle(after))
     }
 
-    fn transact(&self, txn: &Txn, before: &State, after: &mut State) -> Result<Done, Refusal> {
+    fn transact(&self, txn: &Txn, before: &State, after: &mut State) -> Result<TxnResult, Refusal> {
         let held = txn.conditions.iter().all(|condition| {
             let mut entries =
                 before.values().filter(|entry| condition.span.contains(&entry.key)).peekable();
@@ -136,7 +134,7 @@ impl Naive {
                 other => other,
             });
         }
-        Ok(Done { revision: self.revision(), held, outcomes })
+        Ok(TxnResult { revision: self.revision(), held, outcomes })
     }
 
     fn put(&self, put: &Put, after: &mut State) -> Result<Outcome, Refusal> {
@@ -163,7 +161,7 @@ impl Naive {
         Ok(Outcome::Put { revision: modified, previous })
     }
 
-    fn range(&self, range: &Range, now: &State) -> Result<Ranged, Refusal> {
+    fn range(&self, range: &Range, now: &State) -> Result<RangeResult, Refusal> {
         let changed = *now != *self.states.last().unwrap();
         let revision = if changed { self.revision().next() } else { self.revision() };
         let state = match range.at {
@@ -176,7 +174,7 @@ impl Naive {
             state.values().filter(|entry| range.span.contains(&entry.key)).cloned().collect();
         let count = entries.len() as i64;
         if range.wanted == Wanted::Count {
-            return Ok(Ranged { revision, entries: Vec::new(), more: false, count });
+            return Ok(RangeResult { revision, entries: Vec::new(), more: false, count });
         }
         let within = |bounds: Within, at: Revision| {
             at >= bounds.min && (bounds.max.0 == 0 || at <= bounds.max)
@@ -196,7 +194,7 @@ impl Naive {
                 By::Value => entry.value.clone(),
                 By::Version | By::Created | By::Modified => Bytes::new(),
             };
-            // Both keep the order of keys where the rest is equal.
+            // Both sorts are stable, so ties stay in key order.
             match direction {
                 Direction::Rising => entries.sort_by_key(|entry| (number(entry), text(entry))),
                 Direction::Falling => {
@@ -214,7 +212,7 @@ impl Naive {
                 entry.value = Bytes::new();
             }
         }
-        Ok(Ranged { revision, entries, more, count })
+        Ok(RangeResult { revision, entries, more, count })
     }
 }
 
@@ -306,7 +304,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// What the history says of each revision is what distinguishes the two states.
+/// Checks that each revision's changes equal the difference between the model's two states.
 fn compare_histories(store: &Store, naive: &Naive) {
     assert_eq!((store.revision(), store.trimmed()), (naive.revision(), naive.trimmed));
     let first = naive.trimmed.max(Revision(2));
@@ -403,7 +401,7 @@ fn a_key_is_put_once_in_a_transaction_and_not_deleted_too() {
     assert_eq!(all(vec![delete("a", "c"), put("b")]).check(), duplicate);
     assert_eq!(all(vec![delete("a", "c"), delete("b", ""), put("c")]).check(), Ok(()));
     let either = Txn { then: vec![put("a")], otherwise: vec![put("a")], ..Txn::default() };
-    assert_eq!(either.check(), Ok(()), "one of the two is carried out");
+    assert_eq!(either.check(), Ok(()), "only one branch executes");
     assert_eq!(all(vec![Op::Txn(either.clone()), put("b")]).check(), Ok(()));
     assert_eq!(all(vec![Op::Txn(either), put("a")]).check(), duplicate);
 }
@@ -417,7 +415,7 @@ fn a_transaction_has_a_bound_and_each_operation_a_key() {
     outer.push(Op::Txn(all(many(64))));
     assert_eq!(all(outer.clone()).check(), Ok(()));
     outer.push(delete("a", ""));
-    assert_eq!(all(outer).check(), Err(Malformed::TooManyOps), "what is around it counts");
+    assert_eq!(all(outer).check(), Err(Malformed::TooManyOps), "the enclosing transaction counts");
     let wide = (0..64).map(|_| Op::Txn(all(many(16)))).collect();
     assert_eq!(all(wide).check(), Err(Malformed::TooManyOps), "together they are too many");
     assert_eq!(all(vec![put("")]).check(), Err(Malformed::NoKey));
@@ -436,7 +434,7 @@ fn n12_a_lease_that_was_renewed_meanwhile_does_not_expire() {
     assert_eq!(store.lease(id), None);
 }
 
-/// A lease was revoked and granted again under its name, and the end that was found out of the first one came late.
+/// A lease is revoked and granted again under the same id, and then the first one's expiry arrives.
 #[test]
 fn an_old_end_does_not_end_a_new_lease_of_the_same_name() {
     let (mut store, id) = (Store::default(), LeaseId(i64::MIN));
@@ -447,10 +445,14 @@ fn an_old_end_does_not_end_a_new_lease_of_the_same_name() {
     store.execute(&Command::Grant { id, ttl: 5 });
     store.execute(&Command::Expire(id, old));
     assert!(store.lease(id).is_some());
-    assert_eq!(restored(&bytes_of(&store), 9).lease(id), store.lease(id), "whatever its name is");
+    assert_eq!(
+        restored(&bytes_of(&store), 9).lease(id),
+        store.lease(id),
+        "any lease id is restored"
+    );
 }
 
-/// The answer of a write is kept by each replica, and made again from the log.
+/// The limit exists because every replica keeps a write's reply, and rebuilds it from the log.
 #[test]
 fn a_write_that_answers_with_too_much_changes_nothing() {
     let mut store = Store::default();
@@ -479,12 +481,12 @@ fn a_long_history_is_swept_out_bit_by_bit() {
     let before = store.clone();
     store.execute(&Command::Trim(store.revision()));
     let image = bytes_of(&store);
-    assert!(store.history.kept() > 9_000, "nobody waits for it");
+    assert!(store.history.kept() > 9_000, "compaction frees nothing synchronously");
     for _ in 0..6 {
         store.execute(&Command::Renew(LeaseId(1)));
     }
     assert_eq!(store.history.kept(), 1);
-    assert_eq!(bytes_of(&store), image, "it makes no difference");
+    assert_eq!(bytes_of(&store), image, "sweeping does not change the image");
     assert_eq!(before.history.kept(), 10_000, "a clone does not see it");
 }
 

@@ -1,7 +1,4 @@
-//! Transactions: conditions, and what is done if they hold and if they do not.
-//!
-//! Owns: [`Txn`] and its parts, their outcomes, and which of them are refused whatever the state
-//! ([`Txn::check`]).
+//! Transactions: their conditions, branches, outcomes and validation.
 
 use std::collections::BTreeSet;
 
@@ -9,25 +6,26 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::store::entry::{KeyValue, LeaseId, Revision};
-use crate::store::range::{Range, Ranged};
+use crate::store::range::{Range, RangeResult};
 use crate::store::span::Span;
 
-/// So many conditions or operations may stand side by side, those around them counted too.
+/// Maximum number of conditions, or of operations in one branch. A nested transaction gets what the
+/// enclosing ones leave.
 const WIDTH_MAX: usize = 128;
-/// So many conditions and operations a transaction may have, with those of all inner ones.
+/// Maximum total number of conditions and operations, including nested ones.
 const OPS_MAX: usize = 1024;
 
-/// Everything that one revision does.
+/// A transaction. All its writes share one revision.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Txn {
     pub(crate) conditions: Vec<Condition>,
-    /// What is done if all conditions hold.
+    /// Operations to execute if all conditions hold.
     pub(crate) then: Vec<Op>,
-    /// What is done otherwise.
+    /// Operations to execute otherwise.
     pub(crate) otherwise: Vec<Op>,
 }
 
-/// What must hold of each of these keys; of a key without a value, all numbers are zero.
+/// A comparison that must hold for every key in the span. A missing key's numbers are all zero.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Condition {
     pub(crate) span: Span,
@@ -43,14 +41,14 @@ pub(crate) enum Relation {
     Less,
 }
 
-/// Which property of a key is compared, and with what.
+/// The field to compare, and the value to compare it with.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Operand {
     Version(i64),
     Created(Revision),
     Modified(Revision),
     Lease(LeaseId),
-    /// Holds never of a key without a value.
+    /// Always false for a missing key.
     Value(Bytes),
 }
 
@@ -65,9 +63,9 @@ pub(crate) enum Op {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Put {
     pub(crate) key: Bytes,
-    /// The value that the key has stays if this is `None`.
+    /// `None` keeps the current value.
     pub(crate) value: Option<Bytes>,
-    /// The lease that the key has stays if this is `None`.
+    /// `None` keeps the current lease.
     pub(crate) lease: Option<LeaseId>,
     pub(crate) previous: Previous,
 }
@@ -78,34 +76,35 @@ pub(crate) struct Delete {
     pub(crate) previous: Previous,
 }
 
-/// Whether what was there before is wanted too.
+/// Whether to return the previous entries.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Previous {
     Wanted,
     Unwanted,
 }
 
-/// What became of a transaction.
+/// The result of a transaction.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Done {
-    /// The newest revision after it.
+pub(crate) struct TxnResult {
+    /// The latest revision after the transaction.
     pub(crate) revision: Revision,
     /// Whether the conditions held.
     pub(crate) held: bool,
-    /// One for each operation that was carried out.
+    /// One outcome per executed operation.
     pub(crate) outcomes: Vec<Outcome>,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Outcome {
-    Range(Ranged),
+    Range(RangeResult),
     Put { revision: Revision, previous: Option<KeyValue> },
     Delete { revision: Revision, deleted: i64, previous: Vec<KeyValue> },
-    Txn(Done),
+    Txn(TxnResult),
 }
 
 impl Outcome {
-    /// The bytes of the keys and values in it. Those of an inner transaction were counted there.
+    /// Returns the size of the keys and values, excluding nested transactions, which count their
+    /// own.
     pub(crate) fn len(&self) -> usize {
         let len = |entry: &KeyValue| entry.key.len() + entry.value.len();
         match self {
@@ -117,12 +116,12 @@ impl Outcome {
     }
 }
 
-/// Why a transaction is refused whatever the state.
+/// The reason why a transaction is invalid in any state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Malformed {
     NoKey,
     TooManyOps,
-    /// Of two operations on a key one is a put, and both may be carried out.
+    /// Two writes to one key could both execute, and at least one is a put.
     DuplicateKey,
 }
 
@@ -133,7 +132,7 @@ impl From<Op> for Txn {
 }
 
 impl Txn {
-    /// Whether it changes nothing, whatever holds.
+    /// Returns whether neither branch writes.
     pub(crate) fn only_reads(&self) -> bool {
         self.then.iter().chain(&self.otherwise).all(|op| match op {
             Op::Range(_) => true,
@@ -142,18 +141,18 @@ impl Txn {
         })
     }
 
-    /// Whether it may answer with keys and values.
-    pub(crate) fn tells(&self) -> bool {
+    /// Returns whether the reply can contain keys and values.
+    pub(crate) fn returns_data(&self) -> bool {
         self.then.iter().chain(&self.otherwise).any(|op| match op {
             Op::Range(_) => true,
             Op::Put(Put { previous, .. }) | Op::Delete(Delete { previous, .. }) => {
                 *previous == Previous::Wanted
             }
-            Op::Txn(inner) => inner.tells(),
+            Op::Txn(inner) => inner.returns_data(),
         })
     }
 
-    /// Refuses what has no meaning. In one revision a key changes once.
+    /// Checks the size limits, that no key is empty, and that no key can change twice.
     pub(crate) fn check(&self) -> Result<(), Malformed> {
         let mut left = OPS_MAX;
         self.check_form(WIDTH_MAX, &mut left)?;
@@ -180,7 +179,7 @@ impl Txn {
         })
     }
 
-    /// What it may write; the two branches are never carried out both.
+    /// Returns the possible writes. The branches may overlap, because only one executes.
     fn writes(&self) -> Result<Writes<'_>, Malformed> {
         let (mut writes, otherwise) = (writes_of(&self.then)?, writes_of(&self.otherwise)?);
         writes.puts.extend(otherwise.puts);
@@ -195,7 +194,7 @@ struct Writes<'a> {
     deletes: Vec<&'a Span>,
 }
 
-/// What operations may write that are carried out one after another.
+/// Returns the possible writes of one branch, or an error if they conflict.
 fn writes_of(ops: &[Op]) -> Result<Writes<'_>, Malformed> {
     let mut all = Writes::default();
     for op in ops {
@@ -219,7 +218,7 @@ fn writes_of(ops: &[Op]) -> Result<Writes<'_>, Malformed> {
 }
 
 impl Condition {
-    /// Whether it holds of a key that has this, or nothing.
+    /// Evaluates the condition on one entry, or on a missing key for `None`.
     pub(crate) fn holds_of(&self, entry: Option<&KeyValue>) -> bool {
         let nothing = KeyValue::default();
         let (had, entry) = (entry.is_some(), entry.unwrap_or(&nothing));

@@ -1,9 +1,9 @@
-//! Ports for members that tests start.
+//! Port allocation for tests.
 
 use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The first of so many ports that nobody has, below those that systems give to clients.
+/// Returns the first of a range of free ports, below the ephemeral range.
 pub(crate) fn free_ports(members: u16) -> u16 {
     static STEP: AtomicU16 = AtomicU16::new(0);
     let begin = (std::process::id() % 100) as u16 * 100;

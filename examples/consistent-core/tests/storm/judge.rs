@@ -1,19 +1,21 @@
-//! Whether what clients were told fits one order.
+//! Checks that the clients' results are linearizable.
 //!
-//! The revisions in the answers name that order, so it is not searched for but checked, in one pass: what was
-//! acknowledged stands in the history at its revision, an operation that began after another had ended is not before
-//! it, and whoever read or compared saw the state at the revision that it was told.
+//! The revisions in the responses give the order, so one pass checks it without a search:
+//!
+//! - Every acknowledged write is in the history at its revision.
+//! - An operation that started after another one finished is not ordered before it.
+//! - Every read and comparison saw the state at the revision that it reported.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::time::Instant;
 
-/// A change, as a watch tells it.
+/// A change reported by a watch.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
     pub(crate) revision: i64,
     pub(crate) key: String,
-    /// None where the key was deleted.
+    /// `None` for a delete.
     pub(crate) value: Option<String>,
     pub(crate) heard: Instant,
 }
@@ -28,14 +30,14 @@ pub(crate) enum What {
         key: String,
         read: Option<(String, i64)>,
     },
-    /// A put if the key's last change was at the revision that is expected.
+    /// A put conditional on the key's mod revision.
     Swap {
         key: String,
         value: String,
         expected: i64,
         swapped: bool,
     },
-    /// A put with a lease that was granted before it, and may not be over before a moment.
+    /// A put with a newly granted lease, which must not expire before a given time.
     Lease {
         key: String,
         value: String,
@@ -45,9 +47,9 @@ pub(crate) enum What {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Outcome {
-    /// At this revision.
+    /// Succeeded at this revision.
     Done(i64),
-    /// Certainly not carried out.
+    /// Certainly not applied.
     Refused,
     Unknown,
 }
@@ -61,7 +63,7 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// The value that it writes, if it writes.
+    /// Returns the key and value that the operation writes, if any.
     fn writes(&self) -> Option<(&str, &str)> {
         match &self.what {
             What::Put { key, value } | What::Lease { key, value, .. } => Some((key, value)),
@@ -74,13 +76,13 @@ impl Operation {
     }
 }
 
-/// What was found.
+/// The result of the check.
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
     pub(crate) succeeded: usize,
     refused: usize,
     unknown: usize,
-    /// Of the unknown ones, how many were carried out.
+    /// Number of operations with an unknown outcome that were applied.
     carried_out: usize,
     revisions: usize,
     expired: usize,
@@ -102,7 +104,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Judges what clients did by what the watches on all members told.
+/// Checks the clients' operations against the events that each member's watch reported.
 pub(crate) fn judge(operations: &[Operation], told: &[Vec<Event>]) -> Verdict {
     let mut verdict = Verdict::default();
     let Some((history, others)) = told.split_first() else { return verdict };
@@ -126,7 +128,8 @@ pub(crate) fn judge(operations: &[Operation], told: &[Vec<Event>]) -> Verdict {
     verdict
 }
 
-/// Each acknowledged write is there once, at its revision; each refused one is not; nothing else is.
+/// Checks that each acknowledged write appears once at its revision, and that no refused or
+/// unrequested write appears.
 fn writes_are_there(operations: &[Operation], history: &[Event], verdict: &mut Verdict) {
     let mut written: HashMap<(&str, &str), i64> = HashMap::new();
     for event in history {
@@ -158,11 +161,12 @@ fn writes_are_there(operations: &[Operation], history: &[Event], verdict: &mut V
         }
     }
     if !written.is_empty() {
-        verdict.wrong.push(format!("nobody wrote {written:?}"));
+        verdict.wrong.push(format!("no client wrote {written:?}"));
     }
 }
 
-/// What began after something had ended is told a later revision, or the same if it wrote nothing.
+/// Checks real-time order: an operation that starts after another finishes has a later revision, or
+/// the same one if it wrote nothing.
 fn time_goes_forward(operations: &[Operation], verdict: &mut Verdict) {
     let revision = |operation: &Operation| match operation.outcome {
         Outcome::Done(revision) => Some(revision),
@@ -187,13 +191,13 @@ fn time_goes_forward(operations: &[Operation], verdict: &mut Verdict) {
     }
 }
 
-/// Whoever read, or compared, saw the key as it was at the revision in the answer.
+/// Checks that each read or comparison saw the key as of the revision in its response.
 fn reads_are_true(operations: &[Operation], history: &[Event], verdict: &mut Verdict) {
     let mut versions: BTreeMap<(&str, i64), Option<&str>> = BTreeMap::new();
     for event in history {
         versions.insert((&event.key, event.revision), event.value.as_deref());
     }
-    // The value at a revision, and when it was written.
+    // Returns a key's value at a revision, and the revision that wrote it.
     let at = |key: &str, revision: i64| {
         let mut before = versions.range((key, 0)..=(key, revision));
         let ((_, since), value) = before.next_back()?;
@@ -215,7 +219,7 @@ fn reads_are_true(operations: &[Operation], history: &[Event], verdict: &mut Ver
     }
 }
 
-/// A key with a lease goes by itself, and not before its time.
+/// Checks that every leased key is deleted, and not before its TTL has passed.
 fn leases_end_in_time(operations: &[Operation], history: &[Event], verdict: &mut Verdict) {
     let deleted = history.iter().filter(|event| event.value.is_none());
     let gone: HashMap<&str, &Event> = deleted.map(|event| (event.key.as_str(), event)).collect();
@@ -236,19 +240,19 @@ fn leases_end_in_time(operations: &[Operation], history: &[Event], verdict: &mut
     }
 }
 
-/// What a core that got it wrong would leave.
+/// Histories that a faulty store would produce.
 mod tests {
     use std::time::Duration;
 
     use super::{Event, Operation, Outcome, What, judge};
 
-    /// A run of three changes and three operations, one second after another.
-    struct Story {
+    /// A valid history of three changes and three operations, one second apart.
+    struct History {
         operations: Vec<Operation>,
         told: Vec<Event>,
     }
 
-    fn story() -> Story {
+    fn history() -> History {
         let start = std::time::Instant::now();
         let at = |second: u64| start + Duration::from_secs(second);
         let event = |revision, key: &str, value: Option<&str>, second| Event {
@@ -269,38 +273,50 @@ mod tests {
         let told =
             vec![event(2, "k", Some("1"), 0), event(3, "l", Some("2"), 1), event(4, "l", None, 4)];
         let operations = vec![operation(0, 2, put), operation(1, 3, lease), operation(2, 3, get)];
-        Story { operations, told }
+        History { operations, told }
     }
 
-    /// Judges the story with a change, and gives how many things are wrong with it.
-    fn wrongs(change: impl FnOnce(&mut Story)) -> usize {
-        let mut story = story();
-        change(&mut story);
-        judge(&story.operations, &[story.told.clone(), story.told]).wrong.len()
+    /// Applies `change` to the valid history and returns the number of violations.
+    fn violations(change: impl FnOnce(&mut History)) -> usize {
+        let mut history = history();
+        change(&mut history);
+        judge(&history.operations, &[history.told.clone(), history.told]).wrong.len()
     }
 
     #[test]
     fn the_judge_sees_what_is_wrong_and_nothing_else() {
-        assert_eq!(wrongs(|_| {}), 0);
-        let ended_after = |story: &mut Story| story.operations[2].outcome = Outcome::Done(2);
-        assert_eq!(wrongs(ended_after), 1, "a stale read");
-        let old = |story: &mut Story| {
-            story.operations[2].what = What::Get { key: "k".into(), read: None };
+        assert_eq!(violations(|_| {}), 0);
+        let ended_after = |history: &mut History| history.operations[2].outcome = Outcome::Done(2);
+        assert_eq!(violations(ended_after), 1, "a stale read");
+        let old = |history: &mut History| {
+            history.operations[2].what = What::Get { key: "k".into(), read: None };
         };
-        assert_eq!(wrongs(old), 1, "a value that was not read");
-        assert_eq!(wrongs(|story| story.told[2].heard -= Duration::from_secs(2)), 1, "early");
-        assert_eq!(wrongs(|story| drop(story.told.pop())), 1, "a lease without end");
-        assert_eq!(wrongs(|story| story.operations[0].outcome = Outcome::Refused), 1, "refused");
-        assert_eq!(wrongs(|story| drop(story.operations.remove(0))), 1, "nobody wrote it");
-        // The put is lost, so the read of it is wrong too.
-        assert_eq!(wrongs(|story| drop(story.told.remove(0))), 2, "an acknowledged put");
-        assert_eq!(wrongs(|story| story.told.swap(0, 1)), 1, "out of order");
+        assert_eq!(violations(old), 1, "a value that was not read");
+        assert_eq!(
+            violations(|history| history.told[2].heard -= Duration::from_secs(2)),
+            1,
+            "early"
+        );
+        assert_eq!(violations(|history| drop(history.told.pop())), 1, "a lease without end");
+        assert_eq!(
+            violations(|history| history.operations[0].outcome = Outcome::Refused),
+            1,
+            "refused"
+        );
+        assert_eq!(
+            violations(|history| drop(history.operations.remove(0))),
+            1,
+            "a write that no client made"
+        );
+        // The put is missing, so the read that saw it is a violation too.
+        assert_eq!(violations(|history| drop(history.told.remove(0))), 2, "an acknowledged put");
+        assert_eq!(violations(|history| history.told.swap(0, 1)), 1, "out of order");
     }
 
     #[test]
     fn the_judge_sees_watches_that_differ() {
-        let story = story();
-        let shorter = story.told[..2].to_vec();
-        assert_eq!(judge(&story.operations, &[story.told, shorter]).wrong.len(), 1);
+        let history = history();
+        let shorter = history.told[..2].to_vec();
+        assert_eq!(judge(&history.operations, &[history.told, shorter]).wrong.len(), 1);
     }
 }

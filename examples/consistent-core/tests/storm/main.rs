@@ -1,13 +1,11 @@
-//! Members as processes that are killed and paused, while clients put, read, compare and set, hold leases and watch.
+//! Kills and pauses member processes while clients put, read, compare-and-set, hold leases and
+//! watch.
 //!
-//! A short run is part of the tests. A long one: `STORM_SECONDS=1200 cargo test --release --test storm -- --nocapture`;
-//! `STORM_SEED=N` repeats the choices of a run, not its timing.
+//! The default run is short. For a long one, use `STORM_SECONDS=1200 cargo test --release --test
+//! storm -- --nocapture`. `STORM_SEED=N` repeats a run's random choices, but not its timing.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a failed unwrap is a failed test, and its message says where"
-)]
-#![allow(clippy::print_stderr, reason = "says what was done")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::print_stderr, reason = "reports progress")]
 
 #[path = "../../src/client.rs"]
 #[allow(dead_code, reason = "no watch here ends for want of a leader")]
@@ -34,17 +32,17 @@ use crate::nodes::Nodes;
 use crate::work::Shared;
 
 const CLIENTS: usize = 8;
-/// With fewer operations a run says nothing, and goes on for at most so many times as long as asked.
+/// A run is extended until it has this many operations, up to `LONGEST` times its requested length.
 const DONE_LEAST: usize = 300;
 const LONGEST: u32 = 6;
-/// How long all watches may take to tell everything once the faults are over.
+/// Time that watches get to deliver all events after the faults end.
 const SETTLE: Duration = Duration::from_secs(60);
 
-/// Numbers that look random, the same for each seed.
+/// A seeded pseudo-random generator.
 #[derive(Clone, Debug)]
-pub(crate) struct Dice(u64);
+pub(crate) struct Rng(u64);
 
-impl Dice {
+impl Rng {
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         // SplitMix64 (Steele, Lea and Flood, 2014).
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
@@ -72,15 +70,15 @@ async fn revisions_are_the_order_in_which_everything_happened() {
         .collect();
     let clients: Vec<_> = (0..CLIENTS)
         .map(|client| {
-            tokio::spawn(work::ask(Arc::clone(&shared), client, Dice(seed ^ client as u64)))
+            tokio::spawn(work::ask(Arc::clone(&shared), client, Rng(seed ^ client as u64)))
         })
         .collect();
 
-    let (begin, mut dice) = (Instant::now(), Dice(seed));
+    let (begin, mut rng) = (Instant::now(), Rng(seed));
     while begin.elapsed() < length
         || shared.done() < DONE_LEAST && begin.elapsed() < length * LONGEST
     {
-        nodes.suffer(&mut dice, length).await;
+        nodes.inject_fault(&mut rng, length).await;
     }
     nodes.heal().await;
     shared.stop();
@@ -91,9 +89,7 @@ async fn revisions_are_the_order_in_which_everything_happened() {
     let mut told: Vec<Vec<Event>> = Vec::new();
     for watch in watches {
         shared.watch_until(last);
-        told.push(
-            tokio::time::timeout(SETTLE, watch).await.expect("a watch stands still").unwrap(),
-        );
+        told.push(tokio::time::timeout(SETTLE, watch).await.expect("a watch is stuck").unwrap());
     }
     let operations = shared.take();
     let verdict = judge(&operations, &told);
@@ -102,10 +98,10 @@ async fn revisions_are_the_order_in_which_everything_happened() {
     assert!(verdict.succeeded >= DONE_LEAST, "void: {verdict}");
 }
 
-/// A client asks for all changes and does not read them, while a million are made. No member keeps them for it: it is told at last from
-/// where on the history is known.
+/// A client watches all keys and reads nothing during a million writes. No member buffers the
+/// events, and the client finally learns the oldest available revision.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes, and says something in a release build"]
+#[ignore = "takes minutes, and needs a release build"]
 async fn a_watch_that_is_not_read_costs_no_memory() {
     const WRITERS: usize = 256;
     const ROUNDS: usize = 10;
@@ -150,6 +146,6 @@ async fn a_watch_that_is_not_read_costs_no_memory() {
         }
         told += answer.events.len();
     };
-    eprintln!("told {told} changes, then that the history begins at {}", end.compact_revision);
+    eprintln!("received {told} changes, then compact revision {}", end.compact_revision);
     assert_eq!(end.compact_revision, newest);
 }

@@ -1,17 +1,17 @@
-//! Three members as processes, and what is done to them.
+//! Three member processes, and the faults injected into them.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::Dice;
+use crate::Rng;
 use crate::client::Client;
 use crate::ports::free_ports;
 
 const MEMBERS: u16 = 3;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Members that end with it.
+/// The member processes, which are killed on drop.
 pub(crate) struct Nodes {
     dir: tempfile::TempDir,
     port: u16,
@@ -24,7 +24,7 @@ fn program() -> Command {
 }
 
 impl Nodes {
-    /// Starts them, and returns when they serve.
+    /// Starts the members and waits until they serve requests.
     pub(crate) async fn start() -> Self {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(MEMBERS));
         let home = dir.path().join("core");
@@ -44,7 +44,7 @@ impl Nodes {
         self.faults
     }
 
-    /// What a member has in memory.
+    /// Returns a member's resident memory.
     pub(crate) fn memory_mib(&self, at: usize) -> u64 {
         let id = self.running[at].as_ref().expect("it runs").id();
         let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap();
@@ -56,7 +56,7 @@ impl Nodes {
         self.dir.path().join("core").join((at + 1).to_string())
     }
 
-    fn raise(&mut self, at: usize) {
+    fn start_member(&mut self, at: usize) {
         if self.running[at].is_none() {
             let mut member = program();
             member.arg("serve").arg(self.home(at)).env("CORE_LOG", "error").stdout(Stdio::null());
@@ -77,34 +77,34 @@ impl Nodes {
         assert!(sent.success());
     }
 
-    /// A fault, and some time without one.
-    pub(crate) async fn suffer(&mut self, dice: &mut Dice, length: Duration) {
-        // Ten seconds of a pause are long in a short run.
+    /// Injects one fault, followed by a quiet period.
+    pub(crate) async fn inject_fault(&mut self, rng: &mut Rng, length: Duration) {
+        // Scale the pause to the length of the run, up to ten seconds.
         let longest = (length.as_millis() as u64 / 10).clamp(500, 10_000);
-        let at = dice.below(u64::from(MEMBERS)) as usize;
-        let time = Duration::from_millis(100 + dice.below(longest));
-        if dice.below(2) == 0 {
+        let at = rng.below(u64::from(MEMBERS)) as usize;
+        let time = Duration::from_millis(100 + rng.below(longest));
+        if rng.below(2) == 0 {
             self.kill(at);
-            // Sometimes another one as well, so that nobody is served for a while.
+            // Sometimes take down a second member, so that there is no quorum for a while.
             let other = (at + 1) % usize::from(MEMBERS);
-            if dice.below(4) == 0 {
+            if rng.below(4) == 0 {
                 self.kill(other);
             }
             tokio::time::sleep(time / 2).await;
-            self.raise(at);
-            self.raise(other);
+            self.start_member(at);
+            self.start_member(other);
         } else {
             self.signal(at, "-STOP");
             tokio::time::sleep(time).await;
             self.signal(at, "-CONT");
         }
         self.faults += 1;
-        tokio::time::sleep(Duration::from_millis(500 + dice.below(1_500))).await;
+        tokio::time::sleep(Duration::from_millis(500 + rng.below(1_500))).await;
     }
 
-    /// All run and serve.
+    /// Restarts any stopped members and waits until all serve requests.
     pub(crate) async fn heal(&mut self) {
-        (0..self.running.len()).for_each(|at| self.raise(at));
+        (0..self.running.len()).for_each(|at| self.start_member(at));
         let begin = Instant::now();
         for endpoint in self.endpoints() {
             loop {

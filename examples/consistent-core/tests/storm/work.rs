@@ -1,7 +1,7 @@
-//! What clients do, and what they note of it.
+//! The client workload and the history that it records.
 //!
-//! Every value is written once at most: nothing is tried again. An operation that failed may have been carried out,
-//! unless the member said that it was not.
+//! Clients never retry, so each value is written at most once. A failed operation may have been
+//! applied, unless the member's error rules that out.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tonic::{Request, Status};
 
-use crate::Dice;
+use crate::Rng;
 use crate::client::{Client, revision};
 use crate::judge::{Event, Operation, Outcome, What};
 use crate::messages::{
@@ -18,19 +18,19 @@ use crate::messages::{
 };
 
 const KEYS: u64 = 5;
-/// Longer than a member may be paused: what it answers then must be as true.
+/// Longer than the longest pause, so that responses sent after a pause are checked too.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-/// Of leases that nobody renews, in seconds.
+/// TTL in seconds of the leases, which are never renewed.
 const TTL: i64 = 2;
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What all clients and watches have in common.
+/// State shared by all clients and watches.
 #[derive(Debug)]
 pub(crate) struct Shared {
     endpoints: Vec<String>,
     operations: Mutex<Vec<Operation>>,
     ended: AtomicBool,
-    /// Watches end once they were told this revision.
+    /// Watches stop once they have received this revision.
     last: AtomicI64,
 }
 
@@ -40,7 +40,7 @@ impl Shared {
         Self { endpoints, operations, ended, last: AtomicI64::new(i64::MAX) }
     }
 
-    /// How many operations have succeeded.
+    /// Returns the number of successful operations.
     pub(crate) fn done(&self) -> usize {
         let operations = self.operations.lock().unwrap();
         operations.iter().filter(|of| matches!(of.outcome, Outcome::Done(_))).count()
@@ -50,7 +50,7 @@ impl Shared {
         self.ended.store(true, Ordering::Relaxed);
     }
 
-    /// Writes once more, when all leases are over, and says at which revision.
+    /// Waits for all leases to expire, makes a final write and returns its revision.
     pub(crate) async fn last_revision(&self) -> i64 {
         tokio::time::sleep(Duration::from_secs(2 * TTL as u64)).await;
         let begun = Instant::now();
@@ -79,23 +79,23 @@ impl Shared {
     }
 }
 
-/// Asks for one thing after the other, at whichever member answers.
-pub(crate) async fn ask(shared: std::sync::Arc<Shared>, id: usize, mut dice: Dice) {
+/// Issues operations one at a time, to any member that responds.
+pub(crate) async fn ask(shared: std::sync::Arc<Shared>, id: usize, mut rng: Rng) {
     let mut client = None;
     for number in 0.. {
         if shared.ended.load(Ordering::Relaxed) {
             break;
         }
         let Some(connected) = &client else {
-            let at = dice.below(shared.endpoints.len() as u64) as usize;
+            let at = rng.below(shared.endpoints.len() as u64) as usize;
             client = Client::connect(&shared.endpoints[at]).await.ok();
             tokio::time::sleep(PAUSE).await;
             continue;
         };
-        let key = format!("k{}", dice.below(KEYS));
+        let key = format!("k{}", rng.below(KEYS));
         let value = format!("{id}.{number}");
         let begun = Instant::now();
-        let asked = carry_out(connected, dice.below(10), key, value);
+        let asked = carry_out(connected, rng.below(10), key, value);
         let (what, answer) = asked.await;
         let outcome = match answer {
             Ok(revision) => Outcome::Done(revision),
@@ -105,11 +105,11 @@ pub(crate) async fn ask(shared: std::sync::Arc<Shared>, id: usize, mut dice: Dic
             }
         };
         shared.note(Operation { begun, ended: Instant::now(), what, outcome });
-        tokio::time::sleep(PAUSE * dice.below(3) as u32).await;
+        tokio::time::sleep(PAUSE * rng.below(3) as u32).await;
     }
 }
 
-/// What a member says of a command that it did not carry out.
+/// Classifies an error as a definite refusal or an unknown outcome.
 fn outcome_of(status: &Status) -> Outcome {
     let words = ["etcdserver: no leader", "etcdserver: too many requests"];
     if words.contains(&status.message()) { Outcome::Refused } else { Outcome::Unknown }
@@ -142,13 +142,13 @@ async fn carry_out(
     }
 }
 
-/// The value and its revision, where the key is there.
+/// Returns the key's value and mod revision, if it exists.
 fn newest(answer: &RangeResponse) -> Option<(String, i64)> {
     let kv = answer.kvs.first()?;
     Some((String::from_utf8(kv.value.to_vec()).unwrap(), kv.mod_revision))
 }
 
-/// Writes if nobody has since it was read.
+/// Reads a key, then writes it if it has not changed.
 async fn swap(client: &Client, key: String, value: String) -> (What, Result<i64, Status>) {
     let read = within(client.get(key.clone())).await;
     let expected = read.as_ref().ok().and_then(newest).map_or(0, |(_, revision)| revision);
@@ -178,7 +178,7 @@ async fn swap(client: &Client, key: String, value: String) -> (What, Result<i64,
     }
 }
 
-/// Puts a key that goes with a lease which nobody renews.
+/// Puts a key with a lease that is never renewed.
 async fn lease(client: &Client, value: String) -> (What, Result<i64, Status>) {
     let granted = Instant::now();
     let grant = Request::new(LeaseGrantRequest { ttl: TTL, id: 0 });
@@ -195,7 +195,7 @@ async fn lease(client: &Client, value: String) -> (What, Result<i64, Status>) {
     (what, within(answer).await.map(|answer| revision(answer.header)))
 }
 
-/// Notes all that a member tells of changes, from the first on, whatever becomes of the member meanwhile.
+/// Records all of a member's events from the first revision on, reconnecting as needed.
 pub(crate) async fn watch(shared: std::sync::Arc<Shared>, endpoint: String) -> Vec<Event> {
     let mut told: Vec<Event> = Vec::new();
     loop {
@@ -223,7 +223,7 @@ async fn follow(shared: &Shared, endpoint: &str, told: &mut Vec<Event>) -> Resul
         if told.last().is_some_and(|event| event.revision >= last) {
             return Ok(());
         }
-        // Now and then it is looked whether that was all.
+        // Time out regularly to check whether the last revision has been reached.
         let next = tokio::time::timeout(PAUSE * 10, watching.next());
         let Ok(answer) = next.await else { continue };
         let heard = Instant::now();

@@ -54,7 +54,7 @@ pub(crate) fn positionals(arguments: &[String]) -> Vec<usize> {
     while let Some((index, argument)) = arguments.next() {
         if !argument.starts_with('-') {
             found.push(index);
-        } else if argument.starts_with("--") && !argument.contains('=') {
+        } else if argument.starts_with("--") && !argument.contains('=') && argument != "--help" {
             arguments.next();
         }
     }

@@ -1,5 +1,5 @@
 //! A consistent core: a small linearizable store with leases and watches that etcd's tools and
-//! clients can use unchanged. See `consistent-core --help` for usage and docs/consistent-core.md
+//! clients can use unchanged. See `consistent-core --help` for usage and README.md
 //! for the design.
 //!
 //!     clients --gRPC--> server -> api -> member -> the library's Client -> log -> machine -> store

@@ -426,7 +426,7 @@ pub trait Transport: Send {
     /// Returns the local replica's id. The host checks it against the id in its storage.
     fn replica(&self) -> ReplicaId;
 
-    /// Starts the transport. Each peer is told `incarnation` before the first frame. Called once,
+    /// Starts the transport. Each peer receives `incarnation` before the first frame. Called once,
     /// inside the async runtime, before any frame is sent or polled.
     fn start(&mut self, incarnation: Incarnation);
 

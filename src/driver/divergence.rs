@@ -179,7 +179,7 @@ impl<W: Waiter> Driver<W> {
                 }
             }
             Verdict::Diverged(others, holders) => {
-                let own = self.comparison.own(slot).expect("it was compared");
+                let own = self.comparison.own(slot).expect("a compared slot has a local digest");
                 self.stop.get_or_insert(StopReason::Diverged { slot, own, others, holders });
             }
         }

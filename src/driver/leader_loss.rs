@@ -12,7 +12,7 @@ use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 
 impl<W: Waiter> Driver<W> {
-    /// Logs the new leader. Called while `self.leader` still is the former one.
+    /// Logs the new leader. Call it before `self.leader` is updated.
     pub(super) fn log_leader(&mut self, leader: Option<Ballot>, leads: bool, now: Time) {
         let replica = self.id;
         match leader {

@@ -40,7 +40,8 @@ impl<W: Waiter> Driver<W> {
         if let Some(number) = self.shared.take_opened() {
             self.queue.session_opened(number);
         }
-        // The client knows whether it had sent these before, and decides what that means.
+        // Only the client knows whether an earlier attempt may have been applied, so it decides the
+        // final outcome.
         let orphaned = self.queue.take_orphaned();
         for waiting in orphaned {
             self.shared.reject(waiting, ClientError::Rejected(Rejection::SessionUnknown));

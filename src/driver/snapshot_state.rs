@@ -26,8 +26,8 @@ use crate::snapshot::status::{SnapshotInfo, SnapshotStatus};
 /// Initial backoff for automatic snapshots after a failure. It doubles with each further failure.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// Minimum number of chunks per timeout, however low the rate limit. Otherwise a slow peer would
-/// look dead, and chunks in flight would be requested again. A quarter as many pass while the state
-/// machine has slots to apply.
+/// look dead, and chunks in flight would be requested again. The rate drops to a quarter while the
+/// state machine has slots to apply.
 const CHUNKS_PER_PATIENCE: u128 = 8;
 
 /// The state of making a snapshot.
@@ -284,8 +284,8 @@ mod tests {
         Time::from_nanos(seconds * 1_000_000_000)
     }
 
-    /// p24: the tail and the slots that peers need stay, up to the reserve. Nothing above the
-    /// newest snapshot is trimmed.
+    /// Trimming keeps the tail and the slots that peers need, up to the reserve, and everything
+    /// above the newest snapshot (p24 in tests/docs/coverage.toml).
     #[test]
     fn p24_a_tail_and_what_peers_lack_stay_up_to_the_reserve() {
         let options = NodeOptions {
@@ -314,7 +314,7 @@ mod tests {
         let of = |meta: &SnapshotMeta| (meta.slot.number(), meta.bytes);
         let known: Vec<_> = snapshots.known.iter().map(of).collect();
         assert_eq!(known, [(30, 10), (95, 20)], "the new image replaces the old one");
-        // For a 60 MiB image, as much log is kept for a lagging peer.
+        // For a 60 MiB image, 60 MiB of log is kept for a lagging peer.
         snapshots.learn(meta(95, 60 << 20));
         assert_eq!(trimmable(&snapshots, 100, Some(20)), 40, "sending the image would cost more");
         assert_eq!(trimmable(&snapshots, 100, Some(95)), 90, "no peer needs older slots");
@@ -399,7 +399,7 @@ mod tests {
         assert_eq!(read.len, 2_000, "1/8 s at half the rate");
     }
 
-    /// It is durable, and the state machine may not be able to make anything of it: what is older stays.
+    /// A received snapshot may be durable but fail to restore, so older snapshots are kept.
     #[test]
     fn a_snapshot_that_is_not_restored_yet_takes_the_place_of_nothing() {
         let options = NodeOptions { trim_tail_slots: 0, ..NodeOptions::default() };

@@ -153,7 +153,7 @@ async fn end_applier(replica: ReplicaId, mut applier: JoinHandle<()>) {
     if timeout(END_TIMEOUT, &mut applier).await.is_err() {
         tracing::warn!(%replica, "aborted the state machine, which did not finish in time");
         applier.abort();
-        // The state machine may hold files and locks of its own.
+        // The state machine may hold its own files and locks.
         let _ = timeout(ABORT_TIMEOUT, applier).await;
     }
 }

@@ -140,10 +140,11 @@ where
         self
     }
 
-    /// Raises the log to `level` at a random point of each seed, as [`crate::Node::raise`] does.
+    /// Enables `level` at a random point in each run, as [`crate::Node::raise_level`] does.
     ///
     /// Use it for a level that changes what existing commands do. New commands do not need it: when
-    /// one is rejected for its [`StateMachine::level_of`], the simulation raises the log by itself.
+    /// one is rejected for its [`StateMachine::level_of`], the simulation raises the level
+    /// automatically.
     #[must_use]
     pub fn raise_level(mut self, level: u32) -> Self {
         self.setting.level = level;

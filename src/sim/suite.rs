@@ -177,7 +177,7 @@ impl<T: Transport> Pair<T> {
     }
 
     fn end(&mut self, end: usize) -> &mut T {
-        self.ends[end].as_mut().expect("an end is only absent during a restart")
+        self.ends[end].as_mut().expect("a transport is absent only during a restart")
     }
 
     fn start(&mut self, end: usize) {

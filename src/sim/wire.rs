@@ -19,7 +19,7 @@ use paxos_core::sim::Rng;
 
 use super::clock::SimClock;
 
-/// The simulator's side.
+/// The simulator's side of the endpoint.
 #[derive(Clone, Debug)]
 pub(super) struct Wire {
     state: Arc<Mutex<State>>,
@@ -37,12 +37,12 @@ struct State {
     counters: TransportCounters,
 }
 
-/// The node's side.
+/// The node's side of the endpoint.
 #[derive(Debug)]
 pub(super) struct SimTransport {
     wire: Wire,
     replica: ReplicaId,
-    /// Advanced to the current turn's time when the node polls for events.
+    /// The node's clock, which catches up with simulated time when the node polls for events.
     clock: SimClock,
 }
 

@@ -1,4 +1,4 @@
-//! Downloads a snapshot from a peer whose log no longer has the slots this replica needs.
+//! Downloads a snapshot from a peer when the slots that this replica needs have been trimmed.
 //!
 //! [`Receiver`] does no I/O and reads no clock. It emits [`Act`]s for the driver to perform.
 //!
@@ -24,8 +24,8 @@ use crate::snapshot::status::Receiving;
 
 /// Maximum chunks in flight. Several keep the link busy while one is being written.
 const CHUNKS_MAX: usize = 4;
-/// Divisor of the download rate while the state machine is applying slots from the log. On a small
-/// machine, doing both at full speed would starve heartbeats of CPU.
+/// The download rate is divided by this while the state machine is applying slots from the log. On
+/// a small machine, doing both at full speed would starve heartbeats of CPU.
 const WEIGHT_BESIDE_LOG: usize = 4;
 /// Number of request timeouts (`patience`) without data before another peer is tried.
 const SILENCES: u32 = 3;
@@ -380,7 +380,8 @@ impl Receiver {
     }
 
     /// Runs the timers, and cancels the download if the replica has committed the snapshot's slot
-    /// meanwhile. The sender may never answer, and the replica would not name another peer.
+    /// meanwhile. Otherwise the download could hang: the sender may never answer, and a replica
+    /// that has caught up no longer asks for a snapshot from another peer.
     pub(crate) fn tend(&mut self, committed: Slot, applied: Slot, now: Time) {
         self.is_applying = applied < committed;
         if let State::Holding { meta, .. } | State::Pulling(Pulling { meta, .. }) = &self.state
@@ -541,8 +542,8 @@ mod tests {
         assert_eq!(receiver.take_acts(), two(TWO), "the second peer resumes the same snapshot");
     }
 
-    /// The replica names three peers in rotation, and each peer's turn coincides with its own
-    /// timeout.
+    /// The replica rotates through three peers, and returns to each just as the request to that
+    /// peer times out.
     #[test]
     fn one_that_is_silent_gives_way_to_the_next_that_is_named() {
         let three = ReplicaId::new(3);
@@ -558,7 +559,8 @@ mod tests {
         assert_eq!(asked, [ONE, TWO, three]);
     }
 
-    /// r36, p27: the receiver switches snapshots only when the current one becomes unavailable.
+    /// The receiver switches snapshots only when the current one becomes unavailable (r36 and p27
+    /// in tests/docs/coverage.toml).
     #[test]
     fn a_newer_one_takes_the_place_of_one_that_cannot_be_had() {
         let (old, new) = (meta(9, 30), meta(12, 30));

@@ -24,7 +24,8 @@ use crate::snapshot::status::Sending;
 
 /// Minimum idle time before a peer's session expires. Long enough for the peer to restart.
 const SILENCE_MIN: Duration = Duration::from_secs(30);
-/// The same minimum in request timeouts. An active receiver sends a request within each timeout.
+/// Minimum idle time before a peer's session expires, in request timeouts. An active receiver sends
+/// a request within each timeout.
 const SILENCES: u32 = 4;
 /// Maximum queued reads per peer. A receiver has fewer than this in flight.
 const READS_MAX: usize = 8;

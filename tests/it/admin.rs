@@ -387,7 +387,7 @@ async fn a_watch_tells_of_each_change_and_of_the_end() {
     let endpoints = Endpoints::open(&cluster).await;
     let mut watch = endpoints.operator(leader).await;
     let Answer::Leadership(report) = watch.ask(Request::Watch).await else {
-        panic!("no news");
+        panic!("expected a leadership report");
     };
     assert_eq!((report.replica, report.leader), (id(leader), Some(id(leader))));
     let answer = endpoints.ask(leader, Request::Transfer { to: None }).await;
@@ -420,7 +420,7 @@ async fn a_watch_tells_of_each_change_and_of_the_end() {
     let report = endpoints.status(leader).await;
     assert_eq!(report.stopped.as_deref(), Some("the node was shut down"));
     let Answer::Error(fault) = endpoints.ask(leader, Request::Transfer { to: None }).await else {
-        panic!("a stopped node made way");
+        panic!("a stopped node must refuse a leadership transfer");
     };
     assert_eq!(fault.code, FaultCode::Stopped);
 }

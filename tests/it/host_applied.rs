@@ -169,8 +169,8 @@ fn trimmed_log(through: Slot) -> (MemoryStorage, Arc<Kept>) {
     }
 }
 
-/// r33: the session table was lost with the snapshot files, so even a persistent state machine
-/// cannot start.
+/// The session table was lost with the snapshot files, so even a persistent state machine cannot
+/// start. See r33 in tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
     let (disk, kept) = trimmed_log(Slot::new(4));
@@ -181,7 +181,7 @@ async fn r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
         .config(config())
         .start(machine)
         .await;
-    let Err(error) = node else { panic!("the table of sessions is lost") };
+    let Err(error) = node else { panic!("started without a session table") };
     let error = error.to_string();
     assert!(error.contains("begins after slot 4") && error.contains("snapshot files"), "{error}");
 }

@@ -57,7 +57,8 @@ impl Transport for Echoing {
     }
 }
 
-/// p14: in etcd, a retried read accepted the reply from an older round.
+/// In etcd, a retried read accepted the reply from an older round. See p14 in
+/// tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_a_read_waits_for_the_point_that_was_asked_for_it() {
     // Keep the leader stable on a busy machine: a node that became leader would not ask a peer.

@@ -44,7 +44,7 @@ impl Guest {
                         break incarnation;
                     }
                     Some(_) => {}
-                    None => panic!("the network is there"),
+                    None => panic!("the network closed unexpectedly"),
                 }
             }
         })

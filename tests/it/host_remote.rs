@@ -392,7 +392,7 @@ impl Hand {
         while !bytes.is_empty() {
             let link = &mut self.link;
             let write = std::future::poll_fn(|cx| link.poll_write(cx, bytes));
-            let count = soon("room", write).await.expect("the node reads");
+            let count = soon("room", write).await.expect("the write to the node failed");
             bytes = &bytes[count..];
         }
     }
@@ -424,7 +424,7 @@ impl Hand {
     async fn ended(&mut self) -> String {
         let mut buffer = [0; 1024];
         while self.read(&mut buffer).await > 0 {}
-        self.closed.lock().unwrap().clone().expect("the node closed it and said why")
+        self.closed.lock().unwrap().clone().expect("the node gave no close reason")
     }
 }
 

@@ -111,8 +111,8 @@ async fn a_node_goes_on_from_its_snapshot_and_applies_the_rest_alone() {
     assert_eq!(stream, Err(StreamEnd::Trimmed { first: made.slot.next() }));
 }
 
-/// p35: a persistent machine that is ahead of the snapshot keeps its state and applies nothing
-/// twice.
+/// A persistent machine that is ahead of the snapshot keeps its state and applies nothing twice.
+/// See p35 in tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p35_a_machine_that_is_ahead_of_the_snapshot_keeps_its_state() {
     let mut cluster = Cluster::with(1, on_demand()).await;
@@ -170,7 +170,8 @@ async fn a_machine_without_snapshots_keeps_its_whole_log() {
     assert!(!node.status().snapshots.supported);
 }
 
-/// r36, p24, p37, L6: a node behind every log gets a snapshot and rejoins, even with no writes.
+/// A node behind every log gets a snapshot and rejoins, even with no writes. Rule L6. See r36, p24,
+/// p37 in tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn r36_a_node_behind_all_logs_is_sent_a_snapshot_in_an_idle_cluster() {
     let mut cluster = Cluster::with(3, on_demand()).await;
@@ -261,8 +262,8 @@ async fn an_image_is_written_no_faster_than_its_pace() {
     assert!(took >= least, "{took:?}");
 }
 
-/// p27: a transfer completes despite lost, duplicated and reordered frames and repeated kills of
-/// the receiver and of each sender.
+/// A transfer completes despite lost, duplicated and reordered frames and repeated kills of the
+/// receiver and of each sender. See p27 in tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p27_a_transfer_that_is_cut_and_disturbed_again_and_again_ends_well() {
     let slow = NodeOptions {
@@ -316,8 +317,9 @@ async fn p27_a_transfer_that_is_cut_and_disturbed_again_and_again_ends_well() {
     same_snapshot(&cluster).await;
 }
 
-/// N8, r33: a node that cannot restore a peer's snapshot restarts from its own older one and votes.
-/// It does not download the same snapshot again, but installs a later readable one.
+/// A node that cannot restore a peer's snapshot restarts from its own older one and votes. It does
+/// not download the same snapshot again, but installs a later readable one. Rule N8. See r33 in
+/// tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn n8_r33_an_older_snapshot_serves_where_the_newest_cannot_be_read() {
     let mut cluster = Cluster::with(3, on_demand()).await;
@@ -387,7 +389,8 @@ async fn n8_a_snapshot_that_cannot_be_read_is_named_with_the_way_out() {
     }
 }
 
-/// p24: a node that restarts repeatedly keeps one trim reserve, not one per incarnation.
+/// A node that restarts repeatedly keeps one trim reserve, not one per incarnation. See p24 in
+/// tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p24_what_earlier_lives_left_counts_as_reserve() {
     let reserve = 200 << 10;
@@ -466,8 +469,8 @@ async fn sessions_survive_beside_a_machine_that_keeps_its_state() {
     }
 }
 
-/// r35: in openraft, installing a snapshot raced with applying. Here one peer sends the same slots
-/// from its log while another's snapshot is being restored.
+/// In openraft, installing a snapshot raced with applying. Here one peer sends the same slots from
+/// its log while another's snapshot is being restored. See r35 in tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn r35_what_comes_from_a_log_during_a_restore_is_not_applied_again() {
     let mut cluster = Cluster::with(3, on_demand()).await;

@@ -22,7 +22,7 @@ impl StateMachine for Gated {
     type Answer = u64;
 
     async fn apply(&mut self, batch: Batch<Vec<u8>>) -> Vec<u64> {
-        self.open.wait_for(|open| *open).await.expect("the test keeps the gate");
+        self.open.wait_for(|open| *open).await.expect("the gate's sender was dropped");
         let count = batch.commands.len() as u64;
         let before = self.count.fetch_add(count, Ordering::SeqCst);
         (before + 1..=before + count).collect()

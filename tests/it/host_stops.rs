@@ -35,7 +35,7 @@ async fn a_panic_in_apply_stops_the_nodes_that_apply_it_and_names_the_slot() {
         let StopReason::Apply { slot, what } = &reason else {
             panic!("stopped for another reason: {reason}");
         };
-        assert!(what.contains("the trap of the test"));
+        assert!(what.contains("deliberate panic from Op::Trap"));
         assert!(reason.to_string().contains(&slot.to_string()));
         slots.push(*slot);
     }

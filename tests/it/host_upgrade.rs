@@ -1,7 +1,8 @@
 //! Tests of rolling upgrades: mixed releases, new commands and refused downgrades
 //! (docs/protocol.md, Releases).
 //!
-//! p42: upgrades met an older format and failed in `TigerBeetle` 0.16.26 and hashicorp/raft 1.6.0.
+//! In `TigerBeetle` 0.16.26 and hashicorp/raft 1.6.0, upgrades failed on an older format (p42 in
+//! tests/docs/coverage.toml).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -274,8 +275,8 @@ fn told(member: usize, known: Option<Level>) -> RaiseError {
     RaiseError::Members(vec![(id(member), known)])
 }
 
-/// p42: members of an older release go on beside newer ones; what they do not know is neither sent to them nor
-/// put into the log, until the last of them is upgraded.
+/// Members of an older release keep working beside newer ones. Until all are upgraded, frames and
+/// commands that they do not support are neither sent to them nor written to the log (p42).
 ///
 /// **U3** A command of some level is taken from a client only by a node that has applied a slot which raised
 /// the log to that level.

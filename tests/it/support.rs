@@ -28,11 +28,12 @@ pub(crate) enum Op {
     Trap,
     /// Returns no reply.
     Mute,
-    /// Counts itself and returns the sum of all counters, which gives its position in the log.
+    /// Increments a reserved counter and returns the sum of all counters, which gives the command's
+    /// position in the log.
     Place,
 }
 
-/// A state machine that counts how often each name was marked.
+/// A state machine with one counter per key (*name*). To *mark* a name is to increment its counter.
 #[derive(Default)]
 pub(crate) struct Marks {
     pub(crate) counts: BTreeMap<u64, u64>,
@@ -85,7 +86,7 @@ impl StateMachine for Marks {
                     replies.push(self.counts.values().sum());
                 }
                 Op::Weight(weight) => replies.push(weight.len() as u64),
-                Op::Trap => panic!("the trap of the test"),
+                Op::Trap => panic!("deliberate panic from Op::Trap"),
                 Op::Mute => {}
             }
         }
@@ -151,7 +152,8 @@ pub(crate) struct Cluster {
     pub(crate) options: NodeOptions,
 }
 
-/// Returns a config that is fast but keeps its leader on a busy machine.
+/// Returns a config with timeouts short enough for fast tests, but long enough to avoid spurious
+/// elections on a busy machine.
 pub(crate) fn config() -> Config {
     Config {
         heartbeat_interval: Duration::from_millis(40),

@@ -149,7 +149,7 @@ impl Proxy {
 
     /// Returns the addresses used when `from` dials `to`.
     pub(crate) fn pair(&self, from: usize, to: usize) -> Pair {
-        self.pairs[from * self.nodes + to].expect("a replica has a pair with every other")
+        self.pairs[from * self.nodes + to].expect("every two replicas have a proxy")
     }
 
     /// Changes the rule of one direction.

@@ -9,12 +9,12 @@ use crate::layer::{Layer, Verdict};
 pub(crate) struct Row<'a> {
     pub(crate) mutant: &'a Mutant,
     pub(crate) found: Vec<(Layer, Verdict)>,
-    /// Includes the mutant's own build, if it has one.
+    /// Time spent on the mutant, including its build if it needs a separate one.
     pub(crate) seconds: f64,
 }
 
 impl Row<'_> {
-    /// Whether every layer failed. A timeout counts only for a liveness mutant.
+    /// Whether every test layer caught the mutant. A timeout counts only for a liveness mutant.
     pub(crate) fn is_caught(&self) -> bool {
         self.found.iter().all(|(_, seen)| match seen {
             Verdict::Caught { .. } => true,

@@ -1,7 +1,7 @@
 //! Puts many mutants into one build (mutant schemata).
 //!
 //! If a mutant changes only function bodies, each changed body becomes one arm of a `match` on an
-//! environment variable. Such a mutant costs a test run and no build of its own.
+//! environment variable. Such a mutant costs a test run but no separate build.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

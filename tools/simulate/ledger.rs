@@ -256,7 +256,7 @@ mod tests {
             let arguments = crate::arguments::parse(words(&text).into_iter());
             let arguments = arguments.expect("the arguments are valid");
             run_blocks(&path, &arguments).expect("the ledger can be written");
-            fs::read_to_string(&path).expect("the ledger is there")
+            fs::read_to_string(&path).expect("the ledger file exists")
         };
         let ledger = run("3");
         let seeds: Vec<_> =

@@ -28,7 +28,7 @@ use many::run_many;
 use presets::run_presets;
 use replay::replay;
 
-/// Each seed makes about 100,000 small, short-lived allocations.
+/// A faster allocator, because each seed makes about 100,000 small, short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,6 +1,6 @@
-//! The parts of a membership's encoding that its digest and length need.
+//! Computes a membership's digest and encoded length, and encodes its quorum rule and lease.
 //!
-//! They are here and not in `codec`, which imports `membership`.
+//! This code is not in `codec` because `codec` imports `membership`, which would make a cycle.
 
 use bytes::{BufMut, BytesMut};
 
@@ -11,7 +11,8 @@ use crate::quorum::QuorumRule;
 
 /// Length of a joining observer: its id, a flag, and the id of the voter it replaces.
 const JOINING_LEN: usize = 5;
-/// Length of the initial membership's digest, which ends every later membership.
+/// Length of the initial membership's digest, which is appended to the encoding of every later
+/// membership.
 const INITIAL_DIGEST_LEN: usize = 6;
 
 pub(crate) fn membership_len(membership: &Membership) -> usize {

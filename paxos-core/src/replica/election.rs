@@ -275,7 +275,7 @@ impl Replica {
     fn begin_leadership(&mut self) {
         let Proposer::Preparing(campaign) = core::mem::replace(&mut self.proposer, Proposer::Idle)
         else {
-            unreachable!("only a campaign is won");
+            unreachable!("only a candidate can win an election");
         };
         self.counters.elections_won += 1;
         let leadership = campaign.into_leader_state();

@@ -115,7 +115,7 @@ impl Replica {
     }
 
     /// Returns whether to process messages from `from`: it is a member, or claims a later epoch
-    /// than is known here. Any other sender is told if it was removed. Rule M6.
+    /// than is known here. Any other sender gets a removal notice if it was removed. Rule M6.
     pub(super) fn listens_to(&mut self, from: ReplicaId, theirs: Origin) -> bool {
         if self.peers.contains(&from) {
             return true;

@@ -1,4 +1,5 @@
-//! Tests of the JSON mapping and the store, without processes.
+//! In-process tests of the key-value store and of the mapping between Maelstrom's JSON and
+//! requests.
 
 use serde_json::{Value, json};
 

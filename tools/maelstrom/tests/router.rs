@@ -240,7 +240,8 @@ fn deliver(packet: Packet, state: &mut State, inputs: &[Sender<Vec<u8>>], rng: &
         Some(to) => drop(inputs[to].send(format!("{}\n", packet.line).into_bytes())),
         None => {
             if let Some(client) = state.clients.get(&packet.dest) {
-                let message: Value = serde_json::from_str(&packet.line).expect("parsed before");
+                let message: Value =
+                    serde_json::from_str(&packet.line).expect("line is valid JSON");
                 // The client may have finished.
                 let _ended = client.send(message["body"].clone());
             }

@@ -45,7 +45,7 @@ impl Cluster {
             Survivors::Everything => {
                 // The writes reach the disk, but their proofs are lost with the process.
                 let proofs = node.storage.persist(unproved);
-                let _unseen = proofs.expect("simulated storage writes");
+                let _unseen = proofs.expect("the simulated write succeeds");
                 node.storage.crash(Vec::new(), &mut rng);
             }
         }

@@ -569,7 +569,7 @@ mod tests {
         assert_eq!(network.fate(id(1), id(2), Kind::Accept, at(9)), Fate::Cut);
         assert!(matches!(network.fate(id(1), id(2), Kind::Accept, at(10)), Fate::Once(_)));
         let Fate::Once(delay) = network.fate(id(2), id(1), Kind::Accept, at(20)) else {
-            panic!("a clog loses nothing");
+            panic!("a clogged link must not drop messages");
         };
         assert!(at(20).after(delay) > at(50), "{delay:?}");
         assert!(delay <= Duration::from_millis(35), "{delay:?}");

@@ -280,9 +280,9 @@ impl<'a, S: Specification> Search<'a, S> {
     }
 
     fn witness(&self, key: &S::Key) -> Witness {
-        let longest = self.longest.as_ref().expect("a search fails at a dead end");
+        let longest = self.longest.as_ref().expect("a failed search records its dead end");
         let Outcome::Returned { at: deadline, .. } = self.operation(longest.stuck).outcome else {
-            unreachable!("a dead end is a reply")
+            unreachable!("a search gets stuck only at an operation that returned")
         };
         let mut blocked = Vec::new();
         for member in 0..self.members.len() {

@@ -87,11 +87,11 @@ pub(super) fn expected(writes: &[Write]) -> Recovered {
 
 fn expected_disk(writes: &[Write]) -> (SimDisk, Recovered) {
     let mut disk = SimDisk::new(format());
-    let mut recover = || disk.recover(NONCE).expect("memory recovers").remove(0);
+    let mut recover = || disk.recover(NONCE).expect("in-memory recovery succeeds").remove(0);
     let origin = origin(&recover());
     let batch = Batches::new(origin).batch(writes.to_vec());
     drop(disk.persist(vec![batch]).expect("the in-memory disk accepts all writes"));
-    let recovered = disk.recover(NONCE).expect("memory recovers").remove(0);
+    let recovered = disk.recover(NONCE).expect("in-memory recovery succeeds").remove(0);
     (disk, recovered)
 }
 

@@ -7,7 +7,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use paxos_core::bootstrap::{self, Founding};
+use paxos_core::founding::{self, Founding};
 use paxos_core::ids::{ClusterId, Slot};
 use paxos_core::port::{Recovered, SnapshotStore, SnapshotWriter, Storage, StorageError};
 use paxos_core::session::{Bounds, SessionTable};

@@ -3,15 +3,16 @@
 //! The digest at a slot is the wrapping sum of one hash per slot. A sum, unlike a hash chain, can be
 //! shifted by a constant, so a node that lacks the digest of its snapshot can adopt a peer's later.
 
+use core::cmp::Ordering;
 use core::hash::Hasher;
 use std::collections::VecDeque;
 
 use paxos_core::codec;
-use paxos_core::ids::Slot;
+use paxos_core::ids::{LogClock, Slot};
 use paxos_core::trace::Digest;
 use paxos_core::value::Value;
 
-/// Number of recent slots whose digest is remembered, at eight bytes each.
+/// Number of recent slots whose digest is remembered, at 16 bytes each.
 const SLOTS_MAX: usize = 65_536;
 
 /// The digest of the values in the slots above `since`, up to and including `slot`.
@@ -20,12 +21,26 @@ pub(crate) struct HistoryDigest {
     pub(crate) since: Slot,
     pub(crate) slot: Slot,
     pub(crate) sum: u64,
+    /// The highest clock of any batch up to `slot`. Every snapshot records it, even an old one.
+    pub(crate) clock: LogClock,
 }
 
 impl HistoryDigest {
-    /// The digest of no values, for a history that is known only above `slot`.
-    pub(crate) fn empty(slot: Slot) -> Self {
-        Self { since: slot, slot, sum: 0 }
+    /// The digest of a history that is known only above `slot`, where its clock is `clock`.
+    pub(crate) fn starting_at(slot: Slot, clock: LogClock) -> Self {
+        Self { since: slot, slot, sum: clock.millis(), clock }
+    }
+
+    /// Whether the two digests cannot belong to one history. Within one history, the clock never
+    /// decreases as the slot grows.
+    pub(super) fn contradicts(self, other: Self) -> bool {
+        match self.slot.cmp(&other.slot) {
+            Ordering::Less => self.clock > other.clock,
+            Ordering::Greater => self.clock < other.clock,
+            Ordering::Equal => {
+                self.clock != other.clock || self.since == other.since && self.sum != other.sum
+            }
+        }
     }
 }
 
@@ -33,13 +48,13 @@ impl HistoryDigest {
 #[derive(Debug)]
 pub(super) struct Chain {
     latest: HistoryDigest,
-    /// One sum per slot, ending with that of `latest`.
-    sums: VecDeque<u64>,
+    /// The sum and clock of each slot, ending with those of `latest`.
+    recent: VecDeque<(u64, LogClock)>,
 }
 
 impl Chain {
     pub(super) fn new(start: HistoryDigest) -> Self {
-        Self { latest: start, sums: VecDeque::from([start.sum]) }
+        Self { latest: start, recent: VecDeque::from([(start.sum, start.clock)]) }
     }
 
     pub(super) fn latest(&self) -> HistoryDigest {
@@ -48,13 +63,18 @@ impl Chain {
 
     /// The lowest slot whose digest is remembered.
     pub(super) fn oldest(&self) -> Slot {
-        Slot::new(self.latest.slot.number() + 1 - self.sums.len() as u64)
+        Slot::new(self.latest.slot.number() + 1 - self.recent.len() as u64)
+    }
+
+    /// The digest at `slot`, or at the nearest remembered slot.
+    pub(super) fn nearest(&self, slot: Slot) -> HistoryDigest {
+        let slot = slot.clamp(self.oldest(), self.latest.slot);
+        let (sum, clock) = self.recent[slot.distance_from(self.oldest()) as usize];
+        HistoryDigest { since: self.latest.since, slot, sum, clock }
     }
 
     pub(super) fn at(&self, slot: Slot) -> Option<HistoryDigest> {
-        let index = slot.number().checked_sub(self.oldest().number())?;
-        let sum = *self.sums.get(usize::try_from(index).ok()?)?;
-        Some(HistoryDigest { slot, sum, ..self.latest })
+        Some(self.nearest(slot)).filter(|digest| digest.slot == slot)
     }
 
     /// Adds the value of the next slot. Ignores a slot that an installed snapshot already includes.
@@ -63,19 +83,22 @@ impl Chain {
             return;
         }
         assert_eq!(slot, self.latest.slot.next(), "values are committed in slot order");
-        let sum = self.latest.sum.wrapping_add(hash(slot, value));
-        self.latest = HistoryDigest { slot, sum, ..self.latest };
-        if self.sums.len() == SLOTS_MAX {
-            self.sums.pop_front();
+        let latest = &mut self.latest;
+        (latest.slot, latest.sum) = (slot, latest.sum.wrapping_add(hash(slot, value)));
+        if let Value::Batch(batch) = value {
+            latest.clock = latest.clock.max(batch.clock());
         }
-        self.sums.push_back(sum);
+        if self.recent.len() == SLOTS_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.push_back((latest.sum, latest.clock));
     }
 
     /// Extends all digests down to `since`. `offset` is the sum of the slots that this adds.
     pub(super) fn rebase(&mut self, since: Slot, offset: u64) {
         self.latest.since = since;
         self.latest.sum = self.latest.sum.wrapping_add(offset);
-        for sum in &mut self.sums {
+        for (sum, _) in &mut self.recent {
             *sum = sum.wrapping_add(offset);
         }
     }
@@ -98,7 +121,7 @@ fn hash(slot: Slot, value: &Value) -> u64 {
 #[cfg(test)]
 pub(super) mod tests {
     use bytes::Bytes;
-    use paxos_core::ids::{ClientId, LogClock, RequestNumber};
+    use paxos_core::ids::{ClientId, RequestNumber};
     use paxos_core::value::{Batch, Command};
 
     use super::*;
@@ -110,7 +133,7 @@ pub(super) mod tests {
     }
 
     fn chain_of(payloads: impl IntoIterator<Item = u64>) -> Chain {
-        let mut chain = Chain::new(HistoryDigest::empty(Slot::ZERO));
+        let mut chain = Chain::new(HistoryDigest::starting_at(Slot::ZERO, LogClock::default()));
         for (slot, payload) in (1..).zip(payloads) {
             chain.append(Slot::new(slot), &value(payload));
         }

@@ -13,12 +13,12 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::ids::{LogClock, ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 
 use crate::history::chain::{Chain, HistoryDigest};
-use crate::history::checkpoint::{Checkpoint, Checkpoints};
+use crate::history::checkpoint::Checkpoints;
 use crate::history::frame::HistoryFrame;
 
 /// A peer that committed different values than this node. See [`crate::ComparisonStatus::history`].
@@ -94,7 +94,7 @@ impl HistoryCheck {
         committed: Slot,
     ) -> Self {
         let mut check = Self {
-            chain: Chain::new(HistoryDigest::empty(Slot::ZERO)),
+            chain: Chain::new(HistoryDigest::starting_at(Slot::ZERO, LogClock::default())),
             checkpoints,
             unsaved: false,
             offered: Checkpoints::default(),
@@ -120,17 +120,16 @@ impl HistoryCheck {
 
     /// The snapshot replaces this node's history, and with it any conflict.
     pub(crate) fn on_installed(&mut self, meta: &SnapshotMeta) {
-        let unknown = Checkpoint { digest: HistoryDigest::empty(meta.slot), clock: meta.clock };
+        let unknown = HistoryDigest::starting_at(meta.slot, meta.clock);
         let checkpoint = self.checkpoints.of(meta).unwrap_or(unknown);
         self.checkpoints.insert(checkpoint);
-        self.chain = Chain::new(checkpoint.digest);
+        self.chain = Chain::new(checkpoint);
         self.peers.values_mut().for_each(|peer| peer.conflict = None);
     }
 
     /// Records the digest of a snapshot that this node is about to write.
     pub(crate) fn on_own_snapshot(&mut self, meta: &SnapshotMeta) {
-        let digest = self.chain.at(meta.slot);
-        self.save(digest.map(|digest| Checkpoint { digest, clock: meta.clock }));
+        self.save(self.chain.at(meta.slot));
     }
 
     /// Records the digest that came with a snapshot that this node has received.
@@ -138,7 +137,7 @@ impl HistoryCheck {
         self.save(self.offered.of(meta));
     }
 
-    fn save(&mut self, checkpoint: Option<Checkpoint>) {
+    fn save(&mut self, checkpoint: Option<HistoryDigest>) {
         if let Some(checkpoint) = checkpoint {
             self.checkpoints.insert(checkpoint);
             self.unsaved = true;
@@ -179,9 +178,16 @@ impl HistoryCheck {
     }
 
     fn handle(&mut self, from: ReplicaId, frame: HistoryFrame) {
+        if let HistoryFrame::Report { digest, .. } | HistoryFrame::ProbeReply { digest, .. } = frame
+        {
+            self.compare(from, digest);
+        }
         let (oldest, latest) = (self.chain.oldest(), self.chain.latest());
         let peer = self.peers.entry(from).or_default();
         match frame {
+            HistoryFrame::ProbeReply { asked, digest } if peer.conflict.is_some() => {
+                self.narrow(from, asked, digest);
+            }
             HistoryFrame::Report { digest, .. } | HistoryFrame::ProbeReply { digest, .. }
                 if digest.slot > latest.slot =>
             {
@@ -191,9 +197,7 @@ impl HistoryCheck {
             }
             HistoryFrame::Report { digest, verified, .. } => {
                 (peer.verified, peer.examined) = (verified, true);
-                if digest.since == latest.since {
-                    self.compare(from, digest);
-                } else if digest.since < latest.since && digest.slot >= oldest {
+                if digest.since < latest.since && digest.slot >= oldest && peer.conflict.is_none() {
                     // Adopt the peer's digest at the lowest common slot, to compare all above it.
                     self.outbox.push((from, HistoryFrame::Probe(oldest)));
                 }
@@ -204,11 +208,8 @@ impl HistoryCheck {
                     self.outbox.push((from, HistoryFrame::ProbeReply { asked, digest }));
                 }
             }
-            HistoryFrame::ProbeReply { digest, .. } if digest.since < latest.since => {
-                self.adopt(digest);
-            }
-            HistoryFrame::ProbeReply { asked, digest } => self.narrow(from, asked, digest),
-            HistoryFrame::Snapshot(checkpoint) => self.offered.insert(checkpoint),
+            HistoryFrame::ProbeReply { digest, .. } => self.adopt(digest),
+            HistoryFrame::Snapshot(digest) => self.offered.insert(digest),
         }
     }
 
@@ -230,16 +231,16 @@ impl HistoryCheck {
     }
 
     fn compare(&mut self, from: ReplicaId, theirs: HistoryDigest) {
-        let Some(own) = self.chain.at(theirs.slot) else { return };
+        let own = self.chain.nearest(theirs.slot);
         let peer = self.peers.entry(from).or_default();
         if own == theirs {
             peer.agreed = peer.agreed.max(Some(own.slot));
             // Equal digests above a conflict: the peer has installed a snapshot of this history.
             peer.conflict = peer.conflict.filter(|search| search.high > own.slot);
-        } else if peer.conflict.is_none() {
-            let search = Search { low: self.chain.oldest(), high: own.slot };
+        } else if own.contradicts(theirs) && peer.conflict.is_none() {
+            let search = Search { low: self.chain.oldest(), high: own.slot.min(theirs.slot) };
             peer.conflict = Some(search);
-            self.new_conflicts.push(HistoryConflict { peer: from, slot: own.slot });
+            self.new_conflicts.push(HistoryConflict { peer: from, slot: search.high });
             self.verified = false;
             // Tell the peer at a slot that it has reached: it may never reach this node's latest.
             let report = HistoryFrame::Report {
@@ -259,21 +260,21 @@ impl HistoryCheck {
         let Some(search) = search.filter(|search| search.next_probe() == Some(asked)) else {
             return;
         };
-        match self.chain.at(theirs.slot).filter(|own| own.since == theirs.since) {
-            Some(own) if own != theirs && theirs.slot == asked => search.high = asked,
-            // The peer remembers nothing lower.
-            Some(own) if own != theirs => {
-                search.high = search.high.min(theirs.slot);
-                search.low = search.high;
-            }
-            Some(_) | None => search.low = theirs.slot.max(asked).next(),
+        let differs = self.chain.at(theirs.slot).is_some_and(|own| own.contradicts(theirs));
+        if differs {
+            search.high = search.high.min(theirs.slot);
+        }
+        // A reply above `asked` means that the peer remembers nothing lower.
+        if !differs || theirs.slot > asked {
+            search.low = theirs.slot.max(asked).next();
         }
         self.outbox.extend(search.next_probe().map(|slot| (from, HistoryFrame::Probe(slot))));
     }
 
     /// Adopts a peer's digest for the slots that this node's digest does not cover. Rule H7.
     fn adopt(&mut self, theirs: HistoryDigest) {
-        let Some(own) = self.chain.at(theirs.slot) else { return };
+        let own = self.chain.at(theirs.slot);
+        let Some(own) = own.filter(|own| theirs.since < own.since) else { return };
         let offset = theirs.sum.wrapping_sub(own.sum);
         self.chain.rebase(theirs.since, offset);
         self.checkpoints.rebase(own.since, theirs.since, offset);

@@ -14,50 +14,32 @@ const VERSION: u8 = 1;
 /// A store keeps two or three snapshots; the rest covers attempts that failed.
 const CHECKPOINTS_MAX: usize = 16;
 
-/// The history digest of a snapshot. Slot and clock identify the snapshot before its image exists.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Checkpoint {
-    pub(super) digest: HistoryDigest,
-    pub(super) clock: LogClock,
-}
-
-impl Checkpoint {
-    pub(super) fn put(self, out: &mut impl BufMut) {
-        put_digest(self.digest, out);
-        out.put_u64_le(self.clock.millis());
-    }
-
-    pub(super) fn take(rest: &mut impl Buf) -> Option<Self> {
-        let digest = take_digest(rest)?;
-        Some(Self { digest, clock: LogClock::from_millis(rest.try_get_u64_le().ok()?) })
-    }
-}
-
 pub(super) fn put_digest(digest: HistoryDigest, out: &mut impl BufMut) {
     out.put_u64_le(digest.since.number());
     out.put_u64_le(digest.slot.number());
     out.put_u64_le(digest.sum);
+    out.put_u64_le(digest.clock.millis());
 }
 
 pub(super) fn take_digest(rest: &mut impl Buf) -> Option<HistoryDigest> {
     let mut number = || rest.try_get_u64_le().ok();
     let (since, slot, sum) = (Slot::new(number()?), Slot::new(number()?), number()?);
-    (since <= slot).then_some(HistoryDigest { since, slot, sum })
+    let clock = LogClock::from_millis(number()?);
+    (since <= slot).then_some(HistoryDigest { since, slot, sum, clock })
 }
 
-/// The most recently added checkpoints.
+/// The digests of recent snapshots. Slot and clock identify a snapshot before its image exists.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Checkpoints(Vec<Checkpoint>);
+pub(crate) struct Checkpoints(Vec<HistoryDigest>);
 
 impl Checkpoints {
-    pub(super) fn of(&self, meta: &SnapshotMeta) -> Option<Checkpoint> {
-        let matches =
-            |known: &&Checkpoint| (known.digest.slot, known.clock) == (meta.slot, meta.clock);
+    pub(super) fn of(&self, meta: &SnapshotMeta) -> Option<HistoryDigest> {
+        let matches = |known: &&HistoryDigest| (known.slot, known.clock) == (meta.slot, meta.clock);
         self.0.iter().find(matches).copied()
     }
 
-    pub(super) fn insert(&mut self, new: Checkpoint) {
-        self.0.retain(|known| (known.digest.slot, known.clock) != (new.digest.slot, new.clock));
+    pub(super) fn insert(&mut self, new: HistoryDigest) {
+        self.0.retain(|known| (known.slot, known.clock) != (new.slot, new.clock));
         if self.0.len() == CHECKPOINTS_MAX {
             self.0.remove(0);
         }
@@ -73,7 +55,7 @@ impl Checkpoints {
 
     /// Extends the digests that begin at `from` down to `since`.
     pub(super) fn rebase(&mut self, from: Slot, since: Slot, offset: u64) {
-        for Checkpoint { digest, .. } in &mut self.0 {
+        for digest in &mut self.0 {
             if digest.since == from {
                 (digest.since, digest.sum) = (since, digest.sum.wrapping_add(offset));
             }
@@ -82,7 +64,7 @@ impl Checkpoints {
 
     pub(super) fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
-        self.0.iter().for_each(|checkpoint| checkpoint.put(&mut out));
+        self.0.iter().for_each(|digest| put_digest(*digest, &mut out));
         out.put_u32_le(crc32c::crc32c(&out));
         out.into()
     }
@@ -108,7 +90,7 @@ impl Checkpoints {
         }
         let mut checkpoints = Self::default();
         while !rest.is_empty() {
-            checkpoints.insert(Checkpoint::take(&mut rest)?);
+            checkpoints.insert(take_digest(&mut rest)?);
         }
         Some(checkpoints)
     }
@@ -122,8 +104,13 @@ mod tests {
     fn note_is_bounded_and_any_damage_is_detected() {
         let mut checkpoints = Checkpoints::default();
         for slot in 1..100 {
-            let digest = HistoryDigest { since: Slot::ZERO, slot: Slot::new(slot), sum: !slot };
-            checkpoints.insert(Checkpoint { digest, clock: LogClock::from_millis(slot * 7) });
+            let digest = HistoryDigest {
+                since: Slot::ZERO,
+                slot: Slot::new(slot),
+                sum: !slot,
+                clock: LogClock::from_millis(slot * 7),
+            };
+            checkpoints.insert(digest);
         }
         let note = checkpoints.encode();
         assert_eq!(note.len(), 1 + CHECKPOINTS_MAX * 32 + 4);

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut};
 use paxos_core::ids::Slot;
 
 use super::chain::HistoryDigest;
-use super::checkpoint::{Checkpoint, put_digest, take_digest};
+use super::checkpoint::{put_digest, take_digest};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum HistoryFrame {
@@ -22,7 +22,7 @@ pub(crate) enum HistoryFrame {
     /// The reply to the probe for `asked`.
     ProbeReply { asked: Slot, digest: HistoryDigest },
     /// The digest of a snapshot that the sender offers.
-    Snapshot(Checkpoint),
+    Snapshot(HistoryDigest),
 }
 
 impl HistoryFrame {
@@ -44,9 +44,9 @@ impl HistoryFrame {
                 out.put_u64_le(asked.number());
                 put_digest(digest, out);
             }
-            Self::Snapshot(checkpoint) => {
+            Self::Snapshot(digest) => {
                 out.put_u8(4);
-                checkpoint.put(out);
+                put_digest(digest, out);
             }
         }
     }
@@ -64,7 +64,7 @@ impl HistoryFrame {
                 let asked = Slot::new(rest.try_get_u64_le().ok()?);
                 Self::ProbeReply { asked, digest: take_digest(rest)? }
             }
-            4 => Self::Snapshot(Checkpoint::take(rest)?),
+            4 => Self::Snapshot(take_digest(rest)?),
             _ => return None,
         })
     }
@@ -72,13 +72,14 @@ impl HistoryFrame {
     /// One frame of each kind.
     #[cfg(test)]
     pub(crate) fn samples() -> [Self; 4] {
-        let digest = HistoryDigest { since: Slot::new(2), slot: Slot::new(9), sum: u64::MAX - 5 };
         let clock = paxos_core::ids::LogClock::from_millis(77);
+        let digest =
+            HistoryDigest { since: Slot::new(2), slot: Slot::new(9), sum: u64::MAX - 5, clock };
         [
             Self::Report { digest, verified: false, wants_reply: true, compatible: true },
             Self::Probe(Slot::new(4)),
             Self::ProbeReply { asked: Slot::new(4), digest },
-            Self::Snapshot(Checkpoint { digest, clock }),
+            Self::Snapshot(digest),
         ]
     }
 }

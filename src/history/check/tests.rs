@@ -1,6 +1,6 @@
 //! Two checks that exchange frames directly.
 
-use paxos_core::ids::{GroupId, LogClock};
+use paxos_core::ids::GroupId;
 
 use super::*;
 use crate::history::chain::tests::value;
@@ -46,8 +46,12 @@ fn exchange(a: &mut HistoryCheck, b: &mut HistoryCheck) {
         if to_a.is_empty() && to_b.is_empty() {
             return;
         }
-        to_b.into_iter().for_each(|(_, frame)| b.on_frame(A, frame));
-        to_a.into_iter().for_each(|(_, frame)| a.on_frame(B, frame));
+        for (_, frame) in to_b {
+            b.on_frame(A, frame);
+        }
+        for (_, frame) in to_a {
+            a.on_frame(B, frame);
+        }
     }
     panic!("the exchange does not end");
 }
@@ -140,5 +144,23 @@ fn peer_that_replays_or_cannot_be_compared_does_not_vouch_for_a_leader() {
     {
         exchange(&mut leader, &mut peer);
         assert!(!leader.is_supported_by(B, true));
+    }
+}
+
+/// A snapshot of an older release has no digest, but its clock shows that it is from another history.
+#[test]
+fn clocks_reveal_a_fork_inside_a_snapshot_without_a_digest() {
+    // The cluster is behind the snapshot, or has passed it. Its batches have the later clock.
+    for last in [10, 30] {
+        let old = SnapshotMeta { clock: LogClock::from_millis(4), ..snapshot(20) };
+        let mut returning = HistoryCheck::new(Checkpoints::default(), Some(&old), old.slot);
+        commit(&mut returning, last, None);
+        let mut cluster = node(0, last, None);
+        exchange(&mut cluster, &mut returning);
+        assert_eq!(
+            (located(&cluster), located(&returning)),
+            (Some(last.min(20)), Some(last.min(20)))
+        );
+        assert!(!cluster.may_learn_from(B));
     }
 }

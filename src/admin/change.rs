@@ -1,7 +1,6 @@
-//! Changes of the membership, as they are asked for.
+//! Membership change requests, and their conversion to the core's [`Change`].
 //!
-//! Owns: [`ChangeRequest`], its fields' names in JSON, and what each is to the core. Knows no node.
-//! Invariant: what cannot be a member's address or key is refused before anything is proposed.
+//! Invalid addresses and keys are refused here, before anything is proposed.
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, KeyPin, Member, Membership};
@@ -11,94 +10,94 @@ use serde::{Deserialize, Serialize};
 use crate::admin::plain;
 use crate::admin::rule::RuleRequest;
 
-/// A change of the membership.
+/// A requested membership change.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(tag = "what", rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum ChangeRequest {
-    /// A replica is to vote: it observes until it has caught up.
+    /// Adds an observer that becomes a voter once it has caught up.
     Add {
-        /// Its id.
+        /// The new replica's id.
         #[serde(with = "plain")]
         id: ReplicaId,
-        /// Where it can be reached.
+        /// Its addresses, as `HOST:PORT`.
         addresses: Vec<String>,
-        /// The SHA-256 of its public keys, in hexadecimal digits.
+        /// The SHA-256 hashes of its public keys, in hex.
         keys: Vec<String>,
     },
-    /// A replica observes for good.
+    /// Adds a permanent observer.
     Observe {
-        /// Its id.
+        /// The new replica's id.
         #[serde(with = "plain")]
         id: ReplicaId,
-        /// Where it can be reached.
+        /// Its addresses, as `HOST:PORT`.
         addresses: Vec<String>,
-        /// The SHA-256 of its public keys, in hexadecimal digits.
+        /// The SHA-256 hashes of its public keys, in hex.
         keys: Vec<String>,
     },
-    /// An observer is to vote as soon as it has caught up.
+    /// Makes an observer a voter once it has caught up.
     Promote {
-        /// Its id.
+        /// The observer's id.
         #[serde(with = "plain")]
         id: ReplicaId,
     },
-    /// A member leaves.
+    /// Removes a member.
     Remove {
-        /// Its id.
+        /// The member's id.
         #[serde(with = "plain")]
         id: ReplicaId,
     },
-    /// A replica takes the place of a voter, as soon as it has caught up.
+    /// Adds an observer that replaces a voter once it has caught up.
     Replace {
-        /// The voter.
+        /// The voter to remove.
         #[serde(with = "plain")]
         old: ReplicaId,
-        /// The replica that takes its place.
+        /// The new replica's id.
         #[serde(with = "plain")]
         id: ReplicaId,
-        /// Where it can be reached.
+        /// Its addresses, as `HOST:PORT`.
         addresses: Vec<String>,
-        /// The SHA-256 of its public keys, in hexadecimal digits.
+        /// The SHA-256 hashes of its public keys, in hex.
         keys: Vec<String>,
     },
-    /// A member is reached elsewhere, or by another key. What is left out stays.
+    /// Changes a member's addresses or keys. An empty list keeps the current values.
     Move {
-        /// Its id.
+        /// The member's id.
         #[serde(with = "plain")]
         id: ReplicaId,
-        /// Where it can be reached.
+        /// Its new addresses, as `HOST:PORT`.
         #[serde(default)]
         addresses: Vec<String>,
-        /// The SHA-256 of its public keys, in hexadecimal digits.
+        /// The SHA-256 hashes of its new public keys, in hex.
         #[serde(default)]
         keys: Vec<String>,
     },
-    /// The same voters elect and store by other quorums.
+    /// Changes the quorum rule and keeps the voters.
     Quorums {
-        /// Which ones.
+        /// The new rule.
         quorums: RuleRequest,
     },
-    /// These of the members vote, and these observe, whatever they did before, in one step. The others are
-    /// members no longer.
+    /// Sets the voters and observers in one step, and removes all other members.
     Set {
-        /// Those who vote. Each of them has caught up.
+        /// The new voters. Each must be a member that has caught up.
         #[serde(with = "plain")]
         voters: Vec<ReplicaId>,
-        /// Those who observe.
+        /// The new observers. Each must be a member.
         #[serde(default, with = "plain")]
         observers: Vec<ReplicaId>,
-        /// Their quorums. Left out, the rule stays, if it says the same of these voters.
+        /// The new quorum rule. If omitted, the current rule must fit the new voters.
         #[serde(default)]
         quorums: Option<RuleRequest>,
     },
 }
 
 impl ChangeRequest {
-    /// The change that this is of a membership.
+    /// Converts this request into a change of the membership `of`.
     ///
     /// # Errors
     ///
-    /// In words, where a key is none, or a member that is meant is not one.
+    /// Returns a message if an id, address or key is invalid, if a replica that must be a member is
+    /// not, or if the quorum rule does not fit the voters.
     pub fn change(self, of: &Membership) -> Result<Change, String> {
         let known = |id: ReplicaId| {
             let member = of.members().find(|member| member.id == id).cloned();
@@ -126,15 +125,15 @@ impl ChangeRequest {
                 Change::Quorums(quorums.rule(&voters)?)
             }
             Self::Set { mut voters, observers, quorums } => {
-                // The places of a rule are those of the ids in rising order.
+                // A rule refers to voters by their position in id order.
                 voters.sort_unstable();
                 let rule = match quorums {
                     Some(quorums) => quorums.rule(&voters)?,
-                    None => lasting_rule(of, &voters)?,
+                    None => carried_over_rule(of, &voters)?,
                 };
                 let members = |ids: Vec<ReplicaId>| {
                     let known =
-                        |id| known(id).map_err(|why| format!("{why}: it is to observe first"));
+                        |id| known(id).map_err(|why| format!("{why}: add it as an observer first"));
                     ids.into_iter().map(known).collect::<Result<Vec<_>, _>>()
                 };
                 Change::Set { voters: members(voters)?, observers: members(observers)?, rule }
@@ -143,52 +142,53 @@ impl ChangeRequest {
     }
 }
 
-/// The rule that a membership has, for other voters, if it says the same of them: neither do counts of another
-/// number of voters, nor a rule that speaks of them one by one.
-fn lasting_rule(of: &Membership, voters: &[ReplicaId]) -> Result<QuorumRule, String> {
+/// Returns the current rule if it has the same meaning for `voters`. A count needs the same number
+/// of voters; weights and sets need the same voters.
+fn carried_over_rule(of: &Membership, voters: &[ReplicaId]) -> Result<QuorumRule, String> {
     let (rule, before) = (of.quorums().rule(), of.voters());
-    let lasts = match rule {
+    let fits = match rule {
         QuorumRule::Majority => true,
         QuorumRule::Counts { .. } => voters.len() == before.len(),
         QuorumRule::Weights { .. } | QuorumRule::Sets { .. } => {
             before.iter().map(|member| &member.id).eq(voters)
         }
     };
-    if lasts {
+    if fits {
         Ok(rule.clone())
     } else {
-        Err("the quorums in force are for other voters: say which are to follow".to_owned())
+        Err("the current quorum rule does not fit the new voters: specify a new rule".to_owned())
     }
 }
 
 fn member(id: ReplicaId, addresses: Vec<String>, keys: &[String]) -> Result<Member, String> {
     if id.number() == 0 {
-        return Err("the id of a replica is 1 or above".to_owned());
+        return Err("a replica id must be 1 or above".to_owned());
     }
-    let nowhere = |address: &&String| {
+    let is_invalid = |address: &&String| {
         let parts = address.rsplit_once(':');
         address.contains(char::is_control)
             || !parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
     };
-    if let Some(address) = addresses.iter().find(nowhere) {
-        return Err(format!("an address is HOST:PORT, not {}", address.escape_debug()));
+    if let Some(address) = addresses.iter().find(is_invalid) {
+        return Err(format!("an address must be HOST:PORT, not {}", address.escape_debug()));
     }
     let keys = keys.iter().map(|text| {
-        pin_of(text)
-            .ok_or_else(|| format!("a key is 64 hexadecimal digits, not {}", text.escape_debug()))
+        pin_of(text).ok_or_else(|| {
+            format!("a key must be 64 hexadecimal digits, not {}", text.escape_debug())
+        })
     });
     Ok(Member { id, addresses, keys: keys.collect::<Result<_, _>>()? })
 }
 
-/// A key's SHA-256 from its hexadecimal digits.
+/// Parses a key pin from hex.
 pub(crate) fn pin_of(text: &str) -> Option<KeyPin> {
     let mut pin = KeyPin::default();
     if text.len() != 2 * pin.len() || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }
-    for (byte, digits) in pin.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-        let digits = core::str::from_utf8(digits).ok()?;
-        *byte = u8::from_str_radix(digits, 16).ok()?;
+    for (byte, hex) in pin.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
+        let hex = core::str::from_utf8(hex).ok()?;
+        *byte = u8::from_str_radix(hex, 16).ok()?;
     }
     Some(pin)
 }
@@ -235,7 +235,7 @@ mod tests {
             keys: vec![key.to_owned()],
         };
         let (good, odd) = ("0f".repeat(32), "+f".repeat(32));
-        for (request, words) in [
+        for (request, expected) in [
             (add(0, "h:1", &good), "1 or above"),
             (add(4, "h", &good), "HOST:PORT, not h"),
             (add(4, ":1", &good), "HOST:PORT, not :1"),
@@ -245,8 +245,8 @@ mod tests {
             (ChangeRequest::Promote { id: id(9) }, "replica 9 is not a member"),
             (ChangeRequest::Move { id: id(9), addresses: vec![], keys: vec![] }, "not a member"),
         ] {
-            let error = request.change(&of()).expect_err(words);
-            assert!(error.contains(words), "{error}");
+            let error = request.change(&of()).expect_err(expected);
+            assert!(error.contains(expected), "{error}");
         }
         assert!(add(4, "h:1", &good).change(&of()).is_ok());
     }

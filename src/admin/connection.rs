@@ -1,28 +1,28 @@
-//! One conversation of the admin endpoint, without a socket.
+//! Sans-IO parser for one admin connection, which carries JSON lines or one HTTP request.
 //!
-//! Owns: [`AdminConn`]: what was received and not yet understood, as lines of JSON or as a request of HTTP.
-//! Invariants: what is kept is bounded, whatever comes and in whatever pieces; after the end of a
-//! conversation nothing is heard any more.
+//! # Invariants
+//!
+//! - Buffered input is limited, however it is split into reads.
+//! - Input is ignored once the parser has closed.
 
 use crate::admin::wire::{Fault, FaultCode, Request};
 
-/// The longest line of a request, in bytes: far above any that there is.
+/// The maximum length of a request line, in bytes.
 pub const LINE_BYTES_MAX: usize = 4096;
-/// The longest head of an HTTP request: tools send a few hundred bytes.
+/// The maximum length of an HTTP request's headers. Common tools send a few hundred bytes.
 const HEAD_BYTES_MAX: usize = 8192;
 
-/// What was understood of what came.
+/// One parsed unit of input.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Heard {
-    /// A request.
+pub(crate) enum Input {
     Request(Request),
-    /// No request: to be said.
+    /// Invalid input, to be answered with this error.
     Fault(Fault),
-    /// A request of HTTP: the conversation is over once it is answered.
+    /// An HTTP request. The connection closes after the response.
     Http(Page),
 }
 
-/// What a request of HTTP asks for.
+/// The target of an HTTP request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Page {
     /// `GET /metrics`.
@@ -31,91 +31,91 @@ pub(crate) enum Page {
     None,
 }
 
-/// What the other end speaks.
+/// The protocol that the client speaks, detected from its first line.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Language {
-    /// Nothing was heard yet.
+enum Protocol {
+    /// No complete line has arrived yet.
     Unknown,
     Json,
-    /// The head of a request for this page is being read; so many bytes of it were.
+    /// Reading the headers of a request for this page, with the number of bytes read so far.
     Http(Page, usize),
-    /// The conversation is over.
-    Over,
+    /// No more input is accepted.
+    Closed,
 }
 
-/// The receiving half of a conversation.
+/// The receiving half of an admin connection.
 #[derive(Debug)]
 pub(crate) struct AdminConn {
     received: Vec<u8>,
-    language: Language,
+    protocol: Protocol,
 }
 
 impl AdminConn {
     pub(crate) fn new() -> Self {
-        Self { received: Vec::new(), language: Language::Unknown }
+        Self { received: Vec::new(), protocol: Protocol::Unknown }
     }
 
-    /// Takes what came. To be followed by [`AdminConn::next`] until there is nothing.
+    /// Buffers received bytes. Call [`AdminConn::next`] afterwards until it returns `None`.
     pub(crate) fn feed(&mut self, bytes: &[u8]) {
-        if self.language != Language::Over {
+        if self.protocol != Protocol::Closed {
             self.received.extend_from_slice(bytes);
         }
     }
 
-    /// Whether nothing more will be heard.
-    pub(crate) fn is_over(&self) -> bool {
-        self.language == Language::Over
+    /// Returns whether further input is ignored.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.protocol == Protocol::Closed
     }
 
-    /// What is understood next, if anything.
-    pub(crate) fn next(&mut self) -> Option<Heard> {
-        while self.language != Language::Over {
+    /// Parses the next complete request or error from the buffer.
+    pub(crate) fn next(&mut self) -> Option<Input> {
+        while self.protocol != Protocol::Closed {
             let end = self.received.iter().position(|byte| *byte == b'\n');
             if end.unwrap_or(self.received.len()) > LINE_BYTES_MAX {
                 self.end();
-                return Some(too_long("a line", LINE_BYTES_MAX));
+                return Some(too_long("the request line", LINE_BYTES_MAX));
             }
             let mut line: Vec<u8> = self.received.drain(..=end?).collect();
             let length = line.len();
             while matches!(line.last(), Some(b'\n' | b'\r')) {
                 line.pop();
             }
-            match (self.language, page(&line)) {
-                (Language::Unknown, Some(page)) => self.language = Language::Http(page, length),
-                (Language::Unknown | Language::Json, _) => {
-                    self.language = Language::Json;
-                    let understood = Request::from_line(&line);
-                    return Some(understood.map_or_else(Heard::Fault, Heard::Request));
+            match (self.protocol, page(&line)) {
+                (Protocol::Unknown, Some(page)) => self.protocol = Protocol::Http(page, length),
+                (Protocol::Unknown | Protocol::Json, _) => {
+                    self.protocol = Protocol::Json;
+                    let parsed = Request::from_line(&line);
+                    return Some(parsed.map_or_else(Input::Fault, Input::Request));
                 }
-                (Language::Http(page, _), _) if line.is_empty() => {
+                (Protocol::Http(page, _), _) if line.is_empty() => {
                     self.end();
-                    return Some(Heard::Http(page));
+                    return Some(Input::Http(page));
                 }
-                (Language::Http(_, before), _) if before + length > HEAD_BYTES_MAX => {
+                (Protocol::Http(_, before), _) if before + length > HEAD_BYTES_MAX => {
                     self.end();
-                    return Some(too_long("the head of a request", HEAD_BYTES_MAX));
+                    return Some(too_long("the HTTP header", HEAD_BYTES_MAX));
                 }
-                (Language::Http(page, before), _) => {
-                    self.language = Language::Http(page, before + length);
+                (Protocol::Http(page, before), _) => {
+                    self.protocol = Protocol::Http(page, before + length);
                 }
-                (Language::Over, _) => unreachable!("the loop ends with the conversation"),
+                (Protocol::Closed, _) => unreachable!("the loop exits once the parser is closed"),
             }
         }
         None
     }
 
     fn end(&mut self) {
-        self.language = Language::Over;
+        self.protocol = Protocol::Closed;
         self.received = Vec::new();
     }
 }
 
-fn too_long(what: &str, bytes_max: usize) -> Heard {
-    let reason = format!("{what} has up to {bytes_max} bytes");
-    Heard::Fault(Fault { code: FaultCode::TooLong, reason })
+fn too_long(what: &str, bytes_max: usize) -> Input {
+    let reason = format!("{what} exceeds the limit of {bytes_max} bytes");
+    Input::Fault(Fault { code: FaultCode::TooLong, reason })
 }
 
-/// What the first line of an HTTP request asks for; `None` if it is no such line.
+/// Parses an HTTP request line. Returns `None` if `line` is not one.
 fn page(line: &[u8]) -> Option<Page> {
     let mut words = str::from_utf8(line).ok()?.split(' ');
     let (method, target, protocol) = (words.next()?, words.next()?, words.next()?);
@@ -131,13 +131,13 @@ fn page(line: &[u8]) -> Option<Page> {
 mod tests {
     use super::*;
 
-    fn all(talk: &mut AdminConn) -> Vec<Heard> {
-        core::iter::from_fn(|| talk.next()).collect()
+    fn all(conn: &mut AdminConn) -> Vec<Input> {
+        core::iter::from_fn(|| conn.next()).collect()
     }
 
-    fn code(heard: &[Heard]) -> Option<FaultCode> {
-        match heard {
-            [Heard::Fault(fault)] => Some(fault.code),
+    fn code(input: &[Input]) -> Option<FaultCode> {
+        match input {
+            [Input::Fault(fault)] => Some(fault.code),
             _ => None,
         }
     }
@@ -146,38 +146,38 @@ mod tests {
     fn lines_are_understood_in_whatever_pieces_they_come() {
         let text = "{\"v\":1,\"verb\":\"status\"}\r\nnonsense\n{\"v\":1,\"verb\":\"members\"}\n";
         for size in 1..text.len() {
-            let mut talk = AdminConn::new();
-            let mut heard = Vec::new();
+            let mut conn = AdminConn::new();
+            let mut input = Vec::new();
             for piece in text.as_bytes().chunks(size) {
-                talk.feed(piece);
-                heard.extend(all(&mut talk));
+                conn.feed(piece);
+                input.extend(all(&mut conn));
             }
-            assert_eq!(heard.len(), 3, "pieces of {size}");
-            assert_eq!(heard[0], Heard::Request(Request::Status));
-            assert_eq!(code(&heard[1..2]), Some(FaultCode::Malformed));
-            assert_eq!(heard[2], Heard::Request(Request::Members));
-            assert!(!talk.is_over());
+            assert_eq!(input.len(), 3, "pieces of {size}");
+            assert_eq!(input[0], Input::Request(Request::Status));
+            assert_eq!(code(&input[1..2]), Some(FaultCode::Malformed));
+            assert_eq!(input[2], Input::Request(Request::Members));
+            assert!(!conn.is_closed());
         }
     }
 
     #[test]
     fn a_line_beyond_the_bound_ends_the_conversation_whether_it_ends_or_not() {
         let long = vec![b'x'; LINE_BYTES_MAX];
-        let mut talk = AdminConn::new();
-        talk.feed(&long);
-        assert_eq!(all(&mut talk), []);
-        talk.feed(b"x");
-        assert_eq!(code(&all(&mut talk)), Some(FaultCode::TooLong));
-        assert!(talk.is_over() && talk.received.is_empty());
-        talk.feed(b"{\"v\":1,\"verb\":\"status\"}\n");
-        assert_eq!(all(&mut talk), []);
+        let mut conn = AdminConn::new();
+        conn.feed(&long);
+        assert_eq!(all(&mut conn), []);
+        conn.feed(b"x");
+        assert_eq!(code(&all(&mut conn)), Some(FaultCode::TooLong));
+        assert!(conn.is_closed() && conn.received.is_empty());
+        conn.feed(b"{\"v\":1,\"verb\":\"status\"}\n");
+        assert_eq!(all(&mut conn), []);
 
-        let mut talk = AdminConn::new();
-        talk.feed(&[&long[..], b"x\n"].concat());
-        assert_eq!(code(&all(&mut talk)), Some(FaultCode::TooLong));
-        let mut talk = AdminConn::new();
-        talk.feed(&[&long[..], b"\n"].concat());
-        assert_eq!(code(&all(&mut talk)), Some(FaultCode::Malformed));
+        let mut conn = AdminConn::new();
+        conn.feed(&[&long[..], b"x\n"].concat());
+        assert_eq!(code(&all(&mut conn)), Some(FaultCode::TooLong));
+        let mut conn = AdminConn::new();
+        conn.feed(&[&long[..], b"\n"].concat());
+        assert_eq!(code(&all(&mut conn)), Some(FaultCode::Malformed));
     }
 
     #[test]
@@ -188,22 +188,22 @@ mod tests {
             ("GET / HTTP/1.1", Page::None),
             ("POST /metrics HTTP/1.1", Page::None),
         ] {
-            let mut talk = AdminConn::new();
-            talk.feed(format!("{first}\r\nHost: x\r\n").as_bytes());
-            assert_eq!(all(&mut talk), []);
-            talk.feed(b"\r\nmore");
-            assert_eq!(all(&mut talk), [Heard::Http(page)]);
-            assert!(talk.is_over());
+            let mut conn = AdminConn::new();
+            conn.feed(format!("{first}\r\nHost: x\r\n").as_bytes());
+            assert_eq!(all(&mut conn), []);
+            conn.feed(b"\r\nmore");
+            assert_eq!(all(&mut conn), [Input::Http(page)]);
+            assert!(conn.is_closed());
         }
-        let mut talk = AdminConn::new();
-        talk.feed(b"GET /metrics HTTP/1.1\r\n");
+        let mut conn = AdminConn::new();
+        conn.feed(b"GET /metrics HTTP/1.1\r\n");
         for _ in 0..HEAD_BYTES_MAX / 64 {
-            talk.feed(&[[b'x'; 62].as_slice(), b"\r\n"].concat());
+            conn.feed(&[[b'x'; 62].as_slice(), b"\r\n"].concat());
         }
-        assert_eq!(code(&all(&mut talk)), Some(FaultCode::TooLong));
-        // Only at the beginning: a line of JSON is not followed by another language.
-        let mut talk = AdminConn::new();
-        talk.feed(b"{\"v\":1,\"verb\":\"status\"}\nGET /metrics HTTP/1.1\n");
-        assert_eq!(code(&all(&mut talk)[1..]), Some(FaultCode::Malformed));
+        assert_eq!(code(&all(&mut conn)), Some(FaultCode::TooLong));
+        // HTTP is only detected on the first line.
+        let mut conn = AdminConn::new();
+        conn.feed(b"{\"v\":1,\"verb\":\"status\"}\nGET /metrics HTTP/1.1\n");
+        assert_eq!(code(&all(&mut conn)[1..]), Some(FaultCode::Malformed));
     }
 }

@@ -1,7 +1,4 @@
-//! What a node answers.
-//!
-//! Owns: [`Handler`], which has what is to be known of one node, and carries out what is asked of it.
-//! Knows no socket and no state machine. Source of the orders' semantics: [`crate::Node`].
+//! Executes admin requests, with the semantics of the matching [`crate::Node`] methods.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,10 +25,11 @@ use crate::node::control::{self, reconfigure, transfer};
 use crate::shared::Shared;
 use crate::status::{Changed, Leadership};
 
-/// Has a node's client raise the log. The client's type is that of the state machine, which is not known here.
+/// A type-erased call that raises the level, so that [`Handler`] is not generic over the state
+/// machine.
 type Raise = Box<dyn Fn(u32) -> BoxFuture<'static, Result<Level, RaiseError>> + Send + Sync>;
 
-/// One node, to be asked.
+/// The request handler for one node.
 pub(crate) struct Handler {
     place: Place,
     shared: Arc<Shared>,
@@ -47,12 +45,12 @@ impl Handler {
         self.place.replica
     }
 
-    /// Changes of leadership.
+    /// Subscribes to leadership changes.
     pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.subscribe()
     }
 
-    /// Resolves when the node has stopped, with what is to be said then. Cancel safe.
+    /// Waits until the node has stopped, and returns the error to report. Cancel safe.
     pub(crate) async fn stopped(&self) -> Fault {
         let mut stopped = self.shared.stopped.subscribe();
         let reason = stopped.wait_for(Option::is_some).await;
@@ -65,9 +63,9 @@ impl Handler {
         Answer::Leadership(LeadershipReport::of(self.place.replica, leadership))
     }
 
-    /// Answers a request; to [`Request::Watch`] what is known at the moment.
+    /// Executes a request. For [`Request::Watch`], returns only the current leader.
     ///
-    /// Dropped before its end it withdraws nothing: a node that was told to make way goes on.
+    /// Dropping the future does not cancel the operation.
     pub(crate) async fn answer(&self, request: Request) -> Answer {
         match request {
             Request::Status => Answer::Status(Box::new(self.status())),
@@ -103,7 +101,7 @@ impl Handler {
     }
 
     async fn change(&self, change: ChangeRequest) -> Answer {
-        let asked = self.now();
+        let started = self.now();
         let failed = |reason| Answer::Error(Fault { code: FaultCode::Failed, reason });
         let change = match change.change(&self.shared.membership()) {
             Ok(change) => change,
@@ -111,7 +109,7 @@ impl Handler {
         };
         match reconfigure(&self.shared, change).await {
             Ok(Changed { epoch, from }) => {
-                let took = self.now().since(asked);
+                let took = self.now().since(started);
                 Answer::Changed(ChangeReport { epoch, from, took })
             }
             Err(error @ ReconfigureError::Stopped) => {
@@ -123,65 +121,65 @@ impl Handler {
     }
 
     async fn raise(&self, level: u32) -> Answer {
-        let asked = self.now();
+        let started = self.now();
         match (self.raise)(level).await {
             Ok(level) => {
-                let took = self.now().since(asked);
+                let took = self.now().since(started);
                 Answer::Raised(RaiseReport { level: level.into(), took })
             }
             Err(error) => {
                 let stopped = RaiseError::Client(ClientError::Rejected(Rejection::Stopped));
-                refusal(error == stopped, &error)
+                error_answer(error == stopped, &error)
             }
         }
     }
 
     async fn transfer(&self, to: Option<ReplicaId>) -> Answer {
-        let asked = self.now();
+        let started = self.now();
         match transfer(&self.shared, to).await {
             Ok(ballot) => {
-                let took = self.now().since(asked);
+                let took = self.now().since(started);
                 Answer::Transferred(TransferReport { leader: ballot.leader(), ballot, took })
             }
-            Err(error) => refusal(matches!(error, TransferError::Stopped), &error),
+            Err(error) => error_answer(matches!(error, TransferError::Stopped), &error),
         }
     }
 
     async fn snapshot(&self) -> Answer {
-        let asked = self.now();
+        let started = self.now();
         match control::make(&self.shared).await {
             Ok(info) => {
-                let took = self.now().since(asked);
+                let took = self.now().since(started);
                 Answer::Snapshot(SnapshotReport::of(self.place.replica, &info, took))
             }
-            Err(error) => refusal(matches!(error, MakeSnapshotError::Stopped), &error),
+            Err(error) => error_answer(matches!(error, MakeSnapshotError::Stopped), &error),
         }
     }
 
     async fn trim(&self, through: Option<Slot>) -> Answer {
         match control::trim(&self.shared, through).await {
             Ok(trimmed) => Answer::Trimmed(TrimReport { replica: self.place.replica, trimmed }),
-            Err(error) => refusal(matches!(error, TrimLogError::Stopped), &error),
+            Err(error) => error_answer(matches!(error, TrimLogError::Stopped), &error),
         }
     }
 
     async fn export(&self, file: &str) -> Answer {
-        let (asked, path) = (self.now(), PathBuf::from(file));
+        let (started, path) = (self.now(), PathBuf::from(file));
         if !path.is_absolute() {
-            return refusal(false, &format!("{file} is no absolute path"));
+            return error_answer(false, &format!("{file} is not an absolute path"));
         }
         match live::export(&self.shared, self.place, path).await {
-            Ok(info) => Answer::Exported(ExportReport::of(file, &info, self.now().since(asked))),
+            Ok(info) => Answer::Exported(ExportReport::of(file, &info, self.now().since(started))),
             Err(error) => {
                 let stopped = matches!(error, BackupError::Snapshot(MakeSnapshotError::Stopped));
-                refusal(stopped, &error)
+                error_answer(stopped, &error)
             }
         }
     }
 }
 
-/// That something was not done, and why.
-fn refusal(stopped: bool, error: &impl ToString) -> Answer {
+/// Builds the answer for a failed request.
+fn error_answer(stopped: bool, error: &impl ToString) -> Answer {
     let code = if stopped { FaultCode::Stopped } else { FaultCode::Failed };
     Answer::Error(Fault { code, reason: error.to_string() })
 }

@@ -1,15 +1,17 @@
-//! A node's admin endpoint: what an operator asks a running node, over a local socket.
+//! The admin endpoint: a Unix socket for inspecting and controlling a running node.
 //!
-//! Owns: `wire`, the requests and answers and their lines of JSON; `talk`, one conversation without a
-//! socket; `desk`, what an answer is made of; `change` and `rule`, changes of the membership; `report`, the answers' contents; `prometheus`, metrics as
-//! text; `options`, its bounds; `socket`, the file; `serve`, the tasks. May not touch the replica, the log or the state machine:
-//! it reads what the node's task wrote down, and asks of the node what [`crate::Node`] offers its program.
-//! Invariants: (1) only the owner of the socket's file, and root, can speak to it; (2) connections, lines,
-//! and the time that either may take are bounded; (3) nothing that is said here can stop the node or delay
-//! its task; (4) a request is understood whole, or refused.
+//! Open it with [`crate::Node::serve_admin`]. It speaks line-delimited JSON, and `paxosctl` is its
+//! client. docs/admin.md describes the protocol and its compatibility rules.
 //!
-//! The program `paxosctl` is the other end. docs/admin.md draws the lines and says what stays the same from
-//! release to release.
+//! The endpoint never touches the replica, the log or the state machine. It reads the status that
+//! the driver task publishes, and performs only operations that [`crate::Node`] offers.
+//!
+//! # Invariants
+//!
+//! - Only the socket file's owner and root can connect.
+//! - Connection count, line length and waiting times are limited.
+//! - No request can stop the node or stall its driver task.
+//! - A request with any unknown part is refused.
 
 mod change;
 mod connection;

@@ -1,28 +1,25 @@
-//! Where an admin endpoint is, what it bears, and why there is none.
-//!
-//! Owns: [`AdminOptions`] and [`AdminError`].
+//! Options and startup errors of the admin endpoint.
 
-use core::fmt;
 use core::time::Duration;
 use std::io;
 use std::path::PathBuf;
 
-/// Where the endpoint is, and its bounds. Start from [`AdminOptions::socket`].
+/// The path and limits of an admin endpoint. Start from [`AdminOptions::socket`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AdminOptions {
-    /// The path of the socket, 103 bytes at most. Its directory must exist. A file that is there is
-    /// replaced if it is a socket that nobody listens on.
+    /// The socket's path, at most 103 bytes long. Its directory must exist. An existing socket with
+    /// no listener is replaced.
     pub socket: PathBuf,
-    /// How many connections there may be at once; one more is told that it is too many. Default 16.
+    /// The maximum number of open connections. Further ones get a `busy` error. Default 16.
     pub connections_max: usize,
-    /// How long a connection may be silent before it is closed. Default 60 s.
+    /// How long a connection may go without a request before it is closed. Default 60 s.
     pub idle_timeout: Duration,
-    /// How long an answer may be left untaken before its connection is closed. Default 5 s.
+    /// How long writing an answer may block before the connection is closed. Default 5 s.
     pub write_timeout: Duration,
 }
 
 impl AdminOptions {
-    /// The defaults, with a socket at this path.
+    /// Returns the default options for a socket at `path`.
     pub fn socket(path: impl Into<PathBuf>) -> Self {
         Self {
             socket: path.into(),
@@ -45,76 +42,44 @@ impl AdminOptions {
     }
 }
 
-/// Why there is no admin endpoint.
-#[derive(Debug)]
+/// An error opening the admin endpoint.
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// A bound of [`AdminOptions`] is zero.
+    /// The named field of [`AdminOptions`] is zero.
+    #[error("admin option {0} must be above zero")]
     Options(&'static str),
-    /// The path is longer than a socket's may be.
+    /// The path is too long for a Unix socket.
+    #[error(
+        "socket path {path} is too long: it and its temporary name must fit in {PATH_BYTES_MAX} \
+         bytes; choose a shorter path"
+    )]
     PathTooLong {
-        /// The path.
+        /// The socket's path.
         path: PathBuf,
     },
-    /// Somebody listens there.
+    /// Another endpoint is listening on the path.
+    #[error("socket {path} is in use: stop the process that listens on it, or choose another path")]
     InUse {
-        /// The path.
+        /// The socket's path.
         path: PathBuf,
     },
-    /// Something else is there, and was not touched.
+    /// The path exists and is not a socket. It was left unchanged.
+    #[error("{path} exists and is not a socket: move it away, or choose another path")]
     NotASocket {
-        /// The path.
+        /// The socket's path.
         path: PathBuf,
     },
-    /// The system refused.
+    /// A system call failed.
+    #[error("cannot listen on {path}: {error}")]
     Socket {
-        /// The path.
+        /// The socket's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
+        #[source]
         error: io::Error,
     },
 }
 
-impl fmt::Display for AdminError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Options(field) => write!(f, "admin option {field} must be above zero"),
-            Self::PathTooLong { path } => write!(
-                f,
-                "{} is too long for a socket, with what it is called while it is made: up to \
-                 {PATH_BYTES_MAX} bytes; choose a shorter path",
-                path.display()
-            ),
-            Self::InUse { path } => {
-                write!(
-                    f,
-                    "somebody listens on {} already: stop it, or choose another path",
-                    path.display()
-                )
-            }
-            Self::NotASocket { path } => write!(
-                f,
-                "{} is there and is no socket: move it away, or choose another path",
-                path.display()
-            ),
-            Self::Socket { path, error } => {
-                write!(f, "cannot listen on {}: {error}", path.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for AdminError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Socket { error, .. } => Some(error),
-            Self::Options(_)
-            | Self::PathTooLong { .. }
-            | Self::InUse { .. }
-            | Self::NotASocket { .. } => None,
-        }
-    }
-}
-
-/// The longest path of a socket, in bytes, that every Unix takes.
+/// The longest socket path that every Unix accepts, in bytes.
 pub(crate) const PATH_BYTES_MAX: usize = 103;

@@ -1,7 +1,6 @@
-//! Ids, slots and ballots as the plain numbers and texts of JSON.
+//! Serializes ids, slots, ballots and similar types as plain JSON numbers and strings.
 //!
-//! Owns: [`Plain`], how each type is written, and the two functions that serde calls.
-//! Invariant: what is written is read back as the same value.
+//! Use it with `#[serde(with = "plain")]`.
 
 use core::time::Duration;
 
@@ -9,13 +8,13 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ClusterId, Epoch, GroupId, Incarnation, ReplicaId, Slot};
 use paxos_core::message::Connectivity;
 use paxos_core::output::Role;
-use paxos_core::port::Room;
+use paxos_core::port::DiskSpace;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A type that JSON has no word for.
+/// A type with a plain JSON representation.
 pub(crate) trait Plain: Sized {
-    /// What is written in its place.
+    /// The serialized representation.
     type Form: Serialize + DeserializeOwned;
 
     fn form(&self) -> Self::Form;
@@ -28,7 +27,7 @@ pub(crate) fn serialize<T: Plain, S: Serializer>(value: &T, to: S) -> Result<S::
 }
 
 pub(crate) fn deserialize<'de, T: Plain, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
-    T::of(T::Form::deserialize(from)?).ok_or_else(|| D::Error::custom("a value out of its bounds"))
+    T::of(T::Form::deserialize(from)?).ok_or_else(|| D::Error::custom("invalid value"))
 }
 
 impl<T: Plain> Plain for Option<T> {
@@ -94,7 +93,7 @@ impl Plain for Duration {
     }
 }
 
-/// 32 hexadecimal digits.
+/// 32 hex digits.
 impl Plain for ClusterId {
     type Form = String;
 
@@ -107,7 +106,7 @@ impl Plain for ClusterId {
     }
 }
 
-/// The boot counter, a dot, and the nonce in hexadecimal digits.
+/// `BOOT.NONCE`, with the nonce in hex.
 impl Plain for Incarnation {
     type Form = String;
 
@@ -121,7 +120,7 @@ impl Plain for Incarnation {
     }
 }
 
-/// The round, a dot, and the replica whose attempt it is.
+/// `ROUND.REPLICA`.
 impl Plain for Ballot {
     type Form = String;
 
@@ -163,7 +162,7 @@ impl Plain for Connectivity {
     }
 }
 
-impl Plain for Room {
+impl Plain for DiskSpace {
     type Form = String;
 
     fn form(&self) -> String {
@@ -199,7 +198,7 @@ mod tests {
             assert_eq!(back(&role), Some(role));
         }
         assert_eq!(back(&Connectivity::Partial), Some(Connectivity::Partial));
-        assert_eq!(back(&Room::Full), Some(Room::Full));
+        assert_eq!(back(&DiskSpace::Full), Some(DiskSpace::Full));
         assert_eq!(back(&Duration::from_millis(17)), Some(Duration::from_millis(17)));
     }
 

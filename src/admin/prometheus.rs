@@ -1,27 +1,30 @@
-//! What a node counted, as text that Prometheus reads (exposition format, version 0.0.4).
+//! Renders a node's metrics in the Prometheus text format, version 0.0.4.
 //!
-//! Owns: the names and texts of all metrics. Invariants: every name begins with `paxos_`, carries its unit,
-//! and ends with `_total` if and only if it never falls; each is described once, before its values.
+//! # Invariants
+//!
+//! - Every name starts with `paxos_` and includes its unit.
+//! - A name ends in `_total` if and only if the metric is a counter.
+//! - Each metric is described once, before its samples.
 
 use core::fmt::{Display, Write as _};
 use core::time::Duration;
 
 use paxos_core::message::Connectivity;
 use paxos_core::output::{Counters, Role};
-use paxos_core::port::{Room, TransportCounters};
+use paxos_core::port::{DiskSpace, TransportCounters};
 
 use crate::admin::report::StatusReport;
 use crate::metrics::{Distribution, Metrics};
 
-/// The type of the text, for HTTP.
+/// The HTTP content type of the text format.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 const NANOS: u64 = 1_000_000_000;
 
-/// All that is counted of one node.
+/// Renders all metrics of one node.
 pub(crate) fn text(status: &StatusReport, metrics: &Metrics) -> String {
     let mut page = Page { text: String::new(), replica: status.replica.number() };
-    about(&mut page, status);
+    status_gauges(&mut page, status);
     flows(&mut page, status);
     for (name, value, help) in metrics.counters() {
         page.counter(name, help.trim(), value);
@@ -35,22 +38,21 @@ pub(crate) fn text(status: &StatusReport, metrics: &Metrics) -> String {
     for (name, help, value) in transport(&metrics.transport) {
         page.counter(&format!("transport_{name}"), help, value);
     }
-    let sync = "Time of one write to the log, its sync included.";
+    let sync = "Duration of a log write, including its fsync.";
     page.summary("sync_seconds", sync, &metrics.sync, Unit::Nanoseconds);
-    let round = "Time from proposing a batch to its being committed here, as leader.";
+    let round = "Time from proposing a batch until it commits on this leader.";
     page.summary("round_seconds", round, &metrics.round, Unit::Nanoseconds);
-    let late =
-        "By how much a peer's heartbeat came later than one interval after the one before it.";
+    let late = "Time between a peer's heartbeats in excess of the heartbeat interval.";
     page.summary("heartbeat_delay_seconds", late, &metrics.heartbeat_delay, Unit::Nanoseconds);
-    let commands = "Commands in a batch proposed here.";
+    let commands = "Commands per batch proposed by this node.";
     page.summary("batch_commands", commands, &metrics.batch_commands, Unit::One);
-    let bytes = "Encoded bytes of a batch proposed here.";
+    let bytes = "Encoded size of each batch proposed by this node.";
     page.summary("batch_bytes", bytes, &metrics.batch_bytes, Unit::One);
     page.text
 }
 
-fn about(page: &mut Page, status: &StatusReport) {
-    page.describe("info", "gauge", "What is fixed for this life of the node: always 1.");
+fn status_gauges(page: &mut Page, status: &StatusReport) {
+    page.describe("info", "gauge", "Always 1. The labels identify this incarnation of the node.");
     let labels = format!(
         "cluster=\"{}\",group=\"{}\",life=\"{}\",release=\"{}\"",
         status.cluster,
@@ -60,36 +62,37 @@ fn about(page: &mut Page, status: &StatusReport) {
     );
     page.value("info", &labels, 1);
     let time = |time: Duration| seconds(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
-    page.gauge("uptime_seconds", "Since when the node runs.", time(status.uptime));
-    let age = "How long ago the node's task wrote down what follows: with each heartbeat.";
+    page.gauge("uptime_seconds", "Time since the node started.", time(status.uptime));
+    let age =
+        "Time since the driver task last published its status, which it does every heartbeat.";
     page.gauge("status_age_seconds", age, time(status.age));
     page.gauge("stopped", "1 once the node has stopped.", u64::from(status.stopped.is_some()));
     let leads = u64::from(status.role == Role::Leader && status.stopped.is_none());
     page.gauge("leads", "1 while the node leads.", leads);
     let leader = status.leader.map_or(0, paxos_core::ids::ReplicaId::number);
-    page.gauge("leader_replica", "Who leads, as far as the node knows: 0 if nobody.", leader);
+    page.gauge("leader_replica", "The leader's replica id, or 0 if unknown.", leader);
     let round = status.ballot.map_or(0, paxos_core::ballot::Ballot::round);
-    page.gauge("ballot_round", "The round of that leader's ballot.", round);
+    page.gauge("ballot_round", "The round of the leader's ballot.", round);
     let promised = status.promised.map_or(0, paxos_core::ballot::Ballot::round);
     page.gauge("promised_round", "The round of the highest ballot promised.", promised);
-    page.gauge("epoch", "The number of the membership in force.", status.epoch.number());
-    page.gauge("voters", "Voters of that membership.", status.voters.len());
-    page.gauge("observers", "Observers of that membership.", status.observers.len());
+    page.gauge("epoch", "The epoch of the current membership.", status.epoch.number());
+    page.gauge("voters", "Voters in the current membership.", status.voters.len());
+    page.gauge("observers", "Observers in the current membership.", status.observers.len());
     let slot = paxos_core::ids::Slot::number;
     page.gauge("committed_slot", "The last slot of the committed prefix.", slot(status.committed));
     page.gauge("applied_slot", "The last slot applied.", slot(status.applied));
-    page.gauge("trimmed_slot", "The last slot that the log no longer has.", slot(status.trimmed));
+    page.gauge("trimmed_slot", "The last slot trimmed from the log.", slot(status.trimmed));
     let quorum = u64::from(status.connectivity == Connectivity::Quorum);
     page.gauge("quorum_connected", "1 while the node reaches a quorum, and could lead.", quorum);
     let connected = status.connected.len();
-    page.gauge("connected_peers", "Peers that it exchanges heartbeats with.", connected);
+    page.gauge("connected_peers", "Peers that exchange heartbeats with the node.", connected);
     let disagreeing = status.disagreeing.len();
-    page.gauge("disagreeing_peers", "Replicas that are not heeded, as they differ.", disagreeing);
-    let mismatches = "Tunables of members that do not go together with the node's own.";
+    page.gauge("disagreeing_peers", "Peers ignored for a membership mismatch.", disagreeing);
+    let mismatches = "Settings of other members that conflict with this node's.";
     page.gauge("tunable_mismatches", mismatches, status.mismatches.len());
     let conflict = u64::from(status.history_conflict.is_some());
     page.gauge("history_conflict", "1 while a peer's committed history differs.", conflict);
-    let full = u64::from(status.room == Room::Full);
+    let full = u64::from(status.room == DiskSpace::Full);
     page.gauge("storage_full", "1 while the log has no space for commands.", full);
     let in_flight = "Slots proposed and not chosen, as leader.";
     page.gauge("slots_in_flight", in_flight, status.slots_in_flight);
@@ -98,15 +101,15 @@ fn about(page: &mut Page, status: &StatusReport) {
         "Bytes of values proposed and not chosen, as leader.",
         status.bytes_in_flight,
     );
-    page.gauge("writes_pending", "Writes that have not returned.", status.writes_pending);
+    page.gauge("writes_pending", "Log writes in progress.", status.writes_pending);
 }
 
-/// What is on its way to each peer; nothing where the node does not lead.
+/// Renders the data in flight to each peer. Only a leader has samples.
 fn flows(page: &mut Page, status: &StatusReport) {
     type Of = fn(&crate::admin::report::FlowReport) -> u64;
     let all: [(&str, &str, Of); 3] = [
-        ("peer_unanswered_slots", "Slots sent to a peer and not answered.", |flow| flow.slots),
-        ("peer_unanswered_bytes", "Bytes of values sent to a peer and not answered.", |flow| {
+        ("peer_unanswered_slots", "Slots sent to a peer and not acknowledged.", |flow| flow.slots),
+        ("peer_unanswered_bytes", "Bytes of values sent to a peer and not acknowledged.", |flow| {
             flow.bytes
         }),
         ("peer_probed", "1 while a peer is sent one message at a time.", |flow| {
@@ -127,39 +130,39 @@ type Counted = (&'static str, &'static str, u64);
 fn core(counters: &Counters) -> [Counted; 33] {
     let c = counters;
     [
-        ("campaigns", "Campaigns begun.", c.campaigns),
+        ("campaigns", "Campaigns started.", c.campaigns),
         ("elections_won", "Campaigns won.", c.elections_won),
-        ("step_downs", "Reigns ended without a restart.", c.step_downs),
-        ("transfers_begun", "Times this leader began to make way.", c.transfers_begun),
-        ("transfers_done", "Times a leader that made way promised to the other one.", c.transfers_done),
-        ("transfers_given_up", "Times a leader that made way gave that up, as it took too long.", c.transfers_given_up),
-        ("transfers_ignored", "Transfers heard that were no reason to campaign.", c.transfers_ignored),
-        ("transfers_taken", "Campaigns begun because a leader made way.", c.transfers_taken),
-        ("values_adopted", "Slots in which a new leader adopted what others had accepted.", c.values_adopted),
+        ("step_downs", "Times this replica stepped down as leader.", c.step_downs),
+        ("transfers_begun", "Leadership transfers started by this leader.", c.transfers_begun),
+        ("transfers_done", "Leadership transfers in which this leader promised to the target.", c.transfers_done),
+        ("transfers_given_up", "Leadership transfers that timed out.", c.transfers_given_up),
+        ("transfers_ignored", "Transfer messages that did not start a campaign.", c.transfers_ignored),
+        ("transfers_taken", "Campaigns started by a leadership transfer.", c.transfers_taken),
+        ("values_adopted", "Slots in which a new leader adopted a previously accepted value.", c.values_adopted),
         ("gaps_filled", "Slots that a new leader filled with no-ops.", c.gaps_filled),
-        ("memberships", "Memberships seen committed that govern from some slot on.", c.memberships),
-        ("changes", "Changes of the membership that this leader proposed.", c.changes),
-        ("promotions", "Changes of the membership that make a voter of an observer that has caught up.", c.promotions),
-        ("slots_filled", "Slots filled with no-ops so that a new membership governs soon.", c.slots_filled),
-        ("retransmissions", "Accepts sent again.", c.retransmissions),
-        ("proposals_held_back", "Proposals not sent to a peer at once.", c.proposals_held_back),
+        ("memberships", "Committed memberships that take effect.", c.memberships),
+        ("changes", "Membership changes proposed by this leader.", c.changes),
+        ("promotions", "Membership changes that promote a caught-up observer to voter.", c.promotions),
+        ("slots_filled", "Slots filled with no-ops so that a new membership takes effect sooner.", c.slots_filled),
+        ("retransmissions", "Accept messages retransmitted.", c.retransmissions),
+        ("proposals_held_back", "Proposals to a peer delayed by flow control.", c.proposals_held_back),
         ("values_fetched", "Values learned by Fetch.", c.values_fetched),
         ("values_chosen", "Values that this replica, as leader, saw chosen.", c.values_chosen),
-        ("reads_asked", "Reads asked of this replica as leader.", c.reads_asked),
+        ("reads_asked", "Reads requested from this replica as leader.", c.reads_asked),
         ("read_rounds", "Rounds of Confirm, for reads or to renew a lease.", c.read_rounds),
-        ("lease_reads", "Reads that a lease served.", c.lease_reads),
-        ("quorum_reads_asked", "Quorum reads asked of this replica.", c.quorum_reads_asked),
-        ("quorum_reads_lost", "Quorum reads that got no read point in time.", c.quorum_reads_lost),
+        ("lease_reads", "Reads served under a lease.", c.lease_reads),
+        ("quorum_reads_asked", "Quorum reads requested from this replica.", c.quorum_reads_asked),
+        ("quorum_reads_lost", "Quorum reads that got no read index in time.", c.quorum_reads_lost),
         ("surveys", "Rounds of Survey, for quorum reads.", c.surveys),
-        ("snapshots_wanted", "Snapshots asked of a peer, as no log reaches back.", c.snapshots_wanted),
-        ("snapshots_installed", "Snapshots that took the place of a part of the log.", c.snapshots_installed),
-        ("prepares_withheld", "Prepares left unanswered until a grant ends.", c.prepares_withheld),
-        ("dropped_foreign", "Messages of another cluster, group or sender.", c.dropped_foreign),
-        ("dropped_disagreeing", "Messages of replicas that disagree on the membership.", c.dropped_disagreeing),
-        ("dropped_stale_life", "Messages of a life that is not listened to.", c.dropped_stale_life),
-        ("dropped_stale", "Messages under a ballot that is over, and votes counted already.", c.dropped_stale),
-        ("dropped_absurd", "Messages that a correct peer would not send.", c.dropped_absurd),
-        ("dropped_beyond_window", "Accepts beyond the window.", c.dropped_beyond_window),
+        ("snapshots_wanted", "Snapshots requested from a peer because the needed slots were trimmed.", c.snapshots_wanted),
+        ("snapshots_installed", "Snapshots installed in place of a log prefix.", c.snapshots_installed),
+        ("prepares_withheld", "Prepares left unanswered until a lease grant expires.", c.prepares_withheld),
+        ("dropped_foreign", "Messages dropped for a wrong cluster, group or sender.", c.dropped_foreign),
+        ("dropped_disagreeing", "Messages dropped because the sender disagrees about the membership.", c.dropped_disagreeing),
+        ("dropped_stale_life", "Messages dropped because of the sender's incarnation.", c.dropped_stale_life),
+        ("dropped_stale", "Messages dropped for an outdated ballot, and duplicate votes.", c.dropped_stale),
+        ("dropped_absurd", "Invalid messages, which a correct peer never sends.", c.dropped_absurd),
+        ("dropped_beyond_window", "Accept messages dropped for a slot beyond the window.", c.dropped_beyond_window),
     ]
 }
 
@@ -168,22 +171,22 @@ fn transport(counters: &TransportCounters) -> [Counted; 11] {
     [
         ("frames_sent", "Frames handed to the network.", c.frames_sent),
         ("sent_bytes", "Bytes of the frames handed to the network.", c.bytes_sent),
-        ("frames_received", "Frames received whole.", c.frames_received),
-        ("received_bytes", "Bytes of the frames received whole.", c.bytes_received),
+        ("frames_received", "Complete frames received.", c.frames_received),
+        ("received_bytes", "Bytes of the complete frames received.", c.bytes_received),
         ("dropped_oldest", "Frames dropped from a full control lane.", c.dropped_oldest),
-        ("dropped_down", "Frames that were queued when their link ended.", c.dropped_down),
+        ("dropped_down", "Queued frames dropped when their link closed.", c.dropped_down),
         ("refused_full", "Frames refused because a lane was full.", c.refused_full),
-        ("refused_down", "Frames refused because the peer was not linked.", c.refused_down),
+        ("refused_down", "Frames refused because the peer was not connected.", c.refused_down),
         ("coalesced", "Frames replaced by a newer one of the same key.", c.coalesced),
-        ("links_up", "Links that came up.", c.links_up),
+        ("links_up", "Links established.", c.links_up),
         ("handshakes_refused", "Handshakes refused, by either side.", c.handshakes_refused),
     ]
 }
 
-/// What the values of a distribution are.
+/// The unit of a distribution's values.
 #[derive(Clone, Copy)]
 enum Unit {
-    /// Shown as seconds.
+    /// Rendered as seconds.
     Nanoseconds,
     One,
 }
@@ -201,7 +204,7 @@ fn seconds(nanos: u64) -> String {
     format!("{}.{:09}", nanos / NANOS, nanos % NANOS)
 }
 
-/// The text that is being written.
+/// The output buffer.
 struct Page {
     text: String,
     replica: u16,
@@ -249,7 +252,7 @@ mod tests {
     use super::*;
     use crate::metrics::Meters;
 
-    /// The names of a struct's fields, as `Debug` shows them.
+    /// Extracts the field names from a struct's `Debug` output.
     fn fields(shown: &str) -> Vec<&str> {
         let names = shown.split([' ', '{', ',']).filter_map(|word| word.strip_suffix(':'));
         names.collect()
@@ -270,7 +273,7 @@ mod tests {
         assert_eq!(shown, all.collect::<Vec<_>>());
     }
 
-    /// Each text is read alone, beside its metric: one said only "those of them that the replica jumped to".
+    /// Help texts are shown individually, so none may refer to the previous one.
     #[test]
     fn every_text_says_by_itself_what_is_counted() {
         let metrics = Meters::new().snapshot(Counters::default(), TransportCounters::default());

@@ -1,7 +1,6 @@
-//! What answers hold.
+//! The contents of admin answers.
 //!
-//! Owns: the reports, their fields' names in JSON, and how they are taken from what a node shows.
-//! Invariant: a field keeps its name and meaning within one version; others may be added.
+//! Within a protocol version, fields keep their JSON names and meanings. New fields may be added.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use paxos_core::ids::{ClusterId, Epoch, GroupId, Incarnation, ReplicaId, Slot, T
 use paxos_core::membership::{Member, Membership};
 use paxos_core::message::Connectivity;
 use paxos_core::output::{PeerFlow, Role};
-use paxos_core::port::Room;
+use paxos_core::port::DiskSpace;
 use paxos_core::quorum::{QuorumRule, QuorumSystem, VoterSet};
 use paxos_core::value::Level;
 use serde::{Deserialize, Serialize};
@@ -23,103 +22,102 @@ use crate::node::Place;
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::{Leadership, NodeStatus};
 
-/// What one node says of itself. Counters of slots and bytes are those of the last heartbeat; `applied` is
-/// that of the moment.
+/// A node's status. Slot and byte counters date from the last heartbeat, but `applied` is current.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct StatusReport {
-    /// Its cluster.
+    /// The node's cluster.
     #[serde(with = "plain")]
     pub cluster: ClusterId,
-    /// Its group.
+    /// The node's group.
     #[serde(with = "plain")]
     pub group: GroupId,
-    /// Which member it is.
+    /// The node's replica id.
     #[serde(with = "plain")]
     pub replica: ReplicaId,
-    /// Its life.
+    /// The replica's incarnation.
     #[serde(with = "plain")]
     pub life: Incarnation,
-    /// The version of the library that it runs.
+    /// The library version that the node runs.
     pub release: String,
-    /// Since when it runs.
+    /// The time since the node started.
     #[serde(rename = "uptime_ms", with = "plain")]
     pub uptime: Duration,
-    /// How old what follows is: the node's task writes it down with each heartbeat. Much more means that
-    /// the task does not run.
+    /// The age of the fields below. The driver task publishes them with each heartbeat, so a much
+    /// higher age means that the task is not running.
     #[serde(rename = "age_ms", with = "plain")]
     pub age: Duration,
-    /// What it does.
+    /// The replica's role.
     #[serde(with = "plain")]
     pub role: Role,
-    /// Who leads, as far as it knows.
+    /// The leader, if the node knows one.
     #[serde(with = "plain")]
     pub leader: Option<ReplicaId>,
-    /// The ballot of that leader.
+    /// That leader's ballot.
     #[serde(with = "plain")]
     pub ballot: Option<Ballot>,
-    /// The highest ballot that it has promised.
+    /// The highest ballot that the replica has promised.
     #[serde(with = "plain")]
     pub promised: Option<Ballot>,
-    /// The number of the membership in force.
+    /// The epoch of the current membership.
     #[serde(with = "plain")]
     pub epoch: Epoch,
-    /// Who votes in it.
+    /// The voters of the current membership.
     #[serde(with = "plain")]
     pub voters: Vec<ReplicaId>,
-    /// Who follows without a vote.
+    /// The observers of the current membership.
     #[serde(with = "plain")]
     pub observers: Vec<ReplicaId>,
-    /// The last slot up to which all are chosen, as far as it knows.
+    /// The last slot of the committed prefix.
     #[serde(with = "plain")]
     pub committed: Slot,
-    /// The last slot that its state machine holds.
+    /// The last slot applied to the state machine.
     #[serde(with = "plain")]
     pub applied: Slot,
-    /// The last slot that its log no longer has.
+    /// The last slot trimmed from the log.
     #[serde(with = "plain")]
     pub trimmed: Slot,
-    /// Whether it could lead.
+    /// Whether the node reaches a quorum, and so could lead.
     #[serde(with = "plain")]
     pub connectivity: Connectivity,
-    /// Whom it exchanges heartbeats with, both ways.
+    /// The peers with which heartbeats flow in both directions.
     #[serde(with = "plain")]
     pub connected: Vec<ReplicaId>,
-    /// Whether its storage takes new commands.
+    /// Whether there is disk space for new commands.
     #[serde(with = "plain")]
-    pub room: Room,
-    /// Slots proposed and not chosen, as leader.
+    pub room: DiskSpace,
+    /// The number of slots that this leader has proposed and that are not yet chosen.
     pub slots_in_flight: u64,
-    /// Bytes of their values.
+    /// The size of the values in those slots.
     pub bytes_in_flight: u64,
-    /// Writes to the log that have not returned.
+    /// The number of log writes in progress.
     pub writes_pending: u64,
-    /// For how long it gives read points without asking, as leader.
+    /// The remaining time of this leader's lease, during which reads need no round trip.
     #[serde(rename = "lease_left_ms", with = "plain")]
     pub lease_left: Option<Duration>,
-    /// For whom it makes way, as leader.
+    /// The target of the leadership transfer in progress.
     #[serde(with = "plain")]
     pub transferring: Option<ReplicaId>,
-    /// Replicas that it does not heed.
+    /// The peers that the node ignores because they disagree about the membership.
     pub disagreeing: Vec<DisagreementReport>,
-    /// What its disk lost and does not have back yet, if there is such.
+    /// The slots that the disk lost and that are still being repaired.
     #[serde(default)]
     pub repairing: Option<RepairReport>,
-    /// Members whose tunables do not go together with its own, and how.
+    /// The members whose settings conflict with this node's.
     pub mismatches: Vec<DisagreementReport>,
     /// A peer that committed different values than this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_conflict: Option<ConflictReport>,
-    /// Its clock offsets. Absent in the answer of a release that does not measure them.
+    /// The node's clock offsets. Absent if its release does not measure them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<ClockReport>,
-    /// What is on its way to each peer, as leader.
+    /// The data in flight from this leader to each peer.
     pub flows: Vec<FlowReport>,
-    /// The level that the log was raised to, as far as it is applied here.
+    /// The log's level, as of the last applied slot.
     pub level: LevelReport,
-    /// The level that this node's release knows.
+    /// The highest level that this node's release supports.
     pub known: LevelReport,
-    /// Why it stopped, if it did.
+    /// The reason why the node stopped, if it has.
     pub stopped: Option<String>,
 }
 
@@ -145,29 +143,29 @@ pub struct ClockReport {
     /// The wall clock minus the median of the voters' clocks, in milliseconds.
     #[serde(rename = "skew_ms")]
     pub skew_millis: i64,
-    /// What is wrong and what to do, if an offset is too large.
+    /// A description of the problem and its remedy, if an offset is too large.
     pub alarm: Option<String>,
 }
 
-/// Slots of which a damaged log lost something.
+/// The range of slots affected by log damage.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RepairReport {
-    /// The first one.
+    /// The first damaged slot.
     #[serde(with = "plain")]
     pub first: Slot,
-    /// The last one; some between them may be whole.
+    /// The last damaged slot. Some slots in between may be intact.
     #[serde(with = "plain")]
     pub last: Slot,
 }
 
-/// What must be known to read a log, or is known.
+/// A level: the version of the command set that a log uses or a release supports.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct LevelReport {
-    /// Of what the library puts into it.
+    /// The level of the library's own commands.
     pub library: u16,
-    /// Of the state machine's commands.
+    /// The level of the state machine's commands.
     pub machine: u32,
 }
 
@@ -177,201 +175,202 @@ impl From<Level> for LevelReport {
     }
 }
 
-/// What the log was raised to.
+/// The result of raising the level.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RaiseReport {
-    /// Commands up to this level are taken.
+    /// The log's new level.
     pub level: LevelReport,
-    /// From the order to then.
+    /// The duration of the request.
     #[serde(rename = "took_ms", with = "plain")]
     pub took: Duration,
 }
 
-/// A replica that was told something else than the one that says so.
+/// A peer whose membership or settings conflict with the reporting node's.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct DisagreementReport {
-    /// The replica.
+    /// The peer.
     #[serde(with = "plain")]
     pub peer: ReplicaId,
-    /// What, in words.
+    /// A description of the conflict.
     pub what: String,
 }
 
-/// What a leader sent a peer and has no answer to.
+/// The data that a leader has sent to a peer and that is not yet acknowledged.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct FlowReport {
     /// The peer.
     #[serde(with = "plain")]
     pub peer: ReplicaId,
-    /// How many slots.
+    /// The number of unacknowledged slots.
     pub slots: u64,
-    /// Bytes of their values.
+    /// The size of the values in those slots.
     pub bytes: u64,
-    /// Whether it is sent one message at a time, as it does not keep up or is not heard.
+    /// Whether the leader sends one message at a time, because the peer is slow or silent.
     pub probed: bool,
 }
 
-/// The membership in force, as one node knows it.
+/// The current membership, as known to one node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MembersReport {
-    /// Its cluster.
+    /// The cluster.
     #[serde(with = "plain")]
     pub cluster: ClusterId,
-    /// Its group.
+    /// The group.
     #[serde(with = "plain")]
     pub group: GroupId,
-    /// Who says so.
+    /// The reporting node.
     #[serde(with = "plain")]
     pub replica: ReplicaId,
-    /// The membership's number.
+    /// The membership's epoch.
     #[serde(with = "plain")]
     pub epoch: Epoch,
-    /// Who votes, in the order of their ids.
+    /// The voters, in id order.
     pub voters: Vec<MemberReport>,
-    /// Who follows without a vote.
+    /// The observers.
     pub observers: Vec<MemberReport>,
-    /// Who of the observers is to vote.
+    /// The observers that become voters once they have caught up.
     pub joining: Vec<JoiningReport>,
-    /// The memberships that are needed, oldest first: more than one while a change is under way.
+    /// The memberships still in use, oldest first. There are several while a change is in progress.
     pub governs: Vec<GovernsReport>,
-    /// The membership whole, as directories of new members are formatted with it: its bytes, in
-    /// hexadecimal digits.
+    /// The encoded membership in hex, for formatting a new member's directory.
     pub format: String,
-    /// How many of the voters are enough.
+    /// The quorum rule.
     pub quorums: QuorumReport,
-    /// How many slots may be in flight.
+    /// The maximum number of slots in flight.
     pub window: u32,
-    /// How long leases last, where there are any.
+    /// The lease duration, if leases are enabled.
     #[serde(rename = "lease_ms", with = "plain")]
     pub lease: Option<Duration>,
-    /// Whom the node that says so exchanges heartbeats with, both ways.
+    /// The peers with which the reporting node exchanges heartbeats in both directions.
     #[serde(with = "plain")]
     pub connected: Vec<ReplicaId>,
-    /// Who leads, as far as it knows.
+    /// The leader, if the reporting node knows one.
     #[serde(with = "plain")]
     pub leader: Option<ReplicaId>,
 }
 
-/// One member.
+/// A member of the cluster.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MemberReport {
-    /// Its id.
+    /// The member's id.
     #[serde(with = "plain")]
     pub id: ReplicaId,
-    /// Where it can be reached.
+    /// Its addresses.
     pub addresses: Vec<String>,
-    /// The SHA-256 of its public keys, in hexadecimal digits.
+    /// The SHA-256 hashes of its public keys, in hex.
     pub keys: Vec<String>,
 }
 
-/// A membership that is needed, and from where on it governs.
+/// A membership that is still in use.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct GovernsReport {
-    /// Its number.
+    /// The membership's epoch.
     #[serde(with = "plain")]
     pub epoch: Epoch,
-    /// The first slot that it governs; a node that joins does not know it yet.
+    /// The first slot for which it is in effect. A joining node does not know this yet.
     #[serde(with = "plain")]
     pub from: Option<Slot>,
-    /// Who votes in it.
+    /// Its voters.
     #[serde(with = "plain")]
     pub voters: Vec<ReplicaId>,
 }
 
-/// An observer that is to vote once it has caught up.
+/// An observer that becomes a voter once it has caught up.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct JoiningReport {
-    /// Which one.
+    /// The observer's id.
     #[serde(with = "plain")]
     pub id: ReplicaId,
-    /// The voter that leaves then, if one does.
+    /// The voter that it replaces, if any.
     #[serde(with = "plain")]
     pub replaces: Option<ReplicaId>,
-    /// How many slots its disk lacks of what the node that says so has committed, as far as was heard.
+    /// How many slots its durable log trails the reporting node's committed prefix, as last
+    /// reported.
     pub behind: u64,
 }
 
-/// What came of a change of the membership: it governs, and no earlier one is needed.
+/// The result of a membership change. The new membership is in effect, and no earlier one is
+/// needed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ChangeReport {
-    /// The new membership's number.
+    /// The new membership's epoch.
     #[serde(with = "plain")]
     pub epoch: Epoch,
-    /// The first slot that it governs.
+    /// The first slot for which it is in effect.
     #[serde(with = "plain")]
     pub from: Slot,
-    /// From the order to then.
+    /// The duration of the request.
     #[serde(rename = "took_ms", with = "plain")]
     pub took: Duration,
 }
 
-/// How many voters are enough.
+/// A quorum rule and its fault tolerance.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct QuorumReport {
     /// `majority`, `counts`, `weights` or `sets`.
     pub rule: String,
-    /// The rule in words.
+    /// A description of the rule.
     pub text: String,
-    /// Any so many voters may fail, and a leader can still be elected.
+    /// The number of arbitrary voters that can fail without preventing an election.
     pub elections_survive: u64,
-    /// Any so many voters may fail, and a leader can still have commands chosen.
+    /// The number of arbitrary voters that can fail while an accept quorum remains.
     pub writes_survive: u64,
 }
 
-/// What came of an order to make way.
+/// The result of a leadership transfer.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct TransferReport {
-    /// Who leads.
+    /// The new leader.
     #[serde(with = "plain")]
     pub leader: ReplicaId,
-    /// Under which ballot.
+    /// The new leader's ballot.
     #[serde(with = "plain")]
     pub ballot: Ballot,
-    /// From the order to the news that the other one leads.
+    /// The time from the request until the node learned that the target leads.
     #[serde(rename = "took_ms", with = "plain")]
     pub took: Duration,
 }
 
-/// Who leads, as far as one node knows.
+/// The leader, as known to one node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct LeadershipReport {
-    /// Who says so.
+    /// The reporting node.
     #[serde(with = "plain")]
     pub replica: ReplicaId,
-    /// Who leads, if it knows.
+    /// The leader, if the node knows one.
     #[serde(with = "plain")]
     pub leader: Option<ReplicaId>,
-    /// Under which ballot.
+    /// That leader's ballot.
     #[serde(with = "plain")]
     pub ballot: Option<Ballot>,
 }
 
-/// A snapshot that a node made.
+/// A snapshot that a node took.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct SnapshotReport {
-    /// Which member made it.
+    /// The replica that took it.
     #[serde(with = "plain")]
     pub replica: ReplicaId,
-    /// The last slot that it includes.
+    /// The last slot that it covers.
     #[serde(with = "plain")]
     pub slot: Slot,
-    /// The bytes of its image.
+    /// The size of its image.
     pub bytes: u64,
-    /// The digest of its image, 32 hexadecimal digits: the same on all replicas at one slot.
+    /// The image's digest, as 32 hex digits. It is the same on all replicas for a given slot.
     pub digest: String,
-    /// How long that took.
+    /// The duration of the request.
     #[serde(rename = "took_ms", with = "plain")]
     pub took: Duration,
 }
@@ -383,40 +382,40 @@ impl SnapshotReport {
     }
 }
 
-/// A log that was trimmed.
+/// The result of trimming a log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct TrimReport {
-    /// Whose log it is.
+    /// The replica whose log was trimmed.
     #[serde(with = "plain")]
     pub replica: ReplicaId,
-    /// The last slot that it no longer has.
+    /// The last trimmed slot.
     #[serde(with = "plain")]
     pub trimmed: Slot,
 }
 
-/// A backup that a node wrote.
+/// The result of writing a backup.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ExportReport {
-    /// Where it is.
+    /// The file's path.
     pub file: String,
-    /// The length of the file.
+    /// The file's size.
     pub file_bytes: u64,
-    /// The cluster that it was made in.
+    /// The cluster that was backed up.
     #[serde(with = "plain")]
     pub cluster: ClusterId,
-    /// The snapshot in it.
+    /// The snapshot in the backup, if any.
     pub snapshot: Option<SnapshotReport>,
-    /// How many slots after the snapshot are in it.
+    /// The number of log slots that follow the snapshot.
     pub values: u64,
-    /// The last slot in it.
+    /// The last slot in the backup.
     #[serde(with = "plain")]
     pub last: Slot,
 }
 
 impl ExportReport {
-    /// Of this file.
+    /// Creates the report for the backup in `file`.
     pub fn of(file: &str, info: &BackupInfo, took: Duration) -> Self {
         let replica = info.origin.replica;
         Self {
@@ -528,7 +527,7 @@ impl MembersReport {
             observers: reports(membership.observers()),
             joining: joining.collect(),
             governs: governs.collect(),
-            format: digits(&encode_membership(membership)),
+            format: hex(&encode_membership(membership)),
             quorums: QuorumReport::of(membership.quorums(), membership.voters()),
             window: membership.window(),
             lease: membership.lease().map(paxos_core::membership::LeaseTerms::duration),
@@ -543,12 +542,12 @@ impl MemberReport {
         Self {
             id: member.id,
             addresses: member.addresses.clone(),
-            keys: member.keys.iter().map(|pin| digits(pin)).collect(),
+            keys: member.keys.iter().map(|pin| hex(pin)).collect(),
         }
     }
 }
 
-fn digits(bytes: &[u8]) -> String {
+fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
@@ -557,20 +556,20 @@ impl QuorumReport {
         let count = voters.len();
         let (rule, text) = match system.rule() {
             QuorumRule::Majority => {
-                ("majority", format!("{} of {count} voters elect, and store", count / 2 + 1))
+                ("majority", format!("{} of {count} voters elect and commit", count / 2 + 1))
             }
             QuorumRule::Counts { prepare, accept } => {
-                ("counts", format!("of {count} voters {prepare} elect, and {accept} store"))
+                ("counts", format!("{prepare} of {count} voters elect, {accept} commit"))
             }
             QuorumRule::Weights { weights, prepare, accept } => {
                 let weigh = |(member, weight): (&Member, &u16)| format!("{}: {weight}", member.id);
                 let all: Vec<_> = voters.iter().zip(weights).map(weigh).collect();
                 let all = all.join(", ");
-                ("weights", format!("weight {prepare} elects, and {accept} stores ({all})"))
+                ("weights", format!("weight {prepare} elects, {accept} commits ({all})"))
             }
             QuorumRule::Sets { prepare, accept } => {
                 let (prepare, accept) = (sets(prepare, voters), sets(accept, voters));
-                ("sets", format!("elect: {prepare}; store: {accept}"))
+                ("sets", format!("elect: {prepare}; commit: {accept}"))
             }
         };
         let survives = system.tolerates();
@@ -583,7 +582,7 @@ impl QuorumReport {
     }
 }
 
-/// Sets of voters, each as the ids of its members.
+/// Formats sets of voters as lists of replica ids.
 fn sets(sets: &[VoterSet], voters: &[Member]) -> String {
     let ids = |set: &VoterSet| {
         let ids = set.iter().filter_map(|place| voters.get(place));

@@ -1,10 +1,7 @@
-//! Quorums, as they are asked for.
+//! Quorum rules as they appear in admin requests and on the command line.
 //!
-//! Owns: [`RuleRequest`], its fields' names in JSON, its text on a command line, and which rule it is for
-//! given voters. Whether the quorums meet, the core says.
-//! Invariant: a rule that speaks of voters one by one names them by their ids, and all of them.
+//! Weights name every voter by id. The core checks that the resulting quorums intersect.
 
-use core::fmt;
 use core::str::FromStr;
 
 use paxos_core::ids::ReplicaId;
@@ -13,65 +10,58 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::plain;
 
-/// By how many of the voters, or by which, a leader is elected and a command is stored.
+/// A requested quorum rule: which voters suffice to elect a leader and to commit a command.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(tag = "rule", rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum RuleRequest {
-    /// More than half of them, for both.
+    /// A majority elects, and a majority commits.
     Majority {},
-    /// So many store, and as few elect as that allows.
+    /// A fixed number of voters commits. Elections use the smallest quorum that intersects theirs.
     Accepting {
-        /// How many.
+        /// The size of an accept quorum.
         count: u16,
     },
-    /// The voters stand in rows, by rising ids: a full row elects, a full column stores.
+    /// Voters fill the rows of a grid in id order. A full row elects, and a full column commits.
     Grid {
-        /// How many rows.
+        /// The number of rows.
         rows: u16,
-        /// How many voters in each.
+        /// The number of voters per row.
         columns: u16,
     },
-    /// Voters count differently.
+    /// Each voter has a weight, and a quorum needs a minimum total weight.
     Weights {
-        /// What each voter weighs.
+        /// The weight of every voter.
         weights: Vec<WeightRequest>,
-        /// How much weight elects. Left out: more than half of all.
+        /// The weight needed to elect a leader. Defaults to more than half of the total.
         #[serde(default)]
         elect: Option<u32>,
-        /// How much weight stores. Left out: more than half of all.
+        /// The weight needed to commit. Defaults to more than half of the total.
         #[serde(default)]
         store: Option<u32>,
     },
 }
 
-/// What one voter weighs.
+/// The weight of one voter.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-#[allow(clippy::exhaustive_structs, reason = "one weight of one voter: there is no more to say")]
+#[allow(clippy::exhaustive_structs, reason = "a voter and its weight need no more fields")]
 pub struct WeightRequest {
     /// The voter.
     #[serde(with = "plain")]
     pub id: ReplicaId,
-    /// Its weight. With none it stores everything and decides nothing.
+    /// Its weight. A voter of weight zero stores the log but counts toward no quorum.
     pub weight: u16,
 }
 
-/// The text is none of a rule.
-#[derive(Clone, Debug, Eq, PartialEq)]
+/// An error parsing a [`RuleRequest`] from text.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error(
+    "expected majority, accepting:N, grid:ROWSxCOLUMNS, or weights:ID=WEIGHT,... with optional \
+     elect=WEIGHT and store=WEIGHT"
+)]
 #[non_exhaustive]
 pub struct RuleTextError;
-
-impl fmt::Display for RuleTextError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(
-            "quorums are majority, accepting:N, grid:ROWSxCOLUMNS, or weights:ID=WEIGHT,... with \
-             elect=WEIGHT and store=WEIGHT where half is not meant",
-        )
-    }
-}
-
-impl std::error::Error for RuleTextError {}
 
 impl FromStr for RuleRequest {
     type Err = RuleTextError;
@@ -108,11 +98,11 @@ impl FromStr for RuleRequest {
 }
 
 impl RuleRequest {
-    /// The rule that this is for these voters, who are in rising order.
+    /// Resolves this request for `voters`, which must be sorted.
     ///
     /// # Errors
     ///
-    /// In words, where it speaks of other voters than these.
+    /// Returns a message if the rule does not fit these voters.
     pub(crate) fn rule(&self, voters: &[ReplicaId]) -> Result<QuorumRule, String> {
         let count = voters.len();
         match self {
@@ -125,7 +115,7 @@ impl RuleRequest {
                 let (rows, columns) = (usize::from(*rows), usize::from(*columns));
                 if rows * columns != count {
                     return Err(format!(
-                        "a grid of {rows} x {columns} has no place for {count} voters"
+                        "a grid of {rows} x {columns} does not fit {count} voters"
                     ));
                 }
                 QuorumRule::grid(rows, columns).map_err(|error| error.to_string())
@@ -141,7 +131,7 @@ impl RuleRequest {
                 };
                 let known = voters.iter().map(of).collect::<Result<Vec<_>, _>>()?;
                 if let Some(other) = weights.iter().find(|weight| !voters.contains(&weight.id)) {
-                    return Err(format!("{} has a weight, and is no voter", other.id));
+                    return Err(format!("{} has a weight but is not a voter", other.id));
                 }
                 let half = known.iter().map(|weight| u32::from(*weight)).sum::<u32>() / 2 + 1;
                 let (prepare, accept) = (elect.unwrap_or(half), store.unwrap_or(half));
@@ -158,7 +148,7 @@ mod tests {
     fn rule(text: &str, voters: impl IntoIterator<Item = u16>) -> Result<QuorumRule, String> {
         let voters: Vec<_> = voters.into_iter().map(ReplicaId::new).collect();
         let asked: RuleRequest = text.parse().map_err(|error: RuleTextError| error.to_string())?;
-        let line = serde_json::to_string(&asked).expect("it is made of texts and numbers");
+        let line = serde_json::to_string(&asked).expect("a rule always serializes");
         assert_eq!(
             serde_json::from_str::<RuleRequest>(&line).ok().as_ref(),
             Some(&asked),
@@ -174,7 +164,7 @@ mod tests {
         assert_eq!(Ok(rule("grid:2x3", 1..=6)), QuorumRule::grid(2, 3).map(Ok));
         let weights =
             |weights, prepare, accept| Ok(QuorumRule::Weights { weights, prepare, accept });
-        // In the order of the voters, whatever the order of the text.
+        // Weights follow the order of the voters, not the order in the text.
         assert_eq!(rule("weights:9=1,2=3,4=1", [2, 4, 9]), weights(vec![3, 1, 1], 3, 3));
         let text = "weights:1=2,2=1,3=1,elect=3,store=2";
         assert_eq!(rule(text, 1..=3), weights(vec![2, 1, 1], 3, 2));
@@ -182,21 +172,21 @@ mod tests {
 
     #[test]
     fn what_speaks_of_other_voters_or_is_no_rule_is_told() {
-        for (text, words) in [
-            ("grid:2x3", "a grid of 2 x 3 has no place for 3 voters"),
+        for (text, expected) in [
+            ("grid:2x3", "a grid of 2 x 3 does not fit 3 voters"),
             ("weights:1=1,2=1", "replica 3 has no weight"),
             ("weights:1=1,2=1,3=1,3=2", "replica 3 has two weights"),
-            ("weights:1=1,2=1,3=1,4=1", "replica 4 has a weight, and is no voter"),
-            ("", "quorums are majority, accepting:N"),
-            ("majority:2", "quorums are"),
-            ("accepting:x", "quorums are"),
-            ("accepting:70000", "quorums are"),
-            ("grid:2", "quorums are"),
-            ("weights:", "quorums are"),
-            ("weights:1=1,elect=1,elect=2", "quorums are"),
+            ("weights:1=1,2=1,3=1,4=1", "replica 4 has a weight but is not a voter"),
+            ("", "expected majority, accepting:N"),
+            ("majority:2", "expected majority"),
+            ("accepting:x", "expected majority"),
+            ("accepting:70000", "expected majority"),
+            ("grid:2", "expected majority"),
+            ("weights:", "expected majority"),
+            ("weights:1=1,elect=1,elect=2", "expected majority"),
         ] {
             let error = rule(text, 1..=3).expect_err(text);
-            assert!(error.contains(words), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The tasks of the admin endpoint.
+//! The admin endpoint's tasks: one accepts connections, and one serves each connection.
 //!
-//! Owns: [`AdminServing`], the task that takes connections, and that of each.
-//! Invariants: connections are bounded, and so are the time that one may be silent, and the time that its
-//! other end may leave an answer untaken; requests of one connection are answered in their order.
+//! # Invariants
+//!
+//! - The number of connections, their idle time and their write time are limited.
+//! - A connection's requests are answered in order.
 
 use core::time::Duration;
 use std::io;
@@ -15,7 +16,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::admin::connection::{AdminConn, Heard, Page};
+use crate::admin::connection::{AdminConn, Input, Page};
 use crate::admin::handler::Handler;
 use crate::admin::options::{AdminError, AdminOptions};
 use crate::admin::prometheus::CONTENT_TYPE;
@@ -24,19 +25,20 @@ use crate::admin::wire::{Answer, Fault, FaultCode, Request};
 use crate::machine::StateMachine;
 use crate::node::Node;
 
-/// How much is read at once.
+/// The size of the read buffer.
 const READ_BYTES: usize = 1024;
-/// How long to wait when the system has no room for another connection.
+/// The delay after a failed `accept`, which usually means a shortage of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum time between two warnings about that.
+/// The minimum time between two warnings about a failed `accept`.
 const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// How much, and how long, is still read of a connection that ends, so that its last answer is not lost
-/// with what was not read.
+/// Limits on draining a connection before closing it. Closing with unread input would reset the
+/// connection, and the client could miss the last answer.
 const DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An admin endpoint that is open. Dropping it closes its connections and removes the socket's file. It
-/// outlives its node, and then says why that stopped.
+/// An open admin endpoint. Dropping it closes its connections and removes the socket file.
+///
+/// The endpoint outlives its node, and then reports why the node stopped.
 #[derive(Debug)]
 #[must_use = "dropping it closes the endpoint"]
 pub struct AdminServing {
@@ -45,7 +47,7 @@ pub struct AdminServing {
 }
 
 impl AdminServing {
-    /// Where it is.
+    /// Returns the socket's path.
     pub fn path(&self) -> &Path {
         self.socket.path()
     }
@@ -58,14 +60,16 @@ impl Drop for AdminServing {
 }
 
 impl<M: StateMachine> Node<M> {
-    /// Opens an admin endpoint for this node: a local socket of mode 0600, where whoever may write the file
-    /// (its owner, and root) can do all that `paxosctl` can: see what the node knows, change its members, raise and
-    /// trim its log, and have it write snapshots and backups. It closes when what this returns is dropped. Call it within
-    /// the node's runtime, with I/O enabled.
+    /// Opens an admin endpoint for this node, on a Unix socket with mode 0600.
+    ///
+    /// The socket's owner and root can then do everything `paxosctl` offers: read the status,
+    /// change the membership, raise the level, trim the log, and write snapshots and backups. The
+    /// endpoint closes when the returned value is dropped. Call this within the node's runtime,
+    /// which must have I/O enabled.
     ///
     /// # Errors
     ///
-    /// Where the socket cannot be made, or somebody listens there already.
+    /// Fails if an option is zero, the socket cannot be created, or its path is in use.
     ///
     /// # Cancel safety
     ///
@@ -78,23 +82,23 @@ impl<M: StateMachine> Node<M> {
             let client = client.clone();
             async move { client.raise(level).await }.boxed()
         };
-        let desk = Arc::new(Handler::new(self.place, self.shared(), Box::new(raise)));
-        let task = tokio::spawn(take_connections(listener, desk, options)).abort_handle();
+        let handler = Arc::new(Handler::new(self.place, self.shared(), Box::new(raise)));
+        let task = tokio::spawn(accept_connections(listener, handler, options)).abort_handle();
         Ok(AdminServing { task, socket })
     }
 }
 
-/// Takes connections for ever. They end with this task.
-async fn take_connections(listener: UnixListener, desk: Arc<Handler>, options: AdminOptions) {
+/// Accepts connections until aborted. Aborting this task also aborts the connections.
+async fn accept_connections(listener: UnixListener, handler: Arc<Handler>, options: AdminOptions) {
     let mut connections = JoinSet::new();
     let mut warned: Option<Instant> = None;
     loop {
         let accepted = tokio::select! {
-            // What has ended first, so that it is not counted.
+            // Reap finished connections first, so that they do not count against the limit.
             biased;
             Some(ended) = connections.join_next() => {
                 if let Err(error) = ended {
-                    tracing::error!(replica = %desk.replica(), %error, "an admin connection failed");
+                    tracing::error!(replica = %handler.replica(), %error, "an admin connection failed");
                 }
                 continue;
             }
@@ -103,13 +107,17 @@ async fn take_connections(listener: UnixListener, desk: Arc<Handler>, options: A
         match accepted {
             Ok((stream, _)) if connections.len() < options.connections_max => {
                 let connection = Connection { stream, write_timeout: options.write_timeout };
-                connections.spawn(converse(connection, Arc::clone(&desk), options.idle_timeout));
+                connections.spawn(serve_connection(
+                    connection,
+                    Arc::clone(&handler),
+                    options.idle_timeout,
+                ));
             }
             Ok((stream, _)) => refuse(&stream),
             Err(error) => {
                 if warned.is_none_or(|at| at.elapsed() >= ACCEPT_WARNING_INTERVAL) {
                     warned = Some(Instant::now());
-                    let replica = desk.replica();
+                    let replica = handler.replica();
                     tracing::warn!(%replica, %error, "cannot accept an admin connection; retrying");
                 }
                 sleep(ACCEPT_PAUSE).await;
@@ -118,18 +126,22 @@ async fn take_connections(listener: UnixListener, desk: Arc<Handler>, options: A
     }
 }
 
-/// Says why, and closes. What does not fit the socket's buffer is not waited for.
+/// Sends a `busy` error if that is possible without blocking.
 fn refuse(stream: &UnixStream) {
     let reason = "too many admin connections: close some, or try again later".to_owned();
     let line = Answer::Error(Fault { code: FaultCode::Busy, reason }).to_line();
     let _written = stream.try_write(line.as_bytes());
 }
 
-/// One connection to its end. That its other end is gone is no news.
-async fn converse(mut connection: Connection, desk: Arc<Handler>, idle_timeout: Duration) {
-    let ended = connection.run(&desk, idle_timeout).await;
+/// Serves one connection. Clients may disconnect at any time, so errors are logged at debug level.
+async fn serve_connection(
+    mut connection: Connection,
+    handler: Arc<Handler>,
+    idle_timeout: Duration,
+) {
+    let ended = connection.run(&handler, idle_timeout).await;
     if let Err(error) = ended {
-        tracing::debug!(replica = %desk.replica(), %error, "an admin connection broke");
+        tracing::debug!(replica = %handler.replica(), %error, "an admin connection broke");
     }
 }
 
@@ -140,20 +152,20 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(&mut self, desk: &Handler, idle_timeout: Duration) -> io::Result<()> {
-        let mut talk = AdminConn::new();
+    async fn run(&mut self, handler: &Handler, idle_timeout: Duration) -> io::Result<()> {
+        let mut conn = AdminConn::new();
         loop {
-            match self.hear(&mut talk, idle_timeout).await? {
+            match self.read_request(&mut conn, idle_timeout).await? {
                 None => return Ok(()),
-                Some(Heard::Http(page)) => {
-                    self.write(http(page, desk).as_bytes()).await?;
+                Some(Input::Http(page)) => {
+                    self.write(http(page, handler).as_bytes()).await?;
                     return self.end().await;
                 }
-                Some(Heard::Request(Request::Watch)) => return self.watch(desk).await,
-                Some(Heard::Request(request)) => self.say(&desk.answer(request).await).await?,
-                Some(Heard::Fault(fault)) => {
-                    let is_last = talk.is_over() || fault.code == FaultCode::Idle;
-                    self.say(&Answer::Error(fault)).await?;
+                Some(Input::Request(Request::Watch)) => return self.watch(handler).await,
+                Some(Input::Request(request)) => self.send(&handler.answer(request).await).await?,
+                Some(Input::Fault(fault)) => {
+                    let is_last = conn.is_closed() || fault.code == FaultCode::Idle;
+                    self.send(&Answer::Error(fault)).await?;
                     if is_last {
                         return self.end().await;
                     }
@@ -162,47 +174,49 @@ impl Connection {
         }
     }
 
-    /// What comes next; `None` at the end. Whoever sends a line byte by byte has no more time for it.
-    async fn hear(
+    /// Reads the next request, or returns `None` at EOF. The timeout covers the whole request, so
+    /// sending it byte by byte does not extend it.
+    async fn read_request(
         &mut self,
-        talk: &mut AdminConn,
+        conn: &mut AdminConn,
         idle_timeout: Duration,
-    ) -> io::Result<Option<Heard>> {
+    ) -> io::Result<Option<Input>> {
         let limit = Instant::now() + idle_timeout;
         let mut buffer = [0; READ_BYTES];
         loop {
-            if let Some(heard) = talk.next() {
-                return Ok(Some(heard));
+            if let Some(input) = conn.next() {
+                return Ok(Some(input));
             }
             match timeout_at(limit, self.stream.read(&mut buffer)).await {
                 Ok(Ok(0)) => return Ok(None),
-                Ok(Ok(count)) => talk.feed(&buffer[..count]),
+                Ok(Ok(count)) => conn.feed(&buffer[..count]),
                 Ok(Err(error)) => return Err(error),
                 Err(_) => {
-                    let reason = "nothing was asked for too long".to_owned();
-                    return Ok(Some(Heard::Fault(Fault { code: FaultCode::Idle, reason })));
+                    let reason =
+                        "closing the connection: no request within the idle timeout".to_owned();
+                    return Ok(Some(Input::Fault(Fault { code: FaultCode::Idle, reason })));
                 }
             }
         }
     }
 
-    /// Tells of each change until the other end closes, or the node stops.
-    async fn watch(&mut self, desk: &Handler) -> io::Result<()> {
-        let mut leadership = desk.leadership();
-        let mut scrap = [0; READ_BYTES];
+    /// Reports each leadership change until the client disconnects or the node stops.
+    async fn watch(&mut self, handler: &Handler) -> io::Result<()> {
+        let mut leadership = handler.leadership();
+        let mut discard = [0; READ_BYTES];
         loop {
             let state = *leadership.borrow_and_update();
-            self.say(&desk.report(state)).await?;
+            self.send(&handler.report(state)).await?;
             loop {
                 tokio::select! {
                     biased;
-                    fault = desk.stopped() => {
-                        self.say(&Answer::Error(fault)).await?;
+                    fault = handler.stopped() => {
+                        self.send(&Answer::Error(fault)).await?;
                         return self.end().await;
                     }
                     Ok(()) = leadership.changed() => break,
-                    read = self.stream.read(&mut scrap) => {
-                        // Whatever else is said meanwhile is not listened to.
+                    read = self.stream.read(&mut discard) => {
+                        // Further input is discarded.
                         if read? == 0 {
                             return Ok(());
                         }
@@ -212,7 +226,7 @@ impl Connection {
         }
     }
 
-    async fn say(&mut self, answer: &Answer) -> io::Result<()> {
+    async fn send(&mut self, answer: &Answer) -> io::Result<()> {
         self.write(answer.to_line().as_bytes()).await
     }
 
@@ -221,13 +235,13 @@ impl Connection {
         written.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Closes so that the last answer arrives.
+    /// Closes the connection gracefully, so that the client receives the last answer.
     async fn end(&mut self) -> io::Result<()> {
         self.stream.shutdown().await?;
-        let mut scrap = [0; READ_BYTES];
+        let mut discard = [0; READ_BYTES];
         let drained = async {
             for _ in 0..DRAIN_BYTES_MAX / READ_BYTES {
-                if self.stream.read(&mut scrap).await? == 0 {
+                if self.stream.read(&mut discard).await? == 0 {
                     break;
                 }
             }
@@ -237,12 +251,12 @@ impl Connection {
     }
 }
 
-/// The whole answer to a request of HTTP.
-fn http(page: Page, desk: &Handler) -> String {
+/// Builds the HTTP response for `page`.
+fn http(page: Page, handler: &Handler) -> String {
     let (status, kind, body) = match page {
-        Page::Metrics => ("200 OK", CONTENT_TYPE, desk.metrics()),
+        Page::Metrics => ("200 OK", CONTENT_TYPE, handler.metrics()),
         Page::None => {
-            let body = "only GET /metrics is answered in HTTP; see paxosctl --help\n".to_owned();
+            let body = "only GET /metrics is served over HTTP; see paxosctl --help\n".to_owned();
             ("404 Not Found", "text/plain; charset=utf-8", body)
         }
     };

@@ -1,16 +1,18 @@
-//! The file of the admin socket.
+//! Creates and removes the admin socket's file.
 //!
-//! Owns: [`Socket`]: how the file appears, and that it goes again.
-//! Invariants: (1) the file is nobody's but its owner's from the moment it has its name; (2) nothing but a
-//! socket that nobody listens on is replaced; (3) only the file that was made here is removed.
+//! Connecting requires write permission on the file, which other users could have between `bind`
+//! and `chmod`. So the socket is bound inside a 0700 directory, set to 0600, and then renamed.
 //!
-//! A socket is connected to with the right to write its file. Between `bind` and a change of its mode others
-//! might have it, so it is bound within a directory of mode 0700 and moved to its name when it is 0600.
+//! # Invariants
+//!
+//! - The file has mode 0600 from the moment it appears at its path.
+//! - An existing file is replaced only if it is a socket with no listener.
+//! - Only the file that was created here is removed.
 
 use std::os::unix::fs::{
     DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _,
 };
-use std::os::unix::net::UnixListener as Unmanaged;
+use std::os::unix::net::UnixListener as StdUnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
@@ -22,25 +24,25 @@ use crate::admin::options::{AdminError, PATH_BYTES_MAX};
 /// The name of the socket inside its private directory.
 const TEMPORARY_NAME: &str = "s";
 
-/// A socket that is listened on. Dropping it removes its file.
+/// The file of a listening socket, removed on drop.
 #[derive(Debug)]
 pub(crate) struct Socket {
     path: PathBuf,
-    /// Device and number of the file.
+    /// The file's device and inode numbers.
     file: (u64, u64),
 }
 
 impl Socket {
-    /// Makes the file, and listens.
+    /// Creates the socket and starts listening.
     pub(crate) async fn bind(path: &Path) -> Result<(Self, UnixListener), AdminError> {
-        replaceable(path).await?;
+        check_replaceable(path).await?;
         let failed = |error| AdminError::Socket { path: path.to_owned(), error };
         let private = create_private_dir(path)?;
         let bound = bind_within(&private.join(TEMPORARY_NAME), path);
-        // The first error is the one to report.
+        // A cleanup error must not hide the result of binding.
         let _removed = fs::remove_dir_all(&private);
         let (listener, file) = bound.map_err(failed)?;
-        // Made first, so that the file is removed if what follows fails.
+        // Construct the guard first, so that the file is removed if a later step fails.
         let socket = Self { path: path.to_owned(), file };
         listener.set_nonblocking(true).map_err(failed)?;
         let listener = UnixListener::from_std(listener).map_err(failed)?;
@@ -61,8 +63,8 @@ impl Drop for Socket {
     }
 }
 
-fn bind_within(temporary: &Path, path: &Path) -> io::Result<(Unmanaged, (u64, u64))> {
-    let listener = Unmanaged::bind(temporary)?;
+fn bind_within(temporary: &Path, path: &Path) -> io::Result<(StdUnixListener, (u64, u64))> {
+    let listener = StdUnixListener::bind(temporary)?;
     fs::set_permissions(temporary, fs::Permissions::from_mode(0o600))?;
     let file = fs::symlink_metadata(temporary)?;
     fs::rename(temporary, path)?;
@@ -90,8 +92,8 @@ fn create_private_dir(path: &Path) -> Result<PathBuf, AdminError> {
     }
 }
 
-/// Whether there is nothing in the way, or a socket that nobody listens on.
-async fn replaceable(path: &Path) -> Result<(), AdminError> {
+/// Succeeds if `path` does not exist or is a socket with no listener.
+async fn check_replaceable(path: &Path) -> Result<(), AdminError> {
     let file = match fs::symlink_metadata(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -102,7 +104,7 @@ async fn replaceable(path: &Path) -> Result<(), AdminError> {
     }
     match UnixStream::connect(path).await {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
-        // Whoever does not take the connection at once listens all the same.
+        // Any other error may come from a listener that is not accepting right now.
         Ok(_) | Err(_) => Err(AdminError::InUse { path: path.to_owned() }),
     }
 }

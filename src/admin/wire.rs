@@ -1,12 +1,10 @@
-//! Requests and answers, each one line of JSON.
+//! Admin requests and answers, each encoded as one line of JSON (docs/admin.md).
 //!
-//! Owns: [`Request`], [`Answer`], [`Fault`] and their bytes. Knows no socket and no node.
-//! Invariants: (1) what is not understood whole is not understood: an order of which a part is left out
-//! would do something else than was asked; (2) a line holds no line break but its last byte.
+//! # Invariants
 //!
-//! The layout is drawn in docs/admin.md.
-
-use core::fmt;
+//! - A request with an unknown field is refused, because ignoring the field could change its
+//!   effect.
+//! - A line's only newline is its last byte.
 
 use paxos_core::ids::{ReplicaId, Slot};
 use serde::de::DeserializeOwned;
@@ -20,61 +18,60 @@ use crate::admin::report::{
     StatusReport, TransferReport, TrimReport,
 };
 
-/// The version of the endpoint's language.
+/// The version of the admin protocol.
 pub const VERSION: u32 = 1;
 
-/// What is asked of a node.
+/// A request to the admin endpoint.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Request {
-    /// What it says of itself.
+    /// Reports the node's status.
     Status,
-    /// The membership in force.
+    /// Reports the current membership.
     Members,
-    /// What it counted, as Prometheus text.
+    /// Reports metrics as Prometheus text.
     Metrics,
-    /// Who leads: at once, and at each change until the connection ends.
+    /// Reports the leader now, and after each change until the connection closes.
     Watch,
-    /// That it makes way, if it leads.
+    /// Transfers leadership. The node must be the leader.
     Transfer {
-        /// For this voter, or for the best one.
+        /// The transfer target, or `None` for the best candidate.
         to: Option<ReplicaId>,
     },
-    /// That it makes a snapshot.
+    /// Takes a snapshot.
     Snapshot,
-    /// That it trims its log.
+    /// Trims the log.
     Trim {
-        /// Up to this slot, or as far as its newest snapshot goes.
+        /// The last slot to trim, or `None` for the slot of the newest snapshot.
         through: Option<Slot>,
     },
-    /// That it writes a backup.
+    /// Writes a backup.
     Export {
-        /// Into this file, which does not exist: an absolute path, as the node's process sees it.
+        /// The absolute path of a new file, as seen by the node's process.
         file: String,
     },
-    /// That it changes the membership, if it leads.
+    /// Changes the membership. The node must be the leader.
     Change(ChangeRequest),
-    /// That it has the log raised, so that commands of newer releases are taken.
+    /// Raises the log's level, which enables the commands of a newer release.
     Raise {
-        /// To this level of the state machine.
+        /// The state machine level to enable.
         level: u32,
     },
 }
 
-/// How a verb's arguments are understood.
-type Understand = fn(Value) -> Result<Request, serde_json::Error>;
+/// A parser for one verb's arguments.
+type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-/// The verbs, and how each is understood.
-const VERBS: [(&str, Understand); 10] = [
-    ("status", |rest| nothing(rest, Request::Status)),
-    ("members", |rest| nothing(rest, Request::Members)),
-    ("metrics", |rest| nothing(rest, Request::Metrics)),
-    ("watch", |rest| nothing(rest, Request::Watch)),
+const VERBS: [(&str, ParseArguments); 10] = [
+    ("status", |rest| no_arguments(rest, Request::Status)),
+    ("members", |rest| no_arguments(rest, Request::Members)),
+    ("metrics", |rest| no_arguments(rest, Request::Metrics)),
+    ("watch", |rest| no_arguments(rest, Request::Watch)),
     ("transfer", |rest| {
         let TransferArguments { to } = arguments(rest)?;
         Ok(Request::Transfer { to })
     }),
-    ("snapshot", |rest| nothing(rest, Request::Snapshot)),
+    ("snapshot", |rest| no_arguments(rest, Request::Snapshot)),
     ("trim", |rest| {
         let TrimArguments { through } = arguments(rest)?;
         Ok(Request::Trim { through })
@@ -124,13 +121,13 @@ fn arguments<T: DeserializeOwned>(rest: Value) -> Result<T, serde_json::Error> {
     serde_json::from_value(rest)
 }
 
-fn nothing(rest: Value, request: Request) -> Result<Request, serde_json::Error> {
+fn no_arguments(rest: Value, request: Request) -> Result<Request, serde_json::Error> {
     let NoArguments {} = arguments(rest)?;
     Ok(request)
 }
 
 impl Request {
-    /// The line that asks for this.
+    /// Encodes this request as a line, including the newline.
     pub fn to_line(&self) -> String {
         let mut line = Map::new();
         line.insert("v".to_owned(), VERSION.into());
@@ -147,7 +144,7 @@ impl Request {
             }
             Self::Change(change) => {
                 let change = serde_json::to_value(change);
-                let change = change.expect("a change is made of texts and numbers");
+                let change = change.expect("a change always serializes");
                 line.extend(change.as_object().cloned().unwrap_or_default());
             }
             Self::Raise { level } => {
@@ -164,7 +161,7 @@ impl Request {
         format!("{}\n", Value::Object(line))
     }
 
-    /// Its name on the line.
+    /// Returns the request's `verb` field.
     pub const fn verb(&self) -> &'static str {
         match self {
             Self::Status => "status",
@@ -180,11 +177,11 @@ impl Request {
         }
     }
 
-    /// Understands a line.
+    /// Parses a request line.
     ///
     /// # Errors
     ///
-    /// What the node answers to a line that it does not understand.
+    /// Returns the [`Fault`] that a node sends in answer to an invalid line.
     pub fn from_line(line: &[u8]) -> Result<Self, Fault> {
         let malformed = |reason: String| Fault { code: FaultCode::Malformed, reason };
         let example = "a request is one line like {\"v\":1,\"verb\":\"status\"}";
@@ -197,103 +194,96 @@ impl Request {
             Some(version) if version == VERSION => {}
             Some(version) => {
                 let reason = format!(
-                    "this node speaks version {VERSION} and not {version}: use the paxosctl of its \
-                     release, {}",
+                    "this node supports protocol version {VERSION}, not {version}: use paxosctl \
+                     from release {}",
                     env!("CARGO_PKG_VERSION")
                 );
                 return Err(Fault { code: FaultCode::Version, reason });
             }
-            None => return Err(malformed(format!("no version `v`; {example}"))),
+            None => return Err(malformed(format!("missing version `v`; {example}"))),
         }
         let Some(Value::String(verb)) = fields.remove("verb") else {
-            return Err(malformed(format!("no text `verb`; {example}")));
+            return Err(malformed(format!("missing string `verb`; {example}")));
         };
-        let Some((_, understand)) = VERBS.iter().find(|(name, _)| *name == verb) else {
+        let Some((_, parse)) = VERBS.iter().find(|(name, _)| *name == verb) else {
             let known = VERBS.map(|(name, _)| name).join(", ");
             let reason = format!(
-                "this node, of release {}, knows no verb {verb:?}; it knows {known}",
+                "unknown verb {verb:?}; this node (release {}) supports {known}",
                 env!("CARGO_PKG_VERSION")
             );
             return Err(Fault { code: FaultCode::UnknownVerb, reason });
         };
-        understand(Value::Object(fields)).map_err(|error| malformed(format!("{verb}: {error}")))
+        parse(Value::Object(fields)).map_err(|error| malformed(format!("{verb}: {error}")))
     }
 }
 
-/// What a node answers.
+/// A node's answer to a [`Request`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Answer {
-    /// To [`Request::Status`].
+    /// The answer to [`Request::Status`].
     Status(Box<StatusReport>),
-    /// To [`Request::Members`].
+    /// The answer to [`Request::Members`].
     Members(Box<MembersReport>),
-    /// To [`Request::Metrics`]: Prometheus text, version 0.0.4.
+    /// The answer to [`Request::Metrics`]: Prometheus text, version 0.0.4.
     Metrics(String),
-    /// To [`Request::Watch`], again and again.
+    /// An answer to [`Request::Watch`], sent once per change.
     Leadership(LeadershipReport),
-    /// To [`Request::Transfer`]: it is done.
+    /// The answer to [`Request::Transfer`], sent once the target leads.
     Transferred(TransferReport),
-    /// To [`Request::Snapshot`]: it is durable.
+    /// The answer to [`Request::Snapshot`], sent once the snapshot is durable.
     Snapshot(SnapshotReport),
-    /// To [`Request::Trim`]: it is done.
+    /// The answer to [`Request::Trim`], sent once the log is trimmed.
     Trimmed(TrimReport),
-    /// To [`Request::Export`]: it is durable.
+    /// The answer to [`Request::Export`], sent once the backup is durable.
     Exported(ExportReport),
-    /// To [`Request::Change`]: the new membership governs.
+    /// The answer to [`Request::Change`], sent once the new membership is in effect.
     Changed(ChangeReport),
-    /// To [`Request::Raise`]: commands of that level are taken.
+    /// The answer to [`Request::Raise`], sent once the level is enabled.
     Raised(RaiseReport),
-    /// The request was not carried out, or nobody can say what came of it.
+    /// The request failed, or its outcome is unknown.
     Error(Fault),
 }
 
-/// Why a request was not carried out.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+/// An error answer.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[error("{reason}")]
 #[non_exhaustive]
 pub struct Fault {
-    /// What kind of reason.
+    /// The kind of error.
     pub code: FaultCode,
-    /// The reason in words, and what to do.
+    /// A message for the operator.
     pub reason: String,
 }
 
-/// The kinds of reasons.
+/// The kind of a [`Fault`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum FaultCode {
-    /// The line is no request.
+    /// The line is not a valid request.
     Malformed,
-    /// The line is too long. The connection ends.
+    /// The line is too long. The connection is closed.
     TooLong,
-    /// The request is of another version.
+    /// The request has another protocol version.
     Version,
     /// The node does not know the verb.
     UnknownVerb,
-    /// There are too many connections. This one ends.
+    /// There are too many connections. This one is closed.
     Busy,
-    /// Nothing was asked for too long. The connection ends.
+    /// The connection was idle for too long, and is closed.
     Idle,
-    /// The node does not do it, or it did not come out as asked.
+    /// The request was refused or did not succeed.
     Failed,
     /// The node has stopped.
     Stopped,
-    /// A kind that this release does not know.
+    /// A code that this release does not know.
     #[serde(other)]
     Other,
 }
 
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.reason)
-    }
-}
-
-impl std::error::Error for Fault {}
-
-/// An answer and the version that it is of.
+/// An answer with its protocol version.
 #[derive(Deserialize, Serialize)]
 struct Line {
     v: u32,
@@ -301,45 +291,27 @@ struct Line {
     answer: Answer,
 }
 
-/// Why a line is no answer.
-#[derive(Debug)]
+/// An error parsing an [`Answer`].
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AnswerError {
-    /// It is no answer of this release, nor of one that answers like it.
-    Malformed(serde_json::Error),
-    /// It is of this version.
+    /// The line is not an answer that this release can read.
+    #[error("cannot parse the answer: {0}")]
+    Malformed(#[source] serde_json::Error),
+    /// The answer has this unsupported protocol version.
+    #[error("the answer has protocol version {0}, but this release supports version {VERSION}")]
     Version(u64),
 }
 
-impl fmt::Display for AnswerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Malformed(error) => write!(f, "the answer is not understood: {error}"),
-            Self::Version(version) => {
-                write!(f, "the answer is of version {version}, and {VERSION} is spoken here")
-            }
-        }
-    }
-}
-
-impl std::error::Error for AnswerError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Malformed(error) => Some(error),
-            Self::Version(_) => None,
-        }
-    }
-}
-
 impl Answer {
-    /// The line of this answer.
+    /// Encodes this answer as a line, including the newline.
     pub fn to_line(&self) -> String {
         let line = Line { v: VERSION, answer: self.clone() };
-        let text = serde_json::to_string(&line).expect("reports are made of texts and numbers");
+        let text = serde_json::to_string(&line).expect("an answer always serializes");
         format!("{text}\n")
     }
 
-    /// Understands a line. Fields that this release does not know are passed over.
+    /// Parses an answer line, ignoring unknown fields.
     pub fn from_line(line: &[u8]) -> Result<Self, AnswerError> {
         let value: Value = serde_json::from_slice(line).map_err(AnswerError::Malformed)?;
         let version = value.get("v").and_then(Value::as_u64).unwrap_or(0);
@@ -401,15 +373,15 @@ mod tests {
 
     #[test]
     fn what_is_not_understood_whole_is_refused_with_a_reason() {
-        for (line, code, words) in [
+        for (line, code, expected) in [
             ("", FaultCode::Malformed, "not JSON"),
             ("status", FaultCode::Malformed, "one line like"),
             ("[1]", FaultCode::Malformed, "not a JSON object"),
-            ("{\"verb\":\"status\"}", FaultCode::Malformed, "no version"),
-            ("{\"v\":2,\"verb\":\"status\"}", FaultCode::Version, "version 1 and not 2"),
+            ("{\"verb\":\"status\"}", FaultCode::Malformed, "missing version"),
+            ("{\"v\":2,\"verb\":\"status\"}", FaultCode::Version, "version 1, not 2"),
             ("{\"v\":\"1\",\"verb\":\"status\"}", FaultCode::Version, "not \"1\""),
-            ("{\"v\":1}", FaultCode::Malformed, "no text `verb`"),
-            ("{\"v\":1,\"verb\":7}", FaultCode::Malformed, "no text `verb`"),
+            ("{\"v\":1}", FaultCode::Malformed, "missing string `verb`"),
+            ("{\"v\":1,\"verb\":7}", FaultCode::Malformed, "missing string `verb`"),
             ("{\"v\":1,\"verb\":\"explode\"}", FaultCode::UnknownVerb, "status, members"),
             ("{\"v\":1,\"verb\":\"status\",\"to\":2}", FaultCode::Malformed, "unknown field `to`"),
             ("{\"v\":1,\"verb\":\"transfer\",\"too\":2}", FaultCode::Malformed, "unknown field"),
@@ -442,9 +414,9 @@ mod tests {
         ] {
             let fault = Request::from_line(line.as_bytes()).expect_err(line);
             assert_eq!(fault.code, code, "{line}: {fault}");
-            assert!(fault.reason.contains(words), "{line}: {fault}");
+            assert!(fault.reason.contains(expected), "{line}: {fault}");
         }
-        // Deep nesting is refused by the parser, not by the end of the stack.
+        // Deep nesting must fail in the parser instead of overflowing the stack.
         let deep = "[".repeat(4000);
         let fault = Request::from_line(deep.as_bytes()).expect_err("too deep");
         assert!(fault.reason.contains("recursion limit"), "{fault}");

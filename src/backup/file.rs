@@ -1,9 +1,11 @@
-//! The bytes of a backup.
+//! Reads and writes the backup file format (docs/formats/backup.md).
 //!
-//! Owns: the layout, drawn in docs/formats/backup.md; [`Writer`], which makes a file, and [`read`].
-//! Invariants: each piece's check covers the check of the piece before, so that what is missing, doubled or
-//! displaced shows as what is altered does; nothing is allocated by a claimed length; a file has its name
-//! only when it is whole and durable, and may be read by its owner alone.
+//! # Invariants
+//!
+//! - Each piece's checksum covers the previous checksum, so missing, duplicated and reordered
+//!   pieces are detected.
+//! - The reader never allocates according to an unverified length.
+//! - A file gets its final name only when it is complete and durable. Only its owner can read it.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufWriter, Read, Write};
@@ -17,21 +19,18 @@ use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::snapshot::{ImageHasher, SnapshotMeta};
 use paxos_core::value::Value;
 
-use crate::backup::{
-    BackupError, BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES, Sink, failed,
-};
+use crate::backup::error::{BackupError, failed};
+use crate::backup::info::{BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES, VERSION};
+use crate::backup::sink::Sink;
 use crate::snapshot::status::SnapshotInfo;
-
-/// The version of the layout.
-pub(crate) const VERSION: u16 = 3;
 
 const MAGIC: [u8; 8] = *b"PAXBAKUP";
 const HEAD_LEN: usize = 64;
 const PIECE_HEAD_LEN: usize = 32;
-/// A value's kind, and zeros.
+/// The header of a value: its kind, padded with zeros.
 const VALUE_HEAD_LEN: usize = 8;
 
-const FACTS: u8 = 1;
+const SNAPSHOT_META: u8 = 1;
 const IMAGE: u8 = 2;
 const VALUE: u8 = 3;
 const END: u8 = 4;
@@ -60,10 +59,10 @@ fn encode_head(origin: BackupOrigin) -> [u8; HEAD_LEN] {
     out.put_bytes(0, 8);
     let check = check_of(&[&out]);
     out.put_u128_le(check);
-    out.try_into().expect("a head has its length")
+    out.try_into().expect("the header has a fixed length")
 }
 
-/// Makes a backup's file.
+/// A writer of a backup file.
 #[derive(Debug)]
 pub(crate) struct Writer {
     path: PathBuf,
@@ -75,7 +74,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Begins a file beside the one that is to have this path, which must be free.
+    /// Creates a temporary file beside `path`, which must not exist.
     pub(crate) fn create(path: &Path, origin: BackupOrigin) -> Result<Self, BackupError> {
         if fs::symlink_metadata(path).is_ok() {
             return Err(BackupError::Exists { path: path.to_owned() });
@@ -97,35 +96,37 @@ impl Writer {
             return Err(BackupError::Exists { path: path.to_owned() });
         }
         let head = encode_head(origin);
-        writer.check = u128::from_le_bytes(*head.last_chunk().expect("a head ends with its check"));
+        writer.check =
+            u128::from_le_bytes(*head.last_chunk().expect("the header ends with its checksum"));
         writer.put(&head)?;
         Ok(writer)
     }
 
-    /// The name of the file until it is finished.
+    /// Returns the path of the temporary file.
     #[cfg(feature = "wal")]
     pub(crate) fn unfinished_path(&self) -> &Path {
         &self.unfinished
     }
 
-    /// Writes the end, and gives the file its name. Durable when it returns.
+    /// Writes the end marker, fsyncs the file, and durably renames it to its final path.
     pub(crate) fn finish(mut self) -> Result<BackupInfo, BackupError> {
         self.piece(END, self.info.last.number(), &[])?;
-        let out = self.out.take().expect("it is taken here alone");
+        let out = self.out.take().expect("only `finish` takes the file");
         let file = out.into_inner().map_err(io::IntoInnerError::into_error);
         let synced = file.and_then(|file| file.sync_all().map(|()| file));
-        // Locked until it has its name.
+        // Keep the file open, and so locked, until it is renamed.
         let file = synced.map_err(failed("cannot write", &self.unfinished))?;
         if fs::symlink_metadata(&self.path).is_ok() {
             return Err(BackupError::Exists { path: self.path.clone() });
         }
-        fs::rename(&self.unfinished, &self.path).map_err(failed("cannot name", &self.path))?;
+        fs::rename(&self.unfinished, &self.path)
+            .map_err(failed("cannot rename the backup to", &self.path))?;
         // Frees a descriptor for the directory.
         drop(file);
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new("."));
         let synced = File::open(parent).and_then(|parent| parent.sync_all());
-        synced.map_err(failed("cannot sync", parent))?;
+        synced.map_err(failed("cannot fsync", parent))?;
         Ok(self.info)
     }
 
@@ -142,7 +143,7 @@ impl Writer {
     }
 
     fn put(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
-        let out = self.out.as_mut().expect("it is taken at the end alone");
+        let out = self.out.as_mut().expect("only `finish` takes the file");
         out.write_all(bytes).map_err(failed("cannot write", &self.unfinished))?;
         self.info.file_bytes += bytes.len() as u64;
         Ok(())
@@ -151,15 +152,15 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Gone already where it got its name; what cannot be removed is removed by the next attempt.
+        // After `finish` the file is already gone. If removal fails, the next export retries it.
         let _removed = fs::remove_file(&self.unfinished);
     }
 }
 
 impl Sink for Writer {
-    fn facts(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError> {
+    fn snapshot_meta(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError> {
         (self.info.snapshot, self.info.last) = (Some(SnapshotInfo::of(meta)), meta.slot);
-        self.piece(FACTS, 0, &encode_snapshot_meta(meta))
+        self.piece(SNAPSHOT_META, 0, &encode_snapshot_meta(meta))
     }
 
     fn image(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
@@ -203,7 +204,7 @@ fn create_locked(path: &Path) -> io::Result<File> {
 
 /// Fails if another writer has locked the file, or has replaced it at `path`.
 fn lock(file: File, path: &Path) -> io::Result<File> {
-    // A file system without locks cannot tell.
+    // On a file system without locks, assume that there is no other writer.
     let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
     let named = fs::symlink_metadata(path);
     #[cfg(unix)]
@@ -213,16 +214,16 @@ fn lock(file: File, path: &Path) -> io::Result<File> {
         named.ok().filter(|named| named.ino() == inode).ok_or(())
     };
     if is_taken || named.is_err() {
-        let why = "a backup is being written there";
+        let why = "another export is writing to it";
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
     }
     Ok(file)
 }
 
-/// A name beside the file's own.
+/// Returns the temporary path for `path`.
 fn unfinished(path: &Path) -> Result<PathBuf, BackupError> {
     let Some(name) = path.file_name() else {
-        let source = io::Error::new(io::ErrorKind::InvalidInput, "it is no name for a file");
+        let source = io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name");
         return Err(failed("cannot create", path)(source));
     };
     let mut unfinished = std::ffi::OsString::from(".");
@@ -231,34 +232,34 @@ fn unfinished(path: &Path) -> Result<PathBuf, BackupError> {
     Ok(path.with_file_name(unfinished))
 }
 
-/// What a piece is.
+/// A checksummed record of the file.
 struct Piece {
     kind: u8,
     at: u64,
     payload: Bytes,
 }
 
-/// A file being read.
-struct Reading<'a, R> {
+/// A reader of a backup file.
+struct Reader<'a, R> {
     path: &'a Path,
     input: R,
     offset: u64,
     check: u128,
 }
 
-impl<R: Read> Reading<'_, R> {
+impl<R: Read> Reader<'_, R> {
     fn damaged(&self, why: &str) -> BackupError {
         let (path, offset) = (self.path.display(), self.offset);
         BackupError::Damaged { what: format!("{path}, before byte {offset}: {why}") }
     }
 
-    /// The next bytes, of which there must be so many.
+    /// Reads exactly `len` bytes.
     fn take(&mut self, len: usize) -> Result<Bytes, BackupError> {
         let mut bytes = Vec::with_capacity(len.min(PIECE_BYTES));
         let read = (&mut self.input).take(len as u64).read_to_end(&mut bytes);
         self.offset += read.map_err(failed("cannot read", self.path))? as u64;
         if bytes.len() < len {
-            return Err(self.damaged("it ends too early"));
+            return Err(self.damaged("the file is truncated"));
         }
         Ok(bytes.into())
     }
@@ -267,7 +268,7 @@ impl<R: Read> Reading<'_, R> {
         let bytes = self.take(HEAD_LEN)?;
         let mut head = bytes.clone();
         if head.split_to(MAGIC.len()) != MAGIC.as_slice() {
-            return Err(self.damaged("it is no backup"));
+            return Err(self.damaged("the file is not a backup"));
         }
         let version = head.get_u16_le();
         if version != VERSION {
@@ -284,11 +285,11 @@ impl<R: Read> Reading<'_, R> {
         let source = match source {
             1 => BackupSource::Running,
             2 => BackupSource::Stopped,
-            _ => return Err(self.damaged("it was made of something unknown")),
+            _ => return Err(self.damaged("the header names an unknown kind of source")),
         };
         let origin = BackupOrigin { source, cluster, group, replica };
         if encode_head(origin) != bytes.as_ref() {
-            return Err(self.damaged("its head does not match its checksum"));
+            return Err(self.damaged("the header does not match its checksum"));
         }
         Ok(origin)
     }
@@ -309,37 +310,37 @@ impl<R: Read> Reading<'_, R> {
     }
 }
 
-/// Reads a backup from its first byte to its last, and gives everything in it away as it is read: whoever gets
-/// it must not rely on it before this returns without an error.
+/// Reads a whole backup and streams its contents to `sink`. The contents are only known to be valid
+/// once this returns `Ok`.
 pub(crate) fn read(
     path: &Path,
     input: impl Read,
     sink: &mut impl Sink,
 ) -> Result<BackupInfo, BackupError> {
-    let mut reading = Reading { path, input, offset: 0, check: 0 };
-    let origin = reading.head()?;
-    let mut piece = reading.piece()?;
+    let mut reader = Reader { path, input, offset: 0, check: 0 };
+    let origin = reader.head()?;
+    let mut piece = reader.piece()?;
     let (mut snapshot, mut last) = (None, Slot::ZERO);
-    if piece.kind == FACTS {
+    if piece.kind == SNAPSHOT_META {
         let meta = decode_snapshot_meta(&piece.payload)
-            .map_err(|error| reading.damaged(&format!("the facts of its snapshot: {error}")))?;
+            .map_err(|error| reader.damaged(&format!("invalid snapshot metadata: {error}")))?;
         (snapshot, last) = (Some(SnapshotInfo::of(&meta)), meta.slot);
-        sink.facts(&meta)?;
+        sink.snapshot_meta(&meta)?;
         let (mut at, mut hasher) = (0, ImageHasher::new());
         loop {
-            piece = reading.piece()?;
+            piece = reader.piece()?;
             if piece.kind != IMAGE {
                 break;
             }
             if piece.at != at {
-                return Err(reading.damaged("its image has a gap"));
+                return Err(reader.damaged("the snapshot image has a gap"));
             }
             at += piece.payload.len() as u64;
             hasher.update(&piece.payload);
             sink.image(&piece.payload)?;
         }
         if (at, hasher.finish()) != (meta.bytes, meta.digest) {
-            return Err(reading.damaged("its image has another digest than its facts say"));
+            return Err(reader.damaged("the snapshot image does not match its digest"));
         }
         sink.image_end()?;
     }
@@ -347,23 +348,23 @@ pub(crate) fn read(
     while piece.kind == VALUE {
         let slot = last.next();
         if piece.at != slot.number() || piece.payload.len() < VALUE_HEAD_LEN {
-            return Err(reading.damaged("a slot is missing"));
+            return Err(reader.damaged("a slot is missing"));
         }
         let kind = piece.payload.split_to(VALUE_HEAD_LEN)[0];
         let value = decode_value(kind, piece.payload)
-            .map_err(|error| reading.damaged(&format!("the value of {slot}: {error}")))?;
+            .map_err(|error| reader.damaged(&format!("invalid value in {slot}: {error}")))?;
         sink.value(slot, value)?;
         (last, values) = (slot, values + 1);
-        piece = reading.piece()?;
+        piece = reader.piece()?;
     }
     if piece.kind != END || piece.at != last.number() {
-        return Err(reading.damaged("its end does not fit what is before it"));
+        return Err(reader.damaged("the end marker does not match the contents"));
     }
-    let file_bytes = reading.offset;
+    let file_bytes = reader.offset;
     let mut more = [0];
-    let read = reading.input.read(&mut more).map_err(failed("cannot read", path))?;
+    let read = reader.input.read(&mut more).map_err(failed("cannot read", path))?;
     if read > 0 {
-        return Err(reading.damaged("it goes on behind its end"));
+        return Err(reader.damaged("there is data after the end marker"));
     }
     Ok(BackupInfo { origin, snapshot, values, last, file_bytes })
 }

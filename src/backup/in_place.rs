@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use paxos_core::ids::ClusterId;
 use paxos_storage::private;
 
-use super::{BackupError, failed};
+use crate::backup::error::{BackupError, failed};
 
 const META: &str = "META";
 /// The entries of a log besides META and the lock file, which stays.
@@ -38,12 +38,12 @@ pub(super) fn kept(dir: &Path, old: ClusterId) -> PathBuf {
     dir.join(format!("{KEPT_PREFIX}{old}"))
 }
 
-/// Whether a replacement began and did not end.
+/// Returns whether a replacement was interrupted.
 pub(super) fn is_unfinished(dir: &Path) -> bool {
     !dir.join(META).exists() && staging(dir).join(META).exists()
 }
 
-/// Fails if a part of the log is a mount point itself, which would stop the replacement halfway.
+/// Fails if part of the log is itself a mount point, which would stop the replacement halfway.
 pub(super) fn check_movable(dir: &Path) -> Result<(), BackupError> {
     let device = fs::metadata(dir).map_err(failed("cannot inspect", dir))?.dev();
     for path in CONTENTS.map(|name| dir.join(name)) {
@@ -106,5 +106,5 @@ fn move_entry(name: &str, from: &Path, to: &Path) -> Result<(), BackupError> {
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), BackupError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed("cannot sync", dir))
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed("cannot fsync", dir))
 }

@@ -1,7 +1,7 @@
-//! A backup of a running node.
+//! Backs up a running node.
 //!
-//! Owns: [`export`] and [`Node::export`]. The node's task orders a snapshot and lends it; reading and writing
-//! it is done on a thread of its own, and delays neither the node nor its log.
+//! The driver task takes a snapshot and opens it. A separate thread copies it to the file, so the
+//! export delays neither the node nor its log.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,10 @@ use paxos_core::port::{SnapshotReader, StorageError};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use crate::backup::error::{BackupError, failed};
 use crate::backup::file::Writer;
-use crate::backup::{BackupError, BackupInfo, BackupOrigin, BackupSource, failed, pour_image};
+use crate::backup::info::{BackupInfo, BackupOrigin, BackupSource};
+use crate::backup::sink::copy_snapshot;
 use crate::driver::END_TIMEOUT;
 use crate::error::{MakeSnapshotError, StopReason};
 use crate::machine::StateMachine;
@@ -19,24 +21,25 @@ use crate::node::{Node, Place, control};
 use crate::shared::Shared;
 
 impl<M: StateMachine> Node<M> {
-    /// Makes a snapshot of a state that includes everything that this node knew to be committed, and writes it into a
-    /// new file that its owner alone may read. Returns when that is whole and durable. The node goes on meanwhile.
+    /// Takes a snapshot of everything this node knows to be committed, and writes it to a new
+    /// backup file.
     ///
-    /// What the node did not know of is not in it: ask one that leads, or that is not behind. A new cluster
-    /// begins with it by [`super::Backup::found`].
+    /// Returns once the file is complete and durable. Only its owner can read it. The node keeps
+    /// serving meanwhile. A lagging node's backup lacks the latest writes, so prefer the leader.
+    /// Restore it with [`super::Backup::found`].
     ///
     /// # Errors
     ///
-    /// Where there is a file of this name, where it cannot be written, and where no snapshot was made.
+    /// Fails if `file` exists or cannot be written, or if the node cannot take a snapshot.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws nothing: the file is written all the same, unless the node
+    /// Dropping the future does not cancel the export. The file is still written, unless the node
     /// is shut down first.
     pub async fn export(&self, file: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
         let (shared, place, file) = (self.shared(), self.place, file.as_ref().to_owned());
         let path = file.clone();
-        // It goes on where nobody waits for it any more.
+        // Spawned, so that the export continues if the caller drops the future.
         let exporting = tokio::spawn(async move { export(&shared, place, file).await });
         exporting.await.unwrap_or_else(|error| {
             Err(failed("cannot write", &path)(std::io::Error::other(error)))
@@ -55,15 +58,15 @@ pub(crate) async fn export(
         return Err(BackupError::Exists { path: file });
     }
     control::make(shared).await.map_err(BackupError::Snapshot)?;
-    let mut lent = control::lend(shared).await.map_err(BackupError::Snapshot)?;
+    let mut snapshot = control::lend(shared).await.map_err(BackupError::Snapshot)?;
     let Place { cluster, group, replica } = place;
     let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica };
     let (path, mut stopped) = (file.clone(), shared.stopped.subscribe());
     let (watched, guard) = (stopped.clone(), shared.delay_end());
     let written = on_thread(&file, move || {
         let mut writer = Writer::create(&path, origin)?;
-        let mut reader = UntilShutdown { reader: lent.reader.as_mut(), stopped: &watched };
-        match pour_image(&mut reader, &lent.meta, &mut writer) {
+        let mut reader = UntilShutdown { reader: snapshot.reader.as_mut(), stopped: &watched };
+        match copy_snapshot(&mut reader, &snapshot.meta, &mut writer) {
             Ok(()) => writer.finish(),
             Err(_) if is_shut_down(&watched) => Err(STOPPED),
             Err(error) => Err(error),
@@ -75,7 +78,7 @@ pub(crate) async fn export(
         result = &mut written => return result,
         _ = stopped.wait_for(Option::is_some) => {}
     }
-    // The thread gets a moment to remove its unfinished file before the process may exit.
+    // Give the thread time to remove its unfinished file before the process exits.
     if let Ok(result) = timeout(END_TIMEOUT, &mut written).await {
         return result;
     }
@@ -89,7 +92,7 @@ fn is_shut_down(stopped: &watch::Receiver<Option<StopReason>>) -> bool {
     matches!(*stopped.borrow(), Some(StopReason::Shutdown | StopReason::RuntimeDropped))
 }
 
-/// An image that ends early when the node is shut down.
+/// A snapshot reader that reports EOF once the node is shut down.
 struct UntilShutdown<'a> {
     reader: &'a mut dyn SnapshotReader,
     stopped: &'a watch::Receiver<Option<StopReason>>,
@@ -104,8 +107,8 @@ impl SnapshotReader for UntilShutdown<'_> {
     }
 }
 
-/// Runs file I/O on a detached thread. Tokio's blocking pool is no place for it: dropping the
-/// runtime would wait for a file system that hangs.
+/// Runs file I/O on a detached thread. With Tokio's blocking pool, a hung file system would block
+/// dropping the runtime.
 async fn on_thread<T: Send + 'static>(
     file: &Path,
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,

@@ -1,35 +1,41 @@
-//! A backup of a replica's directory, while no replica runs in it.
-//!
-//! Owns: [`export_stopped`], and what of a directory is poured. Changes nothing in the directory.
+//! Backs up the directory of a stopped replica without modifying it.
 
 use std::path::Path;
 
-use paxos_core::founding::{known_prefix, salvage};
+use paxos_core::bootstrap::{known_prefix, salvage};
 use paxos_core::ids::Slot;
 use paxos_core::port::{LoadRange, Recovered, StorageError};
 use paxos_storage::inspect::Inspection;
 use paxos_storage::private;
 
-use super::file::Writer;
-use super::{
-    BackupError, BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES, Sink, failed, pour_image,
-};
+use crate::backup::error::{BackupError, failed};
+use crate::backup::file::Writer;
+use crate::backup::info::{BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES};
+use crate::backup::sink::{Sink, copy_snapshot};
 use crate::error::MakeSnapshotError;
 
-/// How much of a directory is wanted.
+/// The slots to copy from a directory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Extent {
-    /// What is known to be committed.
+    /// Only those known to be committed.
     Committed,
-    /// What may have been told to clients, too: rule B6.
+    /// Also those that may have been acknowledged to clients (rule B6).
     Survivor,
 }
 
-/// Writes the directory of a stopped replica into a file: its newest snapshot, and every slot after it that it
-/// knows to be committed. Waits for the disk. The directory is locked meanwhile, and not changed.
-/// A file that root writes belongs to the owner of the directory that it is written to.
+/// Backs up a stopped replica: its newest snapshot and all later slots that it knows to be
+/// committed.
 ///
-/// A replica that lags behind the others gives what it has. Where none is left but those, see [`super::survey`].
+/// Blocks on disk I/O. The directory is locked during the call and is not modified. If root calls
+/// this, the file belongs to the owner of the directory that it is written to.
+///
+/// The backup of a lagging replica lacks the latest writes. If only such replicas survive, see
+/// [`super::survey`].
+///
+/// # Errors
+///
+/// Fails if the directory is in use, damaged or has nothing committed, or if `file` exists or
+/// cannot be written.
 pub fn export_stopped(
     dir: impl AsRef<Path>,
     file: impl AsRef<Path>,
@@ -45,35 +51,35 @@ pub fn export_stopped(
     let mut writer = Writer::create(file.as_ref(), origin)?;
     let unfinished = writer.unfinished_path();
     private::inherit_owner(unfinished).map_err(failed("cannot set the owner of", unfinished))?;
-    pour(&mut inspection, &recovered, Extent::Committed, &mut writer)?;
+    copy_directory(&mut inspection, &recovered, Extent::Committed, &mut writer)?;
     writer.finish()
 }
 
-/// Pours what is in a directory.
-pub(crate) fn pour(
+/// Copies a directory's snapshot and log to `sink`.
+pub(crate) fn copy_directory(
     inspection: &mut Inspection,
     recovered: &Recovered,
     extent: Extent,
     sink: &mut impl Sink,
 ) -> Result<(), BackupError> {
-    let mut held = Slot::ZERO;
+    let mut copied = Slot::ZERO;
     if let Some(meta) = &recovered.snapshot {
         let reader = inspection.open_snapshot(meta)?;
-        let mut reader = reader.expect("it was among them, and the directory is locked");
-        pour_image(reader.as_mut(), meta, sink)?;
-        held = meta.slot;
+        let mut reader = reader.expect("the snapshot was listed under the directory's lock");
+        copy_snapshot(reader.as_mut(), meta, sink)?;
+        copied = meta.slot;
     }
     let through = known_prefix(recovered);
-    while held < through {
-        let (group, from) = (recovered.format.group, held.next());
+    while copied < through {
+        let (group, from) = (recovered.format.group, copied.next());
         let loaded = inspection.load(LoadRange { group, from, through, bytes_max: PIECE_BYTES })?;
         if loaded.values.is_empty() {
-            let what = format!("the log says that {from} is committed, and holds no value of it");
+            let what = format!("{from} is committed, but its value is missing from the log");
             return Err(StorageError::Corrupt { what }.into());
         }
         for value in loaded.values {
-            held = held.next();
-            sink.value(held, value)?;
+            copied = copied.next();
+            sink.value(copied, value)?;
         }
     }
     if extent == Extent::Survivor {

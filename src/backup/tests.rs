@@ -4,12 +4,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use paxos_core::ids::{ClientId, LogClock, RequestNumber};
+use paxos_core::ids::{ClientId, ClusterId, GroupId, LogClock, ReplicaId, RequestNumber};
 use paxos_core::membership::Membership;
 use paxos_core::snapshot::{EffectiveMembership, ImageHasher};
 use paxos_core::value::{Batch, Command};
 
 use super::file::{Writer, read};
+
 use super::*;
 
 fn meta_of(slot: u64, image: &[u8]) -> SnapshotMeta {
@@ -41,12 +42,12 @@ fn origin() -> BackupOrigin {
     }
 }
 
-/// Everything that comes, in words.
+/// A sink that records each call as text.
 #[derive(Clone, Default)]
-struct Told(Rc<RefCell<Vec<String>>>);
+struct Recorder(Rc<RefCell<Vec<String>>>);
 
-impl Sink for Told {
-    fn facts(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError> {
+impl Sink for Recorder {
+    fn snapshot_meta(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError> {
         self.0.borrow_mut().push(format!("{} {}", meta.slot, meta.digest));
         Ok(())
     }
@@ -64,7 +65,7 @@ impl Sink for Told {
     }
 }
 
-/// A file, with or without a snapshot and values after it.
+/// Writes a backup with an optional snapshot and `values` slots after it.
 fn written(image: Option<&[u8]>, values: u64) -> (tempfile::TempDir, PathBuf, BackupInfo) {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("b");
@@ -72,20 +73,20 @@ fn written(image: Option<&[u8]>, values: u64) -> (tempfile::TempDir, PathBuf, Ba
     let mut last = 0;
     if let Some(image) = image {
         last = 40;
-        writer.facts(&meta_of(last, image)).unwrap();
+        writer.snapshot_meta(&meta_of(last, image)).unwrap();
         writer.image(image).unwrap();
         writer.image_end().unwrap();
     }
     for number in 1..=values {
         writer.value(Slot::new(last + number), value(number)).unwrap();
     }
-    assert!(!path.exists(), "it has its name when it is whole");
+    assert!(!path.exists(), "the file appears only when it is complete");
     let info = writer.finish().unwrap();
     (scratch, path, info)
 }
 
 fn reading(bytes: &[u8]) -> Result<BackupInfo, BackupError> {
-    read(Path::new("b"), bytes, &mut Told::default())
+    read(Path::new("b"), bytes, &mut Recorder::default())
 }
 
 #[test]
@@ -94,8 +95,8 @@ fn what_is_written_is_read_back() {
     for (image, values) in [(None, 0), (None, 3), (Some(&image[..]), 0), (Some(&image[..]), 2)] {
         let (_scratch, path, info) = written(image, values);
         let bytes = std::fs::read(&path).unwrap();
-        let told = Told::default();
-        assert_eq!(read(&path, bytes.as_slice(), &mut told.clone()).unwrap(), info);
+        let recorder = Recorder::default();
+        assert_eq!(read(&path, bytes.as_slice(), &mut recorder.clone()).unwrap(), info);
         assert_eq!(info.file_bytes, bytes.len() as u64);
         let first = if image.is_some() { 41 } else { 1 };
         assert_eq!((info.origin, info.values), (origin(), values));
@@ -109,7 +110,7 @@ fn what_is_written_is_read_back() {
         }
         expected
             .extend((0..values).map(|n| format!("{} {:?}", Slot::new(first + n), value(n + 1))));
-        assert_eq!(*told.0.borrow(), expected);
+        assert_eq!(*recorder.0.borrow(), expected);
     }
 }
 
@@ -131,16 +132,16 @@ fn whatever_happens_to_a_file_is_noticed() {
     let mut longer = good.clone();
     longer.push(0);
     let error = reading(&longer).unwrap_err().to_string();
-    assert!(error.contains("goes on behind its end"), "{error}");
+    assert!(error.contains("data after the end marker"), "{error}");
     let error = reading(b"something else that is long enough to be the head of a file of ours!!!");
-    assert!(error.unwrap_err().to_string().contains("it is no backup"));
+    assert!(error.unwrap_err().to_string().contains("is not a backup"));
     let mut later = good.clone();
     later[8] = 9;
     let error = reading(&later).unwrap_err();
     assert!(matches!(error, BackupError::Version { version: 9, .. }), "{error}");
 }
 
-/// What follows the head of a file, piece by piece.
+/// Splits the part of a file after its header into pieces.
 fn pieces(file: &[u8]) -> Vec<&[u8]> {
     let (mut rest, mut pieces) = (&file[64..], Vec::new());
     while !rest.is_empty() {
@@ -152,7 +153,7 @@ fn pieces(file: &[u8]) -> Vec<&[u8]> {
     pieces
 }
 
-/// Pieces that are whole by themselves, but of another place or another file.
+/// Each piece is intact, but is in the wrong position or comes from another file.
 #[test]
 fn pieces_cannot_be_left_out_doubled_or_exchanged() {
     let (_scratch, path, _) = written(None, 3);
@@ -176,20 +177,19 @@ fn pieces_cannot_be_left_out_doubled_or_exchanged() {
         assert!(in_order(order).is_err(), "{order:?}");
     }
     assert!(in_order(&[0, 5, 2, 3]).is_err(), "the second slot is that of the other file");
-    // An image that is not the one of its facts.
+    // An image that does not match its metadata.
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("b");
     let mut writer = Writer::create(&path, origin()).unwrap();
-    writer.facts(&meta_of(40, &[1; 10])).unwrap();
+    writer.snapshot_meta(&meta_of(40, &[1; 10])).unwrap();
     writer.image(&[2; 10]).unwrap();
     writer.image_end().unwrap();
     writer.finish().unwrap();
     let error = Backup::open(&path).unwrap_err().to_string();
-    assert!(error.contains("another digest"), "{error}");
+    assert!(error.contains("does not match its digest"), "{error}");
 }
 
-/// An export that was given up by who asked for it goes on. Another one to the same name wrote the same file meanwhile,
-/// and what was reported to be whole was a mixture.
+/// An abandoned export keeps running, so a second export to the same path must not share its file.
 #[test]
 fn a_file_that_is_being_written_is_left_to_who_writes_it() {
     let scratch = tempfile::tempdir().unwrap();
@@ -214,7 +214,7 @@ fn nothing_is_written_over_and_nothing_unfinished_has_the_name() {
     assert_eq!(std::fs::read(&other).unwrap(), b"of somebody else");
     drop(Writer::create(&scratch.path().join("third"), origin()).unwrap());
     let names = std::fs::read_dir(scratch.path()).unwrap().map(|entry| entry.unwrap().file_name());
-    assert_eq!(names.count(), 2, "what was given up is gone");
+    assert_eq!(names.count(), 2, "abandoned files are removed");
     assert_eq!(std::fs::read(&path).unwrap(), before);
     let missing = Writer::create(&scratch.path().join("no/such"), origin());
     assert!(matches!(missing, Err(BackupError::Io { .. })));
@@ -222,6 +222,6 @@ fn nothing_is_written_over_and_nothing_unfinished_has_the_name() {
     {
         use std::os::unix::fs::PermissionsExt as _;
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
-        assert_eq!(mode & 0o777, 0o600, "it holds everything that the cluster holds");
+        assert_eq!(mode & 0o777, 0o600, "a backup holds all of the cluster's data");
     }
 }

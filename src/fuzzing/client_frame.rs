@@ -13,12 +13,12 @@ use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, S
 
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::remote::wire::{
-    self, Answer, Assembler, Breach, Done, Frame, LENGTH_BYTES, Request, Wanted,
+    self, Answer, Assembler, Done, Frame, LENGTH_BYTES, Operation, ProtocolError, Request,
 };
 use crate::request::{Consistency, SessionRequest};
 use crate::wire::payload::Payload;
 
-type Bodies = (Vec<Bytes>, Option<Breach>);
+type Bodies = (Vec<Bytes>, Option<ProtocolError>);
 
 /// Runs the target on one input.
 pub fn run(data: &[u8]) {
@@ -57,7 +57,7 @@ fn assembled<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, frame_max: usize) -
             match assembler.next(&mut piece) {
                 Ok(Some(body)) => bodies.push(body),
                 Ok(None) => break,
-                Err(breach) => return (bodies, Some(breach)),
+                Err(error) => return (bodies, Some(error)),
             }
         }
     }
@@ -70,7 +70,7 @@ fn reading(mut rest: &[u8], bytes_max: usize) -> Bodies {
     while let Some((length, after)) = rest.split_first_chunk::<LENGTH_BYTES>() {
         let bytes = u32::from_le_bytes(*length) as usize;
         if bytes > bytes_max {
-            return (bodies, Some(Breach::TooLarge { bytes, bytes_max }));
+            return (bodies, Some(ProtocolError::TooLarge { bytes, bytes_max }));
         }
         let Some((body, after)) = after.split_at_checked(bytes) else {
             break;
@@ -83,9 +83,9 @@ fn reading(mut rest: &[u8], bytes_max: usize) -> Bodies {
 
 /// Returns one stream per frame and one with all frames, each split into 8-byte pieces.
 pub fn seeds() -> Seeds {
-    let request = |number, wanted| {
+    let request = |number, operation| {
         let timeout = Duration::from_millis(1500);
-        Frame::Request(Request { number, timeout, wanted })
+        Frame::Request(Request { number, timeout, operation })
     };
     let name = SessionRequest {
         session: SessionId::new(0x5e55),
@@ -96,7 +96,7 @@ pub fn seeds() -> Seeds {
     let payload = Bytes::from_static(b"payload");
     let both = Payload { bytes: Bytes::from_static(b"\x01\0\0\0a\0\0\0\0"), is_group: true };
     let (slot, lag_max) = (Slot::new(12), Duration::from_millis(250));
-    let read = |number, how| request(number, Wanted::Read(how, payload.clone()));
+    let read = |number, how| request(number, Operation::Read(how, payload.clone()));
     let answer = |number, outcome| Frame::Answer(Answer { number, outcome });
     let welcome = wire::Welcome {
         cluster,
@@ -111,10 +111,10 @@ pub fn seeds() -> Seeds {
     let frames = [
         ("hello", Frame::Hello(wire::Hello { cluster, group, frame_max: 1 << 20 })),
         ("welcome", Frame::Welcome(welcome)),
-        ("command", request(1, Wanted::Command(None, Payload::one(payload.clone())))),
-        ("named", request(2, Wanted::Command(Some(name), Payload::one(payload.clone())))),
-        ("group", request(8, Wanted::Command(Some(name), both))),
-        ("open", request(3, Wanted::Open(name.session, SessionTtl::from_millis(60_000)))),
+        ("command", request(1, Operation::Command(None, Payload::one(payload.clone())))),
+        ("named", request(2, Operation::Command(Some(name), Payload::one(payload.clone())))),
+        ("group", request(8, Operation::Command(Some(name), both))),
+        ("open", request(3, Operation::Open(name.session, SessionTtl::from_millis(60_000)))),
         ("read", read(4, Consistency::Linearizable)),
         ("read-quorum", read(5, Consistency::Quorum)),
         ("read-at-least", read(6, Consistency::AtLeast(slot))),

@@ -1,10 +1,8 @@
-//! Clients that are not replicas: programs that reach a cluster's nodes over a link of their own.
+//! Remote clients: programs that use a cluster without running a replica.
 //!
-//! Owns: the bytes of such links ([`wire`]), both ends of one as state machines without a network
-//! ([`desk`], [`calls`], [`session`]), and the tasks that drive them ([`serve`], [`hall`], [`keeper`]). Knows links as
-//! [`paxos_core::port::ClientLink`] alone, and the node as its own clients know it: a remote client
-//! can ask for what a client in the node's process can ask for, and for nothing else.
-//! The rules, with ids, stand in docs/formats/client.md.
+//! [`wire`] defines the frames. [`client`] and [`server`] each pair a sans-IO state machine with a
+//! task that drives it over a [`ClientLink`]. A remote client can do exactly what a local client
+//! can. docs/formats/client.md specifies the protocol and its rules.
 
 pub(crate) mod client;
 pub(crate) mod server;
@@ -21,43 +19,43 @@ use std::time::Instant;
 use bytes::{Buf as _, BytesMut};
 use paxos_core::port::ClientLink;
 
-/// How much is read at once.
+/// The size of a link's read buffer.
 const READ_BYTES: usize = 16 * 1024;
 
-/// Whoever waits for longer than anybody lives waits for this long.
-const LONGEST: Duration = Duration::from_secs(100 * 365 * 86400);
+/// The cap on timeouts, which keeps `Instant` arithmetic from overflowing.
+const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 86400);
 
-/// So much later; whatever an option says, there is such a time.
+/// Returns `now + time`, without overflowing.
 fn after(now: Instant, time: Duration) -> Instant {
-    now + time.min(LONGEST)
+    now + time.min(TIMEOUT_MAX)
 }
 
-/// What a link did.
+/// The result of polling a link.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Moved {
-    /// So many bytes stand in the buffer; zero at the link's end.
+enum LinkIo {
+    /// This many bytes were read into the buffer. Zero means EOF.
     Read(usize),
-    /// Some were sent.
+    /// Some bytes were written.
     Wrote,
 }
 
-/// Sends what is to go, and reads where a buffer is given.
+/// Writes pending bytes from `out`, or else reads if a buffer is given.
 fn poll_link(
     link: &mut dyn ClientLink,
     cx: &mut Context<'_>,
     out: &mut BytesMut,
     into: Option<&mut [u8]>,
-) -> Poll<io::Result<Moved>> {
+) -> Poll<io::Result<LinkIo>> {
     if !out.is_empty()
         && let Poll::Ready(wrote) = link.poll_write(cx, out)
     {
         return Poll::Ready(wrote.map(|bytes| {
             out.advance(bytes);
-            Moved::Wrote
+            LinkIo::Wrote
         }));
     }
     match into {
-        Some(buffer) => link.poll_read(cx, buffer).map_ok(Moved::Read),
+        Some(buffer) => link.poll_read(cx, buffer).map_ok(LinkIo::Read),
         None => Poll::Pending,
     }
 }

@@ -1,4 +1,4 @@
-//! Bytes, desks and calls, without a network.
+//! Tests of the frames and of both ends' state machines, without a network.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -11,11 +11,12 @@ use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, S
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::{ClientError, Rejection, Uncertainty};
-use crate::remote::client::call::{Asked, Call, Phase, Progress};
-use crate::remote::client::calls::{Calls, Patience};
-use crate::remote::server::connection::{Bounds, ServerConn};
+use crate::remote::client::call::{Call, CallKind, Phase, Progress};
+use crate::remote::client::calls::{Calls, Timeouts};
+use crate::remote::server::connection::{LinkLimits, ServerConn};
 use crate::remote::wire::{
-    self, Answer, Assembler, Breach, Done, Frame, Hello, LENGTH_BYTES, Request, Wanted, Welcome,
+    self, Answer, Assembler, Done, Frame, Hello, LENGTH_BYTES, Operation, ProtocolError, Request,
+    Welcome,
 };
 use crate::request::{Consistency, SessionRequest};
 use crate::wire::payload::Payload;
@@ -33,13 +34,13 @@ const WELCOME: Welcome = Welcome {
 };
 
 fn request(number: u64, payload: &'static [u8]) -> Request {
-    let wanted = Wanted::Command(None, Payload::one(Bytes::from_static(payload)));
-    Request { number, timeout: Duration::from_millis(1500), wanted }
+    let operation = Operation::Command(None, Payload::one(Bytes::from_static(payload)));
+    Request { number, timeout: Duration::from_millis(1500), operation }
 }
 
 fn read(number: u64, consistency: Consistency) -> Request {
-    let wanted = Wanted::Read(consistency, Bytes::from_static(b"q"));
-    Request { number, timeout: Duration::from_secs(5), wanted }
+    let operation = Operation::Read(consistency, Bytes::from_static(b"q"));
+    Request { number, timeout: Duration::from_secs(5), operation }
 }
 
 fn done(payload: &'static [u8]) -> Done {
@@ -97,13 +98,16 @@ fn frames() -> Vec<Frame> {
         request: RequestNumber::new(5),
         acknowledged_below: RequestNumber::new(4),
     };
-    for wanted in [
-        Wanted::Command(Some(name), Payload::one(Bytes::from_static(b"set"))),
-        Wanted::Command(Some(name), Payload { bytes: Bytes::from_static(b"set"), is_group: true }),
-        Wanted::Open(session, SessionTtl::from_millis(1000)),
+    for operation in [
+        Operation::Command(Some(name), Payload::one(Bytes::from_static(b"set"))),
+        Operation::Command(
+            Some(name),
+            Payload { bytes: Bytes::from_static(b"set"), is_group: true },
+        ),
+        Operation::Open(session, SessionTtl::from_millis(1000)),
     ] {
         let timeout = Duration::from_millis(1500);
-        frames.push(Frame::Request(Request { number: 1, timeout, wanted }));
+        frames.push(Frame::Request(Request { number: 1, timeout, operation }));
     }
     let levels = [
         Consistency::Linearizable,
@@ -118,8 +122,8 @@ fn frames() -> Vec<Frame> {
     frames
 }
 
-/// The bytes of docs/formats/client.md: a client of one release talks to nodes of another. They end
-/// with an error with numbers; of the others the code alone.
+/// Pins the bytes of docs/formats/client.md, which must stay compatible across releases. For errors
+/// it checks every code, and one full frame with numeric fields.
 #[test]
 fn golden_frames() {
     let golden = [
@@ -179,11 +183,11 @@ fn every_frame_survives_its_encoding_and_no_prefix_of_it_panics() {
             }
         }
     }
-    let words = "\u{e9}".repeat(2000);
-    let long = answer(1, Err(ClientError::Rejected(Rejection::Codec(words))));
+    let message = "\u{e9}".repeat(2000);
+    let long = answer(1, Err(ClientError::Rejected(Rejection::Codec(message))));
     let body = bytes_of(&long).slice(LENGTH_BYTES..);
     let Ok(Frame::Answer(Answer { outcome: Err(error), .. })) = wire::decode(body) else {
-        panic!("cut words can be read");
+        panic!("a truncated message must decode");
     };
     let cut = ClientError::Rejected(Rejection::Codec("\u{e9}".repeat(512)));
     assert_eq!(error, cut);
@@ -227,7 +231,7 @@ fn frames_come_out_of_a_stream_cut_anywhere_and_none_above_the_limit() {
     }
     let mut assembler = Assembler::new(64);
     let refused = assembler.next(&mut &[65, 0, 0, 0][..]);
-    assert_eq!(refused, Err(Breach::TooLarge { bytes: 65, bytes_max: 64 }));
+    assert_eq!(refused, Err(ProtocolError::TooLarge { bytes: 65, bytes_max: 64 }));
     let mut assembler = Assembler::new(64);
     assert_eq!(assembler.next(&mut &[0, 0, 0, 0][..]), Ok(Some(Bytes::new())));
 }
@@ -235,67 +239,67 @@ fn frames_come_out_of_a_stream_cut_anywhere_and_none_above_the_limit() {
 // ---------------------------------------------------------------------------------------------
 // The node's side
 
-fn desk(bounds: Bounds) -> ServerConn {
-    let mut desk = ServerConn::new(WELCOME, bounds);
-    desk.feed(&bytes_of(&Frame::Hello(HELLO)));
-    assert_eq!(desk.next(), Ok(None));
-    assert_eq!(desk.out().split(), bytes_of(&Frame::Welcome(WELCOME)));
-    desk
+fn greeted_conn(limits: LinkLimits) -> ServerConn {
+    let mut conn = ServerConn::new(WELCOME, limits);
+    conn.feed(&bytes_of(&Frame::Hello(HELLO)));
+    assert_eq!(conn.next(), Ok(None));
+    assert_eq!(conn.out().split(), bytes_of(&Frame::Welcome(WELCOME)));
+    conn
 }
 
-const AMPLE: Bounds = Bounds { requests: 100, request_bytes: 1000, answer_bytes: 1000 };
+const AMPLE: LinkLimits = LinkLimits { requests: 100, request_bytes: 1000, answer_bytes: 1000 };
 
 #[test]
 fn a_desk_takes_requests_up_to_its_bounds_and_answers_each_once() {
-    for bounds in [
-        Bounds { requests: 2, ..AMPLE },
-        Bounds { request_bytes: 4, ..AMPLE },
-        Bounds { answer_bytes: 1, ..AMPLE },
+    for limits in [
+        LinkLimits { requests: 2, ..AMPLE },
+        LinkLimits { request_bytes: 4, ..AMPLE },
+        LinkLimits { answer_bytes: 1, ..AMPLE },
     ] {
-        let mut desk = desk(bounds);
+        let mut conn = greeted_conn(limits);
         let requests: Vec<_> = (1..=5).map(|number| request(number, b"abc")).collect();
         let stream: Vec<u8> = requests
             .iter()
             .flat_map(|request| bytes_of(&Frame::Request(request.clone())).to_vec())
             .collect();
-        assert!(desk.wants_bytes());
-        desk.feed(&stream);
-        assert_eq!(desk.next(), Ok(Some(requests[0].clone())));
-        assert_eq!(desk.next(), Ok(Some(requests[1].clone())));
-        if bounds.answer_bytes == 1 {
-            // What is owed bounds what is taken.
-            desk.answer(1, Ok(done(b"")));
+        assert!(conn.wants_bytes());
+        conn.feed(&stream);
+        assert_eq!(conn.next(), Ok(Some(requests[0].clone())));
+        assert_eq!(conn.next(), Ok(Some(requests[1].clone())));
+        if limits.answer_bytes == 1 {
+            // Unsent answers also apply backpressure.
+            conn.answer(1, Ok(done(b"")));
         }
-        assert_eq!(desk.next(), Ok(None));
-        assert!(!desk.wants_bytes(), "all but two are there already");
-        desk.answer(2, Ok(done(b"two")));
-        assert!(desk.out().split().ends_with(b"two"));
-        assert_eq!(desk.next(), Ok(Some(requests[2].clone())));
+        assert_eq!(conn.next(), Ok(None));
+        assert!(!conn.wants_bytes(), "the other requests are already buffered");
+        conn.answer(2, Ok(done(b"two")));
+        assert!(conn.out().split().ends_with(b"two"));
+        assert_eq!(conn.next(), Ok(Some(requests[2].clone())));
     }
 }
 
 #[test]
 fn a_reply_beyond_what_the_client_takes_is_said_to_be_lost_and_not_rejected() {
-    let mut desk = ServerConn::new(WELCOME, AMPLE);
-    desk.feed(&bytes_of(&Frame::Hello(Hello { frame_max: 0, ..HELLO })));
-    assert_eq!(desk.next(), Ok(None));
-    desk.out().clear();
+    let mut conn = ServerConn::new(WELCOME, AMPLE);
+    conn.feed(&bytes_of(&Frame::Hello(Hello { frame_max: 0, ..HELLO })));
+    assert_eq!(conn.next(), Ok(None));
+    conn.out().clear();
     let stream = [request(1, b"a"), read(2, Consistency::Linearizable)];
     for request in stream {
-        desk.feed(&bytes_of(&Frame::Request(request)));
-        assert!(desk.next().unwrap().is_some());
+        conn.feed(&bytes_of(&Frame::Request(request)));
+        assert!(conn.next().unwrap().is_some());
     }
     let large = Done { slot: Slot::new(6), payload: Bytes::from(vec![0; 3000]) };
-    desk.answer(1, Ok(large.clone()));
+    conn.answer(1, Ok(large.clone()));
     let lost = answer(1, Err(ClientError::ReplyNotKept { slot: Slot::new(6) }));
-    assert_eq!(desk.out().split(), bytes_of(&lost));
-    desk.answer(2, Ok(large));
-    let body = desk.out().split().freeze().slice(LENGTH_BYTES..);
+    assert_eq!(conn.out().split(), bytes_of(&lost));
+    conn.answer(2, Ok(large));
+    let body = conn.out().split().freeze().slice(LENGTH_BYTES..);
     let Ok(Frame::Answer(Answer { outcome: Err(error), .. })) = wire::decode(body) else {
         panic!("an error is answered");
     };
     assert!(matches!(error, ClientError::Rejected(Rejection::Answer(_))), "{error}");
-    assert!(!desk.leave() && desk.out().split().ends_with(&[0; 12]) && desk.leave());
+    assert!(!conn.leave() && conn.out().split().ends_with(&[0; 12]) && conn.leave());
 }
 
 // ---------------------------------------------------------------------------------------------
@@ -303,51 +307,51 @@ fn a_reply_beyond_what_the_client_takes_is_said_to_be_lost_and_not_rejected() {
 
 type Answered = oneshot::Receiver<Result<Done, ClientError>>;
 
-struct Table {
+struct Harness {
     calls: Calls,
     now: Instant,
 }
 
-impl Table {
+impl Harness {
     fn new() -> Self {
         let (attempt, session_ttl) = (Duration::from_secs(2), Duration::from_secs(1));
-        Self { calls: Calls::new(Patience { attempt, session_ttl }), now: Instant::now() }
+        Self { calls: Calls::new(Timeouts { attempt, session_ttl }), now: Instant::now() }
     }
 
-    fn push(&mut self, asked: Asked) -> (Progress, Answered) {
+    fn push(&mut self, kind: CallKind) -> (Progress, Answered) {
         let (answer, answered) = oneshot::channel();
         let progress = Progress::new();
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         let deadline = self.now + Duration::from_secs(5);
-        let (number, doubt, told) = (None, None, progress.clone());
-        let call = Call { asked, deadline, progress: told, answer, permit, number, doubt };
+        let (number, uncertainty, told) = (None, None, progress.clone());
+        let call = Call { kind, deadline, progress: told, answer, permit, number, uncertainty };
         self.calls.push(call);
         (progress, answered)
     }
 
     fn command(&mut self) -> (Progress, Answered) {
-        self.push(Asked::Plain(Payload::one(Bytes::from_static(b"c"))))
+        self.push(CallKind::AtMostOnce(Payload::one(Bytes::from_static(b"c"))))
     }
 
     fn once(&mut self) -> (Progress, Answered) {
-        self.push(Asked::Once(Payload::one(Bytes::from_static(b"o"))))
+        self.push(CallKind::ExactlyOnce(Payload::one(Bytes::from_static(b"o"))))
     }
 
     fn read(&mut self) -> (Progress, Answered) {
-        self.push(Asked::Read(Consistency::Linearizable, Bytes::from_static(b"q")))
+        self.push(CallKind::Read(Consistency::Linearizable, Bytes::from_static(b"q")))
     }
 
     fn link(&mut self) {
         self.calls.begin(HELLO);
-        assert!(self.sent().is_empty(), "nothing before the node said who it is");
-        self.told(&Frame::Welcome(WELCOME)).unwrap();
+        assert!(self.sent().is_empty(), "no request precedes the node's greeting");
+        self.receive(&Frame::Welcome(WELCOME)).unwrap();
     }
 
-    fn told(&mut self, frame: &Frame) -> Result<(), Breach> {
+    fn receive(&mut self, frame: &Frame) -> Result<(), ProtocolError> {
         self.calls.feed(&bytes_of(frame), self.now)
     }
 
-    /// The requests that are sent now.
+    /// Returns the requests that the client sends now.
     fn sent(&mut self) -> Vec<Request> {
         self.calls.fill(self.now);
         let out = self.calls.out().unwrap().split();
@@ -368,39 +372,42 @@ fn no_leader() -> ClientError {
 
 #[test]
 fn c3_calls_that_certainly_changed_nothing_are_sent_again_and_no_others() {
-    let mut table = Table::new();
-    let (_, mut lost) = table.command();
-    let (_, mut asked) = table.read();
-    let (_, mut late) = table.command();
-    table.link();
-    let sent = table.sent();
-    assert_eq!(sent.len(), 2, "as many as the node takes");
+    let mut client = Harness::new();
+    let (_, mut lost) = client.command();
+    let (_, mut asked) = client.read();
+    let (_, mut late) = client.command();
+    client.link();
+    let sent = client.sent();
+    assert_eq!(sent.len(), 2, "limited by the node's requests_max");
     assert_eq!(sent[0].timeout, Duration::from_secs(5), "a command has all its time");
     assert_eq!(sent[1].timeout, Duration::from_secs(2), "a read can be asked elsewhere");
-    table.calls.end();
+    client.calls.end();
     assert_eq!(lost.try_recv().unwrap(), Err(ClientError::Unknown(Uncertainty::LinkLost)));
-    table.link();
-    let sent = table.sent();
-    let wanted: Vec<_> = sent.iter().map(|request| request.wanted.clone()).collect();
+    client.link();
+    let sent = client.sent();
+    let operation: Vec<_> = sent.iter().map(|request| request.operation.clone()).collect();
     let (command, query) = (Bytes::from_static(b"c"), Bytes::from_static(b"q"));
     let level = Consistency::Linearizable;
-    assert_eq!(wanted, [Wanted::Read(level, query), Wanted::Command(None, Payload::one(command))]);
-    // The node has no leader: it certainly proposed nothing, and another may.
-    table.told(&answer(sent[1].number, Err(no_leader()))).unwrap();
-    assert_eq!(table.calls.leaves_at(table.now), Some(table.now + Duration::from_secs(2)));
-    assert!(table.sent().is_empty(), "and this one is left");
-    table.told(&answer(sent[0].number, Ok(b"a"))).unwrap();
+    assert_eq!(
+        operation,
+        [Operation::Read(level, query), Operation::Command(None, Payload::one(command))]
+    );
+    // A node without a leader has proposed nothing, so the command can go to another node.
+    client.receive(&answer(sent[1].number, Err(no_leader()))).unwrap();
+    assert_eq!(client.calls.leaves_at(client.now), Some(client.now + Duration::from_secs(2)));
+    assert!(client.sent().is_empty(), "the client is leaving this node");
+    client.receive(&answer(sent[0].number, Ok(b"a"))).unwrap();
     assert_eq!(asked.try_recv().unwrap(), Ok(done(b"a")));
-    assert_eq!(table.calls.leaves_at(table.now), Some(table.now));
-    table.calls.end();
-    table.link();
-    let sent = table.sent();
+    assert_eq!(client.calls.leaves_at(client.now), Some(client.now));
+    client.calls.end();
+    client.link();
+    let sent = client.sent();
     assert_eq!(sent.len(), 1);
-    // Whatever else it says is the end.
+    // Any other outcome is final.
     let changed = ClientError::Unknown(Uncertainty::LeaderChanged);
-    table.told(&answer(sent[0].number, Err(changed.clone()))).unwrap();
+    client.receive(&answer(sent[0].number, Err(changed.clone()))).unwrap();
     assert_eq!(late.try_recv().unwrap(), Err(changed));
-    assert_eq!(table.calls.leaves_at(table.now), None);
+    assert_eq!(client.calls.leaves_at(client.now), None);
 }
 
 #[test]
@@ -410,112 +417,115 @@ fn every_other_outcome_ends_a_command_outside_a_session() {
         if again.contains(&error) {
             continue;
         }
-        let mut table = Table::new();
-        let (_, mut answered) = table.command();
-        table.link();
-        let number = table.sent()[0].number;
-        table.told(&answer(number, Err(error.clone()))).unwrap();
+        let mut client = Harness::new();
+        let (_, mut answered) = client.command();
+        client.link();
+        let number = client.sent()[0].number;
+        client.receive(&answer(number, Err(error.clone()))).unwrap();
         assert_eq!(answered.try_recv().unwrap(), Err(error));
     }
 }
 
 #[test]
 fn c4_a_call_is_withdrawn_before_it_is_sent_and_not_after() {
-    let mut table = Table::new();
-    let (early, _answered) = table.command();
-    let (late, _kept) = table.command();
+    let mut client = Harness::new();
+    let (early, _answered) = client.command();
+    let (late, _kept) = client.command();
     assert_eq!(early.withdraw(), Phase::Waiting(Rejection::Unreachable));
-    table.link();
-    let sent = table.sent();
+    client.link();
+    let sent = client.sent();
     assert_eq!(sent.len(), 1);
     assert_eq!(late.withdraw(), Phase::Sent);
-    // What is certainly not proposed is certain again.
-    table.told(&answer(sent[0].number, Err(no_leader()))).unwrap();
+    // A rejection makes the call withdrawable again.
+    client.receive(&answer(sent[0].number, Err(no_leader()))).unwrap();
     assert_eq!(late.withdraw(), Phase::Waiting(Rejection::NoLeader));
-    table.calls.end();
-    table.link();
-    assert!(table.sent().is_empty());
+    client.calls.end();
+    client.link();
+    assert!(client.sent().is_empty());
 }
 
 #[test]
 fn calls_without_time_or_anybody_who_waits_are_not_sent() {
-    let mut table = Table::new();
-    let (_, answered) = table.command();
+    let mut client = Harness::new();
+    let (_, answered) = client.command();
     drop(answered);
-    let (progress, _answered) = table.command();
-    table.now += Duration::from_secs(5);
-    table.link();
-    assert!(table.sent().is_empty());
+    let (progress, _answered) = client.command();
+    client.now += Duration::from_secs(5);
+    client.link();
+    assert!(client.sent().is_empty());
     assert_eq!(progress.withdraw(), Phase::Waiting(Rejection::Unreachable));
-    let (_, _answered) = table.command();
-    table.calls.sweep(table.now);
-    assert!(table.calls.has_waiting());
-    table.calls.sweep(table.now + Duration::from_secs(5));
-    assert!(!table.calls.has_waiting());
+    let (_, _answered) = client.command();
+    client.calls.sweep(client.now);
+    assert!(client.calls.has_waiting());
+    client.calls.sweep(client.now + Duration::from_secs(5));
+    assert!(!client.calls.has_waiting());
 }
 
 #[test]
 fn a_node_that_breaks_the_format_is_left() {
-    let mut table = Table::new();
-    table.calls.begin(HELLO);
-    let stranger = Welcome { cluster: ClusterId::new(2), ..WELCOME };
-    assert_eq!(table.told(&Frame::Welcome(stranger)), Err(Breach::Stranger));
-    assert_eq!(table.told(&answer(1, Ok(b""))), Err(Breach::Number(1)));
-    table.told(&Frame::Welcome(WELCOME)).unwrap();
-    assert_eq!(table.told(&Frame::Welcome(WELCOME)), Err(Breach::OutOfTurn));
-    assert_eq!(table.told(&Frame::Hello(HELLO)), Err(Breach::OutOfTurn));
-    assert_eq!(table.told(&Frame::Request(request(1, b""))), Err(Breach::OutOfTurn));
-    assert_eq!(table.told(&answer(9, Ok(b""))), Err(Breach::Number(9)));
+    let mut client = Harness::new();
+    client.calls.begin(HELLO);
+    let foreign = Welcome { cluster: ClusterId::new(2), ..WELCOME };
+    assert_eq!(client.receive(&Frame::Welcome(foreign)), Err(ProtocolError::WrongCluster));
+    assert_eq!(client.receive(&answer(1, Ok(b""))), Err(ProtocolError::Number(1)));
+    client.receive(&Frame::Welcome(WELCOME)).unwrap();
+    assert_eq!(client.receive(&Frame::Welcome(WELCOME)), Err(ProtocolError::UnexpectedFrame));
+    assert_eq!(client.receive(&Frame::Hello(HELLO)), Err(ProtocolError::UnexpectedFrame));
+    assert_eq!(
+        client.receive(&Frame::Request(request(1, b""))),
+        Err(ProtocolError::UnexpectedFrame)
+    );
+    assert_eq!(client.receive(&answer(9, Ok(b""))), Err(ProtocolError::Number(9)));
 }
 
-/// Whatever a node that stops has not taken any more went elsewhere as unknown, though it certainly
-/// was not proposed.
+/// A request that a stopping node did not accept was not proposed, so it must not end as unknown.
 #[test]
 fn what_a_node_did_not_take_before_its_goodbye_is_sent_elsewhere() {
-    let mut desk = desk(AMPLE);
-    let mut table = Table::new();
-    let (_, mut taken) = table.command();
-    let (left, _answered) = table.command();
-    table.link();
-    let sent = table.sent();
-    desk.feed(&bytes_of(&Frame::Request(sent[0].clone())));
-    assert_eq!(desk.next(), Ok(Some(sent[0].clone())));
-    assert!(!desk.leave(), "one is owed its answer");
-    desk.answer(sent[0].number, Ok(done(b"")));
-    assert!(!desk.leave(), "it is to be sent yet");
-    desk.feed(&bytes_of(&Frame::Request(sent[1].clone())));
-    assert_eq!(desk.next(), Ok(None), "nothing is taken in after goodbye");
-    let said = desk.out().split();
-    assert!(desk.leave());
-    table.calls.feed(&said, table.now).unwrap();
+    let mut conn = greeted_conn(AMPLE);
+    let mut client = Harness::new();
+    let (_, mut taken) = client.command();
+    let (left, _answered) = client.command();
+    client.link();
+    let sent = client.sent();
+    conn.feed(&bytes_of(&Frame::Request(sent[0].clone())));
+    assert_eq!(conn.next(), Ok(Some(sent[0].clone())));
+    assert!(!conn.leave(), "one request is unanswered");
+    conn.answer(sent[0].number, Ok(done(b"")));
+    assert!(!conn.leave(), "output is still pending");
+    conn.feed(&bytes_of(&Frame::Request(sent[1].clone())));
+    assert_eq!(conn.next(), Ok(None), "no request is accepted after Goodbye");
+    let said = conn.out().split();
+    assert!(conn.leave());
+    client.calls.feed(&said, client.now).unwrap();
     assert_eq!(taken.try_recv().unwrap(), Ok(done(b"")));
-    assert_eq!(table.calls.leaves_at(table.now), Some(table.now));
-    table.calls.end();
-    table.link();
-    assert_eq!(table.sent().len(), 1);
+    assert_eq!(client.calls.leaves_at(client.now), Some(client.now));
+    client.calls.end();
+    client.link();
+    assert_eq!(client.sent().len(), 1);
     assert_eq!(left.withdraw(), Phase::Sent);
 }
 
 // ---------------------------------------------------------------------------------------------
 // Commands in the session
 
-impl Table {
+impl Harness {
     /// Opens the session.
     fn open(&mut self) -> SessionId {
         let sent = self.sent();
-        let Some(Request { number, wanted: Wanted::Open(session, ttl), .. }) = sent.first() else {
+        let Some(Request { number, operation: Operation::Open(session, ttl), .. }) = sent.first()
+        else {
             panic!("the session is opened first: {sent:?}");
         };
         assert_eq!(*ttl, SessionTtl::from_millis(1000));
-        self.told(&answer(*number, Ok(b""))).unwrap();
+        self.receive(&answer(*number, Ok(b""))).unwrap();
         *session
     }
 
-    /// The only request that is sent now: its number on the link, and its name.
+    /// Returns the link-level number and session header of the only request that is sent now.
     fn named(&mut self) -> (u64, SessionRequest) {
         let sent = self.sent();
         match sent.as_slice() {
-            [Request { number, wanted: Wanted::Command(Some(name), _), timeout }] => {
+            [Request { number, operation: Operation::Command(Some(name), _), timeout }] => {
                 assert_eq!(*timeout, Duration::from_secs(2), "another node can be asked");
                 (*number, *name)
             }
@@ -531,55 +541,55 @@ fn name(session: SessionId, request: u64, below: u64) -> SessionRequest {
 
 #[test]
 fn c3_a_command_in_doubt_is_sent_again_under_its_number_and_no_other() {
-    let doubts = [Uncertainty::LeaderChanged, Uncertainty::LinkLost, Uncertainty::Timeout]
+    let uncertainties = [Uncertainty::LeaderChanged, Uncertainty::LinkLost, Uncertainty::Timeout]
         .map(ClientError::Unknown);
-    let mut table = Table::new();
-    let (progress, mut answered) = table.once();
-    table.link();
-    let session = table.open();
-    let (mut number, first) = table.named();
+    let mut client = Harness::new();
+    let (progress, mut answered) = client.once();
+    client.link();
+    let session = client.open();
+    let (mut number, first) = client.named();
     assert_eq!(first, name(session, 1, 1));
-    for doubt in doubts {
-        table.told(&answer(number, Err(doubt))).unwrap();
-        table.calls.end();
-        table.link();
-        let (again, same) = table.named();
+    for uncertainty in uncertainties {
+        client.receive(&answer(number, Err(uncertainty))).unwrap();
+        client.calls.end();
+        client.link();
+        let (again, same) = client.named();
         assert_eq!(same, first);
         assert!(again > number, "on the link it is another request");
         number = again;
     }
-    table.calls.end();
-    table.link();
-    (number, _) = table.named();
-    // It is in doubt until it is answered, whatever becomes of later attempts.
+    client.calls.end();
+    client.link();
+    (number, _) = client.named();
+    // Later rejections do not remove the uncertainty. Only a reply does.
     for error in [no_leader(), ClientError::Rejected(Rejection::Busy)] {
-        table.told(&answer(number, Err(error))).unwrap();
-        assert!(table.calls.leaves_at(table.now).is_some());
-        table.calls.end();
-        table.link();
-        let (again, same) = table.named();
+        client.receive(&answer(number, Err(error))).unwrap();
+        assert!(client.calls.leaves_at(client.now).is_some());
+        client.calls.end();
+        client.link();
+        let (again, same) = client.named();
         assert_eq!(same, first);
         number = again;
     }
     assert_eq!(progress.withdraw(), Phase::Sent);
-    table.told(&answer(number, Ok(b"r"))).unwrap();
+    client.receive(&answer(number, Ok(b"r"))).unwrap();
     assert_eq!(answered.try_recv().unwrap(), Ok(done(b"r")));
-    let (_, _answered) = table.once();
-    assert_eq!(table.named().1, name(session, 2, 2), "and is acknowledged");
+    let (_, _answered) = client.once();
+    assert_eq!(client.named().1, name(session, 2, 2), "and is acknowledged");
 }
 
 #[test]
 fn c4_a_command_in_doubt_is_never_said_to_be_rejected() {
     for error in errors() {
-        let mut table = Table::new();
-        let (_, mut answered) = table.once();
-        table.link();
-        table.open();
-        let (number, _) = table.named();
-        table.told(&answer(number, Err(ClientError::Unknown(Uncertainty::LinkLost)))).unwrap();
-        let (number, _) = table.named();
-        table.now += Duration::from_secs(5);
-        table.told(&answer(number, Err(error.clone()))).unwrap();
+        let mut client = Harness::new();
+        let (_, mut answered) = client.once();
+        client.link();
+        client.open();
+        let (number, _) = client.named();
+        client.receive(&answer(number, Err(ClientError::Unknown(Uncertainty::LinkLost)))).unwrap();
+        let (number, _) = client.named();
+        client.now += Duration::from_secs(5);
+        client.receive(&answer(number, Err(error.clone()))).unwrap();
         let outcome = answered.try_recv().unwrap();
         let honest = match &error {
             ClientError::Rejected(_) => matches!(outcome, Err(ClientError::Unknown(_))),
@@ -592,124 +602,130 @@ fn c4_a_command_in_doubt_is_never_said_to_be_rejected() {
 #[test]
 fn a_session_that_is_lost_is_followed_by_another_unless_a_command_is_in_doubt() {
     let unknown = || Err(ClientError::Rejected(Rejection::SessionUnknown));
-    let mut table = Table::new();
-    let (_, mut certain) = table.once();
-    let (_, mut doubtful) = table.once();
-    table.link();
-    let session = table.open();
-    let sent = table.sent();
+    let mut client = Harness::new();
+    let (_, mut certain) = client.once();
+    let (_, mut doubtful) = client.once();
+    client.link();
+    let session = client.open();
+    let sent = client.sent();
     assert_eq!(sent.len(), 2);
     let lost = ClientError::Unknown(Uncertainty::LeaderChanged);
-    table.told(&answer(sent[1].number, Err(lost))).unwrap();
-    table.told(&answer(sent[0].number, unknown())).unwrap();
-    let other = table.open();
+    client.receive(&answer(sent[1].number, Err(lost))).unwrap();
+    client.receive(&answer(sent[0].number, unknown())).unwrap();
+    let other = client.open();
     assert_ne!(other, session);
-    let (number, again) = table.named();
+    let (number, again) = client.named();
     assert_eq!(again, name(other, 1, 1));
     let gone = Err(ClientError::Unknown(Uncertainty::SessionLost));
-    assert_eq!(doubtful.try_recv().unwrap(), gone, "nobody remembers whether it was applied");
-    table.told(&answer(number, Ok(b""))).unwrap();
+    assert_eq!(doubtful.try_recv().unwrap(), gone, "the outcome was lost with the session");
+    client.receive(&answer(number, Ok(b""))).unwrap();
     assert_eq!(certain.try_recv().unwrap(), Ok(done(b"")));
 }
 
 #[test]
 fn what_may_still_be_sent_is_not_acknowledged() {
-    let mut table = Table::new();
-    let (_, mut first) = table.once();
-    let (_, second) = table.once();
-    table.link();
-    let session = table.open();
-    let sent = table.sent();
-    let (_, _third) = table.once();
-    table.told(&answer(sent[0].number, Err(ClientError::Unknown(Uncertainty::LinkLost)))).unwrap();
-    let (number, again) = table.named();
+    let mut client = Harness::new();
+    let (_, mut first) = client.once();
+    let (_, second) = client.once();
+    client.link();
+    let session = client.open();
+    let sent = client.sent();
+    let (_, _third) = client.once();
+    client
+        .receive(&answer(sent[0].number, Err(ClientError::Unknown(Uncertainty::LinkLost))))
+        .unwrap();
+    let (number, again) = client.named();
     assert_eq!(again, name(session, 1, 1));
-    // Nobody waits for the second any more: it is not sent again, and is acknowledged with the first.
+    // The second call is abandoned, so it is not retried and is acknowledged with the first.
     drop(second);
-    table.told(&answer(sent[1].number, Err(ClientError::Unknown(Uncertainty::LinkLost)))).unwrap();
-    assert_eq!(table.named().1, name(session, 3, 1));
-    table.told(&answer(number, Ok(b""))).unwrap();
+    client
+        .receive(&answer(sent[1].number, Err(ClientError::Unknown(Uncertainty::LinkLost))))
+        .unwrap();
+    assert_eq!(client.named().1, name(session, 3, 1));
+    client.receive(&answer(number, Ok(b""))).unwrap();
     assert!(first.try_recv().unwrap().is_ok());
-    let (_, _fourth) = table.once();
-    assert_eq!(table.named().1, name(session, 4, 3));
+    let (_, _fourth) = client.once();
+    assert_eq!(client.named().1, name(session, 4, 3));
 }
 
 #[test]
 fn a_session_is_opened_once_under_each_id_and_reads_do_not_wait_for_it() {
-    let mut table = Table::new();
-    let (_, _kept) = table.once();
-    table.link();
-    let sent = table.sent();
-    let [Request { number, wanted: Wanted::Open(first, _), .. }] = sent.as_slice() else {
+    let mut client = Harness::new();
+    let (_, _kept) = client.once();
+    client.link();
+    let sent = client.sent();
+    let [Request { number, operation: Operation::Open(first, _), .. }] = sent.as_slice() else {
         panic!("{sent:?}");
     };
-    let (_, _asked) = table.read();
-    assert!(matches!(table.sent()[..], [Request { wanted: Wanted::Read(..), .. }]));
-    // Nobody can say whether it is open: it would expire, and be opened again by what comes late.
-    table.told(&answer(*number, Err(ClientError::Unknown(Uncertainty::LeaderChanged)))).unwrap();
-    let second = table.open();
+    let (_, _asked) = client.read();
+    assert!(matches!(client.sent()[..], [Request { operation: Operation::Read(..), .. }]));
+    // The outcome is unknown. Reusing the id would let a delayed request reopen an expired session.
+    client
+        .receive(&answer(*number, Err(ClientError::Unknown(Uncertainty::LeaderChanged))))
+        .unwrap();
+    let second = client.open();
     assert_ne!(second, *first);
-    assert_eq!(table.named().1, name(second, 1, 1));
+    assert_eq!(client.named().1, name(second, 1, 1));
 }
 
 #[test]
 fn where_no_session_can_be_opened_commands_are_told_why() {
-    let mut table = Table::new();
-    let (_, mut answered) = table.once();
-    table.link();
-    let number = table.sent()[0].number;
+    let mut client = Harness::new();
+    let (_, mut answered) = client.once();
+    client.link();
+    let number = client.sent()[0].number;
     let busy = ClientError::Rejected(Rejection::Busy);
-    table.told(&answer(number, Err(busy.clone()))).unwrap();
+    client.receive(&answer(number, Err(busy.clone()))).unwrap();
     assert_eq!(answered.try_recv().unwrap(), Err(busy));
 }
 
-/// A node that was frozen, or lost its power, kept a client for as long as its link seemed to be up.
+/// A frozen or powered-off node must not hold a client just because its link appears to be up.
 #[test]
 fn a_node_that_does_not_answer_in_time_is_left() {
-    let mut table = Table::new();
-    let (_, _asked) = table.read();
-    table.link();
-    assert_eq!(table.calls.leaves_at(table.now), None);
-    assert_eq!(table.sent().len(), 1);
-    let leaves_at = table.calls.leaves_at(table.now).unwrap();
-    assert_eq!(leaves_at, table.now + Duration::from_millis(2500), "its time, and some more");
-    // A large answer is long on its way.
-    let came = table.now + Duration::from_secs(2);
-    table.calls.feed(&[9, 0], came).unwrap();
-    assert_eq!(table.calls.leaves_at(came), Some(came + Duration::from_secs(2)));
-    table.calls.end();
-    table.link();
-    assert_eq!(table.sent().len(), 1, "another is asked");
+    let mut client = Harness::new();
+    let (_, _asked) = client.read();
+    client.link();
+    assert_eq!(client.calls.leaves_at(client.now), None);
+    assert_eq!(client.sent().len(), 1);
+    let leaves_at = client.calls.leaves_at(client.now).unwrap();
+    assert_eq!(leaves_at, client.now + Duration::from_millis(2500), "the timeout plus LATE_MAX");
+    // A partly received answer extends the deadline.
+    let came = client.now + Duration::from_secs(2);
+    client.calls.feed(&[9, 0], came).unwrap();
+    assert_eq!(client.calls.leaves_at(came), Some(came + Duration::from_secs(2)));
+    client.calls.end();
+    client.link();
+    assert_eq!(client.sent().len(), 1, "the read is retried on the next node");
 }
 
 #[test]
 fn c4_a_command_in_doubt_that_the_next_node_finds_too_large_is_unknown() {
-    let mut table = Table::new();
-    let (_, mut answered) = table.once();
-    table.link();
-    table.open();
-    table.named();
-    table.calls.end();
-    table.calls.begin(HELLO);
-    table.told(&Frame::Welcome(Welcome { frame_max: 8, ..WELCOME })).unwrap();
-    assert!(table.sent().is_empty());
+    let mut client = Harness::new();
+    let (_, mut answered) = client.once();
+    client.link();
+    client.open();
+    client.named();
+    client.calls.end();
+    client.calls.begin(HELLO);
+    client.receive(&Frame::Welcome(Welcome { frame_max: 8, ..WELCOME })).unwrap();
+    assert!(client.sent().is_empty());
     assert_eq!(answered.try_recv().unwrap(), Err(ClientError::Unknown(Uncertainty::LinkLost)));
 }
 
-/// Reads waited for ever while enough tasks had commands to send.
+/// A steady stream of commands must not starve reads.
 #[test]
 fn commands_and_reads_have_their_turns() {
-    let mut table = Table::new();
-    let mut kept: Vec<_> = (0..4).map(|_| table.once()).collect();
-    table.link();
-    table.open();
-    let (_, _asked) = table.read();
+    let mut client = Harness::new();
+    let mut kept: Vec<_> = (0..4).map(|_| client.once()).collect();
+    client.link();
+    client.open();
+    let (_, _asked) = client.read();
     let mut reads = 0;
     for _ in 0..3 {
-        for request in table.sent() {
-            reads += u32::from(matches!(request.wanted, Wanted::Read(..)));
-            table.told(&answer(request.number, Ok(b""))).unwrap();
-            kept.push(table.once());
+        for request in client.sent() {
+            reads += u32::from(matches!(request.operation, Operation::Read(..)));
+            client.receive(&answer(request.number, Ok(b""))).unwrap();
+            kept.push(client.once());
         }
     }
     assert_eq!(reads, 1);
@@ -717,10 +733,10 @@ fn commands_and_reads_have_their_turns() {
 
 #[test]
 fn whoever_waits_for_ever_may() {
-    let mut table = Table::new();
-    table.calls = Calls::new(Patience { attempt: Duration::MAX, session_ttl: Duration::MAX });
-    let (_, _answered) = table.once();
-    table.link();
-    assert_eq!(table.sent().len(), 1);
-    assert!(table.calls.leaves_at(table.now).is_some_and(|at| at > table.now));
+    let mut client = Harness::new();
+    client.calls = Calls::new(Timeouts { attempt: Duration::MAX, session_ttl: Duration::MAX });
+    let (_, _answered) = client.once();
+    client.link();
+    assert_eq!(client.sent().len(), 1);
+    assert!(client.calls.leaves_at(client.now).is_some_and(|at| at > client.now));
 }

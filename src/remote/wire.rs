@@ -1,12 +1,12 @@
-//! The bytes between a client that is not a replica and the node that serves it.
+//! Encodes and decodes the frames of the client protocol (docs/formats/client.md).
 //!
-//! Owns: the frames drawn in docs/formats/client.md, and [`Assembler`], which cuts a stream into
-//! frames. Knows no network, no client and no node.
-//! Invariants: a length is refused before anything is allocated for it, and a buffer grows with what
-//! was received, not with what was announced; decoding never panics; what decodes encodes to the
-//! same bytes.
+//! # Invariants
+//!
+//! - A frame's length is checked before anything is allocated, and buffers grow only as bytes
+//!   arrive.
+//! - Decoding never panics.
+//! - A decoded request or answer encodes to the same bytes.
 
-use core::fmt;
 use core::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -16,26 +16,26 @@ use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::request::{Consistency, SessionRequest};
 use crate::wire::payload::Payload;
 
-/// The version of these frames: both sides say it before anything else.
+/// The protocol version, which both sides send in their greeting.
 const VERSION: u16 = 3;
-/// The bytes before each frame: its length.
+/// The size of the length prefix of each frame.
 pub(crate) const LENGTH_BYTES: usize = 4;
-/// The bytes of a request or an answer before its payload, at most.
+/// The maximum size of a request's or answer's header.
 pub(crate) const HEAD_BYTES: usize = 48;
-/// The largest greeting: a later version's may be longer than this one's.
+/// The maximum size of a greeting. It leaves space for later versions to add fields.
 pub(crate) const GREETING_BYTES_MAX: usize = 1024;
-/// Words of an error longer than this are cut.
-const WORDS_BYTES_MAX: usize = 1024;
-/// The first buffer of a frame.
+/// The length at which error messages are truncated.
+const MESSAGE_BYTES_MAX: usize = 1024;
+/// The initial capacity of a frame's buffer.
 const BODY_FIRST: usize = 4 * 1024;
 
-/// What each side says of itself first.
+/// The client's greeting.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Hello {
-    /// The cluster and group that the client means.
+    /// The cluster that the client expects.
     pub(crate) cluster: ClusterId,
     pub(crate) group: GroupId,
-    /// The largest frame that the client takes.
+    /// The largest frame that the client accepts.
     pub(crate) frame_max: u32,
 }
 
@@ -44,99 +44,83 @@ pub(crate) struct Hello {
 pub(crate) struct Welcome {
     pub(crate) cluster: ClusterId,
     pub(crate) group: GroupId,
-    /// The largest frame that the node takes.
+    /// The largest frame that the node accepts.
     pub(crate) frame_max: u32,
-    /// How many requests may be unanswered before the node reads no further.
+    /// The number of unanswered requests at which the node stops reading.
     pub(crate) requests_max: u32,
-    /// Whose node it is.
+    /// The node's replica id.
     pub(crate) replica: ReplicaId,
-    /// The replica that leads, if this node knows one.
+    /// The leader, if the node knows one.
     pub(crate) leader: Option<ReplicaId>,
 }
 
-/// What is asked for.
+/// The operation that a request asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Wanted {
-    /// That this command be applied; once, where it has a name in a session.
+pub(crate) enum Operation {
+    /// Applies a command, exactly once if it has a session header.
     Command(Option<SessionRequest>, Payload),
-    /// That this session be opened.
+    /// Opens a session.
     Open(SessionId, SessionTtl),
-    /// An answer to this query.
+    /// Runs a query.
     Read(Consistency, Bytes),
 }
 
 /// A client's request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Request {
-    /// Chosen by the client; no other unanswered request of the link has it.
+    /// Chosen by the client, and unique among the link's unanswered requests.
     pub(crate) number: u64,
     /// How long the node may take, in whole milliseconds.
     pub(crate) timeout: Duration,
-    pub(crate) wanted: Wanted,
+    pub(crate) operation: Operation,
 }
 
-/// That a request was carried out.
+/// The result of a successful request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Done {
-    /// Every state that has applied this slot includes it; zero for a read.
+    /// A slot by which the request has taken effect. Zero for a read.
     pub(crate) slot: Slot,
-    /// The reply or answer.
+    /// The encoded reply or answer.
     pub(crate) payload: Bytes,
 }
 
-/// The outcome of the request of this number.
+/// The outcome of the request with this number.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Answer {
     pub(crate) number: u64,
     pub(crate) outcome: Result<Done, ClientError>,
 }
 
-/// A frame of either side.
+/// A frame in either direction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Frame {
     Hello(Hello),
     Welcome(Welcome),
     Request(Request),
     Answer(Answer),
-    /// The node's last: it answered every request that it took, and takes no other.
+    /// The node's last frame: it has answered every request that it accepted, and accepts no more.
     Goodbye,
 }
 
-/// What the other side did that the format does not allow.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Breach {
-    /// A frame is larger than this side takes.
+/// A protocol violation by the other side.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub(crate) enum ProtocolError {
+    #[error("a frame claims {bytes} bytes, but the limit is {bytes_max}")]
     TooLarge { bytes: usize, bytes_max: usize },
-    /// A frame does not decode.
+    #[error("malformed frame")]
     Malformed,
-    /// Its version is another.
+    #[error("client protocol version {0} is incompatible with version {VERSION}")]
     Version(u16),
-    /// It means another cluster or group.
-    Stranger,
-    /// A frame of another kind is due.
-    OutOfTurn,
-    /// A number is used for two requests at once, or answered without a request.
+    #[error("this node belongs to another cluster or group")]
+    WrongCluster,
+    #[error("unexpected kind of frame")]
+    UnexpectedFrame,
+    /// A request reuses the number of an unanswered one, or an answer has no matching request.
+    #[error("unexpected request number {0}")]
     Number(u64),
 }
 
-impl fmt::Display for Breach {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLarge { bytes, bytes_max } => {
-                write!(f, "a frame claims {bytes} bytes, and the limit is {bytes_max}")
-            }
-            Self::Malformed => f.write_str("a frame does not decode"),
-            Self::Version(version) => {
-                write!(f, "client protocol version {version} meets version {VERSION}")
-            }
-            Self::Stranger => f.write_str("this node is of another cluster or group"),
-            Self::OutOfTurn => f.write_str("a frame is not the one that is due"),
-            Self::Number(number) => write!(f, "request number {number} is out of turn"),
-        }
-    }
-}
-
-/// Appends a frame with its length.
+/// Appends a length-prefixed frame to `out`.
 pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
     let start = out.len();
     out.put_u32_le(0);
@@ -186,7 +170,7 @@ fn put_head(out: &mut BytesMut, kind: u8, detail: u8, timeout: u32, number: u64)
     put_head_of(out, [kind, detail, 0], timeout, number);
 }
 
-/// The third byte says whether a command is a group.
+/// Appends a header whose third byte tells whether the payload is a group of commands.
 fn put_head_of(out: &mut BytesMut, [kind, detail, group]: [u8; 3], timeout: u32, number: u64) {
     out.put_slice(&[kind, detail, group, 0]);
     out.put_u32_le(timeout);
@@ -195,24 +179,24 @@ fn put_head_of(out: &mut BytesMut, [kind, detail, group]: [u8; 3], timeout: u32,
 
 fn put_request(out: &mut BytesMut, request: &Request) {
     let timeout = u32::try_from(request.timeout.as_millis()).unwrap_or(u32::MAX);
-    match &request.wanted {
-        Wanted::Command(None, payload) => {
+    match &request.operation {
+        Operation::Command(None, payload) => {
             put_head_of(out, [3, 0, payload.is_group.into()], timeout, request.number);
             out.put_slice(&payload.bytes);
         }
-        Wanted::Command(Some(name), payload) => {
+        Operation::Command(Some(name), payload) => {
             put_head_of(out, [3, 1, payload.is_group.into()], timeout, request.number);
             out.put_u128_le(name.session.bits());
             out.put_u64_le(name.request.number());
             out.put_u64_le(name.acknowledged_below.number());
             out.put_slice(&payload.bytes);
         }
-        Wanted::Open(session, ttl) => {
+        Operation::Open(session, ttl) => {
             put_head(out, 3, 2, timeout, request.number);
             out.put_u128_le(session.bits());
             out.put_u64_le(ttl.millis());
         }
-        Wanted::Read(consistency, payload) => {
+        Operation::Read(consistency, payload) => {
             let (detail, argument) = match *consistency {
                 Consistency::Linearizable => (0, 0),
                 Consistency::AtLeast(slot) => (1, slot.number()),
@@ -263,10 +247,10 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
             out.put_u32_le(*needed);
             out.put_u32_le(*raised);
         }
-        ClientError::Rejected(Rejection::Codec(words) | Rejection::Answer(words)) => {
-            let cut = |end: &usize| words.is_char_boundary(*end);
-            let end = (0..=words.len().min(WORDS_BYTES_MAX)).rev().find(cut).unwrap_or(0);
-            out.put_slice(&words.as_bytes()[..end]);
+        ClientError::Rejected(Rejection::Codec(message) | Rejection::Answer(message)) => {
+            let cut = |end: &usize| message.is_char_boundary(*end);
+            let end = (0..=message.len().min(MESSAGE_BYTES_MAX)).rev().find(cut).unwrap_or(0);
+            out.put_slice(&message.as_bytes()[..end]);
         }
         ClientError::Rejected(Rejection::Unsettled { slot })
         | ClientError::ReplyNotKept { slot } => out.put_u64_le(slot.number()),
@@ -274,8 +258,8 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
     }
 }
 
-/// Reads the body of a frame.
-pub(crate) fn decode(mut body: Bytes) -> Result<Frame, Breach> {
+/// Decodes a frame's body, which excludes the length prefix.
+pub(crate) fn decode(mut body: Bytes) -> Result<Frame, ProtocolError> {
     let rest = &mut body;
     let [kind, detail, a, b] = take(rest)?;
     if let 1 | 2 = kind {
@@ -285,13 +269,13 @@ pub(crate) fn decode(mut body: Bytes) -> Result<Frame, Breach> {
     let number = u64::from_le_bytes(take(rest)?);
     let is_group = a == 1 && kind == 3 && detail < 2;
     if (a, b) != (u8::from(is_group), 0) {
-        return Err(Breach::Malformed);
+        return Err(ProtocolError::Malformed);
     }
     let after = Duration::from_millis(timeout.into());
     match (kind, detail) {
         (3, detail) => {
-            let wanted = command(detail, is_group, rest)?;
-            Ok(Frame::Request(Request { number, timeout: after, wanted }))
+            let operation = command(detail, is_group, rest)?;
+            Ok(Frame::Request(Request { number, timeout: after, operation }))
         }
         (4, detail) => {
             let argument = u64::from_le_bytes(take(rest)?);
@@ -300,10 +284,10 @@ pub(crate) fn decode(mut body: Bytes) -> Result<Frame, Breach> {
                 (1, slot) => Consistency::AtLeast(Slot::new(slot)),
                 (3, 0) => Consistency::Quorum,
                 (2, millis) => Consistency::Stale { lag_max: Duration::from_millis(millis) },
-                _ => return Err(Breach::Malformed),
+                _ => return Err(ProtocolError::Malformed),
             };
-            let wanted = Wanted::Read(consistency, core::mem::take(rest));
-            Ok(Frame::Request(Request { number, timeout: after, wanted }))
+            let operation = Operation::Read(consistency, core::mem::take(rest));
+            Ok(Frame::Request(Request { number, timeout: after, operation }))
         }
         (5, 0) if timeout == 0 => {
             let slot = Slot::new(u64::from_le_bytes(take(rest)?));
@@ -314,17 +298,17 @@ pub(crate) fn decode(mut body: Bytes) -> Result<Frame, Breach> {
             Ok(Frame::Answer(Answer { number, outcome: Err(error(detail, rest)?) }))
         }
         (7, 0) if (timeout, number) == (0, 0) => whole(rest, Frame::Goodbye),
-        _ => Err(Breach::Malformed),
+        _ => Err(ProtocolError::Malformed),
     }
 }
 
-fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Breach> {
+fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, ProtocolError> {
     let version = u16::from_le_bytes(take(rest)?);
     if magic != *b"PXC" {
-        return Err(Breach::Malformed);
+        return Err(ProtocolError::Malformed);
     }
     if version != VERSION {
-        return Err(Breach::Version(version));
+        return Err(ProtocolError::Version(version));
     }
     let replica = ReplicaId::new(u16::from_le_bytes(take(rest)?));
     let frame_max = u32::from_le_bytes(take(rest)?);
@@ -342,9 +326,9 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Breach>
     Ok(Frame::Welcome(welcome))
 }
 
-fn command(detail: u8, is_group: bool, rest: &mut Bytes) -> Result<Wanted, Breach> {
+fn command(detail: u8, is_group: bool, rest: &mut Bytes) -> Result<Operation, ProtocolError> {
     if detail == 0 {
-        return Ok(Wanted::Command(None, Payload { bytes: core::mem::take(rest), is_group }));
+        return Ok(Operation::Command(None, Payload { bytes: core::mem::take(rest), is_group }));
     }
     let session = SessionId::new(u128::from_le_bytes(take(rest)?));
     let number = u64::from_le_bytes(take(rest)?);
@@ -354,14 +338,14 @@ fn command(detail: u8, is_group: bool, rest: &mut Bytes) -> Result<Wanted, Breac
             let acknowledged_below = RequestNumber::new(u64::from_le_bytes(take(rest)?));
             let name = SessionRequest { session, request, acknowledged_below };
             let payload = Payload { bytes: core::mem::take(rest), is_group };
-            Ok(Wanted::Command(Some(name), payload))
+            Ok(Operation::Command(Some(name), payload))
         }
-        2 => whole(rest, Wanted::Open(session, SessionTtl::from_millis(number))),
-        _ => Err(Breach::Malformed),
+        2 => whole(rest, Operation::Open(session, SessionTtl::from_millis(number))),
+        _ => Err(ProtocolError::Malformed),
     }
 }
 
-fn error(detail: u8, rest: &mut Bytes) -> Result<ClientError, Breach> {
+fn error(detail: u8, rest: &mut Bytes) -> Result<ClientError, ProtocolError> {
     let rejected = match detail {
         1 => Rejection::NoLeader,
         2 => Rejection::Busy,
@@ -374,12 +358,12 @@ fn error(detail: u8, rest: &mut Bytes) -> Result<ClientError, Breach> {
         6 => Rejection::TimedOut,
         7 => Rejection::Stopped,
         8 | 9 => {
-            let words = core::mem::take(rest).to_vec();
-            let words = String::from_utf8(words).map_err(|_| Breach::Malformed)?;
-            if words.len() > WORDS_BYTES_MAX {
-                return Err(Breach::Malformed);
+            let message = core::mem::take(rest).to_vec();
+            let message = String::from_utf8(message).map_err(|_| ProtocolError::Malformed)?;
+            if message.len() > MESSAGE_BYTES_MAX {
+                return Err(ProtocolError::Malformed);
             }
-            if detail == 8 { Rejection::Codec(words) } else { Rejection::Answer(words) }
+            if detail == 8 { Rejection::Codec(message) } else { Rejection::Answer(message) }
         }
         10 => Rejection::Unreachable,
         11 => Rejection::SessionUnknown,
@@ -402,7 +386,7 @@ fn error(detail: u8, rest: &mut Bytes) -> Result<ClientError, Breach> {
                 0x84 => Uncertainty::LinkLost,
                 0x85 => Uncertainty::SessionLost,
                 0x86 => Uncertainty::Skipped,
-                _ => return Err(Breach::Malformed),
+                _ => return Err(ProtocolError::Malformed),
             };
             return whole(rest, ClientError::Unknown(uncertainty));
         }
@@ -410,17 +394,17 @@ fn error(detail: u8, rest: &mut Bytes) -> Result<ClientError, Breach> {
     whole(rest, ClientError::Rejected(rejected))
 }
 
-fn whole<T>(rest: &Bytes, read: T) -> Result<T, Breach> {
-    if rest.is_empty() { Ok(read) } else { Err(Breach::Malformed) }
+fn whole<T>(rest: &Bytes, read: T) -> Result<T, ProtocolError> {
+    if rest.is_empty() { Ok(read) } else { Err(ProtocolError::Malformed) }
 }
 
-fn take<const N: usize>(rest: &mut Bytes) -> Result<[u8; N], Breach> {
-    let array = *rest.first_chunk::<N>().ok_or(Breach::Malformed)?;
+fn take<const N: usize>(rest: &mut Bytes) -> Result<[u8; N], ProtocolError> {
+    let array = *rest.first_chunk::<N>().ok_or(ProtocolError::Malformed)?;
     rest.advance(N);
     Ok(array)
 }
 
-/// Frames out of a stream's bytes.
+/// Splits a byte stream into frames.
 #[derive(Debug)]
 pub(crate) struct Assembler {
     frame_max: usize,
@@ -430,18 +414,18 @@ pub(crate) struct Assembler {
 }
 
 impl Assembler {
-    /// Takes frames up to this many bytes of body.
+    /// Creates an assembler that accepts bodies of up to `frame_max` bytes.
     pub(crate) fn new(frame_max: usize) -> Self {
         Self { frame_max, length: [0; LENGTH_BYTES], filled: 0, body: Vec::new() }
     }
 
-    /// Takes larger or smaller frames from the next one on.
+    /// Changes the size limit, starting with the next frame.
     pub(crate) fn set_frame_max(&mut self, frame_max: usize) {
         self.frame_max = frame_max;
     }
 
-    /// Takes bytes from the front of `bytes` up to the end of one frame, and returns its body.
-    pub(crate) fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Bytes>, Breach> {
+    /// Consumes `bytes` up to the end of one frame, and returns its body if it is complete.
+    pub(crate) fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Bytes>, ProtocolError> {
         while self.filled < LENGTH_BYTES {
             let Some((first, rest)) = bytes.split_first() else { return Ok(None) };
             self.length[self.filled] = *first;
@@ -450,12 +434,12 @@ impl Assembler {
         }
         let len = u32::from_le_bytes(self.length) as usize;
         if len > self.frame_max {
-            return Err(Breach::TooLarge { bytes: len, bytes_max: self.frame_max });
+            return Err(ProtocolError::TooLarge { bytes: len, bytes_max: self.frame_max });
         }
         let missing = len - self.body.len();
         let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
         if self.body.capacity() - self.body.len() < taken.len() {
-            // At most doubles, and ends at exactly the frame's length.
+            // Grow by doubling, but never beyond the frame's length.
             let more = self.body.len().max(BODY_FIRST).max(taken.len()).min(missing);
             self.body.reserve_exact(more);
         }

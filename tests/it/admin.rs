@@ -141,7 +141,7 @@ async fn status_and_members_say_what_the_node_says() {
     assert_eq!(ids, membership.voters().iter().map(|member| member.id).collect::<Vec<_>>());
     assert_eq!((report.epoch, report.window), (membership.epoch(), membership.window()));
     assert_eq!((report.quorums.elections_survive, report.quorums.writes_survive), (1, 1));
-    assert_eq!(report.quorums.text, "2 of 3 voters elect, and store");
+    assert_eq!(report.quorums.text, "2 of 3 voters elect and commit");
 }
 
 /// O5: "The requests of a connection are answered one after another, in their order, each by one line".
@@ -537,7 +537,7 @@ async fn a_node_is_told_to_make_snapshots_to_trim_and_to_write_a_backup() {
 
     let file = endpoints.scratch.path().join("b").to_str().unwrap().to_owned();
     let export = |file: &str| Request::Export { file: file.to_owned() };
-    assert!(failed(endpoints.ask(0, export("b")).await).contains("b is no absolute path"));
+    assert!(failed(endpoints.ask(0, export("b")).await).contains("b is not an absolute path"));
     let Answer::Exported(report) = endpoints.ask(0, export(&file)).await else {
         panic!("no backup")
     };
@@ -586,7 +586,7 @@ async fn quorums_and_the_whole_membership_are_set_in_one_step_each() {
         other => panic!("{other:?}"),
     };
     let report = members(cluster.leader().await).await;
-    assert_eq!(report.quorums.text, "of 4 voters 3 elect, and 2 store");
+    assert_eq!(report.quorums.text, "3 of 4 voters elect, 2 commit");
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(1));
     // Two voters become observers, and the quorum rule must fit the remaining ones.
     let ids = |ids: [usize; 2]| ids.map(id).to_vec();
@@ -595,18 +595,18 @@ async fn quorums_and_the_whole_membership_are_set_in_one_step_each() {
     let made = change(&cluster, &endpoints, &set).await;
     let report = members(0).await;
     assert_eq!(report.epoch, made.epoch);
-    assert_eq!(report.quorums.text, "weight 2 elects, and 2 stores (replica 1: 2, replica 2: 1)");
+    assert_eq!(report.quorums.text, "weight 2 elects, 2 commits (replica 1: 2, replica 2: 1)");
     assert_eq!(report.observers.len(), 2);
     assert_eq!(mark(&cluster.node(3).client(), 1).await, Ok(2));
     // A rule that names individual voters must be replaced explicitly when they change.
     let set = |voters, quorums| ChangeRequest::Set { voters, observers: vec![], quorums };
     let leader = cluster.leader().await;
     let refused = endpoints.ask(leader, Request::Change(set(ids([0, 2]), None))).await;
-    assert!(failed(refused).contains("say which are to follow"));
+    assert!(failed(refused).contains("specify a new rule"));
     let stranger = vec![id(0), id(8)];
     let refused = Request::Change(set(stranger, Some(RuleRequest::Majority {})));
     let reason = failed(endpoints.ask(leader, refused).await);
-    assert_eq!(reason, "replica 9 is not a member: it is to observe first");
+    assert_eq!(reason, "replica 9 is not a member: add it as an observer first");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -544,10 +544,10 @@ async fn c6_bytes_that_are_not_allowed_end_their_link_with_a_reason_and_nothing_
     let before: [(Vec<u8>, &str); 6] = [
         (vec![0xff; 64], "claims 4294967295 bytes"),
         ([1025_u32.to_le_bytes().as_slice(), &[0; 9]].concat(), "claims 1025 bytes"),
-        (b"\x10\0\0\0GET / HTTP/1.1\r\n".to_vec(), "does not decode"),
-        (version, "version 9 meets version 3"),
+        (b"\x10\0\0\0GET / HTTP/1.1\r\n".to_vec(), "malformed frame"),
+        (version, "version 9 is incompatible with version 3"),
         (hello(8), "another cluster"),
-        (request(3, 1, &[0, 1]), "not the one that is due"),
+        (request(3, 1, &[0, 1]), "unexpected kind of frame"),
     ];
     for (bytes, words) in &before {
         let mut hand = Hand::new(&served.pipes, id(0), 1);
@@ -556,12 +556,12 @@ async fn c6_bytes_that_are_not_allowed_end_their_link_with_a_reason_and_nothing_
         assert!(reason.contains(words), "{reason}, not {words}");
     }
     let after: [(Vec<u8>, &str); 6] = [
-        (hello(7), "not the one that is due"),
+        (hello(7), "unexpected kind of frame"),
         ((2_u32 << 20).to_le_bytes().to_vec(), "claims 2097152 bytes"),
-        (framed(&[]), "does not decode"),
-        (request(8, 1, &[]), "does not decode"),
-        (request(5, 1, &[]), "does not decode"),
-        ([request(3, 4, &[0, 1]), request(3, 4, &[0, 1])].concat(), "number 4 is out of turn"),
+        (framed(&[]), "malformed frame"),
+        (request(8, 1, &[]), "malformed frame"),
+        (request(5, 1, &[]), "malformed frame"),
+        ([request(3, 4, &[0, 1]), request(3, 4, &[0, 1])].concat(), "unexpected request number 4"),
     ];
     for (bytes, words) in &after {
         let mut hand = Hand::greeted(&served.pipes, id(0), 1).await;
@@ -605,7 +605,7 @@ async fn c5_a_client_that_takes_no_answers_is_not_read_and_then_cut_and_others_a
         assert_eq!(remote_mark(&client, 1).await, Ok(count));
     }
     let mut hand = soon("the end of the flood", flooding).await.unwrap();
-    assert_eq!(hand.ended().await, "answers are not taken");
+    assert_eq!(hand.ended().await, "the client is not reading its answers");
     let taken = served.serving[0].status().requests - before;
     // Limited by the return pipe's capacity and the node's limits.
     assert!(taken < 1000, "{taken} requests were taken");
@@ -686,7 +686,7 @@ async fn a_link_without_a_greeting_is_cut_and_one_that_is_idle_is_not() {
     let mut idle = Hand::greeted(&served.pipes, id(0), 1).await;
     let mut silent = Hand::new(&served.pipes, id(0), 1);
     silent.say(&hello(7)[..20]).await;
-    assert_eq!(silent.ended().await, "no greeting in time");
+    assert_eq!(silent.ended().await, "timed out waiting for the greeting");
     idle.say(&linearizable(1, 3)).await;
     assert_eq!(idle.frame().await[0], 5);
 }

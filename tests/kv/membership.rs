@@ -351,10 +351,14 @@ fn mistakes_about_members_are_told_and_change_nothing() {
     let key = "ab".repeat(32);
     let in_use = crate::cluster::setting(&cluster.home(3), "pin", 2);
     for (line, code, words) in [
-        (format!("add --replica 4 {c}"), 2, "add needs --address HOST:PORT"),
-        (format!("remove {c}"), 2, "remove needs --replica N"),
-        (format!("replace --replica 4 --address a:1 --key {key} {c}"), 2, "needs --old N"),
-        (format!("move --replica 3 {c}"), 2, "move needs --address"),
+        (format!("add --replica 4 {c}"), 2, "not provided: --address <HOST:PORT>"),
+        (format!("remove {c}"), 2, "not provided: --replica <N>"),
+        (
+            format!("replace --replica 4 --address a:1 --key {key} {c}"),
+            2,
+            "not provided: --old <N>",
+        ),
+        (format!("move --replica 3 {c}"), 2, "not provided: <--address"),
         (format!("remove --replica 9 {c}"), 1, "replica 9 is not a member"),
         (format!("promote --replica 9 {c}"), 1, "replica 9 is not a member"),
         (format!("promote --replica 2 {c}"), 1, "replica 2 is already a member"),

@@ -82,10 +82,10 @@ fn an_operator_sees_the_cluster_and_moves_its_leader() {
     assert!(shown.starts_with("replica  role"), "{shown}");
 
     let shown = text(&ask("status", &cluster.home(1), &[]));
-    assert!(shown.contains("replica 2 was not asked: name its socket too"), "{shown}");
+    assert!(shown.contains("replica 2 was not asked: pass its socket too"), "{shown}");
 
     let members = text(&ask("members", &place, &[]));
-    assert!(members.contains("2 of 3 voters elect, and store"), "{members}");
+    assert!(members.contains("2 of 3 voters elect and commit"), "{members}");
     let address = format!("127.0.0.1:{}", cluster.port(1) + 100);
     assert!(members.contains(&address), "{members}");
     let members = json(&ask("members", &place, &["--json"]));
@@ -196,7 +196,9 @@ fn who_does_not_answer_is_told_from_who_refuses() {
     arguments.extend(homes.iter().map(|home| home.as_os_str()));
     let output = wait_for("news of the end", || {
         let output = paxosctl(&arguments);
-        text(&output).contains(&format!("! replica {paused} is not heard by ")).then_some(output)
+        text(&output)
+            .contains(&format!("! replica {paused} is not connected to "))
+            .then_some(output)
     });
     assert!(complaint(&output, 1).contains("1 of 3 nodes did not answer"));
     complaint(&ask("status", &cluster.scratch().join("absent"), &[]), 3);
@@ -206,8 +208,8 @@ fn who_does_not_answer_is_told_from_who_refuses() {
 fn mistakes_on_the_command_line_end_with_two() {
     let nothing: [&str; 0] = [];
     assert!(complaint(&paxosctl(&nothing), 2).contains("paxosctl --help"));
-    assert!(complaint(&paxosctl(&["explode", "c"]), 2).contains("unknown verb explode"));
-    assert!(complaint(&paxosctl(&["status"]), 2).contains("needs a node's socket"));
+    assert!(complaint(&paxosctl(&["explode", "c"]), 2).contains("subcommand 'explode'"));
+    assert!(complaint(&paxosctl(&["status"]), 2).contains("not provided: <NODE>"));
     assert!(complaint(&paxosctl(&["status", file!()]), 2).contains("neither a socket nor"));
     let help = paxosctl(&["--help"]);
     assert_eq!(help.status.code(), Some(0));
@@ -227,7 +229,7 @@ fn mistakes_on_the_command_line_end_with_two() {
         assert!(text(&help).contains(&format!("  paxosctl {verb} ")), "{help:?}");
         let words: Vec<_> = verb.split(' ').chain(["--help"]).collect();
         let output = paxosctl(&words);
-        assert!(text(&output).contains("examples:\n  paxosctl"), "{output:?}");
+        assert!(text(&output).contains("Examples:\n  paxosctl"), "{output:?}");
     }
 }
 
@@ -248,7 +250,7 @@ fn the_socket_can_be_elsewhere_and_a_replica_serves_without_one_that_cannot_be()
     fs::write(&elsewhere, "mine").unwrap();
     let mut process = serve(&home, &elsewhere);
     assert_eq!(process.wait(), 1);
-    let words = "is there and is no socket";
+    let words = "exists and is not a socket";
     wait_for(words, || process.output().contains(words).then_some(()));
     // If the default socket's path is too long, the replica runs without one.
     let deep = cluster.scratch().join("d".repeat(100));

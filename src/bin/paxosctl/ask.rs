@@ -1,9 +1,7 @@
-//! Asking nodes over their sockets.
+//! Sends requests to admin sockets.
 //!
-//! Owns: the connections, and the time that they may take. A node that was paused takes connections, and
-//! says nothing: whatever is waited for here has an end.
+//! A paused node accepts connections but never answers, so requests need a timeout.
 
-use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -15,56 +13,50 @@ use paxos::admin::{Answer, Request};
 
 use crate::outcome::Failure;
 
-/// Why there is no answer.
-#[derive(Clone, Debug)]
-pub(crate) enum Trouble {
-    /// Nobody answers.
-    Silence(String),
-    /// Somebody does, with this reason, or with nothing that is understood.
-    Refusal(String),
+/// A failed request.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    /// The node is unreachable or did not answer in time.
+    #[error("{0}")]
+    NoAnswer(String),
+    /// The node denied access, or sent an error or an invalid answer.
+    #[error("{0}")]
+    Refused(String),
 }
 
-impl Trouble {
-    pub(crate) fn is_silence(&self) -> bool {
-        matches!(self, Self::Silence(_))
+impl RequestError {
+    pub(crate) fn is_no_answer(&self) -> bool {
+        matches!(self, Self::NoAnswer(_))
     }
 
-    /// The name of its kind, for JSON.
+    /// Returns the error code for JSON output.
     pub(crate) const fn code(&self) -> &'static str {
         match self {
-            Self::Silence(_) => "no_answer",
-            Self::Refusal(_) => "refused",
+            Self::NoAnswer(_) => "no_answer",
+            Self::Refused(_) => "refused",
         }
     }
 }
 
-impl fmt::Display for Trouble {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Silence(text) | Self::Refusal(text) => f.write_str(text),
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::NoAnswer(text) => Self::NoAnswer(text),
+            RequestError::Refused(text) => Self::Failed(text),
         }
     }
 }
 
-impl From<Trouble> for Failure {
-    fn from(trouble: Trouble) -> Self {
-        match trouble {
-            Trouble::Silence(text) => Self::Silence(text),
-            Trouble::Refusal(text) => Self::Failed(text),
-        }
-    }
-}
-
-/// Answers to one request, as they come.
+/// The stream of answers to one request.
 #[derive(Debug)]
 pub(crate) struct Answers {
     socket: PathBuf,
-    lines: mpsc::Receiver<Result<Answer, Trouble>>,
+    lines: mpsc::Receiver<Result<Answer, RequestError>>,
 }
 
 impl Answers {
-    /// The next answer, waited for until then, or for ever.
-    pub(crate) fn next(&self, until: Option<Instant>) -> Result<Answer, Trouble> {
+    /// Waits for the next answer, until the deadline if there is one.
+    pub(crate) fn next(&self, until: Option<Instant>) -> Result<Answer, RequestError> {
         let received = match until {
             None => self.lines.recv().map_err(|_| mpsc::RecvTimeoutError::Disconnected),
             Some(until) => {
@@ -74,12 +66,12 @@ impl Answers {
         };
         received.unwrap_or_else(|error| {
             let socket = self.socket.display();
-            Err(Trouble::Silence(match error {
+            Err(RequestError::NoAnswer(match error {
                 mpsc::RecvTimeoutError::Timeout => format!(
-                    "no answer from {socket} in time: its process may be stopped, or the machine overloaded"
+                    "no answer from {socket} in time: its process may be stopped, or the machine may be overloaded"
                 ),
                 mpsc::RecvTimeoutError::Disconnected => {
-                    format!("{socket} ended the connection: its node is stopping, or gone")
+                    format!("{socket} ended the connection: its node is stopping or has exited")
                 }
             }))
         })
@@ -90,35 +82,35 @@ impl Answers {
 pub(crate) fn send(socket: &Path, request: Request) -> Answers {
     let (sender, lines) = mpsc::channel();
     let path = socket.to_owned();
-    // A connection cannot be given a time, so a thread waits for it, and nobody for the thread.
+    // `UnixStream::connect` has no timeout, so a detached thread does the I/O.
     thread::spawn(move || {
-        if let Err(trouble) = converse(&path, &request, &sender) {
-            // Whoever has stopped waiting does not mind.
-            let _sent = sender.send(Err(trouble));
+        if let Err(error) = exchange(&path, &request, &sender) {
+            // The caller may have timed out.
+            let _sent = sender.send(Err(error));
         }
     });
     Answers { socket: socket.to_owned(), lines }
 }
 
-/// Hands on each line of the node until one of the ends closes.
-fn converse(
+/// Sends `request` and forwards each answer until either end closes.
+fn exchange(
     socket: &Path,
     request: &Request,
-    answers: &mpsc::Sender<Result<Answer, Trouble>>,
-) -> Result<(), Trouble> {
-    let mut stream = UnixStream::connect(socket).map_err(|error| unreachable(socket, &error))?;
+    answers: &mpsc::Sender<Result<Answer, RequestError>>,
+) -> Result<(), RequestError> {
+    let mut stream = UnixStream::connect(socket).map_err(|error| connect_error(socket, &error))?;
     let lost = |error: &io::Error| {
-        Trouble::Silence(format!("the connection to {} broke: {error}", socket.display()))
+        RequestError::NoAnswer(format!("the connection to {} broke: {error}", socket.display()))
     };
     let sent = stream.write_all(request.to_line().as_bytes());
     let mut lines = BufReader::new(stream);
     let mut line = Vec::new();
-    // What was said before the connection broke is heard first: why the node does not want it.
+    // Read even if the write failed: the node may have sent its reason for closing the connection.
     while lines.read_until(b'\n', &mut line).map_err(|error| lost(&error))? > 0 {
         let answer = match Answer::from_line(&line) {
-            Ok(Answer::Error(fault)) => Err(Trouble::Refusal(fault.reason)),
+            Ok(Answer::Error(fault)) => Err(RequestError::Refused(fault.reason)),
             Ok(answer) => Ok(answer),
-            Err(error) => Err(Trouble::Refusal(format!("{}: {error}", socket.display()))),
+            Err(error) => Err(RequestError::Refused(format!("{}: {error}", socket.display()))),
         };
         if answers.send(answer).is_err() {
             return Ok(());
@@ -128,54 +120,62 @@ fn converse(
     sent.map_err(|error| lost(&error))
 }
 
-fn unreachable(socket: &Path, error: &io::Error) -> Trouble {
+fn connect_error(socket: &Path, error: &io::Error) -> RequestError {
     let shown = socket.display();
     let kind = error.kind();
     if kind == io::ErrorKind::NotFound {
-        Trouble::Silence(format!(
-            "there is no socket {shown}: its node is not running, or has it elsewhere"
+        RequestError::NoAnswer(format!(
+            "there is no socket {shown}: its node is not running, or uses another path"
         ))
     } else if kind == io::ErrorKind::ConnectionRefused {
-        Trouble::Silence(format!(
-            "nobody listens on {shown}: its node is not running, or began without a socket, which its log says"
+        RequestError::NoAnswer(format!(
+            "connection to {shown} refused: its node is not running, or could not create the socket \
+             (see its log)"
         ))
     } else if kind == io::ErrorKind::PermissionDenied {
-        Trouble::Refusal(format!(
-            "{shown} is not yours to open: run paxosctl as the user whose node it is"
+        RequestError::Refused(format!(
+            "permission denied for {shown}: run paxosctl as the user that runs the node"
         ))
     } else {
-        Trouble::Silence(format!("cannot connect to {shown}: {error}"))
+        RequestError::NoAnswer(format!("cannot connect to {shown}: {error}"))
     }
 }
 
-/// One answer from one node.
-pub(crate) fn one(socket: &Path, request: Request, timeout: Duration) -> Result<Answer, Trouble> {
+/// Sends a request to one node and waits for its answer.
+pub(crate) fn one(
+    socket: &Path,
+    request: Request,
+    timeout: Duration,
+) -> Result<Answer, RequestError> {
     send(socket, request).next(Some(Instant::now() + timeout))
 }
 
-/// What each of these nodes answers, asked at the same time.
+/// Sends a request to all `sockets` concurrently, and returns the answers in the same order.
 pub(crate) fn all(
     sockets: &[PathBuf],
     request: &Request,
     timeout: Duration,
-) -> Vec<Result<Answer, Trouble>> {
+) -> Vec<Result<Answer, RequestError>> {
     let until = Some(Instant::now() + timeout);
     let asked: Vec<_> = sockets.iter().map(|socket| send(socket, request.clone())).collect();
     asked.into_iter().map(|answers| answers.next(until)).collect()
 }
 
-/// What to say of an answer to something else.
-pub(crate) fn unexpected(socket: &Path) -> Trouble {
-    Trouble::Refusal(format!("{} answered something else than was asked", socket.display()))
+/// Returns the error for an answer that does not match the request.
+pub(crate) fn unexpected(socket: &Path) -> RequestError {
+    RequestError::Refused(format!(
+        "{} sent an answer that does not match the request",
+        socket.display()
+    ))
 }
 
-/// Why none of these answered: the reasons, and silence if that is all there is.
-pub(crate) fn none_of<T>(answers: Vec<Result<T, Trouble>>) -> Failure {
-    let troubles: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
-    let texts: Vec<_> = troubles.iter().map(ToString::to_string).collect();
+/// Combines the errors of all nodes. The result is `NoAnswer` only if no node answered at all.
+pub(crate) fn combine_errors<T>(answers: Vec<Result<T, RequestError>>) -> Failure {
+    let errors: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
+    let texts: Vec<_> = errors.iter().map(ToString::to_string).collect();
     let text = texts.join("; ");
-    if troubles.iter().all(Trouble::is_silence) {
-        Failure::Silence(text)
+    if errors.iter().all(RequestError::is_no_answer) {
+        Failure::NoAnswer(text)
     } else {
         Failure::Failed(text)
     }

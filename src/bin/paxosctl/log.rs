@@ -1,24 +1,19 @@
-//! `log inspect`: what stands in a stopped replica's directory.
-//!
-//! Owns: nothing but the course of the verb. The words are `paxos::storage::report`'s, as those of `paxos-wal` are.
+//! `log inspect`: summarises a stopped replica's directory, as `paxos-wal inspect` does.
 
 use paxos::StorageError;
 use paxos::storage::inspect::Inspection;
 use paxos::storage::report::{self, directory};
 
-use crate::outcome::{Failure, say};
-use crate::verbs::Order;
+use crate::args::Directory;
+use crate::outcome::{Failure, print_line};
 
-pub(crate) fn run(order: &Order) -> Result<(), Failure> {
-    let [named] = order.nodes.as_slice() else {
-        return Err(Failure::Usage("log inspect takes one directory".to_owned()));
-    };
+pub(crate) fn run(target: &Directory) -> Result<(), Failure> {
     let failed = |error: StorageError| Failure::Failed(error.to_string());
-    let mut inspection = Inspection::open(directory::data(named)).map_err(failed)?;
-    if order.json {
-        say(report::inspection_json(&mut inspection).map_err(failed)?);
+    let mut inspection = Inspection::open(directory::data(&target.dir)).map_err(failed)?;
+    if target.json {
+        print_line(report::inspection_json(&mut inspection).map_err(failed)?);
     } else {
-        say(report::inspection(&mut inspection).map_err(failed)?);
+        print_line(report::inspection(&mut inspection).map_err(failed)?);
     }
     Ok(())
 }

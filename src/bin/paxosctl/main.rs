@@ -1,8 +1,9 @@
-//! The operators' program: asks running nodes, and has them do things, over their admin sockets.
+//! `paxosctl`: inspects and administers nodes over their admin sockets.
 //!
-//! Owns: the program's course from its arguments to its exit code. What a verb is called and takes is in
-//! `verbs`, what it does in a module of its own. Every fault is one line on standard error.
+//! To add a verb, declare it in `verbs`, give it an example in `cli`, and implement it in its own
+//! module. Every error is reported as one line on standard error.
 
+mod args;
 mod ask;
 mod change;
 mod cli;
@@ -24,32 +25,50 @@ mod watch;
 use std::process::ExitCode;
 
 use crate::cli::Invocation;
-use crate::outcome::{Failure, complain, say};
+use crate::outcome::{Failure, print_error, print_line};
+use crate::verbs::{LogVerb, Verb};
 
 fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            complain(failure.text());
+            print_error(failure.text());
             ExitCode::from(failure.exit_code())
         }
     }
 }
 
 fn run() -> Result<(), Failure> {
-    match cli::parse(std::env::args().skip(1)).map_err(Failure::Usage)? {
-        Invocation::Help => {
-            say(cli::help().trim_end());
-            Ok(())
+    let verb = match cli::parse(std::env::args_os().skip(1)).map_err(Failure::Usage)? {
+        Invocation::Run(verb) => verb,
+        Invocation::Print(text) => {
+            print_line(text.trim_end());
+            return Ok(());
         }
-        Invocation::HelpWith(verb) => {
-            say(cli::help_with(verb).trim_end());
-            Ok(())
+    };
+    match verb {
+        Verb::Status(target) => status::run(&target),
+        Verb::Members(target) => members::run(&target),
+        Verb::Add { member, target } => change::add(&target, member),
+        Verb::Observe { member, target } => change::observe(&target, member),
+        Verb::Promote { replica, target } => change::promote(&target, replica),
+        Verb::Remove { replica, target } => change::remove(&target, replica),
+        Verb::Replace { old, member, target } => change::replace(&target, old, member),
+        Verb::Move { replica, addresses, keys, target } => {
+            change::relocate(&target, replica, addresses, keys)
         }
-        Invocation::Version => {
-            say(concat!("paxosctl ", env!("CARGO_PKG_VERSION")));
-            Ok(())
+        Verb::Set { voters, observers, quorums, target } => {
+            change::set(&target, voters, observers, quorums)
         }
-        Invocation::Do(verb, order) => (verb.run)(&order),
+        Verb::Quorums { quorums, target } => change::quorums(&target, quorums),
+        Verb::Raise { level, target } => raise::run(&target, level),
+        Verb::TransferLeader { to, target } => transfer::run(&target, to),
+        Verb::Watch { changes, target } => watch::run(&target, changes),
+        Verb::Metrics { node, timeout } => metrics::run(&node, timeout),
+        Verb::Snapshot(target) => snapshot::run(&target),
+        Verb::Trim { slot, target } => trim::run(&target, slot),
+        Verb::Export { target, file } => export::run(&target, &file),
+        Verb::Log(LogVerb::Inspect(target)) => log::run(&target),
+        Verb::Recover { yes, target } => recover::run(&target, yes),
     }
 }

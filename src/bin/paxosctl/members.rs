@@ -1,38 +1,36 @@
-//! `members`: the membership in force.
-//!
-//! Owns: its table, and which of several answers is shown.
+//! `members`: shows the current membership.
 
 use paxos::ReplicaId;
 use paxos::admin::{Answer, JoiningReport, MemberReport, MembersReport, Request};
 use paxos::storage::report::Table;
 use serde_json::json;
 
+use crate::args::ManyNodes;
 use crate::ask;
 use crate::nodes;
-use crate::outcome::{Failure, say};
-use crate::verbs::Order;
+use crate::outcome::{Failure, print_line};
 
-pub(crate) fn run(order: &Order) -> Result<(), Failure> {
-    let sockets = nodes::sockets(&order.nodes)?;
-    let answers = ask::all(&sockets, &Request::Members, order.timeout);
+pub(crate) fn run(target: &ManyNodes) -> Result<(), Failure> {
+    let sockets = nodes::sockets(&target.nodes)?;
+    let answers = ask::all(&sockets, &Request::Members, target.timeout);
     let of = |(socket, answer)| match answer {
         Ok(Answer::Members(report)) => Ok(*report),
         Ok(_) => Err(ask::unexpected(socket)),
-        Err(trouble) => Err(trouble),
+        Err(error) => Err(error),
     };
     let answers: Vec<_> =
         sockets.iter().map(std::path::PathBuf::as_path).zip(answers).map(of).collect();
-    // The leader knows first of what follows it.
+    // Within an epoch, prefer the leader: it is the first to know of a pending change.
     let leads = |report: &MembersReport| report.leader == Some(report.replica);
     let reports = answers.iter().filter_map(|answer| answer.as_ref().ok());
     let Some(report) = reports.max_by_key(|report| (report.epoch, leads(report))) else {
-        return Err(ask::none_of(answers));
+        return Err(ask::combine_errors(answers));
     };
-    if order.json {
-        say(json!(report));
+    if target.json {
+        print_line(json!(report));
     } else {
-        say(table(report));
-        say(about(report));
+        print_line(table(report));
+        print_line(summary(report));
     }
     Ok(())
 }
@@ -60,10 +58,10 @@ fn table(report: &MembersReport) -> Table {
     table
 }
 
-/// Whether the node that says so hears a member.
+/// Returns whether the reporting node is connected to member `id`.
 fn reached(report: &MembersReport, id: ReplicaId) -> &'static str {
     if id == report.replica {
-        "itself"
+        "self"
     } else if report.connected.contains(&id) {
         "yes"
     } else {
@@ -71,46 +69,44 @@ fn reached(report: &MembersReport, id: ReplicaId) -> &'static str {
     }
 }
 
-/// What of a change is not done yet.
-fn changing(report: &MembersReport) -> String {
+/// Describes the membership changes that are still in progress.
+fn pending_changes(report: &MembersReport) -> String {
     let mut lines = Vec::new();
     for JoiningReport { id, replaces, behind, .. } in &report.joining {
-        let place = replaces.map_or(String::new(), |old| format!(", in the place of {old}"));
-        let is_to = format!("{id} is to vote once it has caught up{place}");
-        lines.push(format!("\n{is_to}: it lacks {behind} slots"));
+        let place = replaces.map_or(String::new(), |old| format!(", replacing {old}"));
+        let promotion = format!("{id} becomes a voter once it has caught up{place}");
+        lines.push(format!("\n{promotion}: it is {behind} slots behind"));
     }
     if let [.., old, new] = &report.governs[..] {
-        let from = new.from.map_or("a slot to come".to_owned(), |from| from.to_string());
+        let from = new.from.map_or("a future slot".to_owned(), |from| from.to_string());
         let (new, old) = (new.epoch, old.epoch);
-        let wait = "until this line is gone, take none of its voters away";
-        lines.push(format!("\n{new} governs from {from} on; {old} is still needed: {wait}"));
+        let wait = "keep its voters running until this line disappears";
+        lines.push(format!("\n{new} is in effect from {from}; {old} is still needed: {wait}"));
     }
     lines.concat()
 }
 
-/// What the voters survive.
-pub(crate) fn survival(report: &MembersReport) -> String {
+/// Describes how many voter failures the cluster tolerates.
+pub(crate) fn fault_tolerance(report: &MembersReport) -> String {
     let quorums = &report.quorums;
-    // A leader that could not be elected again makes way.
+    // A leader steps down when it could not be re-elected, so writes also need an election quorum.
     let elections = quorums.elections_survive;
     let writes = quorums.writes_survive.min(elections);
-    format!(
-        "any {elections} of the voters may be down before elections stop, any {writes} before writes do"
-    )
+    format!("voter failures tolerated: {elections} for elections, {writes} for writes")
 }
 
-fn about(report: &MembersReport) -> String {
+fn summary(report: &MembersReport) -> String {
     let quorums = &report.quorums;
     let text = format!(
-        "{} as {} knows it: {} (rule: {})\n{}; up to {} slots in flight",
+        "{} according to {}: {} (rule: {})\n{}; up to {} slots in flight",
         report.epoch,
         report.replica,
         quorums.text,
         quorums.rule,
-        survival(report),
+        fault_tolerance(report),
         report.window
     );
-    let text = text + &changing(report);
+    let text = text + &pending_changes(report);
     match report.lease {
         Some(lease) => text + &format!("; leases of {} ms", lease.as_millis()),
         None => text,

@@ -1,19 +1,18 @@
-//! `metrics`: what one node counted.
-//!
-//! Owns: nothing but its course; the text is the node's.
+//! `metrics`: prints a node's Prometheus text.
+
+use std::time::Duration;
 
 use paxos::admin::{Answer, Request};
 
 use crate::ask;
 use crate::nodes;
-use crate::outcome::{Failure, say};
-use crate::verbs::Order;
+use crate::outcome::{Failure, print_line};
 
-pub(crate) fn run(order: &Order) -> Result<(), Failure> {
-    let socket = nodes::one("metrics", &order.nodes)?;
-    let Answer::Metrics(text) = ask::one(&socket, Request::Metrics, order.timeout)? else {
+pub(crate) fn run(node: &str, timeout: Duration) -> Result<(), Failure> {
+    let socket = nodes::one("metrics", node)?;
+    let Answer::Metrics(text) = ask::one(&socket, Request::Metrics, timeout)? else {
         return Err(ask::unexpected(&socket).into());
     };
-    say(text.trim_end());
+    print_line(text.trim_end());
     Ok(())
 }

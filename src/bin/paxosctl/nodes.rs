@@ -1,6 +1,4 @@
-//! Which sockets are meant.
-//!
-//! Owns: how a NODE of the command line becomes paths of sockets. Connects to nothing.
+//! Resolves NODE arguments to socket paths.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
@@ -8,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use crate::outcome::Failure;
 
-/// What a node's socket is called in its directory.
+/// The name of the socket in a node's directory.
 const SOCKET: &str = "admin.sock";
 
-/// The sockets that these name, each once, in the order given.
+/// Returns the sockets of `nodes` in the order given, without duplicates.
 pub(crate) fn sockets(nodes: &[String]) -> Result<Vec<PathBuf>, Failure> {
     let mut sockets: Vec<PathBuf> = Vec::new();
     for node in nodes {
-        for socket in named(Path::new(node))? {
+        for socket in resolve(Path::new(node))? {
             if !sockets.contains(&socket) {
                 sockets.push(socket);
             }
@@ -24,9 +22,9 @@ pub(crate) fn sockets(nodes: &[String]) -> Result<Vec<PathBuf>, Failure> {
     Ok(sockets)
 }
 
-/// The one socket that these name, for a verb that takes one.
-pub(crate) fn one(verb: &str, nodes: &[String]) -> Result<PathBuf, Failure> {
-    match <[PathBuf; 1]>::try_from(sockets(nodes)?) {
+/// Returns the socket of `node`, which must not be a directory of several nodes.
+pub(crate) fn one(verb: &str, node: &str) -> Result<PathBuf, Failure> {
+    match <[PathBuf; 1]>::try_from(resolve(Path::new(node))?) {
         Ok([socket]) => Ok(socket),
         Err(sockets) => {
             Err(Failure::Usage(format!("{verb} takes one node, not {}", sockets.len())))
@@ -34,8 +32,9 @@ pub(crate) fn one(verb: &str, nodes: &[String]) -> Result<PathBuf, Failure> {
     }
 }
 
-/// Where nothing is found, the socket that should be there: whoever asks it says that nobody listens.
-fn named(node: &Path) -> Result<Vec<PathBuf>, Failure> {
+/// Returns the sockets of `node`. If there are none, returns the expected path, so that connecting
+/// reports the node as down.
+fn resolve(node: &Path) -> Result<Vec<PathBuf>, Failure> {
     let shown = node.display();
     let Ok(file) = fs::metadata(node) else {
         return Ok(vec![node.to_owned()]);

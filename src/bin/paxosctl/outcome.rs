@@ -1,19 +1,17 @@
-//! How a run ends, and how it is told.
-//!
-//! Owns: [`Failure`] and the exit codes, which scripts rely on; standard output and standard error.
+//! Output, errors and exit codes. Scripts rely on the exit codes.
 
 use std::fmt;
 use std::io::{self, Write as _};
 
-/// Why nothing was done, or not all.
+/// The reason for a nonzero exit code.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// It was refused, or failed, for this reason.
+    /// The request was refused or failed.
     Failed(String),
-    /// The command line was not understood.
+    /// The command line is invalid.
     Usage(String),
-    /// Nobody answers.
-    Silence(String),
+    /// No node answered.
+    NoAnswer(String),
 }
 
 impl Failure {
@@ -21,29 +19,29 @@ impl Failure {
         match self {
             Self::Failed(_) => 1,
             Self::Usage(_) => 2,
-            Self::Silence(_) => 3,
+            Self::NoAnswer(_) => 3,
         }
     }
 
     pub(crate) fn text(&self) -> &str {
         match self {
-            Self::Failed(text) | Self::Usage(text) | Self::Silence(text) => text,
+            Self::Failed(text) | Self::Usage(text) | Self::NoAnswer(text) => text,
         }
     }
 }
 
-/// Prints a line to whoever still reads.
-pub(crate) fn say(text: impl fmt::Display) {
-    let _written = say_or_fail(text);
+/// Prints a line, ignoring errors such as a closed pipe.
+pub(crate) fn print_line(text: impl fmt::Display) {
+    let _written = try_print_line(text);
 }
 
-/// Prints a line; an error means that nobody reads any more.
-pub(crate) fn say_or_fail(text: impl fmt::Display) -> io::Result<()> {
+/// Prints a line. Fails if standard output is closed.
+pub(crate) fn try_print_line(text: impl fmt::Display) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{text}").and_then(|()| out.flush())
 }
 
-/// Prints a line about a fault.
-pub(crate) fn complain(text: &str) {
+/// Prints `text` as a single line on standard error.
+pub(crate) fn print_error(text: &str) {
     let _written = writeln!(io::stderr().lock(), "paxosctl: {}", text.replace('\n', " "));
 }

@@ -1,50 +1,46 @@
-//! `recover`: another cluster, of one replica, begins with what a survivor has.
+//! `recover`: turns a survivor's directory into a new one-replica cluster.
 //!
-//! Owns: that nothing is done before it was said what that means, and what is said of it afterwards.
+//! It changes nothing unless the confirmation flag is given.
 
 use paxos::backup::{self, Recovery, RecoveryError, Survey};
 use paxos::storage::WalOptions;
 use paxos::storage::report::directory;
 use serde_json::{Value, json};
 
-use crate::outcome::{Failure, say};
-use crate::verbs::{Order, YES};
+use crate::args::{Directory, YES};
+use crate::outcome::{Failure, print_line};
 
-/// Small ones: the directory is used by another program's options afterwards.
+/// Returns options with small segments. The node later opens the directory with its own options.
 fn options() -> WalOptions {
     WalOptions { segment_bytes: 4 << 20, spares: 1, ..WalOptions::default() }
 }
 
 fn failed(error: &RecoveryError) -> Failure {
     let unfinished = matches!(error, RecoveryError::Unfinished { .. });
-    let action = if unfinished { format!(": give {YES} again") } else { String::new() };
+    let action = if unfinished { format!(": run this again with {YES}") } else { String::new() };
     Failure::Failed(format!("{error}{action}"))
 }
 
-pub(crate) fn run(order: &Order) -> Result<(), Failure> {
-    let [named] = order.nodes.as_slice() else {
-        return Err(Failure::Usage("recover takes one directory".to_owned()));
-    };
-    let dir = directory::data(named);
-    if order.yes
-        && let Some(ended) = Recovery::resume(&dir).map_err(|error| failed(&error))?
-    {
-        done(&ended, order.json);
+pub(crate) fn run(target: &Directory, yes: bool) -> Result<(), Failure> {
+    let path = &target.dir;
+    let dir = directory::data(path);
+    if yes && let Some(ended) = Recovery::resume(&dir).map_err(|error| failed(&error))? {
+        print_recovery(&ended, target.json);
         return Ok(());
     }
     let survey = backup::survey(&dir).map_err(|error| failed(&error))?;
-    if !order.json {
-        say(survey.words());
+    if !target.json {
+        print_line(survey.words());
     }
-    if !order.yes {
-        if order.json {
-            say(survey_json(&survey));
+    if !yes {
+        if target.json {
+            print_line(survey_json(&survey));
         }
-        let why = format!("nothing was changed; to do it: paxosctl recover {named} {YES}");
+        let why = format!("nothing was changed; to recover, run: paxosctl recover {path} {YES}");
         return Err(Failure::Failed(why));
     }
     let recovery = survey.recover(options()).map_err(|error| failed(&error))?;
-    done(&recovery, order.json);
+    print_recovery(&recovery, target.json);
     Ok(())
 }
 
@@ -74,20 +70,20 @@ fn survey_json(survey: &Survey) -> Value {
     })
 }
 
-fn done(recovery: &Recovery, json: bool) {
+fn print_recovery(recovery: &Recovery, json: bool) {
     let (dir, cluster) = (recovery.dir.display().to_string(), recovery.cluster.to_string());
     let kept = recovery.kept.as_ref().map(|kept| kept.display().to_string());
     let last = recovery.founded.map(|founded| founded.last.number());
     if json {
-        say(json!({ "dir": dir, "cluster": cluster, "kept": kept, "last": last }));
+        print_line(json!({ "dir": dir, "cluster": cluster, "kept": kept, "last": last }));
         return;
     }
-    say(format_args!("{dir} is the directory of cluster {cluster} from now on"));
+    print_line(format_args!("{dir} now belongs to the new cluster {cluster}"));
     if let Some(last) = last {
-        say(format_args!("it begins with {last} slots, and this replica alone votes in it"));
+        print_line(format_args!("its log has {last} slots, and this replica is its only voter"));
     }
     if let Some(kept) = kept {
-        say(format_args!("the old one is kept as {kept}"));
+        print_line(format_args!("the old directory is kept as {kept}"));
     }
-    say("tell its program the new cluster and its one member: for kv, kv adopt DIR/I");
+    print_line("next, configure the new cluster id and its single member; for kv: kv adopt DIR/I");
 }

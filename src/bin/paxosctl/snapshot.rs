@@ -1,30 +1,27 @@
-//! `snapshot`: has a node make a snapshot.
-//!
-//! Owns: nothing but its course.
+//! `snapshot`: takes a snapshot on a node.
 
 use paxos::admin::{Answer, Request, SnapshotReport};
 use serde_json::json;
 
+use crate::args::OneNode;
 use crate::ask;
 use crate::nodes;
-use crate::outcome::{Failure, say};
-use crate::verbs::Order;
+use crate::outcome::{Failure, print_line};
 
-pub(crate) fn run(order: &Order) -> Result<(), Failure> {
-    let socket = nodes::one("snapshot", &order.nodes)?;
-    let Answer::Snapshot(report) = ask::one(&socket, Request::Snapshot, order.timeout)? else {
+pub(crate) fn run(target: &OneNode) -> Result<(), Failure> {
+    let socket = nodes::one("snapshot", &target.node)?;
+    let Answer::Snapshot(report) = ask::one(&socket, Request::Snapshot, target.timeout)? else {
         return Err(ask::unexpected(&socket).into());
     };
-    if order.json {
-        say(json!(report));
+    if target.json {
+        print_line(json!(report));
     } else {
-        say(format_args!("{}, after {} ms", words(&report), report.took.as_millis()));
+        print_line(format_args!("{} ({} ms)", describe(&report), report.took.as_millis()));
     }
     Ok(())
 }
 
-/// Which snapshot it is.
-pub(crate) fn words(report: &SnapshotReport) -> String {
+pub(crate) fn describe(report: &SnapshotReport) -> String {
     let SnapshotReport { replica, slot, bytes, digest, .. } = report;
     format!("snapshot of {slot} of {replica}: {bytes} bytes, digest {digest}")
 }

@@ -1,6 +1,4 @@
-//! `status`: what each node says of itself.
-//!
-//! Owns: the table and its notes; which of several nodes leads.
+//! `status`: shows a table of the nodes, followed by notes. Alarms start with `!`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -8,52 +6,52 @@ use std::time::Duration;
 
 use paxos::admin::{Answer, Request, StatusReport};
 use paxos::core::message::Connectivity;
+use paxos::core::port::DiskSpace;
 use paxos::storage::report::Table;
-use paxos::{Ballot, ReplicaId, Role, Room, Slot};
+use paxos::{Ballot, ReplicaId, Role, Slot};
 use serde_json::json;
 
-use crate::ask::{self, Trouble};
+use crate::args::ManyNodes;
+use crate::ask::{self, RequestError};
 use crate::nodes;
-use crate::outcome::{Failure, say};
-use crate::verbs::Order;
+use crate::outcome::{Failure, print_line};
 
-/// A picture that is so old is no sign of health: many times any sensible interval of heartbeats.
-const STUCK: Duration = Duration::from_secs(5);
+/// The status age that raises an alarm. It is far above any reasonable heartbeat interval.
+const STALE_STATUS_AGE: Duration = Duration::from_secs(5);
 
-/// What one node answered.
-pub(crate) struct Answered {
-    pub(crate) socket: PathBuf,
-    pub(crate) report: Result<Box<StatusReport>, Trouble>,
+/// One node's answer to a status request.
+struct NodeAnswer {
+    socket: PathBuf,
+    report: Result<Box<StatusReport>, RequestError>,
 }
 
-/// What these nodes say of themselves.
-pub(crate) fn ask_all(sockets: Vec<PathBuf>, timeout: Duration) -> Vec<Answered> {
+fn ask_all(sockets: Vec<PathBuf>, timeout: Duration) -> Vec<NodeAnswer> {
     let answers = ask::all(&sockets, &Request::Status, timeout);
-    let of = |(socket, answer): (PathBuf, Result<Answer, Trouble>)| {
+    let of = |(socket, answer): (PathBuf, Result<Answer, RequestError>)| {
         let report = answer.and_then(|answer| {
             let Answer::Status(report) = answer else {
                 return Err(ask::unexpected(&socket));
             };
             Ok(report)
         });
-        Answered { socket, report }
+        NodeAnswer { socket, report }
     };
     sockets.into_iter().zip(answers).map(of).collect()
 }
 
-pub(crate) fn run(order: &Order) -> Result<(), Failure> {
-    let answered = ask_all(nodes::sockets(&order.nodes)?, order.timeout);
+pub(crate) fn run(target: &ManyNodes) -> Result<(), Failure> {
+    let answered = ask_all(nodes::sockets(&target.nodes)?, target.timeout);
     let reports: Vec<_> = answered.iter().filter_map(|one| one.report.as_ref().ok()).collect();
-    if order.json {
-        say(json!({ "nodes": answered.iter().map(as_json).collect::<Vec<_>>() }));
+    if target.json {
+        print_line(json!({ "nodes": answered.iter().map(as_json).collect::<Vec<_>>() }));
     } else if !reports.is_empty() {
-        say(table(&answered));
+        print_line(table(&answered));
         for note in notes(&answered) {
-            say(note);
+            print_line(note);
         }
     }
     if reports.is_empty() {
-        return Err(ask::none_of(answered.into_iter().map(|one| one.report).collect()));
+        return Err(ask::combine_errors(answered.into_iter().map(|one| one.report).collect()));
     }
     let silent = answered.len() - reports.len();
     if silent > 0 {
@@ -65,19 +63,38 @@ pub(crate) fn run(order: &Order) -> Result<(), Failure> {
     Ok(())
 }
 
-fn as_json(one: &Answered) -> serde_json::Value {
+fn as_json(one: &NodeAnswer) -> serde_json::Value {
     let node = one.socket.display().to_string();
     match &one.report {
         Ok(report) => json!({ "node": node, "status": report }),
-        Err(trouble) => {
-            let reason = trouble.to_string();
-            json!({ "node": node, "error": { "code": trouble.code(), "reason": reason } })
+        Err(error) => {
+            let reason = error.to_string();
+            json!({ "node": node, "error": { "code": error.code(), "reason": reason } })
         }
     }
 }
 
-/// Which of these leads: of those that say so, the one with the highest ballot.
-pub(crate) fn leader(answered: &[Answered]) -> Option<(&Path, &StatusReport)> {
+/// Queries the given nodes, and returns the leader's socket and status.
+pub(crate) fn find_leader(target: &ManyNodes) -> Result<(PathBuf, StatusReport), Failure> {
+    let answered = ask_all(nodes::sockets(&target.nodes)?, target.timeout);
+    if answered.iter().all(|one| one.report.is_err()) {
+        return Err(ask::combine_errors(answered.into_iter().map(|one| one.report).collect()));
+    }
+    if let Some((socket, report)) = leader(&answered) {
+        return Ok((socket.to_owned(), report.clone()));
+    }
+    let known = answered.iter().filter_map(|one| one.report.as_ref().ok()?.ballot).max();
+    Err(Failure::Failed(match known.map(Ballot::leader) {
+        Some(leader) => format!(
+            "{leader} leads but is not among the nodes that answered: pass its socket, and check \
+             that it is running"
+        ),
+        None => "there is no leader: check paxosctl status, and try again".to_owned(),
+    }))
+}
+
+/// Returns the node with the highest ballot among those that claim to lead.
+fn leader(answered: &[NodeAnswer]) -> Option<(&Path, &StatusReport)> {
     let reports = answered
         .iter()
         .filter_map(|one| one.report.as_ref().ok().map(|report| (one.socket.as_path(), &**report)));
@@ -86,7 +103,7 @@ pub(crate) fn leader(answered: &[Answered]) -> Option<(&Path, &StatusReport)> {
         .max_by_key(|(_, report)| report.ballot)
 }
 
-fn table(answered: &[Answered]) -> Table {
+fn table(answered: &[NodeAnswer]) -> Table {
     let mut table = Table::new(&[
         "replica",
         "role",
@@ -97,14 +114,14 @@ fn table(answered: &[Answered]) -> Table {
         "applied",
         "behind",
         "peers",
-        "room",
+        "disk",
         "up",
         "node",
     ]);
     let reports: Vec<_> = answered.iter().filter_map(|one| one.report.as_ref().ok()).collect();
-    // A follower by itself does not know how far it is behind.
-    let tells = leader(answered).is_some() || reports.len() > 1;
-    let committed = reports.iter().map(|report| report.committed).max().filter(|_| tells);
+    // A single follower's status does not show how far behind it is.
+    let is_comparable = leader(answered).is_some() || reports.len() > 1;
+    let committed = reports.iter().map(|report| report.committed).max().filter(|_| is_comparable);
     for one in answered {
         let node = one.socket.display().to_string();
         if let Ok(report) = &one.report {
@@ -126,8 +143,8 @@ fn row(report: &StatusReport, committed: Option<Slot>, node: String) -> [String;
     };
     let others = report.voters.len() + report.observers.len();
     let room = match report.room {
-        Room::Ample => "ample",
-        Room::Full => "full",
+        DiskSpace::Ample => "ok",
+        DiskSpace::Full => "full",
     };
     [
         report.replica.number().to_string(),
@@ -140,13 +157,13 @@ fn row(report: &StatusReport, committed: Option<Slot>, node: String) -> [String;
         committed.map_or("-".to_owned(), |slot| slot.distance_from(report.applied).to_string()),
         format!("{}/{}", report.connected.len(), others.saturating_sub(1)),
         room.to_owned(),
-        lasted(report.uptime),
+        format_duration(report.uptime),
         node,
     ]
 }
 
-/// A time as an operator reads it.
-fn lasted(time: Duration) -> String {
+/// Formats a duration with at most two units, such as `1h05m`.
+fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs();
     match seconds {
         0..60 => format!("{seconds}s"),
@@ -156,29 +173,29 @@ fn lasted(time: Duration) -> String {
     }
 }
 
-/// What a reader of the table should know besides, and what to do about it.
-fn notes(answered: &[Answered]) -> Vec<String> {
+/// Returns the notes and alarms that follow the table.
+fn notes(answered: &[NodeAnswer]) -> Vec<String> {
     let reports = || answered.iter().filter_map(|one| one.report.as_ref().ok());
     let mut notes = Vec::new();
     let clusters: BTreeSet<_> =
         reports().map(|report| format!("{}, {}", report.cluster, report.group)).collect();
     if clusters.len() > 1 {
         let all: Vec<_> = clusters.into_iter().collect();
-        notes.push(format!("! these nodes are of different clusters: {}", all.join("; ")));
+        notes.push(format!("! these nodes belong to different clusters: {}", all.join("; ")));
     } else {
         notes.extend(clusters.into_iter().map(|cluster| format!("cluster {cluster}")));
-        notes.extend(of_the_cluster(answered));
+        notes.extend(cluster_notes(answered));
     }
-    notes.extend(reports().flat_map(|report| of_a_node(report)));
+    notes.extend(reports().flat_map(|report| node_notes(report)));
     for one in answered {
-        if let Err(trouble) = &one.report {
-            notes.push(format!("! {trouble}"));
+        if let Err(error) = &one.report {
+            notes.push(format!("! {error}"));
         }
     }
     notes
 }
 
-fn of_the_cluster(answered: &[Answered]) -> Vec<String> {
+fn cluster_notes(answered: &[NodeAnswer]) -> Vec<String> {
     let reports = answered.iter().filter_map(|one| one.report.as_deref().ok());
     let reports: Vec<&StatusReport> = reports.collect();
     let leads = |report: &&&StatusReport| report.role == Role::Leader && report.stopped.is_none();
@@ -186,82 +203,85 @@ fn of_the_cluster(answered: &[Answered]) -> Vec<String> {
     let known = reports.iter().filter_map(|report| report.ballot).max();
     let mut notes = vec![match (known.map(Ballot::leader), leading) {
         (None, _) => {
-            "! nobody leads: too few voters are up and connected, or an election is under way"
+            "! no leader: too few voters are up and connected, or an election is in progress"
                 .to_owned()
         }
         (Some(leader), 1) => format!("{leader} leads"),
-        (Some(leader), 0) => format!("{leader} leads, as far as those know that answered"),
+        (Some(leader), 0) => format!("{leader} leads, according to the nodes that answered"),
         (Some(leader), _) => format!(
-            "{leader} leads; whoever else says so has a lower ballot, can have nothing chosen, and \
-             will hear of it"
+            "{leader} leads; any other node shown as leader has a lower ballot, cannot commit, and \
+             will step down"
         ),
     }];
     let newest = reports.iter().max_by_key(|report| report.epoch);
-    notes.extend(newest.and_then(|newest| raisable(newest, &reports)));
+    notes.extend(newest.and_then(|newest| raise_hint(newest, &reports)));
     let members = newest.iter().flat_map(|report| report.voters.iter().chain(&report.observers));
     for id in members {
-        notes.extend(unheard(*id, &reports));
-        // A node that did not answer cannot say which member it is.
+        notes.extend(disconnected_alarm(*id, &reports));
+        // If a node did not answer, it may be this member.
         let asked = reports.iter().any(|report| report.replica == *id);
         if !asked && answered.len() == reports.len() {
-            notes.push(format!("{id} was not asked: name its socket too"));
+            notes.push(format!("{id} was not asked: pass its socket too"));
         }
     }
     notes
 }
 
-/// That commands of a newer release could be let in: only if every member was asked.
-fn raisable(newest: &StatusReport, reports: &[&StatusReport]) -> Option<String> {
+/// Suggests raising the level if every member answered and supports a higher one.
+fn raise_hint(newest: &StatusReport, reports: &[&StatusReport]) -> Option<String> {
     let mut members = newest.voters.iter().chain(&newest.observers);
     let all = members.all(|id| reports.iter().any(|report| report.replica == *id));
     let known = reports.iter().map(|report| report.known.machine).min().filter(|_| all)?;
     let raised = reports.iter().map(|report| report.level.machine).max()?;
     (known > raised).then(|| {
         format!(
-            "every member knows commands up to level {known}, and up to {raised} are taken: \
-             paxosctl raise --level {known}"
+            "every member supports level {known}, but the log is at level {raised}: \
+             run paxosctl raise --level {known}"
         )
     })
 }
 
-/// Who does not hear this member.
-fn unheard(id: ReplicaId, reports: &[&StatusReport]) -> Option<String> {
+/// Returns an alarm if any running node is not connected to member `id`.
+fn disconnected_alarm(id: ReplicaId, reports: &[&StatusReport]) -> Option<String> {
     let running = reports.iter().filter(|report| report.replica != id && report.stopped.is_none());
-    let deaf = running.filter(|report| !report.connected.contains(&id));
-    let deaf: Vec<_> = deaf.map(|report| report.replica.to_string()).collect();
-    (!deaf.is_empty()).then(|| format!("! {id} is not heard by {}", deaf.join(", ")))
+    let disconnected = running.filter(|report| !report.connected.contains(&id));
+    let disconnected: Vec<_> = disconnected.map(|report| report.replica.to_string()).collect();
+    (!disconnected.is_empty())
+        .then(|| format!("! {id} is not connected to {}", disconnected.join(", ")))
 }
 
-fn of_a_node(report: &StatusReport) -> Vec<String> {
+fn node_notes(report: &StatusReport) -> Vec<String> {
     let id = report.replica;
     let mut notes = Vec::new();
     if let Some(reason) = &report.stopped {
         notes.push(format!("! {id} has stopped: {reason}"));
         return notes;
     }
-    if report.age > STUCK {
-        let age = lasted(report.age);
-        notes.push(format!("! {id}: its task has not run for {age}: overloaded, or stuck"));
+    if report.age > STALE_STATUS_AGE {
+        let age = format_duration(report.age);
+        notes.push(format!(
+            "! {id}: its driver task has not run for {age}: it is overloaded or stuck"
+        ));
     }
-    if report.room == Room::Full {
-        notes.push(format!("! {id} has no space for commands: free some on its disk"));
+    if report.room == DiskSpace::Full {
+        notes.push(format!("! {id} has no disk space for new commands: free some space"));
     }
     if report.connectivity == Connectivity::Partial {
         notes.push(format!(
-            "! {id} reaches no quorum of the voters: see that the others run, and the network between; if \
-             most of them are lost for good: paxosctl recover --help"
+            "! {id} cannot reach a quorum: check the other voters and the network; if a majority is \
+             permanently lost, see paxosctl recover --help"
         ));
     }
-    for odd in &report.disagreeing {
-        let (peer, what) = (odd.peer, &odd.what);
+    for mismatch in &report.disagreeing {
+        let (peer, what) = (mismatch.peer, &mismatch.what);
         notes.push(format!(
-            "! {id} does not heed {peer}, which {what}: one of the two must be formatted anew"
+            "! {id} ignores {peer}, which {what}: one of the two must be reformatted"
         ));
     }
     if let Some(lost) = &report.repairing {
         notes.push(format!(
-            "! {id} is repairing slots {} to {}, which its disk lost: see that a majority of the others runs, \
-             and look at the disk",
+            "! {id} is repairing slots {} to {}, which its disk lost: keep a majority of the \
+             other replicas running, and check the disk",
             lost.first, lost.last
         ));
     }
@@ -272,17 +292,20 @@ fn of_a_node(report: &StatusReport) -> Vec<String> {
             conflict.peer, conflict.slot
         ));
     }
-    for odd in &report.mismatches {
-        notes.push(format!("! {id} and {} are set otherwise: {}", odd.peer, odd.what));
+    for mismatch in &report.mismatches {
+        notes.push(format!(
+            "! {id} and {} have conflicting settings: {}",
+            mismatch.peer, mismatch.what
+        ));
     }
     if let Some(alarm) = report.clock.as_ref().and_then(|clock| clock.alarm.as_ref()) {
         notes.push(format!("! {id}: {alarm}"));
     }
     for flow in report.flows.iter().filter(|flow| flow.probed) {
-        notes.push(format!("! {} does not keep up with {id}, or is not heard", flow.peer));
+        notes.push(format!("! {} does not keep up with {id}, or is unreachable", flow.peer));
     }
     if let Some(to) = report.transferring {
-        notes.push(format!("{id} makes way for {to}"));
+        notes.push(format!("{id} is transferring leadership to {to}"));
     }
     notes
 }
@@ -296,7 +319,7 @@ mod tests {
         for (seconds, text) in
             [(0, "0s"), (59, "59s"), (61, "1m01s"), (3660, "1h01m"), (90_000, "1d01h")]
         {
-            assert_eq!(lasted(Duration::from_secs(seconds)), text);
+            assert_eq!(format_duration(Duration::from_secs(seconds)), text);
         }
     }
 }

@@ -1,67 +1,46 @@
-//! `transfer-leader`: has the leader make way.
-//!
-//! Owns: finding the leader among the nodes given, and what is said of how it came out.
+//! `transfer-leader`: transfers leadership to another voter.
 
-use paxos::Ballot;
+use paxos::ReplicaId;
 use paxos::admin::{Answer, Request, TransferReport};
 use serde_json::json;
 
-use crate::ask::{self, Trouble};
-use crate::nodes;
-use crate::outcome::{Failure, say};
-use crate::status::{self, Answered};
-use crate::verbs::Order;
+use crate::args::ManyNodes;
+use crate::ask::{self, RequestError};
+use crate::outcome::{Failure, print_line};
+use crate::status;
 
-pub(crate) fn run(order: &Order) -> Result<(), Failure> {
-    let answered = status::ask_all(nodes::sockets(&order.nodes)?, order.timeout);
-    if answered.iter().all(|one| one.report.is_err()) {
-        return Err(ask::none_of(answered.into_iter().map(|one| one.report).collect()));
-    }
-    let Some((socket, report)) = status::leader(&answered) else {
-        return Err(Failure::Failed(no_leader(&answered)));
-    };
-    if order.to == Some(report.replica) {
+pub(crate) fn run(target: &ManyNodes, to: Option<ReplicaId>) -> Result<(), Failure> {
+    let (socket, report) = status::find_leader(target)?;
+    if to == Some(report.replica) {
         let (leader, ballot) = (report.replica, report.ballot);
         let ballot = ballot.map_or("-".to_owned(), |ballot| ballot.to_string());
-        if order.json {
-            say(json!({ "leader": leader.number(), "ballot": ballot, "took_ms": 0 }));
+        if target.json {
+            print_line(json!({ "leader": leader.number(), "ballot": ballot, "took_ms": 0 }));
         } else {
-            say(format_args!("{leader} leads already, ballot {ballot}"));
+            print_line(format_args!("{leader} leads already, ballot {ballot}"));
         }
         return Ok(());
     }
-    match ask::one(socket, Request::Transfer { to: order.to }, order.timeout) {
+    match ask::one(&socket, Request::Transfer { to }, target.timeout) {
         Ok(Answer::Transferred(report)) => {
-            done(&report, order.json);
+            print_report(&report, target.json);
             Ok(())
         }
-        Ok(_) => Err(ask::unexpected(socket).into()),
-        Err(Trouble::Refusal(reason)) => Err(Failure::Failed(format!(
-            "{reason}; see paxosctl status and members for who could lead"
+        Ok(_) => Err(ask::unexpected(&socket).into()),
+        Err(RequestError::Refused(reason)) => Err(Failure::Failed(format!(
+            "{reason}; paxosctl status and paxosctl members show the candidates"
         ))),
-        Err(Trouble::Silence(why)) => Err(Failure::Silence(format!(
-            "{why}; it may have made way all the same: see paxosctl status"
+        Err(RequestError::NoAnswer(why)) => Err(Failure::NoAnswer(format!(
+            "{why}; the transfer may still complete: check paxosctl status"
         ))),
     }
 }
 
-fn done(report: &TransferReport, json: bool) {
+fn print_report(report: &TransferReport, json: bool) {
     if json {
-        say(json!(report));
+        print_line(json!(report));
     } else {
         let TransferReport { leader, ballot, took, .. } = report;
-        say(format_args!("{leader} leads, ballot {ballot}, after {} ms", took.as_millis()));
-    }
-}
-
-/// Why there is nobody to ask.
-pub(crate) fn no_leader(answered: &[Answered]) -> String {
-    let known = answered.iter().filter_map(|one| one.report.as_ref().ok()?.ballot).max();
-    match known.map(Ballot::leader) {
-        Some(leader) => format!(
-            "{leader} leads, and is not among the nodes that answered: name its socket, and see that \
-             it runs"
-        ),
-        None => "nobody leads at the moment: see paxosctl status, and try again".to_owned(),
+        print_line(format_args!("{leader} leads, ballot {ballot} ({} ms)", took.as_millis()));
     }
 }

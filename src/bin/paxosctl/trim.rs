@@ -1,31 +1,30 @@
-//! `trim`: has a node forget its log up to a slot.
-//!
-//! Owns: nothing but its course.
+//! `trim`: deletes a prefix of a node's log.
 
+use paxos::Slot;
 use paxos::admin::{Answer, Request, TrimReport};
 use serde_json::json;
 
-use crate::ask::{self, Trouble};
+use crate::args::OneNode;
+use crate::ask::{self, RequestError};
 use crate::nodes;
-use crate::outcome::{Failure, say};
-use crate::verbs::Order;
+use crate::outcome::{Failure, print_line};
 
-pub(crate) fn run(order: &Order) -> Result<(), Failure> {
-    let socket = nodes::one("trim", &order.nodes)?;
-    match ask::one(&socket, Request::Trim { through: order.slot }, order.timeout) {
+pub(crate) fn run(target: &OneNode, through: Option<Slot>) -> Result<(), Failure> {
+    let socket = nodes::one("trim", &target.node)?;
+    match ask::one(&socket, Request::Trim { through }, target.timeout) {
         Ok(Answer::Trimmed(report)) => {
-            if order.json {
-                say(json!(report));
+            if target.json {
+                print_line(json!(report));
             } else {
                 let TrimReport { replica, trimmed, .. } = report;
-                say(format_args!("the log of {replica} begins after {trimmed}"));
+                print_line(format_args!("the log of {replica} begins after {trimmed}"));
             }
             Ok(())
         }
         Ok(_) => Err(ask::unexpected(&socket).into()),
-        Err(Trouble::Refusal(reason)) if reason.ends_with("make one first") => {
+        Err(RequestError::Refused(reason)) if reason.ends_with("make one first") => {
             Err(Failure::Failed(format!("{reason}, with paxosctl snapshot")))
         }
-        Err(trouble) => Err(trouble.into()),
+        Err(error) => Err(error.into()),
     }
 }

@@ -1,404 +1,290 @@
-//! The verbs.
-//!
-//! Owns: [`VERBS`], one row each: what it is called, takes, says and does. A verb is added by its row here
-//! and a module of its own; where it asks something new of a node, by a request in `paxos::admin`.
+//! The verbs and their options. The doc comments are the `--help` text.
 
 use std::time::Duration;
 
+use clap::{Arg, ArgAction, ArgGroup, Parser, Subcommand};
 use paxos::admin::RuleRequest;
 use paxos::{ReplicaId, Slot};
 
-use crate::outcome::Failure;
-use crate::{
-    change, export, log, members, metrics, raise, recover, snapshot, status, transfer, trim, watch,
-};
+use crate::args::{self, Directory, ManyNodes, NewMember, OneNode};
 
-/// How many nodes a verb takes.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Takes {
-    /// Exactly one.
-    One,
-    /// One or more.
-    Many,
-    /// A node that runs or the directory of one that does not, and a file to be made.
-    NodeAndFile,
-    /// The directory of a replica that does not run.
-    Directory,
+/// Inspect and administer the nodes of a cluster
+///
+/// A NODE is an admin socket, a directory that contains admin.sock, or a directory of such
+/// directories. `kv` creates its socket at DIR/I/admin.sock. To change the membership or to
+/// transfer leadership, include the leader's socket.
+///
+/// Exit codes:
+///   0  success
+///   1  refused or failed; the reason is on standard error
+///   2  invalid command line
+///   3  no node answered
+#[derive(Debug, Eq, Parser, PartialEq)]
+#[command(name = "paxosctl", version, propagate_version = true, verbatim_doc_comment)]
+#[command(args_override_self = true, arg_required_else_help = false)]
+#[command(subcommand_value_name = "VERB", subcommand_help_heading = "Verbs")]
+pub(crate) enum Verb {
+    /// Show each node's role and progress, and any problems
+    ///
+    /// `behind` counts the slots that another node has committed and this one has not applied.
+    /// The exit code is 1 if some nodes do not answer, and 3 if none does.
+    #[command(verbatim_doc_comment)]
+    Status(ManyNodes),
+
+    /// Show the voters and observers, and how many failures they tolerate
+    ///
+    /// Shows the newest membership that any of the given nodes knows.
+    #[command(verbatim_doc_comment)]
+    Members(ManyNodes),
+
+    /// Add a voter; it is an observer until it has caught up
+    ///
+    /// Needs the leader's socket. Returns once the replica is an observer. Create the replica's
+    /// directory first; for kv, `kv join` does that and prints this command.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
+    Add {
+        #[command(flatten)]
+        member: NewMember,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Add a permanent observer, which replicates the log but does not vote
+    ///
+    /// Needs the leader's socket. Use `promote` to make the observer a voter later.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
+    Observe {
+        #[command(flatten)]
+        member: NewMember,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Make an observer a voter once it has caught up
+    ///
+    /// Needs the leader's socket. Returns once the promotion is scheduled; `members` shows its
+    /// progress.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
+    Promote {
+        /// The observer's id
+        #[arg(long, value_name = "N", value_parser = args::replica)]
+        replica: ReplicaId,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Remove a member, which may be the leader
+    ///
+    /// Needs the leader's socket. Returns once the replica is no longer needed. The replica stops
+    /// automatically, and its id cannot be reused.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
+    Remove {
+        /// The member's id
+        #[arg(long, value_name = "N", value_parser = args::replica)]
+        replica: ReplicaId,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Replace a running or failed voter with a new replica
+    ///
+    /// Needs the leader's socket. Returns once the new replica is an observer. When it has caught
+    /// up, a single change promotes it and removes the old voter. `kv join` prints this command.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
+    Replace {
+        /// The id of the voter to remove
+        #[arg(long, value_name = "N", value_parser = args::replica)]
+        old: ReplicaId,
+        #[command(flatten)]
+        member: NewMember,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Change a member's addresses or keys
+    ///
+    /// Needs the leader's socket. An omitted option keeps its current value. To rotate a key, pin
+    /// both the old and the new key, restart the member with the new key, then pin only the new
+    /// key. The change is refused if the voters with valid keys would not be a quorum.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
+    #[command(group = ArgGroup::new("update").required(true).multiple(true))]
+    Move {
+        /// The member's id
+        #[arg(long, value_name = "N", value_parser = args::replica)]
+        replica: ReplicaId,
+        /// Its address for peers (repeatable)
+        #[arg(long = "address", value_name = "HOST:PORT", group = "update")]
+        addresses: Vec<String>,
+        /// The SHA-256 of its public key (repeatable)
+        #[arg(long = "key", value_name = "HEX", group = "update")]
+        keys: Vec<String>,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Set all voters and observers in one change
+    ///
+    /// Needs the leader's socket. To move a cluster to other machines, add the new replicas with
+    /// `observe`, wait until they have caught up, then `set` them. Members that are not listed are
+    /// removed: they stop automatically, and their ids cannot be reused. A majority rule carries
+    /// over. Pass --quorums if the current rule is specific to the old voters.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
+    Set {
+        /// The new voters
+        #[arg(long, value_name = "N,N,...", value_parser = args::replica, required = true)]
+        #[arg(value_delimiter = ',', action = ArgAction::Set)]
+        voters: Vec<ReplicaId>,
+        /// The new observers [default: none]
+        #[arg(long, value_name = "N,N,...", value_parser = args::replica)]
+        #[arg(value_delimiter = ',', action = ArgAction::Set)]
+        observers: Vec<ReplicaId>,
+        /// The new quorum rule; see `paxosctl quorums --help`
+        #[arg(long, value_name = "RULE")]
+        quorums: Option<RuleRequest>,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Change the quorum rule and keep the voters
+    ///
+    /// Needs the leader's socket. RULE is one of:
+    ///   majority               A majority elects a leader, and a majority commits.
+    ///   accepting:N            N voters commit. Elections use the smallest safe quorum.
+    ///   grid:ROWSxCOLUMNS      Voters fill the rows in id order. A row elects, a column commits.
+    ///   weights:ID=WEIGHT,...  More than half of the total weight elects and commits. Append
+    ///                          ,elect=WEIGHT and ,store=WEIGHT for other thresholds.
+    ///
+    /// Quorums that might not intersect are refused. `members` shows how many failures the rule
+    /// tolerates.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
+    #[allow(clippy::doc_markdown, reason = "help text is not Markdown")]
+    Quorums {
+        /// The new quorum rule
+        #[arg(long, value_name = "RULE")]
+        quorums: RuleRequest,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Enable a new release's commands after upgrading every member
+    ///
+    /// Works on any node. Refused if a member does not support the level, or has not reported its
+    /// level since this node started. This cannot be undone: older releases can no longer start
+    /// from the log. `status` shows when the level can be raised.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("15")))]
+    Raise {
+        /// The level of state machine commands to enable
+        #[arg(long, value_name = "N")]
+        level: u32,
+        #[command(flatten)]
+        target: OneNode,
+    },
+
+    /// Transfer leadership to another voter, and wait until it leads
+    ///
+    /// Needs the leader's socket. Commands are delayed during the transfer, not rejected. Returns
+    /// immediately if --to names the current leader.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("15")))]
+    TransferLeader {
+        /// The new leader's id [default: the best candidate]
+        #[arg(long, value_name = "N", value_parser = args::replica)]
+        to: Option<ReplicaId>,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Print the current leader and every change, as seen by one node
+    ///
+    /// --timeout applies only to the first line.
+    #[command(verbatim_doc_comment)]
+    Watch {
+        /// Exit after N lines [default: run until interrupted]
+        #[arg(long, value_name = "N", value_parser = args::positive)]
+        changes: Option<u64>,
+        #[command(flatten)]
+        target: OneNode,
+    },
+
+    /// Print a node's metrics as Prometheus text
+    ///
+    /// Equivalent to `curl --unix-socket c/1/admin.sock http://node/metrics`.
+    #[command(verbatim_doc_comment)]
+    Metrics {
+        /// An admin socket, or the directory that contains it
+        node: String,
+        /// How long to wait for an answer
+        #[arg(long, value_name = "SECONDS", value_parser = args::timeout, default_value = "5")]
+        timeout: Duration,
+    },
+
+    /// Take a snapshot on a node, and wait until it is durable
+    ///
+    /// Nodes also take snapshots automatically as their logs grow. If nothing was applied since the
+    /// last snapshot, that one is reported. Snapshots of one slot have the same digest on all nodes.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("600")))]
+    Snapshot(OneNode),
+
+    /// Delete the part of a node's log that its snapshot covers
+    ///
+    /// Nodes also trim automatically, but keep a tail of the log for peers that lag slightly.
+    /// Without that tail, such peers need a snapshot to catch up.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("15")))]
+    Trim {
+        /// The last slot to delete [default: the slot of the newest snapshot]
+        #[arg(long, value_name = "N", value_parser = args::slot)]
+        slot: Option<Slot>,
+        #[command(flatten)]
+        target: OneNode,
+    },
+
+    /// Back up a running node or a stopped replica's directory
+    ///
+    /// A running node takes a snapshot of everything it has applied, and writes the file itself.
+    /// If NODE is a stopped replica's directory, the backup holds its newest snapshot and all
+    /// committed slots after it. Only the file's owner can read it. To restore it, run
+    /// `kv init NEW --replicas 3 --from FILE`.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("600")))]
+    Export {
+        #[command(flatten)]
+        target: OneNode,
+        /// The backup file, which must not exist
+        file: String,
+    },
+
+    /// Examine a stopped replica's log
+    #[command(subcommand, arg_required_else_help = false)]
+    Log(LogVerb),
+
+    /// Turn a survivor into a new cluster after a majority is permanently lost
+    ///
+    /// First run it without the flag on every survivor, to see what would be kept and what may be
+    /// lost. Choose the survivor that accepted values at the highest ballot (the line `kept too`),
+    /// and break ties by the highest committed slot.
+    ///
+    /// With the flag, the directory becomes a new cluster with a new id and this replica as its only
+    /// voter. The old directory is kept. If the command is interrupted, run it again. Never start
+    /// the other replicas again. For kv, continue with `kv adopt DIR/I` and `kv serve DIR/I`.
+    #[command(verbatim_doc_comment)]
+    Recover {
+        /// Perform the recovery, instead of only reporting what it would do
+        #[arg(long = args::YES.trim_start_matches('-'))]
+        yes: bool,
+        #[command(flatten)]
+        target: Directory,
+    },
 }
 
-impl Takes {
-    /// As it stands in the usage.
-    pub(crate) const fn usage(self) -> &'static str {
-        match self {
-            Self::One => "NODE",
-            Self::Many => "NODE...",
-            Self::NodeAndFile => "NODE|DIR FILE",
-            Self::Directory => "DIR",
-        }
-    }
+#[derive(Debug, Eq, PartialEq, Subcommand)]
+pub(crate) enum LogVerb {
+    /// Show a stopped replica's segments, slots, promise, membership and snapshots
+    ///
+    /// The directory is locked while it is read, and is not modified. If a replica could not start
+    /// from it, this prints the same error as the replica would.
+    #[command(verbatim_doc_comment)]
+    Inspect(Directory),
 }
 
-/// An option.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Flag {
-    Json,
-    Timeout,
-    To,
-    Changes,
-    Slot,
-    Yes,
-    Replica,
-    Old,
-    Address,
-    Key,
-    Voters,
-    Observers,
-    Quorums,
-    Level,
+/// Overrides the default value of a shared option.
+fn default(value: &'static str) -> impl FnOnce(Arg) -> Arg {
+    move |option| option.default_value(value)
 }
-
-impl Flag {
-    pub(crate) const ALL: [Self; 14] = [
-        Self::Json,
-        Self::Timeout,
-        Self::To,
-        Self::Changes,
-        Self::Slot,
-        Self::Yes,
-        Self::Replica,
-        Self::Old,
-        Self::Address,
-        Self::Key,
-        Self::Voters,
-        Self::Observers,
-        Self::Quorums,
-        Self::Level,
-    ];
-
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Json => "--json",
-            Self::Timeout => "--timeout",
-            Self::To => "--to",
-            Self::Changes => "--changes",
-            Self::Slot => "--slot",
-            Self::Yes => YES,
-            Self::Replica => "--replica",
-            Self::Old => "--old",
-            Self::Address => "--address",
-            Self::Key => "--key",
-            Self::Voters => "--voters",
-            Self::Observers => "--observers",
-            Self::Quorums => "--quorums",
-            Self::Level => "--level",
-        }
-    }
-
-    /// Its name with its value, and what it does.
-    pub(crate) const fn help(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Json => ("--json", "one line of JSON instead of a table"),
-            Self::Timeout => ("--timeout S", "how many seconds an answer may take"),
-            Self::To => ("--to N", "which replica is to lead; the best voter if it is left away"),
-            Self::Changes => ("--changes N", "end after N lines; never if it is left away"),
-            Self::Slot => {
-                ("--slot N", "up to which slot; to the newest snapshot if it is left away")
-            }
-            Self::Yes => (YES, "do it: without this only what would be kept and lost is said"),
-            Self::Replica => ("--replica N", "which replica"),
-            Self::Old => ("--old N", "which voter leaves"),
-            Self::Address => {
-                ("--address HOST:PORT", "where the others reach it; may be given again")
-            }
-            Self::Key => ("--key HEX", "the SHA-256 of its public key; may be given again"),
-            Self::Voters => ("--voters N,N,...", "which replicas vote from then on"),
-            Self::Observers => {
-                ("--observers N,N,...", "which ones observe; nobody if it is left away")
-            }
-            Self::Quorums => (
-                "--quorums RULE",
-                "majority, accepting:N, grid:ROWSxCOLUMNS, or weights:ID=WEIGHT,...",
-            ),
-            Self::Level => ("--level N", "the level of the state machine's commands"),
-        }
-    }
-}
-
-/// Long, so that nobody gives it without having read it.
-pub(crate) const YES: &str = "--yes-lose-what-only-others-have";
-
-/// What the command line asks of a verb.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Order {
-    /// As they were given: sockets, or directories that hold some.
-    pub(crate) nodes: Vec<String>,
-    pub(crate) json: bool,
-    pub(crate) timeout: Duration,
-    pub(crate) to: Option<ReplicaId>,
-    pub(crate) changes: Option<u64>,
-    pub(crate) slot: Option<Slot>,
-    /// Whether what cannot be undone is to be done.
-    pub(crate) yes: bool,
-    pub(crate) replica: Option<ReplicaId>,
-    pub(crate) old: Option<ReplicaId>,
-    pub(crate) addresses: Vec<String>,
-    pub(crate) keys: Vec<String>,
-    pub(crate) voters: Vec<ReplicaId>,
-    pub(crate) observers: Vec<ReplicaId>,
-    pub(crate) quorums: Option<RuleRequest>,
-    pub(crate) level: Option<u32>,
-}
-
-/// One verb.
-#[derive(Debug)]
-pub(crate) struct Verb {
-    pub(crate) name: &'static str,
-    pub(crate) takes: Takes,
-    pub(crate) flags: &'static [Flag],
-    /// How long it waits unless told otherwise.
-    pub(crate) timeout: Duration,
-    /// In one line.
-    pub(crate) summary: &'static str,
-    /// What else there is to know.
-    pub(crate) more: &'static str,
-    pub(crate) examples: &'static [&'static str],
-    pub(crate) run: fn(&Order) -> Result<(), Failure>,
-}
-
-/// All verbs, in the order of the help.
-pub(crate) const VERBS: [Verb; 19] = [
-    Verb {
-        name: "status",
-        takes: Takes::Many,
-        flags: &[Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(5),
-        summary: "what each node says of itself: who leads, how far it is, what is wrong",
-        more: "`behind` is how many slots a node has not applied that some other has committed. A \
-               node that does not answer makes the exit code 1, or 3 if none does.",
-        examples: &["paxosctl status c", "paxosctl status c/1 c/2 c/3", "paxosctl status --json c"],
-        run: status::run,
-    },
-    Verb {
-        name: "members",
-        takes: Takes::Many,
-        flags: &[Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(5),
-        summary: "the membership in force: who votes and who observes, and what it survives",
-        more: "As the node with the newest membership among those given has it.",
-        examples: &["paxosctl members c", "paxosctl members --json c/1"],
-        run: members::run,
-    },
-    Verb {
-        name: "add",
-        takes: Takes::Many,
-        flags: &[Flag::Replica, Flag::Address, Flag::Key, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(30),
-        summary: "makes a new replica a voter: it observes first, and is promoted by itself once it keeps up",
-        more: "The leader's own socket must be among those given. Done when the replica observes. Its \
-               directory is laid out before, by `kv join` where it is one of kv's, which prints this line.",
-        examples: &[
-            "paxosctl add --replica 4 --address 10.0.0.4:7104 --key 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08 c",
-        ],
-        run: change::add,
-    },
-    Verb {
-        name: "observe",
-        takes: Takes::Many,
-        flags: &[Flag::Replica, Flag::Address, Flag::Key, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(30),
-        summary: "makes a new replica an observer for good: it receives everything and votes on nothing",
-        more: "The leader's own socket must be among those given. `promote` makes it a voter.",
-        examples: &[
-            "paxosctl observe --replica 4 --address 10.0.0.4:7104 --key 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08 c",
-        ],
-        run: change::observe,
-    },
-    Verb {
-        name: "promote",
-        takes: Takes::Many,
-        flags: &[Flag::Replica, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(30),
-        summary: "makes an observer a voter as soon as it has caught up",
-        more: "The leader's own socket must be among those given. Done when that is decided; `members` tells \
-               how far it is.",
-        examples: &["paxosctl promote --replica 4 c"],
-        run: change::promote,
-    },
-    Verb {
-        name: "remove",
-        takes: Takes::Many,
-        flags: &[Flag::Replica, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(30),
-        summary: "makes a member one no longer, the leader too",
-        more: "The leader's own socket must be among those given. Done when the replica is needed no more; it \
-               stops by itself. Its id is never used again.",
-        examples: &["paxosctl remove --replica 3 c"],
-        run: change::remove,
-    },
-    Verb {
-        name: "replace",
-        takes: Takes::Many,
-        flags: &[Flag::Old, Flag::Replica, Flag::Address, Flag::Key, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(30),
-        summary: "puts a new replica in the place of a voter, dead or alive, once it has caught up",
-        more: "The leader's own socket must be among those given. Done when the new one observes; the old one \
-               leaves in the step that makes the new one a voter. `kv join` prints this line.",
-        examples: &[
-            "paxosctl replace --old 3 --replica 4 --address 10.0.0.4:7104 --key 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08 c",
-        ],
-        run: change::replace,
-    },
-    Verb {
-        name: "move",
-        takes: Takes::Many,
-        flags: &[Flag::Replica, Flag::Address, Flag::Key, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(30),
-        summary: "has the others reach a member at another address, or by another key",
-        more: "The leader's own socket must be among those given. What is left away stays as it was. To change a \
-               key, name the old and the new one first, restart the member with the new key, then name the new \
-               one alone. A change that leaves no quorum of voters with valid keys is refused.",
-        examples: &["paxosctl move --replica 3 --address 10.0.1.3:7103 c"],
-        run: change::relocate,
-    },
-    Verb {
-        name: "set",
-        takes: Takes::Many,
-        flags: &[Flag::Voters, Flag::Observers, Flag::Quorums, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(30),
-        summary: "has these members vote and these observe, whatever they did before, in one step",
-        more: "The leader's own socket must be among those given. For moving a cluster to other machines: let the \
-               new replicas `observe` first, until `members` shows that they keep up, then `set` them. Whoever \
-               is not named leaves, stops by itself, and never comes back under its id. Majorities stay \
-               majorities; other quorums are to be named anew with --quorums, where they were for other voters.",
-        examples: &[
-            "paxosctl set --voters 4,5,6 c",
-            "paxosctl set --voters 1,2,3,4 --observers 5 --quorums accepting:2 c",
-        ],
-        run: change::set,
-    },
-    Verb {
-        name: "quorums",
-        takes: Takes::Many,
-        flags: &[Flag::Quorums, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(30),
-        summary: "has the same voters elect, and store, by other quorums",
-        more: "The leader's own socket must be among those given. accepting:N lets N voters store, and as few elect \
-               as that allows; in grid:ROWSxCOLUMNS, by rising ids, a full row elects and a full column stores; \
-               weights:1=2,2=1,3=1 gives each voter a weight, of which more than half is needed, or what \
-               elect=WEIGHT and store=WEIGHT say behind another comma. Quorums that need not meet are \
-               refused. `members` says how many failures each kind survives.",
-        examples: &[
-            "paxosctl quorums --quorums majority c",
-            "paxosctl quorums --quorums accepting:2 c",
-            "paxosctl quorums --quorums grid:2x3 c",
-            "paxosctl quorums --quorums weights:1=2,2=1,3=1,elect=3,store=2 c",
-        ],
-        run: change::quorums,
-    },
-    Verb {
-        name: "raise",
-        takes: Takes::One,
-        flags: &[Flag::Level, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(15),
-        summary: "after an upgrade of every member: lets the commands in that only the new release knows",
-        more: "Any node will do. Refused while a member runs a release that does not know the level, or has not \
-               been heard since the node asked was started. There is no way back: an older release does not \
-               start any more on such a log. `status` says when there is something to raise.",
-        examples: &["paxosctl raise --level 2 c/1"],
-        run: raise::run,
-    },
-    Verb {
-        name: "transfer-leader",
-        takes: Takes::Many,
-        flags: &[Flag::To, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(15),
-        summary: "has the leader make way for another voter, and waits until that one leads",
-        more: "The leader's own socket must be among those given. Commands wait meanwhile and are not \
-               refused. Done at once if --to names who leads already.",
-        examples: &["paxosctl transfer-leader c", "paxosctl transfer-leader --to 2 c"],
-        run: transfer::run,
-    },
-    Verb {
-        name: "watch",
-        takes: Takes::One,
-        flags: &[Flag::Changes, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(5),
-        summary: "prints who leads as one node knows it, and each change, until it is interrupted",
-        more: "--timeout bounds the first line alone.",
-        examples: &["paxosctl watch c/1", "paxosctl watch --json --changes 2 c/1"],
-        run: watch::run,
-    },
-    Verb {
-        name: "metrics",
-        takes: Takes::One,
-        flags: &[Flag::Timeout],
-        timeout: Duration::from_secs(5),
-        summary: "what one node counted, as Prometheus text",
-        more: "The same as: curl --unix-socket c/1/admin.sock http://node/metrics",
-        examples: &["paxosctl metrics c/1"],
-        run: metrics::run,
-    },
-    Verb {
-        name: "snapshot",
-        takes: Takes::One,
-        flags: &[Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(600),
-        summary: "has a node make a snapshot, and waits until it is durable",
-        more: "Nodes make them by themselves as their logs grow. If nothing was applied since the newest \
-               one, that one is told. Its digest is the same on all nodes that make one of the same slot.",
-        examples: &["paxosctl snapshot c/1"],
-        run: snapshot::run,
-    },
-    Verb {
-        name: "trim",
-        takes: Takes::One,
-        flags: &[Flag::Slot, Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(15),
-        summary: "has a node forget its log up to a slot that a snapshot of its own includes",
-        more: "Nodes trim by themselves, and keep a tail of the log for others that are a little behind: \
-               those are sent a snapshot instead if the tail is gone.",
-        examples: &["paxosctl trim c/1", "paxosctl trim --slot 120000 c/1"],
-        run: trim::run,
-    },
-    Verb {
-        name: "export",
-        takes: Takes::NodeAndFile,
-        flags: &[Flag::Json, Flag::Timeout],
-        timeout: Duration::from_secs(600),
-        summary: "writes a backup into a new file: of a running node, or of a stopped replica's directory",
-        more: "A running node makes a snapshot of all that it has applied, and writes the file itself. Of a \
-               directory, the newest snapshot and every committed slot after it are written. Only the \
-               file's owner may read it. `kv init NEW --replicas 3 --from FILE` begins with it.",
-        examples: &["paxosctl export c/1 monday.backup", "paxosctl export c/1/data monday.backup"],
-        run: export::run,
-    },
-    Verb {
-        name: "log inspect",
-        takes: Takes::Directory,
-        flags: &[Flag::Json],
-        timeout: Duration::from_secs(5),
-        summary: "what stands in a stopped replica's directory: log, slots, promise, membership, snapshots",
-        more: "DIR holds META, or a directory `data` that does. It is locked meanwhile, and not changed. \
-               What a start would refuse is said in the same words.",
-        examples: &["paxosctl log inspect c/1", "paxosctl log inspect --json c/1/data"],
-        run: log::run,
-    },
-    Verb {
-        name: "recover",
-        takes: Takes::Directory,
-        flags: &[Flag::Yes, Flag::Json],
-        timeout: Duration::from_secs(5),
-        summary: "after a majority of voters is lost for good: makes a survivor's directory a new cluster",
-        more: "First without the option, for every survivor: it says what would be kept, and what may be \
-               lost. Take the one that accepted at the highest ballot (`kept too`); of equal ones, the one with \
-               the highest committed slot. With the option the directory becomes the one \
-               of a cluster with a new id in which that replica alone votes; the old directory is kept \
-               beside it. Run it again if it was cut short. The other replicas must never be started \
-               again. Then `kv adopt DIR/I`, and `kv serve DIR/I`.",
-        examples: &[
-            "paxosctl recover c/1",
-            "paxosctl recover c/1 --yes-lose-what-only-others-have",
-        ],
-        run: recover::run,
-    },
-];

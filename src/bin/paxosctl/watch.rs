@@ -1,43 +1,41 @@
-//! `watch`: who leads, and each change.
-//!
-//! Owns: the lines.
+//! `watch`: prints the leader and every change of leader.
 
 use std::time::Instant;
 
 use paxos::admin::{Answer, LeadershipReport, Request};
 use serde_json::json;
 
+use crate::args::OneNode;
 use crate::ask;
 use crate::nodes;
-use crate::outcome::{Failure, say_or_fail};
-use crate::verbs::Order;
+use crate::outcome::{Failure, try_print_line};
 
-pub(crate) fn run(order: &Order) -> Result<(), Failure> {
-    let socket = nodes::one("watch", &order.nodes)?;
+pub(crate) fn run(target: &OneNode, changes: Option<u64>) -> Result<(), Failure> {
+    let socket = nodes::one("watch", &target.node)?;
     let began = Instant::now();
     let answers = ask::send(&socket, Request::Watch);
-    let mut until = Some(began + order.timeout);
-    let mut left = order.changes;
+    let mut until = Some(began + target.timeout);
+    let mut left = changes;
     while left != Some(0) {
         let Answer::Leadership(report) = answers.next(until)? else {
             return Err(ask::unexpected(&socket).into());
         };
-        // A cluster that is well has nothing to say.
+        // A stable cluster sends no more lines, so only the first one has a timeout.
         until = None;
         left = left.map(|left| left - 1);
-        let line = if order.json {
+        let line = if target.json {
             json!(report).to_string()
         } else {
-            format!("+{:.3} s: {}", began.elapsed().as_secs_f64(), words(&report))
+            format!("+{:.3} s: {}", began.elapsed().as_secs_f64(), describe(&report))
         };
-        if say_or_fail(line).is_err() {
+        if try_print_line(line).is_err() {
             return Ok(());
         }
     }
     Ok(())
 }
 
-fn words(report: &LeadershipReport) -> String {
+fn describe(report: &LeadershipReport) -> String {
     match (report.leader, report.ballot) {
         (Some(leader), Some(ballot)) => format!("{leader} leads, ballot {ballot}"),
         _ => format!("{} knows no leader", report.replica),

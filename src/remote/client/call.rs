@@ -1,8 +1,6 @@
-//! One request of a remote client's program.
+//! One call of a remote client, and the progress that its caller shares with the link task.
 //!
-//! Owns: [`Call`], and [`Progress`], by which the task that waits for its end and the one that sends
-//! it agree on what may be said of it.
-//! Invariant: a call that was withdrawn is not sent.
+//! A withdrawn call is never sent.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -16,18 +14,18 @@ use crate::remote::wire::Done;
 use crate::request::Consistency;
 use crate::wire::payload::Payload;
 
-/// How far a call came: shared with the task that waits for its end.
+/// How far a call has progressed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Phase {
-    /// It certainly changed nothing so far, for this reason.
+    /// It has certainly had no effect so far. Holds the rejection to report on a timeout.
     Waiting(Rejection),
     /// It may have reached a node.
     Sent,
-    /// Whoever asked waits no longer, and it was not sent.
+    /// The caller gave up before it was sent.
     Withdrawn,
 }
 
-/// The phase as both ends see it.
+/// A call's phase, shared by the caller and the link task.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress(Arc<Mutex<Phase>>);
 
@@ -40,7 +38,7 @@ impl Progress {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whoever asked gives up: what it was up to then. It will not be sent any more.
+    /// Withdraws the call unless it has been sent, and returns its previous phase.
     pub(crate) fn withdraw(&self) -> Phase {
         let mut phase = self.lock();
         match *phase {
@@ -49,7 +47,7 @@ impl Progress {
         }
     }
 
-    /// It is about to be sent; not if it was withdrawn.
+    /// Marks the call as sent. Returns false if it was withdrawn and must not be sent.
     pub(crate) fn send(&self) -> bool {
         let mut phase = self.lock();
         let goes = *phase != Phase::Withdrawn;
@@ -59,37 +57,37 @@ impl Progress {
         goes
     }
 
-    /// It certainly changed nothing.
+    /// Records that the call has certainly had no effect.
     pub(crate) fn refused(&self, why: Rejection) {
         *self.lock() = Phase::Waiting(why);
     }
 }
 
-/// What a client's program asks for.
+/// The kind of a call, with its payload.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Asked {
-    /// That this command be applied, once.
-    Once(Payload),
-    /// That this command be applied, and sent once at most.
-    Plain(Payload),
-    /// An answer to this query.
+pub(crate) enum CallKind {
+    /// A command that is retried in the session.
+    ExactlyOnce(Payload),
+    /// A command that is not retried once it may have been proposed.
+    AtMostOnce(Payload),
+    /// A query.
     Read(Consistency, Bytes),
 }
 
-/// A request of a client's program.
+/// A call in progress.
 #[derive(Debug)]
 pub(crate) struct Call {
-    pub(crate) asked: Asked,
+    pub(crate) kind: CallKind,
     pub(crate) deadline: Instant,
     pub(crate) progress: Progress,
     pub(crate) answer: oneshot::Sender<Outcome>,
-    /// Its share of the bound on calls, free once it ended.
-    #[expect(dead_code, reason = "held, not looked at")]
+    /// The call's share of `requests_max`, released on drop.
+    #[expect(dead_code, reason = "held only to be dropped")]
     pub(crate) permit: OwnedSemaphorePermit,
-    /// Its number in the session, once it was to be sent.
+    /// Its request number in the session, assigned when it is first sent.
     pub(crate) number: Option<Number>,
-    /// Why nobody can say whether an attempt to have it applied was one in vain.
-    pub(crate) doubt: Option<Uncertainty>,
+    /// Set once an attempt has ended with an unknown outcome, so the command may have been applied.
+    pub(crate) uncertainty: Option<Uncertainty>,
 }
 
 pub(crate) type Outcome = Result<Done, ClientError>;
@@ -99,18 +97,18 @@ impl Call {
         self.answer.is_closed() || self.deadline <= now
     }
 
-    pub(crate) fn is_once(&self) -> bool {
-        matches!(self.asked, Asked::Once(_))
+    pub(crate) fn is_exactly_once(&self) -> bool {
+        matches!(self.kind, CallKind::ExactlyOnce(_))
     }
 
-    pub(crate) fn is_plain(&self) -> bool {
-        matches!(self.asked, Asked::Plain(_))
+    pub(crate) fn is_at_most_once(&self) -> bool {
+        matches!(self.kind, CallKind::AtMostOnce(_))
     }
 
     pub(crate) fn payload_len(&self) -> usize {
-        match &self.asked {
-            Asked::Once(payload) | Asked::Plain(payload) => payload.bytes.len(),
-            Asked::Read(_, query) => query.len(),
+        match &self.kind {
+            CallKind::ExactlyOnce(payload) | CallKind::AtMostOnce(payload) => payload.bytes.len(),
+            CallKind::Read(_, query) => query.len(),
         }
     }
 }

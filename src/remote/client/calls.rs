@@ -1,13 +1,14 @@
-//! A remote client's calls, as a state machine without a network.
+//! Queues, sends and retries a remote client's calls, as a sans-IO state machine.
 //!
-//! Owns: [`Calls`]: which calls wait to be sent, which are sent over the link and unanswered, and
-//! what becomes of each when it is answered or the link falls. Knows no link and no type.
-//! Invariants: (1) a call ends once; (2) a command that may have been proposed is sent again in its
-//! session alone, under its number (rule C3); whatever certainly changed nothing is sent again
-//! anyhow, all while the time lasts; (3) a command is said to be rejected only if no attempt may have
-//! been proposed (rule C4); (4) nothing is asked for before the node said who it is; (5) neither
-//! commands nor reads wait for ever behind the others; (6) a node that owes an answer for too long is
-//! left.
+//! # Invariants
+//!
+//! - Each call completes once.
+//! - A command that may have been proposed is retried only in its session and with the same number
+//!   (rule C3). Any call that certainly had no effect may be retried until its deadline.
+//! - A command is reported as rejected only if no attempt can have been proposed (rule C4).
+//! - No request is sent before the node's greeting arrives.
+//! - Commands and reads cannot starve each other.
+//! - The client leaves a node whose answer is overdue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -17,126 +18,134 @@ use paxos_core::ids::SessionTtl;
 
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::remote::after;
-use crate::remote::client::call::{Asked, Call, Outcome};
+use crate::remote::client::call::{Call, CallKind, Outcome};
 use crate::remote::client::session::Session;
 use crate::remote::wire::{
-    self, Answer, Assembler, Breach, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Request, Wanted,
-    Welcome,
+    self, Answer, Assembler, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation,
+    ProtocolError, Request, Welcome,
 };
 
-/// What stands ready to be sent at most before more calls are: what stands there counts as sent,
-/// though the link may fall before.
+/// The output buffer size at which no more calls are encoded. A buffered call counts as sent, even
+/// if the link fails before it is written.
 const OUT_BYTES_MAX: usize = 64 * 1024;
 
-/// How long after the time that a node was given for a request its answer may still arrive.
+/// How long after a request's timeout its answer becomes overdue.
 const LATE_MAX: Duration = Duration::from_millis(500);
 
-/// What was sent and has no answer.
+/// An unanswered request.
 #[derive(Debug)]
-struct Owed {
+struct InFlight {
     sent: Sent,
-    /// By when a node that is well has answered.
+    /// The time by which a healthy node has answered.
     due: Instant,
 }
 
 #[derive(Debug)]
 enum Sent {
     Call(Call),
-    /// The session is to be opened.
+    /// A request to open the session.
     Opening,
 }
 
-/// What the calls have to do with the link that is up.
+/// The state of the current link.
 #[derive(Debug)]
 struct Link {
-    /// What the node said of itself.
+    /// The node's greeting, once it has arrived.
     welcome: Option<Welcome>,
     hello: Hello,
     assembler: Assembler,
-    sent: BTreeMap<u64, Owed>,
+    sent: BTreeMap<u64, InFlight>,
     out: BytesMut,
-    /// Another node would serve better: nothing more is sent here, and nothing awaited after this.
+    /// Set when the client decides to try another node. It sends no more requests here, and waits
+    /// for answers until this time.
     leaves_at: Option<Instant>,
-    /// When bytes went either way last: a large answer is long on its way.
-    moved_at: Option<Instant>,
+    /// The last time that bytes were transferred. A large answer in transit is not overdue.
+    last_io_at: Option<Instant>,
 }
 
-/// How long things may take.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
-    /// One node, over what may be asked of another too.
+pub(crate) struct Timeouts {
+    /// How long to wait for one node, if the request can be retried on another.
     pub(crate) attempt: Duration,
-    /// The session, unused.
+    /// How long an unused session lives.
     pub(crate) session_ttl: Duration,
 }
 
-/// The table.
+/// All calls of one client.
 #[derive(Debug)]
 pub(crate) struct Calls {
-    /// Those that need no session.
+    /// Queued calls that need no session.
     waiting: VecDeque<Call>,
-    /// Those that need one.
-    once: VecDeque<Call>,
-    /// The one of the two that has its turn, where both wait.
-    once_is_next: bool,
+    /// Queued calls that need the session.
+    session_queue: VecDeque<Call>,
+    /// Whether the session queue goes next when both queues have calls.
+    session_is_next: bool,
     session: Session,
     link: Option<Link>,
     next_number: u64,
-    patience: Patience,
+    timeouts: Timeouts,
 }
 
 impl Calls {
-    pub(crate) fn new(patience: Patience) -> Self {
+    pub(crate) fn new(timeouts: Timeouts) -> Self {
         Self {
             waiting: VecDeque::new(),
-            once: VecDeque::new(),
-            once_is_next: true,
+            session_queue: VecDeque::new(),
+            session_is_next: true,
             session: Session::new(),
             link: None,
             next_number: 1,
-            patience,
+            timeouts,
         }
     }
 
     pub(crate) fn push(&mut self, call: Call) {
-        if call.is_once() { self.once.push_back(call) } else { self.waiting.push_back(call) }
+        if call.is_exactly_once() {
+            self.session_queue.push_back(call)
+        } else {
+            self.waiting.push_back(call)
+        }
     }
 
-    fn put_back(&mut self, call: Call) {
-        if call.is_once() { self.once.push_front(call) } else { self.waiting.push_front(call) }
+    fn requeue(&mut self, call: Call) {
+        if call.is_exactly_once() {
+            self.session_queue.push_front(call)
+        } else {
+            self.waiting.push_front(call)
+        }
     }
 
-    /// Whether calls wait to be sent.
+    /// Returns whether any call is queued.
     pub(crate) fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty() || !self.once.is_empty()
+        !self.waiting.is_empty() || !self.session_queue.is_empty()
     }
 
-    /// Forgets what nobody waits for any more.
+    /// Drops queued calls that have expired or whose caller is gone.
     pub(crate) fn sweep(&mut self, now: Instant) {
         self.waiting.retain(|call| !call.is_over(now));
-        for call in core::mem::take(&mut self.once) {
+        for call in core::mem::take(&mut self.session_queue) {
             if call.is_over(now) {
                 self.forget(&call);
             } else {
-                self.once.push_back(call);
+                self.session_queue.push_back(call);
             }
         }
     }
 
-    /// A call is not sent again.
+    /// Releases the request number of a call that will not be sent again.
     fn forget(&mut self, call: &Call) {
         if let Some(number) = call.number {
-            self.session.leave(number);
+            self.session.release(number);
         }
     }
 
     fn finish(&mut self, call: Call, outcome: Outcome) {
         self.forget(&call);
-        // Whoever asked may be gone.
+        // The caller may be gone.
         let _ = call.answer.send(outcome);
     }
 
-    /// A link is there.
+    /// Starts a new link by queuing the greeting.
     pub(crate) fn begin(&mut self, hello: Hello) {
         assert!(self.link.is_none(), "there is one link at a time");
         let mut out = BytesMut::new();
@@ -148,153 +157,159 @@ impl Calls {
             sent: BTreeMap::new(),
             out,
             leaves_at: None,
-            moved_at: None,
+            last_io_at: None,
         });
     }
 
-    /// Bytes went over the link.
-    pub(crate) fn moved(&mut self, now: Instant) {
+    /// Records that bytes were transferred.
+    pub(crate) fn record_io(&mut self, now: Instant) {
         if let Some(link) = &mut self.link {
-            link.moved_at = Some(now);
+            link.last_io_at = Some(now);
         }
     }
 
-    /// The link is gone. What may have reached the node and may not be sent again is told so.
+    /// Ends the link. Requeues its unanswered calls, except at-most-once commands, which end as
+    /// unknown.
     pub(crate) fn end(&mut self) {
         let Some(link) = self.link.take() else { return };
-        for owed in link.sent.into_values().rev() {
-            match owed.sent {
+        for in_flight in link.sent.into_values().rev() {
+            match in_flight.sent {
                 Sent::Opening => self.session.answered(false),
-                Sent::Call(call) if call.is_plain() => {
+                Sent::Call(call) if call.is_at_most_once() => {
                     self.finish(call, Err(ClientError::Unknown(Uncertainty::LinkLost)));
                 }
                 Sent::Call(mut call) => {
-                    if call.is_once() {
-                        call.doubt = Some(Uncertainty::LinkLost);
+                    if call.is_exactly_once() {
+                        call.uncertainty = Some(Uncertainty::LinkLost);
                     } else {
                         call.progress.refused(Rejection::Unreachable);
                     }
-                    self.put_back(call);
+                    self.requeue(call);
                 }
             }
         }
     }
 
-    /// What is to be sent over the link, to be shortened by what was.
+    /// Returns the link's output buffer. The caller removes the bytes that it sends.
     pub(crate) fn out(&mut self) -> Option<&mut BytesMut> {
         self.link.as_mut().map(|link| &mut link.out)
     }
 
-    /// What the node said of itself, once it did.
+    /// Returns the node's greeting, once it has arrived.
     pub(crate) fn welcome(&self) -> Option<Welcome> {
         self.link.as_ref()?.welcome
     }
 
-    /// When the link has served its time: if another node would serve better, once nothing is owed, and some
-    /// time later in any case; and when an answer is overdue, and nothing moves.
+    /// Returns when to close the link.
+    ///
+    /// A link that the client has decided to leave closes once all answers have arrived, or at its
+    /// deadline. Any link closes when an answer is overdue and no bytes are being transferred.
     pub(crate) fn leaves_at(&self, now: Instant) -> Option<Instant> {
         let link = self.link.as_ref()?;
-        let still = link.moved_at.map(|at| after(at, self.patience.attempt));
-        let overdue = link.sent.values().map(|owed| owed.due).min().max(still);
+        let still = link.last_io_at.map(|at| after(at, self.timeouts.attempt));
+        let overdue = link.sent.values().map(|in_flight| in_flight.due).min().max(still);
         let overdue = overdue.filter(|_| !link.sent.is_empty());
         let leaves = link.leaves_at.map(|limit| if link.sent.is_empty() { now } else { limit });
         overdue.into_iter().chain(leaves).min()
     }
 
-    /// Has calls that wait sent, as many as the node takes.
+    /// Encodes as many queued calls as the node accepts.
     pub(crate) fn fill(&mut self, now: Instant) {
-        while let Some(frame_max) = self.has_room() {
-            if !self.once.is_empty()
-                && let Some(session) = self.session.ask()
+        while let Some(frame_max) = self.sendable_frame_max() {
+            if !self.session_queue.is_empty()
+                && let Some(session) = self.session.start_open()
             {
-                let ttl = SessionTtl::from_duration(self.patience.session_ttl);
-                let wanted = Wanted::Open(session, ttl);
-                self.send(wanted, self.patience.attempt, Sent::Opening, now);
+                let ttl = SessionTtl::from_duration(self.timeouts.session_ttl);
+                let operation = Operation::Open(session, ttl);
+                self.send(operation, self.timeouts.attempt, Sent::Opening, now);
                 continue;
             }
-            let may_be_once = self.session.is_open() && !self.once.is_empty();
-            let is_once = may_be_once && (self.once_is_next || self.waiting.is_empty());
-            let queue = if is_once { &mut self.once } else { &mut self.waiting };
+            let session_is_ready = self.session.is_open() && !self.session_queue.is_empty();
+            let is_exactly_once =
+                session_is_ready && (self.session_is_next || self.waiting.is_empty());
+            let queue = if is_exactly_once { &mut self.session_queue } else { &mut self.waiting };
             let Some(call) = queue.pop_front() else { return };
-            self.once_is_next = !is_once;
+            self.session_is_next = !is_exactly_once;
             self.send_call(call, frame_max, now);
         }
     }
 
-    /// Whether one more request may be sent; then how large it may be.
-    fn has_room(&self) -> Option<usize> {
+    /// Returns the node's frame size limit if another request can be sent now.
+    fn sendable_frame_max(&self) -> Option<usize> {
         let link = self.link.as_ref()?;
         let welcome = link.welcome.filter(|_| link.leaves_at.is_none())?;
-        let room = link.sent.len() < (welcome.requests_max as usize).max(1)
+        let has_capacity = link.sent.len() < (welcome.requests_max as usize).max(1)
             && link.out.len() < OUT_BYTES_MAX;
-        room.then_some(welcome.frame_max as usize)
+        has_capacity.then_some(welcome.frame_max as usize)
     }
 
     fn send_call(&mut self, mut call: Call, frame_max: usize, now: Instant) {
         let bytes = call.payload_len() + HEAD_BYTES;
         if bytes > frame_max {
             let too_large = Rejection::TooLarge { bytes, bytes_max: frame_max };
-            // A node that took more may have proposed it.
-            let error = call.doubt.map_or(ClientError::Rejected(too_large), ClientError::Unknown);
+            // A node with a higher limit may already have proposed it.
+            let error =
+                call.uncertainty.map_or(ClientError::Rejected(too_large), ClientError::Unknown);
             return self.finish(call, Err(error));
         }
         if call.is_over(now) || !call.progress.send() {
             return self.forget(&call);
         }
         let left = call.deadline - now;
-        let shared = left.min(self.patience.attempt);
-        let (wanted, timeout) = match &call.asked {
-            Asked::Plain(payload) => (Wanted::Command(None, payload.clone()), left),
-            Asked::Read(level, query) => (Wanted::Read(*level, query.clone()), shared),
-            Asked::Once(payload) => {
-                let known = call.number.and_then(|number| self.session.name(number));
-                let name = match (known, call.doubt) {
+        let shared = left.min(self.timeouts.attempt);
+        let (operation, timeout) = match &call.kind {
+            CallKind::AtMostOnce(payload) => (Operation::Command(None, payload.clone()), left),
+            CallKind::Read(level, query) => (Operation::Read(*level, query.clone()), shared),
+            CallKind::ExactlyOnce(payload) => {
+                let known = call.number.and_then(|number| self.session.header(number));
+                let name = match (known, call.uncertainty) {
                     (Some(name), _) => name,
-                    // Nobody remembers whether it was applied in the session before.
+                    // It may have been applied in the lost session, so a retry could apply it
+                    // twice.
                     (None, Some(_)) => {
                         let lost = ClientError::Unknown(Uncertainty::SessionLost);
                         return self.finish(call, Err(lost));
                     }
                     (None, None) => {
-                        let number = self.session.enter();
+                        let number = self.session.allocate();
                         call.number = Some(number);
-                        self.session.name(number).expect("it is sent while the session is open")
+                        self.session.header(number).expect("the session is open")
                     }
                 };
-                (Wanted::Command(Some(name), payload.clone()), shared)
+                (Operation::Command(Some(name), payload.clone()), shared)
             }
         };
-        self.send(wanted, timeout, Sent::Call(call), now);
+        self.send(operation, timeout, Sent::Call(call), now);
     }
 
-    fn send(&mut self, wanted: Wanted, timeout: Duration, sent: Sent, now: Instant) {
-        let link = self.link.as_mut().expect("there is room on the link");
+    fn send(&mut self, operation: Operation, timeout: Duration, sent: Sent, now: Instant) {
+        let link = self.link.as_mut().expect("the caller checked that the link has capacity");
         let number = self.next_number;
         self.next_number += 1;
-        wire::encode(&mut link.out, &Frame::Request(Request { number, timeout, wanted }));
+        wire::encode(&mut link.out, &Frame::Request(Request { number, timeout, operation }));
         let due = after(now, timeout.saturating_add(LATE_MAX));
-        link.sent.insert(number, Owed { sent, due });
+        link.sent.insert(number, InFlight { sent, due });
     }
 
-    /// Bytes came over the link.
-    pub(crate) fn feed(&mut self, mut bytes: &[u8], now: Instant) -> Result<(), Breach> {
-        self.moved(now);
+    /// Processes bytes received from the link.
+    pub(crate) fn feed(&mut self, mut bytes: &[u8], now: Instant) -> Result<(), ProtocolError> {
+        self.record_io(now);
         while let Some(link) = &mut self.link
             && let Some(body) = link.assembler.next(&mut bytes)?
         {
             match wire::decode(body)? {
                 Frame::Welcome(welcome) if link.welcome.is_none() => {
                     if (welcome.cluster, welcome.group) != (link.hello.cluster, link.hello.group) {
-                        return Err(Breach::Stranger);
+                        return Err(ProtocolError::WrongCluster);
                     }
                     link.assembler.set_frame_max(link.hello.frame_max as usize);
                     link.welcome = Some(welcome);
                 }
                 Frame::Answer(Answer { number, outcome }) => {
-                    match link.sent.remove(&number).ok_or(Breach::Number(number))?.sent {
+                    match link.sent.remove(&number).ok_or(ProtocolError::Number(number))?.sent {
                         Sent::Opening => self.opened(outcome, now),
-                        Sent::Call(call) if call.is_once() => {
-                            self.answered_once(call, outcome, now);
+                        Sent::Call(call) if call.is_exactly_once() => {
+                            self.on_session_answer(call, outcome, now);
                         }
                         Sent::Call(call) => self.answered(call, outcome, now),
                     }
@@ -302,39 +317,40 @@ impl Calls {
                 Frame::Goodbye if link.welcome.is_some() => {
                     link.leaves_at = Some(now);
                     let sent = core::mem::take(&mut link.sent);
-                    self.not_taken(sent);
+                    self.requeue_unaccepted(sent);
                 }
                 Frame::Welcome(_) | Frame::Hello(_) | Frame::Request(_) | Frame::Goodbye => {
-                    return Err(Breach::OutOfTurn);
+                    return Err(ProtocolError::UnexpectedFrame);
                 }
             }
         }
         Ok(())
     }
 
-    /// The node did not take these: another may.
-    fn not_taken(&mut self, sent: BTreeMap<u64, Owed>) {
-        for owed in sent.into_values().rev() {
-            match owed.sent {
+    /// Requeues the requests that the node did not accept before its `Goodbye`.
+    fn requeue_unaccepted(&mut self, sent: BTreeMap<u64, InFlight>) {
+        for in_flight in sent.into_values().rev() {
+            match in_flight.sent {
                 Sent::Opening => self.session.answered(false),
                 Sent::Call(call) => {
-                    if call.doubt.is_none() {
+                    if call.uncertainty.is_none() {
                         call.progress.refused(Rejection::Stopped);
                     }
-                    self.put_back(call);
+                    self.requeue(call);
                 }
             }
         }
     }
 
-    /// Another node would serve better.
+    /// Stops sending on this link, in order to try another node.
     fn leave(&mut self, now: Instant) {
         if let Some(link) = &mut self.link {
-            link.leaves_at.get_or_insert(after(now, self.patience.attempt));
+            link.leaves_at.get_or_insert(after(now, self.timeouts.attempt));
         }
     }
 
-    /// The node said whether the session is open. Where nobody can say, another id is drawn.
+    /// Handles the answer to an open request. After an unknown outcome, the next attempt uses a new
+    /// id.
     fn opened(&mut self, outcome: Outcome, now: Instant) {
         self.session.answered(outcome.is_ok());
         let why = match outcome {
@@ -350,24 +366,24 @@ impl Calls {
             ) => return,
             Err(ClientError::Rejected(why)) => why,
         };
-        // The next attempt would meet the same.
-        for call in core::mem::take(&mut self.once) {
-            let error = match call.doubt {
-                Some(doubt) => ClientError::Unknown(doubt),
+        // Another attempt would be rejected too, so fail the commands that need the session.
+        for call in core::mem::take(&mut self.session_queue) {
+            let error = match call.uncertainty {
+                Some(uncertainty) => ClientError::Unknown(uncertainty),
                 None => ClientError::Rejected(why.clone()),
             };
             self.finish(call, Err(error));
         }
     }
 
-    /// The node answered a call that is not sent in a session.
+    /// Handles the answer to a call outside the session.
     fn answered(&mut self, call: Call, outcome: Outcome, now: Instant) {
-        // What another node may do better.
+        // Retry only the rejections that another node may not give.
         let again = match &outcome {
             Err(ClientError::Rejected(why @ (Rejection::NoLeader | Rejection::Stopped))) => {
                 why.clone()
             }
-            Err(ClientError::Rejected(Rejection::TimedOut)) if !call.is_plain() => {
+            Err(ClientError::Rejected(Rejection::TimedOut)) if !call.is_at_most_once() => {
                 Rejection::TimedOut
             }
             Ok(_) | Err(_) => return self.finish(call, outcome),
@@ -377,12 +393,12 @@ impl Calls {
             return self.finish(call, outcome);
         }
         call.progress.refused(again);
-        self.put_back(call);
+        self.requeue(call);
     }
 
-    /// The node answered a command in the session.
-    fn answered_once(&mut self, mut call: Call, outcome: Outcome, now: Instant) {
-        match (&outcome, call.doubt) {
+    /// Handles the answer to a command in the session.
+    fn on_session_answer(&mut self, mut call: Call, outcome: Outcome, now: Instant) {
+        match (&outcome, call.uncertainty) {
             (
                 Ok(_)
                 | Err(
@@ -392,16 +408,16 @@ impl Calls {
                 _,
             ) => return self.finish(call, outcome),
             (Err(ClientError::Unknown(why)), _) => {
-                call.doubt = Some(*why);
+                call.uncertainty = Some(*why);
                 if matches!(why, Uncertainty::Timeout | Uncertainty::Stopped) {
                     self.leave(now);
                 }
             }
-            (Err(ClientError::Rejected(Rejection::SessionUnknown)), doubt) => {
+            (Err(ClientError::Rejected(Rejection::SessionUnknown)), uncertainty) => {
                 if let Some(number) = call.number.take() {
                     self.session.lost(number);
                 }
-                if doubt.is_some() {
+                if uncertainty.is_some() {
                     let lost = ClientError::Unknown(Uncertainty::SessionLost);
                     return self.finish(call, Err(lost));
                 }
@@ -414,25 +430,27 @@ impl Calls {
                 call.progress.refused(why.clone());
                 self.leave(now);
             }
-            // This attempt changed nothing. An earlier one may have.
+            // This attempt had no effect, but an earlier one may have.
             (Err(ClientError::Rejected(Rejection::Superseded)), Some(_)) => {}
-            (Err(ClientError::Rejected(why)), Some(doubt)) => {
-                let passes = [
+            (Err(ClientError::Rejected(why)), Some(uncertainty)) => {
+                let transient = [
                     Rejection::NoLeader,
                     Rejection::Stopped,
                     Rejection::Busy,
                     Rejection::StorageFull,
                 ];
-                if !passes.contains(why) {
-                    return self.finish(call, Err(ClientError::Unknown(doubt)));
+                if !transient.contains(why) {
+                    return self.finish(call, Err(ClientError::Unknown(uncertainty)));
                 }
                 self.leave(now);
             }
         }
         if call.is_over(now) {
-            let outcome = call.doubt.map_or(outcome, |doubt| Err(ClientError::Unknown(doubt)));
+            let outcome = call
+                .uncertainty
+                .map_or(outcome, |uncertainty| Err(ClientError::Unknown(uncertainty)));
             return self.finish(call, outcome);
         }
-        self.put_back(call);
+        self.requeue(call);
     }
 }

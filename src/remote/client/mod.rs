@@ -1,7 +1,4 @@
-//! The client of a cluster in a process of its own.
-//!
-//! Owns: [`RemoteClient`], [`RemoteOptions`], [`ConnectError`]. The links are the keeper's, in a task
-//! that ends with the last client.
+//! The remote client's public API. A background task owns the link, and ends with the last clone.
 
 pub(super) mod call;
 pub(super) mod calls;
@@ -25,32 +22,60 @@ use crate::codec::{CodecError, CommandCodec, Limits, Postcard, checked};
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::machine::StateMachine;
 use crate::remote::after;
-use crate::remote::client::call::{Asked, Call, Phase, Progress};
-use crate::remote::client::calls::{Calls, Patience};
+use crate::remote::client::call::{Call, CallKind, Phase, Progress};
+use crate::remote::client::calls::{Calls, Timeouts};
 use crate::remote::client::options::{ConnectError, RemoteOptions};
 use crate::remote::client::reconnect::Reconnector;
 use crate::remote::wire::Done;
 use crate::request::{Applied, Consistency, Delivery};
 use crate::wire::payload::Payload;
 
-/// How long after its time a call waits for what the node says of it, which knows more.
+/// How long a call waits past its deadline for the node's answer, which is more precise than a
+/// local timeout.
 const GRACE: Duration = Duration::from_millis(150);
 
-/// Asks the nodes of a cluster from outside: what [`crate::Client`] is to a program that runs a node.
-/// Cheap to clone; any number of tasks may use it at once. All clones share one link to one node, and
-/// change to another by themselves.
+/// A client for programs that do not run a node: the remote counterpart of [`crate::Client`].
 ///
-/// A call ends as it does in the node's own process: answered, [`ClientError::Rejected`] if it
-/// certainly changed nothing, or [`ClientError::Unknown`]. Commands are sent in a session of this
-/// client, which its clones share: one whose fate is not known, because its link, its node or the
-/// leader was lost, is sent again, to any node, and applied once; until its time is over. Without the
-/// session, [`Delivery::AtMostOnce`], it is not sent again, and unknown. Reads, and commands that
-/// certainly were not proposed, are tried again at other nodes while their time lasts.
+/// It is cheap to clone, and any number of tasks can use it concurrently. All clones share one
+/// session and one link, and fail over to another node automatically.
+///
+/// If the link, the node or the leader fails, a command is retried in the session until its
+/// timeout, and is applied at most once. With [`Delivery::AtMostOnce`] there is no session, so a
+/// command that may have been proposed is not retried. Reads, and commands that were certainly not
+/// proposed, are always retried on other nodes until their timeout.
+///
+/// # Examples
+///
+/// ```no_run
+/// use paxos::core::port::ClientConnector;
+/// use paxos::{ClientError, ClusterId, RemoteClient, RemoteOptions, StateMachine};
+///
+/// // `connector` is, for example, a `paxos::quic::QuicConnector`.
+/// async fn add_seven<Counter>(
+///     connector: impl ClientConnector + 'static,
+///     cluster: ClusterId,
+/// ) -> Result<(), Box<dyn std::error::Error>>
+/// where
+///     Counter: StateMachine<Command = u64, Reply = u64>,
+/// {
+///     let options = RemoteOptions::new(cluster);
+///     let client = RemoteClient::<Counter>::connect(connector, options).await?;
+///     match client.execute(7).await {
+///         Ok(total) => println!("the counter is {total}"),
+///         Err(ClientError::Rejected(why)) => println!("not applied, safe to retry: {why}"),
+///         Err(error) => println!("may have been applied: {error}"),
+///     }
+///     Ok(())
+/// }
+/// ```
+///
+/// examples/remote_client.rs is a complete program, including the server side.
 ///
 /// # Cancel safety
 ///
-/// Dropping the future of [`RemoteClient::execute`] or its like withdraws the command if it was not sent yet;
-/// otherwise it may be applied all the same, as after [`ClientError::Unknown`]; it is not sent again.
+/// Dropping the future of [`RemoteClient::execute`] or a similar method withdraws the command if it
+/// has not been sent. Otherwise the command is not retried but may still be applied, as after
+/// [`ClientError::Unknown`].
 pub struct RemoteClient<M: StateMachine> {
     calls: mpsc::UnboundedSender<Call>,
     permits: Arc<Semaphore>,
@@ -78,16 +103,19 @@ impl<M: StateMachine> fmt::Debug for RemoteClient<M> {
 }
 
 impl<M: StateMachine> RemoteClient<M> {
-    /// Connects to the first node that answers, and returns once it did; an error says of every node
-    /// why it did not. Links that fall later are made anew, to this node or another, until the last
-    /// clone is dropped. Commands are encoded by [`Postcard`], as the nodes' builders have it by
-    /// default.
+    /// Connects to the first node that answers, using the default [`Postcard`] codec.
     ///
-    /// Call it within a tokio runtime with time and network enabled, and keep that runtime.
+    /// If the link fails later, the client reconnects to any node until its last clone is dropped.
+    /// Call this within a Tokio runtime that has time and I/O enabled and that outlives the client.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an option is invalid or the connector lists no nodes. If no node can be reached,
+    /// [`ConnectError::Unreachable`] gives the reason for each.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future gives the attempt up.
+    /// Dropping the future abandons the attempt.
     pub async fn connect(
         connector: impl ClientConnector + 'static,
         options: RemoteOptions,
@@ -95,7 +123,11 @@ impl<M: StateMachine> RemoteClient<M> {
         Self::connect_with(connector, options, Postcard).await
     }
 
-    /// The same, with the codec that the nodes were built with.
+    /// Connects like [`RemoteClient::connect`], using `codec`, which must match the nodes' codec.
+    ///
+    /// # Errors
+    ///
+    /// See [`RemoteClient::connect`].
     pub async fn connect_with(
         connector: impl ClientConnector + 'static,
         options: RemoteOptions,
@@ -114,44 +146,57 @@ impl<M: StateMachine> RemoteClient<M> {
             timeout: options.request_timeout,
             machine: PhantomData,
         };
-        let patience =
-            Patience { attempt: options.attempt_timeout, session_ttl: options.session_ttl };
-        let keeper = Reconnector {
+        let timeouts =
+            Timeouts { attempt: options.attempt_timeout, session_ttl: options.session_ttl };
+        let reconnector = Reconnector {
             connector: Arc::new(connector),
-            calls: Calls::new(patience),
+            calls: Calls::new(timeouts),
             options,
             inbox,
             first: Some(first),
             greeted_at: None,
             swept_at: Instant::now(),
         };
-        tokio::spawn(keeper.run());
-        linked.await.expect("the keeper answers before it ends, as long as there is a client")?;
+        tokio::spawn(reconnector.run());
+        linked.await.expect("the task reports its first connection while a client exists")?;
         Ok(client)
     }
 
-    /// The same client, waiting so long for each answer. A call ends within 150 ms after that.
+    /// Sets the timeout for this handle's calls. A call returns at most 150 ms after its timeout.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Has a command applied, once, and returns what the state machine replied: the reply of
-    /// [`RemoteClient::execute_at`].
+    /// Replicates `command`, applies it exactly once and returns the reply.
+    ///
+    /// # Errors
+    ///
+    /// - [`ClientError::Rejected`]: the command was not applied, so it is safe to retry.
+    /// - [`ClientError::Unknown`]: the command may have been applied, or may still be.
+    /// - [`ClientError::ReplyNotKept`]: the command was applied, but its reply is unavailable.
     pub async fn execute(&self, command: M::Command) -> Result<M::Reply, ClientError> {
         self.execute_at(command).await.map(|applied| applied.reply)
     }
 
-    /// Has a command applied, once, and returns in which slot, with what the state machine replied:
-    /// [`RemoteClient::execute_with`] and [`Delivery::ExactlyOnce`].
+    /// Like [`RemoteClient::execute`], but also returns the command's slot.
+    ///
+    /// # Errors
+    ///
+    /// See [`RemoteClient::execute`].
     pub async fn execute_at(&self, command: M::Command) -> Result<Applied<M::Reply>, ClientError> {
         self.execute_with(Delivery::ExactlyOnce, command).await
     }
 
-    /// Has a command applied, and returns in which slot, with what the state machine replied.
-    /// `delivery` says whether it is sent again, at this node or another, where nobody can say what
-    /// came of it. The command is encoded on the calling task, and read back once.
+    /// Like [`RemoteClient::execute_at`], with a choice of delivery guarantee.
+    ///
+    /// `delivery` decides whether a command with an unknown outcome is retried. The command is
+    /// encoded on the calling task, and decoded once as a check.
+    ///
+    /// # Errors
+    ///
+    /// See [`RemoteClient::execute`].
     pub async fn execute_with(
         &self,
         delivery: Delivery,
@@ -162,8 +207,12 @@ impl<M: StateMachine> RemoteClient<M> {
         self.send(delivery, payload).await
     }
 
-    /// Has several commands applied, in this order and with no other between them, once, and returns what
-    /// the state machine replied to each: [`crate::Client::execute_all`].
+    /// Applies `commands` exactly once, in order and with no other command between them, and
+    /// returns their replies. See [`crate::Client::execute_all`].
+    ///
+    /// # Errors
+    ///
+    /// See [`RemoteClient::execute`]. An error applies to all of the commands.
     pub async fn execute_all(
         &self,
         commands: Vec<M::Command>,
@@ -182,11 +231,11 @@ impl<M: StateMachine> RemoteClient<M> {
         payload: Result<Payload, CodecError>,
     ) -> Result<Applied<T>, ClientError> {
         let payload = payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
-        let asked = match delivery {
-            Delivery::ExactlyOnce => Asked::Once(payload),
-            Delivery::AtMostOnce => Asked::Plain(payload),
+        let kind = match delivery {
+            Delivery::ExactlyOnce => CallKind::ExactlyOnce(payload),
+            Delivery::AtMostOnce => CallKind::AtMostOnce(payload),
         };
-        let Done { slot, payload } = self.call(asked).await?;
+        let Done { slot, payload } = self.call(kind).await?;
         match self.decode_response(&payload) {
             Ok(reply) => Ok(Applied { slot, reply }),
             Err(error) => {
@@ -200,16 +249,16 @@ impl<M: StateMachine> RemoteClient<M> {
         checked::decode(bytes, Some(Limits::response(self.codec.nesting_max())))
     }
 
-    async fn call(&self, asked: Asked) -> Result<Done, ClientError> {
-        let is_read = matches!(asked, Asked::Read(..));
+    async fn call(&self, kind: CallKind) -> Result<Done, ClientError> {
+        let is_read = matches!(kind, CallKind::Read(..));
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit = permit.map_err(|_| ClientError::Rejected(Rejection::Busy))?;
         let deadline = after(Instant::now(), self.timeout);
         let (progress, (answer, answered)) = (Progress::new(), oneshot::channel());
-        // A future that is dropped is a call that is withdrawn.
+        // Withdraw the call if this future is dropped.
         let waits = Withdraw(progress.clone());
-        let (number, doubt) = (None, None);
-        let call = Call { asked, deadline, progress, answer, permit, number, doubt };
+        let (number, uncertainty) = (None, None);
+        let call = Call { kind, deadline, progress, answer, permit, number, uncertainty };
         self.calls.send(call).map_err(|_| ClientError::Rejected(Rejection::Stopped))?;
         if let Ok(Ok(outcome)) = timeout_at((deadline + GRACE).into(), answered).await {
             return outcome;
@@ -218,7 +267,7 @@ impl<M: StateMachine> RemoteClient<M> {
             Phase::Sent if is_read => ClientError::Rejected(Rejection::TimedOut),
             Phase::Sent => ClientError::Unknown(Uncertainty::Timeout),
             Phase::Waiting(why) => ClientError::Rejected(why),
-            Phase::Withdrawn => unreachable!("this future alone withdraws its call"),
+            Phase::Withdrawn => unreachable!("only this future withdraws its call"),
         })
     }
 }
@@ -228,16 +277,23 @@ where
     M::Query: Serialize,
     M::Answer: DeserializeOwned,
 {
-    /// Asks the state machine of a node: [`RemoteClient::read`] with [`Consistency::Linearizable`].
+    /// Runs a linearizable query: [`RemoteClient::read`] with [`Consistency::Linearizable`].
+    ///
+    /// # Errors
+    ///
+    /// See [`RemoteClient::read`].
     pub async fn query(&self, query: M::Query) -> Result<M::Answer, ClientError> {
         self.read(Consistency::Linearizable, query).await
     }
 
-    /// Asks the state machine of a node, which answers from a state as new as `consistency` demands.
-    /// [`Consistency::Stale`] counts whole milliseconds.
+    /// Runs `query` on a node whose state is as fresh as `consistency` requires.
     ///
-    /// The error is a [`ClientError::Rejected`] always: nothing was changed, and the read may be asked
-    /// again.
+    /// The lag of [`Consistency::Stale`] is rounded down to whole milliseconds.
+    ///
+    /// # Errors
+    ///
+    /// The error is always [`ClientError::Rejected`]: a read changes nothing, so it is safe to
+    /// retry.
     pub async fn read(
         &self,
         consistency: Consistency,
@@ -249,12 +305,12 @@ where
             Ok(bytes) => bytes,
             Err(error) => return rejected(Rejection::Codec(error.to_string())),
         };
-        let answer = self.call(Asked::Read(consistency, query)).await?;
+        let answer = self.call(CallKind::Read(consistency, query)).await?;
         self.decode_response(&answer.payload).or_else(|error| rejected(Rejection::Answer(error.0)))
     }
 }
 
-/// Withdraws a call when its future ends, in whichever way.
+/// A guard that withdraws a call on drop.
 struct Withdraw(Progress);
 
 impl Drop for Withdraw {

@@ -8,35 +8,36 @@ use tokio::sync::Semaphore;
 
 use crate::remote::wire::GREETING_BYTES_MAX;
 
-/// The bounds and timeouts of a remote client.
+/// The limits and timeouts of a remote client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct RemoteOptions {
-    /// The cluster that is meant: nodes of another refuse.
+    /// The cluster to connect to. Nodes of other clusters refuse the client.
     pub cluster: ClusterId,
-    /// The group that is meant. Default the first.
+    /// The group to connect to. Default the first.
     pub group: GroupId,
-    /// How long a call waits for its answer unless the client says otherwise. Default 5 s.
+    /// The timeout of a call, unless [`crate::RemoteClient::with_timeout`] overrides it. Default 5
+    /// s.
     pub request_timeout: Duration,
-    /// How long one node may take over its greeting, a read, or a command in the session, before
-    /// another is asked. Longer than an election takes, or calls wander while there is none.
-    /// Default 2 s.
+    /// How long to wait for one node before trying another. It applies to greetings, reads and
+    /// commands in the session. Keep it longer than an election, or calls move from node to node
+    /// while there is no leader. Default 2 s.
     pub attempt_timeout: Duration,
-    /// How long the session in which commands are sent outlives its last use, by the clock of the
-    /// log; the next command after that opens another. Longer than any call may take: one that is
-    /// sent again after its session expired ends as unknown. Default 10 min.
+    /// How long the session survives without use, measured in log time. The next command then opens
+    /// a new one. Keep it longer than any call: a command retried after its session expired ends as
+    /// unknown. Default 10 min.
     pub session_ttl: Duration,
-    /// How many calls may wait for an answer at once; one more is refused as `Busy`. Default 1,024.
+    /// The maximum number of concurrent calls. Further ones are rejected as `Busy`. Default 1,024.
     pub requests_max: usize,
-    /// The largest answer that is taken, in bytes; at least 2 KiB. Default 8 MiB.
+    /// The maximum size of an answer in bytes, at least 2 KiB. Default 8 MiB.
     pub frame_bytes_max: usize,
-    /// Whether a node that does not lead is left at once for the one that does, where it is known.
-    /// Any node serves; the leader saves a round trip between nodes. Default true.
+    /// Whether to reconnect to the leader when a node's greeting names one. Any node can serve
+    /// requests, but the leader saves a round trip between nodes. Default true.
     pub follow_leader: bool,
 }
 
 impl RemoteOptions {
-    /// The defaults, for this cluster.
+    /// Returns the default options for `cluster`.
     pub fn new(cluster: ClusterId) -> Self {
         Self {
             cluster,
@@ -69,15 +70,15 @@ impl RemoteOptions {
     }
 }
 
-/// Why there is no client.
+/// An error connecting a remote client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// An option is out of its bounds: the rule.
+    /// An option is invalid. The text states the requirement.
     Options(&'static str),
-    /// The connector knows no node.
+    /// The connector lists no nodes.
     NoNodes,
-    /// Every node was tried, each in vain: why.
+    /// No node could be reached. Holds the reason for each.
     Unreachable(Vec<(ReplicaId, String)>),
 }
 
@@ -85,7 +86,7 @@ impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Options(rule) => f.write_str(rule),
-            Self::NoNodes => f.write_str("no node to connect to is given"),
+            Self::NoNodes => f.write_str("the connector lists no nodes"),
             Self::Unreachable(tried) => {
                 f.write_str("no node can be reached")?;
                 tried.iter().try_for_each(|(replica, why)| write!(f, "; {replica}: {why}"))

@@ -1,9 +1,10 @@
-//! The task that keeps a remote client linked to a node.
+//! The background task that keeps a remote client connected. [`Calls`] decides what it sends.
 //!
-//! Owns: [`Reconnector`]: which node is tried next, when, and the link that is up. What is sent over it,
-//! and what becomes of calls, is [`Calls`]'.
-//! Invariants: (1) at most one link at a time; (2) it ends when the last client is dropped; (3) nodes
-//! that do not answer are not hammered: pauses grow, with chance in them.
+//! # Invariants
+//!
+//! - There is at most one link at a time.
+//! - The task ends when the last client is dropped.
+//! - Reconnection uses exponential backoff with jitter.
 
 use core::future::poll_fn;
 use core::time::Duration;
@@ -22,53 +23,54 @@ use crate::remote::client::call::Call;
 use crate::remote::client::calls::Calls;
 use crate::remote::client::options::{ConnectError, RemoteOptions};
 use crate::remote::wire::{Hello, Welcome};
-use crate::remote::{Moved, READ_BYTES, after, poll_link};
+use crate::remote::{LinkIo, READ_BYTES, after, poll_link};
 
-/// How often calls that wait for a link are looked through for those that gave up.
+/// How often to drop expired and abandoned calls from the queues.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-/// The first and the longest pause after every node was tried in vain.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
-/// A link that lived for so long makes the next pause the first one.
+/// The initial and the maximum delay after all nodes have failed.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// The link lifetime that resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct Reconnector {
     pub(crate) connector: Arc<dyn ClientConnector>,
     pub(crate) options: RemoteOptions,
     pub(crate) inbox: mpsc::UnboundedReceiver<Call>,
-    /// Whoever waits for the first link.
+    /// Reports the outcome of the first connection to `RemoteClient::connect`.
     pub(crate) first: Option<oneshot::Sender<Result<(), ConnectError>>>,
     pub(crate) calls: Calls,
-    /// Since when the link that is up, or was last, is of use.
+    /// When the current or last link received its greeting.
     pub(crate) greeted_at: Option<Instant>,
-    /// When calls that wait were looked through last.
+    /// When the queues were last swept.
     pub(crate) swept_at: Instant,
 }
 
-/// How a link ended, or the attempt to make one.
+/// The reason why a link or a connection attempt ended.
 enum End {
-    /// There is no client any more.
+    /// The last client was dropped.
     NoClients,
-    /// This node leads, says the one that was linked.
+    /// The node named this replica as the leader.
     Redirected(ReplicaId),
-    /// For this reason, which the operator may want to know.
-    Fell(String),
+    /// The link failed for this reason.
+    Failed(String),
 }
 
 impl Reconnector {
-    /// Keeps a link until the last client is dropped.
+    /// Maintains a link until the last client is dropped.
     pub(crate) async fn run(mut self) {
         let replicas = self.connector.replicas();
         let mut failures = Vec::new();
-        let (mut place, mut redirect) = (0, None);
-        // Whoever could not be reached, or did not serve, is not gone back to because another says that it leads.
-        let mut left = None;
-        let mut pause = PAUSES.0;
+        let (mut index, mut redirect) = (0, None);
+        // The node that just failed. Redirects to it are ignored.
+        let mut avoided = None;
+        let mut pause = BACKOFF.0;
         loop {
-            let replica = redirect.unwrap_or_else(|| replicas[place % replicas.len()]);
+            let replica = redirect.unwrap_or_else(|| replicas[index % replicas.len()]);
             self.greeted_at = None;
             let follows = redirect.take().is_none() && self.options.follow_leader;
-            let others = replicas.iter().copied().filter(|other| follows && Some(*other) != left);
-            let end = self.visit(replica, &others.collect::<Vec<_>>()).await;
+            let others =
+                replicas.iter().copied().filter(|other| follows && Some(*other) != avoided);
+            let end = self.connect_and_serve(replica, &others.collect::<Vec<_>>()).await;
             self.calls.end();
             let reason = match end {
                 End::NoClients => return,
@@ -76,40 +78,40 @@ impl Reconnector {
                     redirect = Some(leader);
                     continue;
                 }
-                End::Fell(reason) => reason,
+                End::Failed(reason) => reason,
             };
-            tracing::debug!(%replica, %reason, "no link");
+            tracing::debug!(%replica, %reason, "link to a node failed");
             let served = self.greeted_at.is_some_and(|begin| begin.elapsed() >= STABLE_AFTER);
-            left = (!served).then_some(replica);
+            avoided = (!served).then_some(replica);
             if served {
-                pause = PAUSES.0;
+                pause = BACKOFF.0;
                 failures.clear();
             }
-            place += 1;
+            index += 1;
             failures.push((replica, reason));
             if failures.len() < replicas.len() {
                 continue;
             }
             let failures = core::mem::take(&mut failures);
             if let Some(first) = self.first.take() {
-                // Whoever asked may be gone, as this task is now.
+                // The caller may be gone.
                 let _ = first.send(Err(ConnectError::Unreachable(failures)));
                 return;
             }
-            if self.beside(sleep(drawn(pause))).await.is_none() {
+            if self.while_queuing(sleep(with_jitter(pause))).await.is_none() {
                 return;
             }
-            pause = (pause * 2).min(PAUSES.1);
+            pause = (pause * 2).min(BACKOFF.1);
         }
     }
 
-    /// Links to a node, and serves calls over the link until it falls or is left. A node that does not lead
-    /// sends on to the one of `others` that does.
-    async fn visit(&mut self, replica: ReplicaId, others: &[ReplicaId]) -> End {
+    /// Connects to `replica` and serves calls until the link ends. Follows a redirect only to a
+    /// leader in `others`.
+    async fn connect_and_serve(&mut self, replica: ReplicaId, others: &[ReplicaId]) -> End {
         let connector = Arc::clone(&self.connector);
-        let mut link = match self.beside(connector.connect(replica)).await {
+        let mut link = match self.while_queuing(connector.connect(replica)).await {
             None => return End::NoClients,
-            Some(Err(error)) => return End::Fell(error.to_string()),
+            Some(Err(error)) => return End::Failed(error.to_string()),
             Some(Ok(link)) => link,
         };
         self.calls.begin(Hello {
@@ -117,41 +119,41 @@ impl Reconnector {
             group: self.options.group,
             frame_max: u32::try_from(self.options.frame_bytes_max).unwrap_or(u32::MAX),
         });
-        let end = self.talk(&mut *link, replica, others).await;
+        let end = self.run_link(&mut *link, replica, others).await;
         link.close(match &end {
-            End::NoClients => "the client leaves",
-            End::Redirected(_) => "the client goes to the leader",
-            End::Fell(reason) => reason,
+            End::NoClients => "the client was dropped",
+            End::Redirected(_) => "the client is reconnecting to the leader",
+            End::Failed(reason) => reason,
         });
         end
     }
 
-    async fn talk(
+    async fn run_link(
         &mut self,
         link: &mut dyn ClientLink,
         replica: ReplicaId,
         others: &[ReplicaId],
     ) -> End {
         let mut buffer = vec![0; READ_BYTES];
-        let greeting_limit = after(Instant::now(), self.options.attempt_timeout);
+        let greeting_deadline = after(Instant::now(), self.options.attempt_timeout);
         loop {
             let now = Instant::now();
             self.calls.fill(now);
             let was_greeted = self.calls.welcome().is_some();
             let leaves_at = self.calls.leaves_at(now);
             if leaves_at.is_some_and(|limit| limit <= now) {
-                // It is not gone back to, whoever says that it leads.
+                // Count the link as unstable, so that a redirect to this node is ignored.
                 self.greeted_at = None;
-                return End::Fell(format!(
+                return End::Failed(format!(
                     "{replica} does not answer, or cannot serve at the moment"
                 ));
             }
-            let limit = leaves_at.unwrap_or(greeting_limit);
+            let limit = leaves_at.unwrap_or(greeting_deadline);
             let (waits, sweep_at) = (self.calls.has_waiting(), self.swept_at + SWEEP_INTERVAL);
             let out = self.calls.out().expect("the link is up");
             let into = &mut buffer[..];
-            let moved = tokio::select! {
-                moved = poll_fn(|cx| poll_link(link, cx, out, Some(&mut *into))) => moved,
+            let result = tokio::select! {
+                result = poll_fn(|cx| poll_link(link, cx, out, Some(&mut *into))) => result,
                 call = self.inbox.recv() => match call {
                     Some(call) => {
                         self.calls.push(call);
@@ -160,7 +162,7 @@ impl Reconnector {
                     None => return End::NoClients,
                 },
                 () = sleep_until(limit.into()), if !was_greeted => {
-                    return End::Fell("no greeting in time".to_owned());
+                    return End::Failed("timed out waiting for the greeting".to_owned());
                 }
                 () = sleep_until(limit.into()), if leaves_at.is_some() => continue,
                 () = sleep_until(sweep_at.into()), if waits => {
@@ -168,43 +170,44 @@ impl Reconnector {
                     continue;
                 }
             };
-            match self.moved(moved, &buffer) {
+            match self.on_io(result, &buffer) {
                 Ok(()) => {}
-                Err(reason) => return End::Fell(reason),
+                Err(reason) => return End::Failed(reason),
             }
             if !was_greeted && let Some(welcome) = self.calls.welcome() {
-                if let Some(leader) = elsewhere(&welcome, replica, others) {
+                if let Some(leader) = redirect_target(&welcome, replica, others) {
                     return End::Redirected(leader);
                 }
                 self.greeted_at = Some(now);
                 if let Some(first) = self.first.take() {
-                    // Whoever asked may be gone; then so is every client.
+                    // The caller may be gone.
                     let _ = first.send(Ok(()));
                 }
             }
         }
     }
 
-    fn moved(&mut self, moved: io::Result<Moved>, buffer: &[u8]) -> Result<(), String> {
-        match moved {
-            Ok(Moved::Wrote) => {
-                // What little there is to send goes into the system's buffers, whether or not anybody reads.
+    fn on_io(&mut self, result: io::Result<LinkIo>, buffer: &[u8]) -> Result<(), String> {
+        match result {
+            Ok(LinkIo::Wrote) => {
+                // Small writes succeed even if the node is not reading, so only a partial write
+                // counts as progress.
                 if self.calls.out().is_some_and(|out| !out.is_empty()) {
-                    self.calls.moved(Instant::now());
+                    self.calls.record_io(Instant::now());
                 }
                 Ok(())
             }
-            Ok(Moved::Read(0)) => Err("the node ended the link".to_owned()),
-            Ok(Moved::Read(count)) => {
+            Ok(LinkIo::Read(0)) => Err("the node closed the link".to_owned()),
+            Ok(LinkIo::Read(count)) => {
                 let fed = self.calls.feed(&buffer[..count], Instant::now());
-                fed.map_err(|breach| breach.to_string())
+                fed.map_err(|error| error.to_string())
             }
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Waits for something else, and takes calls in meanwhile; nothing if there is no client left.
-    async fn beside<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+    /// Awaits `work` while queuing new calls. Returns `None` if the last client is dropped.
+    async fn while_queuing<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = core::pin::pin!(work);
         loop {
             let sweep_at = self.swept_at + SWEEP_INTERVAL;
@@ -222,14 +225,18 @@ impl Reconnector {
     }
 }
 
-/// The node that leads, where it is one of the others.
-fn elsewhere(welcome: &Welcome, replica: ReplicaId, others: &[ReplicaId]) -> Option<ReplicaId> {
+/// Returns the leader named in `welcome`, if it is one of `others`.
+fn redirect_target(
+    welcome: &Welcome,
+    replica: ReplicaId,
+    others: &[ReplicaId],
+) -> Option<ReplicaId> {
     welcome.leader.filter(|leader| *leader != replica && others.contains(leader))
 }
 
-/// From half of this to all of it.
-fn drawn(pause: Duration) -> Duration {
-    // The standard library's hash keys are the only randomness that it gives.
-    let chance = RandomState::new().hash_one(0_u8) as u16;
-    pause / 2 + pause / 2 * u32::from(chance) / u32::from(u16::MAX)
+/// Returns a random duration between half of `pause` and all of it.
+fn with_jitter(pause: Duration) -> Duration {
+    // `RandomState` is the standard library's only source of randomness.
+    let random = RandomState::new().hash_one(0_u8) as u16;
+    pause / 2 + pause / 2 * u32::from(random) / u32::from(u16::MAX)
 }

@@ -1,12 +1,13 @@
-//! One client's link at the node that serves it, as a state machine without a network.
+//! The server side of one client link, as a sans-IO state machine.
 //!
-//! Owns: [`ServerConn`]: whether the client was greeted, which of its requests are unanswered, the bytes
-//! that came and are not looked at, and those that are to go. Knows no node, no state machine and no
-//! time.
-//! Invariants: (1) nothing is asked for before the client said which cluster and group it means;
-//! (2) unanswered requests are bounded by number and by bytes: beyond, no byte is looked at and none
-//! is read; (3) a request is answered once; (4) goodbye is said when all that was taken in is answered,
-//! and nothing is taken in after it.
+//! # Invariants
+//!
+//! - No request is accepted before the client's greeting has named the right cluster and group.
+//! - Unanswered requests are limited by count and size. At a limit, no more input is read or
+//!   parsed.
+//! - Each request is answered once.
+//! - `Goodbye` is sent after all accepted requests are answered, and no request is accepted after
+//!   it.
 
 use std::collections::BTreeMap;
 
@@ -14,58 +15,57 @@ use bytes::{Bytes, BytesMut};
 
 use crate::error::{ClientError, Rejection};
 use crate::remote::wire::{
-    self, Answer, Assembler, Breach, Done, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Request,
-    Wanted, Welcome,
+    self, Answer, Assembler, Done, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation,
+    ProtocolError, Request, Welcome,
 };
 
-/// The bounds of one link.
+/// The backpressure limits of one link.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
-    /// Unanswered requests.
+pub(crate) struct LinkLimits {
+    /// The number of unanswered requests.
     pub(crate) requests: usize,
-    /// Bytes of their commands and queries.
+    /// The total size of their commands and queries.
     pub(crate) request_bytes: usize,
-    /// Bytes of answers that the client did not take yet.
+    /// The total size of unsent answers.
     pub(crate) answer_bytes: usize,
 }
 
-/// What the desk knows of an unanswered request.
+/// An unanswered request.
 #[derive(Clone, Copy, Debug)]
 struct Open {
     bytes: usize,
     is_read: bool,
 }
 
-/// The table.
+/// The protocol state of one link.
 #[derive(Debug)]
 pub(crate) struct ServerConn {
     welcome: Welcome,
-    bounds: Bounds,
-    /// The largest frame that the client takes; none before it is greeted.
+    limits: LinkLimits,
+    /// The largest frame that the client accepts. `None` until its greeting arrives.
     frame_max: Option<usize>,
     assembler: Assembler,
-    /// Came, and not looked at.
+    /// Received bytes that are not parsed yet.
     unread: Bytes,
     open: BTreeMap<u64, Open>,
     open_bytes: usize,
     out: BytesMut,
-    /// Goodbye is said.
-    has_left: bool,
+    /// Whether `Goodbye` has been queued.
+    goodbye_queued: bool,
 }
 
 impl ServerConn {
-    /// For a client of whom nothing is known yet.
-    pub(crate) fn new(welcome: Welcome, bounds: Bounds) -> Self {
+    pub(crate) fn new(welcome: Welcome, limits: LinkLimits) -> Self {
         Self {
             welcome,
-            bounds,
+            limits,
             frame_max: None,
             assembler: Assembler::new(GREETING_BYTES_MAX),
             unread: Bytes::new(),
             open: BTreeMap::new(),
             open_bytes: 0,
             out: BytesMut::new(),
-            has_left: false,
+            goodbye_queued: false,
         }
     }
 
@@ -73,28 +73,28 @@ impl ServerConn {
         self.frame_max.is_some()
     }
 
-    /// Whether one more request may be taken in.
-    fn has_room(&self) -> bool {
-        !self.has_left
-            && self.open.len() < self.bounds.requests
-            && self.open_bytes < self.bounds.request_bytes
-            && self.out.len() < self.bounds.answer_bytes
+    /// Returns whether another request can be accepted.
+    fn has_capacity(&self) -> bool {
+        !self.goodbye_queued
+            && self.open.len() < self.limits.requests
+            && self.open_bytes < self.limits.request_bytes
+            && self.out.len() < self.limits.answer_bytes
     }
 
-    /// Whether the link is to be read.
+    /// Returns whether the caller should read from the link.
     pub(crate) fn wants_bytes(&self) -> bool {
-        self.unread.is_empty() && self.has_room()
+        self.unread.is_empty() && self.has_capacity()
     }
 
-    /// Bytes came. Only while [`ServerConn::wants_bytes`].
+    /// Buffers received bytes. Call it only while [`ServerConn::wants_bytes`] is true.
     pub(crate) fn feed(&mut self, bytes: &[u8]) {
-        assert!(self.unread.is_empty(), "a link is read only when all was looked at");
+        assert!(self.unread.is_empty(), "earlier input must be parsed first");
         self.unread = Bytes::copy_from_slice(bytes);
     }
 
-    /// The next request, if there is one whole, and room for it.
-    pub(crate) fn next(&mut self) -> Result<Option<Request>, Breach> {
-        while self.has_room() {
+    /// Returns the next complete request, if the limits allow another.
+    pub(crate) fn next(&mut self) -> Result<Option<Request>, ProtocolError> {
+        while self.has_capacity() {
             let mut rest = &self.unread[..];
             let body = self.assembler.next(&mut rest)?;
             self.unread = self.unread.slice(self.unread.len() - rest.len()..);
@@ -106,21 +106,21 @@ impl ServerConn {
                     return Ok(Some(request));
                 }
                 Frame::Request(_) | Frame::Welcome(_) | Frame::Answer(_) | Frame::Goodbye => {
-                    return Err(Breach::OutOfTurn);
+                    return Err(ProtocolError::UnexpectedFrame);
                 }
             }
         }
         Ok(None)
     }
 
-    fn greet(&mut self, hello: Hello) -> Result<(), Breach> {
+    fn greet(&mut self, hello: Hello) -> Result<(), ProtocolError> {
         if self.is_greeted() {
-            return Err(Breach::OutOfTurn);
+            return Err(ProtocolError::UnexpectedFrame);
         }
         if (hello.cluster, hello.group) != (self.welcome.cluster, self.welcome.group) {
-            return Err(Breach::Stranger);
+            return Err(ProtocolError::WrongCluster);
         }
-        // Less would not hold an error's words.
+        // A smaller limit could not hold an error message.
         let frame_max = hello.frame_max as usize;
         self.frame_max = Some(frame_max.max(2 * GREETING_BYTES_MAX));
         self.assembler.set_frame_max(self.welcome.frame_max as usize);
@@ -128,31 +128,31 @@ impl ServerConn {
         Ok(())
     }
 
-    fn take(&mut self, request: &Request) -> Result<(), Breach> {
-        let (bytes, is_read) = match &request.wanted {
-            Wanted::Command(_, payload) => (payload.bytes.len(), false),
-            Wanted::Open(..) => (0, false),
-            Wanted::Read(_, payload) => (payload.len(), true),
+    fn take(&mut self, request: &Request) -> Result<(), ProtocolError> {
+        let (bytes, is_read) = match &request.operation {
+            Operation::Command(_, payload) => (payload.bytes.len(), false),
+            Operation::Open(..) => (0, false),
+            Operation::Read(_, payload) => (payload.len(), true),
         };
         if self.open.insert(request.number, Open { bytes, is_read }).is_some() {
-            return Err(Breach::Number(request.number));
+            return Err(ProtocolError::Number(request.number));
         }
         self.open_bytes += bytes;
         Ok(())
     }
 
-    /// The outcome of a request that was taken in.
+    /// Queues the answer to an accepted request.
     pub(crate) fn answer(&mut self, number: u64, outcome: Result<Done, ClientError>) {
-        let open = self.open.remove(&number).expect("only what was asked for is answered");
+        let open = self.open.remove(&number).expect("only accepted requests are answered");
         self.open_bytes -= open.bytes;
-        let frame_max = self.frame_max.expect("nothing is asked for before the greeting");
+        let frame_max = self.frame_max.expect("the greeting precedes all requests");
         let outcome = outcome.and_then(|done| {
             let bytes = done.payload.len() + HEAD_BYTES;
             if bytes <= frame_max {
                 return Ok(done);
             }
             Err(if open.is_read {
-                let what = format!("it takes {bytes} bytes, more than {frame_max}");
+                let what = format!("{bytes} bytes exceed the client's limit of {frame_max}");
                 ClientError::Rejected(Rejection::Answer(what))
             } else {
                 ClientError::ReplyNotKept { slot: done.slot }
@@ -161,19 +161,19 @@ impl ServerConn {
         wire::encode(&mut self.out, &Frame::Answer(Answer { number, outcome }));
     }
 
-    /// What is to be sent, to be shortened by what was.
+    /// Returns the output buffer. The caller removes the bytes that it sends.
     pub(crate) fn out(&mut self) -> &mut BytesMut {
         &mut self.out
     }
 
-    /// Nothing more is taken in. Says goodbye once everything that was is answered; true when all is
+    /// Queues `Goodbye` once all accepted requests are answered. Returns true when all output is
     /// sent.
     pub(crate) fn leave(&mut self) -> bool {
         if !self.open.is_empty() {
             return false;
         }
-        if !self.has_left {
-            self.has_left = true;
+        if !self.goodbye_queued {
+            self.goodbye_queued = true;
             wire::encode(&mut self.out, &Frame::Goodbye);
         }
         self.out.is_empty()

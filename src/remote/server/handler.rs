@@ -1,9 +1,9 @@
-//! One remote client after another, and what each of them asks for.
+//! Serves one client link and executes its requests.
 //!
-//! Owns: [`Server`], what all links of a serving share; the task of one link, which drives its
-//! [`ServerConn`]; how a request is carried out.
-//! Invariants: (1) a remote client asks through [`Client`], as the node's own program does, in
-//! sessions that no node uses; (2) bytes that the codec does not read are never proposed.
+//! # Invariants
+//!
+//! - Requests go through [`Client`], like local ones, but in sessions that no node uses.
+//! - A command is proposed only after the codec has decoded it.
 
 use core::future::{pending, poll_fn};
 use core::time::Duration;
@@ -28,17 +28,17 @@ use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
 use crate::node;
 use crate::node::client::Client;
-use crate::remote::server::connection::{Bounds, ServerConn};
+use crate::remote::server::connection::{LinkLimits, ServerConn};
 use crate::remote::server::options::ServeOptions;
 use crate::remote::server::quota::{Counts, Quota};
-use crate::remote::wire::{Done, HEAD_BYTES, Request, Wanted, Welcome};
-use crate::remote::{Moved, READ_BYTES, after, poll_link};
+use crate::remote::wire::{Done, HEAD_BYTES, Operation, Request, Welcome};
+use crate::remote::{LinkIo, READ_BYTES, after, poll_link};
 use crate::request::{Consistency, SessionRequest};
 use crate::shared::Shared;
 use crate::wire::payload::{self, Payload};
 use crate::worker::apply::ReplyTo;
 
-/// What the links of one serving share.
+/// The state shared by all links of one server.
 pub(crate) struct Server<M: StateMachine> {
     pub(crate) place: node::Place,
     pub(crate) client: Client<M>,
@@ -48,102 +48,106 @@ pub(crate) struct Server<M: StateMachine> {
     pub(crate) options: ServeOptions,
 }
 
-/// Why a link ends.
+/// The reason why a link ends.
 enum End {
-    /// The client left, or its link fell.
+    /// The client disconnected, or the link failed.
     Gone,
     /// The node has stopped.
     Stopped,
-    /// For something that the client did, or did not do in time.
+    /// The client broke the protocol or timed out.
     Cut(String),
 }
 
-/// Serves one link to its end, and closes it.
-pub(crate) async fn attend<M>(mut link: Box<dyn ClientLink>, seat: Quota, hall: Arc<Server<M>>)
-where
+/// Serves one link until it ends, then closes it.
+pub(crate) async fn serve_link<M>(
+    mut link: Box<dyn ClientLink>,
+    quota: Quota,
+    server: Arc<Server<M>>,
+) where
     M: StateMachine,
     M::Query: DeserializeOwned,
     M::Answer: Serialize,
 {
-    match talk(&mut *link, &hall).await {
+    match run_link(&mut *link, &server).await {
         End::Gone => {}
         End::Stopped => link.close("the node has stopped"),
         End::Cut(reason) => {
-            hall.counts.cut.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(remote = %link.remote(), %reason, "a client is cut off");
+            server.counts.cut.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(remote = %link.remote(), %reason, "disconnecting a client");
             link.close(&reason);
         }
     }
-    drop(seat);
+    drop(quota);
 }
 
 type Outcome = Result<Done, ClientError>;
 
-/// What happens to a link.
 enum Event {
-    Moved(io::Result<Moved>),
+    LinkIo(io::Result<LinkIo>),
     Answered(u64, Outcome),
     NodeStopped,
-    TooLate,
+    TimedOut,
 }
 
-/// Serves one link to its end.
-async fn talk<M>(link: &mut dyn ClientLink, hall: &Server<M>) -> End
+/// Runs the event loop of one link.
+async fn run_link<M>(link: &mut dyn ClientLink, server: &Server<M>) -> End
 where
     M: StateMachine,
     M::Query: DeserializeOwned,
     M::Answer: Serialize,
 {
-    // Its turns and places are its own: one that floods the node leaves the others theirs.
-    let client = hall.client.another();
-    let mut desk = ServerConn::new(hall.welcome(), hall.bounds());
+    // Each link gets its own fair share of the node's queue, so it cannot starve the others.
+    let client = server.client.another();
+    let mut conn = ServerConn::new(server.welcome(), server.limits());
     let mut running = FuturesUnordered::new();
     let mut buffer = vec![0; READ_BYTES];
-    let mut stopped = hall.shared.stopped.subscribe();
+    let mut stopped = server.shared.stopped.subscribe();
     let (mut has_stopped, key) = (false, link.key());
-    let greeting_limit = after(Instant::now(), hall.options.greeting_timeout);
-    // By when the client must take some of what it is owed.
-    let mut stall_limit = None;
+    let greeting_deadline = after(Instant::now(), server.options.greeting_timeout);
+    // The time by which the client must read some of its pending answers.
+    let mut stall_deadline = None;
     loop {
-        while !has_stopped && let Some(next) = desk.next().transpose() {
+        while !has_stopped && let Some(next) = conn.next().transpose() {
             match next {
                 Ok(request) => {
-                    hall.counts.requests.fetch_add(1, Ordering::Relaxed);
-                    running.push(hall.answer(client.clone(), request, key));
+                    server.counts.requests.fetch_add(1, Ordering::Relaxed);
+                    running.push(server.answer(client.clone(), request, key));
                 }
-                Err(breach) => return End::Cut(breach.to_string()),
+                Err(error) => return End::Cut(error.to_string()),
             }
         }
-        if has_stopped && desk.leave() {
+        if has_stopped && conn.leave() {
             return End::Stopped;
         }
-        let owes = !desk.out().is_empty();
-        let stall = after(Instant::now(), hall.options.stall_timeout);
-        stall_limit = owes.then(|| stall_limit.unwrap_or(stall));
-        let limit = stall_limit.or((!desk.is_greeted()).then_some(greeting_limit));
-        let mut into = (!has_stopped && desk.wants_bytes()).then_some(&mut buffer[..]);
-        let (is_due, out) = (owes || into.is_some(), desk.out());
+        let has_output = !conn.out().is_empty();
+        let stall = after(Instant::now(), server.options.stall_timeout);
+        stall_deadline = has_output.then(|| stall_deadline.unwrap_or(stall));
+        let limit = stall_deadline.or((!conn.is_greeted()).then_some(greeting_deadline));
+        let mut into = (!has_stopped && conn.wants_bytes()).then_some(&mut buffer[..]);
+        let (is_due, out) = (has_output || into.is_some(), conn.out());
         let event = tokio::select! {
-            moved = poll_fn(|cx| poll_link(link, cx, out, into.as_deref_mut())), if is_due => {
-                Event::Moved(moved)
+            result = poll_fn(|cx| poll_link(link, cx, out, into.as_deref_mut())), if is_due => {
+                Event::LinkIo(result)
             }
             Some((number, outcome)) = running.next() => Event::Answered(number, outcome),
             _ = stopped.wait_for(Option::is_some), if !has_stopped => Event::NodeStopped,
-            () = wait_until(limit) => Event::TooLate,
+            () = wait_until(limit) => Event::TimedOut,
         };
         match event {
-            Event::Moved(Ok(Moved::Wrote)) => stall_limit = None,
-            Event::Moved(Ok(Moved::Read(0)) | Err(_)) => return End::Gone,
-            Event::Moved(Ok(Moved::Read(count))) => desk.feed(&buffer[..count]),
-            Event::Answered(number, outcome) => desk.answer(number, outcome),
+            Event::LinkIo(Ok(LinkIo::Wrote)) => stall_deadline = None,
+            Event::LinkIo(Ok(LinkIo::Read(0)) | Err(_)) => return End::Gone,
+            Event::LinkIo(Ok(LinkIo::Read(count))) => conn.feed(&buffer[..count]),
+            Event::Answered(number, outcome) => conn.answer(number, outcome),
             Event::NodeStopped => has_stopped = true,
-            Event::TooLate if owes => return End::Cut("answers are not taken".to_owned()),
-            Event::TooLate => return End::Cut("no greeting in time".to_owned()),
+            Event::TimedOut if has_output => {
+                return End::Cut("the client is not reading its answers".to_owned());
+            }
+            Event::TimedOut => return End::Cut("timed out waiting for the greeting".to_owned()),
         }
     }
 }
 
-/// Waits for this time; for ever, where there is none.
+/// Sleeps until the given time, or forever if there is none.
 async fn wait_until(limit: Option<Instant>) {
     match limit {
         Some(limit) => sleep_until(limit.into()).await,
@@ -170,8 +174,8 @@ where
         }
     }
 
-    fn bounds(&self) -> Bounds {
-        Bounds {
+    fn limits(&self) -> LinkLimits {
+        LinkLimits {
             requests: self.options.requests_max,
             request_bytes: self.options.request_bytes_max,
             answer_bytes: self.options.answer_bytes_max,
@@ -185,18 +189,19 @@ where
         key: Option<KeyPin>,
     ) -> (u64, Outcome) {
         let client = client.with_timeout(request.timeout.min(self.options.timeout_max));
-        let outcome = match request.wanted {
-            Wanted::Command(name, payload) => self.execute(&client, name, payload).await,
-            Wanted::Open(session, ttl) => {
+        let outcome = match request.operation {
+            Operation::Command(name, payload) => self.execute(&client, name, payload).await,
+            Operation::Open(session, ttl) => {
                 let ttl = Duration::from_millis(ttl.millis());
                 self.open(&client, key, session, ttl).await
             }
-            Wanted::Read(consistency, query) => self.read(&client, consistency, &query).await,
+            Operation::Read(consistency, query) => self.read(&client, consistency, &query).await,
         };
         (request.number, outcome)
     }
 
-    /// Rule C2: what does not decode would stop every node at its slot.
+    /// Validates and executes a command. One that does not decode would stop every node at its slot
+    /// (rule C2).
     async fn execute(
         &self,
         client: &Client<M>,
@@ -207,10 +212,11 @@ where
         for part in payload::parts(&payload.bytes, payload.is_group) {
             let command =
                 part.and_then(|part| self.codec.decode(part.with_nesting_max(nesting_max)));
-            client.admit(&command.map_err(codec_refuses)?)?;
+            client.admit(&command.map_err(codec_rejection)?)?;
         }
         let limits = Limits::response(nesting_max);
-        let name = name.map(|name| SessionRequest { session: of_a_client(name.session), ..name });
+        let name =
+            name.map(|name| SessionRequest { session: remote_session_id(name.session), ..name });
         let (slot, reply) = if payload.is_group {
             let applied = client.attempt_encoded(name, payload, ReplyTo::Group).await?;
             (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
@@ -227,7 +233,7 @@ where
         }
     }
 
-    /// Has a session opened, if this key did not open too many of late.
+    /// Opens a session, unless the key has exceeded its rate limit.
     async fn open(
         &self,
         client: &Client<M>,
@@ -238,14 +244,14 @@ where
         if !self.counts.may_open(key, self.options.sessions_per_minute_max, Instant::now()) {
             return Err(ClientError::Rejected(Rejection::Busy));
         }
-        let slot = client.open_session(of_a_client(session), ttl).await?;
+        let slot = client.open_session(remote_session_id(session), ttl).await?;
         Ok(Done { slot, payload: Bytes::new() })
     }
 
     async fn read(&self, client: &Client<M>, consistency: Consistency, query: &[u8]) -> Outcome {
         let nesting_max = self.codec.nesting_max();
         let query = checked::decode(query, Some(Limits::request(nesting_max)));
-        let answer = client.read(consistency, query.map_err(codec_refuses)?).await?;
+        let answer = client.read(consistency, query.map_err(codec_rejection)?).await?;
         match checked::encode_one_way(&answer, Limits::response(nesting_max)) {
             Ok(payload) => Ok(Done { slot: Slot::ZERO, payload }),
             Err(error) => Err(ClientError::Rejected(Rejection::Answer(error.to_string()))),
@@ -253,12 +259,12 @@ where
     }
 }
 
-fn codec_refuses(error: CodecError) -> ClientError {
+fn codec_rejection(error: CodecError) -> ClientError {
     ClientError::Rejected(Rejection::Codec(error.0))
 }
 
-/// The session of a remote client: its upper 16 bits are zero, where those of a node's own have the
-/// number of a replica, from 1 on. Rule C1: no client may meddle with the session of another's node.
-fn of_a_client(session: SessionId) -> SessionId {
+/// Maps a session id into the range of remote clients, whose upper 16 bits are zero. A node's own
+/// sessions have its nonzero replica id there, so clients cannot use them (rule C1).
+fn remote_session_id(session: SessionId) -> SessionId {
     SessionId::new(session.bits() & (u128::MAX >> 16))
 }

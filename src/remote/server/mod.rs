@@ -1,9 +1,7 @@
-//! The node's side of its remote clients: who is let in, and what each may have open.
+//! Accepts links from remote clients.
 //!
-//! Owns: [`ServeOptions`], [`Serving`], and the task that takes links. What each link does is the
-//! hall's.
-//! Invariant: links are bounded, altogether and for each key, and so is what each may have open: a
-//! client that is slow or hostile costs bounded memory, and the others nothing.
+//! The number of links is limited in total and per key, and so are each link's requests. A slow or
+//! hostile client therefore uses limited memory and cannot block other clients.
 
 pub(super) mod connection;
 mod handler;
@@ -26,7 +24,7 @@ use crate::driver;
 use crate::error::StartError;
 use crate::machine::StateMachine;
 use crate::node::Node;
-use crate::remote::server::handler::{Server, attend};
+use crate::remote::server::handler::{Server, serve_link};
 use crate::remote::server::options::ServeOptions;
 use crate::remote::server::quota::{Counts, Quota};
 use crate::shared::EndGuard;
@@ -34,31 +32,31 @@ use crate::shared::EndGuard;
 /// How long links may still send answers once the node has stopped.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node that serves remote clients. Dropping it closes their links, as the end of the node does.
+/// A running server for remote clients. Its links close when it is dropped or the node stops.
 #[derive(Debug)]
-#[must_use = "dropping it ends the serving"]
+#[must_use = "dropping it stops the server"]
 pub struct Serving {
-    /// Dropping it ends the task that takes links.
+    /// Dropping this stops the accept task.
     _stop: oneshot::Sender<()>,
     counts: Arc<Counts>,
 }
 
-/// What was counted since the serving began.
+/// The counters of a [`Serving`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct ServingStatus {
-    /// Links that are open.
+    /// The number of open links.
     pub links: u64,
-    /// Links that were closed at once because there were too many.
+    /// The number of links refused because a link limit was reached.
     pub links_refused: u64,
-    /// Links that were closed because of what their client did, or did not do in time.
+    /// The number of links closed because the client broke the protocol or timed out.
     pub links_cut: u64,
-    /// Requests taken in.
+    /// The number of requests received.
     pub requests: u64,
 }
 
 impl Serving {
-    /// What is counted. Cheap.
+    /// Returns the current counters. This is cheap.
     pub fn status(&self) -> ServingStatus {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         ServingStatus {
@@ -76,12 +74,15 @@ where
     M::Query: DeserializeOwned,
     M::Answer: Serialize,
 {
-    /// Serves remote clients: whoever `listener` lets in may do what a [`crate::Client`] of this node may,
-    /// and nothing else. Goes on until the node has stopped, or what this returns is dropped. May be
-    /// called several times, with other listeners. Call it within the node's runtime.
+    /// Serves remote clients until the node stops or the returned value is dropped.
     ///
-    /// A client can ask for any command and any query of the state machine: what it must not do, the
-    /// state machine must refuse.
+    /// Every client that `listener` admits can do exactly what a [`crate::Client`] of this node
+    /// can. It can submit any command and any query, so the state machine must enforce any access
+    /// control. Call this within the node's runtime, once per listener.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StartError::Options`] if an option is zero.
     pub fn serve(
         &self,
         listener: impl ClientListener + 'static,
@@ -89,7 +90,7 @@ where
     ) -> Result<Serving, StartError> {
         options.check()?;
         let counts = Arc::new(Counts::default());
-        let hall = Server {
+        let server = Server {
             place: self.place,
             client: self.client(),
             codec: self.codec(),
@@ -97,8 +98,8 @@ where
             counts: Arc::clone(&counts),
             options,
         };
-        let ((stop, dropped), guard) = (oneshot::channel(), hall.shared.delay_end());
-        tokio::spawn(run(Box::new(listener), Arc::new(hall), dropped, guard));
+        let ((stop, dropped), guard) = (oneshot::channel(), server.shared.delay_end());
+        tokio::spawn(run(Box::new(listener), Arc::new(server), dropped, guard));
         Ok(Serving { _stop: stop, counts })
     }
 }
@@ -106,7 +107,7 @@ where
 /// Serves until the node has stopped or [`Serving`] is dropped, then releases the listener.
 async fn run<M>(
     mut listener: Box<dyn ClientListener>,
-    hall: Arc<Server<M>>,
+    server: Arc<Server<M>>,
     dropped: oneshot::Receiver<()>,
     guard: EndGuard,
 ) where
@@ -118,7 +119,7 @@ async fn run<M>(
     tokio::select! {
         biased;
         _ = dropped => {}
-        () = take_links(&mut *listener, &hall, &mut links) => {}
+        () = accept_links(&mut *listener, &server, &mut links) => {}
     }
     // A link that is stuck in the user's codec cannot be aborted.
     let _ = timeout(END_TIMEOUT, links.shutdown()).await;
@@ -130,17 +131,17 @@ async fn run<M>(
     drop(guard);
 }
 
-/// Takes links until the node has stopped, and lets them send their last answers.
-async fn take_links<M>(
+/// Accepts links until the node has stopped, then lets them send their last answers.
+async fn accept_links<M>(
     listener: &mut dyn ClientListener,
-    hall: &Arc<Server<M>>,
+    server: &Arc<Server<M>>,
     links: &mut JoinSet<()>,
 ) where
     M: StateMachine,
     M::Query: DeserializeOwned,
     M::Answer: Serialize,
 {
-    let mut stopped = hall.shared.stopped.subscribe();
+    let mut stopped = server.shared.stopped.subscribe();
     let mut is_listening = true;
     loop {
         let link = tokio::select! {
@@ -148,23 +149,23 @@ async fn take_links<M>(
             _ = stopped.wait_for(Option::is_some) => break,
             Some(ended) = links.join_next() => {
                 if let Err(error) = ended {
-                    // The codec, or a type's own serialisation, panicked.
-                    tracing::error!(%error, "a client's link failed");
+                    // The user's codec or serde implementation panicked.
+                    tracing::error!(%error, "the task of a client link failed");
                 }
                 continue;
             }
         };
         let Some(mut link) = link else {
-            tracing::warn!("no more clients: their listener stopped");
+            tracing::warn!("the client listener stopped; no new clients can connect");
             is_listening = false;
             continue;
         };
-        if let Some(seat) = Quota::take(&hall.counts, link.key(), &hall.options) {
-            links.spawn(attend(link, seat, Arc::clone(hall)));
+        if let Some(quota) = Quota::take(&server.counts, link.key(), &server.options) {
+            links.spawn(serve_link(link, quota, Arc::clone(server)));
         } else {
-            hall.counts.refused.fetch_add(1, Ordering::Relaxed);
-            tracing::debug!(remote = %link.remote(), "too many clients");
-            link.close("too many links: try again later, or another node");
+            server.counts.refused.fetch_add(1, Ordering::Relaxed);
+            tracing::debug!(remote = %link.remote(), "refusing a client: too many links");
+            link.close("too many links: try again later, or use another node");
         }
     }
     let all = async { while links.join_next().await.is_some() {} };

@@ -4,31 +4,32 @@ use core::time::Duration;
 
 use crate::error::StartError;
 
-/// The bounds of [`Node::serve`]. Start from [`ServeOptions::default`].
+/// The limits of [`crate::Node::serve`]. Start from [`ServeOptions::default`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ServeOptions {
-    /// How many links there may be at once; one more is closed, which says so. Default 256.
+    /// The maximum number of open links. Further ones are closed with a reason. Default 256.
     pub links_max: usize,
-    /// How many of them one key may have, so that one client cannot take them all. Default 64.
+    /// The maximum number of links per key, so that one client cannot take them all. Default 64.
     pub links_per_key_max: usize,
-    /// How many requests of one link may be unanswered; beyond, the link is not read. Default 128.
+    /// The maximum number of unanswered requests per link. At the limit, the node stops reading
+    /// from the link. Default 128.
     pub requests_max: usize,
-    /// How many bytes the commands and queries of one link's unanswered requests may have; beyond,
-    /// the link is not read. One frame more may be there, which is as large as a command may be.
-    /// Default 1 MiB.
+    /// The total size of a link's unanswered commands and queries at which the node stops reading.
+    /// It can be exceeded by one frame, which may hold a command of the maximum size. Default 1
+    /// MiB.
     pub request_bytes_max: usize,
-    /// How many bytes of answers a link may owe its client; beyond, it is not read. The answers to
-    /// the requests taken before may come on top. Default 1 MiB.
+    /// The total size of a link's unsent answers at which the node stops reading. Answers to
+    /// requests already received can exceed it. Default 1 MiB.
     pub answer_bytes_max: usize,
-    /// The longest time that a request may take, whatever its client says. Default 60 s.
+    /// The cap on the timeout that a client sets for a request. Default 60 s.
     pub timeout_max: Duration,
-    /// How many sessions the clients of one key may open within a minute; one more is refused as
-    /// busy. The cluster knows 4,096 sessions at a time, and forgets those that were not used for the
-    /// longest first. Default 60.
+    /// The maximum number of sessions that one key may open per minute. Further attempts are
+    /// rejected as busy. The cluster keeps 4,096 sessions and evicts the least recently used.
+    /// Default 60.
     pub sessions_per_minute_max: usize,
-    /// How long a client may take for its greeting. Default 5 s.
+    /// How long a new link may take to send its greeting. Default 5 s.
     pub greeting_timeout: Duration,
-    /// How long a client may leave answers untaken before its link is closed. Default 10 s.
+    /// How long a client may leave answers unread before its link is closed. Default 10 s.
     pub stall_timeout: Duration,
 }
 

@@ -1,8 +1,4 @@
-//! What remote clients have of a node's bounds.
-//!
-//! Owns: [`Counts`], what is counted of one serving, and [`Quota`], a link's share of it. Knows no
-//! links.
-//! Invariant: a share that was taken is given back when its seat is dropped, however a link ends.
+//! Limits the links and new sessions of remote clients, per key.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -13,52 +9,52 @@ use paxos_core::membership::KeyPin;
 
 use crate::remote::server::options::ServeOptions;
 
-/// What a key's share of sessions is counted over.
+/// The window of the rate limit on opening sessions.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// What the clients of one key have.
+/// The resources used by the clients of one key.
 #[derive(Clone, Copy, Debug)]
-struct Share {
+struct KeyUsage {
     links: usize,
-    /// Sessions opened since this time, for a minute.
+    /// The number of attempts to open a session in the window that began at `since`.
     opened: usize,
     since: Instant,
 }
 
-/// What is counted of one serving.
+/// The counters shared by all links of one server.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
-    by_key: Mutex<BTreeMap<Option<KeyPin>, Share>>,
+    by_key: Mutex<BTreeMap<Option<KeyPin>, KeyUsage>>,
     pub(crate) refused: AtomicU64,
     pub(crate) cut: AtomicU64,
     pub(crate) requests: AtomicU64,
 }
 
 impl Counts {
-    /// Readable even if a holder panicked.
-    fn by_key(&self) -> MutexGuard<'_, BTreeMap<Option<KeyPin>, Share>> {
+    /// Locks the map, ignoring poisoning.
+    fn by_key(&self) -> MutexGuard<'_, BTreeMap<Option<KeyPin>, KeyUsage>> {
         self.by_key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The links that are open.
+    /// Returns the number of open links.
     pub(crate) fn links(&self) -> u64 {
-        self.by_key().values().map(|share| share.links as u64).sum()
+        self.by_key().values().map(|usage| usage.links as u64).sum()
     }
 
-    /// Takes a session from the share of a key, if one is left in this minute.
+    /// Counts an attempt to open a session, and returns whether it is within the key's rate limit.
     pub(crate) fn may_open(&self, key: Option<KeyPin>, opened_max: usize, now: Instant) -> bool {
         let mut by_key = self.by_key();
-        let fresh = Share { links: 0, opened: 0, since: now };
-        let share = by_key.entry(key).or_insert(fresh);
-        if now.duration_since(share.since) >= MINUTE {
-            (share.opened, share.since) = (0, now);
+        let fresh = KeyUsage { links: 0, opened: 0, since: now };
+        let usage = by_key.entry(key).or_insert(fresh);
+        if now.duration_since(usage.since) >= MINUTE {
+            (usage.opened, usage.since) = (0, now);
         }
-        share.opened += 1;
-        share.opened <= opened_max
+        usage.opened += 1;
+        usage.opened <= opened_max
     }
 }
 
-/// One link's share of the bound.
+/// One link's share of the link limits, released on drop.
 pub(crate) struct Quota {
     counts: Arc<Counts>,
     key: Option<KeyPin>,
@@ -72,22 +68,22 @@ impl Quota {
     ) -> Option<Self> {
         let mut by_key = counts.by_key();
         let now = Instant::now();
-        // A key that left is remembered for as long as its share of sessions counts.
-        by_key.retain(|_, share| share.links > 0 || now.duration_since(share.since) < MINUTE);
-        let all: usize = by_key.values().map(|share| share.links).sum();
-        let share = by_key.entry(key).or_insert(Share { links: 0, opened: 0, since: now });
-        if all >= options.links_max || share.links >= options.links_per_key_max {
+        // Remember a disconnected key until its rate limit window ends.
+        by_key.retain(|_, usage| usage.links > 0 || now.duration_since(usage.since) < MINUTE);
+        let all: usize = by_key.values().map(|usage| usage.links).sum();
+        let usage = by_key.entry(key).or_insert(KeyUsage { links: 0, opened: 0, since: now });
+        if all >= options.links_max || usage.links >= options.links_per_key_max {
             return None;
         }
-        share.links += 1;
+        usage.links += 1;
         Some(Self { counts: Arc::clone(counts), key })
     }
 }
 
 impl Drop for Quota {
     fn drop(&mut self) {
-        if let Some(share) = self.counts.by_key().get_mut(&self.key) {
-            share.links -= 1;
+        if let Some(usage) = self.counts.by_key().get_mut(&self.key) {
+            usage.links -= 1;
         }
     }
 }

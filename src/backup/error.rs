@@ -1,0 +1,72 @@
+//! Errors of backups and restores.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use paxos_core::bootstrap::BootstrapError;
+use paxos_core::ids::ClusterId;
+use paxos_core::port::StorageError;
+
+use crate::backup::info::VERSION;
+use crate::error::MakeSnapshotError;
+
+/// An error writing, reading or restoring a backup.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// An I/O operation failed.
+    #[error("{what}: {source}")]
+    Io {
+        /// The operation and its path.
+        what: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The destination already exists. It was left unchanged.
+    #[error("{path} exists already: nothing was changed")]
+    Exists {
+        /// The destination's path.
+        path: PathBuf,
+    },
+    /// The file is corrupt or is not a backup.
+    #[error("{what}: use another copy of the backup")]
+    Damaged {
+        /// The location and nature of the damage.
+        what: String,
+    },
+    /// The file has an unsupported format version.
+    #[error(
+        "{path} has backup format version {version}, but this release reads version {VERSION}: \
+         use the release that wrote it"
+    )]
+    Version {
+        /// The file's path.
+        path: PathBuf,
+        /// The file's format version.
+        version: u16,
+    },
+    /// The new cluster has the same id as the one that was backed up.
+    #[error(
+        "the backup is from cluster {0}: give the new cluster another id, so that the old replicas \
+         cannot join it"
+    )]
+    SameCluster(ClusterId),
+    /// The storage failed, or is unsuitable for a restore.
+    #[error("{0}")]
+    Storage(#[from] StorageError),
+    /// The storage is not freshly formatted for a single group.
+    #[error("{0}")]
+    Founding(#[source] BootstrapError),
+    /// The backup contains a snapshot, but the storage does not support snapshots.
+    #[error("cannot restore the backup's snapshot: the storage does not support snapshots")]
+    NoSnapshots,
+    /// The node could not take a snapshot.
+    #[error("cannot take a snapshot: {0}")]
+    Snapshot(#[source] MakeSnapshotError),
+}
+
+/// Returns a function that adds the operation and the path to an I/O error.
+pub(crate) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {
+    let what = format!("{what} {}", path.display());
+    move |source| BackupError::Io { what, source }
+}

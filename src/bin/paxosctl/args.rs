@@ -1,0 +1,84 @@
+//! Arguments that several verbs share, and their value parsers.
+
+use std::time::Duration;
+
+use clap::Args;
+use paxos::{ReplicaId, Slot};
+
+const TIMEOUT_SECONDS_MAX: f64 = 3600.0;
+
+/// The confirmation flag of `recover`. It is long so that it cannot be passed carelessly.
+pub(crate) const YES: &str = "--yes-lose-what-only-others-have";
+
+/// The arguments of a verb that contacts one or more nodes.
+#[derive(Args, Debug, Eq, PartialEq)]
+pub(crate) struct ManyNodes {
+    /// Admin sockets, or directories that contain them
+    #[arg(value_name = "NODE", required = true)]
+    pub(crate) nodes: Vec<String>,
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// How long to wait for an answer
+    #[arg(long, value_name = "SECONDS", value_parser = timeout, default_value = "5")]
+    pub(crate) timeout: Duration,
+}
+
+/// The arguments of a verb that contacts exactly one node.
+#[derive(Args, Debug, Eq, PartialEq)]
+pub(crate) struct OneNode {
+    /// An admin socket, or the directory that contains it
+    pub(crate) node: String,
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// How long to wait for an answer
+    #[arg(long, value_name = "SECONDS", value_parser = timeout, default_value = "5")]
+    pub(crate) timeout: Duration,
+}
+
+/// The arguments of a verb that reads a stopped replica's directory.
+#[derive(Args, Debug, Eq, PartialEq)]
+pub(crate) struct Directory {
+    /// The data directory of a stopped replica, or its parent if it is named `data`
+    pub(crate) dir: String,
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// A replica that is not a member yet.
+#[derive(Args, Debug, Eq, PartialEq)]
+pub(crate) struct NewMember {
+    /// The new replica's id
+    #[arg(long = "replica", value_name = "N", value_parser = replica)]
+    pub(crate) id: ReplicaId,
+    /// Its address for peers (repeatable)
+    #[arg(long = "address", value_name = "HOST:PORT", required = true)]
+    pub(crate) addresses: Vec<String>,
+    /// The SHA-256 of its public key (repeatable)
+    #[arg(long = "key", value_name = "HEX", required = true)]
+    pub(crate) keys: Vec<String>,
+}
+
+pub(crate) fn replica(text: &str) -> Result<ReplicaId, &'static str> {
+    let id = text.parse().ok().filter(|id| *id > 0);
+    id.map(ReplicaId::new).ok_or("expected a replica id from 1 to 65535")
+}
+
+pub(crate) fn positive(text: &str) -> Result<u64, &'static str> {
+    text.parse().ok().filter(|number| *number > 0).ok_or("expected a number, 1 or above")
+}
+
+pub(crate) fn slot(text: &str) -> Result<Slot, &'static str> {
+    positive(text).map(Slot::new)
+}
+
+pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
+    match text.parse::<f64>() {
+        Ok(seconds) if seconds > 0.0 && seconds <= TIMEOUT_SECONDS_MAX => {
+            Ok(Duration::from_secs_f64(seconds))
+        }
+        _ => Err(format!("expected more than 0 and at most {TIMEOUT_SECONDS_MAX} seconds")),
+    }
+}

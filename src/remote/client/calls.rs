@@ -101,17 +101,17 @@ impl Calls {
 
     pub(crate) fn push(&mut self, call: Call) {
         if call.is_exactly_once() {
-            self.session_queue.push_back(call)
+            self.session_queue.push_back(call);
         } else {
-            self.waiting.push_back(call)
+            self.waiting.push_back(call);
         }
     }
 
     fn requeue(&mut self, call: Call) {
         if call.is_exactly_once() {
-            self.session_queue.push_front(call)
+            self.session_queue.push_front(call);
         } else {
-            self.waiting.push_front(call)
+            self.waiting.push_front(call);
         }
     }
 

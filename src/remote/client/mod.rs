@@ -69,7 +69,7 @@ const GRACE: Duration = Duration::from_millis(150);
 /// }
 /// ```
 ///
-/// examples/remote_client.rs is a complete program, including the server side.
+/// `examples/remote_client.rs` is a complete program, including the server side.
 ///
 /// # Cancel safety
 ///

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_have_the_share_that_was_asked_for_and_are_spread() {
+    fn reads_match_the_percentage_and_are_spread_evenly() {
         for reads in 0..=100 {
             let (delivery, consistency) = (Delivery::default(), Consistency::default());
             let mix = Mix { payload: Bytes::new(), reads, consistency, delivery, together: 1 };

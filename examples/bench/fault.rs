@@ -168,7 +168,7 @@ mod tests {
 
     /// The input has 1,000 answers per second for 1 s, none for 600 ms, then 800 per second.
     #[test]
-    fn a_dip_is_as_deep_and_as_long_as_it_was() {
+    fn dip_reports_depth_and_duration_of_an_outage() {
         let begin = Instant::now();
         let at = |millis: u64| begin + Duration::from_millis(millis);
         let answered = |millis: u64| match millis {

@@ -178,7 +178,7 @@ mod tests {
     use crate::kv::Connection;
 
     #[test]
-    fn gaps_have_the_mean_that_was_asked_for_and_no_rhythm() {
+    fn gaps_are_exponential_with_the_requested_mean() {
         let mut gaps = Gaps::new(1000.0);
         let drawn: Vec<f64> = (0..100_000).map(|_| gaps.next().as_secs_f64()).collect();
         let mean = drawn.iter().sum::<f64>() / drawn.len() as f64;
@@ -214,7 +214,7 @@ mod tests {
 
     /// A closed loop would record one slow request here, although a hundred were delayed.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn an_open_loop_asks_on_while_nobody_is_answered() {
+    async fn open_loop_keeps_sending_while_the_server_stalls() {
         let (clients, mix) = stalled().await;
         let began = Instant::now();
         let load = Load::open(clients, &mix, 1000.0);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_request_that_leaves_late_has_waited_since_it_was_meant() {
+    async fn latency_counts_from_the_scheduled_send_time() {
         let (clients, mix) = stalled().await;
         let (tally, places) = (Arc::new(Tally::new()), Arc::new(Semaphore::new(1)));
         let arrivals = Arrivals {

@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn every_option_of_the_help_is_taken() {
+    fn every_option_in_the_help_is_recognised() {
         let help = Cli::command().render_help().to_string();
         let lines = help.lines().filter_map(|line| line.trim_start().strip_prefix("--"));
         let names: Vec<String> = lines
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named() {
+    fn invalid_arguments_are_named_in_the_error() {
         for (line, named) in [
             ("--clients 0", "'0' for '--clients <N,...>': expected a number from 1 to 65536"),
             ("--clients 1,x", "invalid value 'x'"),
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn several_loads_are_tried_in_turn() {
+    fn client_and_rate_lists_expand_to_loads() {
         let levels = |line: &str| parsed(line).ok().map(|options| options.levels);
         let level = |clients, rate| LoadLevel { clients, rate };
         assert_eq!(levels(""), Some(vec![level(1024, None)]));

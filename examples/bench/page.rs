@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_shows_every_plot_and_needs_nothing_from_elsewhere() {
+    fn page_has_every_plot_and_no_external_resources() {
         let mut report = Report {
             setting: "3 nodes".to_owned(),
             arguments: "--clients 1,8".to_owned(),

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn axes_are_labelled_with_round_numbers_that_they_reach() {
+    fn axis_labels_are_round_and_in_range() {
         let labels = |scale: Scale, values: &[f64]| {
             let axis = scale.axis(values.iter().map(|value| scale.place(*value)));
             let Range { start, end } = axis.ends;

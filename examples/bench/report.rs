@@ -164,7 +164,7 @@ mod tests {
     use crate::tally::no_latencies;
 
     #[test]
-    fn a_latency_is_told_in_microseconds_and_to_the_last_request() {
+    fn latency_percentiles_are_in_microseconds_up_to_the_maximum() {
         let mut latencies = no_latencies();
         assert_eq!(Latency::of(&latencies), None);
         for millis in 1..=1000 {

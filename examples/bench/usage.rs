@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_counters_are_read_behind_any_name() {
+    fn cpu_counters_parse_with_any_program_name() {
         let own = |user, system| {
             format!("7 (a ) b) S 1 7 7 0 -1 4194304 100 0 0 0 {user} {system} 0 0 20 0 3 0 99")
         };

@@ -277,7 +277,7 @@ mod tests {
     /// Regression: a new leader retried an unreachable peer before every page that another peer
     /// served. It fetched one page per timeout and was unavailable for seconds.
     #[test]
-    fn whoever_answered_is_asked_again_until_it_does_not() {
+    fn last_responder_is_asked_until_it_stops_answering() {
         let mut catchup = Catchup::new();
         let end = Slot::new(9);
         catchup.report(FIRST, end);
@@ -298,7 +298,7 @@ mod tests {
     /// Regression: a peer's reported trim was trusted forever, even if the peer lost power before
     /// the trim was durable.
     #[test]
-    fn what_an_earlier_life_trimmed_is_asked_for_again() {
+    fn peer_restart_forgets_its_reported_trim() {
         let mut catchup = Catchup::new();
         let end = Slot::new(9);
         catchup.report(FIRST, end);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_are_asked_of_one_peer_after_the_other_when_no_log_reaches_back() {
+    fn rotates_snapshot_requests_when_all_peers_have_trimmed() {
         let mut catchup = Catchup::new();
         let end = Slot::new(9);
         let third = ReplicaId::new(3);
@@ -340,7 +340,7 @@ mod tests {
     /// Regression: two dead peers with full logs were asked in turn forever, and the live peer with
     /// a trimmed log was never asked.
     #[test]
-    fn nobody_is_asked_again_before_everybody_was_asked() {
+    fn asks_every_peer_before_asking_one_again() {
         let mut catchup = Catchup::new();
         let end = Slot::new(9);
         let third = ReplicaId::new(3);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_that_grew_since_it_was_noticed_is_told_from_one_that_stands_still() {
+    fn notice_reports_whether_the_prefix_grew() {
         let mut catchup = Catchup::new();
         let mut moved = |at| catchup.notice(Slot::new(at));
         assert_eq!([moved(0), moved(3), moved(3), moved(4)], [false, true, false, true]);
@@ -365,7 +365,7 @@ mod tests {
 
     /// A removed peer is neither awaited nor asked again.
     #[test]
-    fn who_is_no_peer_any_more_is_forgotten() {
+    fn removed_peer_is_not_awaited_or_asked() {
         let mut catchup = Catchup::new();
         let (near, far) = (Slot::new(5), Slot::new(9));
         catchup.report(FIRST, far);
@@ -380,7 +380,7 @@ mod tests {
 
     /// One read may be pending for the state machine, one per peer, and any number for the host.
     #[test]
-    fn every_read_of_the_log_is_told_from_the_others() {
+    fn finished_load_goes_to_its_requester() {
         let mut loads = Loads::new();
         let [two, three, four] = [2, 3, 4].map(Slot::new);
         let tickets =

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_in_one_bit_or_in_order_or_in_length_has_another_digest() {
+    fn digest_changes_with_any_bit_order_or_length() {
         let mut seen = BTreeSet::new();
         for bit in 0..64 {
             assert!(seen.insert(of(1_u64 << bit)), "bit {bit}");
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_is_the_same_on_every_platform() {
+    fn digest_matches_golden_value() {
         let mut digest = Digest::new();
         digest.write(b"chosen");
         digest.write_u64(7);

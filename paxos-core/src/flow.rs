@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_counts_once_and_a_probe_ends_where_the_rest_fits() {
+    fn slot_counts_once_and_probing_ends_when_backlog_fits() {
         let mut flows = Flows::new(&[ReplicaId::new(2)], 8, 100);
         for slot in [2, 1, 2, 1, 2] {
             flows.sent(0, Slot::new(slot), 10);

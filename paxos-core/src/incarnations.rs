@@ -200,7 +200,7 @@ mod tests {
 
     /// Rule D5. Messages beyond the limit are dropped.
     #[test]
-    fn few_messages_wait_until_the_life_of_their_sender_is_remembered() {
+    fn holds_limited_messages_until_incarnation_is_durable() {
         let (peer, incarnation) = (ReplicaId::new(2), Incarnation::first(0));
         let origin = Origin {
             cluster: ClusterId::new(7),

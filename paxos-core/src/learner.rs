@@ -221,7 +221,7 @@ pub(crate) mod tests {
 
     /// Rule L2: a value chosen beyond a gap waits for the gap and cannot change.
     #[test]
-    fn a_second_value_for_a_chosen_slot_is_told_from_the_first_one_again() {
+    fn choosing_twice_fails_only_for_a_different_value() {
         let mut learner = Learner::recovered(Slot::ZERO, core::iter::empty());
         let written = WriteSequence::default();
         let two = Slot::new(2);
@@ -238,7 +238,7 @@ pub(crate) mod tests {
 
     /// The window counts the slots and bytes that are proposed and not yet resolved.
     #[test]
-    fn what_is_settled_is_in_flight_no_more_however_it_was_settled() {
+    fn chosen_skipped_and_abandoned_slots_leave_the_window() {
         let mut learner = Learner::recovered(Slot::ZERO, core::iter::empty());
         let ballot = Ballot::new(1, ReplicaId::new(1));
         let one = value(0).encoded_len();

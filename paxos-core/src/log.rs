@@ -275,7 +275,7 @@ mod tests {
 
     /// Rules D6 and L5.
     #[test]
-    fn what_left_memory_is_read_back_once_it_is_durable_and_the_rest_is_handed_out_in_order() {
+    fn delivers_in_order_and_reloads_evicted_values_once_durable() {
         let mut log = log(2, 5);
         assert_eq!(log.first(), Slot::new(4), "two values are left in memory");
         assert_eq!(log.evicted.len(), 2, "slots of one batch form one run");
@@ -302,7 +302,7 @@ mod tests {
 
     /// Delivery stops once the delivered bytes reach the limit.
     #[test]
-    fn no_more_is_handed_out_than_the_state_machine_has_room_for() {
+    fn delivery_stops_at_the_apply_byte_limit() {
         let mut log = log(9, 4);
         log.window.bytes_max = value(0).encoded_len() + 1;
         assert_eq!(log.next_apply(sequence(9)), delivered(1));
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_values_has_one_at_least_and_ends_with_the_bytes_or_the_slots() {
+    fn page_has_at_least_one_value_and_respects_limits() {
         let log = log(3, 5);
         let page = |from, through, bytes_max| {
             log.run(Slot::new(from), Slot::new(through), bytes_max).len()
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_trimmed_leaves_memory_and_never_comes_back() {
+    fn trim_drops_values_and_never_moves_back() {
         let mut log = log(9, 5);
         for _ in 0..3 {
             log.next_apply(sequence(9));

@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_membership_governs_alpha_slots_after_its_own() {
+    fn membership_takes_effect_one_window_later() {
         let mut history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
         assert_eq!(history.on_committed(Slot::new(3), &second), Some(Slot::new(11)));
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_follow_governs_nothing() {
+    fn out_of_sequence_membership_never_takes_effect() {
         let mut history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
         let rival = with(&first(), 3);
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_joins_learns_from_the_log_from_where_its_membership_governs() {
+    fn joiner_learns_its_first_slot_from_the_log() {
         let second = with(&first(), 2);
         let third = with(&second, 3);
         let mut history = MembershipHistory::recovered(&third, &[]);
@@ -439,7 +439,7 @@ mod tests {
 
     /// The log can name memberships that the previous incarnation had retired.
     #[test]
-    fn whoever_starts_keeps_the_membership_that_governs_and_the_one_before() {
+    fn startup_retains_current_and_previous_membership() {
         let second = with(&first(), 2);
         let third = with(&second, 3);
         let says = |from, membership: &Arc<Membership>| {
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_an_older_slot_names_who_governed_after_it() {
+    fn snapshot_of_older_slot_includes_retired_membership() {
         let mut history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
         history.on_committed(Slot::new(3), &second);
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_tells_of_memberships_that_no_log_told_of() {
+    fn snapshot_adds_memberships_missing_from_the_log() {
         let second = with(&first(), 2);
         let third = with(&second, 3);
         let fourth = with(&third, 4);
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_another_cluster_is_seen_by_its_memberships() {
+    fn rejects_snapshot_with_inconsistent_memberships() {
         let history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
         let third = with(&second, 3);
@@ -544,7 +544,7 @@ mod tests {
 
     /// A member that changed its address may still be reachable at the old one.
     #[test]
-    fn a_member_is_sought_at_the_addresses_of_all_memberships_that_are_kept() {
+    fn member_has_addresses_from_all_retained_memberships() {
         let at = |address: &str, key| Member {
             addresses: vec![address.to_owned()],
             keys: vec![[key; 32]],
@@ -567,7 +567,7 @@ mod tests {
 
     /// Rule R13, and the limit on retired memberships.
     #[test]
-    fn the_longest_lease_of_all_memberships_that_are_kept_counts_and_few_are_kept() {
+    fn longest_retained_lease_applies_and_history_is_limited() {
         let leases = |millis| {
             let terms = LeaseTerms::new(Duration::from_millis(millis), 1000);
             Change::Leases(Some(terms.unwrap()))

@@ -476,7 +476,7 @@ mod tests {
 
     /// The leader's disk backpressure and its stall detection both use these counts.
     #[test]
-    fn what_waits_for_the_disk_is_counted_until_it_is_proved() {
+    fn pending_writes_are_counted_until_durable() {
         let mut outbox = outbox();
         let vote = |slot, value: &Value| Write::Accepted {
             slot: Slot::new(slot),
@@ -508,7 +508,7 @@ mod tests {
 
     /// One message covers consecutive slots of one ballot and goes only to that ballot's leader.
     #[test]
-    fn votes_in_neighbouring_slots_are_told_of_in_one_message() {
+    fn consecutive_votes_share_one_accepted_message() {
         let mut outbox = outbox();
         for (ballot, slot) in [
             (ballot(1, 2), 1),
@@ -542,7 +542,7 @@ mod tests {
 
     /// Without the limit, retransmitted requests would fill memory while the disk is slow.
     #[test]
-    fn so_many_messages_wait_for_the_disk_before_repetitions_are_not_answered() {
+    fn outbox_is_backlogged_at_the_blocked_message_limit() {
         let mut outbox = outbox();
         let (to, from) = (Recipients::One(ReplicaId::new(2)), Slot::FIRST);
         outbox.write(Write::Promised(ballot(1, 1)));

@@ -92,7 +92,7 @@ mod tests {
     use crate::sim::Rng;
 
     #[test]
-    fn it_answers_as_a_tree_does() {
+    fn matches_btree_map_on_random_operations() {
         let mut rng = Rng::new(1);
         let (mut ours, mut tree) = (PeerMap::new(), BTreeMap::new());
         for item in 0..2000 {

@@ -438,7 +438,7 @@ mod tests {
 
     /// Rules P3 and P5: a slot in a reported prefix is fetched, so a lost vote there is harmless.
     #[test]
-    fn a_vote_that_was_lost_in_a_reported_prefix_is_not_missed() {
+    fn lost_vote_in_reported_prefix_does_not_block_election() {
         let history = voters(5);
         let after = |committed| {
             let lost = tells(0, &[(1, SlotState::Unknown(OLD))]);
@@ -450,7 +450,7 @@ mod tests {
 
     /// Rule P4, and R1 for slots named after the election.
     #[test]
-    fn what_was_named_comes_before_new_values_and_before_reads() {
+    fn adopted_slots_precede_new_values_and_reads() {
         let history = voters(3);
         let mut leadership = leadership(&history, vec![tells(0, &[]), tells(0, &[voted(1)])]);
         assert_eq!(leadership.peek_next(&history, Slot::ZERO), None, "slot 1 is to be adopted");
@@ -472,7 +472,7 @@ mod tests {
 
     /// Rule P2: slots are adopted in order, except those already known to be chosen.
     #[test]
-    fn what_was_named_is_adopted_in_order_unless_it_is_settled() {
+    fn adopts_in_order_and_skips_chosen_slots() {
         let history = voters(3);
         let named = [1, 2, 3, 4, 5].map(voted);
         let mut leadership = leadership(&history, vec![tells(0, &[]), tells(0, &named)]);
@@ -491,7 +491,7 @@ mod tests {
 
     /// Rules M2 and P5, for a membership that enters the leader's window.
     #[test]
-    fn a_new_voter_that_lost_a_vote_does_not_speak_for_its_slot() {
+    fn new_voter_with_lost_vote_does_not_count_for_that_slot() {
         let members =
             |ids: [u16; 3]| ids.iter().map(|id| Member::new(ReplicaId::new(*id))).collect();
         let (epoch, rule) = (Epoch::FIRST, QuorumRule::Majority);
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reign_is_stuck_when_what_it_waits_for_does_not_come_nearer() {
+    fn waiting_leader_is_stuck_without_progress() {
         let history = voters(3);
         let mut leadership = leadership(&history, vec![tells(0, &[]), tells(9, &[])]);
         let stuck =

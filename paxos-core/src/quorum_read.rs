@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn who_halts_leaves_no_read_and_no_round() {
+    fn abandon_clears_reads_and_round() {
         let mut quorum_reads = QuorumReads::default();
         quorum_reads.ask();
         quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_serves_those_that_asked_before_it_and_no_other() {
+    fn round_serves_only_reads_requested_before_it() {
         let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
         assert!(!quorum_reads.wants_round());
         let first = quorum_reads.ask();
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_that_nobody_needs_any_more_keeps_no_other_waiting() {
+    fn unneeded_round_does_not_block_the_next() {
         let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
         let first = quorum_reads.ask();
         let round = quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_too_long_is_given_up() {
+    fn reads_fail_after_the_timeout() {
         let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
         let first = quorum_reads.ask();
         let round = quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_serves_those_that_asked_before_it_and_no_other() {
+    fn round_serves_only_reads_requested_before_it() {
         let asked = voters(3);
         let mut reads = Reads::default();
         assert!(!reads.wants_round());
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_does_not_serve_again_what_was_served_without_it() {
+    fn round_skips_reads_already_served() {
         let asked = voters(1);
         let mut reads = Reads::default();
         let first = reads.ask();

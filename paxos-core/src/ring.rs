@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn every_item_can_be_changed_in_its_place() {
+    fn values_mut_updates_every_item() {
         let mut ring = SlotRing::new();
         for slot in [5, 3] {
             ring.insert(Slot::new(slot), slot);

@@ -133,7 +133,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn an_image_has_one_digest_wherever_it_is_cut() {
+    fn image_digest_is_independent_of_chunking() {
         let image: Vec<u8> = (0..100_u8).map(|byte| byte.wrapping_mul(37)).collect();
         let digest = |image: &[u8]| {
             let mut hasher = ImageHasher::new();

@@ -84,7 +84,7 @@ mod tests {
     use super::{Bit, find, find_before_checksum, mend_copies};
 
     #[test]
-    fn each_copy_is_judged_by_itself() {
+    fn each_copy_is_checked_independently() {
         let mut bytes = b"twice the same".to_vec();
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         let len = bytes.len();
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn every_single_flip_is_found_and_two_are_none() {
+    fn locates_every_single_flip_but_no_double_flip() {
         let bytes: Vec<u8> = (0..90_u8).map(|at| at.wrapping_mul(37)).collect();
         let checksum = crc32c::crc32c_append(7, &bytes);
         assert_eq!(find(&bytes, 7, checksum), None);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checksum_may_stand_at_the_end() {
+    fn locates_flip_with_trailing_checksum() {
         let mut bytes = b"whatever it was".to_vec();
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         for at in 0..bytes.len() {

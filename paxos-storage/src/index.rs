@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn same_round_the_promise_to_the_higher_leader_is_kept_from_every_source() {
+    fn same_round_higher_leader_promise_wins_from_every_source() {
         let [low, high] = [2, 3].map(|leader| Ballot::new(1, ReplicaId::new(leader)));
         for ballots in [[low, high], [high, low]] {
             let [mut written, mut heard, mut restored] = [(); 3].map(|()| Group::default());

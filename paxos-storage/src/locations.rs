@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_found_and_forgotten_by_slot_whatever_the_order_in_which_they_came() {
+    fn locations_are_found_and_removed_in_any_insertion_order() {
         let mut locations = Locations::default();
         for slot in [600, 3, 256, 255, 5000, 601] {
             *locations.entry(Slot::new(slot)) =

@@ -221,7 +221,7 @@ mod tests {
 
     /// For example, a node at its connection limit refuses clients with an empty reason.
     #[test]
-    fn whoever_closes_without_a_word_has_one_put_in() {
+    fn close_without_reason_gets_default_text() {
         for code in [
             TransportErrorCode::NO_ERROR,
             TransportErrorCode::CONNECTION_REFUSED,

@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_differ_and_begin_anew() {
+    fn backoff_grows_with_jitter_and_resets() {
         let limits = Limits::default();
         let (shortest, longest) = limits.backoff;
         let [mut one, mut other] = [Backoff::new(&limits), Backoff::new(&limits)];

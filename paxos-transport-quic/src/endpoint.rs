@@ -146,7 +146,7 @@ mod tests {
 
     /// A replica on two networks must not dial both from its first address.
     #[tokio::test]
-    async fn a_peer_is_dialled_from_the_address_that_reaches_it() {
+    async fn dials_from_the_address_that_routes_to_the_peer() {
         let bound = |address| {
             let socket = UdpSocket::bind((address, 0)).unwrap();
             endpoint(socket, &Limits::default(), None).unwrap()

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_leaves_half_of_the_places_to_others() {
+    fn one_address_gets_at_most_half_of_the_handshakes() {
         let limiter = Handshakes::new(4);
         let from = |address: &str| limiter.begin(SocketAddr::new(address.parse().unwrap(), 7));
         let greedy = [from("10.0.0.1"), from("10.0.0.1")];

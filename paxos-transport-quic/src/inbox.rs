@@ -227,7 +227,7 @@ mod tests {
     /// A link dialled from both sides has two readers, and one may still hold a batch when the link
     /// ends.
     #[test]
-    fn nothing_of_a_link_comes_after_its_end() {
+    fn frames_are_rejected_after_link_down() {
         let inbox = Arc::new(Inbox::default());
         let mut outlet = Outlet::new(Arc::clone(&inbox));
         let (gate, credit) = (Gate::default(), Credit::new(100));

@@ -311,7 +311,7 @@ mod tests {
 
     /// A frame meant for one incarnation of the peer must not reach the next.
     #[test]
-    fn what_was_queued_for_one_link_is_not_sent_over_the_next() {
+    fn queued_frames_are_not_sent_on_the_next_link() {
         let mut queue = LaneQueue::new(Overflow::RefuseNewest, 1000, 10);
         let frame = |byte| Frame {
             lane: Lane::Log,
@@ -335,7 +335,7 @@ mod tests {
 
     /// Packing and coalescing must preserve the order.
     #[test]
-    fn frames_of_all_kinds_keep_their_order_and_their_count() {
+    fn packing_and_coalescing_preserve_order_and_count() {
         let mut queue = LaneQueue::new(Overflow::RefuseNewest, 1 << 20, 3000);
         queue.open(1);
         let frame = |number: u16, len: usize, key: Option<u64>| {

@@ -302,7 +302,7 @@ mod tests {
 
     /// p42: two releases link at their newest common version, and not at all without one.
     #[test]
-    fn p42_a_link_speaks_the_newest_version_that_both_sides_speak() {
+    fn p42_link_uses_newest_common_version() {
         let versions = |oldest, newest| Versions { oldest, newest };
         let agree = |ours: Versions, theirs: Versions| {
             let agreed = ours.agree(theirs);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_survives_its_encoding_and_an_older_one_speaks_one_version() {
+    fn hello_round_trips_and_older_hello_has_one_version() {
         let hello = Hello {
             versions: Versions { oldest: 3, newest: 9 },
             replica: ReplicaId::new(2),

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_of_a_move_stays_and_a_promoted_observer_is_where_it_was() {
+    fn move_and_promote_keep_omitted_addresses_and_keys() {
         let elsewhere = vec!["there:9".to_owned()];
         let moved = ChangeRequest::Move { id: id(2), addresses: elsewhere.clone(), keys: vec![] };
         let expected = Member { id: id(2), addresses: elsewhere, keys: vec![[2; 32]] };
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_no_member_is_refused() {
+    fn refuses_invalid_id_address_or_key() {
         let add = |number, address: &str, key: &str| ChangeRequest::Add {
             id: id(number),
             addresses: vec![address.to_owned()],

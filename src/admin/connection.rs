@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_understood_in_whatever_pieces_they_come() {
+    fn parses_lines_split_at_any_byte() {
         let text = "{\"v\":1,\"verb\":\"status\"}\r\nnonsense\n{\"v\":1,\"verb\":\"members\"}\n";
         for size in 1..text.len() {
             let mut conn = AdminConn::new();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_beyond_the_bound_ends_the_conversation_whether_it_ends_or_not() {
+    fn overlong_line_closes_the_connection_with_or_without_newline() {
         let long = vec![b'x'; LINE_BYTES_MAX];
         let mut conn = AdminConn::new();
         conn.feed(&long);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn http_is_heard_as_far_as_metrics_go() {
+    fn http_serves_only_get_metrics() {
         for (first, page) in [
             ("GET /metrics HTTP/1.1", Page::Metrics),
             ("GET /metrics?a=b HTTP/1.0", Page::Metrics),

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn written_values_round_trip() {
         let ballot = Ballot::new(u64::MAX, ReplicaId::new(31));
         assert_eq!(back(&ballot), Some(ballot));
         let life = Incarnation::new(7, 0x00ab_cdef);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_value_is_not_read() {
+    fn rejects_invalid_representations() {
         for form in ["", "1", "1.x", "x.1", "-1.1", "1.70000"] {
             assert_eq!(Ballot::of(form.to_owned()), None, "{form}");
         }

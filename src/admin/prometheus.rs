@@ -275,7 +275,7 @@ mod tests {
 
     /// Help texts are shown individually, so none may refer to the previous one.
     #[test]
-    fn every_text_says_by_itself_what_is_counted() {
+    fn every_help_text_is_self_contained() {
         let metrics = Meters::new().snapshot(Counters::default(), TransportCounters::default());
         let cells = [metrics.counters(), metrics.gauges()]
             .concat()
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn every_value_is_its_own() {
+    fn each_metric_reports_its_own_counter() {
         let mut counters = Counters::default();
         (counters.campaigns, counters.dropped_beyond_window) = (3, 5);
         let shown = core(&counters);

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_that_of_the_voters_that_it_names() {
+    fn rule_text_resolves_for_the_given_voters() {
         assert_eq!(rule("majority", 1..=3), Ok(QuorumRule::Majority));
         assert_eq!(rule("accepting:2", 1..=4), Ok(QuorumRule::Counts { prepare: 3, accept: 2 }));
         assert_eq!(Ok(rule("grid:2x3", 1..=6)), QuorumRule::grid(2, 3).map(Ok));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_speaks_of_other_voters_or_is_no_rule_is_told() {
+    fn refuses_malformed_rule_or_rule_for_other_voters() {
         for (text, expected) in [
             ("grid:2x3", "a grid of 2 x 3 does not fit 3 voters"),
             ("weights:1=1,2=1", "replica 3 has no weight"),

@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_read_back() {
+    fn requests_round_trip() {
         for request in all() {
             let line = request.to_line();
             assert_eq!(line.find('\n'), Some(line.len() - 1), "{line}");
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_whole_is_refused_with_a_reason() {
+    fn invalid_request_is_refused_with_a_reason() {
         for (line, code, expected) in [
             ("", FaultCode::Malformed, "not JSON"),
             ("status", FaultCode::Malformed, "one line like"),
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_back_and_what_is_added_later_is_passed_over() {
+    fn answers_round_trip_and_unknown_fields_are_ignored() {
         let report = LeadershipReport {
             replica: ReplicaId::new(1),
             leader: None,

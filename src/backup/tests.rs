@@ -90,7 +90,7 @@ fn reading(bytes: &[u8]) -> Result<BackupInfo, BackupError> {
 }
 
 #[test]
-fn what_is_written_is_read_back() {
+fn written_values_round_trip() {
     let image = vec![5; PIECE_BYTES * 2 + 17];
     for (image, values) in [(None, 0), (None, 3), (Some(&image[..]), 0), (Some(&image[..]), 2)] {
         let (_scratch, path, info) = written(image, values);
@@ -115,7 +115,7 @@ fn what_is_written_is_read_back() {
 }
 
 #[test]
-fn whatever_happens_to_a_file_is_noticed() {
+fn detects_bit_flips_truncation_and_trailing_data() {
     let (_scratch, path, _) = written(Some(&[9; 300]), 2);
     let good = std::fs::read(&path).unwrap();
     reading(&good).unwrap();
@@ -155,7 +155,7 @@ fn pieces(file: &[u8]) -> Vec<&[u8]> {
 
 /// Each piece is intact, but is in the wrong position or comes from another file.
 #[test]
-fn pieces_cannot_be_left_out_doubled_or_exchanged() {
+fn detects_missing_duplicated_and_swapped_pieces() {
     let (_scratch, path, _) = written(None, 3);
     let good = std::fs::read(&path).unwrap();
     let scratch = tempfile::tempdir().unwrap();
@@ -191,7 +191,7 @@ fn pieces_cannot_be_left_out_doubled_or_exchanged() {
 
 /// An abandoned export keeps running, so a second export to the same path must not share its file.
 #[test]
-fn a_file_that_is_being_written_is_left_to_who_writes_it() {
+fn second_writer_to_the_same_path_is_refused() {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("b");
     let mut first = Writer::create(&path, origin()).unwrap();
@@ -203,7 +203,7 @@ fn a_file_that_is_being_written_is_left_to_who_writes_it() {
 }
 
 #[test]
-fn nothing_is_written_over_and_nothing_unfinished_has_the_name() {
+fn never_overwrites_a_file_or_publishes_an_unfinished_one() {
     let (scratch, path, _) = written(None, 1);
     let before = std::fs::read(&path).unwrap();
     assert!(matches!(Writer::create(&path, origin()), Err(BackupError::Exists { .. })));

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_alarm_rings_at_the_time_that_was_set_last_and_not_before() {
+    async fn alarm_fires_at_latest_deadline_and_not_before() {
         let clock = SystemClock::start();
         moves(clock, Box::new(Coarse::new(clock))).await;
         moves(clock, of(clock)).await;
@@ -171,7 +171,7 @@ mod tests {
     /// Tokio's timers would take more than a millisecond per expiry.
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn it_rings_within_less_than_a_millisecond() {
+    async fn alarm_has_submillisecond_precision() {
         let clock = SystemClock::start();
         let mut alarm = of(clock);
         let mut quickest = Duration::MAX;

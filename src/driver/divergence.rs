@@ -213,7 +213,7 @@ mod tests {
     /// **H2** A replica stops for good, and answers nothing more, when its digest of a slot differs from
     /// one and the same digest of that slot at more than half of all members.
     #[test]
-    fn h2_whoever_is_alone_against_most_members_stops() {
+    fn h2_node_stops_when_majority_has_other_digest() {
         let diverged = |holders| Verdict::Diverged(StateDigest(2), ids(holders));
         assert_eq!(verdict(3, &[2, 2]), diverged(2..=3));
         assert_eq!(verdict(4, &[2, 2, 2]), diverged(2..=4));
@@ -235,7 +235,7 @@ mod tests {
     /// **H3** Where no digest of a slot is that of more than half of all members, nobody stops, and every
     /// replica that knows of two digests reports them.
     #[test]
-    fn h3_where_nobody_can_tell_all_go_on_and_say_so() {
+    fn h3_nodes_report_and_continue_without_majority() {
         let mut comparison = Comparison::default();
         comparison.note_own(mark(8, 1));
         assert_eq!(comparison.status(None).differing, None);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn digest_history_is_bounded() {
         let mut comparison = Comparison::default();
         for slot in 1..=5000 {
             comparison.note_own(mark(slot, 1));

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_lost_makes_the_next_one_late_and_a_new_link_begins_anew() {
+    fn lost_heartbeat_counts_as_delay_and_new_link_resets_timing() {
         let (one, two) = (ReplicaId::new(1), ReplicaId::new(2));
         let interval = Duration::from_millis(100);
         let at = |millis: u64| Time::from_nanos(millis * 1_000_000);

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_together_is_not_named_and_what_does_not_is_named_where_it_hurts() {
+    fn reports_only_incompatible_settings_on_affected_node() {
         let (near, far) = (of(&Config::default()), of(&Config::wan()));
         assert_eq!(near.mismatches(&near), []);
         assert_eq!(far.mismatches(&near), [], "a long timeout tolerates fast heartbeats");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_peer_said_is_news_once_and_is_forgotten_with_its_life() {
+    fn peer_settings_are_reported_once_and_reset_on_restart() {
         let mut peer_configs = PeerConfigs::new(of(&Config::default()));
         let far = of(&Config::wan());
         assert_eq!(peer_configs.record(PEER, &far).len(), 1);

@@ -460,7 +460,7 @@ mod tests {
     /// Installing a removed image would leave a trimmed log without its snapshot, which cannot
     /// restart.
     #[test]
-    fn a_replica_never_jumps_without_its_state_machine() {
+    fn replica_never_installs_snapshot_without_state_machine() {
         let image = || Some(Image(futures::stream::empty().boxed()));
         assert!(matches!(install_plan(image(), true), Install::Both(_)));
         assert!(matches!(install_plan(None, true), Install::Neither));

@@ -287,7 +287,7 @@ mod tests {
     /// Trimming keeps the tail and the slots that peers need, up to the reserve, and everything
     /// above the newest snapshot (p24 in tests/docs/coverage.toml).
     #[test]
-    fn p24_a_tail_and_what_peers_lack_stay_up_to_the_reserve() {
+    fn p24_trim_keeps_tail_and_slots_peers_need_up_to_reserve() {
         let options = NodeOptions {
             trim_tail_slots: 10,
             trim_reserve_bytes: 50 << 20,
@@ -338,7 +338,7 @@ mod tests {
     /// Images must not pile up while a slow peer reads one, and a damaged one must not be offered
     /// again.
     #[test]
-    fn while_one_is_read_few_are_made_and_a_damaged_one_is_made_anew() {
+    fn download_limits_new_snapshots_and_damaged_one_is_replaced() {
         let options = NodeOptions { snapshot_slots: 10, ..NodeOptions::default() };
         let patience = Duration::from_secs(1);
         let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
@@ -363,7 +363,7 @@ mod tests {
     /// A sender that gave up on a rate-limited receiver would remove the snapshot, and the receiver
     /// would restart forever.
     #[test]
-    fn whoever_keeps_to_a_low_rate_is_not_taken_for_silent() {
+    fn rate_limited_peer_is_not_considered_idle() {
         let patience = Duration::from_secs(1);
         let chunk = 256 << 10;
         assert_eq!(paced(chunk, 64 << 20, 2, patience), chunk);
@@ -401,7 +401,7 @@ mod tests {
 
     /// A received snapshot may be durable but fail to restore, so older snapshots are kept.
     #[test]
-    fn a_snapshot_that_is_not_restored_yet_takes_the_place_of_nothing() {
+    fn unrestored_snapshot_does_not_replace_older_ones() {
         let options = NodeOptions { trim_tail_slots: 0, ..NodeOptions::default() };
         let mut snapshots =
             Snapshots::new(SnapshotInit::default(), &options, Duration::from_secs(1), at(0));
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_state_machine_could_not_be_restored_from_stays_unknown() {
+    fn snapshot_that_failed_to_restore_stays_unlisted() {
         let unfit = vec![Name::of(&meta(50, 10))];
         let start = SnapshotInit { unfit, known: vec![meta(30, 10)], ..SnapshotInit::default() };
         let options = NodeOptions::default();
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn one_is_due_by_bytes_by_slots_and_by_time_and_never_for_nothing() {
+    fn snapshot_is_due_by_bytes_slots_or_time_but_not_without_changes() {
         let never = NodeOptions {
             snapshot_log_bytes: u64::MAX,
             snapshot_slots: u64::MAX,

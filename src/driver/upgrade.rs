@@ -169,7 +169,7 @@ mod tests {
     /// **U5** A frame that not every release knows is sent to a peer only after that peer has said, in its
     /// present life, that it knows it.
     #[test]
-    fn u5_what_a_peer_said_counts_for_its_life() {
+    fn u5_announcement_lasts_for_peer_incarnation() {
         let mut releases = Releases::default();
         let second = Duration::from_secs(1);
         let question = || Question { at: Time::ZERO.after(second), pause: second };
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_says_nothing_is_asked_ever_more_seldom() {
+    fn silent_peer_is_polled_with_backoff() {
         let mut releases = Releases::default();
         let (second, most) = (Duration::from_secs(1), Duration::from_secs(64));
         releases.begins(PEER, Question { at: Time::ZERO.after(second), pause: second });

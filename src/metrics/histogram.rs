@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_near_and_never_below() {
+    fn quantiles_are_close_and_never_underestimate() {
         let histogram = Histogram::new();
         assert_eq!(histogram.snapshot(), Distribution::default());
         for value in 1..=1000 {

@@ -524,7 +524,7 @@ mod tests {
         [Uncertainty::LeaderChanged, Uncertainty::LinkLost, Uncertainty::Skipped];
 
     #[test]
-    fn a_payload_is_spared_whole_whatever_its_length() {
+    fn retry_payload_is_preserved_at_any_length() {
         for len in [0, 1, SPARE_LEN - 1, SPARE_LEN, SPARE_LEN + 1, 300, 1000] {
             for is_group in [false, true] {
                 let bytes = (0..len).map(|byte| byte as u8).collect();
@@ -543,7 +543,7 @@ mod tests {
     /// it certainly was not applied; and it is said to be rejected only if no attempt may have
     /// applied it.
     #[test]
-    fn only_what_no_attempt_may_have_applied_is_rejected() {
+    fn rejects_only_if_no_attempt_may_have_applied() {
         let rejections = [
             Rejection::NoLeader,
             Rejection::Busy,
@@ -573,7 +573,7 @@ mod tests {
 
     /// S7: only a command whose outcome is unknown is retried.
     #[test]
-    fn what_is_lost_is_sent_again_and_what_has_an_end_is_not() {
+    fn retries_lost_requests_but_not_final_outcomes() {
         for attempt in [Attempt::First, Attempt::After(Uncertainty::LinkLost)] {
             for why in REASONS {
                 let outcome: Result<u64, _> = Err(ClientError::Unknown(why));

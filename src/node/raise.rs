@@ -45,7 +45,7 @@ mod tests {
     /// **U1** The log is raised by a command in a slot, which names a level; a node proposes that only when every
     /// member has told it, in the life in which that member was last linked, that it knows the level.
     #[test]
-    fn u1_the_log_is_raised_to_what_every_member_knows() {
+    fn u1_raises_only_to_level_every_member_supports() {
         let peers = |known: [Option<Level>; 2]| {
             [2, 3].map(ReplicaId::new).into_iter().zip(known).collect::<Vec<_>>()
         };

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn one_client_cannot_have_the_places_of_all() {
+    fn one_client_cannot_use_whole_request_limit() {
         let admission = Admission::new(900);
         let alone = admitted(&admission, 1);
         assert_eq!(alone, 800);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_places_of_a_small_node_are_all_taken_and_no_more() {
+    fn small_request_limit_is_fully_usable_and_enforced() {
         for places in 1..9 {
             let admission = Admission::new(places);
             assert_eq!(admitted(&admission, 1), places);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_put_on_the_accounts_at_once_and_those_who_wait_are_told_once() {
+    fn replies_are_accounted_immediately_and_wake_waiters_once() {
         let admission = Admission::new(100);
         let mut tally = Tally::new();
         for number in [3, 4, 3] {

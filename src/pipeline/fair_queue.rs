@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_out_leaves_the_turns_of_the_others() {
+    fn removal_preserves_turn_order_of_others() {
         let mut fair = FairQueue::new();
         for (owner, item) in [(1, 1), (2, 2), (1, 3), (3, 4), (2, 6)] {
             fair.push(owner, item);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_sits_out_is_passed_over_until_all_are_called() {
+    fn paused_owner_is_skipped_until_all_resume() {
         let mut fair = FairQueue::new();
         for (owner, item) in [(1, 10), (2, 20), (3, 30), (1, 11), (2, 21)] {
             fair.push(owner, item);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_far_apart_share_their_turns() {
+    fn distant_owner_ids_share_a_turn() {
         let mut fair = FairQueue::new();
         for (owner, item) in [(1, 1), (1 + LANES as u64, 2), (2, 3)] {
             fair.push(owner, item);

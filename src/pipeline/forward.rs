@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_passes_once_however_repeated_and_reordered() {
+    fn accepts_frame_once_despite_duplication_and_reordering() {
         let mut gate = ReplayWindow::default();
         let mut passed = BTreeSet::new();
         let mut state = 7_u64;
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn within_the_window_every_first_copy_passes() {
+    fn accepts_every_first_copy_within_window() {
         let mut gate = ReplayWindow::default();
         assert!(gate.pass(PEER, life(1), REPLAY_WINDOW));
         for sequence in (1..REPLAY_WINDOW).rev() {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_begins_anew_and_an_old_one_is_over() {
+    fn new_incarnation_resets_window_and_rejects_old_one() {
         let mut gate = ReplayWindow::default();
         assert!(gate.pass(PEER, life(1), 9));
         assert!(gate.pass(PEER, life(2), 9));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parcel_comes_back_once_from_the_leader_it_went_to_and_never_after_its_link_fell() {
+    fn batch_is_returned_once_by_its_leader_and_never_after_link_loss() {
         let mut forwarder = Forwarder::new(3);
         for name in 'a'..='c' {
             let sequence = forwarder.next_sequence();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deposed_leader_neither_takes_room_nor_gives_anything_back() {
+    fn deposed_leader_uses_no_capacity_and_returns_no_batches() {
         let mut forwarder = Forwarder::new(2);
         for (round, name) in [(1, 'a'), (1, 'b'), (2, 'c')] {
             assert!(forwarder.has_room(ballot(round)));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn same_round_each_leader_has_its_own_room_and_only_the_lower_one_is_deposed() {
+    fn same_round_leaders_have_separate_capacity_and_only_lower_is_deposed() {
         let [low, high] = [2, 3].map(|leader| Ballot::new(1, ReplicaId::new(leader)));
         let mut forwarder = Forwarder::new(1);
         forwarder.sent(1, low, Time::ZERO, "low");

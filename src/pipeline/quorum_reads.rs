@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_settles_those_that_came_before_it_and_no_other() {
+    fn ticket_resolves_only_earlier_reads() {
         let mut reads = QuorumReads::new();
         for (waiter, deadline) in [(1, 50), (2, 99)] {
             reads.push(waiting(waiter, deadline));

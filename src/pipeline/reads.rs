@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_settles_the_question_that_it_names() {
+    fn reply_resolves_only_matching_request() {
         let mut reads = reads(&[1, 2]);
         let first = reads.question(LEADER, at(5));
         reads.push(waiting(3, 1000));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_point_settles_the_tickets_up_to_its_own() {
+    fn read_index_resolves_tickets_up_to_its_own() {
         let tickets = tickets(4);
         let mut reads = reads(&[1, 2]);
         reads.ticketed(tickets[0], at(5));
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_has_one_question_and_it_is_its_newest() {
+    fn keeps_only_newest_request_per_peer() {
         let tickets = tickets(4);
         let mut reads = reads(&[]);
         reads.ticketed_for(tickets[0], asker(3, 7));
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_of_reads_that_gave_up() {
+    fn abandoned_reads_leave_no_state() {
         let mut reads = reads(&[1]);
         reads.ticketed(tickets(1)[0], at(0));
         assert!(!reads.is_empty());
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_or_refused_waits_again() {
+    fn lost_or_refused_reads_are_requeued() {
         let mut reads = reads(&[1]);
         let sequence = reads.question(LEADER, at(0));
         reads.refused(LEADER, sequence, at(50));

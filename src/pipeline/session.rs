@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_session_begins_with_new_numbers_and_the_last_one_acknowledges_no_more() {
+    fn new_session_restarts_numbering_and_old_one_stops_acknowledging() {
         let mut session = own_session(Duration::from_secs(1));
         let numbering = Arc::clone(&session.numbering);
         let (first, second) = (session.take_place(), session.take_place());
@@ -307,7 +307,7 @@ mod tests {
     /// **S6** An id is opened by one command. Whoever cannot say what came of that command opens
     /// another id, and sends nothing in a session before it is known to be open.
     #[test]
-    fn an_id_is_asked_for_once_and_whichever_was_opened_is_used() {
+    fn each_session_id_is_requested_once_and_any_opened_one_is_used() {
         let client = ClientId::new(7);
         let patience = Duration::from_nanos(10);
         let mut session = own_session(patience);

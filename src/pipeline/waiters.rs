@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_answered_once_whatever_the_order() {
+    fn answers_each_waiter_once_in_any_order() {
         let log = Log::default();
         let mut waiters = Waiters::new(Slot::ZERO, Numbering::new());
         waiters.register(1, waiting(1..4, &log, 10));
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_applied_without_its_requests_supersedes_them_and_nobody_else() {
+    fn slot_applied_with_other_value_supersedes_only_its_requests() {
         let log = Log::default();
         let mut waiters = Waiters::new(Slot::new(6), Numbering::new());
         waiters.register(1, waiting(1..5, &log, 10));
@@ -346,7 +346,7 @@ mod tests {
 
     /// r35: a snapshot may include a request whose slot this node never sees.
     #[test]
-    fn whoever_may_stand_in_slots_that_are_skipped_is_unknown_and_nobody_else() {
+    fn only_requests_possibly_in_skipped_slots_become_unknown() {
         let log = Log::default();
         let ballot = Ballot::new(1, paxos_core::ids::ReplicaId::new(1));
         let mut waiters = Waiters::new(Slot::ZERO, Numbering::new());
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_given_to_a_deposed_leader_is_unknown_and_only_once() {
+    fn only_requests_sent_to_deposed_leader_become_unknown_once() {
         let log = Log::default();
         let ballot = |round| Ballot::new(round, paxos_core::ids::ReplicaId::new(1));
         let mut waiters = Waiters::new(Slot::ZERO, Numbering::new());
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sweep_answers_unknown_after_the_deadline_and_forgets_the_gone() {
+    fn sweep_times_out_expired_waiters_and_drops_abandoned_ones() {
         let log = Log::default();
         let mut waiters = Waiters::new(Slot::ZERO, Numbering::new());
         waiters.register(1, waiting(1..2, &log, 10));

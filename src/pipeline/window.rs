@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_asks_alone_has_room_for_all_and_others_count_for_a_time() {
+    fn lone_client_is_unlimited_and_contention_expires() {
         let mut limits = limits();
         limits.asks(A, at(0));
         limits.take(A, WINDOW_MAX, at(0));
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_grows_while_rounds_stay_short_and_shrinks_when_they_grow_longer() {
+    fn window_grows_with_short_rounds_and_shrinks_with_long_ones() {
         let mut limits = limits();
         let mut window = WINDOW_MIN;
         for step in 0..20 {
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_all_want_much_get_it_until_one_comes_who_wants_little() {
+    fn heavy_clients_are_unthrottled_until_light_client_arrives() {
         const MUCH: usize = 32 * WINDOW_MIN;
         let mut limits = limits();
         // Later rounds are much slower than the first, so the window stays at its minimum.
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_that_holds_nobody_back_does_not_grow() {
+    fn unused_window_does_not_grow() {
         let mut limits = limits();
         for step in 0..10 {
             limits.asks(B, at(step));
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_round_is_measured_anew_with_little_under_way() {
+    fn minimum_round_time_is_remeasured_at_low_load() {
         let mut limits = limits();
         for step in 0..10 {
             round(&mut limits, at(2 * step), MILLI);
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_have_windows_too_and_none_of_it_outlasts_a_reign() {
+    fn peer_windows_reset_when_leadership_ends() {
         let mut limits = limits();
         let (peer, bytes) = (ReplicaId::new(1), PEER_WINDOWS * WINDOW_MIN);
         let owner = Owner::peer(peer);

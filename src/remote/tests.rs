@@ -173,7 +173,7 @@ fn golden_frames() {
 }
 
 #[test]
-fn every_frame_survives_its_encoding_and_no_prefix_of_it_panics() {
+fn frames_round_trip_and_truncation_never_panics() {
     for frame in frames() {
         let body = bytes_of(&frame).slice(LENGTH_BYTES..);
         assert_eq!(wire::decode(body.clone()), Ok(frame.clone()));
@@ -194,7 +194,7 @@ fn every_frame_survives_its_encoding_and_no_prefix_of_it_panics() {
 }
 
 #[test]
-fn arbitrary_bytes_neither_panic_nor_decode_to_what_is_written_otherwise() {
+fn mutated_frames_never_panic_and_reencode_identically() {
     let goods: Vec<Bytes> =
         frames().iter().map(|frame| bytes_of(frame).slice(LENGTH_BYTES..)).collect();
     let (mut state, mut decoded) = (1_u64, 0);
@@ -216,7 +216,7 @@ fn arbitrary_bytes_neither_panic_nor_decode_to_what_is_written_otherwise() {
 }
 
 #[test]
-fn frames_come_out_of_a_stream_cut_anywhere_and_none_above_the_limit() {
+fn assembles_frames_split_anywhere_and_refuses_oversized_ones() {
     let stream: Vec<u8> = frames().iter().flat_map(|frame| bytes_of(frame).to_vec()).collect();
     for piece in [1, 2, 3, 7, 64, stream.len()] {
         let mut assembler = Assembler::new(64);
@@ -250,7 +250,7 @@ fn greeted_conn(limits: LinkLimits) -> ServerConn {
 const AMPLE: LinkLimits = LinkLimits { requests: 100, request_bytes: 1000, answer_bytes: 1000 };
 
 #[test]
-fn a_desk_takes_requests_up_to_its_bounds_and_answers_each_once() {
+fn server_accepts_requests_up_to_its_limits_and_answers_each_once() {
     for limits in [
         LinkLimits { requests: 2, ..AMPLE },
         LinkLimits { request_bytes: 4, ..AMPLE },
@@ -279,7 +279,7 @@ fn a_desk_takes_requests_up_to_its_bounds_and_answers_each_once() {
 }
 
 #[test]
-fn a_reply_beyond_what_the_client_takes_is_said_to_be_lost_and_not_rejected() {
+fn oversized_reply_is_reported_as_not_kept() {
     let mut conn = ServerConn::new(WELCOME, AMPLE);
     conn.feed(&bytes_of(&Frame::Hello(Hello { frame_max: 0, ..HELLO })));
     assert_eq!(conn.next(), Ok(None));
@@ -371,7 +371,7 @@ fn no_leader() -> ClientError {
 }
 
 #[test]
-fn c3_calls_that_certainly_changed_nothing_are_sent_again_and_no_others() {
+fn c3_outside_a_session_only_calls_without_effect_are_retried() {
     let mut client = Harness::new();
     let (_, mut lost) = client.command();
     let (_, mut asked) = client.read();
@@ -411,7 +411,7 @@ fn c3_calls_that_certainly_changed_nothing_are_sent_again_and_no_others() {
 }
 
 #[test]
-fn every_other_outcome_ends_a_command_outside_a_session() {
+fn at_most_once_command_ends_on_any_non_retryable_error() {
     for error in errors() {
         let again = [Rejection::NoLeader, Rejection::Stopped].map(ClientError::Rejected);
         if again.contains(&error) {
@@ -445,7 +445,7 @@ fn c4_a_call_is_withdrawn_before_it_is_sent_and_not_after() {
 }
 
 #[test]
-fn calls_without_time_or_anybody_who_waits_are_not_sent() {
+fn expired_and_abandoned_calls_are_not_sent() {
     let mut client = Harness::new();
     let (_, answered) = client.command();
     drop(answered);
@@ -462,7 +462,7 @@ fn calls_without_time_or_anybody_who_waits_are_not_sent() {
 }
 
 #[test]
-fn a_node_that_breaks_the_format_is_left() {
+fn client_detects_protocol_violations() {
     let mut client = Harness::new();
     client.calls.begin(HELLO);
     let foreign = Welcome { cluster: ClusterId::new(2), ..WELCOME };
@@ -480,7 +480,7 @@ fn a_node_that_breaks_the_format_is_left() {
 
 /// A request that a stopping node did not accept was not proposed, so it must not end as unknown.
 #[test]
-fn what_a_node_did_not_take_before_its_goodbye_is_sent_elsewhere() {
+fn requests_not_accepted_before_goodbye_are_retried() {
     let mut conn = greeted_conn(AMPLE);
     let mut client = Harness::new();
     let (_, mut taken) = client.command();
@@ -540,7 +540,7 @@ fn name(session: SessionId, request: u64, below: u64) -> SessionRequest {
 }
 
 #[test]
-fn c3_a_command_in_doubt_is_sent_again_under_its_number_and_no_other() {
+fn c3_uncertain_command_is_retried_with_the_same_number() {
     let uncertainties = [Uncertainty::LeaderChanged, Uncertainty::LinkLost, Uncertainty::Timeout]
         .map(ClientError::Unknown);
     let mut client = Harness::new();
@@ -579,7 +579,7 @@ fn c3_a_command_in_doubt_is_sent_again_under_its_number_and_no_other() {
 }
 
 #[test]
-fn c4_a_command_in_doubt_is_never_said_to_be_rejected() {
+fn c4_uncertain_command_is_never_reported_as_rejected() {
     for error in errors() {
         let mut client = Harness::new();
         let (_, mut answered) = client.once();
@@ -600,7 +600,7 @@ fn c4_a_command_in_doubt_is_never_said_to_be_rejected() {
 }
 
 #[test]
-fn a_session_that_is_lost_is_followed_by_another_unless_a_command_is_in_doubt() {
+fn lost_session_is_replaced_and_uncertain_commands_end_as_unknown() {
     let unknown = || Err(ClientError::Rejected(Rejection::SessionUnknown));
     let mut client = Harness::new();
     let (_, mut certain) = client.once();
@@ -623,7 +623,7 @@ fn a_session_that_is_lost_is_followed_by_another_unless_a_command_is_in_doubt() 
 }
 
 #[test]
-fn what_may_still_be_sent_is_not_acknowledged() {
+fn retryable_numbers_are_not_acknowledged() {
     let mut client = Harness::new();
     let (_, mut first) = client.once();
     let (_, second) = client.once();
@@ -669,7 +669,7 @@ fn a_session_is_opened_once_under_each_id_and_reads_do_not_wait_for_it() {
 }
 
 #[test]
-fn where_no_session_can_be_opened_commands_are_told_why() {
+fn rejected_session_open_fails_the_queued_commands() {
     let mut client = Harness::new();
     let (_, mut answered) = client.once();
     client.link();
@@ -681,7 +681,7 @@ fn where_no_session_can_be_opened_commands_are_told_why() {
 
 /// A frozen or powered-off node must not hold a client just because its link appears to be up.
 #[test]
-fn a_node_that_does_not_answer_in_time_is_left() {
+fn client_leaves_a_node_whose_answer_is_overdue() {
     let mut client = Harness::new();
     let (_, _asked) = client.read();
     client.link();
@@ -699,7 +699,7 @@ fn a_node_that_does_not_answer_in_time_is_left() {
 }
 
 #[test]
-fn c4_a_command_in_doubt_that_the_next_node_finds_too_large_is_unknown() {
+fn c4_uncertain_command_too_large_for_the_next_node_is_unknown() {
     let mut client = Harness::new();
     let (_, mut answered) = client.once();
     client.link();
@@ -714,7 +714,7 @@ fn c4_a_command_in_doubt_that_the_next_node_finds_too_large_is_unknown() {
 
 /// A steady stream of commands must not starve reads.
 #[test]
-fn commands_and_reads_have_their_turns() {
+fn commands_do_not_starve_reads() {
     let mut client = Harness::new();
     let mut kept: Vec<_> = (0..4).map(|_| client.once()).collect();
     client.link();
@@ -732,7 +732,7 @@ fn commands_and_reads_have_their_turns() {
 }
 
 #[test]
-fn whoever_waits_for_ever_may() {
+fn maximum_timeouts_do_not_overflow() {
     let mut client = Harness::new();
     client.calls = Calls::new(Timeouts { attempt: Duration::MAX, session_ttl: Duration::MAX });
     let (_, _answered) = client.once();

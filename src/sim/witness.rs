@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_sees_a_state_between_its_question_and_its_answer() {
+    fn read_must_see_state_between_invocation_and_response() {
         assert!(explained(&history(1, 30, 40)), "the second write may come later");
         assert!(explained(&history(2, 30, 40)));
         assert!(!explained(&history(0, 30, 40)), "the first write was answered");
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_after_an_answer_does_not_come_before_it() {
+    fn rejects_log_order_that_contradicts_real_time() {
         let (history, _) = history(1, 30, 40);
         let turned = vec![1, 0];
         // In the reverse order the answered write comes last, and the read sees it.
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn two_reads_one_after_the_other_do_not_go_back() {
+    fn sequential_reads_must_be_monotonic() {
         let build = |first: u64, second: u64| {
             let mut history = History::new();
             history.invoke(1, RegisterCall::Write(1), 10);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_the_order_of_the_log_does_not_give_is_refused() {
+    fn rejects_reply_that_log_order_does_not_produce() {
         let mut history = History::new();
         let add = history.invoke(1, CounterCall::AddAndRead(2), 10);
         history.complete(add, CounterReply::Total(3), 20);

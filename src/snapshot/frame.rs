@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn every_frame_survives_its_encoding_and_no_prefix_or_extension_does() {
+    fn frames_round_trip_and_reject_truncation_or_extension() {
         let group = GroupId::new(6);
         for frame in frames(group) {
             let bytes = Bytes::from(encode(group, &frame).concat());
@@ -205,7 +205,7 @@ mod tests {
 
     /// After four `0xff` bytes, trailing zeros do not change a CRC-32C.
     #[test]
-    fn zeros_that_the_checksum_does_not_see_are_no_part_of_a_chunk() {
+    fn rejects_chunk_with_wrong_length_but_matching_checksum() {
         let (group, image) = (GroupId::new(6), Bytes::from_static(b"\xff\xff\xff\xff\0\0"));
         assert_eq!(crc32c::crc32c(&image), crc32c::crc32c(&image[..4]));
         let name = Name { slot: Slot::new(7), digest: ImageDigest(1) };
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_corrupt_chunk_is_no_frame() {
+    fn rejects_corrupt_chunk() {
         let group = GroupId::new(6);
         let chunk = frames(group).remove(5);
         let chunks = encode(group, &chunk);

@@ -298,7 +298,7 @@ mod tests {
 
     /// S5: images are equal whether a replica has cached a reply, evicted it, or was restored.
     #[test]
-    fn s5_replies_that_are_kept_are_in_no_image() {
+    fn s5_image_excludes_cached_replies() {
         let (session, request) = (SessionId::new(3), RequestNumber::new(1));
         let mut table = SessionTable::new(Bounds::default());
         table.open(session, SessionTtl::from_millis(1000));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_read_back_wherever_it_is_cut() {
+    fn image_round_trips_with_any_read_size() {
         for state in [&b""[..], b"x", b"a state of some length"] {
             let image = Bytes::from([&head().encode()[..], state].concat());
             let meta = meta_of(&image);
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bit_of_an_image_may_be_another() {
+    fn rejects_corrupt_or_truncated_image() {
         let image = Bytes::from([&head().encode()[..], b"state"].concat());
         let meta = meta_of(&image);
         for place in 0..image.len() {

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_earlier_lives_left_counts() {
+    fn counts_recovered_log() {
         let held: Vec<_> = (1..=100).map(|slot| (Slot::new(slot), slot * STEP_BYTES / 2)).collect();
         let mut log = LogBytes::recalled(&held);
         assert_eq!(log.above(Slot::new(100)), 0);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_log_took_is_known_to_a_step() {
+    fn estimate_is_accurate_to_one_step() {
         let mut log = LogBytes::default();
         let bytes = 10_000;
         for slot in 1..=100_000_u64 {

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_passes_than_the_rate_allows() {
+    fn throughput_stays_within_rate() {
         let mut pace = RateLimiter::new(1000);
         let (mut passed, mut now) = (0, Time::from_nanos(0));
         while now < Time::from_nanos(10_000_000_000) {

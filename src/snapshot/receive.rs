@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_in_any_order_are_written_in_order_and_each_once() {
+    fn writes_reordered_chunks_in_order_and_once() {
         let meta = meta(9, 45);
         let name = Name::of(&meta);
         let mut receiver = pulling(&meta, 0);
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_come_is_asked_for_again_and_then_of_another() {
+    fn retries_missing_chunks_then_switches_peer() {
         let meta = meta(9, 30);
         let mut receiver = pulling(&meta, 15);
         let two = |from| [read(from, &meta, 15, 10), read(from, &meta, 25, 5)];
@@ -545,7 +545,7 @@ mod tests {
     /// The replica rotates through three peers, and returns to each just as the request to that
     /// peer times out.
     #[test]
-    fn one_that_is_silent_gives_way_to_the_next_that_is_named() {
+    fn skips_unresponsive_peer_in_rotation() {
         let three = ReplicaId::new(3);
         let mut receiver = receiver();
         let mut asked = Vec::new();
@@ -562,7 +562,7 @@ mod tests {
     /// The receiver switches snapshots only when the current one becomes unavailable (r36 and p27
     /// in tests/docs/coverage.toml).
     #[test]
-    fn a_newer_one_takes_the_place_of_one_that_cannot_be_had() {
+    fn switches_snapshot_only_when_current_is_unavailable() {
         let (old, new) = (meta(9, 30), meta(12, 30));
         let mut receiver = pulling(&old, 0);
         receiver.take_acts();
@@ -602,7 +602,7 @@ mod tests {
 
     /// Short chunks must advance the download, or the same range is requested forever.
     #[test]
-    fn a_sender_that_gives_less_at_once_than_is_asked_for_gives_the_rest() {
+    fn requests_remainder_of_short_chunk() {
         let meta = meta(9, 10);
         let name = Name::of(&meta);
         let mut receiver = pulling(&meta, 0);
@@ -622,7 +622,7 @@ mod tests {
     /// Checking a large partial image after a restart can outlast the sender's session, which would
     /// waste the partial image.
     #[test]
-    fn whoever_looks_at_what_it_holds_is_not_silent() {
+    fn keeps_sender_session_alive_while_checking_partial_image() {
         let meta = meta(9, 30);
         let mut receiver = receiver();
         receiver.wanted(ONE, Slot::new(2), at(0));
@@ -640,7 +640,7 @@ mod tests {
 
     /// The sender disappears and another peer's log fills the gap, so the replica stops asking.
     #[test]
-    fn what_is_needed_no_more_is_asked_for_no_more() {
+    fn cancels_download_once_slot_is_committed() {
         let meta = meta(9, 30);
         let mut receiver = pulling(&meta, 0);
         receiver.take_acts();
@@ -653,7 +653,7 @@ mod tests {
 
     /// On two cores, applying the log during a full-speed download delays heartbeats.
     #[test]
-    fn one_comes_slowly_while_the_state_machine_has_slots_to_apply() {
+    fn throttles_download_while_applying_log() {
         let meta = meta(9, 100);
         let mut receiver = Receiver::new(10, 1_000, Duration::from_secs(1));
         receiver.wanted(ONE, Slot::new(2), at(0));
@@ -667,7 +667,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_without_one_is_not_waited_for_and_a_silent_one_not_long() {
+    fn asks_next_peer_after_refusal_or_timeout() {
         let mut receiver = receiver();
         receiver.holds(&meta(5, 10));
         let ask = |to| {
@@ -691,7 +691,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_what_it_should_be_is_fetched_anew() {
+    fn restarts_download_after_failed_finish() {
         let meta = meta(9, 10);
         let mut receiver = pulling(&meta, 10);
         assert_eq!(
@@ -710,7 +710,7 @@ mod tests {
 
     /// Without backoff, a receiver with a full disk would download the image over and over.
     #[test]
-    fn each_failure_of_the_store_doubles_the_wait_for_the_next_attempt() {
+    fn store_failures_back_off_exponentially() {
         let meta = meta(9, 30);
         let name = Name::of(&meta);
         let mut receiver = receiver();

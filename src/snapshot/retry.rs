@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wait_doubles_with_each_failure_and_ends_with_a_success() {
+    fn delay_doubles_on_failure_and_resets_on_success() {
         let second = Duration::from_secs(1);
         let mut retry = Retry::new(second);
         let mut now = Time::ZERO.after(second);

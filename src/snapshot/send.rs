@@ -253,7 +253,7 @@ mod tests {
     const TWO: ReplicaId = ReplicaId::new(2);
 
     #[test]
-    fn the_newest_is_offered_unless_the_peer_holds_a_part_of_another() {
+    fn offers_newest_snapshot_unless_peer_can_resume_another() {
         let mut senders = Senders::new(3, 10, 1 << 30, Duration::from_secs(1));
         let known = [meta(5, 100), meta(9, 100)];
         let ask = |senders: &mut Senders, above, wanted| {
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_read_at_once_and_a_silent_one_makes_way() {
+    fn limits_sessions_and_expires_idle_ones() {
         let mut senders = Senders::new(1, 10, 1 << 30, Duration::from_secs(1));
         let known = [meta(5, 100)];
         let ask = |senders: &mut Senders, by, now| {
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_is_paced_and_within_the_image() {
+    fn reads_are_rate_limited_and_clamped_to_image() {
         let mut senders = Senders::new(2, 10, 1000, Duration::from_secs(1));
         let known = [meta(5, 25)];
         let name = Name::of(&known[0]);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn one_whose_frames_do_not_leave_holds_no_other_up() {
+    fn blocked_peer_does_not_delay_others() {
         let mut senders = Senders::new(2, 10, 1 << 30, Duration::from_secs(1));
         let known = [meta(5, 100)];
         let name = Name::of(&known[0]);

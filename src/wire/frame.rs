@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn every_frame_survives_its_encoding_and_no_prefix_or_extension_does() {
+    fn frames_round_trip_and_reject_truncation_or_extension() {
         let group = GroupId::new(6);
         for frame in frames() {
             let bytes = Bytes::from(encode(group, &frame).concat());

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_read_in_its_order_and_no_command_in_part() {
+    fn group_decodes_in_order_and_rejects_partial_command() {
         let commands = ["set a", "", "set b"].map(str::to_owned);
         let group = Payload::group(&Postcard, &commands).expect("text can be written");
         assert_eq!(read(&group), Ok(commands.to_vec()));

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_go_by_kind_and_size() {
+    fn lane_depends_on_message_kind_and_size() {
         let ballot = Ballot::new(1, ReplicaId::new(1));
         let slot = Slot::FIRST;
         let prepare = Prepare { ballot, from: slot };

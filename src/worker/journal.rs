@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_storage_is_complained_about_once_and_its_return_is_told() {
+    fn stalled_storage_is_reported_once_and_so_is_recovery() {
         let at = Time::from_nanos;
         let limit = Duration::from_nanos(10);
         let mut disk = WriteTracker::default();

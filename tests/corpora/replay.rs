@@ -62,7 +62,7 @@ fn every_input_of_every_corpus_passes() {
 
 /// A cheap substitute for fuzzing.
 #[test]
-fn every_input_with_a_few_changes_passes() {
+fn every_mutated_input_passes() {
     for (target_name, target) in targets::ALL {
         let inputs = corpus(target_name);
         let changes = match target_name {

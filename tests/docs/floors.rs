@@ -23,7 +23,7 @@ fn versions(lock: &str, package: &str) -> Vec<[u32; 3]> {
 }
 
 #[test]
-fn no_dependency_is_below_the_first_version_without_a_known_flaw() {
+fn lock_files_have_no_known_vulnerable_versions() {
     let locks = [
         "Cargo.lock",
         "fuzz/Cargo.lock",

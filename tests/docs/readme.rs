@@ -14,7 +14,7 @@ fn first_block(text: &str, language: &str) -> String {
 }
 
 #[test]
-fn readme_shows_the_quickstart_as_it_is() {
+fn readme_matches_the_quickstart() {
     let readme = read("README.md");
     let first = readme.find("```").expect("the README has no code block");
     assert!(

@@ -75,7 +75,7 @@ fn tidy_one_word_per_concept() {
 }
 
 #[test]
-fn tidy_modules_are_named_for_what_they_own() {
+fn tidy_no_catch_all_module_names() {
     let nameless = ["common", "helpers", "misc", "util", "utils"];
     let faults: Vec<String> = all()
         .into_iter()
@@ -86,7 +86,7 @@ fn tidy_modules_are_named_for_what_they_own() {
 }
 
 #[test]
-fn tidy_protocol_modules_do_not_know_the_ports() {
+fn tidy_protocol_modules_do_not_import_ports() {
     let mut protocol = within("paxos-core/src/");
     protocol.retain(|source| {
         source.path != "paxos-core/src/port.rs" && !source.path.contains("/src/sim/")
@@ -130,7 +130,7 @@ fn tidy_the_core_does_no_io_and_has_no_threads() {
 }
 
 #[test]
-fn tidy_adapters_know_the_core_alone() {
+fn tidy_adapters_depend_only_on_the_core() {
     let storage = lines_where(&within("paxos-storage/src/"), |_, line| {
         // This is the name of the storage's binary, not of the crate `paxos`.
         let line = &line.replace("paxos-wal", "");
@@ -149,7 +149,7 @@ fn tidy_adapters_know_the_core_alone() {
 }
 
 #[test]
-fn tidy_only_storages_vouch_for_durability() {
+fn tidy_only_storages_make_durability_proofs() {
     let mut sources = libraries();
     sources.retain(|source| {
         !source.path.starts_with("paxos-storage/")
@@ -163,7 +163,7 @@ fn tidy_only_storages_vouch_for_durability() {
 }
 
 #[test]
-fn tidy_nothing_is_left_to_be_done() {
+fn tidy_no_unfinished_work_markers() {
     let markers =
         [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X"), concat!("HA", "CK")];
     let mut faults = Vec::new();

@@ -108,7 +108,7 @@ fn failed(answer: Answer) -> String {
 }
 
 #[tokio::test]
-async fn status_and_members_say_what_the_node_says() {
+async fn status_and_members_match_the_node() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let endpoints = Endpoints::open(&cluster).await;
@@ -146,7 +146,7 @@ async fn status_and_members_say_what_the_node_says() {
 
 /// O5: "The requests of a connection are answered one after another, in their order, each by one line".
 #[tokio::test]
-async fn one_connection_asks_many_times_and_is_answered_in_order() {
+async fn pipelined_requests_are_answered_in_order() {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;
     let endpoints = Endpoints::open(&cluster).await;
@@ -197,7 +197,7 @@ fn check_exposition(text: &str) {
 }
 
 #[tokio::test]
-async fn metrics_are_text_that_prometheus_reads_in_both_languages() {
+async fn serves_prometheus_metrics_over_json_and_http() {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;
     for name in 0..3 {
@@ -234,7 +234,7 @@ async fn metrics_are_text_that_prometheus_reads_in_both_languages() {
 /// O3: "A request is understood whole or refused: another version, an unknown verb and an unknown field
 /// are errors that say so, and nothing is done."
 #[tokio::test]
-async fn what_is_not_understood_is_answered_and_what_is_too_long_ends_the_connection() {
+async fn invalid_request_gets_error_and_oversized_one_closes_connection() {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;
     let endpoints = Endpoints::open(&cluster).await;
@@ -260,7 +260,7 @@ async fn what_is_not_understood_is_answered_and_what_is_too_long_ends_the_connec
 /// O4: "Connections, the bytes of a line, the time of silence, and the time that an answer may be left
 /// untaken are bounded. What goes beyond is closed, and told why where it still listens."
 #[tokio::test]
-async fn connections_are_bounded_and_one_that_ends_makes_room() {
+async fn connection_limit_is_enforced_and_freed_on_close() {
     let cluster = Cluster::start(1).await;
     let scratch = tempfile::tempdir().unwrap();
     let options =
@@ -285,7 +285,7 @@ async fn connections_are_bounded_and_one_that_ends_makes_room() {
 
 /// The rest of O4.
 #[tokio::test]
-async fn the_silent_and_those_who_do_not_listen_are_closed() {
+async fn closes_idle_and_non_reading_connections() {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;
     let scratch = tempfile::tempdir().unwrap();
@@ -323,7 +323,7 @@ async fn the_silent_and_those_who_do_not_listen_are_closed() {
 }
 
 #[tokio::test]
-async fn a_leader_makes_way_for_the_one_asked_for_or_for_the_best() {
+async fn transfers_leadership_to_named_or_best_target() {
     let cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
     let leader = cluster.leader().await;
     let endpoints = Endpoints::open(&cluster).await;
@@ -353,7 +353,7 @@ async fn a_leader_makes_way_for_the_one_asked_for_or_for_the_best() {
 }
 
 #[tokio::test]
-async fn a_status_says_how_old_it_is() {
+async fn status_reports_its_age() {
     let mut cluster = Cluster::start(1).await;
     cluster.leader().await;
     let endpoints = Endpoints::open(&cluster).await;
@@ -367,7 +367,7 @@ async fn a_status_says_how_old_it_is() {
 }
 
 #[tokio::test]
-async fn who_has_no_other_voter_makes_way_for_none() {
+async fn transfer_fails_without_another_voter() {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;
     assert_eq!(cluster.node(0).transfer_to_best().await, Err(TransferError::NoHeir));
@@ -381,7 +381,7 @@ async fn who_has_no_other_voter_makes_way_for_none() {
 /// O5: "a watch by one line for each change, and it is the last request of its connection"; O6: "An
 /// endpoint outlives its node: it then says why the node stopped, and carries out nothing."
 #[tokio::test]
-async fn a_watch_tells_of_each_change_and_of_the_end() {
+async fn watch_reports_leader_changes_and_shutdown() {
     let mut cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
     let leader = cluster.leader().await;
     let endpoints = Endpoints::open(&cluster).await;
@@ -428,7 +428,7 @@ async fn a_watch_tells_of_each_change_and_of_the_end() {
 /// O1: "The socket's file has the mode 0600 from the moment it has its name: whoever may not write it, by
 /// the rules of the file system, cannot speak to the node."
 #[tokio::test]
-async fn the_socket_is_its_owners_alone_and_goes_with_the_endpoint() {
+async fn socket_is_owner_only_and_removed_on_close() {
     let cluster = Cluster::start(1).await;
     let endpoints = Endpoints::open(&cluster).await;
     let path = endpoints.serving[0].path().to_owned();
@@ -445,7 +445,7 @@ async fn the_socket_is_its_owners_alone_and_goes_with_the_endpoint() {
 /// O2: "A file that is in the way is replaced only if it is a socket on which nobody listens; at the end
 /// the file is removed only if it is the one that was made."
 #[tokio::test]
-async fn only_a_socket_that_nobody_listens_on_is_replaced() {
+async fn replaces_only_a_stale_socket() {
     let cluster = Cluster::start(1).await;
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("s");
@@ -478,7 +478,7 @@ async fn only_a_socket_that_nobody_listens_on_is_replaced() {
 }
 
 #[test]
-fn the_document_shows_lines_that_are_understood() {
+fn documented_example_lines_parse() {
     let text = include_str!("../../docs/admin.md");
     let requests = text.lines().filter_map(|line| line.strip_prefix("> "));
     let requests: Vec<_> =
@@ -510,7 +510,7 @@ fn the_document_shows_lines_that_are_understood() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_told_to_make_snapshots_to_trim_and_to_write_a_backup() {
+async fn snapshots_trims_and_exports_on_request() {
     let cluster =
         Cluster::with(1, NodeOptions { snapshot_slots: u64::MAX, ..NodeOptions::default() }).await;
     let endpoints = Endpoints::open(&cluster).await;
@@ -610,7 +610,7 @@ async fn quorums_and_the_whole_membership_are_set_in_one_step_each() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_is_raised_as_far_as_every_member_knows() {
+async fn raises_level_only_as_far_as_every_member_supports() {
     let cluster = Cluster::start(2).await;
     let endpoints = Endpoints::open(&cluster).await;
     cluster.leader().await;

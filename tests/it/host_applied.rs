@@ -28,7 +28,7 @@ fn names(slot: AppliedSlot<Op>) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_tells_of_every_slot_in_order_on_every_node() {
+async fn stream_yields_every_slot_in_order_on_every_node() {
     let cluster = Cluster::start(3).await;
     for name in 0..20 {
         assert_eq!(mark(&cluster.node(0).client(), name).await, Ok(1));
@@ -63,7 +63,7 @@ async fn a_stream_tells_of_every_slot_in_order_on_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_left_memory_is_read_from_the_log() {
+async fn stream_reads_evicted_slots_from_log() {
     let small = Config { tail_bytes_max: 0, page_bytes_max: 300, ..config() };
     let cluster = Cluster::tuned(1, small, NodeOptions::default()).await;
     for name in 0..30 {
@@ -204,7 +204,7 @@ impl CommandCodec<Op> for Moody {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_says_which_slot_it_cannot_read() {
+async fn stream_reports_undecodable_slot() {
     let mood = Arc::new(AtomicU64::new(0));
     let node = Node::builder()
         .storage(storage(0, 1))

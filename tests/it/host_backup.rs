@@ -93,7 +93,7 @@ async fn attempt(client: &Client<Marks>, number: u64) -> Result<u64, ClientError
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_begins_with_the_backup_of_another_that_ran() {
+async fn bootstraps_from_backup_of_running_cluster() {
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("b");
     let old = Cluster::with(3, on_demand()).await;
@@ -147,7 +147,7 @@ async fn a_cluster_begins_with_the_backup_of_another_that_ran() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_storage_that_was_used_or_is_called_the_same_does_not_begin_with_a_backup() {
+async fn bootstrap_rejects_used_storage_or_same_cluster_id() {
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("b");
     let old = Cluster::with(1, on_demand()).await;
@@ -165,7 +165,7 @@ async fn a_storage_that_was_used_or_is_called_the_same_does_not_begin_with_a_bac
 
 /// A backup of a stopped directory holds its snapshot and every later committed slot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_begins_with_the_backup_of_a_stopped_directory() {
+async fn bootstraps_from_backup_of_stopped_directory() {
     for snapshot in [false, true] {
         let scratch = tempfile::tempdir().unwrap();
         let (dir, file) = (scratch.path().join("d"), scratch.path().join("b"));
@@ -216,7 +216,7 @@ async fn a_cluster_begins_with_the_backup_of_a_stopped_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_is_trimmed_on_order_as_far_as_a_snapshot_reaches() {
+async fn manual_trim_is_limited_by_newest_snapshot() {
     let cluster = Cluster::with(3, on_demand()).await;
     let node = cluster.node(0);
     let trim = async |through: Option<u64>| soon("a trim", node.trim(through.map(Slot::new))).await;
@@ -316,7 +316,7 @@ impl Lost {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_survivor_has_is_brought_back_under_another_name() {
+async fn recovers_survivor_under_new_cluster_id() {
     let lost = Lost::new().await;
     let survey = backup::survey(lost.home()).unwrap();
     let facts = survey.facts().clone();
@@ -350,7 +350,7 @@ async fn what_a_survivor_has_is_brought_back_under_another_name() {
 
 /// A recovery killed between any two steps can be run again to completion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_that_was_cut_short_is_run_again() {
+async fn interrupted_recovery_can_be_rerun() {
     // Killed while creating the new directory.
     let lost = Lost::new().await;
     let recovering = lost.scratch.path().join("1.recovering");
@@ -391,7 +391,7 @@ async fn a_recovery_that_was_cut_short_is_run_again() {
 /// A lost vote would become a no-op and a lost committed value is unrecoverable, so the operator is
 /// told first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn b6_what_the_disk_of_a_survivor_lost_is_told_first() {
+async fn b6_reports_survivor_data_loss_before_recovery() {
     let lost = Lost::new().await;
     let whole = backup::survey(lost.home()).unwrap().facts().clone();
     assert_eq!((whole.damaged, whole.missing.len()), (0, 0));

@@ -9,7 +9,7 @@ use paxos::{ClientError, Delivery, NodeOptions, Rejection, Slot, StopReason};
 use crate::support::{Cluster, Kept, Marks, Op, mark, marked, soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_takes_commands_and_answers_from_a_state_that_includes_them() {
+async fn every_node_accepts_commands_and_reads_them_back() {
     let cluster = Cluster::start(3).await;
     for round in 1..=20 {
         for place in 0..3 {
@@ -111,7 +111,7 @@ async fn a_state_machine_that_keeps_its_state_is_given_each_slot_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shutdown_finishes_what_was_asked_for() {
+async fn shutdown_completes_accepted_requests() {
     let mut cluster = Cluster::start(3).await;
     cluster.leader().await;
     let client = cluster.node(1).client();
@@ -134,7 +134,7 @@ async fn shutdown_finishes_what_was_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn too_many_requests_are_refused_and_too_late_ones_are_certain() {
+async fn rejects_excess_and_expired_queued_requests() {
     let options = NodeOptions { requests_max: 4, ..NodeOptions::default() };
     let mut cluster = Cluster::with(3, options).await;
     drop(cluster.nodes[0].take());
@@ -164,7 +164,7 @@ async fn too_many_requests_are_refused_and_too_late_ones_are_certain() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_beyond_a_batch_is_refused_and_one_at_the_bound_is_not() {
+async fn rejects_only_commands_above_batch_limit() {
     let cluster = Cluster::start(3).await;
     let client = cluster.node(0).client();
     let answer = soon("an answer", client.execute(Op::Weight(vec![1; 1 << 20]))).await;
@@ -188,7 +188,7 @@ async fn a_command_beyond_a_batch_is_refused_and_one_at_the_bound_is_not() {
 /// A leader whose limit on queued forwarded bytes is below one frame must not reject every frame as
 /// busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frame_above_the_bound_for_waiting_ones_is_taken_when_none_waits() {
+async fn empty_queue_accepts_forward_above_byte_limit() {
     let options = NodeOptions { forwarded_bytes_max: 1, ..NodeOptions::default() };
     let cluster = Cluster::with(3, options).await;
     for place in 0..3 {

@@ -41,7 +41,7 @@ fn named(node: &Node<Marks>) -> Vec<(ReplicaId, Disagreement)> {
 /// The third node is formatted with a write quorum of one, so it could choose values that the
 /// others never learn. The others serve without it, it serves no one, and all report why.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_formatted_differently_is_left_alone_and_named() {
+async fn differently_formatted_node_is_excluded_and_reported() {
     let network = MemoryNetwork::new();
     let odd = QuorumRule::Counts { prepare: 3, accept: 1 };
     let one = start(&network, 0, told(MAJORITY, 256)).await;
@@ -64,7 +64,7 @@ async fn a_node_that_was_formatted_differently_is_left_alone_and_named() {
 
 /// Each node is formatted with a different window, so no quorum agrees.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_no_quorum_agrees_nobody_leads() {
+async fn no_leader_is_elected_without_agreeing_quorum() {
     let network = MemoryNetwork::new();
     let mut nodes = Vec::new();
     for (place, window) in [(0, 64), (1, 128), (2, 256)] {
@@ -94,7 +94,7 @@ async fn start_again(cluster: &mut Cluster) {
 
 /// The affected node reports a harmful mismatch for as long as it lasts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tunables_that_do_not_go_together_are_named_where_they_hurt() {
+async fn incompatible_settings_are_reported_by_affected_node() {
     let mut cluster = Cluster::start(2).await;
     assert_eq!(cluster.node(0).status().mismatches, []);
     let quick = cluster.config.clone();
@@ -147,7 +147,7 @@ impl Transport for Narrow {
 
 /// A batch limit that exceeds the frame limit fails at startup, not at the first large batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_config_whose_messages_no_frame_carries_does_not_start() {
+async fn start_fails_if_messages_exceed_frame_limit() {
     let network = MemoryNetwork::new();
     let begin = |config: Config, frame_bytes_max: usize| {
         let inner = network.transport(id(0));

@@ -93,7 +93,7 @@ async fn three() -> (Vec<Arc<Hand>>, Vec<Node<Marks>>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_acknowledged_before_the_sync_returns() {
+async fn nothing_is_acknowledged_before_fsync_returns() {
     let hand = Arc::new(Hand::default());
     let node = node(&MemoryNetwork::new(), 0, 1, &hand).await;
     let client = node.client();
@@ -110,7 +110,7 @@ async fn nothing_is_acknowledged_before_the_sync_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_sync_is_wedged_makes_way_and_its_node_still_ends() {
+async fn leader_with_stalled_fsync_steps_down_and_can_shut_down() {
     let (hands, mut nodes) = three().await;
     let client = nodes[0].client();
     assert_eq!(mark(&client, 1).await, Ok(1));
@@ -136,7 +136,7 @@ async fn a_leader_whose_sync_is_wedged_makes_way_and_its_node_still_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sync_that_fails_stops_the_node_and_answers_nobody() {
+async fn failed_fsync_stops_node_without_acknowledging() {
     let hand = Arc::new(Hand::default());
     let node = node(&MemoryNetwork::new(), 0, 1, &hand).await;
     let client = node.client();
@@ -171,7 +171,7 @@ async fn a_full_disk_refuses_commands_until_there_is_space() {
 /// A leader with a full disk would reject every command. It transfers leadership instead, and
 /// commands wait for the next leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_is_full_makes_way_for_one_that_has_space() {
+async fn leader_with_full_disk_transfers_to_node_with_space() {
     let (hands, nodes) = three().await;
     assert_eq!(mark(&nodes[0].client(), 1).await, Ok(1));
     let leads = |node: &Node<Marks>| node.watch().borrow().is_leader;
@@ -201,7 +201,7 @@ async fn a_leader_whose_disk_is_full_makes_way_for_one_that_has_space() {
 
 /// If every disk is full, the leader stays and rejects commands with the reason.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_every_disk_is_full_the_leader_stays_and_refuses() {
+async fn leader_stays_and_rejects_when_all_disks_are_full() {
     let (hands, nodes) = three().await;
     let client = nodes[0].client();
     assert_eq!(mark(&client, 1).await, Ok(1));

@@ -48,7 +48,7 @@ async fn mark_until(cluster: &Cluster, place: usize, what: &str, mut holds: impl
 /// H2: the diverged node stops, reports the slot and both digests, and rejects its clients. The
 /// others continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_odd_one_out_stops_and_the_others_go_on() {
+async fn diverged_node_stops_and_others_continue() {
     let (cluster, strings) = cluster(3).await;
     let leader = cluster.leader().await;
     mark_until(&cluster, leader, "equal states", || {
@@ -79,7 +79,7 @@ async fn the_odd_one_out_stops_and_the_others_go_on() {
 
 /// A diverged leader stops like any other node, and the rest elect a new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_went_astray_stops_and_another_leads() {
+async fn diverged_leader_stops_and_is_replaced() {
     let (cluster, strings) = cluster(3).await;
     let leader = cluster.leader().await;
     strings[leader].astray.store(true, Ordering::SeqCst);
@@ -93,7 +93,7 @@ async fn a_leader_that_went_astray_stops_and_another_leads() {
 
 /// H3: with two nodes, neither can tell which is right.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_that_differ_both_say_so_and_go_on() {
+async fn two_diverged_nodes_report_and_continue() {
     let (cluster, strings) = cluster(2).await;
     let leader = cluster.leader().await;
     strings[leader].astray.store(true, Ordering::SeqCst);
@@ -111,7 +111,7 @@ async fn two_that_differ_both_say_so_and_go_on() {
 
 /// A node that catches up compares the slots it missed with its peers' digests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_is_behind_is_compared_when_it_gets_there() {
+async fn lagging_node_detects_divergence_while_catching_up() {
     let (cluster, strings) = cluster(3).await;
     let leader = cluster.leader().await;
     let odd = (leader + 1) % 3;

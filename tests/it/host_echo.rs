@@ -60,7 +60,7 @@ impl Transport for Echoing {
 /// In etcd, a retried read accepted the reply from an older round. See p14 in
 /// tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_a_read_waits_for_the_point_that_was_asked_for_it() {
+async fn p14_read_ignores_stale_read_index_reply() {
     // Keep the leader stable on a busy machine: a node that became leader would not ask a peer.
     let patient = Config { election_timeout: Duration::from_secs(2), ..config() };
     let mut cluster = Cluster::tuned(3, patient.clone(), NodeOptions::default()).await;

@@ -138,7 +138,7 @@ async fn a_command_whose_slot_went_to_another_is_superseded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proposed_command_whose_time_is_over_is_unknown_and_may_apply_later() {
+async fn timed_out_proposal_is_unknown_and_may_apply_later() {
     let options = NodeOptions { requests_max: 100, ..NodeOptions::default() };
     let cluster = Cluster::with(3, options).await;
     let leader = cluster.leader().await;

@@ -82,7 +82,7 @@ async fn one_client_with_ten_thousand_outstanding_does_not_hold_up_another() {
 /// Under contention each client has at most one round's worth in flight, whichever node it uses.
 /// Only part of the flood is therefore applied between another client's request and its reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_under_way_of_one_client_is_little_while_another_asks() {
+async fn client_in_flight_is_limited_under_contention() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (next, last) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -113,7 +113,7 @@ async fn what_is_under_way_of_one_client_is_little_while_another_asks() {
 
 /// One client cannot use up a node's request limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_client_cannot_take_the_places_of_the_others() {
+async fn one_client_cannot_use_whole_request_limit() {
     let options = NodeOptions { requests_max: 90, ..NodeOptions::default() };
     let mut cluster = Cluster::with(3, options).await;
     drop(cluster.nodes[0].take());
@@ -140,7 +140,7 @@ async fn one_client_cannot_take_the_places_of_the_others() {
 /// If requests were numbered on arrival, overtaking would leave more than 4,096 gaps in the
 /// session's numbers, and other clients would be rejected as busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_commands_of_one_client_get_no_other_refused() {
+async fn one_clients_backlog_causes_no_rejections_for_others() {
     let config = Config { batch_bytes_max: BATCH, ..config() };
     let cluster = Cluster::tuned(1, config, NodeOptions::default()).await;
     cluster.leader().await;

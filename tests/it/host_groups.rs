@@ -71,7 +71,7 @@ async fn start(fs: &SimFs) -> Vec<Node<Marks>> {
 
 /// Each node sees a separate log, and the shared log issues fewer fsyncs than the nodes request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nodes_of_several_groups_share_the_syncs_of_one_log() {
+async fn groups_on_one_log_share_fsyncs() {
     let fs = SimFs::new();
     let nodes = start(&fs).await;
     for node in &nodes {

@@ -77,7 +77,7 @@ impl Guest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forwarded_command_is_taken_once_for_this_life_and_in_the_senders_own_name() {
+async fn rejects_duplicate_stale_and_impersonating_forwards() {
     let mut guest = Guest::new().await;
     let honest = guest.honest(1, 10);
     guest.send(honest);
@@ -100,7 +100,7 @@ async fn a_forwarded_command_is_taken_once_for_this_life_and_in_the_senders_own_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forward_that_comes_again_when_it_is_long_forgotten_is_not_taken() {
+async fn rejects_duplicate_forward_older_than_replay_window() {
     let mut guest = Guest::new().await;
     for (sequence, name) in [(1, 10), (1_000_000, 11), (1, 10), (1_000_001, 12)] {
         guest.send(guest.honest(sequence, name));

@@ -147,7 +147,7 @@ async fn leases_begin_move_and_end_while_members_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn r47_a_leader_that_is_removed_makes_way_and_its_node_stops() {
+async fn r47_removed_leader_transfers_leadership_and_stops() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let client = cluster.node((leader + 1) % 3).client();
@@ -168,7 +168,7 @@ async fn r47_a_leader_that_is_removed_makes_way_and_its_node_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p04_a_dead_voter_is_replaced_and_its_directory_is_heard_no_more() {
+async fn p04_dead_voter_is_replaced_and_cannot_rejoin() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let dead = (leader + 1) % 3;
@@ -193,7 +193,7 @@ async fn p04_a_dead_voter_is_replaced_and_its_directory_is_heard_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_change_is_under_way_at_a_time_and_what_cannot_be_is_refused() {
+async fn rejects_concurrent_and_invalid_changes() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
@@ -219,7 +219,7 @@ async fn one_change_is_under_way_at_a_time_and_what_cannot_be_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_observer_follows_for_good_and_votes_once_it_is_promoted() {
+async fn observer_replicates_and_votes_only_after_promotion() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.node(0).client();
     let observer = Member::new(ReplicaId::new(2));
@@ -238,7 +238,7 @@ async fn an_observer_follows_for_good_and_votes_once_it_is_promoted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_moved_is_one_like_before() {
+async fn member_keeps_working_after_address_change() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let moved = Member {

@@ -47,7 +47,7 @@ fn frame(lane: Lane, key: Option<u64>, text: &str) -> Frame {
 }
 
 #[test]
-fn control_comes_first_and_a_key_replaces() {
+fn delivers_control_first_and_coalesces_by_key() {
     let (mut a, mut b) = linked(&MemoryNetwork::new());
     for (lane, key, text) in [
         (Lane::Bulk, None, "bulk"),
@@ -86,7 +86,7 @@ fn a_full_log_lane_refuses_the_newest_and_control_drops_the_oldest() {
 }
 
 #[test]
-fn what_is_cut_or_gone_or_too_large_does_not_arrive() {
+fn drops_frames_that_are_cut_off_undeliverable_or_oversized() {
     let network = MemoryNetwork::new();
     let (mut a, mut b) = linked(&network);
     assert_eq!(a.send(B, frame(Lane::Log, None, "lost")), Sent::Queued);
@@ -109,7 +109,7 @@ fn what_is_cut_or_gone_or_too_large_does_not_arrive() {
 }
 
 #[test]
-fn faults_are_as_frequent_as_they_are_asked_for() {
+fn fault_rates_match_configuration() {
     let network = MemoryNetwork::new();
     let (mut a, mut b) = linked(&network);
     network.set_faults(MemoryFaults { loss: 20, duplication: 30, reorder: 10, seed: 5 });

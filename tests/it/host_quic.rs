@@ -157,7 +157,7 @@ impl Deployment {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_over_quic_and_logs_keep_everything_over_restarts_and_refuse_a_wiped_one() {
+async fn quic_cluster_survives_restarts_and_rejects_wiped_node() {
     let mut deployment = Deployment::start().await;
     for place in [0, 1, 2, 0, 1, 2] {
         deployment.mark(place).await;
@@ -194,7 +194,7 @@ async fn three_nodes_over_quic_and_logs_keep_everything_over_restarts_and_refuse
 
 /// Existing nodes learn a new member's addresses and keys only from the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_joins_is_linked_by_what_the_log_says_and_one_that_left_is_not() {
+async fn links_follow_membership_in_log() {
     let mut deployment = Deployment::start().await;
     deployment.mark(0).await;
     let new = deployment.newcomer();

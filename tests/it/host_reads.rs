@@ -23,7 +23,7 @@ async fn refused(client: &Client<Marks>, consistency: Consistency) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_reads_what_any_node_was_told() {
+async fn every_node_reads_acknowledged_writes() {
     let cluster = Cluster::start(3).await;
     cluster.leader().await;
     for round in 1..=20 {
@@ -69,7 +69,7 @@ async fn reads_that_wait_together_share_a_round() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_cut_off_reads_no_more_than_it_may() {
+async fn isolated_node_serves_only_reads_that_allow_staleness() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let old = cluster.node(leader).client().with_timeout(SOON);
@@ -98,7 +98,7 @@ async fn a_node_that_is_cut_off_reads_no_more_than_it_may() {
 /// The leader and one follower are partitioned. Their long timeouts keep them unaware that the
 /// others elect a new leader and write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_was_deposed_names_no_point_to_who_still_follows_it() {
+async fn deposed_leader_gives_no_read_index_to_its_follower() {
     let mut cluster = Cluster::start(0).await;
     cluster.storages = (0..5).map(|place| crate::support::storage(place, 5)).collect();
     cluster.nodes = (0..5).map(|_| None).collect();
@@ -138,7 +138,7 @@ async fn ends(client: &Client<Marks>, rejection: Rejection) {
 
 /// A quorum read on any node sees every acknowledged write, without asking the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_reads_by_a_quorum_what_any_node_was_told() {
+async fn quorum_read_on_every_node_sees_acknowledged_writes() {
     let cluster = Cluster::start(3).await;
     cluster.leader().await;
     for round in 1..=20 {
@@ -211,7 +211,7 @@ async fn a_node_that_is_cut_off_reaches_no_quorum() {
 
 /// A continuous stream of reads must not starve the application of commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_do_not_keep_the_state_machine_from_the_log() {
+async fn reads_do_not_starve_commands() {
     let cluster = Cluster::start(1).await;
     let client = cluster.node(0).client();
     assert_eq!(mark(&client, 5).await, Ok(1));
@@ -236,7 +236,7 @@ async fn reads_do_not_keep_the_state_machine_from_the_log() {
 
 /// While its lease lasts, the leader serves reads without a confirmation round.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_with_a_lease_reads_without_asking() {
+async fn leader_with_lease_reads_without_a_round() {
     let terms = LeaseTerms::new(Duration::from_millis(400), 100_000).unwrap();
     let membership = Membership::voters_only((0..3).map(id)).unwrap().with_lease(terms);
     let mut cluster = Cluster::start(0).await;

@@ -95,7 +95,7 @@ async fn remote_mark(client: &RemoteClient<Marks>, name: u64) -> Result<u64, Cli
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_remote_client_executes_and_reads_as_one_in_the_process() {
+async fn remote_client_executes_and_reads_like_local_client() {
     let served = Served::start(3, ServeOptions::default()).await;
     let client = served.client().await;
     for count in 1..=20 {
@@ -135,7 +135,7 @@ async fn a_remote_client_executes_and_reads_as_one_in_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_goes_to_the_leader_and_stays_where_it_is_told_to() {
+async fn client_follows_leader_unless_told_to_stay() {
     let served = Served::start(3, ServeOptions::default()).await;
     let leader = served.cluster.leader().await;
     let (other, last) = (id((leader + 1) % 3), id((leader + 2) % 3));
@@ -153,7 +153,7 @@ async fn a_client_goes_to_the_leader_and_stays_where_it_is_told_to() {
 /// The other nodes keep naming the leader, but the client must not keep returning to it while it is
 /// at its link limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_the_leader_does_not_take_is_served_by_another_node() {
+async fn client_refused_by_leader_uses_another_node() {
     let served = Served::start(3, ServeOptions { links_max: 1, ..ServeOptions::default() }).await;
     let leader = id(served.cluster.leader().await);
     let _seat = Hand::greeted(&served.pipes, leader, 1).await;
@@ -164,7 +164,7 @@ async fn a_client_that_the_leader_does_not_take_is_served_by_another_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c3_what_was_sent_is_sent_again_in_a_session_alone_and_a_read_anyhow() {
+async fn c3_retries_only_session_commands_and_reads() {
     let served = Served::start(3, ServeOptions::default()).await;
     let leader = served.cluster.leader().await;
     let client = served.client().await;
@@ -197,7 +197,7 @@ async fn c3_what_was_sent_is_sent_again_in_a_session_alone_and_a_read_anyhow() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c4_what_no_node_can_serve_is_rejected_and_certainly_not_applied() {
+async fn c4_unservable_command_is_rejected_and_never_applied() {
     let served = Served::start(3, ServeOptions::default()).await;
     let leader = served.cluster.leader().await;
     let client = served.client().await.with_timeout(SOON);
@@ -231,7 +231,7 @@ async fn c4_what_no_node_can_serve_is_rejected_and_certainly_not_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c4_what_one_node_may_have_proposed_is_not_called_rejected_by_the_next() {
+async fn c4_possibly_proposed_command_is_not_reported_rejected_on_retry() {
     // With two nodes, neither can commit without the other, and the client stays on the one it
     // reaches.
     let patient = Config { election_timeout: 3 * SOON, ..config() };
@@ -292,7 +292,7 @@ async fn a_client_changes_nodes_as_they_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connecting_says_of_each_node_why_it_is_not_reached() {
+async fn connect_error_gives_reason_for_each_node() {
     let served = Served::start(3, ServeOptions::default()).await;
     let pipes = Pipes::default();
     let connect = |pipes: &Pipes, options| RemoteClient::<Marks>::connect(pipes.clone(), options);
@@ -455,7 +455,7 @@ fn linearizable(number: u64, name: u8) -> Vec<u8> {
 
 /// C2: an undecodable command would be chosen and stop every node at its slot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c2_bytes_that_the_codec_does_not_read_are_not_proposed() {
+async fn c2_undecodable_command_is_not_proposed() {
     let served = Served::start(3, ServeOptions::default()).await;
     let client = served.client().await;
     assert_eq!(remote_mark(&client, 1).await, Ok(1));
@@ -485,7 +485,7 @@ async fn c2_bytes_that_the_codec_does_not_read_are_not_proposed() {
 
 /// C1: a remote client could guess the id of the node's own session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c1_no_client_gets_into_the_session_of_a_nodes_own() {
+async fn c1_remote_client_cannot_use_node_session() {
     let served = Served::start(1, ServeOptions::default()).await;
     let local = served.cluster.node(0).client();
     assert_eq!(mark(&local, 1).await, Ok(1));
@@ -536,7 +536,7 @@ async fn c5_sessions_are_bounded_for_each_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c6_bytes_that_are_not_allowed_end_their_link_with_a_reason_and_nothing_else() {
+async fn c6_invalid_bytes_close_only_their_link_with_a_reason() {
     let served = Served::start(1, ServeOptions::default()).await;
     let client = served.client().await;
     assert_eq!(remote_mark(&client, 1).await, Ok(1));
@@ -576,7 +576,7 @@ async fn c6_bytes_that_are_not_allowed_end_their_link_with_a_reason_and_nothing_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c5_a_client_that_takes_no_answers_is_not_read_and_then_cut_and_others_are_served() {
+async fn c5_non_reading_client_is_throttled_then_disconnected() {
     let options = ServeOptions {
         requests_max: 8,
         answer_bytes_max: 256,
@@ -639,7 +639,7 @@ async fn c5_unanswered_requests_are_bounded_by_number_and_by_bytes() {
 
 /// Each remote client has its own share of a node's request limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c5_a_client_that_floods_a_node_leaves_places_to_others() {
+async fn c5_flooding_client_leaves_capacity_for_others() {
     let few = NodeOptions { requests_max: 18, ..NodeOptions::default() };
     let mut served = Served::by(Cluster::with(2, few).await, &ServeOptions::default());
     served.cluster.leader().await;
@@ -661,7 +661,7 @@ async fn c5_a_client_that_floods_a_node_leaves_places_to_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c5_links_are_bounded_altogether_and_for_each_key() {
+async fn c5_links_are_limited_in_total_and_per_key() {
     let options = ServeOptions { links_max: 3, links_per_key_max: 2, ..ServeOptions::default() };
     let served = Served::start(1, options).await;
     let one = Hand::greeted(&served.pipes, id(0), 1).await;
@@ -680,7 +680,7 @@ async fn c5_links_are_bounded_altogether_and_for_each_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_without_a_greeting_is_cut_and_one_that_is_idle_is_not() {
+async fn handshake_times_out_but_idle_link_stays_open() {
     let options = ServeOptions { greeting_timeout: 2 * SOON, ..ServeOptions::default() };
     let served = Served::start(1, options).await;
     let mut idle = Hand::greeted(&served.pipes, id(0), 1).await;
@@ -733,7 +733,7 @@ const RULES: [&str; 6] = [
 ];
 
 #[test]
-fn the_rules_are_those_of_the_document() {
+fn quoted_rules_match_document() {
     let document = include_str!("../../docs/formats/client.md");
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let document = words(document);

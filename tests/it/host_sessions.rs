@@ -149,7 +149,7 @@ fn again(cluster: &Cluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_increments_in_a_session_are_ten_thousand() {
+async fn session_increments_apply_exactly_once_under_faults() {
     let (cluster, ends) = increment(Delivery::ExactlyOnce, 10).await;
     assert_eq!((ends.acknowledged, ends.unknown), (INCREMENTS, 0), "{ends:?}");
     for place in 0..5 {
@@ -161,7 +161,7 @@ async fn ten_thousand_increments_in_a_session_are_ten_thousand() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_increments_without_a_session_are_as_many_as_were_acknowledged_or_more() {
+async fn sessionless_increments_include_all_acknowledged_ones() {
     let (cluster, ends) = increment(Delivery::AtMostOnce, 3).await;
     assert_eq!(ends.acknowledged + ends.unknown, INCREMENTS, "{ends:?}");
     let total = marked(&cluster.node(0).client(), COUNTER).await;
@@ -219,7 +219,7 @@ async fn increment_anywhere(doors: Doors, own: u64, times: u64) -> (u64, u64) {
 
 /// The client's node may be killed too; the request is then retried on another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_of_the_programs_own_outlives_the_nodes_that_it_asks() {
+async fn explicit_session_survives_node_failures() {
     const TIMES: u64 = 150;
     let mut cluster = Cluster::start(3).await;
     cluster.leader().await;
@@ -259,7 +259,7 @@ async fn a_session_of_the_programs_own_outlives_the_nodes_that_it_asks() {
 ///
 /// Here a group is sent again by every node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_that_is_sent_again_has_the_replies_of_the_first_time() {
+async fn retried_group_returns_original_replies() {
     let cluster = Cluster::start(3).await;
     cluster.leader().await;
     let clients = [0, 1, 2].map(|place| door(&cluster, place));
@@ -286,7 +286,7 @@ async fn a_group_that_is_sent_again_has_the_replies_of_the_first_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_in_a_session_or_stale_is_refused_with_the_reason() {
+async fn rejects_unknown_session_and_stale_request() {
     let cluster = Cluster::start(1).await;
     let client = cluster.node(0).client();
     assert_eq!(mark(&client, COUNTER).await, Ok(1));
@@ -318,7 +318,7 @@ async fn what_is_not_in_a_session_or_stale_is_refused_with_the_reason() {
 
 /// Sessions expire by the log's clock, which follows the leader's wall clock in milliseconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_expired_is_followed_by_another_and_nobody_notices() {
+async fn expired_session_is_replaced_transparently() {
     let options = NodeOptions { session_ttl: Duration::from_millis(5), ..NodeOptions::default() };
     let cluster = Cluster::with(3, options).await;
     let client = cluster.node(0).client();

@@ -81,7 +81,7 @@ async fn once(client: &Client<Marks>, name: u64) -> Result<u64, ClientError> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_sent_to_a_silent_leader_is_unknown_once_another_leads() {
+async fn command_sent_to_silent_leader_is_unknown_after_failover() {
     let (nodes, silences, leader) = cluster().await;
     let follower = &nodes[(leader + 1) % 3];
     let client = follower.client().with_timeout(3 * PATIENCE);
@@ -105,7 +105,7 @@ async fn what_was_sent_to_a_silent_leader_is_unknown_once_another_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_sent_over_a_link_that_fell_is_unknown_and_never_sent_again() {
+async fn command_on_lost_link_is_unknown_and_not_retried() {
     let network = MemoryNetwork::new();
     let (nodes, silences, leader) = cluster_on(&network).await;
     let place = (leader + 1) % 3;
@@ -130,7 +130,7 @@ async fn what_was_sent_over_a_link_that_fell_is_unknown_and_never_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_leader_answers_its_own_clients_when_it_hears_of_another() {
+async fn deposed_silent_leader_resolves_its_own_requests() {
     let (nodes, silences, leader) = cluster().await;
     let client = nodes[leader].client().with_timeout(3 * PATIENCE);
     assert_eq!(mark(&client, 1).await, Ok(1));
@@ -155,7 +155,7 @@ async fn a_silent_leader_answers_its_own_clients_when_it_hears_of_another() {
 
 /// In a session, a possibly lost command is retried and applied exactly once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_a_session_what_a_silent_leader_was_sent_goes_to_the_next_one_as_well() {
+async fn session_command_sent_to_silent_leader_is_retried_on_next() {
     for asks_leader in [false, true] {
         let (nodes, silences, leader) = cluster().await;
         let node = &nodes[(leader + usize::from(!asks_leader)) % 3];
@@ -191,7 +191,7 @@ async fn in_a_session_what_a_silent_leader_was_sent_goes_to_the_next_one_as_well
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_no_leader_was_sent_goes_to_the_next_one() {
+async fn unsent_command_goes_to_next_leader() {
     let (nodes, silences, leader) = cluster().await;
     let follower = &nodes[(leader + 1) % 3];
     silences[leader].store(true, Ordering::SeqCst);

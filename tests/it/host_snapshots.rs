@@ -81,7 +81,7 @@ async fn same_snapshot(cluster: &Cluster) -> SnapshotInfo {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_goes_on_from_its_snapshot_and_applies_the_rest_alone() {
+async fn restart_restores_snapshot_and_replays_only_the_tail() {
     let mut cluster = Cluster::with(1, on_demand()).await;
     let client = cluster.node(0).client();
     assert_eq!(soon("an error", cluster.node(0).snapshot()).await, Err(MakeSnapshotError::Nothing));
@@ -133,7 +133,7 @@ async fn p35_a_machine_that_is_ahead_of_the_snapshot_keeps_its_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lwm_1_the_log_is_trimmed_again_and_again_without_being_asked() {
+async fn lwm_1_log_is_trimmed_automatically_and_repeatedly() {
     let cluster = Cluster::with(3, eager()).await;
     let client = cluster.node(0).client();
     let mut before = [Slot::ZERO; 3];
@@ -247,7 +247,7 @@ async fn lwm_3_sessions_survive_in_snapshots() {
 }
 
 #[tokio::test]
-async fn an_image_is_written_no_faster_than_its_pace() {
+async fn snapshot_writes_are_rate_limited() {
     let rate = 4_000;
     let slow = NodeOptions { snapshot_write_bytes_per_second: rate, ..on_demand() };
     let cluster = Cluster::tuned(1, config(), slow).await;
@@ -265,7 +265,7 @@ async fn an_image_is_written_no_faster_than_its_pace() {
 /// A transfer completes despite lost, duplicated and reordered frames and repeated kills of the
 /// receiver and of each sender. See p27 in tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p27_a_transfer_that_is_cut_and_disturbed_again_and_again_ends_well() {
+async fn p27_transfer_completes_despite_repeated_faults() {
     let slow = NodeOptions {
         snapshot_chunk_bytes: 64,
         snapshot_receive_bytes_per_second: 4_000,
@@ -321,7 +321,7 @@ async fn p27_a_transfer_that_is_cut_and_disturbed_again_and_again_ends_well() {
 /// not download the same snapshot again, but installs a later readable one. Rule N8. See r33 in
 /// tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn n8_r33_an_older_snapshot_serves_where_the_newest_cannot_be_read() {
+async fn n8_r33_falls_back_to_older_snapshot_if_newest_is_unreadable() {
     let mut cluster = Cluster::with(3, on_demand()).await;
     assert_eq!(mark(&cluster.node(2).client(), 100).await, Ok(1));
     let own = soon("a snapshot", cluster.node(2).snapshot()).await.unwrap();
@@ -362,7 +362,7 @@ async fn n8_r33_an_older_snapshot_serves_where_the_newest_cannot_be_read() {
 
 /// N8: if no snapshot can be restored, the error says what to do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn n8_a_snapshot_that_cannot_be_read_is_named_with_the_way_out() {
+async fn n8_unreadable_snapshot_error_names_slot_and_remedy() {
     let whole = NodeOptions { trim_tail_slots: 1000, trim_reserve_bytes: 1 << 20, ..on_demand() };
     for (options, words) in [
         (on_demand(), "replace this replica"),
@@ -392,7 +392,7 @@ async fn n8_a_snapshot_that_cannot_be_read_is_named_with_the_way_out() {
 /// A node that restarts repeatedly keeps one trim reserve, not one per incarnation. See p24 in
 /// tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p24_what_earlier_lives_left_counts_as_reserve() {
+async fn p24_log_from_earlier_incarnations_counts_toward_reserve() {
     let reserve = 200 << 10;
     let options =
         NodeOptions { trim_tail_slots: 1_000_000, trim_reserve_bytes: reserve, ..on_demand() };
@@ -453,7 +453,7 @@ async fn p35_no_snapshot_is_made_of_a_machine_that_is_ahead_of_the_log() {
 /// S5: a persistent machine skips replayed slots, but its node still rebuilds the session table
 /// from them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_survive_beside_a_machine_that_keeps_its_state() {
+async fn sessions_survive_restart_of_persistent_machine() {
     let mut cluster = Cluster::with(1, on_demand()).await;
     let kept = Arc::new(Kept::default());
     for request in 1..=2 {
@@ -472,7 +472,7 @@ async fn sessions_survive_beside_a_machine_that_keeps_its_state() {
 /// In openraft, installing a snapshot raced with applying. Here one peer sends the same slots from
 /// its log while another's snapshot is being restored. See r35 in tests/docs/coverage.toml.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn r35_what_comes_from_a_log_during_a_restore_is_not_applied_again() {
+async fn r35_slots_fetched_during_restore_are_not_applied_twice() {
     let mut cluster = Cluster::with(3, on_demand()).await;
     soon("the node to stop", cluster.nodes[2].take().unwrap().shutdown()).await;
     // Use no session, since deduplication would hide a second application.

@@ -68,7 +68,7 @@ async fn hall(config: Config) -> Hall {
 /// Forwarded commands must stop counting as in flight without being applied on the leader.
 /// Otherwise a stalled leader would reject its followers forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn others_are_served_while_the_leaders_state_machine_stands_still() {
+async fn followers_are_served_while_leader_state_machine_is_stalled() {
     let Hall { nodes, gates, leader, .. } = hall(Config { apply_slots_max: 4, ..config() }).await;
     gates[leader].send_replace(false);
     let clients = [1, 2].map(|next| nodes[(leader + next) % 3].client());
@@ -88,7 +88,7 @@ async fn others_are_served_while_the_leaders_state_machine_stands_still() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_goes_on_voting_while_its_state_machine_stands_still() {
+async fn node_keeps_voting_while_state_machine_is_stalled() {
     let Hall { network, nodes, gates, counts, leader } = hall(config()).await;
     let (still, gone) = ((leader + 1) % 3, (leader + 2) % 3);
     let client = nodes[leader].client();

@@ -122,7 +122,7 @@ async fn a_panic_outside_apply_stops_the_node_as_well() {
 
 /// Otherwise a client that retried the query would stop one node after another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_panic_in_a_query_is_told_to_whoever_asked_and_stops_nobody() {
+async fn query_panic_is_returned_to_caller_and_node_continues() {
     let node = alone(Touchy::Asked).await;
     let client = node.client();
     let refused = soon("an answer", client.query(true)).await;
@@ -173,7 +173,7 @@ async fn a_command_that_does_not_decode_stops_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_that_lost_its_memory_is_refused_by_its_peers() {
+async fn wiped_directory_is_refused_by_peers() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let place = (leader + 1) % 3;
@@ -189,7 +189,7 @@ async fn a_directory_that_lost_its_memory_is_refused_by_its_peers() {
 }
 
 #[tokio::test]
-async fn a_start_that_cannot_be_says_why() {
+async fn failed_start_reports_reason() {
     let network = MemoryNetwork::new();
     let storage = storage(0, 1);
     let start = |builder: Builder<Marks>| async { builder.start(Marks::default()).await };
@@ -227,7 +227,7 @@ async fn a_start_that_cannot_be_says_why() {
 /// The committed prefix is normally persisted along with other writes. Without a final write at
 /// shutdown, a restarted node would have to ask its peers about slots that it already has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_orderly_end_leaves_on_record_all_that_is_committed() {
+async fn clean_shutdown_persists_committed_prefix() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for name in 0..5 {

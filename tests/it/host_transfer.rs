@@ -117,7 +117,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn r17_the_lead_goes_round_under_load_and_nobody_is_refused() {
+async fn r17_repeated_transfers_under_load_reject_no_command() {
     let cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
     let mut leader = cluster.leader().await;
     let sightings = watch(&cluster);
@@ -152,7 +152,7 @@ async fn r17_the_lead_goes_round_under_load_and_nobody_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_shut_down_under_load_makes_way_and_nobody_is_refused() {
+async fn leader_shutdown_under_load_transfers_and_rejects_no_command() {
     let mut cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
     let leader = cluster.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
@@ -202,7 +202,7 @@ async fn a_leader_that_is_shut_down_under_load_makes_way_and_nobody_is_refused()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn r17_a_transfer_that_cannot_be_says_why_and_the_leader_leads_on() {
+async fn r17_failed_transfer_reports_reason_and_keeps_leader() {
     // Keep the third node from starting an election on a busy machine.
     let cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
     let leader = cluster.leader().await;
@@ -228,7 +228,7 @@ async fn r17_a_transfer_that_cannot_be_says_why_and_the_leader_leads_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_goes_on_when_nobody_waits_for_it() {
+async fn transfer_continues_after_caller_drops_future() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let next = (leader + 1) % 3;
@@ -242,7 +242,7 @@ async fn a_transfer_goes_on_when_nobody_waits_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_preferred_leads_in_the_end_and_then_nobody_else() {
+async fn preferred_node_becomes_and_stays_leader() {
     let mut cluster = Cluster::start(0).await;
     cluster.storages = (0..3).map(|place| crate::support::storage(place, 3)).collect();
     cluster.nodes = vec![None, None, None];
@@ -276,7 +276,7 @@ async fn who_is_preferred_leads_in_the_end_and_then_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gen_the_watch_tells_of_each_reign_by_its_ballot() {
+async fn gen_watch_reports_each_leadership_with_its_ballot() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let next = (leader + 1) % 3;

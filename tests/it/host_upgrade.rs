@@ -281,7 +281,7 @@ fn told(member: usize, known: Option<Level>) -> RaiseError {
 /// **U3** A command of some level is taken from a client only by a node that has applied a slot which raised
 /// the log to that level.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p42_releases_mix_until_the_last_member_knows_the_level() {
+async fn p42_mixed_releases_work_and_raise_waits_for_every_member() {
     let mut cluster = Cluster::start([Release::New, Release::New, Release::Old]).await;
     let client = cluster.node(0).client();
     assert_eq!(send(&client, Command::Push(1)).await, Ok(1));
@@ -341,7 +341,7 @@ async fn until_raise_says(node: &Node<Numbers>, expected: &RaiseError) {
 /// a later one, and none starts from a snapshot of a level that it does not know: it stops, and passes over
 /// nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn u2_there_is_no_way_back_and_nothing_is_passed_over() {
+async fn u2_downgraded_node_stops_without_skipping_slots() {
     let mut cluster = Cluster::start([Release::New; 3]).await;
     let client = cluster.node(0).client();
     assert_eq!(send(&client, Command::Push(3)).await, Ok(1));

@@ -134,7 +134,7 @@ async fn commands_are_applied_once(over: Carrier) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_with_another_key_is_told_by_every_node() {
+async fn every_node_rejects_client_with_unknown_key() {
     let identity = Identity::generate().unwrap();
     let ports = Ports::open(Carrier::Quic, ClientKeys::Pinned(vec![identity.pin()])).await;
     let stranger = ports.client(Identity::generate().unwrap()).await;

@@ -155,7 +155,7 @@ fn failure(fault: Fault) -> Failure {
 }
 
 #[test]
-fn a_machine_that_is_a_function_of_its_commands_passes() {
+fn deterministic_machine_passes() {
     let report = simulation(Fault::Nothing).seeds(0..8).run().unwrap();
     let totals = report.totals;
     assert!(totals.crashes > 4 && totals.partitions > 4, "{totals}");
@@ -171,14 +171,14 @@ fn a_machine_that_replies_by_the_order_of_a_hash_map_is_caught() {
 }
 
 #[test]
-fn a_machine_that_keeps_what_its_own_clock_shows_is_caught() {
+fn machine_that_stores_local_time_is_caught() {
     let failure = failure(Fault::OwnClock).to_string();
     assert!(failure.contains("has digest"), "{failure}");
 }
 
 /// Only the nodes' own digest comparison is active here. Every fourth machine diverges.
 #[test]
-fn nodes_catch_a_state_that_no_reply_shows() {
+fn nodes_detect_divergence_that_replies_hide() {
     let count = AtomicU64::new(0);
     let make = move || {
         let odd = count.fetch_add(1, Ordering::Relaxed) % 4 == 3;

@@ -18,7 +18,7 @@ impl Drop for Process {
 }
 
 #[test]
-fn three_programs_with_one_list_count_together() {
+fn three_processes_share_one_counter() {
     let program = built(&["three_machines"]).join("three_machines");
     let scratch = tempfile::tempdir().unwrap();
     let machine = |id: u16| scratch.path().join(id.to_string());

@@ -221,7 +221,7 @@ fn rarities() -> String {
 }
 
 #[test]
-fn every_line_of_a_simulated_run_is_as_the_page_says_and_the_page_names_nothing_else() {
+fn simulator_traces_match_and_cover_documented_schema() {
     let mut schema = Schema::read();
     let limits = Limits { trace_capacity: Some(usize::MAX), ..Limits::default() };
     for seed in 0..7 {
@@ -245,7 +245,7 @@ fn every_line_of_a_simulated_run_is_as_the_page_says_and_the_page_names_nothing_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_writes_its_events_into_a_file_as_the_page_says() {
+async fn node_trace_file_matches_documented_schema() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("trace.jsonl");
     let trace = Arc::new(TraceFile::create(&path).unwrap());

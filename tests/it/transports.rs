@@ -25,7 +25,7 @@ const ONE: ReplicaId = ReplicaId::new(1);
 const TWO: ReplicaId = ReplicaId::new(2);
 
 #[tokio::test]
-async fn frames_within_a_process_keep_every_promise() {
+async fn memory_transport_passes_suite() {
     let network = MemoryNetwork::new();
     suite::lanes(async |replica| network.transport(replica)).await;
     let silence = |on| if on { network.isolate(TWO) } else { network.heal() };
@@ -34,7 +34,7 @@ async fn frames_within_a_process_keep_every_promise() {
 
 #[tokio::test]
 #[should_panic(expected = "expected a refusal")]
-async fn a_transport_that_asks_for_no_proof_lets_an_impostor_in() {
+async fn unauthenticated_transport_fails_identity_check() {
     let network = MemoryNetwork::new();
     suite::identity(network.transport(ONE), network.transport(TWO)).await;
 }
@@ -110,7 +110,7 @@ async fn sockets(carrier: Carrier) {
 
 /// On a single thread, nothing is written between queueing the frame and closing its link.
 #[tokio::test]
-async fn what_is_queued_when_a_link_ends_is_counted() {
+async fn frames_queued_on_closed_link_are_counted() {
     let (pair, here) = (Sockets::new(Carrier::Quic), Handle::current());
     let (mut one, mut two) = (pair.end(ONE, &here).await, pair.end(TWO, &here).await);
     one.start(Incarnation::new(1, 1));
@@ -125,22 +125,22 @@ async fn what_is_queued_when_a_link_ends_is_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn links_over_quic_keep_every_promise() {
+async fn quic_transport_passes_suite() {
     sockets(Carrier::Quic).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn links_over_tcp_keep_every_promise() {
+async fn tcp_transport_passes_suite() {
     sockets(Carrier::Tcp).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn links_over_plain_tcp_keep_every_promise() {
+async fn plain_tcp_transport_passes_suite() {
     sockets(Carrier::TcpPlain).await;
 }
 
 #[tokio::test]
-async fn the_transport_of_the_documentation_keeps_what_a_node_needs() {
+async fn documented_transport_passes_basic_suite() {
     let ids = [1, 2].map(ReplicaId::new);
     let address = |id| {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -212,7 +212,7 @@ impl Transport for Flawed {
 
 /// The suite's panic message names the violated requirement.
 #[tokio::test]
-async fn a_transport_that_breaks_a_promise_does_not_pass() {
+async fn suite_catches_each_faulty_transport() {
     for (flaw, words) in [
         (Flaw::AltersFrames, "a frame must arrive unaltered"),
         (Flaw::TellsAnotherLife, "Up must name the peer and its incarnation"),

@@ -132,7 +132,7 @@ fn commands_answer_as_redis_does() {
 }
 
 #[test]
-fn equal_contents_by_equal_writes_have_equal_hashes_and_others_differ() {
+fn hash_depends_only_on_contents_and_write_count() {
     let run = |lines: &[&str]| {
         let mut store = Store::default();
         for line in lines {
@@ -166,7 +166,7 @@ fn the_hash_is_the_same_in_every_release() {
 }
 
 #[test]
-fn a_group_stops_at_many_bytes_and_hands_the_rest_back() {
+fn group_stops_at_the_reply_limit_and_returns_the_rest() {
     let mut store = Store::default();
     let big = Bytes::from(vec![0; crate::limits::VALUE_BYTES_MAX]);
     let set = Op::Write(Write::Set {
@@ -185,7 +185,7 @@ fn a_group_stops_at_many_bytes_and_hands_the_rest_back() {
 }
 
 #[test]
-fn operations_have_a_form_in_the_log_that_stays() {
+fn log_encoding_of_operations_is_stable() {
     let op = Op::Write(Write::Set {
         key: Bytes::from_static(b"k"),
         value: Bytes::from_static(b"v"),

@@ -88,7 +88,7 @@ fn led_by_the_first(cluster: &Cluster) {
 }
 
 #[test]
-fn a_majority_is_lost_for_good_and_the_documented_commands_bring_the_store_back() {
+fn documented_commands_recover_from_losing_a_majority() {
     let mut cluster = Cluster::started(3);
     led_by_the_first(&cluster);
     let mut client = cluster.client(1);
@@ -264,7 +264,7 @@ fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
 
 /// After a clean shutdown and restart of all replicas, no write is lost and few elections are held.
 #[test]
-fn a_whole_cluster_stops_and_starts_again() {
+fn full_cluster_restart_loses_no_write() {
     let mut cluster = Cluster::started(3);
     let leader = settled(&cluster) as u16;
     let mut told = set(&mut cluster.client(leader), 0..200);
@@ -311,7 +311,7 @@ fn a_whole_cluster_stops_and_starts_again() {
 }
 
 #[test]
-fn an_operator_makes_snapshots_trims_logs_and_looks_at_directories() {
+fn paxosctl_snapshots_trims_and_exports() {
     let mut cluster = Cluster::started(3);
     let leader = settled(&cluster) as u16;
     let home = cluster.home(leader);

@@ -231,7 +231,7 @@ fn pause_a_leader() -> (Duration, Duration) {
 /// Three replicas in one process keep their data across a clean shutdown and a kill, on every
 /// transport.
 #[test]
-fn kv_alone_starts_again_where_it_was() {
+fn demo_cluster_keeps_its_data_across_restarts() {
     let scratch = tempfile::tempdir().unwrap();
     let data = scratch.path().join("data");
     let port = crate::cluster::free_base_port();
@@ -302,7 +302,7 @@ impl Drop for Mounted {
 /// itself once there is space.
 #[test]
 #[ignore = "mounts a file system of 20 MiB, which needs privileges"]
-fn p31_a_full_disk_under_one_replica_is_borne_and_left_behind() {
+fn p31_cluster_survives_one_full_disk_and_the_replica_recovers() {
     let mut cluster = Cluster::laid_out(3);
     let small = Mounted::over(&cluster.home(1).join("data"), 20);
     (1..=3).for_each(|id| cluster.start(id));

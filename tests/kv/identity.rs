@@ -60,7 +60,7 @@ fn three_and_roles() -> (Cluster, u16, u16, u16) {
 /// A disk fails and is restored from a backup. The replica has not restarted since the backup, so
 /// its incarnation is the one that its peers expect.
 #[test]
-fn a_restored_backup_that_forgot_votes_of_the_same_life() {
+fn restored_directory_of_the_same_incarnation_is_rejected() {
     let (mut cluster, leader, victim, third) = three_and_roles();
     let backup = cluster.scratch().join("backup");
     cluster.process(victim).signal("STOP");
@@ -81,7 +81,7 @@ fn a_restored_backup_that_forgot_votes_of_the_same_life() {
 
 /// As above, but the replica restarted after the backup, so the incarnation reveals the rollback.
 #[test]
-fn a_restored_backup_of_an_earlier_life() {
+fn restored_directory_of_an_earlier_incarnation_is_rejected() {
     let (mut cluster, leader, victim, _) = three_and_roles();
     cluster.kill(victim);
     let backup = cluster.scratch().join("backup");
@@ -100,7 +100,7 @@ fn a_restored_backup_of_an_earlier_life() {
 
 /// A copy of a running replica's directory is started with the same id and key.
 #[test]
-fn a_copy_beside_the_original_that_runs() {
+fn copy_of_a_running_replica_is_rejected() {
     let (mut cluster, leader, original, third) = three_and_roles();
     let copy = cluster.scratch().join("copy");
     cluster.process(original).signal("STOP");
@@ -133,7 +133,7 @@ fn elsewhere(home: &Path) -> &Path {
 
 /// Two copies of a stopped replica's directory start at once, both in the next incarnation.
 #[test]
-fn two_copies_of_one_directory_at_once() {
+fn one_of_two_concurrent_copies_is_rejected() {
     let (mut cluster, leader, victim, _) = three_and_roles();
     cluster.process(victim).signal("INT");
     assert_eq!(cluster.process(victim).wait(), 0);
@@ -155,7 +155,7 @@ fn two_copies_of_one_directory_at_once() {
 
 /// An operator recreates a lost replica with `kv init`, which makes a new cluster with new keys.
 #[test]
-fn a_replica_that_is_laid_out_anew() {
+fn reinitialized_replica_is_rejected() {
     let (mut cluster, leader, victim, _) = three_and_roles();
     cluster.kill(victim);
     let anew = Cluster::laid_out(3);
@@ -192,7 +192,7 @@ fn a_replica_that_is_laid_out_anew() {
 
 /// An empty data directory is rejected as unformatted, and is not formatted automatically.
 #[test]
-fn an_emptied_directory() {
+fn emptied_data_directory_is_rejected() {
     let (mut cluster, leader, victim, _) = three_and_roles();
     cluster.kill(victim);
     let data = cluster.home(victim).join("data");

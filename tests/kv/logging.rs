@@ -26,7 +26,7 @@ fn control_characters_are_escaped() {
 }
 
 #[test]
-fn lines_of_three_in_one_process_say_whose_they_are() {
+fn demo_log_lines_name_their_replica() {
     let scratch = tempfile::tempdir().unwrap();
     let (data, port) = (scratch.path().join("d"), free_base_port().to_string());
     let kv = Process::start(&["--data", data.to_str().unwrap(), "--base-port", &port]);
@@ -69,7 +69,7 @@ fn a_lost_leader_is_a_warning() {
 }
 
 #[test]
-fn a_trace_tells_as_json_what_became_of_a_put() {
+fn json_trace_records_each_step_of_a_write() {
     let mut cluster = Cluster::laid_out(1);
     let trace = cluster.scratch().join("trace.jsonl");
     cluster.start_with(1, &["--trace-out", trace.to_str().unwrap()]);

@@ -295,7 +295,7 @@ fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
 /// The replicas that removed it have since restarted and trimmed that part of the log. The first
 /// peer that it reaches must still report the removal, not an unknown key.
 #[test]
-fn a_replica_that_comes_back_long_after_it_was_removed_is_told_so_and_stops() {
+fn long_removed_replica_learns_of_its_removal_and_stops() {
     let mut cluster = Cluster::started(3);
     let gone = leader(&cluster) % 3 + 1;
     cluster.kill(gone);
@@ -323,7 +323,7 @@ fn a_replica_that_comes_back_long_after_it_was_removed_is_told_so_and_stops() {
 }
 
 #[test]
-fn a_member_that_moves_to_another_port_is_found_there() {
+fn moved_member_is_reached_on_its_new_port() {
     let mut cluster = Cluster::started(3);
     let lead = leader(&cluster);
     let moved = cluster.ids().find(|id| *id != lead).unwrap();
@@ -344,7 +344,7 @@ fn a_member_that_moves_to_another_port_is_found_there() {
 }
 
 #[test]
-fn mistakes_about_members_are_told_and_change_nothing() {
+fn invalid_membership_commands_fail_and_change_nothing() {
     let cluster = Cluster::started(3);
     leader(&cluster);
     let c = place(&cluster);

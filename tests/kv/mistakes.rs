@@ -34,7 +34,7 @@ fn help_goes_to_standard_output() {
 }
 
 #[test]
-fn unknown_options_and_commands() {
+fn unknown_option_or_subcommand_is_a_usage_error() {
     assert_eq!(run(&["--nonsense"]).status.code(), Some(2));
     assert!(line_of(&run(&["--nonsense"])).contains("--nonsense"));
     assert!(line_of(&run(&["explode"])).contains("explode"));
@@ -61,7 +61,7 @@ fn init_touches_nothing_that_exists() {
 }
 
 #[test]
-fn init_writes_what_serve_needs_and_nobody_else_may_read_keys() {
+fn init_writes_complete_configs_and_private_keys() {
     let cluster = Cluster::laid_out(9);
     for id in cluster.ids() {
         let key = fs::metadata(cluster.home(id).join("key.pem")).unwrap();
@@ -74,7 +74,7 @@ fn init_writes_what_serve_needs_and_nobody_else_may_read_keys() {
 }
 
 #[test]
-fn directories_that_are_missing_or_not_laid_out() {
+fn missing_or_uninitialized_directory_is_reported() {
     let cluster = Cluster::laid_out(1);
     let line = line_of(&run(&["serve", "/nonexistent/1"]));
     assert!(line.contains("/nonexistent/1/config.toml"), "{line}");
@@ -93,7 +93,7 @@ fn directories_that_are_missing_or_not_laid_out() {
 }
 
 #[test]
-fn a_directory_laid_out_for_other_ports() {
+fn base_port_that_differs_from_the_stored_one_is_rejected() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("d");
     let dir = dir.to_str().unwrap();
@@ -104,7 +104,7 @@ fn a_directory_laid_out_for_other_ports() {
 }
 
 #[test]
-fn a_corrupt_config_is_named_with_its_line() {
+fn config_error_names_the_file_and_line() {
     let cluster = Cluster::laid_out(1);
     let file = cluster.home(1).join("config.toml");
     let good = fs::read_to_string(&file).unwrap();
@@ -142,7 +142,7 @@ fn a_corrupt_config_is_named_with_its_line() {
 }
 
 #[test]
-fn a_key_that_others_can_read_or_that_is_none() {
+fn exposed_invalid_or_missing_key_is_rejected() {
     let cluster = Cluster::laid_out(1);
     let key = cluster.home(1).join("key.pem");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
@@ -178,7 +178,7 @@ fn busy_ports_are_named() {
 }
 
 #[test]
-fn a_busy_port_of_any_replica_stops_kv_alone_before_it_starts_any() {
+fn demo_with_a_busy_port_fails_before_creating_anything() {
     let scratch = tempfile::tempdir().unwrap();
     let data = scratch.path().join("d");
     let base = free_base_port();
@@ -205,7 +205,7 @@ fn a_busy_port_of_any_replica_stops_kv_alone_before_it_starts_any() {
 }
 
 #[test]
-fn init_says_how_to_start_each_and_version_is_told() {
+fn init_prints_start_commands_and_version_is_printed() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("c");
     let output = run(&["init", dir.to_str().unwrap(), "--replicas", "3"]);
@@ -221,7 +221,7 @@ fn init_says_how_to_start_each_and_version_is_told() {
 }
 
 #[test]
-fn a_second_process_on_one_directory_disturbs_nobody() {
+fn second_process_on_a_directory_fails_and_the_first_continues() {
     let mut cluster = Cluster::started(1);
     cluster.leader();
     let line = serve(&cluster, 1);
@@ -242,7 +242,7 @@ fn another_replicas_log_is_refused() {
 }
 
 #[test]
-fn a_start_says_who_it_is_and_how_much_memory_it_may_take() {
+fn banner_shows_the_replica_and_its_memory_limit() {
     let mut cluster = Cluster::started(1);
     cluster.leader();
     for text in ["replica 1 of cluster", "clients on 127.0.0.1:", "memory stays under"] {

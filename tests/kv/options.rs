@@ -103,7 +103,7 @@ fn parses_serve_options() {
 }
 
 #[test]
-fn replicas_serve_from_as_many_threads_as_they_are_told() {
+fn threads_option_sets_the_worker_count() {
     let mut cluster = Cluster::laid_out(3);
     for id in cluster.ids() {
         cluster.start_with(id, &["--threads", &id.to_string()]);
@@ -117,7 +117,7 @@ fn replicas_serve_from_as_many_threads_as_they_are_told() {
 }
 
 #[test]
-fn each_mistake_is_one_line_that_names_it() {
+fn each_usage_error_is_one_line_that_names_the_argument() {
     let mistakes = [
         ("--frobnicate", "unexpected argument '--frobnicate'"),
         ("frobnicate", "'frobnicate'"),

@@ -49,7 +49,7 @@ fn error_of(bytes: &[u8]) -> ProtocolError {
 }
 
 #[test]
-fn a_pipeline_is_the_same_cut_at_every_byte() {
+fn pipeline_parses_the_same_when_split_at_any_byte() {
     let mut stream = encode(&[b"SET", b"k\r\n$3\r\n", b"\0\xff*1\r\n"]);
     stream.extend_from_slice(b"*0\r\n*-1\r\n\r\n");
     stream.extend_from_slice(b"  set 'a b' \"\\x41\\n\\\"\"  \r\n");
@@ -71,7 +71,7 @@ fn a_pipeline_is_the_same_cut_at_every_byte() {
 }
 
 #[test]
-fn an_unfinished_request_waits_and_nothing_else() {
+fn incomplete_request_waits_for_more_input() {
     let stream = encode(&[b"SET", b"key", b"value"]);
     for length in 0..stream.len() {
         let (found, result) = requests([&stream[..length]]);
@@ -80,7 +80,7 @@ fn an_unfinished_request_waits_and_nothing_else() {
 }
 
 #[test]
-fn breaches_are_named() {
+fn protocol_violations_get_specific_errors() {
     use ProtocolError::{
         BulkLength, ExpectedDollar, ExpectedEnd, InlineTooLong, MultibulkLength, Quotes,
         RequestTooLarge, TooManyArguments,
@@ -144,7 +144,7 @@ fn an_oversized_request_gets_one_error_and_is_not_buffered() {
 }
 
 #[test]
-fn a_length_that_is_only_claimed_allocates_nothing() {
+fn declared_length_allocates_nothing() {
     let mut parser = Parser::new();
     let mut arguments = Vec::new();
     parser.buffer_mut().extend_from_slice(b"*1024\r\n$1000000\r\nabc");
@@ -154,7 +154,7 @@ fn a_length_that_is_only_claimed_allocates_nothing() {
 }
 
 #[test]
-fn arguments_are_slices_of_what_was_received() {
+fn arguments_are_slices_of_the_receive_buffer() {
     let mut parser = Parser::new();
     let mut arguments = Vec::new();
     let stream = encode(&[b"SET", b"key", &[b'v'; 100]]);
@@ -173,7 +173,7 @@ fn random(state: &mut u64) -> u64 {
 }
 
 #[test]
-fn no_bytes_panic_and_cutting_never_changes_the_result() {
+fn random_input_never_panics_and_fragmentation_does_not_matter() {
     let alphabet = b"*$0123456789\r\n\r\n\r\n-ab \"'\\x\0\xff";
     let mut accepted = 0;
     let mut refused = 0;
@@ -208,13 +208,13 @@ fn deep_nesting_is_refused_where_it_begins() {
 }
 
 #[test]
-fn empty_requests_without_end_take_no_stack() {
+fn many_empty_requests_do_not_overflow_the_stack() {
     let stream = b"*0\r\n\r\n*-5\r\n".repeat(100_000);
     assert_eq!(requests([&stream[..]]), (vec![], Ok(0)));
 }
 
 #[test]
-fn integers_have_one_form() {
+fn only_canonical_integers_parse() {
     let good: [(&[u8], i64); 5] = [
         (b"0", 0),
         (b"-1", -1),
@@ -236,7 +236,7 @@ fn integers_have_one_form() {
 }
 
 #[test]
-fn replies_have_the_bytes_of_the_protocol() {
+fn replies_encode_as_resp() {
     let reply = Reply::Array(vec![
         Reply::Simple("OK"),
         Reply::Error("ERR two\r\nlines".into()),

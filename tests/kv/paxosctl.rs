@@ -71,7 +71,7 @@ pub(crate) fn settled(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn an_operator_sees_the_cluster_and_moves_its_leader() {
+fn paxosctl_shows_status_and_transfers_leadership() {
     let cluster = Cluster::started(3);
     let place = everybody(&cluster);
     let shown = wait_for("a table of three", || {
@@ -137,7 +137,7 @@ fn a_watch_prints_each_change() {
 /// O7: "An order whose answer did not come may have been carried out. Nothing is withdrawn when a connection
 /// ends."
 #[test]
-fn an_order_without_an_answer_may_have_been_carried_out() {
+fn admin_request_takes_effect_after_the_client_disconnects() {
     let cluster = Cluster::started(3);
     let leader = settled(&cluster);
     let socket = cluster.home(leader as u16).join("admin.sock");
@@ -152,7 +152,7 @@ fn an_order_without_an_answer_may_have_been_carried_out() {
 }
 
 #[test]
-fn who_does_not_answer_is_told_from_who_refuses() {
+fn paxosctl_distinguishes_unreachable_from_refused() {
     let mut cluster = Cluster::started(3);
     let (leader, place) = (settled(&cluster), everybody(&cluster));
     let paused = (leader % 3 + 1) as u16;
@@ -205,7 +205,7 @@ fn who_does_not_answer_is_told_from_who_refuses() {
 }
 
 #[test]
-fn mistakes_on_the_command_line_end_with_two() {
+fn paxosctl_usage_errors_exit_with_code_two() {
     let nothing: [&str; 0] = [];
     assert!(complaint(&paxosctl(&nothing), 2).contains("paxosctl --help"));
     assert!(complaint(&paxosctl(&["explode", "c"]), 2).contains("subcommand 'explode'"));
@@ -234,7 +234,7 @@ fn mistakes_on_the_command_line_end_with_two() {
 }
 
 #[test]
-fn the_socket_can_be_elsewhere_and_a_replica_serves_without_one_that_cannot_be() {
+fn admin_socket_is_required_only_when_given_explicitly() {
     let mut cluster = Cluster::laid_out(1);
     let home = cluster.home(1);
     let elsewhere = cluster.scratch().join("elsewhere");

@@ -21,7 +21,7 @@ fn assert_refused_on_both_sides(cluster: &mut Cluster, ids: [u16; 2], why: &str)
 }
 
 #[test]
-fn an_unknown_key() {
+fn peer_with_an_unknown_key_is_rejected() {
     let mut cluster = Cluster::laid_out(3);
     let stranger = Cluster::laid_out(1);
     // Replica 3 uses a key that the others do not know.
@@ -67,7 +67,7 @@ fn anothers_id() {
 
 /// A replica whose log was replaced by an empty one may have forgotten votes.
 #[test]
-fn a_known_id_with_an_empty_log() {
+fn known_id_with_an_empty_log_is_rejected() {
     let mut cluster = Cluster::laid_out(3);
     let fresh = cluster.scratch().join("fresh");
     copy_dir(&cluster.home(3).join("data"), &fresh);

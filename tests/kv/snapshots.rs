@@ -20,7 +20,7 @@ fn key(number: u64) -> Bytes {
 }
 
 #[test]
-fn a_copy_of_the_map_never_changes_and_the_map_does() {
+fn map_clone_is_unaffected_by_later_writes() {
     let mut map = Map::default();
     let mut truth: BTreeMap<Bytes, Bytes> = BTreeMap::new();
     let mut copies: Vec<(Map, BTreeMap<Bytes, Bytes>)> = Vec::new();
@@ -56,7 +56,7 @@ fn image_of(store: &Store) -> Vec<u8> {
 }
 
 #[test]
-fn equal_maps_have_equal_images_whatever_led_to_them_and_are_restored_whole() {
+fn equal_maps_have_equal_images_that_restore_completely() {
     let (mut rising, mut falling) = (Store::default(), Store::default());
     rising.execute((0..5_000).map(set).collect());
     falling.execute((0..5_000).rev().map(set).collect());

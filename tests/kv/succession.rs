@@ -30,7 +30,7 @@ fn depose(cluster: &mut Cluster) -> Duration {
 /// `KV_KILLS` overrides the number of kills.
 #[test]
 #[ignore = "takes some minutes, and needs an idle machine"]
-fn a_leader_that_is_killed_has_an_heir_within_an_election_timeout() {
+fn killed_leader_is_replaced_within_an_election_timeout() {
     let kills = std::env::var("KV_KILLS").map_or(100, |text| text.parse().unwrap());
     let mut cluster = Cluster::started(3);
     let mut took: Vec<_> = (0..kills).map(|_| depose(&mut cluster)).collect();

@@ -403,12 +403,12 @@ fn come_back(is_loaded: bool, late: Duration) {
 
 #[test]
 #[ignore = "takes 6 GiB of memory and 12 GiB of disk, and needs a release build"]
-fn r36_a_gib_comes_to_a_replica_of_an_idle_cluster_and_heartbeats_are_in_time() {
+fn r36_gib_snapshot_on_an_idle_cluster_does_not_delay_heartbeats() {
     come_back(false, Duration::from_millis(2));
 }
 
 #[test]
 #[ignore = "takes 6 GiB of memory and 12 GiB of disk, and needs a release build"]
-fn r36_a_gib_comes_to_a_replica_at_full_load_without_an_election() {
+fn r36_gib_snapshot_at_full_load_causes_no_election() {
     come_back(true, ELECTION_TIMEOUT / 10);
 }

@@ -42,7 +42,7 @@ fn a_cluster_goes_from_tcp_to_quic_replica_by_replica_and_loses_no_write() {
 }
 
 #[test]
-fn replicas_without_keys_serve_and_warn_of_it() {
+fn plain_tcp_works_and_logs_a_warning() {
     let mut cluster = over("tcp-plain");
     let leader = cluster.leader();
     assert_eq!(cluster.client(leader).say("SET a b").unwrap(), Answer::ok());

@@ -142,7 +142,7 @@ fn a_request_arrives_in_single_bytes() {
 }
 
 #[test]
-fn a_breach_of_the_protocol_is_answered_and_closes() {
+fn protocol_violation_gets_an_error_and_closes_the_connection() {
     let server = Server::start();
     let mut client = server.client();
     let mut stream = encode(&["SET", "a", "1"]);
@@ -162,7 +162,7 @@ fn a_breach_of_the_protocol_is_answered_and_closes() {
 }
 
 #[test]
-fn sizes_up_to_the_limits_work_and_beyond_them_are_named() {
+fn sizes_up_to_the_limits_work_and_larger_ones_get_toolarge() {
     let server = Server::start();
     let mut client = server.client();
     let key = vec![b'k'; KEY_BYTES_MAX];
@@ -218,7 +218,7 @@ fn a_mixed_pipeline_of_large_replies_loses_and_repeats_nothing() {
 }
 
 #[test]
-fn failures_say_by_their_first_word_what_happened() {
+fn each_failure_has_its_error_code() {
     let server = Server::start();
     let mut client = server.client();
     let failures = [
@@ -258,7 +258,7 @@ fn connections_together_hold_no_more_than_their_budget() {
 }
 
 #[test]
-fn closing_answers_what_was_sent_and_ends() {
+fn shutdown_answers_received_requests_and_closes() {
     let server = Server::start();
     let mut clients: Vec<_> = (0..20).map(|_| server.client()).collect();
     for client in &mut clients {

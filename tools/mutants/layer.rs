@@ -173,7 +173,7 @@ const PROPERTIES: [&str; 7] = [
     "quorum::weights_intersect",
     "quorum::counts_intersect",
     "quorum::sets_intersect",
-    "sessions::the_table_decides",
+    "sessions::table_matches_reference_model",
     "single::changes_of_a_register",
     "single::one_value_is_chosen",
 ];
@@ -181,15 +181,15 @@ const PROPERTIES: [&str; 7] = [
 const SLOW: [&str; 11] = [
     "presets::",
     "elections::e12_a_cluster",
-    "rejoin::a_replica_isolated",
-    "salvage::b6_what_was_chosen",
-    "flow::a_follower_at",
-    "config::no_message_takes",
-    "leases::a_lease_outlives",
-    "changes::r46_one_three_five",
-    "changes::r47_no_seed",
+    "rejoin::rejoin_after_1_000_election_timeouts",
+    "salvage::b6_salvage_keeps_every_value_chosen",
+    "flow::slow_follower_does_not_slow",
+    "config::no_message_exceeds",
+    "leases::leases_do_not_overlap",
+    "changes::r46_cluster_grows_and_shrinks",
+    "changes::r47_random_membership_changes",
     "history::n10_quorums_intersect",
-    "agreement::a_digest_tells",
+    "agreement::digest_distinguishes",
 ];
 
 /// The command that a layer runs.

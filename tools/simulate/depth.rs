@@ -62,7 +62,7 @@ mod tests {
     /// A quorum needed a replica whose snapshot arrived a few bytes per round trip. In the first
     /// seed, such replicas also won election after election (E10).
     #[test]
-    fn a_quorum_that_waits_for_a_snapshot_serves_in_time() {
+    fn quorum_waiting_for_a_snapshot_serves_in_time() {
         assert_pass(42_012_128);
         assert_pass(42_016_061);
     }
@@ -70,13 +70,13 @@ mod tests {
     /// A lying fsync left a hole in a log. The second restart reported one more lost vote than the
     /// first, for an empty slot, and the checker demanded a new cause for it.
     #[test]
-    fn a_hole_that_is_not_mended_is_a_cause_of_doubt() {
+    fn unrepaired_log_hole_explains_a_lost_vote() {
         assert_pass(42_020_293);
     }
 
     /// The simulator flipped a bit in both copies of a value.
     #[test]
-    fn no_slot_rots_twice() {
+    fn bit_rot_never_hits_both_copies_of_a_slot() {
         assert_eq!(Depth::Log.run(41_064_645, &Limits::default()).violation, None);
         assert_pass(42_035_581);
     }
@@ -85,7 +85,7 @@ mod tests {
     /// change takes effect, restarted and campaigned. R13 allows that, but the checker applied the
     /// old lease terms.
     #[test]
-    fn a_start_beyond_the_end_of_leases_sits_none_out() {
+    fn restart_after_leases_end_skips_the_lease_wait() {
         for (depth, seed) in [
             (Depth::Log, 95_338),
             (Depth::Log, 180_786),
@@ -99,7 +99,7 @@ mod tests {
     /// A membership change left a single voter, whose log had undetected bit rot. The simulator
     /// expected it to serve although no peer could repair it.
     #[test]
-    fn who_is_left_alone_with_a_damaged_log_is_stranded() {
+    fn sole_voter_with_a_damaged_log_counts_as_stranded() {
         let outcome = Depth::Log.run(118_672, &Limits::default());
         assert_eq!((outcome.violation, outcome.totals.stranded), (None, 1));
     }
@@ -108,7 +108,7 @@ mod tests {
     /// The candidate dropped it (Q2) and proposed, within that prefix, the values reported as
     /// chosen. The monitor wrongly checked it against the retransmitted page (P3).
     #[test]
-    fn a_page_that_comes_again_reports_no_longer_prefix() {
+    fn monitor_ignores_prefix_of_a_retransmitted_page() {
         assert_eq!(Depth::Core.run(627_471, &Limits::default()).violation, None);
     }
 
@@ -116,14 +116,14 @@ mod tests {
     /// replica had persisted that incarnation, a page with a lower trim point arrived from the
     /// previous one. The replica refused the page, but the monitor treated it as current (N6).
     #[test]
-    fn a_page_of_an_earlier_life_takes_no_trim_back() {
+    fn page_from_earlier_incarnation_does_not_lower_the_trim_point() {
         assert_eq!(Depth::Core.run(690_323, &Limits::default()).violation, None);
     }
 
     /// The simulator healed a minimal quorum, and one member had yet to discover that it had lost a
     /// committed value (X3).
     #[test]
-    fn who_will_find_damage_is_not_relied_on() {
+    fn healed_quorum_excludes_replica_with_undetected_damage() {
         assert_pass(42_041_837);
     }
 }

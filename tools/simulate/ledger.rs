@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_goes_on_after_the_last_whole_block_of_its_commit() {
+    fn run_resumes_after_the_last_passed_block_of_its_commit() {
         let (one, other) = (campaign("aaaa"), campaign("bbbb"));
         let mut ledger = String::new();
         assert_eq!(one.resume(&ledger, 5), 5);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_misses_what_all_of_its_blocks_missed() {
+    fn event_is_missing_only_if_every_block_missed_it() {
         let (one, mut crashed) = (campaign("aaaa"), report(100, &[]));
         crashed.totals.crashes = 1;
         let ledger = one.line(0, &report(100, &[])) + &one.line(100, &crashed);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_was_cut_off_counts_for_nothing() {
+    fn truncated_ledger_line_is_ignored() {
         let one = campaign("aaaa");
         let line = one.line(0, &report(100, &[]));
         for length in 0..line.len() - 1 {
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ledger_is_kept_and_continued() {
+    fn longer_run_appends_to_the_existing_ledger() {
         let dir = tempfile::tempdir().expect("a directory for the test");
         let path = dir.path().join("ledger");
         let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();

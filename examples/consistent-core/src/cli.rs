@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn each_line_of_the_usage_is_understood() {
+    fn parses_each_subcommand_and_its_options() {
         let demo = Invocation::Demo { data: "x".into(), port: 5000 };
         assert_eq!(parsed("--data x --port 5000"), Ok(demo));
         let init = Invocation::Init { dir: "x".into(), replicas: 3, port: PORT_DEFAULT };

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_over_after_its_time_and_not_before() {
+    fn lease_expires_after_its_ttl_and_not_before() {
         let (clocks, id, begin) = (Clocks::default(), LeaseId(1), Instant::now());
         clocks.update(id, Some(&lease(10, 3)));
         let noted = Instant::now();
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_and_a_new_leader_give_the_full_time_again() {
+    fn renewal_or_leader_change_restarts_the_ttl() {
         let (clocks, id) = (Clocks::default(), LeaseId(1));
         clocks.update(id, Some(&lease(10, 0)));
         let later = Instant::now() + Duration::from_secs(9);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_beyond_all_clocks_has_no_end() {
+    fn ttl_that_overflows_the_clock_never_expires() {
         let clocks = Clocks::default();
         clocks.replace([(LeaseId(1), &lease(i64::MAX, 0))].into_iter());
         assert_eq!(clocks.expired(Instant::now() + Duration::from_secs(1 << 40)), []);

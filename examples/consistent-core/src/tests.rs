@@ -85,7 +85,7 @@ fn events(answer: &WatchResponse) -> Vec<(String, String, i64)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_watches_share_a_stream_and_each_is_told_its_own() {
+async fn watches_on_one_stream_receive_only_their_own_events() {
     let core = Core::start(MEMBERS).await;
     let (writer, reader) = (core.client(0).await, core.client(1).await);
     let first = writer.put("a1", "x").await.unwrap();
@@ -114,7 +114,7 @@ async fn many_watches_share_a_stream_and_each_is_told_its_own() {
 
 /// `grpcurl` closes its sending side and then keeps listening.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_goes_on_when_nothing_more_is_asked() {
+async fn watch_continues_after_the_client_stops_sending() {
     let core = Core::start(MEMBERS).await;
     let client = core.client(0).await;
     let mut watching = client.watch().await.unwrap();
@@ -127,7 +127,7 @@ async fn a_watch_goes_on_when_nothing_more_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn n14_a_watch_of_what_is_compacted_is_told_where_the_history_begins() {
+async fn n14_watch_of_a_compacted_revision_gets_the_compact_revision() {
     let core = Core::start(MEMBERS).await;
     let client = core.client(0).await;
     client.put("k", "1").await.unwrap();
@@ -147,7 +147,7 @@ async fn n14_a_watch_of_what_is_compacted_is_told_where_the_history_begins() {
 
 /// Writes far more than the server buffers for a client, which then reads all of it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_read_misses_nothing() {
+async fn slow_watcher_misses_no_event() {
     const PUTS: usize = 400;
     let core = Core::start(MEMBERS).await;
     let client = core.client(0).await;
@@ -169,7 +169,7 @@ async fn a_client_that_does_not_read_misses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_leader_those_who_need_one_are_told() {
+async fn only_calls_that_require_a_leader_fail_without_one() {
     let core = Core::start(1).await;
     let client = core.client(0).await;
     let range = || RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
@@ -185,7 +185,7 @@ async fn without_a_leader_those_who_need_one_are_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_that_needs_a_leader_ends_when_there_is_none_for_long() {
+async fn watch_that_requires_a_leader_ends_without_one() {
     let mut core = Core::start(2).await;
     let client = core.client(0).await;
     client.put("k", "v").await.unwrap();
@@ -198,7 +198,7 @@ async fn a_watch_that_needs_a_leader_ends_when_there_is_none_for_long() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_agree_on_the_state_and_say_who_they_are() {
+async fn members_report_equal_hashes_and_their_own_ids() {
     let core = Core::start(MEMBERS).await;
     let revision = core.client(2).await.put("k", "v").await.unwrap();
     let mut hashes = Vec::new();
@@ -230,7 +230,7 @@ async fn members_agree_on_the_state_and_say_who_they_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_served_is_unimplemented() {
+async fn unsupported_methods_return_unimplemented() {
     let core = Core::start(1).await;
     let client = core.client(0).await;
     for method in ["/etcdserverpb.Auth/RoleList", "/v3lockpb.Lock/Lock", "/x"] {
@@ -243,7 +243,7 @@ async fn what_is_not_served_is_unimplemented() {
 
 /// Renders the page in Chromium, if it is installed.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_shows_each_member_and_who_leads() {
+async fn status_page_shows_the_members_and_the_leader() {
     let core = Core::start(MEMBERS).await;
     core.client(0).await.put("k", "v").await.unwrap();
     let address = format!("http://127.0.0.1:{}/", core.port);

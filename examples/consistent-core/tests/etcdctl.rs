@@ -186,7 +186,7 @@ fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
 /// When a lock's holder is killed, the next waiter gets the lock after the lease expires, never
 /// before.
 #[test]
-fn a_lock_goes_on_when_its_holder_is_killed() {
+fn lock_passes_to_the_next_waiter_when_its_holder_is_killed() {
     if etcdctl().is_none() {
         return;
     }
@@ -212,7 +212,7 @@ fn a_lock_goes_on_when_its_holder_is_killed() {
 /// Of two candidates, the second is elected once the first is killed and its lease expires, and an
 /// observer sees both. `etcdctl elect` uses one-minute leases.
 #[test]
-fn the_next_is_elected_when_the_first_is_killed() {
+fn second_candidate_is_elected_when_the_first_is_killed() {
     if etcdctl().is_none() {
         return;
     }
@@ -235,7 +235,7 @@ fn the_next_is_elected_when_the_first_is_killed() {
 /// A service that renews its lease stays registered well beyond the TTL, and disappears soon after
 /// it is killed. A client that reads the registry and then watches it sees the deletion.
 #[test]
-fn a_service_is_registered_while_it_lives() {
+fn service_stays_registered_until_it_is_killed() {
     if etcdctl().is_none() {
         return;
     }
@@ -263,7 +263,7 @@ fn a_service_is_registered_while_it_lives() {
 /// The leader is killed shortly before a lease expires. The holder gets extra time, never less, and
 /// all members report the expiry at the same revision.
 #[test]
-fn a_lease_is_not_over_early_because_the_leader_is_killed() {
+fn killing_the_leader_does_not_shorten_a_lease() {
     if etcdctl().is_none() {
         return;
     }
@@ -299,7 +299,7 @@ fn a_lease_is_not_over_early_because_the_leader_is_killed() {
 /// Without a quorum, a put fails with etcd's message before `etcdctl` times out, and a serializable
 /// read succeeds.
 #[test]
-fn one_of_three_answers_what_it_can() {
+fn minority_fails_writes_and_serves_serializable_reads() {
     if etcdctl().is_none() {
         return;
     }
@@ -328,7 +328,7 @@ fn one_of_three_answers_what_it_can() {
 
 /// If etcd is installed, checks that both give the same output for every command in `commands.txt`.
 #[test]
-fn etcdctl_sees_no_difference() {
+fn etcdctl_output_matches_etcd() {
     let etcd = std::env::var_os("ETCD").unwrap_or_else(|| "etcd".into());
     if etcdctl().is_none() || Command::new(etcd).arg("--version").output().is_err() {
         eprintln!("there is no etcd: not checked");
@@ -350,7 +350,7 @@ fn etcdctl_sees_no_difference() {
 /// section fails if two clients are in it at once.
 #[test]
 #[ignore = "takes some minutes"]
-fn two_never_hold_a_lock() {
+fn lock_is_exclusive_under_faults() {
     const CONTENDERS: usize = 4;
     const EACH: usize = 50;
     if etcdctl().is_none() {

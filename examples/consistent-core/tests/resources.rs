@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(dead_code, reason = "the client and its messages are included whole")]
 
-#[path = "../src/client.rs"]
+#[path = "../src/node/client.rs"]
 mod client;
 #[path = "../src/api/messages.rs"]
 mod messages;
@@ -78,7 +78,7 @@ impl Drop for Member {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn surplus_clients_are_told_why_and_the_member_goes_on() {
+async fn surplus_clients_get_an_error_and_the_member_keeps_serving() {
     let member = Member::start(Stdio::null);
     let writer = member.writer().await;
     let idle: Vec<_> = (0..130).map(|_| TcpStream::connect(&member.address).unwrap()).collect();

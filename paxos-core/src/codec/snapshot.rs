@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn facts_survive_their_encoding_and_no_prefix_or_extension_does() {
+    fn meta_round_trips_and_rejects_truncated_or_trailing_bytes() {
         let bytes = encode_snapshot_meta(&meta());
         assert_eq!(decode_snapshot_meta(&bytes), Ok(meta()));
         for len in 0..bytes.len() {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_snapshot_is_is_not_read() {
+    fn decode_rejects_invalid_slot_or_memberships() {
         let read = |meta: &SnapshotMeta| decode_snapshot_meta(&encode_snapshot_meta(meta));
         let field = |name| Err(DecodeError::Field(name));
         assert_eq!(read(&SnapshotMeta { slot: Slot::ZERO, ..meta() }), field("slot"));

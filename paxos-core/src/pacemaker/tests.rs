@@ -71,7 +71,7 @@ fn candidates_that_are_outbid_leave_time_for_a_slow_disk() {
 }
 
 #[test]
-fn a_pause_is_a_heartbeat_that_is_late_by_more_than_an_election_timeout() {
+fn heartbeat_overdue_by_an_election_timeout_is_a_pause() {
     let pacemaker = start(&three());
     assert_eq!([500, 501].map(|now| pacemaker.was_paused(at(now))), [false, true]);
 }
@@ -86,7 +86,7 @@ fn heartbeats_are_remembered_as_long_as_their_echo_counts() {
 }
 
 #[test]
-fn an_echo_connects_the_life_that_gave_it() {
+fn echo_connects_only_the_incarnation_that_sent_it() {
     let mut pacemaker = start(&three());
     pacemaker.next_heartbeat(at(0));
     pacemaker.on_heartbeat(PEER, INCARNATION, &heartbeat(1), at(1));
@@ -98,7 +98,7 @@ fn an_echo_connects_the_life_that_gave_it() {
 }
 
 #[test]
-fn a_peer_that_votes_no_more_is_no_heir() {
+fn former_voter_is_not_a_transfer_candidate() {
     let mut pacemaker = start(&three());
     pacemaker.next_heartbeat(at(0));
     pacemaker.on_heartbeat(PEER, INCARNATION, &heartbeat(1), at(1));
@@ -109,7 +109,7 @@ fn a_peer_that_votes_no_more_is_no_heir() {
 }
 
 #[test]
-fn nobody_vouches_for_a_leader_that_says_it_reaches_too_few() {
+fn vouching_is_ignored_when_leader_reports_no_quorum() {
     let (mut pacemaker, leader) = (start(&three()), Some(Ballot::new(1, THIRD)));
     pacemaker.next_heartbeat(at(0));
     pacemaker.on_heartbeat(PEER, INCARNATION, &Heartbeat { leader, ..heartbeat(1) }, at(1));

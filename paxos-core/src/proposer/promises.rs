@@ -236,7 +236,7 @@ mod tests {
 
     /// Rule P1: pages must be contiguous and may overlap. The last one ends at `Slot::MAX`.
     #[test]
-    fn a_page_counts_from_the_first_slot_that_is_missing_on() {
+    fn page_counts_only_if_it_covers_the_first_missing_slot() {
         let mut promises = Promises::new(OWN, Slot::ZERO, 8);
         let peer = ReplicaId::new(2);
         let mut on = |from, through| {
@@ -255,7 +255,7 @@ mod tests {
 
     /// Rule P2, for every pair of reports about one slot.
     #[test]
-    fn the_best_report_of_a_slot_is_kept_and_two_that_cannot_both_be_true_are_seen() {
+    fn keeps_best_report_and_detects_contradictions() {
         let chosen = |number| SlotState::Chosen(value(number));
         for (first, second, kept) in [
             (voted(1, 1), voted(2, 2), Some(2)),
@@ -288,7 +288,7 @@ mod tests {
 
     /// Rule A6, as checked by the candidate.
     #[test]
-    fn a_vote_beyond_the_reach_of_its_voter_is_absurd() {
+    fn vote_beyond_twice_the_window_is_invalid() {
         for (slot, answer) in [(16, Page::Last), (17, Page::Invalid)] {
             let mut promises = Promises::new(OWN, Slot::ZERO, 8);
             let told = page(1, Slot::MAX.number(), vec![entry(slot, voted(1, slot))]);
@@ -298,7 +298,7 @@ mod tests {
 
     /// Entries below the first requested slot, and entries already proposed, are dropped.
     #[test]
-    fn what_is_said_of_other_slots_is_not_kept() {
+    fn drops_reports_for_unrequested_and_proposed_slots() {
         let mut promises = Promises::new(OWN, Slot::ZERO, 8);
         let entries = [2, 3, 4, 5].map(|slot| entry(slot, voted(1, slot)));
         let told = page(1, Slot::MAX.number(), entries.to_vec());

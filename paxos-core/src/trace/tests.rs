@@ -9,7 +9,7 @@ fn line(event: &Event) -> String {
 }
 
 #[test]
-fn an_event_is_one_line_of_json_and_what_would_break_it_is_escaped() {
+fn event_is_one_escaped_line_of_json() {
     let event = Event::Note { text: "a \"quoted\" word,\nanother \\ line".to_owned() };
     let text = r#""a \"quoted\" word,\u000aanother \\ line""#;
     let whole = format!("{{\"at\":17,\"replica\":2,\"event\":\"note\",\"text\":{text}}}\n");
@@ -17,7 +17,7 @@ fn an_event_is_one_line_of_json_and_what_would_break_it_is_escaped() {
 }
 
 #[test]
-fn payloads_are_told_in_words_where_they_are_words_and_never_in_json() {
+fn plain_payloads_appear_in_text_but_never_in_json() {
     let command = |payload: &'static [u8]| {
         let payload = Bytes::from_static(payload);
         Command::apply(ClientId::new(3), RequestNumber::new(4), payload)

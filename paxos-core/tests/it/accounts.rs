@@ -39,7 +39,7 @@ fn learn(bed: &mut Bed, at: Slot, value: Value) {
 
 /// Rules A1, A2, A4 and A7, across restarts. Slot 1 stays a gap.
 #[test]
-fn an_acceptor_votes_and_tells_as_its_account_says() {
+fn acceptor_matches_reference_model_across_restarts() {
     let membership = members(5, 8);
     let start = |disk: &[Write]| Bed::start(remembered(1, &membership, disk), Config::default());
     for seed in 0..CASES {
@@ -148,7 +148,7 @@ fn a_read_is_ready_when_a_quorum_confirmed_its_round_at_its_ballot() {
 
 /// Rule M8, for each window size and each slot in which the joiner's membership is chosen.
 #[test]
-fn a_joiner_campaigns_once_its_membership_governs_the_next_slot() {
+fn joiner_campaigns_once_its_membership_is_in_effect() {
     for (window, stands) in (1..=4).flat_map(|window| (1..=3).map(move |at| (window, at))) {
         let own = grown(&members(3, window));
         let mut bed = Bed::start(blank(3, &own), Config::default());
@@ -169,7 +169,7 @@ fn a_joiner_campaigns_once_its_membership_governs_the_next_slot() {
 
 /// Rule D7, for each kind of message in which the previous incarnation reported its durable state.
 #[test]
-fn a_life_is_refused_if_it_holds_less_than_was_ever_told() {
+fn incarnation_is_refused_if_it_holds_less_than_previously_reported() {
     for seed in 0..CASES {
         let mut rng = Rng::new(seed);
         let mut bed = Bed::new(1, 3);
@@ -202,7 +202,7 @@ fn a_life_is_refused_if_it_holds_less_than_was_ever_told() {
 /// Rule B3, for every three-slot bootstrap log: a replica that learns the log from slot 1 ends up
 /// with the same membership as the bootstrapped replicas.
 #[test]
-fn no_past_changes_who_governs_a_founded_cluster() {
+fn bootstrap_log_never_changes_the_first_membership() {
     let first = members(3, 1);
     let values = [Value::Noop, value("a"), Value::Membership(Arc::new(grown(&first)))];
     for past in 0..27 {

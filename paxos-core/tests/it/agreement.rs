@@ -37,7 +37,7 @@ fn say(bed: &mut Bed, from: u16, theirs: &Membership, body: impl Into<Body>) {
 /// **Q4** A message of a replica whose cluster was founded with another membership is neither counted
 /// nor answered, whatever epoch its sender knows, and its sender is named as one that disagrees.
 #[test]
-fn q4_who_disagrees_is_neither_counted_nor_answered() {
+fn q4_mismatched_peer_is_neither_counted_nor_answered() {
     let theirs = formatted(&[1, 2, 3], &[], QuorumRule::Counts { prepare: 3, accept: 1 }, 8);
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2, 3]);
@@ -83,7 +83,7 @@ fn q4_who_disagrees_is_neither_counted_nor_answered() {
 /// formatted with different lease terms. Once the epochs differed they accepted its messages, so it
 /// confirmed read rounds without honouring any lease.
 #[test]
-fn q4_who_was_told_other_leases_is_heard_in_no_epoch() {
+fn q4_peer_with_different_lease_terms_is_ignored_in_every_epoch() {
     let drift = 100_000;
     let terms = LeaseTerms::new(Duration::from_millis(300), drift).unwrap();
     let ours = three().with_lease(terms);
@@ -117,7 +117,7 @@ fn q4_who_was_told_other_leases_is_heard_in_no_epoch() {
 /// A joiner is formatted with the membership that its operator expects. If another change is chosen
 /// first, the joiner is still accepted, because the cluster's first membership is the same.
 #[test]
-fn who_joins_with_a_membership_that_came_otherwise_is_heard() {
+fn joiner_is_accepted_when_another_change_came_first() {
     let second = three().changed(Change::AddObserver(Member::new(id(4)))).unwrap();
     let other = three().changed(Change::AddObserver(Member::new(id(5)))).unwrap();
     let third = other.changed(Change::AddObserver(Member::new(id(4)))).unwrap();
@@ -145,7 +145,7 @@ fn who_joins_with_a_membership_that_came_otherwise_is_heard() {
 /// Several joiners are prepared at once and others are added first. This joiner sees two
 /// memberships that do not include it, and must not conclude that it was removed.
 #[test]
-fn who_joins_passes_memberships_that_do_not_name_it() {
+fn joiner_does_not_halt_on_memberships_that_precede_it() {
     let expected = three().changed(Change::AddObserver(Member::new(id(4)))).unwrap();
     let second = three().changed(Change::AddObserver(Member::new(id(5)))).unwrap();
     let third = second.changed(Change::AddObserver(Member::new(id(6)))).unwrap();
@@ -172,7 +172,7 @@ fn who_joins_passes_memberships_that_do_not_name_it() {
 /// If a quorum has a mismatched membership, the replica is not quorum-connected: it steps down and
 /// does not campaign.
 #[test]
-fn a_quorum_that_disagrees_leaves_nobody_to_lead() {
+fn leader_steps_down_when_a_quorum_is_mismatched() {
     let theirs = formatted(&[1, 2, 3], &[], QuorumRule::Majority, 64);
     let mut bed = Bed::new(1, 3);
     bed.lead(&[2, 3]);
@@ -196,7 +196,7 @@ fn a_quorum_that_disagrees_leaves_nobody_to_lead() {
 
 /// Non-members that claim to be members are also reported, up to a limit.
 #[test]
-fn strangers_that_believe_they_are_members_are_named_up_to_a_bound() {
+fn mismatched_non_members_are_reported_up_to_a_limit() {
     let theirs = formatted(&[1, 2, 3, 4], &[], QuorumRule::Majority, 8);
     let mut bed = Bed::new(1, 3);
     say(&mut bed, 4, &theirs, Prepare { ballot: ballot(1, 4), from: slot(1) });
@@ -218,7 +218,7 @@ fn strangers_that_believe_they_are_members_are_named_up_to_a_bound() {
 }
 
 #[test]
-fn a_digest_tells_members_quorums_and_windows_apart() {
+fn digest_distinguishes_members_quorums_and_windows() {
     let own = three().digest();
     let differs = |other: &Membership| own.disagreement(other.digest());
     assert_eq!(differs(&three()), None);

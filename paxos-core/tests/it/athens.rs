@@ -116,7 +116,7 @@ impl Story {
 }
 
 #[test]
-fn athens_the_books_walk_through() {
+fn athens_walk_through_matches_golden_transcript() {
     let acceptors = NAMES.map(|name| (name, Acceptor::new(server(name))));
     let mut story = Story { acceptors: acceptors.into(), transcript: String::new() };
 

@@ -93,7 +93,7 @@ fn describe(body: &Body) -> String {
 }
 
 #[test]
-fn athens_the_walk_through_in_a_log() {
+fn athens_walk_through_in_a_log_matches_golden_transcript() {
     let beds = (1..=5).map(|own| Bed::new(own, 5)).collect();
     let mut story = Story { beds, transcript: String::new() };
 

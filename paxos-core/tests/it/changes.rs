@@ -62,7 +62,7 @@ fn run_seed(seed: u64) -> Met {
 }
 
 #[test]
-fn r47_no_seed_loses_anything_while_members_come_and_go() {
+fn r47_random_membership_changes_lose_nothing() {
     let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", 60));
     let mut met = Met::default();
     for seed in first..first + seeds {
@@ -142,7 +142,7 @@ fn grow_and_shrink(seed: u64) {
 }
 
 #[test]
-fn r46_one_three_five_three_one_three() {
+fn r46_cluster_grows_and_shrinks_despite_crashes() {
     let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", 20));
     for seed in first..first + seeds {
         let run = std::panic::catch_unwind(|| grow_and_shrink(seed));

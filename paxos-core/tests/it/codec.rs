@@ -24,7 +24,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn every_message_comes_back(message in samples::any_message()) {
+    fn every_message_round_trips(message in samples::any_message()) {
         let bytes = joined(&message);
         prop_assert_eq!(codec::decode(&bytes), Ok(message.clone()));
         // Re-encoding a decoded message gives the original bytes.
@@ -33,7 +33,7 @@ proptest! {
     }
 
     #[test]
-    fn every_value_comes_back(value in samples::any_value()) {
+    fn every_value_round_trips(value in samples::any_value()) {
         let bytes = codec::encode_value(&value);
         prop_assert_eq!(bytes.len(), value.encoded_len());
         let decoded = codec::decode_value(codec::value_kind(&value), bytes.clone());
@@ -42,7 +42,7 @@ proptest! {
     }
 
     #[test]
-    fn every_membership_comes_back(membership in samples::any_membership()) {
+    fn every_membership_round_trips(membership in samples::any_membership()) {
         let bytes = codec::encode_membership(&membership);
         prop_assert_eq!(codec::decode_membership(&bytes), Ok(membership));
     }
@@ -139,7 +139,7 @@ fn bytes_after_the_end_are_an_error() {
 }
 
 #[test]
-fn a_claimed_length_allocates_nothing() {
+fn huge_claimed_length_does_not_allocate() {
     for (name, bytes) in golden::stored() {
         for at in 0..bytes.len().saturating_sub(3) {
             for claim in [u32::MAX, 1 << 31, 1 << 24] {
@@ -205,7 +205,7 @@ fn another_format_version_is_refused() {
 }
 
 #[test]
-fn fields_that_no_sender_writes_are_refused() {
+fn invalid_field_values_are_rejected() {
     let stored = golden::stored();
     let with = |name: &str, at: usize, bytes: &[u8]| {
         let mut changed = stored[name].to_vec();
@@ -244,7 +244,7 @@ fn fields_that_no_sender_writes_are_refused() {
 /// Explicit quorum sets are untrusted input. They must be limited in number, contain only existing
 /// voters, be sorted, and intersect.
 #[test]
-fn explicit_quorums_that_no_sender_writes_are_refused() {
+fn invalid_explicit_quorums_are_rejected() {
     let bytes = &golden::stored()["value/membership-sets"];
     // After the voter count: the rule kind, two prepare and two accept sets, then {0, 1}, {0, 2}
     // and {0}, {1, 2}.
@@ -279,7 +279,7 @@ fn explicit_quorums_that_no_sender_writes_are_refused() {
 }
 
 #[test]
-fn the_entries_of_a_promise_rise() {
+fn unsorted_promise_entries_are_rejected() {
     let slot = Slot::new;
     for slots in [[5, 5], [6, 5]] {
         let entry =
@@ -297,7 +297,7 @@ fn the_entries_of_a_promise_rise() {
 }
 
 #[test]
-fn no_value_lies_beyond_the_last_slot() {
+fn accept_that_overflows_the_slot_range_is_rejected() {
     let accept = |first: u64, count: usize| {
         let body = Accept {
             ballot: Ballot::new(1, ReplicaId::new(1)),
@@ -314,14 +314,14 @@ fn no_value_lies_beyond_the_last_slot() {
 }
 
 #[test]
-fn a_batch_holds_a_command() {
+fn empty_batch_is_rejected() {
     let no_commands = [0; BATCH_HEADER_LEN];
     let decoded = codec::decode_value(2, Bytes::copy_from_slice(&no_commands));
     assert_eq!(decoded, Err(DecodeError::Field("count")));
 }
 
 #[test]
-fn a_command_of_a_newer_release_is_named() {
+fn unknown_command_version_is_reported_in_the_error() {
     let mut batch = golden::stored()["value/batch"].to_vec();
     batch[BATCH_HEADER_LEN + 1] = 4;
     assert_eq!(codec::decode_value(2, batch.into()), Err(DecodeError::CommandKind(0, 4)));

@@ -18,7 +18,7 @@ use crate::samples;
 
 /// The table in the module documentation lists every duration in which the profiles differ.
 #[test]
-fn the_table_of_near_and_far_is_true() {
+fn documented_profile_table_matches_the_code() {
     let lines = include_str!("../../src/config.rs").lines();
     let rows = lines.filter_map(|line| line.strip_prefix("//! | `")).collect::<Vec<_>>();
     let durations = |config: &Config| {
@@ -69,7 +69,7 @@ fn len(body: impl Into<Body>) -> usize {
 /// A full Promise page, a full Fetched page, a maximum-size batch and a heartbeat in the largest
 /// membership all fit in `message_bytes_max`.
 #[test]
-fn no_message_takes_more_than_the_config_says() {
+fn no_message_exceeds_message_bytes_max() {
     for (batch_bytes_max, page_bytes_max) in
         [(1, 1), (64, 4096), (4096, 64), (PAGE_BYTES_LIMIT, PAGE_BYTES_LIMIT)]
     {
@@ -124,7 +124,7 @@ fn full_heartbeat(leader: Ballot) -> Heartbeat {
 }
 
 #[test]
-fn a_tunable_out_of_its_bounds_is_named_with_the_bound() {
+fn out_of_range_setting_is_reported_with_its_limit() {
     let ms = Duration::from_millis;
     let refused = |config: Config| config.check().unwrap_err().to_string();
     let usual = Config::default;

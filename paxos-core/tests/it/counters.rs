@@ -56,7 +56,7 @@ fn follower() -> Counted {
 }
 
 #[test]
-fn what_no_correct_peer_says_is_counted() {
+fn invalid_messages_are_counted() {
     let absurd = |counters: &mut Counters| counters.dropped_absurd += 1;
     let mut all = follower();
     let (others, own) = (ballot(5, 3), ballot(5, 1));
@@ -75,7 +75,7 @@ fn what_no_correct_peer_says_is_counted() {
 }
 
 #[test]
-fn what_comes_late_is_counted() {
+fn stale_messages_are_counted() {
     let stale = |counters: &mut Counters| counters.dropped_stale += 1;
     let mut all = follower();
     let (own, nothing) = (ballot(5, 1), Slot::ZERO);
@@ -106,7 +106,7 @@ fn what_comes_late_is_counted() {
 }
 
 #[test]
-fn what_other_lives_say_is_counted() {
+fn messages_from_other_incarnations_are_counted() {
     let stale = |counters: &mut Counters| counters.dropped_stale_life += 1;
     let mut all = Counted::new(Bed::new(1, 3));
     let says = |bed: &mut Bed, from: ReplicaId, incarnation, body: Body| {
@@ -131,7 +131,7 @@ fn what_other_lives_say_is_counted() {
 }
 
 #[test]
-fn what_a_leader_does_is_counted() {
+fn leader_actions_are_counted() {
     let mut all = Counted::new(Bed::new(1, 5));
     let own = all.bed.campaign(&[2, 3, 4, 5]);
     all.bed.sync();
@@ -184,7 +184,7 @@ fn what_a_leader_does_is_counted() {
 }
 
 #[test]
-fn a_campaign_for_a_leader_that_makes_way_is_counted() {
+fn campaign_after_transfer_is_counted() {
     let mut all = Counted::new(Bed::new(1, 3));
     all.bed.pass(Config::default().heartbeat_interval);
     all.bed.hear(&[2, 3], |peer, heartbeat| {
@@ -200,7 +200,7 @@ fn a_campaign_for_a_leader_that_makes_way_is_counted() {
 }
 
 #[test]
-fn what_a_change_takes_is_counted() {
+fn membership_change_is_counted() {
     let (mut bed, own) = leader();
     change(&mut bed, set(&[1, 2, 3], &[4])).unwrap();
     bed.sync();

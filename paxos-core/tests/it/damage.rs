@@ -52,7 +52,7 @@ fn told(bed: &mut Bed) -> Vec<(u64, SlotState)> {
 /// The log would hold that vote behind the chosen value; once the slot is committed, and a bad sector takes the chosen value,
 /// the vote would be all that the log says of the slot, and be applied and served as what is chosen.
 #[test]
-fn a7_no_vote_against_what_is_chosen() {
+fn a7_acceptor_does_not_vote_against_a_chosen_value() {
     let chosen = Write::Chosen { slot: slot(2), value: value("b") };
     let writes = [Write::Promised(ballot(1, 2)), chosen];
     let mut bed = Bed::start(remembered(1, &members(3, 8), &writes), Config::default());
@@ -93,7 +93,7 @@ fn x2_lost_vote_is_unknown_until_the_next_one() {
 
 /// A candidate treats its own lost votes like those of any other acceptor (P5).
 #[test]
-fn x2_candidate_heeds_its_own_doubt() {
+fn x2_candidate_accounts_for_its_own_lost_vote() {
     let mut bed = Bed::start(damaged(3, 1, &[3]), Config::default());
     let own = bed.campaign(&[2, 3]);
     bed.sync();
@@ -114,7 +114,7 @@ fn x2_candidate_heeds_its_own_doubt() {
 /// A lost vote is no newer than the ballot reported with it, so a known vote at or above that
 /// ballot decides the slot. Otherwise two damaged voters out of three could block every election.
 #[test]
-fn p5_lost_vote_is_outweighed_by_one_that_is_named() {
+fn p5_known_vote_at_or_above_its_ballot_overrides_a_lost_vote() {
     for (named, role) in [(2, Role::Candidate), (3, Role::Leader)] {
         let mut bed = Bed::new(1, 5);
         let own = bed.campaign(&[2, 3, 4, 5]);
@@ -132,7 +132,7 @@ fn p5_lost_vote_is_outweighed_by_one_that_is_named() {
 /// voters, one of which had lost its vote in their first slot. The leader asked no other voter,
 /// ignored later promises, and never proposed in that slot.
 #[test]
-fn p5_sitting_leader_asks_on_where_a_new_voter_lost_a_vote() {
+fn p5_leader_asks_more_voters_when_a_new_voter_lost_a_vote() {
     let (mut bed, own) = leader();
     change(&mut bed, set(&[1, 4, 5], &[2, 3])).unwrap();
     accept_from(&mut bed, own, &[2], 1, 1);
@@ -203,7 +203,7 @@ fn x3_lost_value_is_fetched_before_anything_is_promised() {
 /// Departing members rely on the durable committed prefix (M6), so a refetched value counts towards
 /// it only once it is durable again.
 #[test]
-fn m6_regained_value_is_held_once_it_is_durable() {
+fn m6_refetched_value_counts_only_once_durable() {
     let mut bed = Bed::start(damaged(4, 4, &[2]), Config::default());
     assert_eq!(bed.replica.durable_committed(), slot(1));
     let values = vec![value("b")];
@@ -223,7 +223,7 @@ fn m6_regained_value_is_held_once_it_is_durable() {
 
 /// A lost value is not needed if the state machine has already applied its slot.
 #[test]
-fn x3_lost_value_that_is_applied_holds_up_nothing() {
+fn x3_lost_value_that_was_applied_needs_no_repair() {
     for applied in [2, 3].map(slot) {
         let recovered = damaged(4, 4, &[2]);
         let replica = Replica::recover(Config::default(), recovered, applied, 1, Time::ZERO);
@@ -235,7 +235,7 @@ fn x3_lost_value_that_is_applied_holds_up_nothing() {
 /// If a load does not return values that the log should hold after a lost slot, the replica fetches
 /// them from peers. Otherwise it would retry the load forever.
 #[test]
-fn x3_value_that_the_log_lacks_after_all_is_fetched() {
+fn x3_value_missing_from_a_load_is_fetched() {
     let mut bed = Bed::start(damaged(4, 4, &[1]), Config::default());
     let values = vec![value("a")];
     bed.receive(id(2), Fetched { first: slot(1), values, committed: slot(4), trimmed: Slot::ZERO });
@@ -257,7 +257,7 @@ fn x3_value_that_the_log_lacks_after_all_is_fetched() {
 /// A snapshot below the recorded committed prefix repairs only the slots that it covers. A replica
 /// that promised at this point would omit the recorded slots above the snapshot.
 #[test]
-fn x3_snapshot_below_the_record_is_no_reason_to_promise() {
+fn x3_snapshot_below_recorded_prefix_does_not_allow_promises() {
     let mut bed = Bed::start(damaged(8, 8, &[3]), Config::default());
     bed.replica.install(&snapshot(5, &members(3, 8)), bed.now).unwrap();
     bed.drain();
@@ -270,7 +270,7 @@ fn x3_snapshot_below_the_record_is_no_reason_to_promise() {
 /// The first heartbeat reports at least what the previous incarnation reported (D7), despite the
 /// damage.
 #[test]
-fn d7_damaged_replica_tells_what_it_told_before() {
+fn d7_damaged_replica_reports_its_previous_durable_state() {
     let mut bed = Bed::start(damaged(6, 3, &[2, 6]), Config::default());
     bed.pass(HEARTBEAT);
     let told =

@@ -64,7 +64,7 @@ fn e12_a_campaign_waits_for_slow_disks() {
 /// timed out, and outbid the waiting candidate. With three slow disks out of five, the two fast
 /// replicas outbid each other forever.
 #[test]
-fn e12_who_has_told_everything_waits_too() {
+fn e12_voter_that_sent_its_whole_promise_does_not_outbid() {
     let mut bed = Bed::new(1, 5);
     let theirs = ballot(1, 2);
     bed.receive(id(2), Prepare { ballot: theirs, from: slot(1) });
@@ -82,7 +82,7 @@ fn e12_who_has_told_everything_waits_too() {
 /// The campaign is not extended for voters that have not promised, or for a quorum that has already
 /// replied.
 #[test]
-fn e12_a_campaign_that_waits_for_others_is_given_up() {
+fn e12_campaign_not_blocked_on_disks_times_out() {
     let mut bed = Bed::new(1, 5);
     let own = bed.campaign(&[2, 3, 4, 5]);
     bed.sync();
@@ -103,7 +103,7 @@ fn e12_a_campaign_that_waits_for_others_is_given_up() {
 
 /// The campaign is not extended while peers report a leader that this replica cannot reach.
 #[test]
-fn e12_a_campaign_beside_a_leader_is_given_up() {
+fn e12_campaign_is_abandoned_when_peers_report_a_leader() {
     let mut bed = Bed::new(1, 5);
     let own = bed.campaign(&[2, 3, 4, 5]);
     bed.sync();
@@ -136,7 +136,7 @@ fn e12_a_campaign_waits_for_the_disk_of_its_candidate() {
 
 /// Rule E3: a live leader ends the campaign, however old its ballot is.
 #[test]
-fn e3_a_campaign_ends_when_a_leader_is_heard() {
+fn e3_campaign_ends_on_heartbeat_from_a_live_leader() {
     let mut bed = Bed::new(1, 3);
     bed.campaign(&[2, 3]);
     bed.hear(&[2], |_, heartbeat| heartbeat.leader = Some(ballot(0, 2)));

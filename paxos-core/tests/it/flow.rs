@@ -78,7 +78,7 @@ fn f1_a_peer_that_does_not_keep_up_is_held_back() {
 
 /// The limits on batch size and in-flight bytes are exact.
 #[test]
-fn what_is_proposed_is_bounded_to_the_byte() {
+fn batch_and_window_byte_limits_are_exact() {
     let propose = |bed: &mut Bed, commands: &[&str]| {
         let commands = commands.iter().map(|text| command(text)).collect();
         let proposed = bed.replica.propose(commands, LogClock::default(), bed.now);
@@ -124,7 +124,7 @@ fn f2_a_silent_peer_is_sent_one_message() {
 /// longer once an Accepted from it leaves nothing that counts, or once it fetches the rest of the
 /// leader's prefix: what is in flight then follows what it asked for.
 #[test]
-fn f3_a_probed_peer_goes_on_once_it_accepts() {
+fn f3_probing_ends_once_the_peer_accepts() {
     let (mut bed, own) = leading(Config::default());
     let settle = |bed: &mut Bed, number| {
         bed.receive(id(2), accepted(own, number, number));
@@ -295,7 +295,7 @@ fn median(mut windows: Vec<u64>) -> u64 {
 }
 
 #[test]
-fn a_follower_at_a_hundredth_of_the_speed_costs_the_others_nothing_and_catches_up_under_load() {
+fn slow_follower_does_not_slow_the_cluster_and_catches_up_under_load() {
     let mut load = Load::new();
     let window = Duration::from_millis(500);
     let (mut fast, mut slow) = (Vec::new(), Vec::new());
@@ -340,7 +340,7 @@ fn a_slow_follower_that_is_needed_is_not_held_back() {
 /// Invariant L10. The links to both followers carry 100 values per second. Excess load is rejected,
 /// and neither queues on the links nor fills them with retransmissions.
 #[test]
-fn l10_three_times_what_the_links_carry_costs_no_goodput() {
+fn l10_goodput_holds_at_three_times_link_capacity() {
     let (pace, seconds) = (Duration::from_millis(10), 10);
     let carried = 100 * seconds;
     let mut load = Load::new();
@@ -360,7 +360,7 @@ fn l10_three_times_what_the_links_carry_costs_no_goodput() {
 /// A lagging replica fetches no faster than its disk writes, and resumes as soon as the disk
 /// catches up.
 #[test]
-fn what_is_fetched_waits_for_the_disk_and_for_no_timer() {
+fn fetching_pauses_for_the_disk_and_resumes_without_a_timer() {
     let mut bed = Bed::new(1, 3);
     bed.pass(HEARTBEAT);
     bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(2000));

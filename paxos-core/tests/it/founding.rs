@@ -88,7 +88,7 @@ fn started(own: u16, values: &[Value]) -> Recovered {
 /// **B1** A cluster that is founded has an id that was never used, and replicas that have promised
 /// nothing, voted for nothing and remember no peer. Of the other cluster it has slots and nothing else.
 #[test]
-fn b1_of_the_other_cluster_there_are_slots_and_nothing_else() {
+fn b1_bootstrap_inherits_only_slots_from_the_old_cluster() {
     let values = [value("a"), value("b")];
     let recovered = started(1, &values);
     assert_eq!((recovered.promised, recovered.votes.len(), recovered.peers.len()), (None, 0, 0));
@@ -145,7 +145,7 @@ fn b2_every_replica_begins_with_the_same_slots() {
 /// **B3** A membership in a slot that it begins with is replaced by a no-op: it governs nothing there.
 /// The first membership governs every slot from the first one on, also in what is said of the snapshot.
 #[test]
-fn b3_the_first_membership_governs_from_the_first_slot_on() {
+fn b3_first_membership_is_in_effect_from_the_first_slot() {
     let others = Value::Membership(Arc::new(members(5, 8)));
     let (_, writes) = writes(1, &[value("a"), others]);
     let kept: Vec<_> = chosen(&writes).map(|(at, value)| (at, text(value))).take(2).collect();
@@ -219,7 +219,7 @@ fn b4_the_last_slots_close_every_session() {
 ///
 /// Were one started all the same, it would know too little, but nothing that is wrong.
 #[test]
-fn b5_the_writes_say_what_is_trimmed_then_what_is_chosen_then_what_is_committed() {
+fn b5_bootstrap_writes_trimmed_then_chosen_then_committed() {
     let values = [value("a"), value("b")];
     let (last, all) = writes(1, &values);
     assert_eq!(all.first(), Some(&Write::Trimmed(slot(4))));
@@ -247,7 +247,7 @@ fn b5_the_writes_say_what_is_trimmed_then_what_is_chosen_then_what_is_committed(
 /// knows to be chosen, else the one that it accepted last, else a no-op. What its disk lost (§19) he is told
 /// before.
 #[test]
-fn b6_what_may_have_been_told_is_kept() {
+fn b6_salvage_keeps_every_possibly_acknowledged_value() {
     let accepted = |at: u64, round, text: &str| Write::Accepted {
         slot: slot(at),
         ballot: ballot(round, 2),
@@ -290,7 +290,7 @@ fn b6_what_may_have_been_told_is_kept() {
 
 /// Salvage gives the same values as rule P2 applied to the survivor's promise only.
 #[test]
-fn what_is_salvaged_is_what_a_leader_would_have_adopted() {
+fn salvage_matches_what_a_leader_would_adopt() {
     let history = [
         Write::Accepted { slot: slot(2), ballot: ballot(1, 2), value: value("two") },
         Write::Accepted { slot: slot(4), ballot: ballot(1, 2), value: value("four") },
@@ -309,7 +309,7 @@ fn what_is_salvaged_is_what_a_leader_would_have_adopted() {
 }
 
 #[test]
-fn commands_that_close_many_sessions_have_a_number_each() {
+fn session_close_commands_are_numbered_consecutively() {
     let mut founding = Bootstrap::begin(blank(1, &members(3, 8)), None).unwrap();
     let openings = (1..=3000).map(|session| in_kind(opening(SessionId::new(session)), ""));
     founding.fill(batch(1, openings.collect()));
@@ -323,7 +323,7 @@ fn commands_that_close_many_sessions_have_a_number_each() {
 }
 
 #[test]
-fn a_snapshot_is_of_the_group_that_is_founded_on_it() {
+fn bootstrap_snapshot_takes_the_new_group_id() {
     let (first, group) = (members(3, 8), GroupId::new(9));
     assert_eq!(rebase_snapshot(&snapshot(4, &first), group, &first).group, group);
 }

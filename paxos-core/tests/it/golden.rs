@@ -59,7 +59,7 @@ pub(crate) fn stored() -> BTreeMap<String, Bytes> {
 }
 
 #[test]
-fn golden_bytes_are_what_is_encoded() {
+fn encoded_samples_match_golden_bytes() {
     if std::env::var_os("GOLDEN_WRITE").is_some() {
         let mut text = String::from("# Encoded messages and values: see tests/it/golden.rs.\n");
         for (name, bytes) in encoded() {

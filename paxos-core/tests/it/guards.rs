@@ -29,7 +29,7 @@ fn voted(at: u64, round: u64, leader: u16, text: &str) -> PromiseEntry {
 
 /// Mutant `promise-page-claims-the-rest`: a full page would claim to be the last one.
 #[test]
-fn a_page_of_a_promise_covers_only_what_it_speaks_of() {
+fn full_promise_page_does_not_claim_later_slots() {
     let config = Config { page_bytes_max: 100, ..Config::default() };
     let mut bed = Bed::start(blank(1, &members(3, 8)), config);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
@@ -50,7 +50,7 @@ fn a_page_of_a_promise_covers_only_what_it_speaks_of() {
 /// Mutant `promise-omits-chosen`: a value known to be chosen beyond a gap would not be reported as
 /// chosen, whether or not the slot also holds a vote for another value.
 #[test]
-fn a_promise_names_what_is_known_to_be_chosen_beyond_a_gap() {
+fn promise_reports_values_chosen_beyond_a_gap() {
     let vote =
         |at, text| Write::Accepted { slot: slot(at), ballot: ballot(1, 2), value: value(text) };
     let chosen = |at, text| Write::Chosen { slot: slot(at), value: value(text) };
@@ -66,7 +66,7 @@ fn a_promise_names_what_is_known_to_be_chosen_beyond_a_gap() {
 /// Mutants `prepare-under-a-foreign-ballot` and `accept-under-a-foreign-ballot`: only the replica
 /// named in a ballot may send Prepare or Accept with it.
 #[test]
-fn nobody_asks_or_proposes_under_the_ballot_of_another() {
+fn drops_prepare_and_accept_with_another_replicas_ballot() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), Prepare { ballot: ballot(1, 3), from: slot(1) });
     bed.receive(id(2), accept(ballot(1, 3), 1, &["a"], 0));
@@ -78,7 +78,7 @@ fn nobody_asks_or_proposes_under_the_ballot_of_another() {
 
 /// Mutant `accepted-beats-chosen`: an older vote would replace the chosen value.
 #[test]
-fn a_chosen_value_beats_every_vote_whoever_is_heard_first() {
+fn chosen_value_overrides_votes_in_any_arrival_order() {
     for chosen_first in [true, false] {
         let mut bed = Bed::new(1, 5);
         let own = bed.campaign(&[2, 3]);
@@ -98,7 +98,7 @@ fn a_chosen_value_beats_every_vote_whoever_is_heard_first() {
 
 /// Mutant `promise-of-another-ballot`.
 #[test]
-fn a_promise_counts_for_its_own_ballot() {
+fn promise_for_another_ballot_is_not_counted() {
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2]);
     bed.sync();
@@ -111,7 +111,7 @@ fn a_promise_counts_for_its_own_ballot() {
 /// Mutant `absurd-vote-far-away`: no acceptor votes more than two windows above its committed
 /// prefix, so a faulty peer cannot make a candidate fill an arbitrarily long gap.
 #[test]
-fn a_promise_that_names_what_nobody_can_have_accepted_is_dropped() {
+fn drops_promise_with_vote_beyond_twice_the_window() {
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2]);
     bed.sync();
@@ -123,7 +123,7 @@ fn a_promise_that_names_what_nobody_can_have_accepted_is_dropped() {
 
 /// Mutant `observer-counts-as-a-voter`.
 #[test]
-fn who_only_observes_is_not_counted() {
+fn observer_promises_and_votes_are_not_counted() {
     let voters = (1..=3).map(|number| Member::new(id(number))).collect();
     let observers = vec![Member::new(id(4))];
     let majority = QuorumRule::Majority;
@@ -144,7 +144,7 @@ fn who_only_observes_is_not_counted() {
 
 /// Mutants `foreign-cluster-heard`, `foreign-group-heard`, `sender-taken-at-its-word`.
 #[test]
-fn who_belongs_elsewhere_or_says_it_is_another_is_not_heard() {
+fn drops_message_with_wrong_cluster_group_or_sender() {
     let mut bed = Bed::new(1, 3);
     let own = bed.origin_of(id(2));
     let strangers = [
@@ -168,7 +168,7 @@ fn who_belongs_elsewhere_or_says_it_is_another_is_not_heard() {
 /// Mutant `vouches-for-one-who-denies-it`: replica 3 still reports replica 2 as leader, but replica
 /// 2 itself does not.
 #[test]
-fn nobody_waits_for_a_leader_that_denies_it() {
+fn campaigns_when_reported_leader_denies_leading() {
     let mut bed = Bed::new(1, 3);
     for _ in 0..40 {
         bed.pass(HEARTBEAT);
@@ -182,7 +182,7 @@ fn nobody_waits_for_a_leader_that_denies_it() {
 
 /// Mutant `prepare-sent-once`.
 #[test]
-fn a_prepare_is_sent_again_to_whoever_has_not_answered() {
+fn prepare_is_retransmitted_to_voters_that_have_not_replied() {
     let mut bed = Bed::new(1, 5);
     let own = bed.campaign(&[2, 3, 4, 5]);
     bed.sync();
@@ -234,7 +234,7 @@ fn candidates_that_outbid_each_other_wait_longer_each_time() {
 /// Mutant `record-of-the-prefix-without-the-vote`: a crash can leave any prefix of a batch, so the
 /// `Committed` record must follow the votes that it covers.
 #[test]
-fn the_prefix_is_recorded_behind_the_votes_that_it_rests_on() {
+fn committed_record_is_written_after_its_votes() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 2));
     let writes: Vec<_> = bed.pending.iter().flat_map(WriteBatch::writes).collect();
@@ -247,7 +247,7 @@ fn the_prefix_is_recorded_behind_the_votes_that_it_rests_on() {
 
 /// A vote is kept in memory until its slot is committed.
 #[test]
-fn votes_are_held_for_what_is_not_committed() {
+fn votes_stay_in_memory_until_committed() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 1));
     assert_eq!(bed.replica.status().votes_held, 2);
@@ -258,7 +258,7 @@ fn votes_are_held_for_what_is_not_committed() {
 /// Mutant `log-read-before-it-is-written`: a load of evicted values is issued only after the write
 /// that stores them.
 #[test]
-fn a_read_of_the_log_follows_the_writes_before_it() {
+fn load_is_issued_after_the_write_it_reads() {
     let config = Config { tail_bytes_max: 1, ..Config::default() };
     let mut bed = Bed::start(blank(1, &members(3, 8)), config);
     let messages: [Body; 3] = [
@@ -294,7 +294,7 @@ fn a_read_of_the_log_follows_the_writes_before_it() {
 /// Mutant `value-loaded-before-durable`: evicted values are loaded only up to the last durable
 /// slot.
 #[test]
-fn what_left_memory_is_read_back_as_far_as_it_is_durable() {
+fn evicted_values_are_loaded_only_once_durable() {
     let config = Config { tail_bytes_max: 1, ..Config::default() };
     let mut bed = Bed::start(blank(1, &members(3, 8)), config);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
@@ -311,7 +311,7 @@ fn what_left_memory_is_read_back_as_far_as_it_is_durable() {
 /// The host can read only slots already delivered to the state machine, either from memory or
 /// through a load.
 #[test]
-fn the_host_reads_the_log_as_far_as_it_was_handed_out() {
+fn read_log_returns_only_delivered_slots() {
     // The last value stays in memory regardless of the limit.
     let config = Config { tail_bytes_max: 1, ..Config::default() };
     let mut bed = Bed::start(blank(1, &members(3, 8)), config);
@@ -344,7 +344,7 @@ fn the_host_reads_the_log_as_far_as_it_was_handed_out() {
 /// Mutant `new-life-answered-at-once`: every message from a new incarnation waits until that
 /// incarnation is durably recorded, even if the reply does not depend on the disk.
 #[test]
-fn nothing_is_answered_before_the_life_that_asks_is_remembered() {
+fn new_incarnation_gets_no_reply_until_it_is_recorded() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(3), Prepare { ballot: ballot(5, 3), from: slot(1) });
     bed.sync();
@@ -363,7 +363,7 @@ fn nothing_is_answered_before_the_life_that_asks_is_remembered() {
 
 /// A retransmitted Prepare is answered again without a second write.
 #[test]
-fn a_repeated_prepare_costs_no_write() {
+fn retransmitted_prepare_causes_no_write() {
     let mut bed = Bed::new(1, 3);
     for _ in 0..2 {
         bed.receive(id(3), Prepare { ballot: ballot(1, 3), from: slot(1) });
@@ -390,7 +390,7 @@ fn two_values_chosen_in_one_slot_halt_the_replica() {
 /// under another ballot than its current leader's. It triggers a fetch but does not commit local
 /// votes.
 #[test]
-fn the_prefix_of_one_who_vouches_is_no_watermark() {
+fn followers_committed_prefix_does_not_commit_local_votes() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 0));
     bed.sync();
@@ -430,7 +430,7 @@ fn a_page_that_leaves_a_gap_is_dropped() {
 /// Host timers fire up to a millisecond late. If each heartbeat were scheduled from the previous
 /// send time, the delays would accumulate and peers would see every heartbeat as late.
 #[test]
-fn heartbeats_keep_their_beat_though_timers_ring_late() {
+fn late_timers_do_not_shift_the_heartbeat_schedule() {
     let mut bed = Bed::new(1, 3);
     bed.pass(Duration::ZERO);
     // Every other timer fires a millisecond late.
@@ -445,7 +445,7 @@ fn heartbeats_keep_their_beat_though_timers_ring_late() {
 /// A message is dropped if any one of its numbers is implausibly large. Fails if any `&&` in
 /// `Body::is_plausible` becomes `||`.
 #[test]
-fn one_absurd_number_is_enough() {
+fn drops_message_with_any_implausible_number() {
     let (far, absurd, own) = (Slot::new(1 << 63), ballot(1 << 63, 2), ballot(1, 2));
     let accept = Accept { ballot: own, committed: slot(0), first: slot(1), values: Vec::new() };
     let page = Promise {
@@ -501,7 +501,7 @@ fn one_absurd_number_is_enough() {
 /// Mutant `stuck-leader-waits-twice`: the leader's first progress check would have no baseline to
 /// compare with.
 #[test]
-fn a_leader_that_gets_no_nearer_to_a_reported_prefix_steps_down_within_one_timeout() {
+fn leader_unable_to_fetch_reported_prefix_steps_down_within_one_timeout() {
     let (mut bed, config) = (Bed::new(1, 3), Config::default());
     let own = bed.campaign(&[2, 3]);
     bed.sync();

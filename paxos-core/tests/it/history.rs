@@ -21,7 +21,7 @@ const MOMENT: Duration = Duration::from_millis(20);
 /// The workshop's `MultiPaxos.logIndex` counts only local appends, so a first-time leader proposes
 /// over a chosen slot and its command is lost.
 #[test]
-fn n01_append_after_failover() {
+fn n01_new_leader_appends_after_chosen_slots() {
     let mut script = Script::new(3);
     script.elect(1);
     let old: Vec<Slot> = (0..3_u8).map(|n| script.commit(1, &[n], 1)).collect();
@@ -39,7 +39,7 @@ fn n01_append_after_failover() {
 /// The workshop's promises omit chosen entries, so a candidate that missed them treats the slots as
 /// free and proposes other values.
 #[test]
-fn n02_candidate_missed_chosen() {
+fn n02_candidate_that_missed_chosen_slots_keeps_them() {
     let mut script = Script::new(3);
     script.elect(1);
     script.isolate(3);
@@ -111,7 +111,7 @@ fn gap(script: &mut Script) -> (Slot, Slot) {
 /// The workshop never fills empty slots with no-ops, so execution stalls at the first gap left by a
 /// crashed leader.
 #[test]
-fn n04_leader_change_with_gaps() {
+fn n04_new_leader_fills_gaps_with_no_ops() {
     let mut script = Script::new(3);
     let (first, second) = gap(&mut script);
     script.crash(1);
@@ -129,7 +129,7 @@ fn n04_leader_change_with_gaps() {
 /// `replicate` checks only entries that exist, so a missing slot counts as committed. Values are
 /// applied across the gap and applied again later.
 #[test]
-fn n05_applied_strictly_one_after_another() {
+fn n05_values_are_not_applied_across_a_gap() {
     let mut script = Script::new(3);
     let (first, second) = gap(&mut script);
     for replica in 1..=3 {
@@ -146,7 +146,7 @@ fn n05_applied_strictly_one_after_another() {
 /// Both projects send each commit once and omit it from heartbeats, so a follower that misses it
 /// never learns that the value is chosen.
 #[test]
-fn n06_lost_learn() {
+fn n06_follower_catches_up_after_lost_commit() {
     let mut script = Script::new(3);
     script.elect(1);
     script.drop_kind(Kind::Commit, None, None);
@@ -169,7 +169,7 @@ fn n06_lost_learn() {
 /// forgets its promise. Here, peers refuse a known replica id that restarts with an empty
 /// directory.
 #[test]
-fn n07_amnesia_is_refused() {
+fn n07_wiped_replica_is_refused() {
     let mut script = Script::new(3);
     script.elect(1);
     script.commit(1, b"before", 1);
@@ -186,7 +186,7 @@ fn n07_amnesia_is_refused() {
 /// `replicate` resets its round counter to 1 on restart, so two incarnations lead with the same
 /// ballot. Here, each incarnation uses a new ballot.
 #[test]
-fn n07_no_ballot_is_used_by_two_lives() {
+fn n07_ballot_is_not_reused_after_restart() {
     let mut script = Script::new(3);
     script.elect(1);
     let mut last = script.status(1).leader;
@@ -209,7 +209,7 @@ fn n07_no_ballot_is_used_by_two_lives() {
 /// Both projects report a missed quorum as a failed command, although the command can be applied
 /// after the next election. The outcome is unknown until the slot is chosen.
 #[test]
-fn n08_unknown_outcome() {
+fn n08_unacknowledged_command_may_or_may_not_be_chosen() {
     let mut script = Script::new(3);
     script.elect(1);
     // The followers vote, but the leader crashes before receiving the votes.
@@ -244,7 +244,7 @@ fn n08_unknown_outcome() {
 /// The article's `runPaxos` returns success without an accept quorum if the value was the caller's
 /// own. Here, nothing is committed without an accept quorum.
 #[test]
-fn n09_accept_quorum_denied_is_never_acknowledged() {
+fn n09_nothing_commits_without_an_accept_quorum() {
     let mut script = Script::new(5);
     script.elect(1);
     for other in 3..=5 {

@@ -56,7 +56,7 @@ fn reads_of_a_leader_cut_off(seed: u64, drift_ppm: u32, rate: u32) -> (u64, Opti
 }
 
 #[test]
-fn a_lease_outlives_no_rival_while_clocks_keep_within_the_bound() {
+fn leases_do_not_overlap_within_the_drift_limit() {
     let mut most = 0;
     for seed in 0..20 {
         for rate in [750_000, 1_000_000, 1_250_000] {
@@ -69,7 +69,7 @@ fn a_lease_outlives_no_rival_while_clocks_keep_within_the_bound() {
 }
 
 #[test]
-fn a_clock_beyond_the_bound_lets_leases_overlap_and_that_is_seen() {
+fn checker_detects_overlapping_leases_beyond_the_drift_limit() {
     let mut overlaps = 0;
     for seed in 0..20 {
         for rate in [0, 300_000] {
@@ -137,7 +137,7 @@ fn confirm(bed: &mut Bed, own: Ballot, by: &[u16]) {
 /// A lease from the old voters would let the leader serve reads while the new voters elect another
 /// leader.
 #[test]
-fn r7_a_lease_is_of_those_who_govern_the_next_slot() {
+fn r7_lease_requires_the_voters_of_the_next_slot() {
     let (mut bed, own) = leader_before_others();
     bed.receive(id(4), promise(own, 2, slot(1), Vec::new()));
     confirm(&mut bed, own, &[4, 5]);
@@ -170,7 +170,7 @@ fn r7_a_lease_is_of_those_who_govern_the_next_slot() {
 /// The old voters may stop once the new ones have their slots, so a round that waits for them could
 /// hang.
 #[test]
-fn a_round_of_voters_who_are_needed_no_more_is_asked_of_the_new_ones() {
+fn pending_read_round_moves_to_the_new_voters() {
     let (mut bed, own) = leader_before_others();
     bed.receive(id(4), promise(own, 2, slot(1), Vec::new()));
     let waits = bed.replica.read(bed.now).unwrap();
@@ -183,7 +183,7 @@ fn a_round_of_voters_who_are_needed_no_more_is_asked_of_the_new_ones() {
 /// Rule R1 applies even with a lease: a value reported by the new voters may already be chosen and
 /// acknowledged.
 #[test]
-fn r1_a_lease_serves_no_read_before_what_new_voters_name_is_committed() {
+fn r1_lease_read_waits_for_values_reported_by_new_voters() {
     let (mut bed, own) = leader_before_others();
     confirm(&mut bed, own, &[2]);
     assert!(bed.replica.status().lease_until.is_some());
@@ -204,7 +204,7 @@ fn r1_a_lease_serves_no_read_before_what_new_voters_name_is_committed() {
 /// cannot progress and must step down. A reply from one voter that lost its vote in the next slot
 /// and then crashed makes no difference.
 #[test]
-fn a_leader_whose_next_voters_stay_with_another_steps_down() {
+fn leader_steps_down_if_new_voters_are_leased_to_another() {
     for one_answered in [false, true] {
         let (mut bed, own) = leader_before_others();
         bed.receive(id(2), accepted(own, 2, 8));
@@ -233,7 +233,7 @@ fn a_leader_whose_next_voters_stay_with_another_steps_down() {
 /// Without leases, silent voters cannot be bound to another leader, so the leader keeps asking.
 /// With leases, a leader that already has its promises has nothing to wait for.
 #[test]
-fn a_leader_that_no_lease_can_keep_waiting_stays() {
+fn leader_stays_if_no_lease_can_block_its_prepare() {
     let (voters, observers) = (members(&[1, 4, 5]), members(&[2, 3]));
     let others = Change::Set { voters, observers, rule: QuorumRule::Majority };
     let (mut waits, own) = leader_before(&first(), others);
@@ -253,7 +253,7 @@ fn a_leader_that_no_lease_can_keep_waiting_stays() {
 /// Regression: a cluster grew from one voter to two, and the new voter's fsync took 1.3 s. The
 /// leader repeatedly stepped down and abandoned each campaign before the promise was durable.
 #[test]
-fn a_leader_whose_next_voters_have_slow_disks_stays() {
+fn leader_stays_while_new_voters_have_slow_disks() {
     let (mut bed, own) = leader_before_others();
     bed.receive(id(2), accepted(own, 2, 8));
     let config = Config::default();
@@ -276,7 +276,7 @@ fn a_leader_whose_next_voters_have_slow_disks_stays() {
 /// that membership, as they had said, before the round began. Whoever grants or starts takes for D the longest
 /// of all memberships that it knows and has not given up.
 #[test]
-fn r13_leases_begin_where_new_terms_govern_and_are_known() {
+fn r13_lease_starts_once_new_terms_are_in_effect_and_durable() {
     let (mut bed, own) = leader_before(&first(), Change::Leases(Some(terms(400))));
     bed.pass(Config::default().heartbeat_interval);
     assert_eq!(bed.replica.counters().read_rounds, 0, "there are no leases yet");
@@ -293,7 +293,7 @@ fn r13_leases_begin_where_new_terms_govern_and_are_known() {
 }
 
 #[test]
-fn r13_whoever_grants_waits_for_the_longest_lease_that_it_knows() {
+fn r13_grantor_waits_for_the_longest_known_lease() {
     let before = first().with_lease(terms(400));
     let after = Arc::new(before.changed(Change::Leases(None)).unwrap());
     let promises = |bed: &mut Bed, ms: u64| {

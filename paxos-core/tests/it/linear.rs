@@ -354,7 +354,7 @@ fn an_increment_that_happened_twice_is_found() {
 }
 
 #[test]
-fn a_value_read_and_then_unread_is_found() {
+fn read_that_reverts_a_pending_write_is_found() {
     // A pending write may take effect late or never, but not be undone.
     let mut history = History::new();
     history.invoke(1, RegisterCall::Write(5), 0);
@@ -380,7 +380,7 @@ fn a_pending_operation_may_take_effect_late_or_never() {
 }
 
 #[test]
-fn what_was_rejected_must_not_show() {
+fn read_of_a_rejected_write_is_found() {
     let mut history = History::new();
     let write = history.invoke(1, RegisterCall::Write(5), 0);
     history.reject(write);
@@ -390,7 +390,7 @@ fn what_was_rejected_must_not_show() {
 }
 
 #[test]
-fn operations_that_touch_are_concurrent() {
+fn operations_that_share_a_timestamp_are_concurrent() {
     let mut history = History::new();
     let write = history.invoke(1, RegisterCall::Write(5), 0);
     history.complete(write, RegisterReply::Written, 10);
@@ -400,7 +400,7 @@ fn operations_that_touch_are_concurrent() {
 }
 
 #[test]
-fn a_spent_budget_is_a_failure() {
+fn exhausted_budget_is_a_failure() {
     let history = long_history(100);
     for budget in [
         Budget { steps: 20, ..Budget::default() },
@@ -415,7 +415,7 @@ fn a_spent_budget_is_a_failure() {
 
 #[test]
 #[should_panic(expected = "the operation has already ended")]
-fn an_operation_ends_once() {
+fn completing_an_operation_twice_panics() {
     let mut history = History::new();
     let id = history.invoke(1, CounterCall::Read, 0);
     history.complete(id, CounterReply::Total(0), 1);
@@ -424,7 +424,7 @@ fn an_operation_ends_once() {
 
 #[test]
 #[should_panic(expected = "an operation cannot end before its invocation")]
-fn an_operation_ends_after_it_began() {
+fn completing_an_operation_before_its_start_panics() {
     let mut history = History::new();
     let id = history.invoke(1, CounterCall::Read, 5);
     history.complete(id, CounterReply::Total(0), 4);

@@ -12,7 +12,7 @@ use crate::bed::{Bed, accept, accepted, ballot, id, members, remembered, slot, s
 /// Rule D7, sender side: with an intact disk, a new incarnation reports at least what the previous
 /// one did.
 #[test]
-fn d7_what_a_life_told_of_its_disk_the_next_one_tells_at_once() {
+fn d7_first_heartbeat_after_restart_reports_previous_durable_state() {
     let membership = members(3, 8);
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 1));
@@ -45,7 +45,7 @@ fn d7_what_a_life_told_of_its_disk_the_next_one_tells_at_once() {
 /// Rule D7, sender side: a newer incarnation that is refused for having lost state halts, like a
 /// wiped replica.
 #[test]
-fn d7_a_later_life_that_is_refused_stops() {
+fn d7_refused_later_incarnation_halts() {
     let mut bed = Bed::new(1, 3);
     let own = bed.replica.incarnation();
     let remembered = Incarnation::from_bits(own.bits() - (1 << 32));
@@ -58,7 +58,7 @@ fn d7_a_later_life_that_is_refused_stops() {
 /// The committed prefix is written with the next write or the next heartbeat, so that it survives a
 /// restart.
 #[test]
-fn a_committed_prefix_is_soon_on_record_though_nothing_else_is_written() {
+fn idle_replica_persists_committed_prefix_at_next_heartbeat() {
     let mut bed = Bed::new(1, 3);
     let own = bed.lead(&[2]);
     bed.propose("a");
@@ -74,7 +74,7 @@ fn a_committed_prefix_is_soon_on_record_though_nothing_else_is_written() {
 
 /// A refusal addressed to another incarnation does not affect this one.
 #[test]
-fn a_refusal_of_an_earlier_life_stops_nobody() {
+fn refusal_of_another_incarnation_is_ignored() {
     let mut bed = Bed::new(1, 3);
     let (refused, remembered) = (Incarnation::new(7, 1), Incarnation::new(9, 1));
     bed.receive(id(2), Refused { refused, remembered });
@@ -84,7 +84,7 @@ fn a_refusal_of_an_earlier_life_stops_nobody() {
 
 /// A host requests this write before shutting down.
 #[test]
-fn a_committed_prefix_is_put_on_record_when_it_is_asked_for() {
+fn committed_prefix_is_persisted_on_request() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
     bed.sync();

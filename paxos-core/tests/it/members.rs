@@ -92,7 +92,7 @@ fn is_peer(bed: &Bed, number: u16) -> bool {
 ///
 /// p16: A membership took effect when it was applied, so that two replicas used different ones (etcd).
 #[test]
-fn m1_p16_a_membership_governs_alpha_slots_after_its_own() {
+fn m1_p16_membership_takes_effect_alpha_slots_later() {
     let base = first(&[1, 2, 3], &[]);
     let second = Arc::new(base.changed(Change::AddObserver(member(4))).unwrap());
     let rival = Arc::new(base.changed(Change::AddObserver(member(5))).unwrap());
@@ -115,7 +115,7 @@ fn m1_p16_a_membership_governs_alpha_slots_after_its_own() {
 /// **M12** A replica that learns that a membership was chosen which names another window or another first
 /// membership than its own halts before that slot is committed on record, at each start anew.
 #[test]
-fn m12_a_membership_that_cannot_follow_halts_a_replica() {
+fn m12_incompatible_membership_halts_the_replica() {
     let base = first(&[1, 2, 3], &[]);
     let rule = QuorumRule::Majority;
     let wider = Membership::new(Epoch::FIRST, (1..=3).map(member).collect(), Vec::new(), rule, 9);
@@ -142,7 +142,7 @@ fn m12_a_membership_that_cannot_follow_halts_a_replica() {
 
 /// A snapshot lists the memberships in effect after its slot, as far as they were chosen by then.
 #[test]
-fn m1_a_snapshot_says_who_governs_above_it() {
+fn m1_snapshot_lists_memberships_in_effect_after_it() {
     let (mut bed, own) = leader();
     change(&mut bed, Change::Remove(id(6))).unwrap();
     accept_from(&mut bed, own, &[2], 1, 1);
@@ -187,7 +187,7 @@ fn meta(at: u64, governs: &[(u64, &Membership)]) -> SnapshotMeta {
 
 /// p17: in `NuRaft` and etcd, a snapshot or a restart brought back an older membership.
 #[test]
-fn m7_p17_a_snapshot_brings_its_memberships_and_they_go_on_record_first() {
+fn m7_p17_snapshot_memberships_are_persisted_first() {
     let base = first(&[1, 2, 3], &[4, 5, 6]);
     let second = base.changed(Change::Remove(id(3))).unwrap();
     let third = second.changed(set(&[1, 2, 4], &[7])).unwrap();
@@ -230,7 +230,7 @@ fn m7_p17_a_snapshot_brings_its_memberships_and_they_go_on_record_first() {
 /// The joiner is behind every peer's log, and never sees the slot that holds the membership it was
 /// formatted with.
 #[test]
-fn m8_whoever_joins_may_begin_with_a_snapshot() {
+fn m8_joiner_can_start_from_a_snapshot() {
     let base = first(&[1, 2, 3], &[]);
     let second = base.changed(Change::AddObserver(member(4))).unwrap();
     let third = second.changed(set(&[1, 2, 3, 4], &[])).unwrap();
@@ -253,7 +253,7 @@ fn m8_whoever_joins_may_begin_with_a_snapshot() {
 
 /// A leader installs a snapshot that adds voters, and must send them Prepare.
 #[test]
-fn m2_a_leader_that_installs_a_snapshot_asks_the_voters_it_names() {
+fn m2_leader_prepares_voters_added_by_an_installed_snapshot() {
     let mut bed = Bed::start(blank(1, &first(&[1, 2, 3], &[4, 5, 6])), Config::default());
     let own = bed.campaign(&[2, 3]);
     bed.receive(id(2), promise(own, 1, slot(20), Vec::new()));
@@ -276,7 +276,7 @@ fn m2_a_leader_that_installs_a_snapshot_asks_the_voters_it_names() {
 /// prepare quorum of the membership that governs it has promised the leader's ballot. It takes slots in
 /// rising order.
 #[test]
-fn m2_the_sitting_leader_asks_new_voters_before_it_uses_them() {
+fn m2_leader_prepares_new_voters_before_proposing_to_them() {
     let (mut bed, own) = leader();
     assert_eq!(change(&mut bed, set(&[1, 4, 5], &[2, 3])), Ok(slot(1)));
     assert_eq!(prepared(&bed), [], "the change is not known to be chosen");
@@ -366,7 +366,7 @@ fn m4_one_change_at_a_time() {
 
 /// A leader rejects a change whose quorums it cannot reach.
 #[test]
-fn m4_a_change_that_would_end_the_reign_is_refused() {
+fn m4_change_with_unreachable_quorum_is_refused() {
     let mut bed = Bed::start(blank(1, &first(&[1, 2, 3, 4], &[])), Config::default());
     bed.lead(&[2, 3]);
     bed.sync();
@@ -379,7 +379,7 @@ fn m4_a_change_that_would_end_the_reign_is_refused() {
 /// A change chosen beyond a gap is still in flight. A second change proposed before the gap closes
 /// would have no effect.
 #[test]
-fn m4_a_change_behind_a_gap_is_under_way() {
+fn m4_change_chosen_beyond_a_gap_blocks_the_next() {
     let (mut bed, own) = leader();
     bed.propose("a");
     assert_eq!(change(&mut bed, Change::Remove(id(6))), Ok(slot(2)));
@@ -436,7 +436,7 @@ fn m6_the_old_membership_is_needed_until_the_new_one_holds_its_slots() {
 
 /// The heartbeat's `held` is the durably recorded committed prefix, not the one in memory.
 #[test]
-fn m6_held_is_what_the_disk_has_a_record_of() {
+fn m6_heartbeat_reports_only_the_durable_committed_prefix() {
     let mut bed = Bed::new(2, 3);
     let own = ballot(1, 1);
     let values = vec![value("a"), value("b")];
@@ -457,7 +457,7 @@ fn m6_held_is_what_the_disk_has_a_record_of() {
 }
 
 #[test]
-fn m6_whoever_is_removed_stops_and_says_so() {
+fn m6_removed_replica_halts_with_the_reason() {
     let mut bed = Bed::new(2, 3);
     let removed = Removed { epoch: Epoch::new(4), from: slot(70) };
     bed.receive(id(1), Removed { epoch: Epoch::FIRST, ..removed });
@@ -469,7 +469,7 @@ fn m6_whoever_is_removed_stops_and_says_so() {
 /// A new incarnation must normally start with a heartbeat, but a removed replica is not sent
 /// heartbeats.
 #[test]
-fn m6_a_new_life_of_the_remover_is_heeded_without_a_heartbeat() {
+fn m6_removal_from_new_incarnation_needs_no_heartbeat() {
     let mut bed = Bed::new(2, 3);
     bed.hear(&[1], |_, heartbeat| heartbeat.durable = slot(9));
     bed.sync();
@@ -484,7 +484,7 @@ fn m6_a_new_life_of_the_remover_is_heeded_without_a_heartbeat() {
 /// The replica may have been removed, re-added and removed again. It is needed until the slots of
 /// its latest membership are durable elsewhere.
 #[test]
-fn m6_what_was_said_of_an_earlier_absence_stops_nobody() {
+fn m6_removal_for_an_earlier_epoch_is_ignored() {
     let first = first(&[1, 2, 3], &[]);
     let mut bed = Bed::start(blank(3, &first), Config::default());
     let second = first.changed(Change::Remove(id(2))).unwrap();
@@ -523,7 +523,7 @@ fn m6_a_removed_replica_stops_when_others_hold_its_slots() {
 /// **M7** From which slot on a membership governs is on record before any record of a committed prefix
 /// that includes the membership, and before the slot that holds it is handed to the state machine.
 #[test]
-fn m7_who_governs_is_on_record_first() {
+fn m7_membership_must_be_durable_before_commit_record_and_apply() {
     let mut bed = Bed::new(2, 3);
     let next = first(&[1, 2, 3], &[]).changed(Change::AddObserver(member(4))).unwrap();
     let next = Value::Membership(Arc::new(next));
@@ -548,7 +548,7 @@ fn m7_who_governs_is_on_record_first() {
 /// **M8** A replica campaigns only if it votes in a membership that governs an open slot, and knows which
 /// those are.
 #[test]
-fn m8_whoever_joins_learns_who_governs_before_it_campaigns() {
+fn m8_joiner_does_not_campaign_until_it_knows_the_voters() {
     let second = first(&[1, 2], &[3]).changed(set(&[1, 2, 3], &[])).unwrap();
     // The replica is formatted with a membership in which it votes, but has not seen it in the log.
     let mut bed = Bed::start(blank(3, &second), Config::default());
@@ -576,7 +576,7 @@ fn m8_whoever_joins_learns_who_governs_before_it_campaigns() {
 }
 
 #[test]
-fn m8_whoever_observes_does_not_campaign() {
+fn m8_observer_does_not_campaign() {
     let mut bed = Bed::start(blank(4, &first(&[1, 2, 3], &[4])), Config::default());
     for _ in 0..40 {
         bed.pass(Config::default().heartbeat_interval);
@@ -588,7 +588,7 @@ fn m8_whoever_observes_does_not_campaign() {
 /// **M9** Who is to vote observes first. The leader proposes that it votes once it is connected and its
 /// disk knows a prefix within a window of what the leader's own knows.
 #[test]
-fn m9_whoever_has_caught_up_is_promoted() {
+fn m9_joiner_is_promoted_once_caught_up() {
     let mut bed = Bed::start(blank(1, &first(&[1, 2, 3], &[])), Config::default());
     let own = bed.lead(&[2]);
     bed.sync();
@@ -617,7 +617,7 @@ fn m9_whoever_has_caught_up_is_promoted() {
 /// **M10** A leader that does not vote in the next slot makes way for a voter that does, and leads until
 /// then.
 #[test]
-fn m10_a_removed_leader_finishes_and_makes_way() {
+fn m10_removed_leader_finishes_its_slots_then_transfers() {
     let (mut bed, own) = leader();
     let fit = |_, heartbeat: &mut paxos_core::message::Heartbeat| {
         heartbeat.connectivity = Connectivity::Quorum;
@@ -646,7 +646,7 @@ fn m10_a_removed_leader_finishes_and_makes_way() {
 /// The target was still told to campaign, won with the old voters, and had to transfer leadership
 /// again immediately.
 #[test]
-fn e8_who_votes_no_more_when_its_time_comes_does_not_take_over() {
+fn e8_transfer_is_cancelled_when_target_stops_voting() {
     let fit = |_, heartbeat: &mut paxos_core::message::Heartbeat| {
         heartbeat.connectivity = Connectivity::Quorum;
     };
@@ -672,7 +672,7 @@ fn e8_who_votes_no_more_when_its_time_comes_does_not_take_over() {
 /// Followers keep a removed leader as a peer until it has transferred leadership, even if their
 /// disks no longer need it.
 #[test]
-fn m10_a_removed_leader_is_heard_while_it_makes_way() {
+fn m10_removed_leader_stays_a_peer_while_it_leads() {
     let mut bed = Bed::start(blank(2, &first(&[1, 2, 3], &[])), Config::default());
     let own = ballot(1, 1);
     let next = first(&[1, 2, 3], &[]).changed(Change::Remove(id(1))).unwrap();
@@ -711,7 +711,7 @@ fn m10_a_removed_leader_is_heard_while_it_makes_way() {
 
 /// Only the voters of the slot after the read index can confirm it.
 #[test]
-fn a_read_point_is_confirmed_by_those_who_govern_the_next_slot() {
+fn read_index_is_confirmed_by_voters_of_the_next_slot() {
     let (mut bed, own) = leader();
     change(&mut bed, set(&[1, 4, 5], &[2, 3])).unwrap();
     accept_from(&mut bed, own, &[2], 1, 1);
@@ -733,7 +733,7 @@ fn a_read_point_is_confirmed_by_those_who_govern_the_next_slot() {
 
 /// The new voters cannot confirm a read before their membership is in effect.
 #[test]
-fn a_read_point_below_the_boundary_is_confirmed_by_the_old_voters() {
+fn read_index_before_the_change_is_confirmed_by_old_voters() {
     let (mut bed, own) = leader();
     change(&mut bed, set(&[1, 4, 5], &[2, 3])).unwrap();
     accept_from(&mut bed, own, &[2], 1, 1);
@@ -750,7 +750,7 @@ fn a_read_point_below_the_boundary_is_confirmed_by_the_old_voters() {
 /// An unknown replica with a later epoch gets a reply. It is the candidate that decides whose
 /// promises count.
 #[test]
-fn a_stranger_of_a_later_epoch_is_answered() {
+fn unknown_replica_with_later_epoch_is_answered() {
     let mut bed = Bed::new(2, 3);
     let body: Body = Prepare { ballot: ballot(3, 7), from: slot(1) }.into();
     let origin = paxos_core::message::Origin { epoch: Epoch::new(2), ..bed.origin_of(id(7)) };
@@ -767,7 +767,7 @@ fn a_stranger_of_a_later_epoch_is_answered() {
 /// During a change, the leader must reach quorums of both memberships. Otherwise it reports partial
 /// connectivity and steps down.
 #[test]
-fn e2_a_leader_that_does_not_reach_the_voters_to_come_steps_down() {
+fn e2_leader_steps_down_if_new_voters_are_unreachable() {
     let (mut bed, own) = leader();
     change(&mut bed, set(&[1, 4, 5], &[2, 3])).unwrap();
     accept_from(&mut bed, own, &[2], 1, 1);

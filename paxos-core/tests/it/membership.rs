@@ -27,7 +27,7 @@ fn why(refused: Result<Membership, MembershipError>) -> QuorumError {
 }
 
 #[test]
-fn members_are_in_rising_order_of_ids() {
+fn members_are_sorted_by_id() {
     let membership = build(ids(&[5, 1, 3]), ids(&[9, 7])).unwrap();
     let order: Vec<u16> = membership.members().map(|member| member.id.number()).collect();
     assert_eq!(order, [1, 3, 5, 7, 9]);
@@ -56,14 +56,14 @@ fn weights_follow_their_voters_when_members_are_sorted() {
 }
 
 #[test]
-fn an_id_stands_in_it_once() {
+fn duplicate_id_is_rejected() {
     let twice = Err(MembershipError::Duplicate(ReplicaId::new(2)));
     assert_eq!(build(ids(&[1, 2, 2]), Vec::new()), twice);
     assert_eq!(build(ids(&[1, 2]), ids(&[2])), twice);
 }
 
 #[test]
-fn bounds_hold_and_are_named() {
+fn member_count_and_window_limits_are_enforced() {
     assert_eq!(why(build(Vec::new(), Vec::new())), QuorumError::VoterCount(0));
     let numbers: Vec<u16> = (1..=40).collect();
     assert_eq!(why(build(ids(&numbers), Vec::new())), QuorumError::VoterCount(40));
@@ -81,7 +81,7 @@ fn bounds_hold_and_are_named() {
 }
 
 #[test]
-fn a_members_contacts_are_bounded() {
+fn address_and_key_limits_are_enforced() {
     let with = |addresses: Vec<String>, keys: usize| {
         let member = Member { id: ReplicaId::new(1), addresses, keys: vec![[0; 32]; keys] };
         build(vec![member], Vec::new())
@@ -97,7 +97,7 @@ fn a_members_contacts_are_bounded() {
 }
 
 #[test]
-fn a_rule_that_does_not_intersect_makes_no_membership() {
+fn non_intersecting_rule_is_rejected() {
     let rule = QuorumRule::Counts { prepare: 2, accept: 2 };
     let refused = Membership::new(Epoch::FIRST, ids(&[40, 20, 30, 10]), Vec::new(), rule, 8);
     let words = refused.clone().unwrap_err().to_string();
@@ -133,7 +133,7 @@ fn sets_follow_their_voters_when_members_are_sorted() {
 
 /// Invalid weights and sets give an error that names the replicas, never a panic.
 #[test]
-fn a_rule_that_does_not_fit_names_the_replicas() {
+fn invalid_rule_error_names_the_replicas() {
     let sets = |prepare: &[&[usize]], accept: &[&[usize]]| {
         let sets =
             |sets: &[&[usize]]| sets.iter().map(|set| set.iter().copied().collect()).collect();
@@ -165,7 +165,7 @@ fn a_rule_that_does_not_fit_names_the_replicas() {
 
 /// Sorting works with the maximum number of voters, and one more voter is rejected.
 #[test]
-fn sets_follow_as_many_voters_as_there_may_be() {
+fn sets_follow_their_voters_at_the_voter_limit() {
     let falling: Vec<u16> = (1..=VOTERS_MAX as u16 + 1).rev().collect();
     let build = |given: &[u16]| {
         let (prepare, accept) = (vec![VoterSet::first(1)], vec![VoterSet::first(VOTERS_MAX)]);
@@ -179,7 +179,7 @@ fn sets_follow_as_many_voters_as_there_may_be() {
 }
 
 #[test]
-fn a_first_membership_is_majorities_with_the_default_window() {
+fn first_membership_defaults_to_majority_and_default_window() {
     let membership = Membership::voters_only([1, 2, 3].map(ReplicaId::new)).unwrap();
     assert_eq!(membership.epoch(), Epoch::FIRST);
     assert_eq!(membership.window(), WINDOW_DEFAULT);
@@ -190,14 +190,14 @@ fn a_first_membership_is_majorities_with_the_default_window() {
 /// With the grantor's clock 0.1% fast and the leader's 0.1% slow, a one-second grant expires just
 /// before the leader has counted 0.998002 s. The result must be rounded down.
 #[test]
-fn a_lease_is_held_for_as_long_as_clocks_within_the_bound_allow() {
+fn lease_duration_is_shortened_by_the_drift_limit() {
     let terms = LeaseTerms::new(Duration::from_secs(1), 1000).unwrap();
     assert_eq!((terms.duration(), terms.drift_ppm()), (Duration::from_secs(1), 1000));
     assert_eq!(terms.leader_duration(), Duration::from_nanos(998_001_998));
 }
 
 #[test]
-fn a_refusal_for_its_quorums_says_why() {
+fn membership_error_has_quorum_error_as_source() {
     let refused = build(Vec::new(), Vec::new()).unwrap_err();
     let cause = refused.source().unwrap().downcast_ref::<QuorumError>();
     assert_eq!(cause, Some(&QuorumError::VoterCount(0)));
@@ -216,7 +216,7 @@ fn numbers(ids: impl Iterator<Item = ReplicaId>) -> Vec<u16> {
 }
 
 #[test]
-fn who_moves_has_other_addresses_and_nobody_else_has() {
+fn address_change_affects_only_that_member() {
     let membership = build(ids(&[1, 2, 3]), ids(&[4])).unwrap();
     let moved = |id| Member { addresses: vec!["b:1".into()], ..Member::new(ReplicaId::new(id)) };
     for id in [2, 4] {
@@ -231,7 +231,7 @@ fn who_moves_has_other_addresses_and_nobody_else_has() {
 
 /// Rule M9: a future voter is listed once as an observer, and several may be joining at a time.
 #[test]
-fn whoever_is_to_vote_observes_once_and_is_asked_for_once() {
+fn joining_voter_is_listed_once_and_cannot_be_added_twice() {
     let membership = build(ids(&[1, 2, 3]), ids(&[4])).unwrap();
     let add = |id| Change::AddVoter(Member::new(ReplicaId::new(id)));
     let both = changed(&changed(&membership, add(4)), add(5));
@@ -243,7 +243,7 @@ fn whoever_is_to_vote_observes_once_and_is_asked_for_once() {
 }
 
 #[test]
-fn a_change_that_gives_no_membership_says_why() {
+fn change_error_has_membership_error_as_source() {
     let membership = build(ids(&[1, 2, 3]), Vec::new()).unwrap();
     let rule = QuorumRule::Counts { prepare: 1, accept: 1 };
     let refused = membership.changed(Change::Quorums(rule)).unwrap_err();

@@ -58,7 +58,7 @@ fn adopted_values_are_proposed_in_pages() {
 
 /// Also checks that nothing is retransmitted to a silent voter.
 #[test]
-fn proposals_are_repeated_in_pages() {
+fn proposals_are_retransmitted_in_pages() {
     let two = 2 * (VALUE_HEADER_LEN + len());
     for (bytes, fit) in [(two, 2), (two - 1, 1)] {
         let mut bed = with_pages_of(bytes);
@@ -86,7 +86,7 @@ fn proposals_are_repeated_in_pages() {
 
 /// Replies to a retransmitted Prepare do not accumulate without limit while the disk hangs.
 #[test]
-fn answers_to_a_question_that_is_repeated_are_bounded() {
+fn replies_to_retransmitted_prepare_are_limited_while_disk_hangs() {
     let mut bed = Bed::new(1, 3);
     let mut ask = |times: usize| {
         for _ in 0..times {
@@ -154,7 +154,7 @@ fn a_campaign_lasts_as_long_as_promises_arrive() {
 /// No correct acceptor rejects the ballot that it promised, so such a Reject must not end the
 /// campaign.
 #[test]
-fn a_refusal_that_names_the_same_ballot_is_none() {
+fn reject_with_the_same_ballot_is_ignored() {
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2, 3]);
     bed.receive(id(2), Reject { refused: own, promised: own });
@@ -164,7 +164,7 @@ fn a_refusal_that_names_the_same_ballot_is_none() {
 /// Regression: a probed peer that caught up was sent all in-flight values in one message, which
 /// exceeded every transport's size limit.
 #[test]
-fn what_follows_a_gap_is_sent_in_pages() {
+fn in_flight_values_are_sent_in_pages_after_catch_up() {
     let mut bed = with_pages_of(2 * (VALUE_HEADER_LEN + len()));
     let own = bed.lead(&[2]);
     // Voter 3 goes silent, so the leader stops sending it proposals.
@@ -188,7 +188,7 @@ fn what_follows_a_gap_is_sent_in_pages() {
 /// A replica with a disk backlog still votes at the ballot it has promised, because the window
 /// limits those votes.
 #[test]
-fn a_ballot_that_is_promised_is_voted_at_though_much_waits_for_the_disk() {
+fn votes_at_promised_ballot_despite_disk_backlog() {
     let mut bed = Bed::new(1, 3);
     for _ in 0..2000 {
         bed.receive(id(2), Prepare { ballot: ballot(1, 2), from: slot(1) });
@@ -199,7 +199,7 @@ fn a_ballot_that_is_promised_is_voted_at_though_much_waits_for_the_disk() {
 
 /// A lagging replica fetches only once it stops making progress.
 #[test]
-fn what_is_on_its_way_is_not_asked_for() {
+fn no_fetch_while_accepts_still_make_progress() {
     let mut bed = Bed::new(1, 3);
     let soon = Config::default().heartbeat_interval / 2;
     bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
@@ -213,7 +213,7 @@ fn what_is_on_its_way_is_not_asked_for() {
 
 /// An unsolicited Fetched that reports a longer prefix does not trigger an immediate fetch.
 #[test]
-fn an_answer_that_nobody_asked_for_is_followed_by_no_question() {
+fn unsolicited_fetched_triggers_no_fetch() {
     let mut bed = Bed::new(1, 3);
     let (first, trimmed) = (slot(1), Slot::ZERO);
     bed.receive(id(2), Fetched { first, values: Vec::new(), committed: slot(3), trimmed });
@@ -223,7 +223,7 @@ fn an_answer_that_nobody_asked_for_is_followed_by_no_question() {
 /// An empty Fetched triggers an immediate retry only if it says that the requested slot was
 /// trimmed.
 #[test]
-fn a_trimmed_log_alone_makes_one_ask_another() {
+fn empty_fetched_triggers_retry_only_if_trimmed() {
     for (first, trimmed, again) in [(2, 0, false), (1, 1, false), (2, 2, true)] {
         let mut bed = Bed::new(1, 3);
         bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 1));

@@ -76,7 +76,7 @@ fn v2_deposed_leader_never_moves_a_value() {
 
 /// **Q1** Every prepare quorum intersects every accept quorum, for even numbers of voters too.
 #[test]
-fn q1_quorums_intersect() {
+fn q1_majority_quorums_intersect() {
     for voters in 1..=6 {
         let system = QuorumSystem::new(voters, QuorumRule::Majority).unwrap();
         for bits in 0..1_u32 << voters {
@@ -197,7 +197,7 @@ fn d4_own_votes_wait_for_the_disk() {
 
 /// **D5** A message of a life of a peer is answered only when that life is durably remembered.
 #[test]
-fn d5_new_life_is_remembered_before_it_is_answered() {
+fn d5_new_incarnation_is_recorded_before_it_is_answered() {
     let mut bed = Bed::new(1, 3);
     let mut origin = bed.origin_of(id(2));
     origin.incarnation = Incarnation::new(2, 5);
@@ -217,7 +217,7 @@ fn d5_new_life_is_remembered_before_it_is_answered() {
 /// **D7** A life that follows one whose heartbeat was heard is listened to from its own first heartbeat on, and
 /// only if that heartbeat tells of slots as high, and of a ballot as high, as the life before told of as durable.
 #[test]
-fn d7_a_life_that_tells_less_than_the_one_before_is_refused() {
+fn d7_incarnation_that_reports_less_than_the_previous_is_refused() {
     let (told, promised) = (slot(7), ballot(3, 2));
     let heard = |boot: u32, durable: Slot, promised| {
         let mut bed = Bed::new(1, 3);
@@ -251,7 +251,7 @@ fn d7_a_life_that_tells_less_than_the_one_before_is_refused() {
 
 /// **D6** A value is handed to the state machine only when it is durable in this replica's own log.
 #[test]
-fn d6_applied_after_durable() {
+fn d6_value_is_applied_only_once_durable() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 1));
     assert_eq!(bed.committed(), slot(1), "others hold it durably");
@@ -306,7 +306,7 @@ fn a2_accept_respects_and_raises_the_promise() {
 
 /// **A3** At one ballot an acceptor holds at most one value for each slot.
 #[test]
-fn a3_one_value_at_one_ballot() {
+fn a3_second_value_at_one_ballot_is_a_violation() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 0));
     bed.receive(id(2), accept(ballot(1, 2), 1, &["b"], 0));
@@ -316,7 +316,7 @@ fn a3_one_value_at_one_ballot() {
 /// **A4** A promise names the promiser's committed prefix and everything it accepted or knows to be
 /// chosen above it. A slot is left out only if it was never accepted there.
 #[test]
-fn a4_promise_names_everything() {
+fn a4_promise_reports_prefix_and_every_vote_above_it() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
     bed.receive(id(2), accept(ballot(1, 2), 6, &["f"], 1));
@@ -390,7 +390,7 @@ fn p1_promise_counts_when_it_is_whole() {
 /// and up to the highest slot that was named, the chosen value if one was named, else the value
 /// accepted at the highest ballot, else a no-op.
 #[test]
-fn p2_new_leader_adopts() {
+fn p2_new_leader_adopts_chosen_or_highest_vote_and_fills_gaps() {
     let mut bed = Bed::new(1, 5);
     bed.receive(id(4), accept(ballot(2, 4), 1, &["own low", "own high"], 0));
     bed.sync();
@@ -431,7 +431,7 @@ fn p3_reported_prefix_is_fetched() {
 
 /// **P4** A new leader assigns new commands only to slots above everything that was named.
 #[test]
-fn p4_new_commands_come_above_everything_named() {
+fn p4_new_commands_go_above_all_reported_slots() {
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2]);
     bed.sync();
@@ -459,7 +459,7 @@ fn p5_unknown_slot_needs_other_promises() {
 
 /// **P6** Under one ballot, a leader proposes at most one value in each slot.
 #[test]
-fn p6_one_value_under_one_ballot() {
+fn p6_retransmissions_carry_the_same_value() {
     let mut bed = Bed::new(1, 3);
     let own = bed.lead(&[2]);
     let slots: Vec<_> = ["a", "b", "c"].map(|text| bed.propose(text).slot).into();
@@ -480,7 +480,7 @@ fn p6_one_value_under_one_ballot() {
 
 /// **P7** A replica that promises a ballot above its own stops leading and campaigning at once.
 #[test]
-fn p7_promising_more_ends_the_reign() {
+fn p7_higher_promise_ends_leadership_and_campaign() {
     for lead in [false, true] {
         let mut bed = Bed::new(1, 3);
         let own = if lead { bed.lead(&[2]) } else { bed.campaign(&[2]) };
@@ -517,7 +517,7 @@ fn p8_deposed_leader_sends_no_watermark() {
 /// **L1** A value is chosen when an accept quorum of voters has sent Accepted for its exact slot and
 /// ballot.
 #[test]
-fn l1_chosen_by_exact_slot_and_ballot() {
+fn l1_vote_counts_only_for_its_exact_slot_and_ballot() {
     let mut bed = Bed::new(1, 3);
     let own = bed.lead(&[2]);
     bed.propose("a");
@@ -604,7 +604,7 @@ fn l5_applied_in_order_and_once() {
 /// **E1** A peer is connected if it echoed a heartbeat that was sent within the last election
 /// timeout.
 #[test]
-fn e1_connected_by_echo() {
+fn e1_peer_is_connected_only_by_a_recent_echo() {
     let mut bed = Bed::new(1, 3);
     bed.pass(HEARTBEAT);
     bed.hear(&[2, 3], |peer, heartbeat| {
@@ -626,7 +626,7 @@ fn e1_connected_by_echo() {
 /// **E2** A replica is quorum-connected if itself and the replicas connected to it contain both a
 /// prepare quorum and an accept quorum of every membership that governs an open slot.
 #[test]
-fn e2_connected_to_both_quorums() {
+fn e2_connectivity_requires_prepare_and_accept_quorums() {
     let membership = voters_under(4, QuorumRule::Counts { prepare: 3, accept: 2 });
     let mut bed = Bed::start(blank(1, &membership), Config::default());
     bed.pass(HEARTBEAT);
@@ -657,7 +657,7 @@ fn e2_connected_to_both_quorums() {
 /// of no quorum-connected leader, neither from the leader itself nor from a connected peer that
 /// vouches for one.
 #[test]
-fn e3_who_may_campaign() {
+fn e3_campaigns_only_if_connected_and_no_leader_is_reported() {
     let quiet = |peers: &[u16], leader: fn(u16) -> Option<(u64, u16)>| {
         let mut bed = Bed::new(1, 3);
         for _ in 0..40 {
@@ -682,7 +682,7 @@ fn e3_who_may_campaign() {
 /// **E4** A leader that is not quorum-connected, or whose oldest write has waited for its disk
 /// longer than `disk_stall`, steps down. A replica whose disk has stalled so does not campaign.
 #[test]
-fn e4_leader_steps_down() {
+fn e4_leader_steps_down_when_disconnected_or_disk_stalls() {
     let mut bed = Bed::new(1, 3);
     bed.lead(&[2]);
     for _ in 0..8 {

@@ -61,7 +61,7 @@ fn a_hub_whose_log_lags_wins_a_constrained_election() {
 }
 
 #[test]
-fn a_chain_keeps_one_leader() {
+fn chained_partition_keeps_one_leader() {
     let mut script = Script::new(3);
     script.elect(1);
     script.commit(1, b"before", 1);
@@ -79,7 +79,7 @@ fn a_chain_keeps_one_leader() {
 }
 
 #[test]
-fn a_bridge_between_two_halves_leads() {
+fn bridged_partition_makes_progress() {
     let mut script = Script::new(5);
     script.elect(2);
     script.shape(&Shape::Bridge(id(1)));
@@ -120,7 +120,7 @@ fn a_follower_that_hears_nothing_from_the_leader_does_not_depose_it() {
 }
 
 #[test]
-fn a_leader_that_nobody_hears_is_replaced_and_steps_down() {
+fn leader_that_cannot_send_is_replaced_and_steps_down() {
     let mut script = Script::new(3);
     script.elect(1);
     script.commit(1, b"before", 1);
@@ -133,7 +133,7 @@ fn a_leader_that_nobody_hears_is_replaced_and_steps_down() {
 }
 
 #[test]
-fn a_leader_that_hears_nobody_is_replaced() {
+fn leader_that_cannot_receive_is_replaced() {
     let mut script = Script::new(3);
     script.elect(1);
     script.commit(1, b"before", 1);
@@ -143,7 +143,7 @@ fn a_leader_that_hears_nobody_is_replaced() {
 }
 
 #[test]
-fn a_leader_that_stood_still_does_not_serve_beside_its_successor() {
+fn paused_leader_steps_down_after_resuming() {
     let mut script = Script::new(3);
     script.elect(1);
     script.commit(1, b"before", 1);

@@ -43,7 +43,7 @@ fn faults(totals: &Totals, kind: FaultKind) -> u64 {
 }
 
 #[test]
-fn spots_of_leaders_that_die_or_stand_still_are_hit() {
+fn leader_crash_and_pause_scenarios_trigger() {
     for spot in [Spot::LeaderDiesBeforeItsSync, Spot::LeaderDiesAfterItsSync] {
         let (totals, _) = aim(spot);
         assert!(totals.ambushes_sprung >= SEEDS, "{spot:?}\n{totals}");
@@ -55,7 +55,7 @@ fn spots_of_leaders_that_die_or_stand_still_are_hit() {
 }
 
 #[test]
-fn a_leader_dies_between_its_accept_and_its_own_sync() {
+fn leader_crash_scenario_hits_between_accept_and_fsync() {
     // The crash must directly follow the Accepts, before the leader's own vote is durable.
     let (_, traces) = aim(Spot::LeaderDiesBeforeItsSync);
     let torn = traces.iter().filter(|trace| {
@@ -73,7 +73,7 @@ fn a_leader_dies_between_its_accept_and_its_own_sync() {
 }
 
 #[test]
-fn spots_of_elections_are_hit() {
+fn election_scenarios_trigger() {
     for spot in [Spot::ManyBallots, Spot::CampaignCut, Spot::SplitAtElection] {
         let (totals, _) = aim(spot);
         assert!(totals.ambushes_sprung >= SEEDS, "{spot:?}\n{totals}");
@@ -90,7 +90,7 @@ fn spots_of_elections_are_hit() {
 }
 
 #[test]
-fn spots_of_acceptors_and_disks_are_hit() {
+fn acceptor_and_disk_scenarios_trigger() {
     for spot in [Spot::PromiserDies, Spot::AcceptorDies, Spot::DiesAtRecovery] {
         let (totals, _) = aim(spot);
         assert!(totals.ambushes_sprung > 0 && totals.crashes >= SEEDS, "{spot:?}\n{totals}");
@@ -104,7 +104,7 @@ fn spots_of_acceptors_and_disks_are_hit() {
 }
 
 #[test]
-fn spots_of_late_and_lost_messages_are_hit() {
+fn late_and_lost_message_scenarios_trigger() {
     for spot in [Spot::OldAcks, Spot::OldProposals] {
         let (totals, _) = aim(spot);
         assert_eq!(faults(&totals, FaultKind::Delay), SEEDS, "{spot:?}\n{totals}");

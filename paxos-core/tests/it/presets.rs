@@ -26,7 +26,7 @@ fn every_preset_serves_within_four_election_timeouts_and_keeps_its_leader_for_a_
 }
 
 #[test]
-fn where_the_leader_keeps_a_quorum_nothing_is_noticed() {
+fn no_election_or_downtime_if_leader_keeps_a_quorum() {
     let quiet = [Preset::Chained, Preset::ToFollower, Preset::FromFollower, Preset::FollowerDeaf];
     for case in quiet.into_iter().flat_map(Case::of) {
         let downtime = run(7, case).downtime.unwrap();
@@ -36,7 +36,7 @@ fn where_the_leader_keeps_a_quorum_nothing_is_noticed() {
 }
 
 #[test]
-fn a_preset_is_known_by_its_name() {
+fn preset_names_round_trip() {
     for preset in Preset::ALL {
         assert_eq!(preset.to_string().parse(), Ok(preset));
         assert!(Case::of(preset).count() > 0);

@@ -359,7 +359,7 @@ fn explicit_sets_are_bounded() {
 
 /// The order of the sets does not matter.
 #[test]
-fn equal_systems_are_equal_values() {
+fn set_order_does_not_affect_equality() {
     let sets = |order: [u32; 2]| QuorumRule::Sets {
         prepare: order.map(set).to_vec(),
         accept: vec![set(0b01), set(0b10)],
@@ -381,7 +381,7 @@ fn equal_systems_are_equal_values() {
 /// Worst case for the threshold search: 31 heavy voters, with no subset weight between the
 /// thresholds.
 #[test]
-fn thresholds_that_miss_each_other_are_searched_within_bounds() {
+fn threshold_search_is_exact_at_the_voter_limit() {
     let weights = vec![2_000; VOTERS_MAX];
     let rule = |prepare, accept| QuorumRule::Weights { weights: weights.clone(), prepare, accept };
     // The total is 62,000. Sixteen voters weigh 32,000 and fifteen 30,000, so no subset weighs
@@ -397,7 +397,7 @@ fn thresholds_that_miss_each_other_are_searched_within_bounds() {
 }
 
 #[test]
-fn a_refusal_says_what_to_change() {
+fn quorum_error_says_what_to_change() {
     let words = |voters, rule| QuorumSystem::new(voters, rule).unwrap_err().to_string();
     assert_eq!(
         words(4, QuorumRule::Counts { prepare: 2, accept: 2 }),
@@ -450,7 +450,7 @@ fn named(rule: &str, voters: u16) -> QuorumRule {
 
 /// Checks the failure tolerance tables in the module documentation and in docs/protocol.md.
 #[test]
-fn the_tables_of_what_a_rule_survives_are_true() {
+fn documented_tolerance_tables_match_the_code() {
     for (document, least) in
         [(include_str!("../../src/quorum.rs"), 15), (include_str!("../../../docs/protocol.md"), 6)]
     {
@@ -524,7 +524,7 @@ fn a_voter_is_counted_once() {
 }
 
 #[test]
-fn voters_are_one_to_thirty_one() {
+fn voter_count_must_be_one_to_thirty_one() {
     for voters in [0, VOTERS_MAX + 1] {
         assert_eq!(
             QuorumSystem::new(voters, QuorumRule::Majority),
@@ -536,7 +536,7 @@ fn voters_are_one_to_thirty_one() {
 }
 
 #[test]
-fn the_number_of_weights_is_the_number_of_voters() {
+fn weight_count_must_equal_voter_count() {
     let rule = QuorumRule::Weights { weights: vec![1, 1], prepare: 2, accept: 2 };
     let refused = QuorumError::WeightCount { weights: 2, voters: 3 };
     assert_eq!(QuorumSystem::new(3, rule), Err(refused));

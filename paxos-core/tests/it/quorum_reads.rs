@@ -77,7 +77,7 @@ fn catch_up(bed: &mut Bed, from: u16, texts: &[&str]) {
 /// the same round of Survey, of the membership that governs the slot after the point; or the asker's committed prefix
 /// when the round began, if that is higher. A round serves the reads that were asked before it began, and no other.
 #[test]
-fn r10_the_point_is_the_highest_slot_that_a_prepare_quorum_names() {
+fn r10_read_index_is_highest_slot_reported_by_a_prepare_quorum() {
     let mut bed = Bed::new(1, 5);
     let first = bed.replica.read_quorum(bed.now).unwrap();
     let second = read(&mut bed);
@@ -110,7 +110,7 @@ fn r10_the_point_is_the_highest_slot_that_a_prepare_quorum_names() {
 
 /// R10: a read completes only once its read index is committed locally.
 #[test]
-fn r10_a_slot_that_is_not_settled_holds_its_reads_up() {
+fn r10_read_waits_until_its_index_is_committed() {
     let mut bed = Bed::new(1, 3);
     let ticket = read(&mut bed);
     answer(&mut bed, 2, 1, 1, 2);
@@ -131,7 +131,7 @@ fn r10_a_slot_that_is_not_settled_holds_its_reads_up() {
 /// R10: the responders must intersect every accept quorum, which any prepare quorum does regardless
 /// of size.
 #[test]
-fn r10_a_round_stands_with_a_prepare_quorum_whatever_its_size() {
+fn r10_round_completes_with_a_prepare_quorum_of_any_size() {
     for (prepare, accept) in [(2, 4), (4, 2)] {
         let membership = voters_under(5, QuorumRule::Counts { prepare, accept });
         let mut bed = Bed::start(blank(1, &membership), Config::default());
@@ -161,7 +161,7 @@ fn r10_a_round_stands_with_a_prepare_quorum_whatever_its_size() {
 /// **R11** A voter names no slot below its committed prefix, none below a slot that it has accepted in,
 /// durably or not, and none below one that it knows to be chosen.
 #[test]
-fn r11_a_voter_names_the_highest_slot_that_it_knows_of() {
+fn r11_voter_reports_its_highest_known_slot() {
     let mut bed = Bed::new(1, 3);
     assert_eq!(named(&mut bed), (slot(0), slot(0)));
     bed.receive(id(2), accept(1, 0, 1, &["a", "b", "c"]));
@@ -178,7 +178,7 @@ fn r11_a_voter_names_the_highest_slot_that_it_knows_of() {
 /// R11 holds after a restart, even if the recorded committed prefix lags or a value was recorded as
 /// chosen without a vote.
 #[test]
-fn r11_what_was_named_is_named_after_a_restart() {
+fn r11_highest_slot_survives_a_restart() {
     let membership = members(3, 8);
     let vote = |number, text| Write::Accepted {
         slot: slot(number),
@@ -225,7 +225,7 @@ fn observer(own: u16) -> Bed {
 /// **R12** An answer counts only for the round and the life of the asker that it names. Rounds are numbered
 /// within a life, each number used for one round. A read without its point is given up, and never answered.
 #[test]
-fn r12_an_answer_to_an_earlier_life_counts_for_nothing() {
+fn r12_reply_to_an_earlier_incarnation_is_ignored() {
     let membership = members(3, 8);
     let mut bed = Bed::start(remembered(1, &membership, &[]), Config::default());
     let ticket = read(&mut bed);
@@ -244,7 +244,7 @@ fn r12_an_answer_to_an_earlier_life_counts_for_nothing() {
 /// R12: a non-voter's reply does not count. A voter's reply counts even if it knows another
 /// membership.
 #[test]
-fn r12_only_voters_answer() {
+fn r12_only_replies_from_voters_count() {
     let mut bed = observer(1);
     let ticket = read(&mut bed);
     let answer = surveyed(&bed, 1, 0, 0);
@@ -264,7 +264,7 @@ fn r12_only_voters_answer() {
 /// R12: a round with too few replies times out and reports the loss. The next round has a new
 /// number.
 #[test]
-fn r12_a_replica_that_reaches_no_quorum_says_so_in_time() {
+fn r12_read_times_out_without_a_quorum() {
     let config = Config::default();
     let mut bed = Bed::new(1, 3);
     let asked_at = bed.now;
@@ -294,7 +294,7 @@ fn r12_a_replica_that_reaches_no_quorum_says_so_in_time() {
 /// R12: reads also time out if their read index is never committed. A later round may return a
 /// lower index.
 #[test]
-fn r12_a_slot_that_nobody_settles_fails_its_reads_in_time() {
+fn r12_read_times_out_if_its_index_is_never_committed() {
     let config = Config::default();
     let mut bed = Bed::new(1, 3);
     let asked_at = bed.now;
@@ -326,7 +326,7 @@ fn r12_a_slot_that_nobody_settles_fails_its_reads_in_time() {
 /// Leader reads and quorum reads have independent tickets. Also checks that a zero timeout is
 /// rejected and that a halted replica accepts no read.
 #[test]
-fn tickets_of_the_two_kinds_are_counted_apart() {
+fn leader_and_quorum_read_tickets_are_independent() {
     let mut bed = Bed::new(1, 3);
     bed.lead(&[2]);
     let led = bed.replica.read(bed.now).unwrap();
@@ -372,7 +372,7 @@ fn log_of_handover(second: &Membership) -> Vec<Value> {
 /// A joiner formatted with the second membership asks replicas 2, 5 and 6. They may not know of
 /// slot 2, although replicas 1 and 3 have already acknowledged a write there.
 #[test]
-fn r10_a_joiner_names_no_point_before_it_knows_who_governs() {
+fn r10_joiner_completes_no_read_before_it_knows_the_membership() {
     let (_, second) = handover();
     let mut bed = Bed::start(blank(4, &second), Config::default());
     let log = log_of_handover(&second);
@@ -404,7 +404,7 @@ fn r10_a_joiner_names_no_point_before_it_knows_who_governs() {
 /// The joiner was formatted with a change that lost to another one of the same epoch. The replicas
 /// that it asked are not the current voters, and may not know of writes above slot 9.
 #[test]
-fn r10_a_joiner_asks_again_where_another_membership_came() {
+fn r10_joiner_restarts_round_if_another_membership_was_chosen() {
     let (first, second) = handover();
     let voters = [1, 2, 4].map(|number| Member::new(id(number))).into();
     let observers = vec![Member::new(id(7))];
@@ -431,7 +431,7 @@ fn r10_a_joiner_asks_again_where_another_membership_came() {
 /// The current voters may lag and report slots of an earlier membership. It is enough that they
 /// know of no slot above the reader's committed prefix.
 #[test]
-fn r10_those_who_lag_name_no_slot_below_the_askers_prefix() {
+fn r10_lagging_voters_do_not_lower_the_read_index() {
     let (first, second) = handover();
     let mut bed = Bed::start(blank(7, &first), Config::default());
     let (values, trimmed) = (log_of_handover(&second), slot(0));
@@ -448,7 +448,7 @@ fn r10_those_who_lag_name_no_slot_below_the_askers_prefix() {
 
 /// Restarting a round for a new membership does not extend the read's deadline.
 #[test]
-fn r12_a_round_that_is_asked_again_keeps_its_time() {
+fn r12_restarted_round_keeps_its_deadline() {
     let (first, second) = handover();
     let mut bed = Bed::start(blank(7, &first), Config::default());
     let ticket = read(&mut bed);
@@ -469,7 +469,7 @@ fn r12_a_round_that_is_asked_again_keeps_its_time() {
 /// Only voters that have not replied are asked again, and a membership change does not by itself
 /// restart the round.
 #[test]
-fn a_round_is_repeated_to_those_who_have_not_answered() {
+fn survey_is_retransmitted_only_to_silent_voters() {
     let mut bed = Bed::new(1, 5);
     read(&mut bed);
     assert_eq!(rounds(&mut bed).len(), 4);

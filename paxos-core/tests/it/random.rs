@@ -12,7 +12,7 @@ fn from_env(name: &str, usual: u64) -> u64 {
 }
 
 #[test]
-fn no_seed_breaks_an_invariant_and_together_they_show_every_fault() {
+fn random_seeds_keep_all_invariants_and_cover_every_fault() {
     let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", 500));
     let mut totals = Totals::default();
     for seed in first..first + seeds {
@@ -32,7 +32,7 @@ fn no_seed_breaks_an_invariant_and_together_they_show_every_fault() {
 
 /// Uses smaller clusters to get more membership changes. Only about one seed in four has any.
 #[test]
-fn r47_members_come_and_go_while_everything_else_goes_wrong() {
+fn r47_membership_changes_keep_invariants_under_faults() {
     let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", 200));
     let mut totals = Totals::default();
     for profile in [Profile::Uniform, Profile::Swarm] {
@@ -66,7 +66,7 @@ fn r47_members_come_and_go_while_everything_else_goes_wrong() {
 /// had none. The simulated host then abandoned the install and never accepted that snapshot again.
 /// Real hosts were not affected.
 #[test]
-fn a_late_answer_takes_no_whole_snapshot_away() {
+fn late_reply_does_not_discard_a_complete_snapshot() {
     let limits = Limits { leases: 1000, ..Limits::default() };
     assert_eq!(run_seed(20_068_780, &limits).violation, None);
 }
@@ -75,16 +75,16 @@ fn a_late_answer_takes_no_whole_snapshot_away() {
 /// wiped, restarted with the first membership, and served a quorum read from an empty log. No
 /// protocol can prevent this (protocol.md §11), so the simulator must not wipe such a disk.
 #[test]
-fn whoever_was_a_quorum_alone_keeps_its_disk() {
+fn replica_that_was_a_quorum_by_itself_is_not_wiped() {
     let limits = Limits { leases: 1000, ..Limits::default() };
     assert_eq!(run_seed(20_124_372, &limits).violation, None);
 }
 
 /// A voter missed the latest membership changes and kept fetching from the members that it knew,
 /// all of which were permanently down. See
-/// `regressions::members_of_a_later_membership_are_asked_before_those_who_are_silent`.
+/// `regressions::fetch_prefers_live_later_members_to_silent_known_ones`.
 #[test]
-fn a_voter_that_missed_changes_comes_back_through_those_that_it_does_not_know() {
+fn voter_that_missed_changes_catches_up_from_unknown_members() {
     let limits = Limits { leases: 1000, ..Limits::default() };
     assert_eq!(run_seed(20_144_480, &limits).violation, None);
 }
@@ -93,7 +93,7 @@ fn a_voter_that_missed_changes_comes_back_through_those_that_it_does_not_know() 
 /// allows this, because it only forbids taking part in the election. `Check` wrongly enforced the
 /// forgotten grant.
 #[test]
-fn a_voter_that_started_again_confirms_whom_others_elected() {
+fn restarted_grantor_may_confirm_a_new_leader() {
     let limits = Limits { profile: Profile::Directed, ..Limits::default() };
     assert_eq!(run_seed(8_119_532, &limits).violation, None);
 }
@@ -101,13 +101,13 @@ fn a_voter_that_started_again_confirms_whom_others_elected() {
 /// A wiped replica was refused, but had not yet recorded the refusal when a snapshot transfer
 /// completed. The simulator treated it as still running.
 #[test]
-fn whoever_is_about_to_halt_installs_no_snapshot() {
+fn halting_replica_installs_no_snapshot() {
     let limits = Limits { profile: Profile::Directed, ..Limits::default() };
     assert_eq!(run_seed(8_114_264, &limits).violation, None);
 }
 
 #[test]
-fn six_to_nine_replicas_do_as_well() {
+fn clusters_of_six_to_nine_keep_all_invariants() {
     let limits = Limits { replicas_min: 6, ..Limits::default() };
     for seed in 0..20 {
         let outcome = run_seed(seed, &limits);
@@ -127,7 +127,7 @@ fn the_same_seed_gives_the_same_run_to_the_last_event() {
 }
 
 #[test]
-fn a_trace_tells_what_happened_and_does_not_change_it() {
+fn tracing_does_not_change_the_run() {
     let limits = Limits { trace_capacity: Some(100), ..Limits::default() };
     let (silent, told) = (run_seed(3, &Limits::default()), run_seed(3, &limits));
     assert_eq!(silent.hash, told.hash);
@@ -139,7 +139,7 @@ fn a_trace_tells_what_happened_and_does_not_change_it() {
 /// that slot. Knowing the chosen value resolves the lost vote (P5), but the monitor had discarded
 /// that knowledge.
 #[test]
-fn what_an_earlier_reign_saw_chosen_settles_a_doubt() {
+fn value_seen_chosen_in_earlier_leadership_resolves_a_lost_vote() {
     let limits = Limits { profile: Profile::Storm, leases: 500, ..Limits::default() };
     assert_eq!(run_seed(1446, &limits).violation, None);
 }
@@ -148,7 +148,7 @@ fn what_an_earlier_reign_saw_chosen_settles_a_doubt() {
 /// it, and dropped the message (D7). The monitor treated the value as learned and reported a P8 or
 /// V1 violation.
 #[test]
-fn a_value_that_was_dropped_deposes_nobody() {
+fn monitor_ignores_chosen_value_that_the_leader_dropped() {
     let limits = Limits { profile: Profile::Storm, leases: 500, ..Limits::default() };
     for seed in [2148, 4118] {
         assert_eq!(run_seed(seed, &limits).violation, None);
@@ -166,7 +166,7 @@ fn assert_pass(seeds: &[u64]) {
 /// message along with the incarnation that sent it (D5), and proposed in the slot. The monitor
 /// compared its batch clock with the value chosen there, although V1 covers only earlier slots.
 #[test]
-fn a_stamp_is_held_against_earlier_slots_alone() {
+fn batch_clock_is_compared_only_with_earlier_slots() {
     assert_pass(&[95_653]);
 }
 
@@ -181,14 +181,14 @@ fn an_observer_follows_a_leader_below_its_promise() {
 /// A voter lost a vote, cast it again at the same ballot (X2), and was elected. The monitor treated
 /// the second vote as a duplicate and still considered the vote lost.
 #[test]
-fn a_vote_that_is_cast_again_ends_the_doubt() {
+fn recast_vote_is_no_longer_lost() {
     assert_pass(&[30_202_650, 30_588_486]);
 }
 
 /// A candidate dropped a promise from a voter's old incarnation because it had seen the new one.
 /// That incarnation was not yet on its disk, so the monitor expected it to use the promise.
 #[test]
-fn a_promise_of_an_old_life_may_be_dropped() {
+fn promise_from_old_incarnation_may_be_dropped() {
     assert_pass(&[30_007_603, 30_132_050]);
 }
 
@@ -196,7 +196,7 @@ fn a_promise_of_an_old_life_may_be_dropped() {
 /// The monitor expected it to use a third promise, which was still waiting for its sender's
 /// incarnation to be recorded.
 #[test]
-fn a_doubt_forbids_nothing_where_the_others_are_a_quorum() {
+fn lost_vote_is_irrelevant_if_others_form_a_quorum() {
     assert_pass(&[30_613_061]);
 }
 
@@ -210,20 +210,20 @@ fn a_promise_of_an_unknown_voter_may_be_dropped() {
 /// The simulated host deleted a received snapshot image after taking a newer snapshot, and then
 /// tried to install it.
 #[test]
-fn an_image_that_was_overtaken_is_not_installed() {
+fn superseded_image_is_not_installed() {
     assert_pass(&[30_585_156, 30_687_864, 30_762_483]);
 }
 
 /// The healed part of the cluster finished within one election timeout. A replica outside it still
 /// considered itself connected and campaigned, as E3 allows.
 #[test]
-fn who_was_cut_off_a_moment_ago_may_campaign_once() {
+fn recently_partitioned_replica_may_campaign_once() {
     assert_pass(&[30_782_895]);
 }
 
 /// A leader resumed from a pause and proposed, while its successor's messages were still waiting
 /// for that incarnation to be recorded (D5). The monitor treated those messages as processed.
 #[test]
-fn what_waits_for_a_life_to_be_on_record_binds_nobody() {
+fn monitor_ignores_messages_waiting_for_incarnation_record() {
     assert_pass(&[40_021_074]);
 }

@@ -33,7 +33,7 @@ fn rounds(bed: &mut Bed) -> Vec<(Recipients, u64)> {
 /// slot has promised its ballot, and its committed prefix includes every slot that its promises named or
 /// reported.
 #[test]
-fn r1_no_read_point_before_the_past_is_known() {
+fn r1_new_leader_serves_no_read_until_reported_slots_are_committed() {
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2, 3]);
     bed.sync();
@@ -64,7 +64,7 @@ fn r1_no_read_point_before_the_past_is_known() {
 /// begins, and stands once an accept quorum of the membership that governs the slot after it has confirmed
 /// exactly that ballot and round, the leader itself counted. It serves the reads that were asked before the round began, and no other.
 #[test]
-fn r2_a_round_that_began_later_confirms_a_read() {
+fn r2_read_is_confirmed_only_by_a_round_that_began_after_it() {
     let mut bed = Bed::new(1, 5);
     let own = bed.lead(&[2, 3]);
     bed.propose("a");
@@ -102,7 +102,7 @@ fn r2_a_round_that_began_later_confirms_a_read() {
 /// **R3** A replica confirms a round only while it has promised nothing above its ballot; above, it
 /// answers with Reject.
 #[test]
-fn r3_who_promised_more_does_not_confirm() {
+fn r3_replica_with_higher_promise_does_not_confirm() {
     let mut bed = Bed::new(1, 3);
     bed.receive(
         id(2),
@@ -135,7 +135,7 @@ fn r3_who_promised_more_does_not_confirm() {
 ///
 /// That is the host's to keep; the core names the point, which may lie above what is applied.
 #[test]
-fn r4_the_point_is_what_is_committed_and_not_what_is_applied() {
+fn r4_read_index_is_the_committed_not_the_applied_slot() {
     let mut bed = Bed::new(1, 1);
     bed.pass(Duration::from_millis(1));
     bed.sync();
@@ -158,7 +158,7 @@ fn r4_the_point_is_what_is_committed_and_not_what_is_applied() {
 /// **R5** Rounds are numbered within a life, each number used for one round. A leader that stops
 /// leading answers no read that waits.
 #[test]
-fn r5_a_reign_that_ends_loses_its_reads() {
+fn r5_pending_reads_fail_when_leadership_ends() {
     let mut bed = Bed::new(1, 3);
     let own = bed.lead(&[2]);
     let ticket = bed.replica.read(bed.now).unwrap();
@@ -183,7 +183,7 @@ fn r5_a_reign_that_ends_loses_its_reads() {
 
 /// Confirm is retransmitted to the voters that have not replied.
 #[test]
-fn a_round_without_a_quorum_is_asked_for_again() {
+fn confirm_is_retransmitted_only_to_silent_voters() {
     let mut bed = Bed::new(1, 5);
     let own = bed.lead(&[2, 3]);
     bed.replica.read(bed.now).unwrap();
@@ -199,7 +199,7 @@ fn a_round_without_a_quorum_is_asked_for_again() {
 /// The confirming voters must intersect every prepare quorum, which any accept quorum does
 /// regardless of size.
 #[test]
-fn a_round_stands_with_an_accept_quorum_whatever_its_size() {
+fn round_completes_with_an_accept_quorum_of_any_size() {
     for (prepare, accept) in [(2, 4), (4, 2)] {
         let membership = voters_under(5, QuorumRule::Counts { prepare, accept });
         let mut bed = Bed::start(blank(1, &membership), Config::default());
@@ -290,7 +290,7 @@ const LEASE: Duration = Duration::from_millis(400);
 /// governs the slot after its committed prefix. While it holds one, a read point is its committed prefix, at
 /// once, by a look at its clock that is later than the read.
 #[test]
-fn r7_a_lease_counts_from_when_it_was_asked_for() {
+fn r7_lease_is_timed_from_the_start_of_its_round() {
     let mut bed = leased(1);
     let own = bed.lead(&[2]);
     let asked_at = bed.now;
@@ -324,7 +324,7 @@ fn r7_a_lease_counts_from_when_it_was_asked_for() {
 /// then, it answers no Prepare of another replica at or above its promise, raises no ballot of its own, and
 /// confirms no round of another replica or of a lower ballot.
 #[test]
-fn r6_a_grantor_promises_nobody_else() {
+fn r6_grantor_promises_no_other_candidate() {
     let confirmed = |round| Body::from(Confirmed { ballot: ballot(1, 2), round });
     let promised = |bed: &mut Bed, round, from| {
         bed.receive(id(from), Prepare { ballot: ballot(round, from), from: slot(1) });
@@ -364,7 +364,7 @@ fn r6_a_grantor_promises_nobody_else() {
 /// A grantor may receive an Accept from a leader elected by earlier voters. It votes, but sends
 /// that leader no promise until the grant expires.
 #[test]
-fn r6_a_vote_for_another_is_no_promise_to_it() {
+fn r6_grantor_votes_for_another_leader_but_withholds_promise() {
     let mut bed = leased(1);
     bed.receive(id(2), Confirm { ballot: ballot(1, 2), round: 7 });
     let granted_at = bed.now;
@@ -388,7 +388,7 @@ fn r6_a_vote_for_another_is_no_promise_to_it() {
 }
 
 #[test]
-fn r6_a_grantor_raises_no_ballot_of_its_own() {
+fn r6_grantor_does_not_campaign() {
     let campaigns_after = |grants: bool| {
         let mut bed = leased(1);
         let beat = |bed: &mut Bed| {
@@ -415,7 +415,7 @@ fn r6_a_grantor_raises_no_ballot_of_its_own() {
 /// **R8** A lease ends when its leader stops leading or hands over. The leader tells the highest round that
 /// it no longer relies on; grants of rounds up to that one end, others do not.
 #[test]
-fn r8_a_lease_that_was_given_up_binds_nobody() {
+fn r8_released_lease_frees_its_grantors() {
     let mut bed = leased(1);
     let own = bed.lead(&[2]);
     bed.receive(id(2), Confirmed { ballot: own, round: 1 });
@@ -445,7 +445,7 @@ fn r8_a_lease_that_was_given_up_binds_nobody() {
 /// passed: it may have granted before. It may confirm the rounds of whoever was elected without it, for what it
 /// granted still holds it back from every candidate.
 #[test]
-fn r9_a_replica_that_starts_sits_out_a_lease() {
+fn r9_started_replica_waits_one_lease_before_promising() {
     let membership = leased(1).replica.membership().clone();
     let prepare = Prepare { ballot: ballot(2, 3), from: slot(1) };
     // After a restart, the replica cannot tell whether a Prepare or an Accept raised its promise.
@@ -493,7 +493,7 @@ fn an_election_timeout_below_the_lease_is_refused() {
 /// The transfer target may be elected before the last confirmation arrives, so that round's grants
 /// have ended.
 #[test]
-fn r8_a_round_that_was_given_up_renews_no_lease() {
+fn r8_late_confirmation_does_not_renew_a_released_lease() {
     let mut bed = leased(1);
     let own = bed.lead(&[2]);
     bed.hear(&[2, 3], |_, heartbeat| heartbeat.connectivity = Connectivity::Quorum);
@@ -505,7 +505,7 @@ fn r8_a_round_that_was_given_up_renews_no_lease() {
 }
 
 #[test]
-fn r8_a_leader_that_hands_over_gives_its_lease_up_first() {
+fn r8_leader_releases_its_lease_before_a_transfer() {
     let mut bed = leased(1);
     let own = bed.lead(&[2]);
     bed.receive(id(2), Confirmed { ballot: own, round: 1 });

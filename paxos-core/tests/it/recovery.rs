@@ -36,7 +36,7 @@ fn p26_a_state_machine_below_the_trim_is_refused() {
 /// slots in between are applied twice or lost
 /// (<https://github.com/commonwarexyz/monorepo/issues/3727>).
 #[test]
-fn r38_a_state_machine_ahead_of_the_recorded_prefix_is_given_nothing_twice() {
+fn r38_state_machine_ahead_of_the_log_gets_no_slot_twice() {
     // The log records slot 3 as committed and holds slots 4 and 5. The state machine has applied
     // slot 4.
     let mut replica = recover(0, 3, 4).unwrap();
@@ -65,7 +65,7 @@ fn r38_a_state_machine_ahead_of_the_recorded_prefix_is_given_nothing_twice() {
 /// r43: `OmniPaxos` trimmed values that were chosen but not yet applied
 /// (<https://github.com/haraldng/omnipaxos/issues/131>).
 #[test]
-fn r43_what_is_not_applied_cannot_be_trimmed() {
+fn r43_unapplied_slots_cannot_be_trimmed() {
     let mut replica = recover(0, 3, 4).unwrap();
     replica.handle_snapshot(&snapshot(9, &members(3, 8)));
     let refused = TrimError { applied: slot(4), snapshot: slot(9) };
@@ -86,7 +86,7 @@ fn a_replica_outside_its_own_membership_is_refused() {
 /// Regression: a new node was formatted with a later-epoch membership built from scratch instead of
 /// with `Membership::changed`. Its peers ignored it, and no error said why.
 #[test]
-fn a_later_membership_that_follows_no_other_is_refused() {
+fn later_membership_built_from_scratch_is_refused() {
     let start = |membership: &Membership| {
         Replica::recover(Config::default(), blank(4, membership), Slot::ZERO, 7, Time::ZERO)
     };

@@ -24,7 +24,7 @@ const HEARTBEAT: Duration = Duration::from_millis(100);
 /// slot but its vote tally stayed open, so in-flight bytes leaked and the slot was retransmitted
 /// forever.
 #[test]
-fn no_tally_stays_open_behind_the_prefix() {
+fn adopted_chosen_slot_does_not_stay_in_flight() {
     let mut bed = Bed::new(1, 3);
     let first = bed.lead(&[2]);
     for text in ["a", "b", "c"] {
@@ -72,7 +72,7 @@ fn a_leader_that_hears_a_higher_watermark_steps_down() {
 /// The only replica that had committed a prefix reported it and crashed. The new leader could
 /// neither propose in those slots nor fetch them, and stayed leader without making progress.
 #[test]
-fn a_leader_that_cannot_fetch_what_was_reported_makes_way() {
+fn leader_that_cannot_fetch_reported_prefix_steps_down() {
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2, 3]);
     bed.sync();
@@ -153,7 +153,7 @@ fn a_candidate_that_hears_a_leader_gives_up() {
 /// Numbers near `u64::MAX` overflowed and made the replica panic. Those in a Prepare or Accept were
 /// persisted, so the panic survived a restart.
 #[test]
-fn absurd_numbers_raise_a_counter_and_nothing_else() {
+fn implausible_numbers_only_increment_a_counter() {
     let end = Slot::new(u64::MAX);
     let far = ballot(u64::MAX, 2);
     let entry = PromiseEntry { slot: slot(1 << 61), state: SlotState::Chosen(value("far")) };
@@ -216,7 +216,7 @@ fn a_replica_whose_disk_stalls_does_not_campaign() {
 /// The record that marks a directory as refused was output together with the halt, so a host that
 /// stopped at the halt never wrote it.
 #[test]
-fn a_refusal_is_durable_before_the_halt_is_told() {
+fn refusal_is_durable_before_the_replica_halts() {
     let mut bed = Bed::new(1, 3);
     let remembered = Incarnation::new(7, 0x5555_0000);
     bed.receive(id(2), Refused { refused: bed.replica.incarnation(), remembered });
@@ -247,7 +247,7 @@ fn a_slow_disk_does_not_make_memory_grow() {
 /// A single marker tracked all values evicted from memory. While the newest of them waited for the
 /// disk, older ones could not be loaded and applied.
 #[test]
-fn what_left_the_tail_is_applied_as_soon_as_it_is_durable() {
+fn evicted_value_is_loaded_as_soon_as_it_is_durable() {
     let config = Config { tail_bytes_max: 1, ..Config::default() };
     let mut bed = Bed::start(blank(1, &members(3, 8)), config);
     for (at, text) in [(1, "a"), (2, "b"), (3, "c")] {
@@ -314,7 +314,7 @@ fn no_vote_is_written_far_above_the_recorded_prefix() {
 /// previous one. With the first peer unreachable, each page cost a fetch timeout, and a new leader
 /// was unavailable for seconds. Found by seeds 1018160, 1035993 and 1043341 at depth `core`.
 #[test]
-fn a_page_is_asked_of_whoever_gave_the_one_before() {
+fn next_page_is_fetched_from_the_peer_that_served_the_last() {
     let mut bed = Bed::new(1, 3);
     bed.pass(HEARTBEAT);
     bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(2000));
@@ -345,7 +345,7 @@ fn a_page_is_asked_of_whoever_gave_the_one_before() {
 /// quickly the voter replied. With many pages in flight, recovery took seconds. Found by seed
 /// 10041727 at depth `core`.
 #[test]
-fn the_next_page_of_repetitions_follows_the_answer_to_the_one_before() {
+fn reply_triggers_the_next_retransmitted_page() {
     let membership = members(3, 8);
     let config = Config { page_bytes_max: 1, ..Config::default() };
     let interval = config.retransmit_interval;
@@ -383,7 +383,7 @@ fn the_next_page_of_repetitions_follows_the_answer_to_the_one_before() {
 /// left over from an abandoned campaign. The leader stepped down although it had a quorum without
 /// that replica. Found by seed 10037810 at depth `log`.
 #[test]
-fn a_promise_of_a_voter_that_hears_nothing_unseats_nobody() {
+fn higher_promise_of_disconnected_voter_does_not_depose_leader() {
     let mut bed = Bed::new(1, 3);
     let own = bed.lead(&[2]);
     let higher = Some(ballot(own.round() + 1, 3));
@@ -409,7 +409,7 @@ fn a_promise_of_a_voter_that_hears_nothing_unseats_nobody() {
 /// A Reject from a permanently failed replica arrived seconds late. The leader stepped down
 /// although it had long had a quorum without that replica. Found by seed 20626326 at depth `core`.
 #[test]
-fn a_refusal_out_of_the_past_unseats_nobody() {
+fn late_reject_from_disconnected_voter_does_not_depose_leader() {
     let mut bed = Bed::new(1, 3);
     let own = bed.lead(&[2]);
     let refusal = Reject { refused: own, promised: ballot(own.round() + 1, 3) };
@@ -428,7 +428,7 @@ fn a_refusal_out_of_the_past_unseats_nobody() {
 /// received heartbeats from the current members, whose logs were trimmed, but kept fetching from
 /// the dead ones. The cluster needed that voter and stalled. Found by seed 20144480 with leases.
 #[test]
-fn members_of_a_later_membership_are_asked_before_those_who_are_silent() {
+fn fetch_prefers_live_later_members_to_silent_known_ones() {
     let mut bed = Bed::new(3, 3);
     bed.hear(&[1, 2], |_, heartbeat| heartbeat.committed = slot(60));
     bed.pass(Config::default().election_timeout * 2);
@@ -470,7 +470,7 @@ fn members_of_a_later_membership_are_asked_before_those_who_are_silent() {
 /// In seed 16198, the Prepare arrived before the old leader's lease release, so the promise was
 /// withheld.
 #[test]
-fn whoever_was_asked_for_a_promise_does_not_hurry_when_the_leader_before_is_gone() {
+fn voter_does_not_campaign_early_after_prepare_from_transfer_target() {
     let members = members(3, 8);
     let terms = LeaseTerms::new(Duration::from_millis(400), 1000).unwrap();
     for (membership, waits) in [(members.clone(), false), (members.with_lease(terms), true)] {

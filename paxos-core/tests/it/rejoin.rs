@@ -101,7 +101,7 @@ fn comes_back(seed: u64, away_for: Option<Duration>) {
 }
 
 #[test]
-fn a_replica_isolated_for_1_000_election_timeouts_disturbs_nobody() {
+fn rejoin_after_1_000_election_timeouts_causes_no_election() {
     let away = from_env("REJOIN_AWAY").map(Duration::from_secs);
     for seed in 0..from_env("REJOIN_SEEDS").unwrap_or(20) {
         comes_back(seed, away);

@@ -180,7 +180,7 @@ impl CrashStorage for Watched {
 
 /// Each crash is treated as a disaster that only the crashed replica's disk survives.
 #[test]
-fn b6_what_was_chosen_with_the_vote_of_a_survivor_is_never_lost() {
+fn b6_salvage_keeps_every_value_chosen_with_the_survivors_vote() {
     let (mut looked_at, mut chosen) = (0, 0);
     for seed in 0..220 {
         let ledger = Arc::new(Mutex::new(Ledger::default()));

@@ -30,7 +30,7 @@ fn difference(expected: &str, told: &str) -> String {
 }
 
 #[test]
-fn every_script_tells_what_happens() {
+fn every_script_matches_its_transcript() {
     let write = env::var_os("SCRIPTS").is_some_and(|word| word == "write");
     let scripts = scripts();
     let mut faults = Vec::new();
@@ -49,7 +49,7 @@ fn every_script_tells_what_happens() {
 }
 
 #[test]
-fn every_script_says_what_happened_to_whom_and_where_that_is_told() {
+fn every_script_header_has_its_ids_and_a_source() {
     for path in scripts() {
         let text = fs::read_to_string(&path).unwrap();
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
@@ -73,7 +73,7 @@ fn is_id(word: &str) -> bool {
 }
 
 #[test]
-fn a_script_that_lies_or_waits_in_vain_is_found_out() {
+fn wrong_transcript_or_invalid_script_is_detected() {
     let told = play("cluster 1\nelect 1\npropose 1 A\nrun 5ms\nlog\n").unwrap();
     assert!(told.contains("log: 1 = A\n"), "{told}");
     assert_eq!(play(&told).unwrap(), told);

@@ -42,7 +42,7 @@ fn ask(table: &mut SessionTable, session: u64, request: u64) -> Verdict {
 /// the log with its session known, its number not acknowledged, and room to remember it; and nowhere
 /// after that.
 #[test]
-fn s1_a_request_is_applied_where_it_first_may_be() {
+fn s1_request_is_applied_once_at_its_first_eligible_slot() {
     let mut table = table(&[1, 2]);
     for request in [1, 5, 3, 4, 2, u64::MAX, 0] {
         assert_eq!(ask(&mut table, 1, request), Verdict::Apply, "{request}");
@@ -74,7 +74,7 @@ fn s1_a_request_is_applied_where_it_first_may_be() {
 /// **S2** A request whose number its session has acknowledged is not applied, whether or not it was
 /// before.
 #[test]
-fn s2_what_is_acknowledged_is_not_applied() {
+fn s2_acknowledged_request_is_not_applied() {
     let mut table = table(&[1]);
     for request in [1, 2, 6] {
         assert_eq!(ask(&mut table, 1, request), Verdict::Apply);
@@ -115,7 +115,7 @@ fn s3_an_unknown_session_applies_nothing() {
 /// session's time to live above what it was at the session's last use. Where there would be one
 /// session too many, the least recently used one gives way.
 #[test]
-fn s4_sessions_expire_by_the_clock_of_batches_and_give_way_by_their_last_use() {
+fn s4_sessions_expire_by_batch_clock_and_are_evicted_by_last_use() {
     let mut table = table(&[]);
     assert_eq!(table.begin(clock(1000)), 0);
     table.open(id(1), TTL);
@@ -148,7 +148,7 @@ fn s4_sessions_expire_by_the_clock_of_batches_and_give_way_by_their_last_use() {
 /// **S5** What is applied is a function of the log alone, from the first slot on, whatever a state
 /// machine includes by itself. Replies that are kept take no part in it.
 #[test]
-fn s5_replies_that_are_kept_decide_nothing() {
+fn s5_cached_replies_do_not_affect_verdicts() {
     let few = Bounds { replies_max: 2, reply_bytes_max: 200, table_bytes_max: 300, ..bounds() };
     let mut keeps = SessionTable::new(few);
     let mut none = SessionTable::new(few);
@@ -216,7 +216,7 @@ fn brimming() -> SessionTable {
 
 /// Otherwise a cluster with a full table would take snapshots that cannot be restored.
 #[test]
-fn a_table_at_its_bounds_is_read_and_one_beyond_is_not() {
+fn table_at_its_limits_decodes_and_beyond_them_does_not() {
     let table = brimming();
     assert_eq!(SessionTable::decode(table.encode(), table.bounds()).as_ref(), Ok(&table));
     assert_eq!(table.bounds(), TIGHT);
@@ -230,7 +230,7 @@ fn a_table_at_its_bounds_is_read_and_one_beyond_is_not() {
 }
 
 #[test]
-fn times_and_runs_that_no_table_has_are_refused() {
+fn invalid_times_and_runs_are_rejected() {
     let (clock, due, acknowledged, first_run, second_run) = (2, 10, 70, 82, 98);
     for (at, value, field) in [
         (clock, 999_u64, "used_at"),
@@ -265,7 +265,7 @@ fn replies_are_counted_until_they_are_acknowledged_or_expire() {
 }
 
 #[test]
-fn a_session_without_replies_has_none_to_give_way() {
+fn reply_eviction_skips_sessions_without_replies() {
     let mut table = SessionTable::new(Bounds { table_bytes_max: REPLY, ..bounds() });
     for session in 1..=3 {
         table.open(id(session), TTL);
@@ -278,7 +278,7 @@ fn a_session_without_replies_has_none_to_give_way() {
 }
 
 #[test]
-fn a_table_survives_its_bytes_and_other_bytes_are_refused() {
+fn table_round_trips_and_invalid_bytes_are_rejected() {
     let mut table = table(&[]);
     table.begin(clock(1000));
     table.open(id(1), TTL);
@@ -408,7 +408,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_table_decides_as_plain_sets_do(log in prop::collection::vec(said(), 0..120)) {
+    fn table_matches_reference_model(log in prop::collection::vec(said(), 0..120)) {
         let mut table = SessionTable::new(bounds());
         let mut plain = Plain::default();
         for said in log {

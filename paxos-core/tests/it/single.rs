@@ -84,7 +84,7 @@ fn an_acceptor_promises_and_accepts_by_the_rules_of_the_log() {
 }
 
 #[test]
-fn a_gate_opens_by_a_proof_of_its_own_write_or_a_later_one() {
+fn reply_is_released_only_by_proof_of_its_write_or_a_later_one() {
     let mut one = Acceptor::<u8>::new(id(1));
     let mut other = Acceptor::<u8>::new(id(2));
     let ask = |acceptor: &mut Acceptor<u8>, round| {
@@ -106,7 +106,7 @@ fn a_gate_opens_by_a_proof_of_its_own_write_or_a_later_one() {
 
 /// px-5, q2: a reply counts only for the current ballot, only from a voter, and only once.
 #[test]
-fn a_proposer_counts_voters_once_and_for_its_ballot_alone() {
+fn proposer_counts_each_voter_once_and_only_for_its_ballot() {
     let mut proposer = Proposer::new(id(1), three(), "own");
     let first = begin(&mut proposer).ballot;
     assert_eq!(proposer.on_promise(id(2), free(ballot(9, 2))), None);
@@ -152,7 +152,7 @@ fn a_proposer_adopts_the_value_of_the_highest_ballot() {
 }
 
 #[test]
-fn a_proposer_outbids_what_refused_it() {
+fn proposer_retries_above_the_highest_rejecting_ballot() {
     let mut proposer = Proposer::new(id(1), three(), "own");
     let first = begin(&mut proposer).ballot;
     proposer.on_reject(Reject { refused: first, promised: ballot(7, 3) });
@@ -505,7 +505,7 @@ fn changes_of_a_register_are_a_chain_in_every_order_of_events() {
 
 #[test]
 #[ignore = "half a minute: one proposer begins twice"]
-fn all_of_it_in_every_order_of_three_ballots() {
+fn proposer_and_register_are_safe_in_every_order_of_three_ballots() {
     let (worlds, outcomes) = explore::<Proposer<u16>>([2, 1]);
     let longest = outcomes.iter().map(Vec::len).max();
     assert_eq!((worlds, outcomes.len(), longest), (286_388, 11, Some(3)));

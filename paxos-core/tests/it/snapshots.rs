@@ -55,7 +55,7 @@ fn gone(first: u64, trimmed: u64, committed: u64) -> Fetched {
 /// p24: The log was trimmed before enough replicas held what replaces it (`TigerBeetle` 2582, redisraft).
 /// r43: Values that were decided and not yet applied were trimmed from the log (`OmniPaxos` 131).
 #[test]
-fn n1_p24_r43_nothing_is_trimmed_that_no_durable_snapshot_includes() {
+fn n1_p24_r43_trim_requires_a_durable_snapshot_and_applied_slots() {
     let mut bed = holding(&["a", "b", "c"]);
     let none = TrimError { applied: slot(3), snapshot: Slot::ZERO };
     assert_eq!(bed.replica.trim(slot(1)), Err(none));
@@ -85,7 +85,7 @@ fn n1_p24_r43_nothing_is_trimmed_that_no_durable_snapshot_includes() {
 /// That is the host's duty. What the core gives it: a slot is handed out when those before it were,
 /// and who governs the slots after is said equally by all.
 #[test]
-fn n2_all_replicas_say_the_same_of_a_slot() {
+fn n2_replicas_agree_on_snapshot_contents_for_a_slot() {
     let beds = [1, 3].map(|own| {
         let mut bed = Bed::new(own, 3);
         bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
@@ -108,7 +108,7 @@ fn n2_all_replicas_say_the_same_of_a_slot() {
 /// t22, r33: The power failed between a snapshot's rename and the trim, and position and log were
 /// stored apart (`TiKV`, `raft-rs`).
 #[test]
-fn n3_r33_t22_a_snapshot_that_the_log_knows_nothing_of_is_where_a_replica_starts() {
+fn n3_r33_t22_restart_resumes_from_a_snapshot_ahead_of_the_log() {
     // A stale vote in slot 5, where another value may have been chosen, and a vote above the
     // snapshot.
     let writes = [
@@ -170,7 +170,7 @@ fn n3_p26_r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
 ///
 /// Which one that is, storage and host find out; here it is one like any other.
 #[test]
-fn n8_an_older_snapshot_serves_where_the_log_reaches_back_to_it() {
+fn n8_older_snapshot_is_usable_if_the_log_continues_from_it() {
     let mut bed = holding(&["a", "b", "c", "d"]);
     for at in [2, 4] {
         bed.replica.handle_snapshot(&meta(at));
@@ -229,7 +229,7 @@ fn p17_a_snapshot_that_names_other_voters_is_refused() {
 ///
 /// r34: A snapshot of a position that was committed already replaced the state silently (openraft).
 #[test]
-fn n4_r34_a_snapshot_takes_the_place_of_what_is_missing_and_of_nothing_else() {
+fn n4_r34_snapshot_is_installed_only_beyond_the_committed_prefix() {
     let mut bed = holding(&["a", "b"]);
     assert_eq!(install(&mut bed, &meta(2)), Err(InstallError::Old { committed: slot(2) }));
     assert_eq!(bed.replica.status().trimmed, Slot::ZERO);
@@ -260,7 +260,7 @@ fn n4_r34_a_snapshot_takes_the_place_of_what_is_missing_and_of_nothing_else() {
 /// r35: in openraft, a snapshot install raced with apply, and an older value was applied over the
 /// newer state (<https://github.com/databendlabs/openraft/commit/eed681d5>).
 #[test]
-fn n4_r35_what_was_on_its_way_to_the_state_machine_is_not_applied_after_the_install() {
+fn n4_r35_values_being_loaded_are_not_applied_after_an_install() {
     // The snapshot arrives while evicted values are being loaded for apply.
     let config = Config { tail_bytes_max: 1, ..Config::default() };
     let mut bed = Bed::start(blank(1, &members(3, 8)), config);
@@ -286,7 +286,7 @@ fn n4_r35_what_was_on_its_way_to_the_state_machine_is_not_applied_after_the_inst
 
 /// Values queued for the state machine but not yet polled are dropped too.
 #[test]
-fn n4_r35_values_that_wait_to_be_taken_are_dropped_by_an_install() {
+fn n4_r35_queued_values_are_dropped_by_an_install() {
     let mut bed = Bed::new(1, 3);
     bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 0));
     bed.sync();
@@ -304,7 +304,7 @@ fn n4_r35_values_that_wait_to_be_taken_are_dropped_by_an_install() {
 /// Else: its Accepts are lost but to one follower, a later leader has another value chosen there, a
 /// snapshot includes it, and the follower takes the old value for chosen by the leader's watermark.
 #[test]
-fn n5_a_leader_does_not_vouch_for_what_a_snapshot_hides() {
+fn n5_leader_steps_down_if_snapshot_covers_an_unresolved_proposal() {
     let mut bed = Bed::new(1, 3);
     bed.lead(&[2]);
     bed.propose("mine");
@@ -330,7 +330,7 @@ fn n5_a_leader_does_not_vouch_for_what_a_snapshot_hides() {
 /// A leader that needs a snapshot to reach a reported prefix installs it and stays leader, because
 /// it proposed nothing in those slots.
 #[test]
-fn n5_a_leader_that_proposed_nothing_in_it_installs_a_snapshot_and_leads_on() {
+fn n5_leader_stays_if_snapshot_covers_none_of_its_proposals() {
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2]);
     bed.sync();
@@ -357,7 +357,7 @@ fn n5_a_leader_that_proposed_nothing_in_it_installs_a_snapshot_and_leads_on() {
 /// chosen slot above the snapshot. It must commit that slot right after the install, or reads would
 /// wait for the next write.
 #[test]
-fn what_was_chosen_above_a_snapshot_follows_it_where_no_leader_was_heard() {
+fn slots_chosen_above_a_snapshot_commit_right_after_install() {
     let mut bed = Bed::new(1, 3);
     let own = bed.campaign(&[2]);
     bed.sync();
@@ -468,7 +468,7 @@ fn n7_new_batches_are_stamped_above_the_snapshot() {
 
 /// The host uses the committed prefixes of connected peers to decide how far to trim.
 #[test]
-fn a_host_sees_how_far_its_connected_peers_are() {
+fn peer_prefixes_lists_only_connected_peers() {
     let mut bed = Bed::new(1, 3);
     bed.pass(Config::default().heartbeat_interval);
     bed.hear(&[2], |_, heartbeat| heartbeat.committed = slot(3));
@@ -493,7 +493,7 @@ fn a_trim_is_recorded_once() {
 /// After an install, the following slots are fetched immediately and the snapshot's slot is
 /// recorded. The next restart and departing members both rely on that record.
 #[test]
-fn a_replica_goes_on_from_a_snapshot_at_once() {
+fn install_is_recorded_and_fetching_resumes_immediately() {
     let mut bed = Bed::new(1, 3);
     bed.hear(&[2], |_, heartbeat| heartbeat.committed = slot(9));
     bed.take_sent();

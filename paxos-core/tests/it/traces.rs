@@ -48,7 +48,7 @@ fn a_seed_has_one_hash_twice_in_a_process_and_in_two_processes() {
 }
 
 #[test]
-fn messages_as_bytes_and_as_they_are_make_the_same_run() {
+fn encoding_messages_does_not_change_the_run() {
     for seed in 0..5 {
         let limits = Limits { trace_capacity: Some(usize::MAX), ..Limits::default() };
         let bytes = run_seed(seed, &limits);
@@ -59,7 +59,7 @@ fn messages_as_bytes_and_as_they_are_make_the_same_run() {
 }
 
 #[test]
-fn the_trace_and_the_totals_tell_the_same() {
+fn trace_event_counts_match_the_totals() {
     let limits = Limits { trace_capacity: Some(usize::MAX), ..Limits::default() };
     for seed in 0..10 {
         let outcome = run_seed(seed, &limits);

@@ -108,7 +108,7 @@ fn e7_no_slot_is_assigned_for_an_election_timeout() {
 
 /// A transferring leader also does not fill the window after a newly chosen membership.
 #[test]
-fn e7_a_window_is_filled_by_the_heir() {
+fn e7_transferring_leader_does_not_fill_the_window() {
     for makes_way in [false, true] {
         let (mut bed, own) = leader();
         change(&mut bed, Change::AddObserver(Member::new(id(4)))).unwrap();
@@ -125,7 +125,7 @@ fn e7_a_window_is_filled_by_the_heir() {
 
 /// In-flight slots delay the Transfer message by at most half of the transfer's time limit.
 #[test]
-fn what_is_in_flight_is_waited_for_half_of_the_time() {
+fn transfer_waits_half_its_timeout_for_in_flight_slots() {
     let (mut bed, own) = leader();
     bed.propose("a");
     bed.sync();
@@ -148,7 +148,7 @@ fn what_is_in_flight_is_waited_for_half_of_the_time() {
 /// quorum-connected, and has committed, or accepted under this leader, a slot no more than a window below
 /// the leader's prefix; to one at a time.
 #[test]
-fn e8_who_may_take_over() {
+fn e8_transfer_target_must_be_a_connected_up_to_date_voter() {
     let (mut bed, own) = leader();
     assert_eq!(transfer(&mut bed, 1), Err(TransferError::AlreadyLeads));
     assert_eq!(transfer(&mut bed, 9), Err(TransferError::NotAVoter(id(9))));
@@ -197,7 +197,7 @@ fn e8_who_may_take_over() {
 
 /// Candidates are ordered by priority, then by committed prefix.
 #[test]
-fn heirs_are_named_in_order() {
+fn transfer_candidates_are_ordered_by_priority_then_prefix() {
     let tell = |two: (u8, u64), three: (u8, u64)| {
         move |peer: u16, heartbeat: &mut Heartbeat| {
             let (priority, committed) = if peer == 2 { two } else { three };
@@ -215,7 +215,7 @@ fn heirs_are_named_in_order() {
 
 /// An observer is connected but does not vote.
 #[test]
-fn an_observer_is_no_heir() {
+fn observer_is_not_a_transfer_target() {
     let voters = (1..=3).map(|number| Member::new(id(number))).collect();
     let observers = vec![Member::new(id(4))];
     let epoch = paxos_core::ids::Epoch::FIRST;
@@ -231,7 +231,7 @@ fn an_observer_is_no_heir() {
 /// campaigns at once. E3 does not hold it back; E2, E4, E5 and a grant (R6, R9) do. Under any other ballot a Transfer is
 /// no reason to campaign, nor is one that names less than what the hearer has committed: that leader went on.
 #[test]
-fn e9_who_hears_a_transfer_campaigns() {
+fn e9_transfer_from_current_leader_starts_a_campaign() {
     let (mut bed, led) = follower();
     let asked = |ballot| Transfer { ballot, committed: slot(1), released: 0 };
     for other in [ballot(3, 1), ballot(5, 1)] {
@@ -263,7 +263,7 @@ fn e9_who_hears_a_transfer_campaigns() {
 /// Regression: a Transfer arrived two seconds late, after the leader had abandoned the transfer and
 /// continued. Found by seed 102024 at depth `core`.
 #[test]
-fn e9_a_transfer_out_of_the_past_is_no_reason() {
+fn e9_stale_transfer_starts_no_campaign() {
     let (mut bed, led) = follower();
     let asked = |committed| Transfer { ballot: led, committed, released: 0 };
     let before = bed.committed();
@@ -282,7 +282,7 @@ fn e9_a_transfer_out_of_the_past_is_no_reason() {
 
 /// Rules E2, E4 and E5 also apply to a transfer target.
 #[test]
-fn e9_who_could_not_lead_does_not_campaign() {
+fn e9_disconnected_stalled_or_paused_target_does_not_campaign() {
     // Not connected to a quorum.
     let (mut bed, led) = follower();
     let asked = Transfer { ballot: led, committed: slot(1), released: 0 };
@@ -328,7 +328,7 @@ fn e9_who_could_not_lead_does_not_campaign() {
 /// The target's heartbeat reports its new promise before its Prepare can be sent. The old leader
 /// steps down and gives it time to win instead of outbidding it.
 #[test]
-fn a_leader_that_made_way_does_not_outbid_its_heir() {
+fn old_leader_does_not_outbid_transfer_target() {
     for by_reject in [false, true] {
         let (mut bed, own) = leader();
         transfer(&mut bed, 2).unwrap();
@@ -352,7 +352,7 @@ fn a_leader_that_made_way_does_not_outbid_its_heir() {
 
 /// Reads are served during a transfer. Pending reads fail when leadership ends, as usual.
 #[test]
-fn reads_are_served_until_the_reign_ends() {
+fn reads_are_served_until_the_transfer_ends_leadership() {
     let (mut bed, own) = leader();
     transfer(&mut bed, 2).unwrap();
     let first = bed.replica.read(bed.now).unwrap();
@@ -367,7 +367,7 @@ fn reads_are_served_until_the_reign_ends() {
 
 /// The target does not restart its campaign when the old leader reports that it stepped down.
 #[test]
-fn an_heir_that_campaigns_is_not_hurried() {
+fn target_keeps_its_campaign_when_old_leader_steps_down() {
     let (mut bed, led) = follower();
     bed.receive(id(1), Transfer { ballot: led, committed: Slot::ZERO, released: 0 });
     bed.sync();
@@ -387,7 +387,7 @@ fn with_priority(own: u16, priority: u8) -> Bed {
 /// **E10** A replica whose election timer is due, while a connected and quorum-connected voter says a
 /// higher priority or is known to have trimmed a slot that this replica lacks, gives way to it once: it waits for one more `election_jitter`.
 #[test]
-fn e10_who_is_preferred_campaigns_first() {
+fn e10_higher_priority_replica_campaigns_first() {
     let campaigns_after = |own: u8, other: u8, connectivity: Connectivity| {
         let mut bed = with_priority(1, own);
         for step in 1..100 {
@@ -417,7 +417,7 @@ fn e10_who_is_preferred_campaigns_first() {
 /// up-to-date ones, and each stalled the cluster for an election timeout. Found by seed 42012128 at
 /// depth `node`.
 #[test]
-fn e10_who_needs_a_snapshot_campaigns_last() {
+fn e10_replica_that_needs_a_snapshot_campaigns_last() {
     let campaigns_after = |trimmed: u64, connectivity: Connectivity| {
         let mut bed = Bed::new(1, 3);
         let (first, committed, trimmed) = (slot(1), slot(90), slot(trimmed));
@@ -464,7 +464,7 @@ fn priorities(of_two: u8, of_three: u8) -> impl Fn(u16, &mut Heartbeat) {
 /// is four election timeouts old. It waits twice as long, up to 64 times, if it got the lead back soon
 /// after the last time.
 #[test]
-fn e11_the_preferred_voter_leads_and_cannot_flap() {
+fn e11_leader_transfers_to_higher_priority_voter_with_backoff() {
     let mut bed = with_priority(1, 1);
     let own = bed.lead(&[2]);
     let four = 4 * 5;
@@ -510,7 +510,7 @@ fn makes_way_again(bed: &mut Bed, tell: impl Fn(u16, &mut Heartbeat)) -> Option<
 /// A replica that regains leadership quickly waits longer before the next transfer. The backoff
 /// resets after a long time.
 #[test]
-fn e11_who_gets_the_lead_back_soon_keeps_it_longer() {
+fn e11_transfer_backoff_grows_if_leadership_returns_quickly() {
     let mut bed = with_priority(1, 1);
     let own = bed.lead(&[2]);
     let four = 4 * 5;

@@ -134,7 +134,7 @@ fn a_heartbeat_interval_that_overflows_is_refused_not_a_panic() {
 }
 
 #[test]
-fn a_level_covers_another_in_both_of_its_numbers() {
+fn level_covers_another_only_if_both_parts_do() {
     let (machine, library) = (Level::known(2), Level { library: 1, machine: 0 });
     assert!(!machine.covers(library) && !library.covers(machine));
     let both = machine.join(library);

@@ -89,7 +89,7 @@ fn three() -> (SharedLog, Sender<Outcome>, Receiver<usize>, [Caller; 3]) {
 }
 
 #[test]
-fn whoever_comes_during_a_write_shares_the_next() {
+fn callers_arriving_during_a_write_share_the_next() {
     let (log, order, called, callers) = three();
     order.send(Outcome::Write).unwrap();
     assert_eq!(called.recv().unwrap(), 5, "both of them are written with one call");
@@ -103,7 +103,7 @@ fn whoever_comes_during_a_write_shares_the_next() {
 }
 
 #[test]
-fn a_failed_write_poisons_everybody() {
+fn failed_write_poisons_all_callers() {
     let (log, order, called, [first, second, third]) = three();
     order.send(Outcome::Write).unwrap();
     assert_eq!(called.recv().unwrap(), 5);
@@ -118,7 +118,7 @@ fn a_failed_write_poisons_everybody() {
 }
 
 #[test]
-fn a_caller_that_panics_leaves_nobody_waiting() {
+fn panicking_writer_fails_waiting_callers() {
     let (log, order, _called, [first, second, third]) = three();
     order.send(Outcome::Panic).unwrap();
     // Another call to the storage would now panic.

@@ -43,7 +43,7 @@ fn assert_lives<S: Storage>(mut next: impl FnMut() -> S) {
 
 /// The directory's half of the nonce never changes. The other half is new for each incarnation.
 #[test]
-fn n07_lives_follow_one_another_and_keep_the_mark_of_their_directory() {
+fn n07_incarnations_advance_and_keep_the_directory_nonce() {
     let fs = SimFs::new();
     assert_lives(|| open_wal(&fs).unwrap());
     let memory = MemoryStorage::formatted(format());
@@ -53,7 +53,7 @@ fn n07_lives_follow_one_another_and_keep_the_mark_of_their_directory() {
 /// A reformatted directory gets a new directory nonce, so its incarnations never succeed the old
 /// ones, however often it starts.
 #[test]
-fn n07_a_wiped_directory_follows_none_of_its_earlier_lives() {
+fn n07_wiped_directory_does_not_succeed_its_earlier_incarnations() {
     let lives = |nonce| {
         let fs = SimFs::new();
         let mut last = open_wal(&fs).unwrap().recover(nonce).unwrap()[0].incarnation;
@@ -70,7 +70,7 @@ fn n07_a_wiped_directory_follows_none_of_its_earlier_lives() {
 
 /// Wherever a start is interrupted, the next one does not reuse an incarnation.
 #[test]
-fn n07_no_life_is_given_twice_whatever_is_cut_short() {
+fn n07_interrupted_start_never_reuses_an_incarnation() {
     for changes in 0..40 {
         let fs = SimFs::new();
         let first = open(&fs).unwrap().recovered.incarnation;

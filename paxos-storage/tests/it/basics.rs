@@ -11,7 +11,7 @@ use paxos_storage::{Wal, WalOptions};
 use crate::support::{GROUP, Open, accepted, ballot, format, open, small, value};
 
 #[test]
-fn the_real_disk_gives_back_what_was_written() {
+fn real_disk_recovers_every_kind_of_write() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("nested").join("data");
     let mut first = Open::recover(Wal::format(&dir, &format(), small()).unwrap()).unwrap();
@@ -50,7 +50,7 @@ fn the_real_disk_gives_back_what_was_written() {
 }
 
 #[test]
-fn a_load_stops_at_holes_and_at_the_bound_but_not_before_the_first_value() {
+fn load_stops_at_holes_and_byte_limit_but_returns_first_value() {
     let mut log = open(&SimFs::new()).unwrap();
     let writes = [1, 2, 3, 5].map(|slot| accepted(slot, 1, value(slot, 1000)));
     log.write(writes.into()).unwrap();
@@ -65,7 +65,7 @@ fn a_load_stops_at_holes_and_at_the_bound_but_not_before_the_first_value() {
 }
 
 #[test]
-fn a_call_larger_than_a_segment_gets_one_of_its_size() {
+fn write_larger_than_a_segment_gets_a_larger_segment() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     log.write(vec![accepted(1, 1, value(1, 10))]).unwrap();
@@ -116,7 +116,7 @@ fn restarts_do_not_fill_the_disk() {
 }
 
 #[test]
-fn opening_refuses_what_is_not_its_own() {
+fn open_refuses_unformatted_or_foreign_directory_and_bad_options() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("data");
     let missing = Wal::open(&dir, &format(), small());
@@ -147,7 +147,7 @@ fn opening_refuses_what_is_not_its_own() {
 }
 
 #[test]
-fn formatting_cut_short_anywhere_can_be_repeated() {
+fn interrupted_format_can_be_retried() {
     for changes in 0..80 {
         for seed in 0..4 {
             let fs = SimFs::new();
@@ -163,7 +163,7 @@ fn formatting_cut_short_anywhere_can_be_repeated() {
 
 /// A batch from another incarnation or replica is refused and poisons the log.
 #[test]
-fn a_batch_of_another_life_is_refused() {
+fn batch_from_another_incarnation_is_refused() {
     let fs = SimFs::new();
     let old = open(&fs).unwrap();
     let mut batches = old.batches;

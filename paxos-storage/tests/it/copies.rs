@@ -87,7 +87,7 @@ fn held(slots: u64) -> Vec<Write> {
 /// While the original segment exists, damage to one or several adjacent copies loses nothing, at
 /// this start or the next.
 #[test]
-fn a_damaged_copy_takes_nothing_from_what_it_was_copied_from() {
+fn damaged_copy_loses_nothing_while_the_original_exists() {
     const SLOTS: u64 = 100;
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
@@ -125,7 +125,7 @@ fn a_damaged_copy_takes_nothing_from_what_it_was_copied_from() {
 /// Once only the copies remain, the damaged ones are lost. An uncommitted vote just before them may
 /// be reported as lost too.
 #[test]
-fn a_lost_block_of_copies_costs_what_it_held() {
+fn damaged_block_of_copies_loses_only_nearby_slots() {
     const SLOTS: u64 = 24;
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
@@ -166,7 +166,7 @@ fn damage_before_the_last_call(fs: &SimFs) {
 /// second copy of its last record (or of the checkpoint) and the Watermark after it. Both are
 /// redundant, so nothing is lost.
 #[test]
-fn a_damaged_copy_and_a_watermark_stop_nothing() {
+fn damaged_copy_and_watermark_lose_nothing() {
     let peer = Write::Peer { peer: ReplicaId::new(1), incarnation: Incarnation::new(4, 4) };
     let votes = |from: u64| (from..from + 3).map(|slot| accepted(slot, 1, value(slot, 300)));
     for silent in [vec![], vec![peer]] {
@@ -203,7 +203,7 @@ fn a_damaged_copy_and_a_watermark_stop_nothing() {
 /// missed the switch of groups, treated the Watermark as a lost vote, and reported all votes of an
 /// intact group as lost.
 #[test]
-fn a_watermark_that_is_lost_with_a_vote_stops_nothing() {
+fn watermark_lost_with_a_vote_costs_only_that_vote() {
     for (restarted, killed) in [(false, false), (true, false), (false, true), (true, true)] {
         let fs = SimFs::new();
         let mut log = Several::open(&fs, 3).unwrap();
@@ -244,7 +244,7 @@ fn a_watermark_that_is_lost_with_a_vote_stops_nothing() {
 /// Regression: the flipped bit made recovery treat the unacknowledged write as lost data. With two
 /// groups the log was refused permanently, and with one group intact votes were reported as lost.
 #[test]
-fn a_torn_call_is_no_loss_though_something_else_is_damaged() {
+fn torn_write_is_not_a_loss_despite_other_damage() {
     for groups in 1..=2 {
         let fs = SimFs::new();
         let mut log = Several::open(&fs, groups).unwrap();
@@ -318,7 +318,7 @@ fn a_damaged_watermark_hides_no_later_loss() {
 /// One group loses two records and accounts for them. A group that was idle meanwhile reports only
 /// its own later loss.
 #[test]
-fn a_loss_that_was_counted_is_held_against_nobody_else() {
+fn loss_in_one_group_is_not_charged_to_another() {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
     for (group, slots, seed) in [(QUIET, 1..=4, 100), (BUSY, 1..=5, 0), (QUIET, 5..=8, 100)] {
@@ -354,7 +354,7 @@ fn damage_the_last_that_is_moved(fs: &SimFs, log: Several, groups: usize) -> Pat
 /// The last record that a start moved is damaged, and the next start records the loss. The vote is
 /// still reported as lost after both copies of the preceding checkpoint are damaged too.
 #[test]
-fn a_loss_at_the_end_is_missed_without_the_checkpoint_before_it() {
+fn loss_at_the_end_is_reported_without_the_preceding_checkpoint() {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 1).unwrap();
     let votes: Vec<_> = (1..=4).map(|slot| accepted(slot, 1, value(slot, 300))).collect();
@@ -376,7 +376,7 @@ fn a_loss_at_the_end_is_missed_without_the_checkpoint_before_it() {
 /// One record of each of two groups is damaged. The second group was idle when the first record was
 /// written.
 #[test]
-fn each_group_answers_for_its_own_losses() {
+fn each_group_reports_only_its_own_losses() {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
     let vote = |slot: u64, seed: u64| vec![accepted(slot, 1, value(seed, 300))];
@@ -421,7 +421,7 @@ fn the_last_record_that_was_moved_costs_one_group_at_most() {
 /// A live record in the oldest segment is corrupted while the log is open. Without an error, the
 /// segment could never be freed and the disk would fill up.
 #[test]
-fn a_record_that_rots_before_it_is_written_again_is_reported() {
+fn record_corrupted_before_its_rewrite_is_reported() {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
     log.write(vec![(QUIET, held(4))]).unwrap();
@@ -445,7 +445,7 @@ fn a_record_that_rots_before_it_is_written_again_is_reported() {
 /// A value longer than a normal segment does not pin old segments. Its rewrite waits while the disk
 /// has no space for it.
 #[test]
-fn a_value_longer_than_a_segment_is_written_again() {
+fn value_longer_than_a_segment_is_rewritten() {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
     let writes = vec![accepted(1, 1, value(7, 100_000)), accepted(2, 1, value(8, 300))];
@@ -469,7 +469,7 @@ fn a_value_longer_than_a_segment_is_written_again() {
 /// Regression: when each write of the busy group filled a segment, only one slot of the quiet group
 /// was rewritten with it. Eventually every such slot pinned its own large segment.
 #[test]
-fn long_calls_take_along_as_much_as_others() {
+fn segment_sized_writes_do_not_slow_rewriting() {
     for len in [59_000, 100_000] {
         let fs = SimFs::new();
         let mut log = Several::open(&fs, 2).unwrap();
@@ -489,7 +489,7 @@ fn long_calls_take_along_as_much_as_others() {
 
 /// A single group pins only its own data, so rewriting is never needed.
 #[test]
-fn a_log_of_one_group_writes_nothing_again() {
+fn single_group_log_rewrites_nothing() {
     let written = |percent| {
         let fs = SimFs::new();
         let options = WalOptions { rewrite_below_percent: percent, ..small() };

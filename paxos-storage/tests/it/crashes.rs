@@ -167,7 +167,7 @@ fn run(seed: u64) -> (usize, usize) {
 }
 
 #[test]
-fn whatever_was_proved_survives_any_crash_and_the_rest_is_a_prefix() {
+fn crash_keeps_acknowledged_writes_and_a_prefix_of_the_rest() {
     let (mut lost, mut torn) = (0, 0);
     for seed in 0..2000 {
         let (lost_here, torn_here) = run(seed);

@@ -211,7 +211,7 @@ fn damage_value(fs: &SimFs, seed: u8) {
 /// **X1** Of each slot above the trimmed prefix, storage gives back the last thing that was recorded, or says that it
 /// is lost. It gives back the promise and the recorded prefix, and what it remembers of peers and memberships, or fails.
 #[test]
-fn x1_what_stood_before_a_lost_record_is_not_given_back() {
+fn x1_value_replaced_by_a_lost_record_is_not_returned() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     log.write(vec![accepted(1, 1, value(0x71, 20)), accepted(2, 1, value(0x72, 20))]).unwrap();
@@ -238,7 +238,7 @@ fn x1_what_stood_before_a_lost_record_is_not_given_back() {
 /// full segment. Damage in the segment's last third was treated as the end of the log, and every
 /// later vote was dropped.
 #[test]
-fn two_places_far_apart_lose_a_slot_each() {
+fn two_distant_damaged_records_lose_one_slot_each() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let last = 400;
@@ -257,7 +257,7 @@ fn two_places_far_apart_lose_a_slot_each() {
 /// The record that proves durability may come after a long write, so the search continues to the
 /// end of the segment.
 #[test]
-fn x1_a_long_call_is_vouched_for_by_what_follows_it() {
+fn x1_damage_early_in_a_long_write_loses_only_one_slot() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let payload = |slot| if slot == 10 { value(10, 20) } else { Value::Noop };
@@ -274,7 +274,7 @@ fn x1_a_long_call_is_vouched_for_by_what_follows_it() {
 /// with no later proof of durability. They were discarded as a torn write, along with acknowledged
 /// votes and a promise.
 #[test]
-fn x1_what_is_whole_beyond_damage_counts() {
+fn x1_intact_records_after_damage_are_kept() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     log.write(vec![accepted(1, 1, value(0x71, 20))]).unwrap();
@@ -302,7 +302,7 @@ fn x1_what_is_whole_beyond_damage_counts() {
 /// in its first copy and both copies were discarded as a torn write. The log then reported the
 /// freed segments as missing and never started again (seed 702226 at depth `log`).
 #[test]
-fn x1_a_flip_in_the_newest_records_of_a_start_stops_nothing() {
+fn x1_flip_in_the_records_of_a_start_does_not_prevent_the_next() {
     let fs = SimFs::new();
     let log = open(&fs).unwrap();
     assert_eq!(segments(&fs).len(), 1, "the initial segment is freed");
@@ -322,7 +322,7 @@ fn x1_a_flip_in_the_newest_records_of_a_start_stops_nothing() {
 
 /// **X4** What is lost stays lost at each start, until something recorded later makes it good.
 #[test]
-fn x4_a_loss_is_found_again_until_it_is_made_good() {
+fn x4_loss_is_reported_at_each_start_until_repaired() {
     for last in [false, true] {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
@@ -379,7 +379,7 @@ fn x1_committed_slots_without_a_value_are_lost() {
 /// Regression: the trim position was stored at the start of the oldest segment. When that was
 /// damaged, every slot from the first was listed as lost, which exhausted memory.
 #[test]
-fn a_lost_beginning_does_not_bring_back_what_is_trimmed() {
+fn damaged_oldest_segment_does_not_undo_the_trim() {
     const MANY: u64 = 1 << 40;
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
@@ -465,7 +465,7 @@ fn x1_an_unreadable_sector_loses_the_slots_in_it_and_no_more() {
 /// `RocksDB` could not recycle its log for years, because stale records looked like damage
 /// (<https://github.com/facebook/rocksdb/issues/6351>).
 #[test]
-fn t15_a_recycled_segment_full_of_valid_old_records_gives_none_of_them() {
+fn t15_recycled_segment_yields_none_of_its_old_records() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let mut slot = 0;
@@ -490,7 +490,7 @@ fn t15_a_recycled_segment_full_of_valid_old_records_gives_none_of_them() {
 /// An interrupted start leaves its records in a spare. The next start reuses that sequence number
 /// with fewer records, and the leftovers must not be read as their continuation.
 #[test]
-fn t15_what_a_start_that_was_cut_short_left_in_a_spare_is_never_read() {
+fn t15_records_left_in_a_spare_by_an_interrupted_start_are_ignored() {
     let mut reused = 0;
     for (changes, seed) in (0..12).flat_map(|changes| (0..16).map(move |seed| (changes, seed))) {
         let fs = SimFs::new();
@@ -573,7 +573,7 @@ fn a_missing_segment_is_corruption() {
 /// An incarnation may have written only one segment. If that is removed, the error names it, and
 /// the log is not treated as having ended earlier.
 #[test]
-fn the_only_segment_of_a_life_is_missed_by_its_name() {
+fn missing_only_segment_of_an_incarnation_is_named() {
     for lives in 1..4 {
         let fs = SimFs::new();
         for life in 0..lives {
@@ -592,7 +592,7 @@ fn the_only_segment_of_a_life_is_missed_by_its_name() {
 
 /// A full disk delays recording the newest segment in META, but writes continue.
 #[test]
-fn a_full_disk_puts_off_what_meta_counts_on() {
+fn full_disk_defers_the_meta_update() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let before = fs.contents("/data/META").unwrap();

@@ -30,7 +30,7 @@ fn sectors(fs: &SimFs) -> Vec<u8> {
 }
 
 #[test]
-fn a_crash_leaves_of_what_was_not_synced_what_it_is_told() {
+fn crash_keeps_exactly_the_selected_unsynced_changes() {
     let kept = |keep: fn(usize) -> bool| {
         let (fs, mut file) = disk(2);
         file.write_at(&[9; 3 * SECTOR_LEN], 0).unwrap();
@@ -49,7 +49,7 @@ fn a_crash_leaves_of_what_was_not_synced_what_it_is_told() {
 }
 
 #[test]
-fn a_name_that_was_not_synced_is_lost_or_kept_by_itself() {
+fn unsynced_directory_entries_are_lost_or_kept_independently() {
     let names = |keep: fn(usize) -> bool| {
         let (fs, _file) = disk(1);
         drop(fs.create(Path::new("/d/new")).unwrap());
@@ -81,7 +81,7 @@ fn a_directory_that_was_not_synced_is_lost_with_all_that_is_in_it() {
 }
 
 #[test]
-fn a_fork_goes_its_own_way() {
+fn fork_is_independent_of_the_original() {
     let (fs, mut file) = disk(2);
     let fork = fs.fork();
     file.write_at(&[9], 0).unwrap();
@@ -92,7 +92,7 @@ fn a_fork_goes_its_own_way() {
 }
 
 #[test]
-fn a_write_that_goes_astray_is_noticed_after_the_crash_and_not_before() {
+fn misdirected_write_is_visible_only_after_a_crash() {
     let (fs, mut file) = disk(4);
     fs.misdirect(SimOp::Write, 0, 5);
     file.write_at(&[9; SECTOR_LEN], SECTOR_LEN as u64).unwrap();
@@ -111,7 +111,7 @@ fn a_write_that_goes_astray_is_noticed_after_the_crash_and_not_before() {
 }
 
 #[test]
-fn a_read_that_goes_astray_returns_something_else_once() {
+fn misdirected_read_returns_wrong_data_once() {
     let (fs, file) = disk(4);
     fs.misdirect(SimOp::Read, 0, 5);
     let read = || {
@@ -124,7 +124,7 @@ fn a_read_that_goes_astray_returns_something_else_once() {
 }
 
 #[test]
-fn rot_is_on_the_device_and_shows_where_the_cache_holds_nothing_newer() {
+fn bit_rot_is_visible_unless_the_cache_has_newer_data() {
     let (fs, mut file) = disk(2);
     fs.rot(FILE, 0, 3);
     assert_eq!(sectors(&fs), [1 ^ 8, 2]);
@@ -138,7 +138,7 @@ fn rot_is_on_the_device_and_shows_where_the_cache_holds_nothing_newer() {
 }
 
 #[test]
-fn a_disk_that_lies_makes_nothing_durable_until_it_crashed() {
+fn lying_disk_ignores_fsync_until_the_next_crash() {
     let (fs, mut file) = disk(1);
     fs.lie();
     file.write_at(&[9; SECTOR_LEN], 0).unwrap();
@@ -158,7 +158,7 @@ fn a_disk_that_lies_makes_nothing_durable_until_it_crashed() {
 type Call = fn(&mut SimFile) -> std::io::Result<()>;
 
 #[test]
-fn each_kind_of_call_fails_once_where_it_is_asked_to() {
+fn injected_failure_hits_only_the_selected_call() {
     let (fs, mut file) = disk(1);
     let calls: [(SimOp, Call); 3] = [
         (SimOp::Read, |file| file.read_at(&mut [0; 8], 0).map(|_| ())),
@@ -173,7 +173,7 @@ fn each_kind_of_call_fails_once_where_it_is_asked_to() {
 }
 
 #[test]
-fn slow_and_hung_syncs_take_their_time() {
+fn slow_and_hung_fsyncs_add_delay() {
     let (fs, mut file) = disk(1);
     let ms = Duration::from_millis;
     assert_eq!((fs.delay(), fs.waited()), (ms(0), ms(0)));
@@ -188,7 +188,7 @@ fn slow_and_hung_syncs_take_their_time() {
 }
 
 #[test]
-fn a_full_disk_takes_no_more_until_there_is_space_again() {
+fn full_disk_rejects_growth_until_space_is_freed() {
     let (fs, mut file) = disk(2);
     fs.set_capacity(Some(fs.used()));
     file.write_at(&[9; SECTOR_LEN], 0).unwrap();

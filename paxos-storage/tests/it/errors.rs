@@ -127,7 +127,7 @@ fn other_voters_or_observers_than_the_log_was_made_for_are_refused() {
 }
 
 #[test]
-fn a_refused_directory_is_put_back_or_replaced() {
+fn refused_directory_error_says_to_restore_or_replace_it() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let remembered = Incarnation::new(7, 1);

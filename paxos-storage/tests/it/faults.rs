@@ -16,7 +16,7 @@ use crate::support::{
 /// `PostgreSQL` retried a failed fsync. The kernel had marked the pages clean, so the retry
 /// succeeded although the data was lost (<https://wiki.postgresql.org/wiki/Fsync_Errors>).
 #[test]
-fn t17_wal_3_a_failed_sync_or_write_poisons_for_ever() {
+fn t17_wal_3_failed_fsync_or_write_poisons_the_log() {
     for op in [SimOp::Sync, SimOp::Write] {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
@@ -44,7 +44,7 @@ fn t17_wal_3_a_failed_sync_or_write_poisons_for_ever() {
 /// After a failed fsync the page cache holds data that the disk lacks, so the next incarnation must
 /// not trust it ("Can Applications Recover from fsync Failures?", 2020).
 #[test]
-fn t17_what_a_failed_sync_left_in_the_cache_is_written_anew() {
+fn t17_data_cached_after_a_failed_fsync_is_rewritten() {
     for seed in 0..50 {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
@@ -67,7 +67,7 @@ fn t17_what_a_failed_sync_left_in_the_cache_is_written_anew() {
 /// A killed process leaves its last writes in the page cache. A successor that replies from them
 /// and then loses power would forget a promise.
 #[test]
-fn t18_the_tail_is_durable_again_before_the_first_answer() {
+fn t18_cached_tail_is_durable_before_recovery_returns() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     log.write(vec![accepted(1, 1, value(1, 100))]).unwrap();
@@ -101,7 +101,7 @@ fn t18_the_tail_is_durable_again_before_the_first_answer() {
 /// A killed start leaves directory entries only in the cache. The next start must make them durable
 /// before META refers to them, or a power failure would lose files that META lists.
 #[test]
-fn t18_names_that_a_killed_start_left_are_durable_before_they_are_counted_on() {
+fn t18_files_of_a_killed_start_are_durable_before_meta_lists_them() {
     for killed in 0..30 {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
@@ -160,7 +160,7 @@ fn t19_a_full_disk_refuses_commands_and_takes_promises_and_recovers_after_a_trim
 /// p31: a replica with a full disk could not restart, which cost the cluster its vote. A running
 /// log had space reserved for promises, but a starting one had none for its new incarnation.
 #[test]
-fn t19_p31_a_life_begins_on_a_full_disk_and_takes_promises() {
+fn t19_p31_log_starts_on_a_full_disk_and_accepts_promises() {
     for spares in 0..3 {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
@@ -213,7 +213,7 @@ fn t19_p31_a_life_begins_on_a_full_disk_and_takes_promises() {
 /// Regression: batches from many callers were merged into one write longer than any preallocated
 /// segment, which was fatal on a full disk.
 #[test]
-fn t19_what_many_bring_at_once_fits_the_spares_of_a_full_disk() {
+fn t19_many_batches_fit_the_spares_of_a_full_disk() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     fs.set_capacity(Some(fs.used()));
@@ -230,7 +230,7 @@ fn t19_what_many_bring_at_once_fits_the_spares_of_a_full_disk() {
 /// Once its spares are used up, the log continues in small segments, and returns to normal ones
 /// when there is space.
 #[test]
-fn t19_a_nearly_full_disk_has_room_for_small_segments() {
+fn t19_nearly_full_disk_continues_with_small_segments() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     fs.set_capacity(Some(fs.used() + 40_000));
@@ -275,7 +275,7 @@ fn t19_space_freed_by_others_is_noticed() {
 
 /// When the reserve is used up too, the write fails permanently, but no acknowledged write is lost.
 #[test]
-fn t19_out_of_space_for_good_is_an_error_and_loses_nothing() {
+fn t19_exhausted_reserve_is_an_error_and_loses_nothing() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     fs.set_capacity(Some(fs.used()));
@@ -299,7 +299,7 @@ fn t19_out_of_space_for_good_is_an_error_and_loses_nothing() {
 
 /// Two openers of one directory would both vote, whether or not they are in the same process.
 #[test]
-fn t20_a_directory_has_one_holder() {
+fn t20_second_open_of_a_directory_is_refused() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("data");
     let held = Wal::open_or_format(&dir, &format(), small()).unwrap();
@@ -316,7 +316,7 @@ fn t20_a_directory_has_one_holder() {
 
 /// Interrupted and short system calls do not affect the result.
 #[test]
-fn interrupted_and_short_writes_go_on() {
+fn interrupted_and_short_writes_are_retried() {
     let fs = SimFs::new();
     fs.disturb();
     let mut log = open(&fs).unwrap();
@@ -347,7 +347,7 @@ fn a_record_damaged_while_the_log_runs_is_corrupt_when_it_is_read() {
 /// The log works the same without prewriting, except that a full disk is first noticed when writing
 /// a record.
 #[test]
-fn without_prewriting_everything_is_kept_as_well() {
+fn log_without_prewriting_recovers_every_write() {
     let fs = SimFs::new();
     let options = WalOptions { prewrite: false, ..small() };
     let open = || {
@@ -386,7 +386,7 @@ fn vote_until_it_fails(fs: &SimFs) -> u64 {
 
 /// Fails each file system call in turn, and then cuts the power, dropping all unsynced data.
 #[test]
-fn t17_whichever_call_fails_what_was_acknowledged_is_durable() {
+fn t17_acknowledged_writes_survive_any_failed_call() {
     for op in OPS {
         for skip in 0.. {
             let fs = SimFs::new();
@@ -412,7 +412,7 @@ fn t17_whichever_call_fails_what_was_acknowledged_is_durable() {
 }
 
 #[test]
-fn a_log_that_may_keep_what_it_trims_makes_no_more_files() {
+fn recycling_trimmed_segments_avoids_creating_files() {
     let makes_files = |recycled_bytes_max| {
         let fs = SimFs::new();
         let options = WalOptions { recycled_bytes_max, ..small() };

@@ -118,7 +118,7 @@ pub(crate) fn busy(slot: u64) -> Vec<Write> {
 }
 
 #[test]
-fn groups_recover_apart_and_one_can_be_added_later() {
+fn groups_recover_independently_and_can_be_added_later() {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
     assert!(log.recovered.iter().all(|group| group.start == Start::First));
@@ -140,7 +140,7 @@ fn groups_recover_apart_and_one_can_be_added_later() {
 
 /// A format with another membership or replica id belongs to another directory.
 #[test]
-fn a_group_of_somebody_else_is_not_added() {
+fn group_with_another_replica_or_membership_is_refused() {
     let fs = SimFs::new();
     let mut wal = Wal::open_or_format_on(fs.clone(), DIR, &format_of(0), small()).unwrap();
     let strangers = [
@@ -161,7 +161,7 @@ fn a_group_of_somebody_else_is_not_added() {
 /// A lagging group needs a few records in the oldest segment. Without rewriting, everything that a
 /// busy group wrote since would be kept.
 #[test]
-fn a_lagging_group_does_not_keep_the_disk_from_another() {
+fn lagging_group_does_not_pin_another_groups_segments() {
     let most_used = |percent| {
         let fs = SimFs::new();
         let options = WalOptions { rewrite_below_percent: percent, ..small() };
@@ -185,7 +185,7 @@ fn a_lagging_group_does_not_keep_the_disk_from_another() {
 /// A lagging group with much live data is rewritten repeatedly, and the log stays within a small
 /// multiple of that data.
 #[test]
-fn a_group_that_holds_much_is_written_again_piece_by_piece() {
+fn large_lagging_group_is_rewritten_incrementally() {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
     let held: Vec<_> = (1..=70).map(|slot| accepted(slot, 3, value(slot, 9_000))).collect();
@@ -204,7 +204,7 @@ fn a_group_that_holds_much_is_written_again_piece_by_piece() {
 
 /// Power fails at each disk operation while a group is added and the log starts.
 #[test]
-fn a_group_that_is_added_takes_nothing_from_the_others() {
+fn crash_while_adding_a_group_loses_nothing() {
     for changes in 0..40 {
         let fs = SimFs::new();
         let mut log = Several::open(&fs, 2).unwrap();
@@ -222,7 +222,7 @@ fn a_group_that_is_added_takes_nothing_from_the_others() {
 }
 
 #[test]
-fn groups_have_snapshots_of_their_own() {
+fn each_group_has_separate_snapshots() {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
     let mut store = log.wal.snapshots().unwrap();
@@ -250,7 +250,7 @@ fn groups_have_snapshots_of_their_own() {
 }
 
 #[test]
-fn every_group_of_a_stopped_directory_can_be_looked_at() {
+fn inspection_shows_every_group() {
     let fs = SimFs::new();
     let mut log = Several::open(&fs, 2).unwrap();
     log.write(vec![(BUSY, busy(1)), (QUIET, kept())]).unwrap();
@@ -269,7 +269,7 @@ fn every_group_of_a_stopped_directory_can_be_looked_at() {
 /// Power fails at each disk operation while segments are rewritten and freed, and again during the
 /// next start.
 #[test]
-fn whatever_was_proved_of_each_group_survives_a_crash_at_any_write() {
+fn acknowledged_writes_of_each_group_survive_any_crash() {
     const CALLS: u64 = 70;
     let mut rewritten = 0;
     for changes in 0.. {
@@ -317,7 +317,7 @@ fn whatever_was_proved_of_each_group_survives_a_crash_at_any_write() {
 /// Each rename or directory fsync in turn fails with a full disk, while segments roll and are
 /// rewritten. Every acknowledged write must survive the next start.
 #[test]
-fn a_disk_that_is_full_when_a_segment_gets_its_name_spoils_no_start() {
+fn full_disk_during_segment_rename_does_not_break_recovery() {
     const CALLS: u64 = 70;
     for op in [SimOp::Rename, SimOp::SyncDir] {
         let mut stopped = 0;
@@ -458,7 +458,7 @@ fn a_flipped_bit_leaves_every_other_group_whole() {
 /// lost anything. If an idle group may have lost its last records, its promise is unknown and the
 /// log refuses to open.
 #[test]
-fn a_lost_block_is_held_against_the_groups_that_were_in_it() {
+fn lost_block_affects_only_the_groups_in_it() {
     let (fs, whole, silent_since) = damageable();
     let newest = newest_segment(&fs);
     let bytes = fs.contents(&newest).unwrap();
@@ -490,7 +490,7 @@ fn a_lost_block_is_held_against_the_groups_that_were_in_it() {
 
 /// A group that did not fit in META would make all groups unrecoverable at the next start.
 #[test]
-fn a_directory_takes_no_more_groups_than_its_meta_can_name() {
+fn group_that_does_not_fit_in_meta_is_refused() {
     let members: Vec<_> = (1..=31)
         .map(|id| {
             let addresses = (0..8).map(|number| format!("{}:{number}", "a".repeat(500))).collect();

@@ -77,7 +77,7 @@ fn no_flip_in_a_segment_that_was_taken_over_goes_unnoticed() {
 /// Mutant `new-directory-not-synced`: after a power failure, the replica would find no directory
 /// and start again without its votes.
 #[test]
-fn a_directory_that_was_formatted_survives_whatever_was_not_synced() {
+fn formatted_directory_survives_a_power_failure() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     log.write(vec![Write::Promised(ballot(3))]).unwrap();
@@ -116,7 +116,7 @@ fn a_segment_of_another_replica_or_cluster_is_refused() {
 
 /// Mutant `value-of-another-slot-read`: a valid record is found at another record's offset.
 #[test]
-fn a_record_read_back_is_the_one_that_was_asked_for() {
+fn record_of_another_slot_is_reported_as_corrupt() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let writes = [1, 2].map(|slot| accepted(slot, 1, value(0x70 + slot, 200)));

@@ -48,7 +48,7 @@ fn history(fs: &SimFs) {
 }
 
 #[test]
-fn what_is_shown_is_what_the_next_life_is_given_and_nothing_is_changed() {
+fn inspection_matches_recovery_and_changes_nothing() {
     for seed in 0..30 {
         let fs = SimFs::new();
         history(&fs);
@@ -72,7 +72,7 @@ fn what_is_shown_is_what_the_next_life_is_given_and_nothing_is_changed() {
 }
 
 #[test]
-fn values_segments_and_images_can_be_looked_at() {
+fn inspection_shows_values_segments_and_images() {
     let fs = SimFs::new();
     history(&fs);
     let mut inspection = inspect(&fs).unwrap();
@@ -108,7 +108,7 @@ fn values_segments_and_images_can_be_looked_at() {
 }
 
 #[test]
-fn a_directory_is_looked_at_or_used_but_not_both() {
+fn inspection_and_open_exclude_each_other() {
     let fs = SimFs::new();
     assert!(matches!(inspect(&fs), Err(StorageError::NotFormatted { .. })));
     let wal = open_wal(&fs).unwrap();
@@ -123,7 +123,7 @@ fn a_directory_is_looked_at_or_used_but_not_both() {
 }
 
 #[test]
-fn a_refused_directory_can_be_looked_at_and_a_damaged_one_says_what_is_damaged() {
+fn inspection_opens_a_refused_directory_and_reports_a_damaged_one() {
     let fs = SimFs::new();
     history(&fs);
     let mut log = open(&fs).unwrap();

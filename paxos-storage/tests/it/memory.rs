@@ -10,7 +10,7 @@ use paxos_storage::MemoryStorage;
 use crate::support::{Open, accepted, ballot, format, value};
 
 #[test]
-fn a_crash_keeps_what_was_proved_and_silences_the_old_life() {
+fn crash_keeps_acknowledged_writes_and_poisons_old_handles() {
     let kept = MemoryStorage::formatted(format());
     let mut first = Open::recover(kept.clone()).unwrap();
     assert_eq!(first.recovered.start, Start::First);
@@ -30,7 +30,7 @@ fn a_crash_keeps_what_was_proved_and_silences_the_old_life() {
 
 /// The storage can simulate losing writes that were not acknowledged.
 #[test]
-fn wal_5_a_write_cut_short_leaves_its_first_facts_and_no_proof() {
+fn wal_5_interrupted_write_keeps_a_prefix_and_returns_no_proof() {
     let kept = MemoryStorage::formatted(format());
     let mut log = Open::recover(kept.clone()).unwrap();
     kept.lose_next(1);
@@ -43,7 +43,7 @@ fn wal_5_a_write_cut_short_leaves_its_first_facts_and_no_proof() {
 }
 
 #[test]
-fn chosen_wins_and_trim_frees_and_far_slots_are_kept() {
+fn chosen_value_overrides_votes_and_trim_keeps_later_slots() {
     let mut log = Open::recover(MemoryStorage::formatted(format())).unwrap();
     let far = 10_000_000_000;
     log.write(vec![

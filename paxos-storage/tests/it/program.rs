@@ -36,7 +36,7 @@ fn open(dir: &Path) -> Open<Wal> {
 }
 
 #[test]
-fn a_stopped_replica_is_looked_at_and_a_running_one_left_alone() {
+fn paxos_wal_reads_a_stopped_replica_and_refuses_a_running_one() {
     let scratch = tempfile::tempdir().unwrap();
     let (home, data) = (scratch.path(), scratch.path().join("data"));
     let home = home.to_str().unwrap();
@@ -98,7 +98,7 @@ fn a_stopped_replica_is_looked_at_and_a_running_one_left_alone() {
 }
 
 #[test]
-fn the_help_has_examples_and_a_mistake_is_one_line() {
+fn help_has_examples_and_bad_usage_is_an_error() {
     let help = text(&paxos_wal(&["--help"]), 0);
     assert!(help.contains("Examples:\n  paxos-wal verify c/1\n") && help.contains("Exit codes:"));
     assert!(complaint(&paxos_wal(&["repair", "x"]), 2).contains("inspect, verify, export"));

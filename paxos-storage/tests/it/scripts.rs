@@ -31,7 +31,7 @@ fn played(path: &Path) -> (String, String) {
 }
 
 #[test]
-fn every_script_of_the_core_tells_the_same_on_the_log() {
+fn every_core_script_matches_its_transcript_on_the_real_log() {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../paxos-core/tests/scripts");
     let mut count = 0;
     for entry in fs::read_dir(folder).unwrap() {
@@ -47,7 +47,7 @@ fn every_script_of_the_core_tells_the_same_on_the_log() {
 }
 
 #[test]
-fn every_script_of_a_disk_tells_what_happens() {
+fn every_disk_script_matches_its_transcript() {
     let write = std::env::var_os("SCRIPTS").is_some_and(|word| word == "write");
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let scripts: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();

@@ -37,7 +37,7 @@ fn no_seed_breaks_an_invariant_on_the_real_log() {
 /// D7: peers refuse a replica restored from an old copy before it can help elect a leader that does
 /// not know its votes.
 #[test]
-fn an_old_copy_elects_nobody() {
+fn replica_restored_from_an_old_copy_elects_no_leader() {
     let limits =
         Limits { replicas_min: 3, replicas_max: 5, leases: 0, commands: 1000, ..Limits::default() };
     let mut totals = Totals::default();
@@ -60,14 +60,14 @@ fn the_same_seed_gives_the_same_run_on_the_real_log() {
 /// Regression: a replica failed to read back a snapshot that it had just received, but still
 /// counted it as present. It requested the same snapshot forever and discarded it each time.
 #[test]
-fn a_received_snapshot_that_could_not_be_read_is_received_anew() {
+fn unreadable_received_snapshot_is_received_again() {
     assert_eq!(run(7_002_216).violation, None);
 }
 
 /// A write that never reached the disk contained a trim. The log recovered intact, but longer than
 /// the checker expected.
 #[test]
-fn a_lost_trim_loses_nothing() {
+fn checker_tolerates_a_lost_trim() {
     for seed in [31_017_106, 31_103_520] {
         assert_eq!(run(seed).violation, None, "seed {seed}");
     }
@@ -76,27 +76,27 @@ fn a_lost_trim_loses_nothing() {
 /// A slot's only voter lost the value after other replicas had joined and learned it. The checker
 /// looked for a copy only among that slot's voters.
 #[test]
-fn who_joined_later_holds_a_copy() {
+fn checker_counts_copies_on_later_members() {
     assert_eq!(run(31_051_106).violation, None);
 }
 
 /// A deposed leader gave a batch a lower clock than its successor had, after dropping the
 /// successor's messages (D5). The monitor wrongly compared the two clocks.
 #[test]
-fn what_was_dropped_unread_sets_no_clock() {
+fn dropped_messages_do_not_constrain_the_batch_clock() {
     assert_eq!(run(41_017_102).violation, None);
 }
 
 /// A leader had a promise from a replica that was far ahead and then failed permanently. It waited
 /// two election timeouts for that prefix, where protocol.md §8 allows one.
 #[test]
-fn a_leader_that_is_stuck_makes_way_in_time() {
+fn stuck_leader_steps_down_within_one_timeout() {
     assert_eq!(run(41_143_066).violation, None);
 }
 
 /// The simulator restored a copy from a time when its replica was a quorum by itself, so no peer
 /// could refuse it.
 #[test]
-fn no_copy_is_put_back_that_needs_nobody() {
+fn simulator_restores_no_copy_that_is_a_quorum_by_itself() {
     assert_eq!(run(41_108_131).violation, None);
 }

@@ -203,7 +203,7 @@ fn p27_a_snapshot_is_whole_or_absent_after_any_crash() {
 
 #[test]
 #[ignore = "takes all cases"]
-fn whole_sweep_of_snapshots() {
+fn snapshot_is_whole_or_absent_after_every_crash() {
     let tally = sweep(1);
     println!("{} cases: {} before the commit, {} after", tally.cases, tally.behind, tally.ahead);
 }
@@ -252,7 +252,7 @@ fn t22_a_crash_between_the_rename_and_the_trim_leaves_both() {
 /// After a failed fsync the page cache holds data that the disk lacks, so the next incarnation must
 /// not trust it.
 #[test]
-fn t17_what_a_failed_sync_left_of_an_image_is_written_anew() {
+fn t17_image_data_cached_after_a_failed_fsync_is_rewritten() {
     for seed in 0..30 {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
@@ -282,7 +282,7 @@ fn t17_what_a_failed_sync_left_of_an_image_is_written_anew() {
 /// An incarnation may crash after creating the snapshot directory but before making it durable. The
 /// next one must fsync the parent, or its snapshots could be lost with the directory.
 #[test]
-fn the_name_of_the_directory_is_durable_before_anything_is_in_it() {
+fn snapshot_directory_is_durable_before_files_are_created() {
     for begin in [
         |store: &mut Store| store.create(GROUP).map(drop),
         |store: &mut Store| store.receive(&meta(9, b"image")).map(drop),

@@ -119,7 +119,7 @@ impl Kept {
 }
 
 #[test]
-fn every_flipped_bit_of_a_snapshot_is_named_or_an_older_one_serves() {
+fn flipped_snapshot_bit_is_reported_or_falls_back_to_older_snapshot() {
     for trimmed in [4, 7] {
         let kept = keep(trimmed);
         let mut cases = 0;
@@ -140,7 +140,7 @@ fn every_flipped_bit_of_a_snapshot_is_named_or_an_older_one_serves() {
 }
 
 #[test]
-fn a_file_that_is_cut_or_missing_is_named_or_an_older_one_serves() {
+fn truncated_or_missing_file_is_reported_or_falls_back_to_older_snapshot() {
     for trimmed in [4, 7] {
         let kept = keep(trimmed);
         for path in paths(&kept.fs) {
@@ -161,7 +161,7 @@ fn a_file_that_is_cut_or_missing_is_named_or_an_older_one_serves() {
 
 /// Valid blocks from another offset or another image are rejected.
 #[test]
-fn a_block_from_elsewhere_is_not_taken() {
+fn block_from_another_offset_or_image_is_rejected() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let mut store = store_of(&mut log);
@@ -223,7 +223,7 @@ fn a_damaged_snapshot_is_set_aside() {
 /// An unreadable block is treated as damage if an older snapshot is usable. Otherwise the start
 /// fails and renames nothing, because a retry may succeed.
 #[test]
-fn an_unreadable_snapshot_is_done_without_or_named() {
+fn unreadable_snapshot_is_skipped_or_reported() {
     for (trimmed, is_needed) in [(4, false), (7, true)] {
         for name in ["0000000000000002.image", ".manifest"] {
             let kept = keep(trimmed);
@@ -267,7 +267,7 @@ fn another_version_of_a_manifest_is_refused() {
 
 /// Damage to a partly received image discards only the data from that block on.
 #[test]
-fn what_is_held_of_a_damaged_image_is_what_stands_before_the_damage() {
+fn damaged_partial_image_resumes_before_the_damage() {
     let bytes = image(1, 4 * CAPACITY);
     let facts = crate::shelf::meta(9, &bytes);
     let fs = SimFs::new();

@@ -26,7 +26,7 @@ const ACTS: [(&str, Act); 3] = [
 
 /// Fails each file system call in turn, with each error kind.
 #[test]
-fn a_failure_while_a_snapshot_is_written_is_of_that_snapshot_alone() {
+fn failed_snapshot_write_affects_only_that_snapshot() {
     let bytes = image(2, 20 * CAPACITY + 9);
     let facts = meta(9, &bytes);
     let mut failures = 0;
@@ -80,7 +80,7 @@ fn a_failure_while_a_snapshot_is_written_is_of_that_snapshot_alone() {
 
 /// If an image does not fit, its disk space is freed and the log is unaffected.
 #[test]
-fn t19_a_disk_too_full_for_a_snapshot_leaves_the_log_alone() {
+fn t19_full_disk_fails_the_snapshot_but_not_the_log() {
     let bytes = image(2, 40 * CAPACITY);
     let facts = meta(9, &bytes);
     let mut full = 0;
@@ -147,7 +147,7 @@ fn a_removal_that_fails_is_tried_again() {
 /// The snapshot store still works after the log is poisoned, so the next incarnation can use its
 /// snapshots.
 #[test]
-fn a_poisoned_log_leaves_its_snapshots_alone() {
+fn snapshot_store_works_after_the_log_is_poisoned() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let mut store = store_of(&mut log);

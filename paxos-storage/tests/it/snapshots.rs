@@ -52,7 +52,7 @@ fn come_back<S: Storage>(open: impl Fn() -> Open<S>) {
 }
 
 #[test]
-fn an_image_comes_back_as_it_was_written() {
+fn image_round_trips() {
     let fs = SimFs::new();
     come_back(|| open(&fs).unwrap());
     let disturbed = SimFs::new();
@@ -63,7 +63,7 @@ fn an_image_comes_back_as_it_was_written() {
 }
 
 #[test]
-fn an_image_comes_back_from_a_real_disk() {
+fn image_round_trips_on_a_real_disk() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("data");
     come_back(|| Open::recover(Wal::open_or_format(&dir, &format(), small()).unwrap()).unwrap());
@@ -129,7 +129,7 @@ fn snapshots_are_listed_oldest_first_and_the_newest_is_never_removed() {
 /// The receiver stops after any number of bytes. The next receiver resumes from the complete
 /// blocks, with or without a restart, and never uses bytes of another image.
 #[test]
-fn p27_an_image_is_received_on_from_any_byte() {
+fn p27_receiving_resumes_after_any_number_of_bytes() {
     let bytes = image(5, 3 * CAPACITY + 100);
     let facts = meta(9, &bytes);
     for received in 0..=bytes.len() {
@@ -271,7 +271,7 @@ fn lies_are_refused(log: &mut Open<impl Storage>) {
 }
 
 #[test]
-fn an_image_that_is_not_what_was_said_is_forgotten() {
+fn image_that_does_not_match_its_metadata_is_discarded() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     lies_are_refused(&mut log);
@@ -318,7 +318,7 @@ fn only_the_latest_writer_of_a_kind_writes() {
 
 /// A start keeps a partly received image and removes an unfinished local one.
 #[test]
-fn a_start_removes_an_unfinished_image_of_ones_own_and_keeps_a_received_one() {
+fn start_removes_unfinished_local_image_and_keeps_received_one() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let mut store = store_of(&mut log);
@@ -376,7 +376,7 @@ fn t20_the_directory_is_locked_until_the_last_handle_is_gone() {
 
 /// After a change of block size, existing images can still be read and resumed.
 #[test]
-fn images_in_blocks_of_another_length_are_read_and_gone_on_with() {
+fn images_with_another_block_size_are_read_and_resumed() {
     let fs = SimFs::new();
     let open_with = |snapshot_block_bytes| {
         let options = WalOptions { snapshot_block_bytes, ..small() };
@@ -406,7 +406,7 @@ fn images_in_blocks_of_another_length_are_read_and_gone_on_with() {
 /// A compressed image is a sparse file. It can be read at any offset and is checksummed like any
 /// other.
 #[test]
-fn a_compressed_image_takes_less_and_comes_back_the_same() {
+fn compressed_image_is_smaller_and_round_trips() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("data");
     let options = |compress_snapshots| WalOptions {
@@ -454,7 +454,7 @@ fn a_compressed_image_takes_less_and_comes_back_the_same() {
 
 /// Another replica's snapshot is refused, and the error names the file.
 #[test]
-fn a_snapshot_from_elsewhere_is_refused() {
+fn snapshot_of_another_replica_is_refused() {
     let elsewhere = Format { replica: ReplicaId::new(3), ..format() };
     let (own, foreign) = (SimFs::new(), SimFs::new());
     let bytes = image(5, 100);
@@ -476,7 +476,7 @@ fn a_snapshot_from_elsewhere_is_refused() {
 /// Recovery reports the newest snapshot whether the log is untrimmed, trimmed below it, or trimmed
 /// at it.
 #[test]
-fn a_trimmed_log_reports_the_snapshot_that_it_begins_after() {
+fn recovery_reports_newest_snapshot_at_any_trim() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let slots = (1..10).map(|slot| accepted(slot, 1, value(slot, 10))).collect();

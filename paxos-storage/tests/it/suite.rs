@@ -45,7 +45,7 @@ impl Testbed for Device {
 }
 
 #[test]
-fn the_log_keeps_every_rule() {
+fn wal_passes_the_conformance_suite() {
     let passed = run(Device::default).unwrap();
     assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
 }
@@ -84,7 +84,7 @@ impl Testbed for Shared {
 }
 
 #[test]
-fn a_group_of_a_shared_log_keeps_every_rule() {
+fn shared_log_group_passes_the_conformance_suite() {
     let passed = run(Shared::default).unwrap();
     assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
 }
@@ -114,7 +114,7 @@ impl Testbed for Memory {
 }
 
 #[test]
-fn memory_keeps_every_rule_that_it_can_be_asked() {
+fn memory_storage_passes_the_conformance_suite_except_disk_space() {
     let passed = run(Memory::default).unwrap();
     assert_eq!(passed.unchecked, [Rule::Space]);
 }

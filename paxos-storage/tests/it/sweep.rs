@@ -484,7 +484,7 @@ fn a_sample_of_all_crashes_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn a_sample_of_all_damage_is_harmless_or_named() {
+fn sampled_damage_is_harmless_or_reported() {
     let mut sweep = Sweep::new();
     sweep.damages(SAMPLE);
     let Tally { cases, whole, doubtful, named, unvouched } = sweep.tally;
@@ -502,7 +502,7 @@ fn every_crash_loses_nothing_acknowledged() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn every_damage_is_harmless_or_named() {
+fn all_damage_is_harmless_or_reported() {
     let mut sweep = Sweep::new();
     sweep.damages(WHOLE);
     println!("damage: {:?}", sweep.tally);

@@ -51,7 +51,7 @@ fn t21_seg_3_a_trim_never_loses_a_promise() {
 /// Every checkpoint includes the memberships that are still needed, regardless of trims.
 /// Long-replaced ones are dropped (protocol.md M7).
 #[test]
-fn who_governs_survives_every_trim_and_crash() {
+fn memberships_survive_every_trim_and_crash() {
     for seed in 0..20 {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
@@ -107,7 +107,7 @@ fn lwm_1_the_disk_is_bounded_under_endless_writes() {
 /// Regression (r36 at full size): deleting a gibibyte of trimmed segments takes seconds, and a
 /// leader whose log waited for that stepped down.
 #[test]
-fn r36_no_write_waits_for_the_files_that_a_trim_gives_up() {
+fn r36_writes_do_not_wait_for_deletion_of_trimmed_segments() {
     let later = Later::new();
     let wal = Wal::open_or_format_on(later.clone(), DIR, &format(), small()).unwrap();
     let mut log = Open::recover(wal).unwrap();
@@ -147,7 +147,7 @@ fn an_undecided_vote_pins_its_segment() {
 /// After a restart the log reports its size by slot, for hosts that limit the retained log by
 /// bytes.
 #[test]
-fn lwm_1_a_life_begins_with_what_the_log_holds() {
+fn lwm_1_log_size_is_known_after_a_restart() {
     let len = 1000;
     let write = |log: &mut dyn FnMut(Vec<Write>)| {
         for slot in 1..=600 {

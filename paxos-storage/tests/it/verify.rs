@@ -45,7 +45,7 @@ fn used(path: &Path, bytes: &[u8]) -> usize {
 /// A start tolerates most flips and reports the lost slots, and it treats a flip in the last record
 /// as a torn write. Verification reports every flip, with its file, byte and bit.
 #[test]
-fn p20_every_flipped_bit_is_named_by_its_place() {
+fn p20_every_flipped_bit_is_reported_with_its_location() {
     let fs = small();
     let whole = verify(&fs);
     assert!(whole.is_whole(), "{whole}");
@@ -87,7 +87,7 @@ fn p20_every_flipped_bit_is_named_by_its_place() {
 
 /// A torn write after a power failure is not reported as damage.
 #[test]
-fn p20_a_write_that_was_cut_short_is_no_damage() {
+fn p20_torn_write_is_not_reported_as_damage() {
     let mut torn = 0;
     for seed in 0..120 {
         let fs = SimFs::new();
@@ -114,7 +114,7 @@ fn p20_a_write_that_was_cut_short_is_no_damage() {
 
 /// Covers a zeroed sector, a truncated file and missing files.
 #[test]
-fn more_than_one_bit_is_told_by_what_was_there() {
+fn zeroed_truncated_and_missing_files_are_reported() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     for slot in 1..200 {
@@ -152,7 +152,7 @@ fn more_than_one_bit_is_told_by_what_was_there() {
 }
 
 #[test]
-fn a_directory_in_use_and_one_of_nobody_are_refused() {
+fn verify_refuses_open_and_unformatted_directories() {
     let fs = SimFs::new();
     assert!(matches!(verify_on(fs.clone(), DIR), Err(StorageError::NotFormatted { .. })));
     let wal = open_wal(&fs).unwrap();
@@ -162,7 +162,7 @@ fn a_directory_in_use_and_one_of_nobody_are_refused() {
 }
 
 #[test]
-fn every_record_is_listed_and_damage_among_them() {
+fn listing_shows_every_record_and_marks_damaged_ones() {
     let fs = small();
     let list = |fs: &SimFs, slots: Option<RangeInclusive<Slot>>| {
         let mut entries = Vec::new();
@@ -194,7 +194,7 @@ fn every_record_is_listed_and_damage_among_them() {
 
 /// Snapshot damage that does not prevent a start is still reported.
 #[test]
-fn a_damaged_snapshot_is_no_reason_to_give_up_a_replica() {
+fn damaged_snapshot_is_reported_but_allows_a_start() {
     let fs = small();
     let images: Vec<_> = fs
         .files()

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_of_any_size_come_out_as_they_went_in() {
+    fn chunks_of_any_size_round_trip() {
         let sizes = [1, 0, 3, BODY_MAX - 4, 1, BODY_MAX, 5 * BODY_MAX + 7, 2];
         let chunks = sizes.iter().zip(1_u8..).map(|(size, fill)| Bytes::from(vec![fill; *size]));
         let mut chunks: VecDeque<Bytes> = chunks.collect();
@@ -215,7 +215,7 @@ mod tests {
 
     /// Otherwise a replica could vote for a corrupted value and diverge.
     #[test]
-    fn a_record_with_any_bit_turned_is_refused_or_waited_for() {
+    fn flipped_record_is_refused_and_truncated_one_is_pending() {
         let mut record = Vec::new();
         pack(&mut record, &mut VecDeque::from([Bytes::from_static(b"a vote")]));
         for bit in 0..record.len() * 8 {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_of_a_close_survives_and_is_bounded() {
+    fn close_reason_round_trips_and_is_truncated() {
         let told = |text: &str| {
             let record = close(Code::Cluster, text);
             let (kind, body) = parse(&record).unwrap().unwrap();

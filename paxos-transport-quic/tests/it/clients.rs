@@ -116,7 +116,7 @@ async fn ended(link: &mut dyn ClientLink) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_is_let_in_has_a_stream_both_ways_and_both_ends_know_each_other() {
+async fn admitted_client_gets_a_two_way_stream_and_both_keys_are_known() {
     for over in ALL.iter().copied() {
         let client = Identity::generate().unwrap();
         let mut port = Port::open(over, ClientKeys::Pinned(vec![client.pin()]));
@@ -150,7 +150,7 @@ async fn a_client_that_is_let_in_has_a_stream_both_ways_and_both_ends_know_each_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c1_a_key_that_is_not_let_in_gets_no_link_and_its_client_is_told() {
+async fn c1_unknown_client_key_is_refused_with_a_reason() {
     for over in ALL.iter().copied() {
         let (welcome, stranger) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let mut port = Port::open(over, ClientKeys::Pinned(vec![welcome.pin()]));
@@ -173,7 +173,7 @@ async fn c1_a_key_that_is_not_let_in_gets_no_link_and_its_client_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c1_a_members_key_is_no_clients_key() {
+async fn c1_member_key_cannot_be_a_client_key() {
     let mut seats = [Seat::new(1), Seat::new(2)];
     let members = membership(seats.iter().map(|seat| seat.member.clone()).collect());
     let format = support::format(id(1), &members);
@@ -229,7 +229,7 @@ async fn c1_no_port_serves_both_replicas_and_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c1_a_client_links_to_no_node_but_the_one_it_means() {
+async fn c1_client_refuses_a_node_with_an_unpinned_key() {
     for over in ALL.iter().copied() {
         let client = Identity::generate().unwrap();
         let port = Port::open(over, ClientKeys::Anyone);
@@ -246,7 +246,7 @@ async fn c1_a_client_links_to_no_node_but_the_one_it_means() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_ends_when_its_key_is_not_let_in_any_more() {
+async fn client_link_ends_when_its_key_is_removed() {
     for over in ALL.iter().copied() {
         let (stays, goes) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let mut port = Port::open(over, ClientKeys::Pinned(vec![stays.pin(), goes.pin()]));
@@ -264,7 +264,7 @@ async fn a_link_ends_when_its_key_is_not_let_in_any_more() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c5_connections_are_bounded_and_a_place_is_free_when_one_ends() {
+async fn c5_connections_are_limited_and_closing_one_frees_a_slot() {
     for over in ALL.iter().copied() {
         let client = Identity::generate().unwrap();
         let limits = Limits { handshake_timeout: Duration::from_secs(3), ..Limits::default() };

@@ -17,7 +17,7 @@ pub(crate) fn frame_header(len: u32, channel: u8, flags: u8, version: u16) -> Ve
 
 /// p42: a later release that still supports this version is linked using this version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p42_a_later_release_that_speaks_this_version_too_is_linked() {
+async fn p42_later_release_that_supports_this_version_is_linked() {
     let mut attack = Attack::new(&Limits::default());
     let mut connection = attack.connect().await;
     let later = HelloFields { version: 9, oldest: 1, ..hello() };
@@ -28,7 +28,7 @@ async fn p42_a_later_release_that_speaks_this_version_too_is_linked() {
 /// Regression: a peer that redialled after losing its link was treated as a duplicate dial. Frames
 /// in flight to it were lost without a `Down` event.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_dials_again_has_lost_its_link() {
+async fn redial_reports_the_old_link_as_down() {
     let mut attack = Attack::new(&Limits::default());
     let _first = attack.link().await;
     let _second = attack.link().await;
@@ -67,7 +67,7 @@ async fn t08_broken_frames_end_the_link_with_a_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frames_in_any_pieces_are_put_together_and_ignorable_ones_skipped() {
+async fn fragmented_frames_are_reassembled_and_ignorable_ones_skipped() {
     let mut attack = Attack::new(&Limits::default());
     let mut connection = attack.link().await;
     let mut bytes = Vec::new();
@@ -100,7 +100,7 @@ async fn frames_in_any_pieces_are_put_together_and_ignorable_ones_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t08_a_slow_hello_is_cut_off_and_delays_nobody() {
+async fn t08_slow_hello_times_out_without_delaying_other_peers() {
     let limits = Limits {
         handshake_timeout: Duration::from_secs(3),
         // The valid peer also stays silent once it is linked.
@@ -127,7 +127,7 @@ async fn t08_a_slow_hello_is_cut_off_and_delays_nobody() {
 
 /// A length that no version's Hello can have is refused immediately, without allocating or waiting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t08_a_hello_has_a_bound() {
+async fn t08_hello_with_invalid_length_is_refused() {
     let attack = Attack::new(&Limits::default());
     for len in [0_u32, 39, 1025, 1 << 20] {
         let mut connection = attack.connect().await;
@@ -151,7 +151,7 @@ async fn bulk_without_a_link_is_turned_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_of_handshakes_is_bounded_and_passes() {
+async fn handshake_flood_is_limited_and_transport_recovers() {
     let limits = Limits {
         handshakes_max: 8,
         handshake_timeout: Duration::from_millis(1500),

@@ -26,7 +26,7 @@ fn a_key_file_is_made_once_and_read_back() {
 }
 
 #[test]
-fn an_exposed_or_broken_key_file_is_refused_by_name() {
+fn exposed_or_malformed_key_file_is_refused_with_its_path() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("key.pem");
     Identity::load_or_generate(&path).unwrap();
@@ -91,7 +91,7 @@ async fn options_are_checked_before_anything_runs() {
 }
 
 #[test]
-fn without_a_runtime_the_error_says_so() {
+fn missing_tokio_runtime_is_an_error() {
     let mut seat = Seat::new(1);
     let membership = support::membership(vec![seat.member.clone()]);
     let error = refusal(seat.options(&membership));

@@ -108,7 +108,7 @@ async fn t02_a_removed_key_ends_its_link_and_stays_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_key_takes_over_while_both_are_pinned() {
+async fn restart_with_a_new_key_links_while_both_are_pinned() {
     let (mut hosts, members) = linked(2).await;
     let next = Identity::generate().unwrap();
     let mut rotating = members.voters()[1].clone();
@@ -183,7 +183,7 @@ impl ClientSessionStore for Tickets {
 /// t03: a session ticket carries the old handshake's certificates past the verifier, so a revoked
 /// peer could return by resumption (see `server/tls13.rs` in rustls).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t03_no_ticket_is_given_and_no_early_data_taken() {
+async fn t03_no_session_ticket_is_issued_and_no_early_data_accepted() {
     let mut attack = Attack::new(&Limits::default());
     let tickets = Arc::new(Tickets::default());
     let mut crypto = attack.crypto(Aim::Link);
@@ -205,7 +205,7 @@ async fn t03_no_ticket_is_given_and_no_early_data_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hello_that_lies_is_refused_with_its_reason() {
+async fn hello_with_wrong_replica_cluster_or_version_is_refused() {
     let mut attack = Attack::new(&Limits::default());
     let cases = [
         (HelloFields { replica: 1, ..hello() }, "wrong replica id", "it claims to be replica 1"),
@@ -260,7 +260,7 @@ impl ResolvesClientCert for Impostor {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_shows_a_pinned_key_signs_with_it() {
+async fn pinned_key_with_a_wrong_signature_is_refused() {
     let attack = Attack::new(&Limits::default());
     let params = CertificateParams::new(vec!["x.internal".into()]).unwrap();
     let shown = params.self_signed(&attack.key).unwrap().der().clone();
@@ -284,7 +284,7 @@ async fn another_major_version_is_told_apart_by_its_alpn() {
 
 /// The key is checked when the connection opens, and again before the link is established.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_that_is_replaced_during_the_greeting_gets_no_link() {
+async fn key_removed_during_the_hello_gets_no_link() {
     let mut attack = Attack::new(&Limits::default());
     let mut slow = attack.connect().await;
     let opening = opening(0, &hello());
@@ -323,7 +323,7 @@ async fn t02_a_removed_key_loses_its_bulk_connection_too() {
 /// The holder of a former member's key receives only the removal notice, and its own frames are
 /// ignored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_left_is_told_one_thing_and_is_not_listened_to() {
+async fn former_member_gets_only_the_removal_notice() {
     let (mut seats, members) = support::seats(2);
     let alone = membership(vec![seats[0].member.clone()]);
     let mut one = Host::start(seats[0].options(&alone), life(3));
@@ -385,7 +385,7 @@ impl Office {
 
 /// Members without pinned keys are linked if the authority certifies them, and refused otherwise.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_authority_vouches_for_members_in_place_of_pins() {
+async fn certified_members_link_without_pins() {
     let office = Office::open();
     let seats: Vec<_> = (1..=3).map(Seat::new).collect();
     let member = |seat: &Seat| Member { keys: Vec::new(), ..seat.member.clone() };
@@ -461,7 +461,7 @@ async fn dropping_a_pin_locks_out_only_a_key_that_the_authority_does_not_vouch_f
 }
 
 #[test]
-fn certificates_that_do_not_fit_are_refused_by_name() {
+fn mismatched_or_missing_certificate_is_refused_with_the_reason() {
     let office = Office::open();
     let refused = Identity::generate().unwrap().with_certificates(&office.pem).unwrap_err();
     assert!(refused.to_string().contains("not for this key"), "{refused}");

@@ -47,7 +47,7 @@ fn number(bytes: &Bytes) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_log_lane_refuses_the_newest_and_says_when_there_is_room() {
+async fn full_log_lane_refuses_new_frames_and_signals_when_drained() {
     let (mut one, mut other) = pair(&tight()).await;
     let deadline = Instant::now() + PATIENCE;
     let mut queued = 0;
@@ -102,7 +102,7 @@ async fn a_full_control_lane_drops_the_oldest_and_counts_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queued_frame_gives_way_to_a_newer_one_of_its_key() {
+async fn queued_frame_is_replaced_by_a_newer_one_with_the_same_key() {
     let (mut one, mut other) = pair(&tight()).await;
     // Fill the path to the peer, so that later frames stay queued.
     let mut filled = 0;
@@ -153,7 +153,7 @@ async fn a_frame_beyond_the_limit_is_refused_and_the_largest_passes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_queued_before_the_link_is_not_sent() {
+async fn frame_sent_before_the_link_is_up_is_dropped() {
     let (mut seats, membership) = support::seats(2);
     let mut one = Host::start(seats[0].options(&membership), support::life(1));
     assert_eq!(one.send(2, frame(Lane::Log, &b"early"[..])), Sent::Down);
@@ -227,7 +227,7 @@ async fn t11_a_kept_frame_pins_a_bounded_buffer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_host_stops_the_sender_and_not_its_own_memory() {
+async fn slow_receiver_applies_backpressure_with_limited_memory() {
     let (mut one, mut other) = pair(&tight()).await;
     let deadline = Instant::now() + Duration::from_millis(500);
     let mut queued = 0_u64;

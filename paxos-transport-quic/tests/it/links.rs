@@ -45,7 +45,7 @@ async fn t09_dialling_at_once_leaves_exactly_one_link() {
 /// t10: when a peer restarts with the same id, the old connection must not count as alive until its
 /// idle timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t10_a_new_life_replaces_the_old_link_at_once() {
+async fn t10_new_incarnation_replaces_the_old_link_immediately() {
     let (mut seats, members) = support::seats(2);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("key.pem");
@@ -110,7 +110,7 @@ async fn a_peer_that_restarts_on_its_port_is_linked_again_soon() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_stops_says_so() {
+async fn stopping_peer_sends_a_close_reason() {
     let mut hosts = support::cluster(2, &Limits::default());
     hosts[0].up(2).await;
     hosts[1].up(1).await;
@@ -158,7 +158,7 @@ async fn an_idle_bulk_connection_is_closed_and_dialled_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_of_a_link_comes_after_its_end() {
+async fn frames_are_rejected_after_link_down() {
     let mut hosts = support::cluster(2, &Limits::default());
     hosts[0].up(2).await;
     hosts[1].up(1).await;
@@ -181,7 +181,7 @@ async fn nothing_of_a_link_comes_after_its_end() {
 
 /// Regression: a caller outside the runtime panicked while holding a lock that every link needs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_are_put_in_force_from_any_thread() {
+async fn membership_can_be_set_from_any_thread() {
     let mut seats = [Seat::new(1), Seat::new(2)];
     let alone = membership(vec![seats[0].member.clone()]);
     let both = membership(seats.iter().map(|seat| seat.member.clone()).collect());

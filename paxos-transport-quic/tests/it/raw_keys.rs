@@ -42,7 +42,7 @@ async fn raw_public_keys_link_members_by_the_same_pins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_side_with_certificates_and_one_with_raw_keys_name_both() {
+async fn certificate_and_raw_key_mismatch_is_reported_on_both_sides() {
     let (mut seats, members) = support::seats(2);
     let mut one = Host::start(seats[0].options(&members), life(1));
     let mut two = Host::start(seats[1].options(&members).raw_public_keys(), life(1));
@@ -72,7 +72,7 @@ fn raw(attack: &Attack, signer: &KeyPair) -> ClientConfig {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_shows_a_raw_key_signs_with_it() {
+async fn raw_key_with_a_wrong_signature_is_refused() {
     let mut attack = Attack::on(&Limits::default(), QuicOptions::raw_public_keys);
     attack.refused_by_tls(raw(&attack, &KeyPair::generate().unwrap())).await;
     let mut honest = attack.connect_with(raw(&attack, &attack.key)).await;
@@ -81,7 +81,7 @@ async fn whoever_shows_a_raw_key_signs_with_it() {
 }
 
 #[tokio::test]
-async fn an_authority_has_nothing_to_judge_where_keys_are_raw() {
+async fn authority_with_raw_keys_is_an_error() {
     let (mut seats, members) = support::seats(1);
     let key = KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::new(Vec::new()).unwrap().self_signed(&key).unwrap();

@@ -29,7 +29,7 @@ async fn addresses_that_lead_to_another_replica_are_noticed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clusters_do_not_mix_and_both_sides_say_so() {
+async fn peer_of_another_cluster_is_refused_on_both_sides() {
     let (mut seats, members) = support::seats(2);
     let mut one = Host::start(seats[0].options(&members), life(1));
     let mut format = support::format(id(2), &members);
@@ -45,7 +45,7 @@ async fn clusters_do_not_mix_and_both_sides_say_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_refusal_is_counted_each_time_and_told_once() {
+async fn repeated_refusal_is_counted_each_time_and_reported_once() {
     let (mut seats, members) = support::seats(2);
     let mut one = Host::start(seats[0].options(&members), life(1));
     let mut format = support::format(id(2), &members);

@@ -104,7 +104,7 @@ impl AsyncUdpSocket for LossySocket {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn links_live_on_while_every_tenth_datagram_is_lost() {
+async fn link_survives_ten_percent_packet_loss() {
     let (seats, members) = support::seats(2);
     let runtime = Arc::new(Lossy::default());
     let start = |mut seat: Seat| {
@@ -142,7 +142,7 @@ async fn links_live_on_while_every_tenth_datagram_is_lost() {
 /// t06: with 1% packet loss, a lost heartbeat arrived 27 ms late, because the peer could delay each
 /// acknowledgement by 25 ms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t06_a_lost_heartbeat_is_repeated_within_milliseconds() {
+async fn t06_lost_heartbeat_is_retransmitted_within_milliseconds() {
     let (seats, members) = support::seats(2);
     let counts = Arc::new(Counts { is_aimed: true, ..Counts::default() });
     let mut runtimes = [Some(Lossy(Arc::clone(&counts))), None].into_iter();

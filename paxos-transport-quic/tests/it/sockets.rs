@@ -94,7 +94,7 @@ async fn a_silent_link_is_given_up_and_an_idle_one_is_not() {
 
 /// Regression: when a firewall dropped the bulk socket, the sender waited for a quarter of an hour.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_bulk_connection_is_made_anew() {
+async fn silent_bulk_connection_is_redialled() {
     let limits = Limits {
         idle_timeout: Duration::from_secs(2),
         keep_alive: Duration::from_millis(50),
@@ -118,7 +118,7 @@ async fn a_silent_bulk_connection_is_made_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_sides_that_do_not_agree_on_tls_say_so() {
+async fn tls_mismatch_is_reported_on_both_sides() {
     let (mut seats, members) = support::seats(2);
     let other = if CARRIER == Carrier::Tcp { Carrier::TcpPlain } else { Carrier::Tcp };
     let mut one = Host::start(seats[0].options(&members), life(1));
@@ -133,7 +133,7 @@ async fn two_sides_that_do_not_agree_on_tls_say_so() {
 /// In a rolling change, each replica is restarted first to also listen on the new carrier, and then
 /// to dial it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_carrier_is_changed_replica_by_replica() {
+async fn carrier_can_be_changed_one_replica_at_a_time() {
     // Use the same port number for both carriers, as an operator would.
     let mut seats = [Seat::new(1), Seat::new(2)];
     let udp = seats.each_ref().map(|seat| {
@@ -165,7 +165,7 @@ async fn a_carrier_is_changed_replica_by_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_that_are_no_record_end_the_link_with_a_reason() {
+async fn invalid_record_ends_the_link_with_a_reason() {
     let mut attack = Attack::new(&Limits::default());
     // An unknown kind, an excessive length, and a wrong checksum.
     let cases = [
@@ -187,7 +187,7 @@ async fn bytes_that_are_no_record_end_the_link_with_a_reason() {
 /// A token by itself, for example one leaked in a log, is not enough: the second socket must use
 /// the same key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_socket_joins_by_its_token_and_its_key() {
+async fn second_socket_needs_the_same_token_and_key() {
     let mut attack = Attack::new(&Limits::default());
     let first = attack.crypto(Aim::Link);
     let _control = attack::socket(attack.target, &first, 0, 7).await.unwrap();
@@ -208,7 +208,7 @@ async fn a_second_socket_joins_by_its_token_and_its_key() {
 
 /// Both listeners would need the same port.
 #[tokio::test]
-async fn tcp_is_listened_on_with_tls_or_without() {
+async fn listening_on_both_tls_and_plain_tcp_is_refused() {
     let mut seat = Seat::new(1);
     let alone = membership(vec![seat.member.clone()]);
     let other = if CARRIER == Carrier::Tcp { Carrier::TcpPlain } else { Carrier::Tcp };

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn every_example_of_the_help_is_understood() {
+    fn every_help_example_parses() {
         Verb::command().debug_assert();
         for command in Verb::command().get_subcommands() {
             let name = command.get_name().replace("log", "log inspect");
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_taken_with_and_without_an_equals_sign() {
+    fn parses_options_with_and_without_an_equals_sign() {
         let id = ReplicaId::new;
         let (nodes, timeout) = (vec!["a".into(), "b".into()], Duration::from_millis(500));
         let target = ManyNodes { nodes, json: true, timeout };
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told() {
+    fn usage_errors_are_one_line() {
         for (line, expected) in [
             ("", "requires a subcommand"),
             ("explode c", "unrecognized subcommand 'explode'; see paxosctl --help"),

@@ -113,12 +113,12 @@ async fn goes_on_from(applied: u64, trimmed: u64, refuses: &[u64]) -> Result<u64
 /// A failed restore corrupts the machine's state, so the older snapshot must be restored even if
 /// the machine was ahead of it.
 #[tokio::test]
-async fn n8_a_state_that_an_attempt_spoilt_is_replaced_whatever_it_included() {
+async fn n8_failed_restore_forces_restore_of_older_snapshot() {
     assert_eq!(goes_on_from(8, 3, &[9]).await.unwrap(), 5);
 }
 
 #[tokio::test]
-async fn n8_an_older_snapshot_serves_where_the_log_has_every_slot_above_it() {
+async fn n8_falls_back_to_older_snapshot_if_log_covers_the_rest() {
     assert_eq!(goes_on(3, &[]).await.unwrap(), 9);
     assert_eq!(goes_on(3, &[9]).await.unwrap(), 5);
     assert_eq!(goes_on(5, &[9]).await.unwrap(), 5);
@@ -135,7 +135,7 @@ async fn n8_an_older_snapshot_serves_where_the_log_has_every_slot_above_it() {
 /// A wiped replica starts again at its first incarnation. If it reused a client id, its new
 /// requests would be taken for retries of old ones.
 #[test]
-fn each_life_of_each_directory_is_another_client() {
+fn client_id_is_unique_per_incarnation_and_directory() {
     let life = |boot, nonce| client_id(ReplicaId::new(4), Incarnation::new(boot, nonce));
     let incarnations = [(1, 0x0001_5254), (1, 0x0002_5254), (2, 0x0001_5254), (1, 0x0001_5255)];
     let ids: BTreeSet<_> =

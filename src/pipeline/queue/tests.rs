@@ -54,7 +54,7 @@ fn foreign(count: u64) -> Batch {
 }
 
 #[test]
-fn everything_ready_shares_a_parcel_up_to_the_bound() {
+fn batches_ready_commands_up_to_size_limit() {
     let room_for_two = BATCH_HEADER_LEN + 2 * (COMMAND_HEADER_LEN + 10);
     let mut queue = queue(room_for_two);
     for name in 1..=3 {
@@ -73,7 +73,7 @@ fn everything_ready_shares_a_parcel_up_to_the_bound() {
 }
 
 #[test]
-fn clients_take_turns_however_much_one_asks_for() {
+fn serves_clients_round_robin_regardless_of_backlog() {
     let room_for_four = BATCH_HEADER_LEN + 4 * (COMMAND_HEADER_LEN + 10);
     let mut queue = queue(room_for_four);
     let ask = |queue: &mut Queue<u32>, client, name| {
@@ -93,7 +93,7 @@ fn clients_take_turns_however_much_one_asks_for() {
 }
 
 #[test]
-fn while_others_ask_a_client_has_a_window_under_way_and_alone_all_it_asks_for() {
+fn client_window_applies_only_under_contention() {
     let mut queue = queue(1 << 20);
     let command = COMMAND_HEADER_LEN + 100;
     let (far, fitting) = (NOW.after(PATIENCE), WINDOW_MIN / command);
@@ -131,7 +131,7 @@ fn while_others_ask_a_client_has_a_window_under_way_and_alone_all_it_asks_for() 
 }
 
 #[test]
-fn own_commands_without_end_leave_every_second_parcel_to_peers_in_turn() {
+fn local_flood_leaves_every_second_batch_to_peers() {
     let room_for_four = BATCH_HEADER_LEN + 4 * (COMMAND_HEADER_LEN + 10);
     let mut queue = queue(room_for_four);
     for name in 1..=100 {
@@ -159,7 +159,7 @@ fn own_commands_without_end_leave_every_second_parcel_to_peers_in_turn() {
 }
 
 #[test]
-fn frames_for_another_node_are_small_by_client_and_grow_where_the_way_is_long() {
+fn forward_frames_are_limited_per_client_and_grow_with_latency() {
     let mut queue = queue(1 << 20);
     let command = COMMAND_HEADER_LEN + 1000;
     let deadline = NOW.after(PATIENCE);
@@ -187,7 +187,7 @@ fn frames_for_another_node_are_small_by_client_and_grow_where_the_way_is_long() 
 }
 
 #[test]
-fn a_peer_has_its_windows_under_way_and_another_peer_has_its_own() {
+fn each_peer_has_separate_window() {
     let mut queue = queue(1 << 20);
     let from =
         |replica, sequence| Forwarded { from: ReplicaId::new(replica), ..forwarded(sequence) };
@@ -210,7 +210,7 @@ fn a_peer_has_its_windows_under_way_and_another_peer_has_its_own() {
 }
 
 #[test]
-fn commands_of_peers_follow_the_own_and_can_be_dropped_again() {
+fn forwarded_commands_follow_local_ones_and_can_be_dropped() {
     let mut queue = queue(10_000);
     push(&mut queue, 1, 10);
     push_forwarded(&mut queue, forwarded(8), foreign(3));
@@ -227,7 +227,7 @@ fn commands_of_peers_follow_the_own_and_can_be_dropped_again() {
 }
 
 #[test]
-fn what_is_put_back_keeps_its_numbers_and_waits_for_its_turn() {
+fn requeued_commands_keep_their_numbers_and_wait_their_turn() {
     let mut queue = queue(10_000);
     push(&mut queue, 50, 1);
     let mut proposal = queue.next(NOW).unwrap();
@@ -248,7 +248,7 @@ fn what_is_put_back_keeps_its_numbers_and_waits_for_its_turn() {
 }
 
 #[test]
-fn expiry_takes_those_out_whose_time_is_over() {
+fn expiry_removes_requests_past_their_deadline() {
     let mut queue = queue(10_000);
     for name in [30, 10, 20] {
         push(&mut queue, name, 1);
@@ -290,7 +290,7 @@ fn opened(proposal: &PendingBatch<u32>) -> u64 {
 }
 
 #[test]
-fn what_is_to_be_sent_in_the_session_waits_until_it_is_open() {
+fn session_commands_wait_until_session_is_open() {
     let mut queue = queue(10_000);
     push_own(&mut queue, 1, None);
     push_own(&mut queue, 2, None);
@@ -313,7 +313,7 @@ fn what_is_to_be_sent_in_the_session_waits_until_it_is_open() {
 }
 
 #[test]
-fn what_was_to_be_sent_in_a_session_that_is_lost_goes_astray() {
+fn retries_in_lost_session_are_not_sent() {
     let mut queue = queue(10_000);
     push_again(&mut queue, 1, 0);
     push(&mut queue, 50, 1);
@@ -339,7 +339,7 @@ fn what_was_to_be_sent_in_a_session_that_is_lost_goes_astray() {
 /// ranges of numbers, so numbering requests on arrival would get the other clients rejected as
 /// busy.
 #[test]
-fn whoever_overtakes_a_long_queue_leaves_no_gaps_in_the_session() {
+fn overtaking_long_queue_leaves_no_gaps_in_session() {
     let mut queue = queue(64 << 10);
     push_own(&mut queue, 0, None);
     assert_eq!(opened(&queue.next(NOW).unwrap()), 1);

@@ -44,7 +44,7 @@ impl TraceSink for Readings {
 /// The node pauses for a minute just before it polls for requests. A clock reading from before the
 /// pause would make an expired lease look valid.
 #[test]
-fn r7_the_clock_is_read_after_a_read_came_in() {
+fn r7_clock_is_read_after_read_request_arrives() {
     let at = |now| ClockReadings { now, local: now, wall: LogClock::default() };
     let (replica, readings) = (ReplicaId::new(1), Arc::new(Readings::default()));
     let membership = Membership::voters_only([replica]).unwrap();

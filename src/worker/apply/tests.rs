@@ -201,7 +201,7 @@ fn request(number: u64, request: u64, below: u64, command: u64) -> Command {
 /// S5: after a restart, a persistent state machine skips the slots it has applied, but the session
 /// table replays them all and so matches a peer's.
 #[tokio::test]
-async fn a_machine_that_remembers_decides_as_its_peers_after_a_restart() {
+async fn persistent_machine_deduplicates_like_peers_after_restart() {
     let (peer_log, own_log) = (Log::default(), Log::default());
     let mut peer = Bed::new(0, &peer_log);
     let mut before = Bed::new(0, &own_log);
@@ -248,7 +248,7 @@ async fn a_machine_that_remembers_decides_as_its_peers_after_a_restart() {
 
 /// S1 to S3: the outcome reported for each kind of request.
 #[tokio::test]
-async fn each_request_is_answered_by_its_fate() {
+async fn reports_outcome_matching_each_requests_disposition() {
     let mut bed = Bed::new(0, &Log::default());
     let mut astray = bed.wait(1);
     bed.apply(vec![request(1, 1, 1, 100)]).await;
@@ -306,7 +306,7 @@ impl Clock for Hasty {
 
 /// A node that is catching up must keep serving its peers, and the driver may share its thread.
 #[tokio::test]
-async fn whoever_applies_for_long_gives_way() {
+async fn long_apply_run_yields_to_other_tasks() {
     let mut bed = Bed::new(0, &Log::default());
     bed.applier.inbox.clock = Arc::new(Hasty(AtomicU64::new(TURN.as_nanos() as u64)));
     bed.applier.inbox.turn = Time::ZERO;
@@ -326,7 +326,7 @@ async fn whoever_applies_for_long_gives_way() {
 /// r35: a restore is ordered with the queued values. Values that the snapshot includes are skipped,
 /// and later ones are applied.
 #[tokio::test]
-async fn r35_a_snapshot_takes_its_turn_and_what_it_includes_is_not_applied_again() {
+async fn r35_restore_is_ordered_with_values_and_skips_included_slots() {
     let (peer_log, own_log) = (Log::default(), Log::default());
     let mut peer = Bed::new(0, &peer_log);
     peer.work((1..=5).map(|slot| value(slot, slot * 100))).await;
@@ -354,7 +354,7 @@ async fn r35_a_snapshot_takes_its_turn_and_what_it_includes_is_not_applied_again
 
 /// A machine that is ahead of the session table matches no single slot of the log.
 #[tokio::test]
-async fn p35_no_image_is_given_of_a_machine_that_is_ahead() {
+async fn p35_refuses_image_of_machine_ahead_of_log() {
     let log = Log::default();
     let mut bed = Bed::new(3, &log);
     bed.work([value(1, 100), value(2, 200), Work::Image { above: Slot::ZERO }]).await;
@@ -368,7 +368,7 @@ async fn p35_no_image_is_given_of_a_machine_that_is_ahead() {
 /// **H1** What a node says of its state after a slot is a digest of a state that includes that slot and none
 /// above; it is said of slots whose number is a multiple of one number, the same on all nodes.
 #[tokio::test]
-async fn h1_a_digest_is_that_of_the_slot_that_it_names() {
+async fn h1_digest_covers_exactly_its_slot() {
     let (log, other) = (Log::default(), Log::default());
     let [mut fresh, mut ahead] = [Bed::every(3, 0, &log), Bed::every(3, 5, &other)];
     other.lock().unwrap().extend((1..=5).map(|slot| (Slot::new(slot), slot * 100)));
@@ -422,7 +422,7 @@ async fn u4_the_level_never_falls() {
 
 /// Applying only the slot's other commands would diverge from a peer that understands them all.
 #[tokio::test]
-async fn nothing_is_applied_of_a_slot_that_is_not_understood() {
+async fn applies_nothing_from_slot_with_unsupported_command() {
     let empty = Command::apply(OWN, RequestNumber::new(9), Bytes::new());
     let raise = |library, machine| Command {
         kind: CommandKind::Raise { level: Level { library, machine } },

@@ -104,7 +104,7 @@ fn value(text: &str) -> Outcome {
 }
 
 #[test]
-fn sound_histories_are_accepted() {
+fn linearizable_histories_are_accepted() {
     for seed in 0..20 {
         let findings = judge(&sound_history(seed, 2_000));
         assert_eq!(findings.violations, Vec::<String>::new(), "seed {seed}");
@@ -113,7 +113,7 @@ fn sound_histories_are_accepted() {
 }
 
 #[test]
-fn a_stale_reading_anywhere_is_rejected() {
+fn stale_read_is_rejected() {
     let mut planted = 0;
     for seed in 0..20 {
         let mut history = sound_history(seed, 2_000);
@@ -166,7 +166,7 @@ fn a_lost_acknowledged_write_is_rejected() {
 }
 
 #[test]
-fn a_lost_part_of_a_list_is_named() {
+fn lost_or_duplicated_append_is_reported() {
     let append = |at: u64, text: &str, length| {
         operation((at, at + 5), 1, "l0.0", Call::Append(text.into()), Outcome::Integer(length))
     };
@@ -184,7 +184,7 @@ fn a_lost_part_of_a_list_is_named() {
 }
 
 #[test]
-fn what_was_refused_is_never_seen() {
+fn observing_a_rejected_write_is_a_violation() {
     let refused = Outcome::Rejected("BUSY".into());
     let mut history = vec![
         operation((10, 20), 1, "r0.0", Call::Set("c1.1".into()), refused.clone()),
@@ -204,7 +204,7 @@ fn what_was_refused_is_never_seen() {
 }
 
 #[test]
-fn a_counter_neither_repeats_itself_nor_goes_back() {
+fn repeated_or_decreasing_counter_is_a_violation() {
     let increment = |at: u64, number| {
         operation((at, at + 5), 1, "n1.0", Call::Increment, Outcome::Integer(number))
     };
@@ -214,7 +214,7 @@ fn a_counter_neither_repeats_itself_nor_goes_back() {
 }
 
 #[test]
-fn a_reply_of_another_kind_is_rejected() {
+fn wrong_reply_type_is_a_violation() {
     let odd = operation((10, 20), 1, "r0.0", Call::Get, Outcome::Integer(1));
     assert_rejected(&[odd], "wrong reply type");
     let error = Outcome::Rejected("ERR".into());
@@ -223,7 +223,7 @@ fn a_reply_of_another_kind_is_rejected() {
 }
 
 #[test]
-fn a_history_is_read_back_as_it_was_written() {
+fn history_file_round_trips() {
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("history.txt");
     let history = sound_history(3, 500);

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use crate::guard::{DIR_PREFIX, clean_up_after, servers};
 
 #[test]
-fn servers_and_directories_of_a_run_are_removed_and_nothing_else() {
+fn cleanup_removes_only_the_runs_servers_and_directories() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join(format!("{DIR_PREFIX}test"));
     let other = scratch.path().join("precious");
@@ -45,7 +45,7 @@ fn servers_and_directories_of_a_run_are_removed_and_nothing_else() {
 }
 
 #[test]
-fn what_is_kept_stays() {
+fn cleanup_spares_a_kept_directory() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join(format!("{DIR_PREFIX}kept"));
     std::fs::create_dir(&dir).unwrap();

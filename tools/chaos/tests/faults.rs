@@ -46,7 +46,7 @@ fn every_case(shape: Shape, check: impl Fn(usize, usize, &[Edge])) {
 }
 
 #[test]
-fn every_preset_cuts_something_and_leaves_a_replica_that_could_lead() {
+fn every_preset_cuts_links_and_leaves_a_possible_leader() {
     for nodes in [3, 5] {
         let row: Vec<usize> = (0..nodes).rev().collect();
         for preset in Preset::ALL.into_iter().filter(|preset| preset.fits(nodes)) {
@@ -76,7 +76,7 @@ fn every_preset_cuts_something_and_leaves_a_replica_that_could_lead() {
 }
 
 #[test]
-fn isolated_is_alone_and_the_others_are_together() {
+fn isolate_cuts_off_only_the_focus() {
     every_case(Shape::Isolate, |nodes, focus, cut| {
         assert!(neighbours(nodes, cut, focus).is_empty());
         assert_eq!(reachable(nodes, cut, (focus + 1) % nodes).len(), nodes - 1);
@@ -105,7 +105,7 @@ fn bridge_joins_parts_that_do_not_reach_each_other() {
 }
 
 #[test]
-fn quorum_loss_leaves_a_quorum_to_the_hub_alone() {
+fn quorum_loss_leaves_only_the_hub_with_a_quorum() {
     every_case(Shape::QuorumLoss, |nodes, focus, cut| {
         let hub = neighbours(nodes, cut, focus);
         assert_eq!(hub.len(), 1);
@@ -117,7 +117,7 @@ fn quorum_loss_leaves_a_quorum_to_the_hub_alone() {
 }
 
 #[test]
-fn chain_is_a_row() {
+fn chain_connects_only_neighbours() {
     every_case(Shape::Chain, |nodes, _, cut| {
         let degrees: Vec<_> = (0..nodes).map(|node| neighbours(nodes, cut, node).len()).collect();
         assert_eq!(degrees.iter().filter(|degree| **degree == 1).count(), 2, "{degrees:?}");
@@ -127,7 +127,7 @@ fn chain_is_a_row() {
 }
 
 #[test]
-fn one_way_cuts_leave_the_way_back() {
+fn one_way_cuts_spare_the_reverse_direction() {
     let mut seen = 0;
     for seed in 0..50 {
         let cut = cuts(Shape::OneWay, 5, 2, &mut Rng::new(seed, 1));
@@ -145,7 +145,7 @@ fn episodes(seed: u64, count: usize) -> Vec<Episode> {
 }
 
 #[test]
-fn a_seed_gives_the_same_episodes_and_another_seed_others() {
+fn seed_determines_the_episodes() {
     assert_eq!(episodes(7, 100), episodes(7, 100));
     assert_ne!(episodes(7, 100), episodes(8, 100));
 }

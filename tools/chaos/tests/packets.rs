@@ -48,7 +48,7 @@ impl Pair {
 }
 
 #[test]
-fn packets_go_both_ways_and_answers_come_back() {
+fn proxy_forwards_packets_and_replies_in_both_directions() {
     let pair = Pair::new();
     for (from, to) in [(0, 1), (1, 0)] {
         pair.send(from, b"question");
@@ -64,7 +64,7 @@ fn packets_go_both_ways_and_answers_come_back() {
 
 /// A cut drops both dialled packets and replies in its direction, and spares the other direction.
 #[test]
-fn a_cut_is_one_way_and_covers_answers() {
+fn cut_drops_packets_and_replies_in_one_direction() {
     let pair = Pair::new();
     pair.proxy.change((0, 1), |rule| rule.cut = true);
     pair.send(0, b"lost");
@@ -82,7 +82,7 @@ fn a_cut_is_one_way_and_covers_answers() {
 }
 
 #[test]
-fn loss_duplication_and_delay_are_as_asked() {
+fn proxy_applies_loss_duplication_and_delay() {
     let pair = Pair::new();
     pair.proxy.change((0, 1), |rule| rule.loss = 1000);
     pair.send(0, b"lost");
@@ -105,7 +105,7 @@ fn loss_duplication_and_delay_are_as_asked() {
 }
 
 #[test]
-fn half_of_the_packets_are_lost_where_half_is_asked() {
+fn loss_of_500_permille_drops_about_half() {
     let pair = Pair::new();
     pair.proxy.change((0, 1), |rule| rule.loss = 500);
     // Send one at a time, so that no socket buffer overflows.
@@ -126,7 +126,7 @@ fn half_of_the_packets_are_lost_where_half_is_asked() {
 }
 
 #[test]
-fn strangers_are_not_served() {
+fn proxy_drops_packets_from_unknown_sources() {
     let pair = Pair::new();
     let stranger = UdpSocket::bind((HERE, 0)).unwrap();
     stranger.send_to(b"stranger", pair.proxy.pair(0, 1).front).unwrap();

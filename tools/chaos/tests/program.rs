@@ -26,7 +26,7 @@ fn run<A: AsRef<std::ffi::OsStr>>(arguments: &[A]) -> (Output, String) {
 }
 
 #[test]
-fn a_saved_history_is_judged_again() {
+fn check_flag_verifies_a_saved_history() {
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("history.txt");
     let check = || run(&["--check".as_ref(), file.as_os_str()]);
@@ -49,7 +49,7 @@ fn a_saved_history_is_judged_again() {
 }
 
 #[test]
-fn mistakes_on_the_command_line_are_one_line() {
+fn usage_errors_print_one_line_and_exit_with_2() {
     for arguments in [
         &["--minutes", "0"][..],
         &["--minutes"],

@@ -117,7 +117,7 @@ fn calm(router: &Router, load: &Load) {
 }
 
 #[test]
-fn clients_see_one_store_through_partitions_and_pauses() {
+fn history_is_linearizable_under_partitions_and_pauses() {
     let seed = 20;
     let router = Router::start(seed);
     let load = Load::start(&router, seed);

@@ -11,7 +11,7 @@ fn parse(body: &Value) -> Incoming {
 }
 
 #[test]
-fn requests_are_read_as_they_are_written() {
+fn requests_round_trip_through_json() {
     let incoming = parse(&json!({"type": "cas", "msg_id": 9, "key": "k", "from": 1, "to": null}));
     assert_eq!((&*incoming.src, &*incoming.dest, incoming.msg_id), ("c3", "n1", Some(9)));
     let swap = Ask::Cas { key: json!("k"), from: json!(1), to: Value::Null };
@@ -28,7 +28,7 @@ fn requests_are_read_as_they_are_written() {
 }
 
 #[test]
-fn bytes_of_the_core_come_back_whatever_they_are() {
+fn core_bytes_round_trip_through_hex() {
     let all: Vec<u8> = (0..=255).collect();
     let body = wire::paxos([&all[..100], &[], &all[100..]]);
     assert_eq!(parse(&body).body, Ok(Body::Paxos(all)));
@@ -40,7 +40,7 @@ fn bytes_of_the_core_come_back_whatever_they_are() {
 }
 
 #[test]
-fn answers_have_the_codes_of_maelstrom() {
+fn errors_use_maelstrom_codes() {
     let codes = [
         (Code::Timeout, 0),
         (Code::NotSupported, 10),
@@ -59,7 +59,7 @@ fn answers_have_the_codes_of_maelstrom() {
 }
 
 #[test]
-fn a_store_swaps_only_what_it_holds() {
+fn cas_succeeds_only_on_the_expected_value() {
     let mut store = Store::default();
     let (key, one, two) = (json!(1), json!(1), json!(2));
     let code = |answer| {

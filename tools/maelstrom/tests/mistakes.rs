@@ -39,7 +39,7 @@ impl Single {
 }
 
 #[test]
-fn one_node_serves_by_itself_and_ends_with_its_input() {
+fn single_node_serves_and_exits_when_stdin_closes() {
     let mut node = Single::start();
     node.init();
     let write = json!({"type": "write", "msg_id": 2, "key": 1, "value": [3, "x", null]});
@@ -57,7 +57,7 @@ fn one_node_serves_by_itself_and_ends_with_its_input() {
 }
 
 #[test]
-fn what_cannot_be_understood_is_refused_and_stops_nothing() {
+fn malformed_input_is_refused_and_the_node_keeps_serving() {
     let node = Single::start();
     assert_eq!(node.ask(&json!({"type": "read", "msg_id": 1, "key": 1}))["code"], 11);
     let stranger = json!({"type": "init", "msg_id": 2, "node_id": "n9", "node_ids": ["n1"]});
@@ -102,7 +102,7 @@ fn what_cannot_be_understood_is_refused_and_stops_nothing() {
 /// A node restarted without its disk has forgotten its votes. When a peer reports that, it must
 /// exit.
 #[test]
-fn a_node_that_a_peer_refuses_ends_and_says_why() {
+fn node_refused_by_a_peer_exits_with_the_reason() {
     let mut node = Single::start();
     let both = ["n1", "n2"];
     let init = json!({"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": both});

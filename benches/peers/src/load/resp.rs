@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_counts_once_it_is_whole() {
+    fn reply_is_parsed_only_when_complete() {
         assert_eq!(reply(b"+OK\r\n+OK"), Some((5, true)));
         assert_eq!(reply(b"-BUSY no\r\n"), Some((10, false)));
         assert_eq!(reply(b"$3\r\nabc\r\n$"), Some((9, true)));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_counts_once_it_is_whole() {
+    fn command_is_parsed_only_when_complete() {
         let set = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\nvv\r\n";
         assert_eq!(command(set), Some((set.len(), false)));
         for end in 0..set.len() {

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_says_which_keys_are_meant() {
+    fn range_end_selects_the_keys() {
         let keys = ["a", "b", "ba", "c", "d"];
         let held = |span: &Span| {
             let held = keys.into_iter().filter(|key| span.contains(key.as_bytes()));

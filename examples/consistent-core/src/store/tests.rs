@@ -344,7 +344,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_store_does_what_a_naive_one_does(
+    fn store_matches_the_naive_model(
         commands in vec(command(), 1..40),
         questions in vec(range(), 4),
         restart in 0..40_usize,
@@ -393,7 +393,7 @@ fn all(then: Vec<Op>) -> Txn {
 }
 
 #[test]
-fn a_key_is_put_once_in_a_transaction_and_not_deleted_too() {
+fn transaction_with_conflicting_writes_is_rejected() {
     let duplicate = Err(Malformed::DuplicateKey);
     assert_eq!(all(vec![put("a"), put("b")]).check(), Ok(()));
     assert_eq!(all(vec![put("a"), put("a")]).check(), duplicate);
@@ -407,7 +407,7 @@ fn a_key_is_put_once_in_a_transaction_and_not_deleted_too() {
 }
 
 #[test]
-fn a_transaction_has_a_bound_and_each_operation_a_key() {
+fn oversized_transaction_or_empty_key_is_rejected() {
     let many = |count| vec![delete("a", ""); count];
     assert_eq!(all(many(128)).check(), Ok(()));
     assert_eq!(all(many(129)).check(), Err(Malformed::TooManyOps));
@@ -423,7 +423,7 @@ fn a_transaction_has_a_bound_and_each_operation_a_key() {
 }
 
 #[test]
-fn n12_a_lease_that_was_renewed_meanwhile_does_not_expire() {
+fn n12_renewal_cancels_a_pending_expiry() {
     let (mut store, id) = (Store::default(), LeaseId(7));
     store.execute(&Command::Grant { id, ttl: 5 });
     let found_out = store.lease(id).unwrap().generation;
@@ -436,7 +436,7 @@ fn n12_a_lease_that_was_renewed_meanwhile_does_not_expire() {
 
 /// A lease is revoked and granted again under the same id, and then the first one's expiry arrives.
 #[test]
-fn an_old_end_does_not_end_a_new_lease_of_the_same_name() {
+fn stale_expiry_spares_a_regranted_lease() {
     let (mut store, id) = (Store::default(), LeaseId(i64::MIN));
     store.execute(&Command::Grant { id, ttl: 5 });
     let old = store.lease(id).unwrap().generation;
@@ -454,7 +454,7 @@ fn an_old_end_does_not_end_a_new_lease_of_the_same_name() {
 
 /// The limit exists because every replica keeps a write's reply, and rebuilds it from the log.
 #[test]
-fn a_write_that_answers_with_too_much_changes_nothing() {
+fn write_with_an_oversized_reply_changes_nothing() {
     let mut store = Store::default();
     for key in ["a", "b", "c"] {
         let value = Some(Bytes::from(vec![0; WRITE_BYTES_MAX / 2]));
@@ -473,7 +473,7 @@ fn a_write_that_answers_with_too_much_changes_nothing() {
 }
 
 #[test]
-fn a_long_history_is_swept_out_bit_by_bit() {
+fn compacted_history_is_freed_incrementally() {
     let mut store = Store::default();
     for _ in 0..10_000 {
         store.execute(&Command::Txn(all(vec![put("a")])));
@@ -491,7 +491,7 @@ fn a_long_history_is_swept_out_bit_by_bit() {
 }
 
 #[test]
-fn what_is_no_image_is_refused() {
+fn invalid_store_image_is_rejected() {
     let mut store = Store::default();
     store.execute(&Command::Txn(all(vec![put("a"), put("b")])));
     let image = bytes_of(&store);

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_judge_sees_what_is_wrong_and_nothing_else() {
+    fn checker_flags_exactly_the_invalid_histories() {
         assert_eq!(violations(|_| {}), 0);
         let ended_after = |history: &mut History| history.operations[2].outcome = Outcome::Done(2);
         assert_eq!(violations(ended_after), 1, "a stale read");
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn the_judge_sees_watches_that_differ() {
+    fn checker_flags_watches_that_differ() {
         let history = history();
         let shorter = history.told[..2].to_vec();
         assert_eq!(judge(&history.operations, &[history.told, shorter]).wrong.len(), 1);

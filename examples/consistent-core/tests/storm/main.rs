@@ -7,7 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stderr, reason = "reports progress")]
 
-#[path = "../../src/client.rs"]
+#[path = "../../src/node/client.rs"]
 #[allow(dead_code, reason = "no watch here ends for want of a leader")]
 mod client;
 mod judge;
@@ -57,7 +57,7 @@ fn asked(name: &str, otherwise: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revisions_are_the_order_in_which_everything_happened() {
+async fn revisions_give_a_linearizable_order_under_faults() {
     let length = Duration::from_secs(asked("STORM_SECONDS", 10));
     let seed = asked("STORM_SEED", u64::from(std::process::id()));
     eprintln!("seed {seed}, {length:?}");

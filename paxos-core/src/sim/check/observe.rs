@@ -640,14 +640,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_attested_is_told_to_the_monitor_and_what_is_not_is_missed() {
+    fn monitor_accepts_promise_only_after_it_is_durable() {
         assert_eq!(campaign(true).verdict(), None);
         let verdict = campaign(false).verdict().cloned().unwrap();
         assert_eq!(verdict.rule, Rule::D1, "{verdict}");
     }
 
     #[test]
-    fn what_was_on_its_way_to_the_disk_is_forgotten_in_a_crash() {
+    fn crash_may_lose_pending_writes_but_not_durable_ones() {
         let mut observer = started();
         let _unproved = writes_promise(&mut observer, LEADER);
         observer.stopped(LEADER);
@@ -670,7 +670,7 @@ mod tests {
     /// A durable state machine may apply a slot before it is recorded as committed. If the vote in
     /// such a slot is lost, the monitor must hear of the loss, or it reports a missing vote.
     #[test]
-    fn x1_a_vote_that_is_lost_in_an_applied_slot_is_told_as_lost() {
+    fn x1_lost_vote_in_applied_slot_is_reported_as_lost() {
         let recovers = |lost: &[Slot]| {
             let mut observer = campaign(true);
             let sequence = WriteSequence::default().next().next();
@@ -704,7 +704,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_tell_batches_apart() {
+    fn different_batches_have_different_digests() {
         let command = |client, request, payload: &'static [u8]| {
             let (client, request) =
                 (crate::ids::ClientId::new(client), crate::ids::RequestNumber::new(request));

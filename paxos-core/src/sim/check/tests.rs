@@ -225,7 +225,7 @@ impl World {
 }
 
 #[test]
-fn a_correct_history_breaks_nothing() {
+fn correct_history_has_no_violation() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.choose(2, slot(2));
@@ -267,7 +267,7 @@ fn two_values_chosen_in_one_slot_break_agreement() {
 }
 
 #[test]
-fn a_command_that_nobody_made_breaks_validity() {
+fn unsubmitted_command_breaks_validity() {
     let mut world = World::new();
     world.promise(&[1, 2], ballot(1, 1));
     world.accept(ballot(1, 1), slot(1), &value(5));
@@ -275,7 +275,7 @@ fn a_command_that_nobody_made_breaks_validity() {
 }
 
 #[test]
-fn a_command_in_a_slot_where_it_was_not_proposed_breaks_validity() {
+fn command_in_wrong_slot_breaks_validity() {
     let mut world = World::new();
     world.promise(&[1, 2], ballot(1, 1));
     world.submit(5, slot(2), ballot(1, 1));
@@ -284,7 +284,7 @@ fn a_command_in_a_slot_where_it_was_not_proposed_breaks_validity() {
 }
 
 #[test]
-fn a_vote_for_what_was_never_proposed_breaks_validity() {
+fn vote_for_unproposed_value_breaks_validity() {
     let mut world = World::new();
     world.promise(&[1, 2], ballot(1, 1));
     world.vote(2, slot(1), ballot(1, 1), &Value::Noop);
@@ -292,7 +292,7 @@ fn a_vote_for_what_was_never_proposed_breaks_validity() {
 }
 
 #[test]
-fn a_second_value_at_one_ballot_is_seen() {
+fn detects_second_value_at_one_ballot() {
     let mut world = World::new();
     let b = ballot(1, 1);
     world.promise(&[1, 2], b);
@@ -304,7 +304,7 @@ fn a_second_value_at_one_ballot_is_seen() {
 }
 
 #[test]
-fn a_ballot_of_two_lives_is_seen() {
+fn detects_ballot_used_by_two_incarnations() {
     let mut world = World::new();
     world.promise(&[1], ballot(1, 1));
     world.send(1, prepare(ballot(1, 1)));
@@ -316,7 +316,7 @@ fn a_ballot_of_two_lives_is_seen() {
 }
 
 #[test]
-fn a_ballot_of_another_replica_is_seen() {
+fn detects_use_of_another_replicas_ballot() {
     let mut world = World::new();
     world.promise(&[2], ballot(1, 1));
     world.send(2, prepare(ballot(1, 1)));
@@ -328,7 +328,7 @@ const fn prepare(ballot: Ballot) -> Prepare {
 }
 
 #[test]
-fn a_promise_that_goes_back_is_seen_in_memory_and_on_disk() {
+fn detects_decreasing_promise_in_memory_and_on_disk() {
     let mut world = World::new();
     world.promise(&[2], ballot(3, 1));
     world.promise(&[2], ballot(2, 1));
@@ -347,7 +347,7 @@ fn a_promise_that_goes_back_is_seen_in_memory_and_on_disk() {
 }
 
 #[test]
-fn a_vote_below_the_promise_is_seen() {
+fn detects_vote_below_promise() {
     let mut world = World::new();
     world.promise(&[1, 2, 3], ballot(1, 1));
     world.accept(ballot(1, 1), slot(1), &Value::Noop);
@@ -358,7 +358,7 @@ fn a_vote_below_the_promise_is_seen() {
 }
 
 #[test]
-fn what_is_sent_before_it_is_durable_is_seen() {
+fn detects_message_sent_before_write_is_durable() {
     let b = ballot(1, 1);
     let written = |replica| {
         let mut world = World::new();
@@ -412,7 +412,7 @@ const fn accepted_write(slot: Slot, ballot: Ballot) -> Write {
 }
 
 #[test]
-fn a_promise_that_keeps_a_vote_to_itself_is_seen() {
+fn detects_promise_that_omits_a_vote() {
     let mut world = World::new();
     world.promise(&[1, 2], ballot(1, 1));
     world.accept(ballot(1, 1), slot(1), &Value::Noop);
@@ -431,7 +431,7 @@ fn a_promise_that_keeps_a_vote_to_itself_is_seen() {
 }
 
 #[test]
-fn an_accept_without_a_prepare_quorum_is_seen() {
+fn detects_accept_without_prepare_quorum() {
     let mut world = World::new();
     world.promise(&[1], ballot(1, 1));
     world.accept(ballot(1, 1), slot(1), &Value::Noop);
@@ -439,7 +439,7 @@ fn an_accept_without_a_prepare_quorum_is_seen() {
 }
 
 #[test]
-fn an_accept_that_passes_over_the_highest_vote_is_seen() {
+fn detects_accept_that_ignores_highest_vote() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.promise(&[2, 3], ballot(2, 3));
@@ -449,7 +449,7 @@ fn an_accept_that_passes_over_the_highest_vote_is_seen() {
 }
 
 #[test]
-fn a_committed_prefix_that_is_not_chosen_is_seen() {
+fn detects_committed_prefix_that_is_not_chosen() {
     let mut world = World::new();
     let (ballot, committed) = (ballot(1, 1), slot(1));
     world.send(1, Commit { ballot, committed });
@@ -471,7 +471,7 @@ fn a_committed_prefix_that_is_not_chosen_is_seen() {
 }
 
 #[test]
-fn a_committed_prefix_that_shrinks_is_seen() {
+fn detects_shrinking_committed_prefix() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.check.observed(id(1), &StatusSummary { committed: slot(1), ..World::glance() });
@@ -481,7 +481,7 @@ fn a_committed_prefix_that_shrinks_is_seen() {
 }
 
 #[test]
-fn applying_twice_out_of_order_or_what_is_not_chosen_is_seen() {
+fn detects_duplicate_out_of_order_or_unchosen_apply() {
     for (first, second) in [((1, 1), (1, 1)), ((1, 1), (3, 3)), ((1, 1), (2, 3))] {
         let mut world = World::new();
         (1..=3).for_each(|n| world.choose(n, slot(n)));
@@ -493,7 +493,7 @@ fn applying_twice_out_of_order_or_what_is_not_chosen_is_seen() {
 }
 
 #[test]
-fn trimming_what_is_not_applied_is_seen() {
+fn detects_trim_of_unapplied_slot() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.write_durably(1, Write::Trimmed(slot(1)));
@@ -501,7 +501,7 @@ fn trimming_what_is_not_applied_is_seen() {
 }
 
 #[test]
-fn states_that_differ_at_one_slot_are_seen() {
+fn detects_diverged_state() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.check.applied(id(1), slot(1), &value(1));
@@ -512,7 +512,7 @@ fn states_that_differ_at_one_slot_are_seen() {
 }
 
 #[test]
-fn more_in_flight_than_the_window_is_seen() {
+fn detects_window_overflow() {
     let mut world = World::new();
     world.check.observed(id(1), &StatusSummary { slots_in_flight: 257, ..World::glance() });
     world.assert_broken(Invariant::WindowBound);
@@ -538,7 +538,7 @@ fn more_in_flight_than_the_window_is_seen() {
 }
 
 #[test]
-fn a_rejected_command_in_the_log_is_seen_whichever_comes_first() {
+fn detects_rejected_command_in_log_in_either_order() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.check.rejected(ClientId::new(1), RequestNumber::new(1));
@@ -557,7 +557,7 @@ fn a_rejected_command_in_the_log_is_seen_whichever_comes_first() {
 }
 
 #[test]
-fn a_command_in_two_slots_is_seen() {
+fn detects_command_in_two_slots() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.choose(1, slot(2));
@@ -565,7 +565,7 @@ fn a_command_in_two_slots_is_seen() {
 }
 
 #[test]
-fn a_clock_that_goes_back_is_seen() {
+fn detects_decreasing_log_clock() {
     let mut world = World::new();
     world.choose_value(1, slot(1), &value_at(1, 20));
     world.assert_no_violation();
@@ -574,7 +574,7 @@ fn a_clock_that_goes_back_is_seen() {
 }
 
 #[test]
-fn a_storage_that_loses_or_invents_a_vote_is_seen() {
+fn detects_storage_that_loses_or_invents_a_vote() {
     let b = ballot(1, 1);
     let vote = RecoveredVote { slot: slot(1), ballot: b, value: Value::Noop };
     for (made, found) in [(true, vec![]), (false, vec![vote])] {
@@ -592,7 +592,7 @@ fn a_storage_that_loses_or_invents_a_vote_is_seen() {
 }
 
 #[test]
-fn a_life_that_is_not_newer_is_seen() {
+fn detects_reused_incarnation() {
     let mut world = World::new();
     let recovered = world.recovered(2, 1);
     world.recover(2, &recovered);
@@ -600,7 +600,7 @@ fn a_life_that_is_not_newer_is_seen() {
 }
 
 #[test]
-fn a_read_point_below_what_was_known_is_seen() {
+fn detects_stale_read_index() {
     for kind in [ReadKind::Led, ReadKind::Quorum] {
         let mut world = World::new();
         world.choose(1, slot(1));

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_comes_first_and_equal_times_keep_their_order_in_whichever_place() {
+    fn events_leave_in_time_then_insertion_order() {
         let (at, mut event_queue) = (Time::from_nanos, EventQueue::new());
         for (time, name) in [(1, 'a'), (2, 'b'), (7, 'c'), (9, 'd')] {
             event_queue.put(at(time), name);

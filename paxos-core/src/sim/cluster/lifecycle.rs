@@ -244,7 +244,7 @@ mod tests {
     /// A process is paused, paused again for longer, and then resumed. Events queued during the
     /// first pause must run on resume, not at the end of that pause.
     #[test]
-    fn what_waited_out_several_pauses_happens_when_the_process_goes_on() {
+    fn resume_runs_events_delayed_by_overlapping_pauses() {
         let mut script = Script::new(1);
         script.elect(1);
         script.propose(1, b"a").unwrap();

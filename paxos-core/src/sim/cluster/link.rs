@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_ended_has_no_link_and_its_peers_still_believe_in_theirs() {
+    fn stopped_process_loses_links_before_peers_notice() {
         let (one, other) = (ReplicaId::new(1), ReplicaId::new(2));
         let mut links = Links::new(2);
         *links.end(one, other) = Some(Incarnation::new(1, 1));

@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_has_reached_what_its_alarm_was_set_to() {
+    fn timer_never_fires_before_its_local_time() {
         for rate in [900_000, 999_999, 1_000_000, 1_000_001, 1_100_000] {
             let clock = Clock::new(12_345, rate);
             for nanos in [12_345, 12_346, 1_000_003, 999_999_999_999] {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_stands_still_rings_never_and_goes_on_where_it_stood() {
+    fn frozen_clock_fires_no_timer_and_resumes_at_same_reading() {
         let at = |seconds: u64| Time::from_nanos(seconds * 1_000_000_000);
         let mut clock = Clock::new(0, 1_000_000);
         clock.set_rate(at(2), 0);

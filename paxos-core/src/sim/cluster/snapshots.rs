@@ -631,7 +631,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_gives_its_state_back_and_another_does_not() {
+    fn image_decodes_only_with_right_slot_and_length() {
         for state in [0, 1, 39, 0xdead_beef] {
             let image = Image::of(Slot::new(3), state, 2);
             assert_eq!(image.len() as u64, 16 + 16 * (state % 40));

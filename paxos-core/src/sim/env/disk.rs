@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_what_was_proved_and_any_prefix_of_the_rest() {
+    fn crash_keeps_durable_writes_and_a_prefix_of_pending_ones() {
         let mut kept = [false; 5];
         for seed in 0..200 {
             let (mut disk, mut batches) = disk();
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn loading_stops_at_the_limit_of_bytes_and_at_the_first_hole() {
+    fn load_stops_at_byte_limit_and_first_hole() {
         let (mut disk, mut batches) = disk();
         let writes = [1, 2, 4].map(vote).to_vec();
         let _proofs = disk.persist(vec![batches.batch(writes)]).unwrap();
@@ -473,7 +473,7 @@ mod tests {
 
     /// Any prefix of the failed call may survive, and nothing of later calls.
     #[test]
-    fn a_write_that_fails_poisons_until_the_next_start() {
+    fn failed_write_poisons_disk_until_restart() {
         let mut kept = [false; 4];
         for seed in 0..100 {
             let (mut disk, mut batches) = disk();
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_fails_once_and_an_audit_never() {
+    fn injected_read_error_hits_one_load_and_no_audit() {
         let (mut disk, mut batches) = disk();
         let rng = &mut Rng::new(1);
         let _proofs = disk.persist(vec![batches.batch(vec![vote(1)])]).unwrap();
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_and_hung_writes_take_longer_until_all_is_calm() {
+    fn slow_and_hang_faults_delay_writes_until_cleared() {
         let (mut disk, mut batches) = disk();
         let rng = &mut Rng::new(1);
         let ms = Duration::from_millis;

@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn a_one_way_cut_leaves_the_way_back() {
+    fn one_way_cut_leaves_reverse_direction_open() {
         let mut network = Network::new(2, Rng::new(0));
         network.shape(&Shape::OneWay(id(1), id(2)));
         assert_eq!(network.fate(id(1), id(2), Kind::Commit, Time::ZERO), Fate::Cut);
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forced_happens_once() {
+    fn forced_loss_and_duplicate_happen_once() {
         let mut network = Network::new(2, Rng::new(0));
         network.force(Kind::Accept, 1, 1);
         let mut fate = || network.fate(id(1), id(2), Kind::Accept, Time::ZERO);
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_for_a_while_ends_and_a_clog_delivers_at_its_end() {
+    fn timed_cut_expires_and_clog_delivers_at_its_end() {
         let mut network = Network::new(2, Rng::new(0));
         network.cut_until(id(1), id(2), at(10));
         network.clog_until(id(2), id(1), at(50));
@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flapping_link_is_cut_and_open_in_turns() {
+    fn flapping_link_alternates_between_open_and_cut() {
         let mut network = Network::new(2, Rng::new(0));
         let ms = Duration::from_millis;
         network.flap(id(1), id(2), Flap { period: ms(10), open: ms(4) });
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn values_on_a_way_with_a_pace_pass_one_after_the_other_and_the_rest_beside_them() {
+    fn bandwidth_limit_queues_values_but_not_other_messages() {
         let mut network = Network::new(2, Rng::new(0));
         let ms = Duration::from_millis;
         network.set_time_per_value(id(1), id(2), Some(ms(100)));
@@ -606,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delayed_kind_is_late_a_link_has_its_own_weather_and_tails_are_heavy_and_bounded() {
+    fn delay_rules_link_overrides_and_straggler_limit_apply() {
         let mut network = Network::new(3, Rng::new(0));
         let ms = Duration::from_millis;
         network.add_delay(Rule::all(Kind::Accepted), ms(900));

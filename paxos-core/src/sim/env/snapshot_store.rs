@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_leaves_what_is_finished_and_a_beginning_of_what_is_received() {
+    fn crash_keeps_finished_images_and_prefix_of_incoming_one() {
         let image = [7; 200];
         let meta = meta(4, &image);
         let mut held = std::collections::BTreeSet::new();
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_is_another_is_no_snapshot_and_the_newest_is_never_removed() {
+    fn rejects_mismatched_image_and_never_removes_newest() {
         let mut snapshot_store = SimSnapshotStore::default();
         for slot in [3, 5] {
             let mut writer = snapshot_store.create(GROUP).unwrap();

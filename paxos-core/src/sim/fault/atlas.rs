@@ -134,7 +134,7 @@ mod tests {
     use crate::sim::FaultImpact;
 
     #[test]
-    fn a_minority_is_spent_and_every_fault_occurs() {
+    fn atlas_spares_both_quorums_and_draws_every_fault() {
         let mut seen = BTreeSet::new();
         let end = Time::ZERO.after(ms(3000));
         let mut none = 0;

@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_has_its_own_place() {
+    fn fault_kind_index_matches_position_in_all() {
         for (index, kind) in FaultKind::ALL.into_iter().enumerate() {
             assert_eq!(kind.index(), index);
         }

@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_total_that_is_zero_is_missing_and_sums_add_up() {
+    fn zero_total_is_missing_and_totals_add_up() {
         let mut totals = Totals { crashes: 2, ..Totals::default() };
         totals.lost[Kind::Fetch.index()] = 3;
         let other = totals.clone();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_misses_a_mark_that_a_short_one_need_not_meet() {
+    fn only_long_runs_require_every_mark() {
         let mark = Mark::PrefixRepaired.words().to_owned();
         let mut totals = Totals { seeds: Totals::LONG_RUN - 1, ..Totals::default() };
         assert!(totals.unmet().contains(&mark) && !totals.missing().contains(&mark));

@@ -626,7 +626,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_run_of_twenty_rests_long_and_none_is_without_rest() {
+    fn every_run_idles_and_one_in_twenty_idles_long() {
         let mut stays_idle = [0; IDLE as usize + 1];
         for seed in 0..8000 {
             stays_idle[draw_idle(seed) as usize] += 1;

@@ -221,7 +221,7 @@ mod tests {
     use crate::sim::fault::FaultKind;
 
     #[test]
-    fn a_profile_is_known_by_its_name() {
+    fn profile_parses_from_its_name() {
         for profile in Profile::ALL {
             assert_eq!(profile.to_string().parse(), Ok(profile));
         }
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mixed_portfolio_holds_each_profile_in_its_share() {
+    fn mixed_profile_draws_each_scheduler_at_its_share() {
         let limits = Limits::default();
         let count =
             |wanted| (0..1000).filter(|seed| Plan::new(*seed, &limits).profile == wanted).count();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn plans_are_in_order_end_in_time_and_are_drawn_from_the_seed_alone() {
+    fn plans_are_sorted_bounded_and_deterministic() {
         for profile in Profile::ALL {
             let limits = Limits { profile, ..Limits::default() };
             for seed in 0..300 {

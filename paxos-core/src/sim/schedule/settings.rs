@@ -183,7 +183,7 @@ mod tests {
     use crate::membership::{Member, Membership};
 
     #[test]
-    fn every_cluster_is_one_that_can_be_built_and_every_size_comes() {
+    fn drawn_options_are_valid_and_cover_every_size() {
         let limits = Limits::default();
         let (mut sizes, mut weights, mut counts, mut sets) = ([0; 10], 0, 0, 0);
         let (mut harmonic, mut preferred) = (0, 0);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_that_is_asked_for_is_drawn() {
+    fn drawn_size_respects_limits() {
         let limits = Limits { replicas_min: 5, replicas_max: 5, ..Limits::default() };
         for seed in 0..50 {
             assert_eq!(draw_options(seed, &limits, &mut Rng::new(seed)).replicas, 5);

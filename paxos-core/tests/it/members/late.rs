@@ -5,7 +5,7 @@ use super::*;
 /// A late promise may report that another leader got a different value chosen in a slot where this
 /// leader proposed.
 #[test]
-fn p8_a_late_promise_that_contradicts_a_leader_ends_its_reign() {
+fn p8_leader_steps_down_on_contradicting_late_promise() {
     for (chosen, role) in [(Value::Noop, Role::Leader), (value("x"), Role::Follower)] {
         let (mut bed, own) = leader();
         change(&mut bed, set(&[1, 4, 5], &[2, 3])).unwrap();
@@ -41,7 +41,7 @@ fn m2_a_late_promise_may_report_a_longer_prefix() {
 
 /// §8: the voter that reported the prefix is down, and no other replica has it.
 #[test]
-fn a_leader_that_gets_no_nearer_to_a_prefix_reported_late_steps_down_within_one_timeout() {
+fn leader_unable_to_fetch_late_reported_prefix_steps_down_within_one_timeout() {
     let ((mut bed, own), config) = (leader(), Config::default());
     change(&mut bed, set(&[1, 4, 5], &[2, 3])).unwrap();
     accept_from(&mut bed, own, &[2], 1, 1);

@@ -15,7 +15,7 @@ fn left(number: u16) -> FormerMember {
 ///
 /// Links are the transport's. Here: what it is told, and that this waits until nobody needs who left.
 #[test]
-fn m11_whoever_left_is_told_so_once_nobody_needs_it() {
+fn m11_removal_notice_is_issued_once_replica_is_not_needed() {
     let voters = (1..=4).map(keyed).collect();
     let rule = QuorumRule::Majority;
     let first = Membership::new(Epoch::FIRST, voters, Vec::new(), rule, 8).unwrap();
@@ -39,7 +39,7 @@ fn m11_whoever_left_is_told_so_once_nobody_needs_it() {
 }
 
 #[test]
-fn m11_the_last_to_leave_are_remembered_unless_they_come_back() {
+fn m11_recent_former_members_are_kept_unless_they_rejoin() {
     let mut membership = Membership::majority(vec![keyed(1), member(2)]).unwrap();
     let mut apply = |change| {
         membership = membership.changed(change).unwrap();

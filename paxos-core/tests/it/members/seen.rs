@@ -4,7 +4,7 @@ use super::*;
 
 /// A change as seen by the host and the operator.
 #[test]
-fn a_leader_says_whom_it_has_to_do_with() {
+fn leader_reports_members_memberships_and_joiners() {
     let (mut bed, own) = leader();
     let numbers = |bed: &Bed| {
         let members = bed.replica.members();
@@ -28,7 +28,7 @@ fn a_leader_says_whom_it_has_to_do_with() {
 
 /// A replica that was never a member is not sent Removed.
 #[test]
-fn a_stranger_is_told_nothing() {
+fn unknown_replica_gets_no_reply() {
     let mut bed = Bed::new(1, 3);
     let heartbeat = bed.pulse_of_a_peer();
     bed.receive(id(9), heartbeat);

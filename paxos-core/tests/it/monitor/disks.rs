@@ -12,7 +12,7 @@ fn accepts_a_change_of_leader() {
 }
 
 #[test]
-fn tells_what_justifies_an_accept() {
+fn justification_lists_the_promises_behind_an_accept() {
     let run = second_reign();
     let monitor = accepts(&run);
     let page = delivered(R1, R2, promise(B2, 1, 1, None, const { &[voted(3, B1, C)] }));
@@ -37,7 +37,7 @@ fn v1_a_clock_does_not_go_back() {
 }
 
 #[test]
-fn v1_a_clock_is_stamped_by_who_knows_what_is_before() {
+fn v1_stamping_a_clock_requires_all_earlier_slots() {
     let run = second_reign();
     let slot_one = delivered(R1, R2, fetched(1, &[A], 1));
     let from = position(&run, &slot_one);
@@ -70,7 +70,7 @@ fn v2_a_value_stays_in_its_slot() {
 }
 
 #[test]
-fn validity_a_batch_was_submitted() {
+fn validity_rejects_a_batch_that_was_not_submitted() {
     needs(&first_slot(), &submitted(A), Rule::Validity, Invariant::S2);
 }
 
@@ -155,7 +155,7 @@ fn d3_a_prepare_leaves_when_the_own_promise_is_durable() {
 }
 
 #[test]
-fn d3_a_ballot_is_used_by_one_life() {
+fn d3_ballot_is_used_by_only_one_incarnation() {
     let mut run = first_slot();
     run.push(Event::Stopped { at: R0 });
     let lives: &[(Acceptor, Incarnation)] = const { &[(R1, life(R1, 1)), (R2, life(R2, 1))] };
@@ -179,13 +179,13 @@ fn d4_the_own_vote_counts_when_it_is_durable() {
 }
 
 #[test]
-fn d5_an_answer_leaves_when_the_life_is_durably_remembered() {
+fn d5_reply_leaves_only_after_incarnation_is_durable() {
     let remembered = Event::LifeDurable { at: R1, peer: R0, life: life(R0, 1) };
     needs(&first_slot(), &remembered, Rule::D5, Invariant::S11);
 }
 
 #[test]
-fn d6_a_value_is_applied_when_the_own_log_holds_it() {
+fn d6_value_is_applied_only_once_durable_locally() {
     let recorded = Event::ChosenDurable { at: R2, slot: 1, value: A };
     needs(&second_reign(), &recorded, Rule::D6, Invariant::S11);
 }
@@ -238,13 +238,13 @@ fn a2_a_vote_answers_an_accept() {
 }
 
 #[test]
-fn a3_a_vote_is_for_what_was_proposed() {
+fn a3_vote_must_match_the_proposed_value() {
     let run = first_slot();
     not_instead(&run, &vote(R1, 1, B1, A), vote(R1, 1, B1, B), Rule::A3, Invariant::S4);
 }
 
 #[test]
-fn a3_one_value_at_one_ballot() {
+fn a3_second_value_at_one_ballot_is_a_violation() {
     let run = first_slot();
     not_then(&run, &[vote(R1, 1, B1, A)], &[vote(R1, 1, B1, C)], Rule::A3, Invariant::S4);
 }
@@ -259,7 +259,7 @@ fn a4_a_promise_names_every_vote() {
 }
 
 #[test]
-fn a4_a_promise_tells_no_more_prefix_than_there_is() {
+fn a4_promise_must_not_overstate_committed_prefix() {
     let mut run = gap();
     run.extend(elected(B2, R1, 1, const { &[voted(3, B1, C)] }));
     let honest = left(R1, R2, promise(B2, 1, 1, None, const { &[voted(3, B1, C)] }));
@@ -294,7 +294,7 @@ fn a6_a_vote_far_ahead_waits_for_the_recorded_prefix() {
 }
 
 #[test]
-fn r3_who_promised_more_does_not_confirm() {
+fn r3_replica_with_higher_promise_does_not_confirm() {
     // Replica 1 has promised the second ballot.
     let legal = left(R1, R2, Message::Confirmed { ballot: B2 });
     let illegal = left(R1, R0, Message::Confirmed { ballot: B1 });

@@ -6,7 +6,7 @@ const LOW: Ballot = Ballot { round: 0, leader: R0 };
 const LOST: &[Entry] = &[Entry { slot: 3, report: Report::Unknown { up_to: B1 } }];
 
 #[test]
-fn p1_every_page_counts() {
+fn p1_promise_with_a_missing_page_does_not_count() {
     let mut run = start(&[R0, R1, R2]);
     run.push(promised(R0, B1));
     run.extend(passed(R0, R1, prepare(B1)));
@@ -30,7 +30,7 @@ fn p1_a_campaign_asks_for_every_slot_above_its_prefix() {
 }
 
 #[test]
-fn p1_who_does_not_reign_proposes_nothing() {
+fn p1_non_leader_must_not_propose() {
     let won = Event::BecameLeader { at: R0, ballot: B1 };
     needs(&first_slot(), &won, Rule::P1, Invariant::S8);
 }
@@ -65,7 +65,7 @@ fn p2_the_highest_ballot_wins() {
 }
 
 #[test]
-fn p2_the_own_vote_counts_too() {
+fn p2_candidates_own_vote_must_be_adopted() {
     // r0 voted for A in slot 1 and lost leadership. It is elected again by r2, which has no votes.
     let mut run = start(&[R0, R1, R2]);
     run.extend(elected(B1, R1, 0, &[]));
@@ -78,7 +78,7 @@ fn p2_the_own_vote_counts_too() {
 }
 
 #[test]
-fn p2_a_page_of_an_incomplete_promise_may_be_heeded() {
+fn p2_page_of_an_incomplete_promise_may_be_used() {
     // r2 voted in slots 1 and 2 at ballot 1. Its second page is late, and r0 completes the quorum.
     let mut run = start(&[R0, R1, R2]);
     run.extend(elected(B1, R1, 0, &[]));
@@ -107,7 +107,7 @@ fn p3_nothing_is_proposed_below_a_reported_prefix() {
 }
 
 #[test]
-fn p4_new_commands_go_above_everything_named() {
+fn p4_new_commands_go_above_all_reported_slots() {
     let run = second_reign();
     let fills = left(R2, R1, accept(B2, 0, 2, &[NOOP]));
     let squeezes = left(R2, R1, accept(B2, 0, 2, &[D]));
@@ -131,7 +131,7 @@ fn p5_an_unknown_slot_is_not_covered() {
 /// re-elected by the others. The monitor must not require it to adopt the lost vote (seed 701958 at
 /// depth `log`).
 #[test]
-fn p5_a_candidate_knows_nothing_of_a_vote_that_its_own_disk_lost() {
+fn p5_candidate_need_not_adopt_its_own_lost_vote() {
     const AGAIN: Ballot = Ballot { round: 4, leader: R0 };
     const LIVES: &[(Acceptor, Incarnation)] = &[(R1, life(R1, 1)), (R2, life(R2, 1))];
     let says = |to, message| {
@@ -171,13 +171,13 @@ fn p6_one_value_for_each_ballot_and_slot() {
 }
 
 #[test]
-fn p7_a_higher_promise_ends_a_reign() {
+fn p7_higher_promise_ends_leadership() {
     let says = left(R0, R2, accept(B1, 1, 2, &[B]));
     not_then(&first_slot(), &[says], &[promised(R0, B2), says], Rule::P7, Invariant::S6);
 }
 
 #[test]
-fn p8_a_reign_that_was_overruled_says_no_more() {
+fn p8_contradicted_leader_must_stop_sending() {
     // Slot 2 is chosen as a no-op at ballot 2; r0 proposed B there at ballot 1.
     let run = second_reign();
     let told = passed(R1, R0, fetched(2, &[NOOP], 4));
@@ -186,7 +186,7 @@ fn p8_a_reign_that_was_overruled_says_no_more() {
 }
 
 #[test]
-fn l1_a_quorum_of_votes_was_told() {
+fn l1_commit_requires_a_quorum_of_received_votes() {
     let told = delivered(R1, R0, accepted(B1, 1));
     needs(&first_slot(), &told, Rule::L1, Invariant::S13);
 }
@@ -215,7 +215,7 @@ fn l2_a_prefix_has_no_gap() {
 }
 
 #[test]
-fn l3_a_watermark_settles_votes_of_its_ballot_alone() {
+fn l3_watermark_commits_only_votes_of_its_ballot() {
     // r1 voted for C in slot 3 at ballot 1. Ballot 2 commits through slot 4, but its Accept for
     // slot 3 is lost.
     let run = second_reign();
@@ -249,7 +249,7 @@ fn l3_a_watermark_settles_votes_of_its_ballot_alone() {
 }
 
 #[test]
-fn l4_what_is_fetched_is_chosen() {
+fn l4_fetched_values_must_be_chosen() {
     let legal = left(R1, R2, fetched(1, &[A], 1));
     let illegal = left(R1, R2, fetched(1, &[B], 1));
     not_then(&first_slot(), &[legal], &[illegal], Rule::L4, Invariant::S1);
@@ -308,7 +308,7 @@ fn a_vote_survives_a_restart() {
 }
 
 #[test]
-fn lives_succeed_each_other() {
+fn restart_must_advance_incarnation_and_remember_peers() {
     let mut run = start(&[R0, R1, R2]);
     run.push(Event::Stopped { at: R1 });
     let lives: &[(Acceptor, Incarnation)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
@@ -320,7 +320,7 @@ fn lives_succeed_each_other() {
 }
 
 #[test]
-fn a_message_tells_the_life_of_its_sender() {
+fn message_must_carry_its_senders_incarnation() {
     let says = |boot| Event::Left {
         from: R0,
         life: life(R0, boot),
@@ -350,7 +350,7 @@ fn a_wiped_directory_does_not_vote() {
 }
 
 #[test]
-fn who_is_remembered_is_not_refused() {
+fn current_or_later_incarnation_must_not_be_refused() {
     let refused = |boot| {
         let message = Message::Refused { refused: life(R0, boot), remembered: life(R0, 3) };
         left(R1, R0, message)
@@ -361,7 +361,7 @@ fn who_is_remembered_is_not_refused() {
 }
 
 #[test]
-fn a_ballot_is_spoken_for_by_its_leader() {
+fn only_a_ballots_leader_may_send_with_it() {
     let run = first_slot();
     let foreign = left(R1, R2, commit(B1, 1));
     let own = left(R0, R2, commit(B1, 1));

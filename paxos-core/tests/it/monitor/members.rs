@@ -98,7 +98,7 @@ fn accepts_a_change_of_the_membership() {
 /// The scenario of protocol.md §4: two leaders each propose a change without knowing of the
 /// other's, and a third leader must propose both. The second change has no effect.
 #[test]
-fn m1_a_change_whose_epoch_does_not_follow_governs_nothing() {
+fn m1_change_with_wrong_epoch_has_no_effect() {
     let mut run = begin();
     run.push(vote(R0, 2, B1, TO_NEXT));
     run.extend(elected(B2, R1, 0, const { &[voted(1, B1, A)] }));
@@ -130,7 +130,7 @@ fn m2_the_new_voters_promise_before_anything_is_proposed_in_their_slots() {
 /// A new voter accepted B in slot 6 from r0. The next leader is elected by the old voters, which
 /// know nothing of that slot, and learns of B from the new voters.
 #[test]
-fn m2_what_new_voters_accepted_is_adopted() {
+fn m2_votes_of_new_voters_are_adopted() {
     let mut run = over_boundary();
     run.extend(voted_for(B1, R3, 5, 6, &[B]));
     let old: &[Entry] = const {
@@ -160,7 +160,7 @@ fn m2_what_new_voters_accepted_is_adopted() {
 }
 
 #[test]
-fn m2_nobody_proposes_where_it_may_not_know_who_governs() {
+fn m2_no_proposal_where_membership_may_be_unknown() {
     let run = first_slot();
     let legal = [proposed(B1, 5, NOOP)];
     not_then(&run, &legal, &[proposed(B1, 6, NOOP)], Rule::M2, Invariant::S18);
@@ -173,14 +173,14 @@ fn m2_slots_are_taken_in_order() {
 }
 
 #[test]
-fn m3_a_vote_counts_by_who_governs_its_slot() {
+fn m3_vote_counts_only_in_its_slots_membership() {
     let run = over_boundary();
     let (new, old) = (chosen_with(R3, 6, &[B]), chosen_with(R1, 6, &[B]));
     not_then(&run, &new, &old, Rule::M3, Invariant::S13);
 }
 
 #[test]
-fn m3_who_observes_does_not_vote() {
+fn m3_observer_vote_does_not_count() {
     let run = begin();
     let (voter, observer) = (chosen_with(R2, 2, &[B]), chosen_with(R4, 2, &[B]));
     not_then(&run, &voter, &observer, Rule::M3, Invariant::S13);
@@ -199,20 +199,20 @@ fn m4_one_change_at_a_time() {
 }
 
 #[test]
-fn m4_a_change_follows_what_is_known() {
+fn m4_change_must_follow_the_newest_membership() {
     let run = begin();
     let (legal, illegal) = (proposed(B1, 2, TO_NEXT), proposed(B1, 2, TO_THIRD));
     not_then(&run, &[legal], &[illegal], Rule::M4, Invariant::S18);
 }
 
 #[test]
-fn m4_a_change_waits_until_the_old_ones_may_go() {
+fn m4_change_waits_until_old_membership_is_not_needed() {
     let run = [settled(), vec![proposed(B1, 7, TO_THIRD)]].concat();
     needs(&run, &recorded(R0, 5), Rule::M4, Invariant::S10);
 }
 
 #[test]
-fn m6_who_is_needed_is_not_told_to_go() {
+fn m6_needed_replica_must_not_be_sent_removed() {
     let says = left(R0, R2, Message::Removed { epoch: 2, from: 6 });
     let run = [settled(), vec![says]].concat();
     needs(&run, &recorded(R0, 5), Rule::M6, Invariant::S10);
@@ -224,13 +224,13 @@ fn m6_who_is_needed_is_not_told_to_go() {
 }
 
 #[test]
-fn m6_what_is_told_as_held_is_on_record() {
+fn m6_reported_durable_prefix_must_be_on_disk() {
     let says = |held| left(R0, R1, Message::Heartbeat { committed: 6, leader: Some(B1), held });
     not_then(&settled(), &[says(5)], &[says(6)], Rule::M6, Invariant::S11);
 }
 
 #[test]
-fn m7_who_governs_is_on_record_first() {
+fn m7_membership_must_be_durable_before_commit_record_and_apply() {
     let mut run = to_boundary();
     let known = governs(R0, 6, 2);
     run.push(known);
@@ -240,7 +240,7 @@ fn m7_who_governs_is_on_record_first() {
 }
 
 #[test]
-fn m8_who_does_not_vote_does_not_campaign() {
+fn m8_non_voter_must_not_campaign() {
     let campaign = |at| {
         let ballot = Ballot { round: 7, leader: at };
         [promised(at, ballot), left(at, R0, prepare(ballot))]
@@ -255,13 +255,13 @@ fn m8_who_does_not_vote_does_not_campaign() {
 }
 
 #[test]
-fn m9_a_new_voter_has_caught_up() {
+fn m9_new_voter_must_have_caught_up() {
     let run = [settled(), vec![proposed(B1, 7, TO_THIRD)]].concat();
     needs(&run, &recorded(R1, 1), Rule::M9, Invariant::S10);
 }
 
 #[test]
-fn e8_a_leader_makes_way_for_who_votes_in_slots_to_come() {
+fn e8_transfer_target_must_vote_in_upcoming_slots() {
     let transfer = |to| left(R0, to, Message::Transfer { ballot: B1, committed: 6 });
     not_then(&settled(), &[transfer(R4)], &[transfer(R2)], Rule::E8, Invariant::S19);
 }

@@ -39,7 +39,7 @@ fn n2_a_snapshot_holds_what_is_chosen_and_has_one_image() {
 }
 
 #[test]
-fn n3_a_start_is_after_the_newest_snapshot_and_trims_first() {
+fn n3_restart_resumes_from_newest_snapshot_and_trims_first() {
     let mut run = [first_slot(), vec![kept(R1, 1, 1), Event::Stopped { at: R1 }]].concat();
     let lives: &[(Acceptor, Incarnation)] = const { &[(R0, life(R0, 1)), (R2, life(R2, 1))] };
     let started = |applied, trimmed| {
@@ -76,7 +76,7 @@ fn n4_a_snapshot_is_installed_once_it_is_durable_and_only_forward() {
 }
 
 #[test]
-fn n4_a_promise_tells_of_a_snapshot_that_is_on_record() {
+fn n4_promise_reports_a_snapshot_only_once_it_is_recorded() {
     let mut run = jump();
     run.pop();
     run.extend(elected(B3, R2, 1, &[]));
@@ -86,7 +86,7 @@ fn n4_a_promise_tells_of_a_snapshot_that_is_on_record() {
 /// r0 proposed B in slot 2 and lost leadership. Another leader got a no-op chosen there, which r0
 /// receives in a snapshot.
 #[test]
-fn n5_a_leader_that_jumps_over_its_own_proposals_leads_no_more() {
+fn n5_installing_a_snapshot_over_own_proposals_ends_leadership() {
     let run = second_reign();
     let jumps = [kept(R0, 2, 1), Event::Installed { at: R0, slot: 2 }];
     let says = left(R0, R1, Message::Heartbeat { committed: 1, leader: Some(B1), held: 0 });
@@ -95,7 +95,7 @@ fn n5_a_leader_that_jumps_over_its_own_proposals_leads_no_more() {
 }
 
 #[test]
-fn n6_who_has_the_values_is_not_asked_for_a_snapshot() {
+fn n6_snapshot_is_not_requested_from_a_peer_that_has_the_values() {
     let answer = |trimmed| {
         let message = Message::Fetched { first: 1, values: &[], committed: 1, trimmed };
         delivered(R1, R2, message)
@@ -113,7 +113,7 @@ fn n7_a_snapshot_has_the_clock_of_its_batches() {
 }
 
 #[test]
-fn n8_who_goes_back_to_an_older_snapshot_has_the_log_after_it() {
+fn n8_fallback_to_older_snapshot_requires_the_log_after_it() {
     let mut run = second_reign();
     run.extend([kept(R2, 1, 1), kept(R2, 3, 3), Event::Stopped { at: R2 }]);
     let lives: &[(Acceptor, Incarnation)] = const { &[(R0, life(R0, 1)), (R1, life(R1, 1))] };

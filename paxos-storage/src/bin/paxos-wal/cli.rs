@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn every_example_of_the_help_is_understood() {
+    fn every_help_example_parses() {
         let (_, examples) = AFTER_HELP.split_once("Examples:\n").expect("there are examples");
         let examples = examples.lines().map_while(|line| line.trim().strip_prefix("paxos-wal "));
         let examples: Vec<_> = examples.collect();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_taken_with_and_without_an_equals_sign() {
+    fn slot_flags_parse_with_and_without_equals_sign() {
         let slots = |line| parsed(line).expect(line).slots();
         let some = Slot::new(3)..=Slot::new(9);
         assert_eq!(slots("export --from 3 --through=9 x"), Some(some.clone()));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told() {
+    fn usage_errors_are_one_line() {
         for (line, expected) in [
             ("", "not provided: <COMMAND> <DIR>"),
             ("repair c", "'repair' for '<COMMAND>' [possible values: inspect, verify, export]"),

@@ -15,7 +15,7 @@ fn corrupt() -> StorageError {
 }
 
 #[test]
-fn a_storage_that_fails_without_a_cause_or_by_the_wrong_name_is_seen() {
+fn detects_storage_error_that_no_fault_explains() {
     let failing = |harm: Option<FaultImpact>, error: &StorageError| {
         let mut world = World::new();
         if let Some(harm) = harm {
@@ -39,7 +39,7 @@ fn a_storage_that_fails_without_a_cause_or_by_the_wrong_name_is_seen() {
 }
 
 #[test]
-fn a_log_that_gives_back_what_is_not_chosen_or_less_than_all_is_seen() {
+fn detects_log_that_returns_wrong_or_too_few_values() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.choose(2, slot(2));
@@ -56,7 +56,7 @@ fn a_log_that_gives_back_what_is_not_chosen_or_less_than_all_is_seen() {
 /// With one of the two holders down, the other is in every remaining prepare quorum. Once it loses
 /// the value too, a prepare quorum can miss it.
 #[test]
-fn a_chosen_value_that_is_on_no_disk_of_a_prepare_quorum_is_seen() {
+fn detects_chosen_value_missing_from_a_prepare_quorum() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.check.disk_fault_injected(id(1), FaultImpact::Damage);
@@ -69,7 +69,7 @@ fn a_chosen_value_that_is_on_no_disk_of_a_prepare_quorum_is_seen() {
 
 /// A reported loss is allowed only if a fault explains it and another copy exists.
 #[test]
-fn a_loss_without_a_cause_or_of_the_last_copy_is_seen() {
+fn detects_unexplained_loss_and_loss_of_last_copy() {
     let lose = |struck: &[u16], losers: &[u16]| {
         let mut world = World::new();
         world.choose(1, slot(1));
@@ -89,7 +89,7 @@ fn a_loss_without_a_cause_or_of_the_last_copy_is_seen() {
 }
 
 #[test]
-fn every_fact_that_a_recovery_drops_is_seen() {
+fn detects_each_kind_of_write_dropped_by_recovery() {
     let facts = [
         Write::Chosen { slot: slot(1), value: value(1) },
         Write::Peer { peer: id(3), incarnation: Incarnation::new(4, 4) },
@@ -120,7 +120,7 @@ fn every_fact_that_a_recovery_drops_is_seen() {
 }
 
 #[test]
-fn only_a_disk_that_lied_and_lost_something_is_forgetful() {
+fn forgets_requires_faked_fsync_and_lost_data() {
     let mut world = World::new();
     world.choose(1, slot(1));
     let empty = world.recovered(1, 2);
@@ -144,7 +144,7 @@ fn only_a_disk_that_lied_and_lost_something_is_forgetful() {
 
 /// Votes from an old copy do not count, and the original's promises stay in force.
 #[test]
-fn a_copy_of_an_earlier_life_counts_for_nothing() {
+fn votes_of_rolled_back_directory_do_not_count() {
     let mut world = World::new();
     for peer in [1, 3] {
         assert!(!world.check.remembers(id(peer), id(2)));
@@ -171,7 +171,7 @@ fn a_copy_of_an_earlier_life_counts_for_nothing() {
 /// A replica fetches a lost value and crashes before recording it as committed. The checker must
 /// not demand the lost vote.
 #[test]
-fn a_lost_vote_is_not_missed_once_the_chosen_value_is_back() {
+fn lost_vote_is_not_required_after_value_is_repaired() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.check.disk_fault_injected(id(2), FaultImpact::Loss);
@@ -185,7 +185,7 @@ fn a_lost_vote_is_not_missed_once_the_chosen_value_is_back() {
 }
 
 #[test]
-fn a_vote_against_a_value_on_record_as_chosen_is_seen() {
+fn detects_vote_against_recorded_chosen_value() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.write_durably(3, Write::Chosen { slot: slot(1), value: value(1) });

@@ -53,7 +53,7 @@ fn heartbeat(released: u64) -> Heartbeat {
 }
 
 #[test]
-fn a_grant_that_is_not_kept_is_seen() {
+fn detects_violated_lease_grant() {
     let breaches: [fn(&mut World, u64); 5] = [
         |world, at| world.say(2, promise(RIVAL), at),
         |world, at| world.say(2, Prepare { ballot: ballot(2, 2), from: slot(1) }, at),
@@ -103,7 +103,7 @@ fn a_grant_that_is_not_kept_is_seen() {
 }
 
 #[test]
-fn a_start_under_the_same_membership_ends_no_grant() {
+fn restart_under_same_membership_keeps_grant() {
     let mut world = granted();
     // Restart so early that the lease wait is over and only the grant applies.
     world.check.start_lease_wait(id(2), Time::ZERO);
@@ -112,7 +112,7 @@ fn a_start_under_the_same_membership_ends_no_grant() {
 }
 
 #[test]
-fn a_start_beyond_shorter_terms_ends_a_grant_that_was_renewed_by_them() {
+fn restart_under_shorter_lease_terms_ends_old_grant() {
     for starts in [false, true] {
         let world = granted();
         let shorter = LeaseTerms::new(LEASE / 4, 1000).unwrap();
@@ -134,7 +134,7 @@ fn a_start_beyond_shorter_terms_ends_a_grant_that_was_renewed_by_them() {
 }
 
 #[test]
-fn a_start_that_sits_nothing_out_is_seen() {
+fn detects_promise_during_lease_wait_after_restart() {
     let mut world = granted();
     world.check.start_lease_wait(id(3), Time::ZERO);
     world.say(3, promise(HELD), 400);

@@ -48,7 +48,7 @@ fn votes_count_by_the_membership_of_their_slot() {
 }
 
 #[test]
-fn what_only_the_old_voters_promised_is_seen_beyond_the_boundary() {
+fn detects_proposal_in_new_epoch_with_only_old_promises() {
     let mut world = world(&with(Change::Remove(id(2))));
     // Replica 3 is a voter for this slot but has not promised.
     world.accept_at(ballot(1, 1), slot(257), &Value::Noop, slot(256));
@@ -56,7 +56,7 @@ fn what_only_the_old_voters_promised_is_seen_beyond_the_boundary() {
 }
 
 #[test]
-fn a_record_of_who_governs_that_nothing_chosen_says_is_seen() {
+fn detects_membership_record_that_contradicts_the_log() {
     let next = with(Change::Remove(id(2)));
     for (from, membership, holds) in [
         (257, next.clone(), true),
@@ -74,7 +74,7 @@ fn a_record_of_who_governs_that_nothing_chosen_says_is_seen() {
 }
 
 #[test]
-fn a_replica_that_stops_while_it_is_needed_is_seen() {
+fn detects_removal_of_needed_replica() {
     let next = with(Change::Remove(id(2)));
     let mut early = world(&next);
     early.write_durably(1, Write::Committed(slot(256)));
@@ -93,7 +93,7 @@ fn a_replica_that_stops_while_it_is_needed_is_seen() {
 /// One member of the next quorum is wiped before the other has caught up. Its peers know what it
 /// held, and the other member is in every remaining quorum, so the removal is valid.
 #[test]
-fn what_a_wiped_disk_had_on_record_counts_for_removals() {
+fn prefix_recorded_before_wipe_counts_for_removal() {
     let next = with(Change::Remove(id(2)));
     let mut world = world(&next);
     world.write_durably(3, Write::Committed(slot(256)));
@@ -104,7 +104,7 @@ fn what_a_wiped_disk_had_on_record_counts_for_removals() {
 }
 
 #[test]
-fn what_governs_nothing_is_counted_and_changes_nothing() {
+fn void_membership_is_counted_and_has_no_effect() {
     let next = with(Change::AddObserver(Member::new(id(4))));
     let mut world = World::new();
     let b = ballot(1, 1);

@@ -21,7 +21,7 @@ impl World {
 }
 
 #[test]
-fn a_point_without_a_round_of_its_own_is_seen() {
+fn detects_read_index_without_fresh_round() {
     let read = ReadTicket::new(1);
     for (ballot, round, stands) in [(OWN, 2, true), (OWN, 1, false), (ballot(1, 1), 2, false)] {
         let mut world = World::new();
@@ -44,7 +44,7 @@ fn a_point_without_a_round_of_its_own_is_seen() {
 }
 
 #[test]
-fn a_point_before_whole_promises_is_seen() {
+fn detects_read_index_before_complete_promises() {
     for (through, stands) in [(Slot::MAX, true), (slot(1), false)] {
         let mut world = World::new();
         world.hear(1, 2, Promise { through, ..promise(OWN) });
@@ -54,7 +54,7 @@ fn a_point_before_whole_promises_is_seen() {
 }
 
 #[test]
-fn a_lease_that_is_too_long_or_was_not_granted_is_seen() {
+fn detects_overlong_or_ungranted_lease() {
     let terms = LeaseTerms::new(Duration::from_millis(400), 1000).unwrap();
     for (round, lasts, stands) in [
         (2, terms.leader_duration(), true),
@@ -71,7 +71,7 @@ fn a_lease_that_is_too_long_or_was_not_granted_is_seen() {
 }
 
 #[test]
-fn a_life_that_asks_on_after_its_refusal_is_seen() {
+fn detects_message_from_refused_incarnation() {
     let (mut world, incarnation) = (World::new(), Incarnation::new(1, 0));
     world.write_durably(1, Write::Peer { peer: id(2), incarnation });
     world.hear(1, 2, Refused { refused: incarnation, remembered: Incarnation::new(2, 0) });

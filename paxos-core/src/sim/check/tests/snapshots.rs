@@ -27,7 +27,7 @@ fn world() -> World {
 }
 
 #[test]
-fn a_trim_without_a_durable_snapshot_is_seen() {
+fn detects_trim_without_durable_snapshot() {
     let mut world = world();
     world.check.snapshot_made(id(1), &meta(1));
     world.check.snapshot_kept(id(1), &meta(1));
@@ -38,7 +38,7 @@ fn a_trim_without_a_durable_snapshot_is_seen() {
 }
 
 #[test]
-fn a_snapshot_of_what_is_not_applied_or_not_chosen_is_seen() {
+fn detects_snapshot_of_unapplied_or_unchosen_slot() {
     let mut early = world();
     early.check.snapshot_made(id(1), &meta(3));
     early.assert_broken(Invariant::SnapshotFirst);
@@ -50,7 +50,7 @@ fn a_snapshot_of_what_is_not_applied_or_not_chosen_is_seen() {
 }
 
 #[test]
-fn images_of_one_slot_that_differ_are_seen() {
+fn detects_differing_images_of_one_slot() {
     let others = [
         SnapshotMeta { digest: ImageDigest(7), ..meta(2) },
         SnapshotMeta { bytes: 9, ..meta(2) },
@@ -71,7 +71,7 @@ fn images_of_one_slot_that_differ_are_seen() {
 }
 
 #[test]
-fn an_install_that_is_not_durable_goes_back_or_brings_another_state_is_seen() {
+fn detects_non_durable_stale_or_diverged_install() {
     let state = |world: &World| world.check.state_at(slot(2));
     let mut whole = world();
     whole.check.snapshot_kept(id(2), &meta(2));
@@ -96,7 +96,7 @@ fn an_install_that_is_not_durable_goes_back_or_brings_another_state_is_seen() {
 }
 
 #[test]
-fn a_start_without_the_snapshot_or_without_what_was_trimmed_is_seen() {
+fn detects_recovery_without_snapshot_or_trimmed_slots() {
     let recover = |snapshot: Option<u64>, trimmed| {
         let mut world = world();
         world.check.snapshot_kept(id(3), &meta(2));
@@ -115,7 +115,7 @@ fn a_start_without_the_snapshot_or_without_what_was_trimmed_is_seen() {
 
 /// Slots in a snapshot need no recovered votes, and count as copies of the chosen values.
 #[test]
-fn a_snapshot_stands_for_votes() {
+fn snapshot_replaces_votes_in_its_slots() {
     let mut world = world();
     world.check.disk_fault_injected(id(1), FaultImpact::Damage);
     world.check.snapshot_kept(id(3), &meta(3));
@@ -131,7 +131,7 @@ fn a_snapshot_stands_for_votes() {
 }
 
 #[test]
-fn only_a_write_that_is_gone_excuses_a_forgotten_trim() {
+fn lost_trim_is_allowed_only_after_lost_write() {
     let recover = |harm| {
         let mut world = world();
         world.check.snapshot_kept(id(1), &meta(3));
@@ -147,7 +147,7 @@ fn only_a_write_that_is_gone_excuses_a_forgotten_trim() {
 
 /// A disk that faked fsync may have lost a snapshot.
 #[test]
-fn a_snapshot_that_a_lie_took_is_missed() {
+fn detects_snapshot_lost_to_faked_fsync() {
     let mut world = world();
     world.check.snapshot_kept(id(3), &meta(2));
     world.check.disk_fault_injected(id(3), FaultImpact::Amnesia);
@@ -158,7 +158,7 @@ fn a_snapshot_that_a_lie_took_is_missed() {
 }
 
 #[test]
-fn a_snapshot_that_names_others_than_govern_is_seen() {
+fn detects_snapshot_with_wrong_membership() {
     let mut wrong = world();
     let mut meta = meta(1);
     meta.governs[0].membership = Membership::voters_only((1..=2).map(id)).unwrap();

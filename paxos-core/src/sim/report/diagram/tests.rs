@@ -93,7 +93,7 @@ fn the_last_events_are_counted_without_heartbeats_and_timers() {
 }
 
 #[test]
-fn time_runs_down_and_the_same_trace_gives_the_same_picture() {
+fn diagram_is_ordered_by_time_and_deterministic() {
     let (trace, replicas) = trace(3);
     let rows = super::rows::Rows::new(&trace, usize::MAX);
     assert!(rows.events.windows(2).all(|pair| pair[0].y <= pair[1].y));

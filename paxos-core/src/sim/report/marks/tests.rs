@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use super::{Mark, Marks};
 
 #[test]
-fn a_mark_that_was_met_is_not_missing_and_counts_add_up() {
+fn hit_mark_is_not_missing_and_counts_add_up() {
     let mut marks = Marks::default();
     assert_eq!(marks.missing().count(), Mark::ALL.len());
     marks.hit(Mark::TwoLeaders);
@@ -17,7 +17,7 @@ fn a_mark_that_was_met_is_not_missing_and_counts_add_up() {
 }
 
 #[test]
-fn every_mark_has_words_of_its_own_and_its_place() {
+fn marks_have_unique_descriptions_and_ordered_indices() {
     let words: BTreeSet<&str> = Mark::ALL.iter().map(|mark| mark.words()).collect();
     assert_eq!(words.len(), Mark::ALL.len());
     assert!(Mark::ALL.iter().enumerate().all(|(index, mark)| *mark as usize == index));

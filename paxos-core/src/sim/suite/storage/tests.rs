@@ -15,7 +15,7 @@ use crate::snapshot::{ImageDigest, SnapshotMeta};
 use crate::value::Value;
 
 #[test]
-fn memory_keeps_every_rule() {
+fn memory_testbed_passes_every_rule() {
     let passed = run(MemoryTestbed::default).unwrap();
     assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
 }
@@ -250,7 +250,7 @@ impl SnapshotWriter for IgnoresDigest<Box<dyn SnapshotWriter>> {
 
 /// Each rule is violated by a realistic bug, and the message describes it.
 #[test]
-fn each_broken_storage_is_told_what_it_breaks() {
+fn each_faulty_storage_fails_its_rule_with_clear_message() {
     for (fault, rule, words) in [
         (Fault::SameIncarnation, Rule::Lives, "start 2 is incarnation 1."),
         (Fault::AlwaysFirst, Rule::Lives, "start 2 was reported as First, expected Again"),
@@ -313,7 +313,7 @@ fn each_broken_storage_is_told_what_it_breaks() {
 
 /// A testbed without fault injection runs the other checks and lists the skipped ones.
 #[test]
-fn what_cannot_be_checked_is_told() {
+fn unsupported_rules_are_reported_as_unchecked() {
     struct Plain(MemoryTestbed);
     impl Testbed for Plain {
         fn open(&mut self, format: &Format) -> Result<Box<dyn Storage>, StorageError> {

@@ -47,10 +47,10 @@ fn told(bed: &mut Bed) -> Vec<(u64, SlotState)> {
 
 /// **A7** An acceptor that knows which value is chosen in a slot votes for no other there.
 ///
-/// A replica fetched slot 2 and recorded what is chosen there. The power went before its committed prefix was on record, so
-/// that it knows the value beyond a gap. A leader that was deposed, which this replica does not know either, sends another one.
-/// The log would hold that vote behind the chosen value; once the slot is committed, and a bad sector takes the chosen value,
-/// the vote would be all that the log says of the slot, and be applied and served as what is chosen.
+/// A replica fetches slot 2 and records the chosen value, then loses power before recording its
+/// committed prefix, so the value lies beyond a gap. A deposed leader then sends a different value
+/// for that slot. If the replica voted for it, and a bad sector later destroyed the chosen record,
+/// the vote would be the slot's only record and would be applied and served as chosen.
 #[test]
 fn a7_acceptor_does_not_vote_against_a_chosen_value() {
     let chosen = Write::Chosen { slot: slot(2), value: value("b") };

@@ -217,7 +217,7 @@ fn b4_the_last_slots_close_every_session() {
 /// **B5** A directory that is founded is not started before all of this is durable in it; what was
 /// cut short is no directory of the new cluster, and is thrown away.
 ///
-/// Were one started all the same, it would know too little, but nothing that is wrong.
+/// If an incomplete directory were started anyway, it would lack slots but hold no wrong ones.
 #[test]
 fn b5_bootstrap_writes_trimmed_then_chosen_then_committed() {
     let values = [value("a"), value("b")];

@@ -90,7 +90,8 @@ fn is_peer(bed: &Bed, number: u16) -> bool {
 /// **M1** A membership chosen in slot `i` governs from slot `i + α` on, if its epoch follows that of the
 /// newest one chosen before it, which governs slot `i`. Otherwise it changes nothing.
 ///
-/// p16: A membership took effect when it was applied, so that two replicas used different ones (etcd).
+/// p16: in etcd a membership took effect when it was applied, so two replicas could use different
+/// ones.
 #[test]
 fn m1_p16_membership_takes_effect_alpha_slots_later() {
     let base = first(&[1, 2, 3], &[]);

@@ -133,7 +133,8 @@ fn r3_replica_with_higher_promise_does_not_confirm() {
 
 /// **R4** A read is answered from a state that has applied its read point.
 ///
-/// That is the host's to keep; the core names the point, which may lie above what is applied.
+/// The host enforces this rule. The core only supplies the read index, which may be above the
+/// applied slot.
 #[test]
 fn r4_read_index_is_the_committed_not_the_applied_slot() {
     let mut bed = Bed::new(1, 1);

@@ -52,8 +52,9 @@ fn gone(first: u64, trimmed: u64, committed: u64) -> Fetched {
 /// **N1** A slot is trimmed only when it is applied here and a snapshot that includes it is durable
 /// here.
 ///
-/// p24: The log was trimmed before enough replicas held what replaces it (`TigerBeetle` 2582, redisraft).
-/// r43: Values that were decided and not yet applied were trimmed from the log (`OmniPaxos` 131).
+/// p24: `TigerBeetle` and redisraft trimmed the log before enough replicas held a snapshot of it.
+/// r43: `OmniPaxos` trimmed values that were chosen but not yet applied
+/// (<https://github.com/haraldng/omnipaxos/issues/131>).
 #[test]
 fn n1_p24_r43_trim_requires_a_durable_snapshot_and_applied_slots() {
     let mut bed = holding(&["a", "b", "c"]);
@@ -82,8 +83,8 @@ fn n1_p24_r43_trim_requires_a_durable_snapshot_and_applied_slots() {
 /// **N2** A snapshot of a slot is made of a state that has applied that slot and none above. Images
 /// of one slot are equal on all replicas.
 ///
-/// That is the host's duty. What the core gives it: a slot is handed out when those before it were,
-/// and who governs the slots after is said equally by all.
+/// The host enforces this rule. The core delivers slots in order, and reports the same memberships
+/// for a slot on every replica.
 #[test]
 fn n2_replicas_agree_on_snapshot_contents_for_a_slot() {
     let beds = [1, 3].map(|own| {
@@ -105,8 +106,8 @@ fn n2_replicas_agree_on_snapshot_contents_for_a_slot() {
 /// read. A replica whose log is trimmed beyond what its state machine and its newest snapshot
 /// include does not start.
 ///
-/// t22, r33: The power failed between a snapshot's rename and the trim, and position and log were
-/// stored apart (`TiKV`, `raft-rs`).
+/// t22, r33: power fails between a snapshot's rename and the trim. `TiKV` and `raft-rs` did not
+/// update the snapshot position and the log atomically.
 #[test]
 fn n3_r33_t22_restart_resumes_from_a_snapshot_ahead_of_the_log() {
     // A stale vote in slot 5, where another value may have been chosen, and a vote above the
@@ -168,7 +169,7 @@ fn n3_p26_r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
 /// a replica starts: an older one is the newest then, if the log has every slot above that. If there is none,
 /// the replica does not start.
 ///
-/// Which one that is, storage and host find out; here it is one like any other.
+/// The storage and the host pick that snapshot. The core treats it like any other.
 #[test]
 fn n8_older_snapshot_is_usable_if_the_log_continues_from_it() {
     let mut bed = holding(&["a", "b", "c", "d"]);
@@ -227,7 +228,7 @@ fn p17_a_snapshot_that_names_other_voters_is_refused() {
 /// is not committed here: then what is committed, applied and trimmed becomes its slot, at once.
 /// Another changes nothing.
 ///
-/// r34: A snapshot of a position that was committed already replaced the state silently (openraft).
+/// r34: in openraft, a snapshot at an already committed position silently replaced the state.
 #[test]
 fn n4_r34_snapshot_is_installed_only_beyond_the_committed_prefix() {
     let mut bed = holding(&["a", "b"]);
@@ -301,8 +302,9 @@ fn n4_r35_queued_values_are_dropped_by_an_install() {
 /// **N5** A leader that has proposed in a slot which a snapshot includes, and has not seen that slot
 /// chosen, stops leading before it installs the snapshot.
 ///
-/// Else: its Accepts are lost but to one follower, a later leader has another value chosen there, a
-/// snapshot includes it, and the follower takes the old value for chosen by the leader's watermark.
+/// Otherwise: only one follower receives the leader's Accept, a later leader gets another value
+/// chosen in that slot, and a snapshot includes it. The first leader's watermark would then make
+/// the follower commit the old value.
 #[test]
 fn n5_leader_steps_down_if_snapshot_covers_an_unresolved_proposal() {
     let mut bed = Bed::new(1, 3);
@@ -376,7 +378,7 @@ fn slots_chosen_above_a_snapshot_commit_right_after_install() {
 /// **N6** A replica asks for a snapshot only of a peer that said that its log begins above what is
 /// missing, and asks a connected peer whose log may reach back for the values first.
 ///
-/// r36: A follower behind a purged log was sent nothing, for ever (openraft).
+/// r36: in openraft, a follower behind a purged log was never sent a snapshot.
 #[test]
 fn n6_r36_a_replica_behind_every_log_asks_for_a_snapshot() {
     let mut bed = Bed::new(1, 3);

@@ -13,7 +13,8 @@ fn left(number: u16) -> FormerMember {
 /// **M11** Whoever proves to have a key of a replica that left, and of no member, is told that it is removed,
 /// and gets no link: nothing that it says is heard.
 ///
-/// Links are the transport's. Here: what it is told, and that this waits until nobody needs who left.
+/// The transport is responsible for links. This test checks the notice, and that it is withheld
+/// until the removed replica is no longer needed.
 #[test]
 fn m11_removal_notice_is_issued_once_replica_is_not_needed() {
     let voters = (1..=4).map(keyed).collect();

@@ -210,8 +210,8 @@ mod tests {
         comparison.judge(Slot::new(8), &ids(2..=members))
     }
 
-    /// **H2** A replica stops for good, and answers nothing more, when its digest of a slot differs from
-    /// one and the same digest of that slot at more than half of all members.
+    /// **H2** A replica stops permanently, and answers nothing more, when more than half of all
+    /// members share one digest for a slot and its own digest differs from it.
     #[test]
     fn h2_node_stops_when_majority_has_other_digest() {
         let diverged = |holders| Verdict::Diverged(StateDigest(2), ids(holders));
@@ -232,8 +232,8 @@ mod tests {
         assert_eq!(verdict(1, &[]), Verdict::Equal);
     }
 
-    /// **H3** Where no digest of a slot is that of more than half of all members, nobody stops, and every
-    /// replica that knows of two digests reports them.
+    /// **H3** If no digest for a slot is shared by more than half of all members, no replica stops,
+    /// and every replica that knows of two digests reports them.
     #[test]
     fn h3_nodes_report_and_continue_without_majority() {
         let mut comparison = Comparison::default();

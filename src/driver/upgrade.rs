@@ -166,8 +166,8 @@ mod tests {
         Level { library, machine }
     }
 
-    /// **U5** A frame that not every release knows is sent to a peer only after that peer has said, in its
-    /// present life, that it knows it.
+    /// **U5** A frame that some releases do not support is sent to a peer only after that peer has
+    /// announced support for it in its current incarnation.
     #[test]
     fn u5_announcement_lasts_for_peer_incarnation() {
         let mut releases = Releases::default();

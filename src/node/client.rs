@@ -539,8 +539,8 @@ mod tests {
         }
     }
 
-    /// **S7** A command is sent again only in the session and under the number that it had, unless
-    /// it certainly was not applied; and it is said to be rejected only if no attempt may have
+    /// **S7** A command is retried only in its original session and with its original number,
+    /// unless it certainly was not applied. It is reported as rejected only if no attempt can have
     /// applied it.
     #[test]
     fn rejects_only_if_no_attempt_may_have_applied() {

@@ -42,8 +42,9 @@ mod tests {
         Level { library, machine }
     }
 
-    /// **U1** The log is raised by a command in a slot, which names a level; a node proposes that only when every
-    /// member has told it, in the life in which that member was last linked, that it knows the level.
+    /// **U1** The log's level is raised by a command in a slot that names the new level. A node
+    /// proposes that command only after every member has announced, in the incarnation in which it
+    /// was last linked, that it supports the level.
     #[test]
     fn u1_raises_only_to_level_every_member_supports() {
         let peers = |known: [Option<Level>; 2]| {

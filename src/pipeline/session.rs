@@ -304,8 +304,9 @@ mod tests {
         assert_eq!(session.acknowledged_below(), RequestNumber::new(1));
     }
 
-    /// **S6** An id is opened by one command. Whoever cannot say what came of that command opens
-    /// another id, and sends nothing in a session before it is known to be open.
+    /// **S6** A session id is opened by a single command. A client that does not know the outcome
+    /// of that command opens another id, and it sends nothing in a session until it knows that the
+    /// session is open.
     #[test]
     fn each_session_id_is_requested_once_and_any_opened_one_is_used() {
         let client = ClientId::new(7);

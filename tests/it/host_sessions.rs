@@ -254,8 +254,8 @@ async fn explicit_session_survives_node_failures() {
     }
 }
 
-/// **S9** A request may hold several commands for the state machine. They are applied in their order with nothing
-/// between them, or none of them is; their replies are kept as one.
+/// **S9** A request may hold several state machine commands. Either all are applied, in order and
+/// with nothing in between, or none is. Their replies are cached as one.
 ///
 /// Here a group is sent again by every node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

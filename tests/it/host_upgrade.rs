@@ -278,8 +278,8 @@ fn told(member: usize, known: Option<Level>) -> RaiseError {
 /// Members of an older release keep working beside newer ones. Until all are upgraded, frames and
 /// commands that they do not support are neither sent to them nor written to the log (p42).
 ///
-/// **U3** A command of some level is taken from a client only by a node that has applied a slot which raised
-/// the log to that level.
+/// **U3** A node accepts a client command of a given level only after it has applied a slot that
+/// raised the log to that level.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p42_mixed_releases_work_and_raise_waits_for_every_member() {
     let mut cluster = Cluster::start([Release::New, Release::New, Release::Old]).await;
@@ -337,9 +337,9 @@ async fn until_raise_says(node: &Node<Numbers>, expected: &RaiseError) {
     .await;
 }
 
-/// **U2** A replica that does not know the level to which a slot raises the log applies neither that slot nor
-/// a later one, and none starts from a snapshot of a level that it does not know: it stops, and passes over
-/// nothing.
+/// **U2** A replica that does not support the level to which a slot raises the log applies neither
+/// that slot nor any later one, and no replica starts from a snapshot with a level that it does not
+/// support. The replica stops, and never skips anything.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn u2_downgraded_node_stops_without_skipping_slots() {
     let mut cluster = Cluster::start([Release::New; 3]).await;

@@ -34,8 +34,8 @@ fn say(bed: &mut Bed, from: u16, theirs: &Membership, body: impl Into<Body>) {
     bed.drain();
 }
 
-/// **Q4** A message of a replica whose cluster was founded with another membership is neither counted
-/// nor answered, whatever epoch its sender knows, and its sender is named as one that disagrees.
+/// **Q4** A message from a replica with a different first membership is neither counted nor
+/// answered, whatever epoch its sender knows, and the sender is reported as mismatched.
 #[test]
 fn q4_mismatched_peer_is_neither_counted_nor_answered() {
     let theirs = formatted(&[1, 2, 3], &[], QuorumRule::Counts { prepare: 3, accept: 1 }, 8);

@@ -45,7 +45,7 @@ fn told(bed: &mut Bed) -> Vec<(u64, SlotState)> {
     entries.map(|PromiseEntry { slot, state }| (slot.number(), state)).collect()
 }
 
-/// **A7** An acceptor that knows which value is chosen in a slot votes for no other there.
+/// **A7** An acceptor that knows the chosen value of a slot votes for no other value in it.
 ///
 /// A replica fetches slot 2 and records the chosen value, then loses power before recording its
 /// committed prefix, so the value lies beyond a gap. A deposed leader then sends a different value
@@ -72,8 +72,9 @@ fn a7_acceptor_does_not_vote_against_a_chosen_value() {
     assert_eq!(votes(&bed), [(3, "d".to_owned()), (2, "b".to_owned())]);
 }
 
-/// **X2** An acceptor calls a lost slot above its recorded prefix Unknown, up to the ballot that it had
-/// promised when it started, until it accepts there again or knows the chosen value.
+/// **X2** An acceptor reports a lost slot above its recorded prefix as Unknown, up to the ballot
+/// that it had promised when it started, until it accepts in that slot again or learns the chosen
+/// value.
 #[test]
 fn x2_lost_vote_is_unknown_until_the_next_one() {
     let mut bed = Bed::start(damaged(4, 1, &[2, 3]), Config::default());
@@ -159,8 +160,9 @@ fn p5_leader_asks_more_voters_when_a_new_voter_lost_a_vote() {
     assert_eq!(proposed, Some((slot(9), vec![value("kept")])));
 }
 
-/// **X3** A replica that lost the value of a slot in its recorded prefix has committed the slots before
-/// it. Until it has that prefix again it answers no Prepare, does not campaign, and votes in no slot of it.
+/// **X3** A replica that lost the value of a slot in its recorded prefix has committed only the
+/// slots before it. Until it has recovered that prefix, it answers no Prepare, does not campaign,
+/// and votes in no slot of the prefix.
 #[test]
 fn x3_lost_value_is_fetched_before_anything_is_promised() {
     let mut bed = Bed::start(damaged(7, 6, &[3, 4]), Config::default());

@@ -25,10 +25,11 @@ fn wait(bed: &mut Bed, heartbeats: u32, peers: &[u16], promised: &[u16], own: Ba
     }
 }
 
-/// **E12** A campaign that waits for disks alone is not given up: for that of the candidate, or for those of a
-/// prepare quorum that says in heartbeats that it has promised the ballot. It lasts for `disk_stall` at most
-/// since it began or a promise came, which is looked at when the election timer is due. Meanwhile every voter is asked
-/// again, also who has told everything.
+/// **E12** A campaign that is waiting only for disks is not abandoned, whether it waits for the
+/// candidate's disk or for those of a prepare quorum whose heartbeats report that they have
+/// promised the ballot. It lasts at most `disk_stall` from its start or from the last promise
+/// received, which is checked when the election timer fires. Meanwhile every voter is asked again,
+/// including those whose promises are complete.
 #[test]
 fn e12_a_campaign_waits_for_slow_disks() {
     let mut bed = Bed::new(1, 5);

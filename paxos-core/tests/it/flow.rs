@@ -42,8 +42,9 @@ fn leading(config: Config) -> (Bed, paxos_core::ballot::Ballot) {
     (bed, own)
 }
 
-/// **F1** A peer for which a new proposal would count beyond twice the window of slots, or beyond
-/// `window_bytes_max`, is not sent it, and is probed from then on.
+/// **F1** If a new proposal would put a peer's outstanding data above twice the window in slots, or
+/// above `window_bytes_max`, the proposal is not sent to that peer, and the peer is probed from
+/// then on.
 #[test]
 fn f1_a_peer_that_does_not_keep_up_is_held_back() {
     let (mut bed, own) = leading(Config::default());
@@ -100,8 +101,8 @@ fn batch_and_window_byte_limits_are_exact() {
     }
 }
 
-/// **F2** A peer that was not heard within the election timeout is probed as soon as anything counts
-/// for it.
+/// **F2** A peer that has been silent for an election timeout is probed as soon as anything is
+/// outstanding for it.
 #[test]
 fn f2_a_silent_peer_is_sent_one_message() {
     let (mut bed, own) = leading(Config::default());
@@ -120,9 +121,9 @@ fn f2_a_silent_peer_is_sent_one_message() {
     assert_eq!((flow(&bed, 2).slots, flow(&bed, 3).slots), (0, 1), "counted per peer");
 }
 
-/// **F3** A probed peer is sent a new proposal only when nothing counts for it. It is probed no
-/// longer once an Accepted from it leaves nothing that counts, or once it fetches the rest of the
-/// leader's prefix: what is in flight then follows what it asked for.
+/// **F3** A probed peer is sent a new proposal only when nothing is outstanding for it. Probing
+/// ends when an Accepted from the peer leaves nothing outstanding, or when the peer fetches the
+/// rest of the leader's prefix: the proposals in flight then follow what it requested.
 #[test]
 fn f3_probing_ends_once_the_peer_accepts() {
     let (mut bed, own) = leading(Config::default());
@@ -180,8 +181,7 @@ fn f3_probing_ends_once_the_peer_accepts() {
     assert_eq!((flow(&bed, 2).slots, flow(&bed, 3).slots), (2, 2), "slots 14 and 15 were adopted");
 }
 
-/// **F4** A voter that has not answered the page that it was sent again is sent a single value the
-/// next time.
+/// **F4** A voter that has not answered a retransmitted page is sent a single value the next time.
 #[test]
 fn f4_an_unanswered_page_shrinks_to_a_value() {
     let mut bed = Bed::new(1, 3);

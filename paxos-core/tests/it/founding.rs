@@ -85,8 +85,8 @@ fn started(own: u16, values: &[Value]) -> Recovered {
     Recovered { snapshot: Some(facts), ..remembered(own, &membership, &writes) }
 }
 
-/// **B1** A cluster that is founded has an id that was never used, and replicas that have promised
-/// nothing, voted for nothing and remember no peer. Of the other cluster it has slots and nothing else.
+/// **B1** A bootstrapped cluster has an id that was never used, and replicas that have promised
+/// nothing, cast no vote and recorded no peer. It takes only slots from the source cluster.
 #[test]
 fn b1_bootstrap_inherits_only_slots_from_the_old_cluster() {
     let values = [value("a"), value("b")];
@@ -120,8 +120,8 @@ fn b1_bootstrap_inherits_only_slots_from_the_old_cluster() {
     assert!(bed.has_sent("Promise"), "a peer of the same cluster is answered");
 }
 
-/// **B2** Every replica of its first membership begins with the same slots, from the first one on,
-/// each of them chosen and committed: those of a snapshot, and the values of the slots after it.
+/// **B2** Every replica of its first membership starts with the same slots, from slot 1 on, all
+/// chosen and committed: those of a snapshot, and the values of the slots after it.
 #[test]
 fn b2_every_replica_begins_with_the_same_slots() {
     let values = [value("a"), Value::Noop, value("b")];
@@ -142,8 +142,9 @@ fn b2_every_replica_begins_with_the_same_slots() {
     assert!(bed.accepts().iter().all(|accept| accept.first == slot(9)), "{:?}", bed.accepts());
 }
 
-/// **B3** A membership in a slot that it begins with is replaced by a no-op: it governs nothing there.
-/// The first membership governs every slot from the first one on, also in what is said of the snapshot.
+/// **B3** A membership in one of these initial slots is replaced by a no-op and has no effect. The
+/// first membership is in effect for every slot from slot 1 on, including in the snapshot's
+/// metadata.
 #[test]
 fn b3_first_membership_is_in_effect_from_the_first_slot() {
     let others = Value::Membership(Arc::new(members(5, 8)));
@@ -165,7 +166,7 @@ fn b3_first_membership_is_in_effect_from_the_first_slot() {
     assert_eq!(begun.unwrap_err(), BootstrapError::Table);
 }
 
-/// **B4** The last of these slots close every session that is known in the slots before them.
+/// **B4** The last initial slots close every session that is known in the slots before them.
 #[test]
 fn b4_the_last_slots_close_every_session() {
     let closed = SessionId::new(9);
@@ -214,8 +215,8 @@ fn b4_the_last_slots_close_every_session() {
     assert_eq!((last, batch.is_none()), (Slot::ZERO, true));
 }
 
-/// **B5** A directory that is founded is not started before all of this is durable in it; what was
-/// cut short is no directory of the new cluster, and is thrown away.
+/// **B5** A bootstrapped directory is not started until all of this is durable in it. A directory
+/// whose bootstrap was interrupted does not belong to the new cluster and is discarded.
 ///
 /// If an incomplete directory were started anyway, it would lack slots but hold no wrong ones.
 #[test]
@@ -242,9 +243,10 @@ fn b5_bootstrap_writes_trimmed_then_chosen_then_committed() {
     assert_eq!(one.origin().incarnation, Incarnation::first(0));
 }
 
-/// **B6** Who founds a cluster on what one replica of a lost quorum has keeps every slot up to its
-/// committed prefix, and above it, up to the highest slot that it knows anything of, the value that it
-/// knows to be chosen, else the one that it accepted last, else a no-op. What its disk lost (§19) he is told
+/// **B6** A bootstrap from one survivor of a lost quorum keeps every slot up to the survivor's
+/// committed prefix. In each slot above that, up to the highest slot that the survivor knows
+/// anything about, it keeps the value known to be chosen, otherwise the last accepted value,
+/// otherwise a no-op. What its disk lost (§19) he is told
 /// before.
 #[test]
 fn b6_salvage_keeps_every_possibly_acknowledged_value() {

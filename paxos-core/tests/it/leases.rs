@@ -271,10 +271,11 @@ fn leader_stays_while_new_voters_have_slow_disks() {
     assert_eq!(bed.propose("a").slot, slot(9));
 }
 
-/// **R13** The terms of leases are a membership's, and change with it. A leader goes by those of the
-/// membership that governs the slot after its prefix, and for a lease counts only voters whose disks knew
-/// that membership, as they had said, before the round began. Whoever grants or starts takes for D the longest
-/// of all memberships that it knows and has not given up.
+/// **R13** Lease terms belong to a membership and change with it. A leader uses the terms of the
+/// membership in effect for the slot after its prefix. For a lease it counts only voters that had
+/// reported, before the round started, that this membership was on their disks. A replica that
+/// grants a lease or starts uses the longest D of all memberships that it knows and has not
+/// discarded.
 #[test]
 fn r13_lease_starts_once_new_terms_are_in_effect_and_durable() {
     let (mut bed, own) = leader_before(&first(), Change::Leases(Some(terms(400))));

@@ -87,8 +87,9 @@ fn is_peer(bed: &Bed, number: u16) -> bool {
     bed.replica.peers().contains(&id(number))
 }
 
-/// **M1** A membership chosen in slot `i` governs from slot `i + α` on, if its epoch follows that of the
-/// newest one chosen before it, which governs slot `i`. Otherwise it changes nothing.
+/// **M1** A membership chosen in slot `i` is in effect from slot `i + α` on, provided that its
+/// epoch follows that of the newest membership chosen before it, and that one is in effect for slot
+/// `i`. Otherwise it changes nothing.
 ///
 /// p16: in etcd a membership took effect when it was applied, so two replicas could use different
 /// ones.
@@ -113,8 +114,9 @@ fn m1_p16_membership_takes_effect_alpha_slots_later() {
     assert_eq!(other, Err(InstallError::Membership));
 }
 
-/// **M12** A replica that learns that a membership was chosen which names another window or another first
-/// membership than its own halts before that slot is committed on record, at each start anew.
+/// **M12** A replica that learns of a chosen membership with a different window or a different
+/// first membership than its own halts before it records that slot as committed, and does so again
+/// after every restart.
 #[test]
 fn m12_incompatible_membership_halts_the_replica() {
     let base = first(&[1, 2, 3], &[]);
@@ -273,9 +275,9 @@ fn m2_leader_prepares_voters_added_by_an_installed_snapshot() {
     assert_eq!(bed.propose("a").slot, slot(21));
 }
 
-/// **M2** A leader proposes in a slot only once its committed prefix reaches to α slots before it, and a
-/// prepare quorum of the membership that governs it has promised the leader's ballot. It takes slots in
-/// rising order.
+/// **M2** A leader proposes in a slot only once its committed prefix is within α slots of it, and a
+/// prepare quorum of the membership in effect for it has promised the leader's ballot. The leader
+/// assigns slots in ascending order.
 #[test]
 fn m2_leader_prepares_new_voters_before_proposing_to_them() {
     let (mut bed, own) = leader();
@@ -305,8 +307,8 @@ fn m2_leader_prepares_new_voters_before_proposing_to_them() {
     assert_eq!(bed.propose("a").slot, slot(11));
 }
 
-/// **M3** An Accepted counts for a slot if its sender votes in the membership that governs that slot,
-/// whatever either side knows of other memberships.
+/// **M3** An Accepted counts for a slot if its sender is a voter in the membership in effect for
+/// that slot, whatever either side knows about other memberships.
 #[test]
 fn m3_votes_count_by_the_membership_of_their_slot() {
     let (mut bed, own) = leader();
@@ -331,9 +333,9 @@ fn m3_votes_count_by_the_membership_of_their_slot() {
     assert_eq!(bed.committed(), slot(9));
 }
 
-/// **M4** A leader proposes a change only in a slot that the newest membership governs, while no other
-/// change is in flight, no earlier membership is needed any more (M6), each new voter has caught up (M9),
-/// and the leader reaches quorums of those who will vote.
+/// **M4** A leader proposes a change only in a slot for which the newest membership is in effect,
+/// and only while no other change is in flight, no earlier membership is still needed (M6), every
+/// new voter has caught up (M9), and the leader reaches quorums of the future voters.
 #[test]
 fn m4_one_change_at_a_time() {
     let (mut bed, own) = leader();
@@ -392,8 +394,8 @@ fn m4_change_chosen_beyond_a_gap_blocks_the_next() {
     assert_eq!(bed.replica.membership().epoch(), Epoch::new(2));
 }
 
-/// **M5** Once a change is committed, its leader fills the slots before the first that the new membership
-/// governs with no-ops.
+/// **M5** Once a change is committed, its leader fills the remaining slots before the new
+/// membership takes effect with no-ops.
 #[test]
 fn m5_the_window_is_filled_in_one_message() {
     let (mut bed, own) = leader();
@@ -406,9 +408,10 @@ fn m5_the_window_is_filled_in_one_message() {
     assert_eq!((bed.committed(), bed.accepts().len()), (slot(8), 1), "no further slot is proposed");
 }
 
-/// **M6** A membership is needed until every slot that it governs is chosen, and an accept quorum of the
-/// next one has that prefix on record, durably. Until then its members are peers, and answer. After that
-/// they are told that they are removed, and stop; nobody listens to them.
+/// **M6** A membership is needed until all of its slots are chosen and an accept quorum of the next
+/// membership has durably recorded that prefix. Until then its members remain peers and answer
+/// requests. After that, those that left are notified of their removal and stop, and their messages
+/// are ignored.
 #[test]
 fn m6_the_old_membership_is_needed_until_the_new_one_holds_its_slots() {
     let (mut bed, own) = leader();
@@ -521,8 +524,9 @@ fn m6_a_removed_replica_stops_when_others_hold_its_slots() {
     assert_eq!(bed.halted, Some(Halt::Removed { epoch: Epoch::new(2), from: slot(9) }));
 }
 
-/// **M7** From which slot on a membership governs is on record before any record of a committed prefix
-/// that includes the membership, and before the slot that holds it is handed to the state machine.
+/// **M7** The slot at which a membership takes effect is recorded before any committed prefix that
+/// includes the membership is recorded, and before the slot that holds the membership is delivered
+/// to the state machine.
 #[test]
 fn m7_membership_must_be_durable_before_commit_record_and_apply() {
     let mut bed = Bed::new(2, 3);
@@ -546,8 +550,8 @@ fn m7_membership_must_be_durable_before_commit_record_and_apply() {
     assert_eq!(again.replica.membership().epoch(), Epoch::new(2));
 }
 
-/// **M8** A replica campaigns only if it votes in a membership that governs an open slot, and knows which
-/// those are.
+/// **M8** A replica campaigns only if it is a voter in a membership in effect for an open slot, and
+/// it knows which memberships those are.
 #[test]
 fn m8_joiner_does_not_campaign_until_it_knows_the_voters() {
     let second = first(&[1, 2], &[3]).changed(set(&[1, 2, 3], &[])).unwrap();
@@ -586,8 +590,9 @@ fn m8_observer_does_not_campaign() {
     assert_eq!(bed.replica.counters().campaigns, 0);
 }
 
-/// **M9** Who is to vote observes first. The leader proposes that it votes once it is connected and its
-/// disk knows a prefix within a window of what the leader's own knows.
+/// **M9** A future voter starts as an observer. The leader proposes its promotion once it is
+/// connected and the prefix recorded on its disk is within one window of the prefix recorded on the
+/// leader's.
 #[test]
 fn m9_joiner_is_promoted_once_caught_up() {
     let mut bed = Bed::start(blank(1, &first(&[1, 2, 3], &[])), Config::default());
@@ -615,8 +620,8 @@ fn m9_joiner_is_promoted_once_caught_up() {
     assert_eq!(bed.replica.membership().joining(), []);
 }
 
-/// **M10** A leader that does not vote in the next slot makes way for a voter that does, and leads until
-/// then.
+/// **M10** A leader that is not a voter for the next slot transfers leadership to a replica that
+/// is, and keeps leading until then.
 #[test]
 fn m10_removed_leader_finishes_its_slots_then_transfers() {
     let (mut bed, own) = leader();

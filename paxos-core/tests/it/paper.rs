@@ -34,8 +34,8 @@ fn voted(at: u64, round: u64, leader: u16, text: &str) -> PromiseEntry {
 
 // --- values and slots
 
-/// **V1** A leader stamps a new batch with a clock at or above that of every batch in the slots
-/// before it, and does so only when it knows them all, chosen or proposed by itself.
+/// **V1** A leader stamps a new batch with a clock at or above that of every batch in earlier
+/// slots. It does so only when it knows all those values, either as chosen or as its own proposals.
 #[test]
 fn v1_new_batches_never_turn_the_clock_back() {
     let mut bed = Bed::new(1, 3);
@@ -52,8 +52,8 @@ fn v1_new_batches_never_turn_the_clock_back() {
     }
 }
 
-/// **V2** A value is proposed in one slot only. A leader that is deposed never moves a value to
-/// another slot, so a command whose slot was filled with another value is certainly never applied.
+/// **V2** A value is proposed in one slot only. A deposed leader never moves a value to another
+/// slot, so a command whose slot was filled with another value is guaranteed never to be applied.
 #[test]
 fn v2_deposed_leader_never_moves_a_value() {
     let mut bed = Bed::new(1, 3);
@@ -74,7 +74,8 @@ fn v2_deposed_leader_never_moves_a_value() {
 
 // --- quorums
 
-/// **Q1** Every prepare quorum intersects every accept quorum, for even numbers of voters too.
+/// **Q1** Every prepare quorum intersects every accept quorum, including when the number of voters
+/// is even.
 #[test]
 fn q1_majority_quorums_intersect() {
     for voters in 1..=6 {
@@ -90,7 +91,7 @@ fn q1_majority_quorums_intersect() {
     }
 }
 
-/// **Q2** A voter is counted once for each question: a repeated Promise or Accepted adds nothing.
+/// **Q2** A voter is counted once per request: a duplicate Promise or Accepted adds nothing.
 #[test]
 fn q2_repeated_answers_add_nothing() {
     let mut bed = Bed::new(1, 5);
@@ -112,7 +113,7 @@ fn q2_repeated_answers_add_nothing() {
     assert_eq!(bed.committed(), slot(1));
 }
 
-/// **Q3** Nobody sends an Accept for a slot more than α above its own committed prefix.
+/// **Q3** No replica sends an Accept for a slot more than α above its own committed prefix.
 #[test]
 fn q3_window_bounds_what_is_in_flight() {
     let mut bed = Bed::new(1, 3);
@@ -137,7 +138,7 @@ fn q3_window_bounds_what_is_in_flight() {
 
 // --- durability
 
-/// **D1** A Promise leaves only when the promise, and every vote it names, is durable.
+/// **D1** A Promise is sent only after the promise and every vote that it reports are durable.
 #[test]
 fn d1_promise_waits_for_the_disk() {
     let mut bed = Bed::new(1, 3);
@@ -149,7 +150,7 @@ fn d1_promise_waits_for_the_disk() {
     assert!(bed.disk.contains(&Write::Promised(ballot(2, 3))));
 }
 
-/// **D2** An Accepted leaves only when the votes it names are durable.
+/// **D2** An Accepted is sent only after the votes that it reports are durable.
 #[test]
 fn d2_accepted_waits_for_the_disk() {
     let mut bed = Bed::new(1, 3);
@@ -164,8 +165,8 @@ fn d2_accepted_waits_for_the_disk() {
     assert_eq!(sent, [accepted(ballot(1, 2), 1, 2), accepted(ballot(1, 2), 1, 2)]);
 }
 
-/// **D3** A Prepare leaves only when its sender's own promise of the ballot is durable, so that no
-/// ballot is used twice.
+/// **D3** A Prepare is sent only after its sender's own promise of the ballot is durable, so that
+/// no ballot is used twice.
 #[test]
 fn d3_prepare_waits_for_the_disk() {
     let mut bed = Bed::new(1, 3);
@@ -179,7 +180,7 @@ fn d3_prepare_waits_for_the_disk() {
     assert!(again.campaign(&[2, 3]) > own);
 }
 
-/// **D4** A replica counts its own promise and its own vote only when they are durable.
+/// **D4** A replica counts its own promise and its own vote only after they are durable.
 #[test]
 fn d4_own_votes_wait_for_the_disk() {
     let mut bed = Bed::new(1, 3);
@@ -195,7 +196,8 @@ fn d4_own_votes_wait_for_the_disk() {
     assert_eq!(bed.committed(), slot(1));
 }
 
-/// **D5** A message of a life of a peer is answered only when that life is durably remembered.
+/// **D5** A message from an incarnation of a peer is answered only after that incarnation is
+/// durably recorded.
 #[test]
 fn d5_new_incarnation_is_recorded_before_it_is_answered() {
     let mut bed = Bed::new(1, 3);
@@ -214,8 +216,10 @@ fn d5_new_incarnation_is_recorded_before_it_is_answered() {
     assert!(bed.has_sent("Promise"));
 }
 
-/// **D7** A life that follows one whose heartbeat was heard is listened to from its own first heartbeat on, and
-/// only if that heartbeat tells of slots as high, and of a ballot as high, as the life before told of as durable.
+/// **D7** If a heartbeat was received from a peer's previous incarnation, messages from its next
+/// incarnation are processed only from that incarnation's first heartbeat on, and only if that
+/// heartbeat reports slots and a ballot at least as high as the previous incarnation reported as
+/// durable.
 #[test]
 fn d7_incarnation_that_reports_less_than_the_previous_is_refused() {
     let (told, promised) = (slot(7), ballot(3, 2));
@@ -249,7 +253,8 @@ fn d7_incarnation_that_reports_less_than_the_previous_is_refused() {
     assert!(!heard(2, told, None), "every promise is missing");
 }
 
-/// **D6** A value is handed to the state machine only when it is durable in this replica's own log.
+/// **D6** A value is delivered to the state machine only after it is durable in this replica's own
+/// log.
 #[test]
 fn d6_value_is_applied_only_once_durable() {
     let mut bed = Bed::new(1, 3);
@@ -268,8 +273,8 @@ fn d6_value_is_applied_only_once_durable() {
 
 // --- the acceptor
 
-/// **A1** A promise never goes back. An acceptor takes a Prepare for a ballot at or above its
-/// promise and raises its promise to it, unless a lease makes it wait (R6, R9); below, it answers with
+/// **A1** A promise never decreases. On a Prepare at or above its promise, an acceptor raises its
+/// promise to that ballot, unless a lease makes it wait (R6, R9). On a lower one it replies with
 /// Reject.
 #[test]
 fn a1_promise_never_goes_back() {
@@ -286,7 +291,7 @@ fn a1_promise_never_goes_back() {
 }
 
 /// **A2** An acceptor accepts a proposal at or above its promise, and raises its promise to that
-/// ballot; below, it answers with Reject.
+/// ballot. On a lower one it replies with Reject.
 #[test]
 fn a2_accept_respects_and_raises_the_promise() {
     let mut bed = Bed::new(1, 3);
@@ -304,7 +309,7 @@ fn a2_accept_respects_and_raises_the_promise() {
     );
 }
 
-/// **A3** At one ballot an acceptor holds at most one value for each slot.
+/// **A3** An acceptor holds at most one value per ballot and slot.
 #[test]
 fn a3_second_value_at_one_ballot_is_a_violation() {
     let mut bed = Bed::new(1, 3);
@@ -313,8 +318,9 @@ fn a3_second_value_at_one_ballot_is_a_violation() {
     assert!(bed.halted.is_some(), "two values at one ballot must halt the replica");
 }
 
-/// **A4** A promise names the promiser's committed prefix and everything it accepted or knows to be
-/// chosen above it. A slot is left out only if it was never accepted there.
+/// **A4** A promise reports the acceptor's committed prefix and everything above it that the
+/// acceptor has accepted or knows to be chosen. A slot is omitted only if the acceptor never
+/// accepted a value in it.
 #[test]
 fn a4_promise_reports_prefix_and_every_vote_above_it() {
     let mut bed = Bed::new(1, 3);
@@ -329,7 +335,7 @@ fn a4_promise_reports_prefix_and_every_vote_above_it() {
     assert_eq!(named, [2, 3, 6]);
 }
 
-/// **A5** An acceptor does not vote in a slot that it has committed. It answers with the chosen
+/// **A5** An acceptor does not vote in a slot that it has committed. It replies with the chosen
 /// value.
 #[test]
 fn a5_committed_slot_is_answered_with_its_value() {
@@ -345,7 +351,8 @@ fn a5_committed_slot_is_answered_with_its_value() {
     assert_eq!(fetched[0].values.iter().map(text).collect::<Vec<_>>(), ["a"]);
 }
 
-/// **A6** An acceptor takes no vote beyond twice the window above its committed prefix.
+/// **A6** An acceptor does not vote in a slot more than twice the window above its committed
+/// prefix.
 #[test]
 fn a6_far_votes_are_refused() {
     let mut bed = Bed::new(1, 3);
@@ -359,8 +366,8 @@ fn a6_far_votes_are_refused() {
 
 // --- the proposer
 
-/// **P1** A promise counts only when its pages cover every slot from the candidate's first to the
-/// end.
+/// **P1** A promise counts only when its pages cover every slot from the candidate's first slot to
+/// the end.
 #[test]
 fn p1_promise_counts_when_it_is_whole() {
     let mut bed = Bed::new(1, 3);
@@ -386,9 +393,9 @@ fn p1_promise_counts_when_it_is_whole() {
     assert_eq!(proposed.iter().map(text).collect::<Vec<_>>(), ["no-op", "b"]);
 }
 
-/// **P2** A new leader proposes, in each slot above the highest committed prefix that was reported
-/// and up to the highest slot that was named, the chosen value if one was named, else the value
-/// accepted at the highest ballot, else a no-op.
+/// **P2** In each slot above the highest reported committed prefix, up to the highest reported
+/// slot, a new leader proposes the chosen value if one was reported, otherwise the value accepted
+/// at the highest ballot, otherwise a no-op.
 #[test]
 fn p2_new_leader_adopts_chosen_or_highest_vote_and_fills_gaps() {
     let mut bed = Bed::new(1, 5);
@@ -409,8 +416,8 @@ fn p2_new_leader_adopts_chosen_or_highest_vote_and_fills_gaps() {
     assert_eq!(proposed, ["higher", "own high", "no-op", "chosen", "no-op", "six"]);
 }
 
-/// **P3** A new leader proposes nothing in a slot at or below a committed prefix that was reported:
-/// it fetches those values.
+/// **P3** A new leader proposes nothing in a slot at or below a reported committed prefix: it
+/// fetches those values.
 #[test]
 fn p3_reported_prefix_is_fetched() {
     let mut bed = Bed::new(1, 3);
@@ -429,7 +436,7 @@ fn p3_reported_prefix_is_fetched() {
     assert_eq!(lowest, Some(slot(4)));
 }
 
-/// **P4** A new leader assigns new commands only to slots above everything that was named.
+/// **P4** A new leader assigns new commands only to slots above every reported slot.
 #[test]
 fn p4_new_commands_go_above_all_reported_slots() {
     let mut bed = Bed::new(1, 3);
@@ -443,8 +450,9 @@ fn p4_new_commands_go_above_all_reported_slots() {
     assert_eq!(bed.propose("new").slot, slot(6));
 }
 
-/// **P5** A slot that a promiser calls Unknown up to a ballot is covered by that promiser only if somebody
-/// named the chosen value or a vote at that ballot or above: else the others must be a prepare quorum for it.
+/// **P5** If an acceptor reports a slot as Unknown up to a ballot, its promise covers that slot
+/// only if some acceptor reported the chosen value or a vote at or above that ballot. Otherwise the
+/// other acceptors must form a prepare quorum for the slot.
 #[test]
 fn p5_unknown_slot_needs_other_promises() {
     let mut bed = Bed::new(1, 3);
@@ -457,7 +465,7 @@ fn p5_unknown_slot_needs_other_promises() {
     assert_eq!(bed.role(), Role::Leader);
 }
 
-/// **P6** Under one ballot, a leader proposes at most one value in each slot.
+/// **P6** A leader proposes at most one value per ballot and slot.
 #[test]
 fn p6_retransmissions_carry_the_same_value() {
     let mut bed = Bed::new(1, 3);
@@ -478,7 +486,7 @@ fn p6_retransmissions_carry_the_same_value() {
     assert!(bed.accepts().len() > 3, "unaccepted slots are retransmitted");
 }
 
-/// **P7** A replica that promises a ballot above its own stops leading and campaigning at once.
+/// **P7** A replica that promises a ballot above its own immediately stops leading and campaigning.
 #[test]
 fn p7_higher_promise_ends_leadership_and_campaign() {
     for lead in [false, true] {
@@ -492,8 +500,8 @@ fn p7_higher_promise_ends_leadership_and_campaign() {
     }
 }
 
-/// **P8** A leader that learns a chosen value other than the one it proposed in that slot stops
-/// leading before it sends anything more.
+/// **P8** A leader that learns of a chosen value that differs from its own proposal in that slot
+/// stops leading before it sends anything else.
 #[test]
 fn p8_deposed_leader_sends_no_watermark() {
     let mut bed = Bed::new(1, 3);
@@ -547,8 +555,9 @@ fn l2_prefix_is_contiguous() {
     assert_eq!(bed.committed(), slot(3));
 }
 
-/// **L3** A watermark (ballot, committed) tells a replica that slot s up to committed is chosen with
-/// the value that it accepted in s, only if it accepted that at exactly the watermark's ballot.
+/// **L3** From a watermark (ballot, committed), a replica concludes that the value it accepted in a
+/// slot at or below committed is chosen only if it accepted that value at exactly the watermark's
+/// ballot.
 #[test]
 fn l3_watermark_counts_at_its_own_ballot() {
     let mut bed = Bed::new(1, 3);
@@ -567,7 +576,7 @@ fn l3_watermark_counts_at_its_own_ballot() {
     assert_eq!(bed.committed(), Slot::ZERO);
 }
 
-/// **L4** Where a watermark does not settle a slot, the value is fetched.
+/// **L4** If a watermark does not determine a slot's value, the value is fetched.
 #[test]
 fn l4_missing_values_are_fetched() {
     let mut bed = Bed::new(1, 3);
@@ -583,7 +592,8 @@ fn l4_missing_values_are_fetched() {
     assert!(bed.disk.contains(&Write::Chosen { slot: slot(2), value: value("b") }));
 }
 
-/// **L5** Values are applied in slot order, each slot once in a life of the state machine.
+/// **L5** Values are applied in slot order, and each slot once per incarnation of the state
+/// machine.
 #[test]
 fn l5_applied_in_order_and_once() {
     let mut bed = Bed::new(1, 3);
@@ -601,7 +611,7 @@ fn l5_applied_in_order_and_once() {
 
 // --- elections
 
-/// **E1** A peer is connected if it echoed a heartbeat that was sent within the last election
+/// **E1** A peer is connected if it has echoed a heartbeat that was sent within the last election
 /// timeout.
 #[test]
 fn e1_peer_is_connected_only_by_a_recent_echo() {
@@ -623,8 +633,8 @@ fn e1_peer_is_connected_only_by_a_recent_echo() {
     assert!(bed.replica.status().connected_peers.is_empty(), "the echo is stale");
 }
 
-/// **E2** A replica is quorum-connected if itself and the replicas connected to it contain both a
-/// prepare quorum and an accept quorum of every membership that governs an open slot.
+/// **E2** A replica is quorum-connected if it and its connected peers include both a prepare quorum
+/// and an accept quorum of every membership in effect for an open slot.
 #[test]
 fn e2_connectivity_requires_prepare_and_accept_quorums() {
     let membership = voters_under(4, QuorumRule::Counts { prepare: 3, accept: 2 });
@@ -653,9 +663,9 @@ fn e2_connectivity_requires_prepare_and_accept_quorums() {
     }
 }
 
-/// **E3** A replica campaigns only if it is quorum-connected, and heard within the election timeout
-/// of no quorum-connected leader, neither from the leader itself nor from a connected peer that
-/// vouches for one.
+/// **E3** A replica campaigns only if it is quorum-connected and, within the last election timeout,
+/// has heard of no quorum-connected leader, either from that leader or from a connected peer that
+/// vouches for it.
 #[test]
 fn e3_campaigns_only_if_connected_and_no_leader_is_reported() {
     let quiet = |peers: &[u16], leader: fn(u16) -> Option<(u64, u16)>| {
@@ -679,8 +689,8 @@ fn e3_campaigns_only_if_connected_and_no_leader_is_reported() {
     assert!(!quiet(&[3], |_| Some((1, 1))), "the reported leader is this replica");
 }
 
-/// **E4** A leader that is not quorum-connected, or whose oldest write has waited for its disk
-/// longer than `disk_stall`, steps down. A replica whose disk has stalled so does not campaign.
+/// **E4** A leader steps down if it is not quorum-connected, or if its oldest write has waited for
+/// its disk longer than `disk_stall`. A replica whose disk has stalled that long does not campaign.
 #[test]
 fn e4_leader_steps_down_when_disconnected_or_disk_stalls() {
     let mut bed = Bed::new(1, 3);
@@ -700,7 +710,8 @@ fn e4_leader_steps_down_when_disconnected_or_disk_stalls() {
     assert_eq!(bed.role(), Role::Follower, "the disk is stalled");
 }
 
-/// **E5** A replica that finds that it was paused re-arms its election timer and does not campaign.
+/// **E5** A replica that detects that it was paused restarts its election timer and does not
+/// campaign.
 #[test]
 fn e5_paused_replica_does_not_campaign() {
     let mut bed = Bed::new(1, 1);
@@ -717,7 +728,7 @@ fn e5_paused_replica_does_not_campaign() {
     assert_eq!(bed.replica.counters().campaigns, 0);
 }
 
-/// **E6** Every election timer has a random part, drawn from the replica's seed.
+/// **E6** Every election timer has a random component, drawn from the replica's seed.
 #[test]
 fn e6_timers_are_random() {
     let membership = members(3, 8);

@@ -73,9 +73,10 @@ fn catch_up(bed: &mut Bed, from: u16, texts: &[&str]) {
     bed.sync();
 }
 
-/// **R10** A quorum read's point is the highest slot that a prepare quorum named, each voter in answer to
-/// the same round of Survey, of the membership that governs the slot after the point; or the asker's committed prefix
-/// when the round began, if that is higher. A round serves the reads that were asked before it began, and no other.
+/// **R10** A quorum read's index is the highest slot reported, in reply to one Survey round, by a
+/// prepare quorum of the membership in effect for the slot after the index; or the requester's
+/// committed prefix at the start of the round, if that is higher. A round serves only the reads
+/// that were requested before it started.
 #[test]
 fn r10_read_index_is_highest_slot_reported_by_a_prepare_quorum() {
     let mut bed = Bed::new(1, 5);
@@ -158,8 +159,8 @@ fn r10_round_completes_with_a_prepare_quorum_of_any_size() {
     assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
 }
 
-/// **R11** A voter names no slot below its committed prefix, none below a slot that it has accepted in,
-/// durably or not, and none below one that it knows to be chosen.
+/// **R11** The slot that a voter reports is not below its committed prefix, any slot in which it
+/// has accepted a value, durably or not, or any slot that it knows to be chosen.
 #[test]
 fn r11_voter_reports_its_highest_known_slot() {
     let mut bed = Bed::new(1, 3);
@@ -222,8 +223,9 @@ fn observer(own: u16) -> Bed {
     Bed::start(blank(own, &membership), Config::default())
 }
 
-/// **R12** An answer counts only for the round and the life of the asker that it names. Rounds are numbered
-/// within a life, each number used for one round. A read without its point is given up, and never answered.
+/// **R12** A reply counts only for the round and the requester's incarnation that it names. Rounds
+/// are numbered within an incarnation, and no number is reused. A read that gets no index fails and
+/// is never answered.
 #[test]
 fn r12_reply_to_an_earlier_incarnation_is_ignored() {
     let membership = members(3, 8);

@@ -29,9 +29,9 @@ fn rounds(bed: &mut Bed) -> Vec<(Recipients, u64)> {
     .collect()
 }
 
-/// **R1** A leader gives no read point before a prepare quorum of the membership that governs the next
-/// slot has promised its ballot, and its committed prefix includes every slot that its promises named or
-/// reported.
+/// **R1** A leader issues no read index until a prepare quorum of the membership in effect for the
+/// next slot has promised its ballot, and its committed prefix includes every slot and prefix
+/// reported in those promises.
 #[test]
 fn r1_new_leader_serves_no_read_until_reported_slots_are_committed() {
     let mut bed = Bed::new(1, 3);
@@ -60,9 +60,10 @@ fn r1_new_leader_serves_no_read_until_reported_slots_are_committed() {
     assert_eq!((bed.role(), rounds(&mut bed)), (Role::Leader, Vec::new()));
 }
 
-/// **R2** Without a lease, a read point is a leader's committed prefix, taken when a round of Confirm
-/// begins, and stands once an accept quorum of the membership that governs the slot after it has confirmed
-/// exactly that ballot and round, the leader itself counted. It serves the reads that were asked before the round began, and no other.
+/// **R2** Without a lease, a read index is the leader's committed prefix at the start of a Confirm
+/// round. It is valid once an accept quorum of the membership in effect for the slot after it,
+/// counting the leader, has confirmed exactly that ballot and round. It serves only the reads that
+/// were requested before the round started.
 #[test]
 fn r2_read_is_confirmed_only_by_a_round_that_began_after_it() {
     let mut bed = Bed::new(1, 5);
@@ -99,8 +100,8 @@ fn r2_read_is_confirmed_only_by_a_round_that_began_after_it() {
     assert_eq!(bed.replica.counters().read_rounds, 2);
 }
 
-/// **R3** A replica confirms a round only while it has promised nothing above its ballot; above, it
-/// answers with Reject.
+/// **R3** A replica confirms a round only if it has promised no ballot above the round's. Otherwise
+/// it replies with Reject.
 #[test]
 fn r3_replica_with_higher_promise_does_not_confirm() {
     let mut bed = Bed::new(1, 3);
@@ -131,7 +132,7 @@ fn r3_replica_with_higher_promise_does_not_confirm() {
     assert_eq!(bed.take_sent(), [], "the sender does not own the ballot");
 }
 
-/// **R4** A read is answered from a state that has applied its read point.
+/// **R4** A read is answered from a state that has applied its read index.
 ///
 /// The host enforces this rule. The core only supplies the read index, which may be above the
 /// applied slot.
@@ -156,8 +157,8 @@ fn r4_read_index_is_the_committed_not_the_applied_slot() {
     assert_eq!(bed.reads_ready, [(ticket, slot(1))]);
 }
 
-/// **R5** Rounds are numbered within a life, each number used for one round. A leader that stops
-/// leading answers no read that waits.
+/// **R5** Rounds are numbered within an incarnation, and no number is reused. A leader that stops
+/// leading answers none of the waiting reads.
 #[test]
 fn r5_pending_reads_fail_when_leadership_ends() {
     let mut bed = Bed::new(1, 3);
@@ -286,10 +287,11 @@ fn leased(own: u16) -> Bed {
 
 const LEASE: Duration = Duration::from_millis(400);
 
-/// **R7** A leader holds a lease until D · (1 − ρ) / (1 + ρ) has passed on its own clock since it first
-/// asked for a round that an accept quorum has confirmed, and only while the membership of that quorum
-/// governs the slot after its committed prefix. While it holds one, a read point is its committed prefix, at
-/// once, by a look at its clock that is later than the read.
+/// **R7** A leader holds a lease until D · (1 − ρ) / (1 + ρ) has passed on its own clock since it
+/// first sent a round that an accept quorum has confirmed, and only while that quorum's membership
+/// is in effect for the slot after its committed prefix. While it holds the lease, its committed
+/// prefix is immediately a read index, provided that it checks its clock after the read was
+/// requested.
 #[test]
 fn r7_lease_is_timed_from_the_start_of_its_round() {
     let mut bed = leased(1);
@@ -321,9 +323,10 @@ fn r7_lease_is_timed_from_the_start_of_its_round() {
     assert_eq!(bed.reads_ready.last(), Some(&(waits, slot(0))));
 }
 
-/// **R6** Whoever confirms a round grants its leader a lease: until D has passed on its own clock since
-/// then, it answers no Prepare of another replica at or above its promise, raises no ballot of its own, and
-/// confirms no round of another replica or of a lower ballot.
+/// **R6** A replica that confirms a round grants that leader a lease. Until D has passed on its own
+/// clock since the confirmation, it answers no Prepare from another replica at or above its
+/// promise, starts no ballot itself, and confirms no round from another replica or at a lower
+/// ballot.
 #[test]
 fn r6_grantor_promises_no_other_candidate() {
     let confirmed = |round| Body::from(Confirmed { ballot: ballot(1, 2), round });
@@ -413,8 +416,9 @@ fn r6_grantor_does_not_campaign() {
     assert!(bound < last_grant.after(LEASE + HEARTBEAT * 20), "{bound:?}");
 }
 
-/// **R8** A lease ends when its leader stops leading or hands over. The leader tells the highest round that
-/// it no longer relies on; grants of rounds up to that one end, others do not.
+/// **R8** A lease ends when its leader stops leading or transfers leadership. The leader announces
+/// the highest round that it no longer relies on. Grants for rounds up to that one end; other
+/// grants do not.
 #[test]
 fn r8_released_lease_frees_its_grantors() {
     let mut bed = leased(1);
@@ -442,9 +446,10 @@ fn r8_released_lease_frees_its_grantors() {
     assert!(promises(7));
 }
 
-/// **R9** A replica that starts answers no Prepare at or above its promise, and raises no ballot, until D has
-/// passed: it may have granted before. It may confirm the rounds of whoever was elected without it, for what it
-/// granted still holds it back from every candidate.
+/// **R9** After a start, a replica answers no Prepare at or above its promise, and starts no
+/// ballot, until D has passed, because it may have granted a lease before. It may confirm the
+/// rounds of a leader that was elected without it, since its earlier grant still keeps it from
+/// answering any candidate.
 #[test]
 fn r9_started_replica_waits_one_lease_before_promising() {
     let membership = leased(1).replica.membership().clone();

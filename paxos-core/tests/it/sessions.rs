@@ -38,9 +38,9 @@ fn ask(table: &mut SessionTable, session: u64, request: u64) -> Verdict {
     table.decide(id(session), number(request), number(0))
 }
 
-/// **S1** A request is named by its session and its number. It is applied where it first stands in
-/// the log with its session known, its number not acknowledged, and room to remember it; and nowhere
-/// after that.
+/// **S1** A request is identified by its session and its number. It is applied at its first
+/// position in the log at which its session is known, its number is not acknowledged, and there is
+/// space to record it. It is never applied after that.
 #[test]
 fn s1_request_is_applied_once_at_its_first_eligible_slot() {
     let mut table = table(&[1, 2]);
@@ -72,7 +72,7 @@ fn s1_request_is_applied_once_at_its_first_eligible_slot() {
 }
 
 /// **S2** A request whose number its session has acknowledged is not applied, whether or not it was
-/// before.
+/// applied before.
 #[test]
 fn s2_acknowledged_request_is_not_applied() {
     let mut table = table(&[1]);
@@ -95,8 +95,8 @@ fn s2_acknowledged_request_is_not_applied() {
     assert_eq!(table.decide(id(1), number(u64::MAX), number(0)), Verdict::Repeated);
 }
 
-/// **S3** A request of a session that is not known is not applied. A session is known from where it
-/// is opened on, until it is closed, expires, or gives way to another.
+/// **S3** A request from an unknown session is not applied. A session is known from the position at
+/// which it is opened until it is closed, expires or is evicted.
 #[test]
 fn s3_an_unknown_session_applies_nothing() {
     let mut table = table(&[]);
@@ -111,9 +111,9 @@ fn s3_an_unknown_session_applies_nothing() {
     assert!(table.is_empty());
 }
 
-/// **S4** A session expires with the first batch at which the highest clock so far is more than the
-/// session's time to live above what it was at the session's last use. Where there would be one
-/// session too many, the least recently used one gives way.
+/// **S4** A session expires at the first batch where the highest clock so far exceeds its value at
+/// the session's last use by more than the session's time to live. If a new session would exceed
+/// the limit, the least recently used one is evicted.
 #[test]
 fn s4_sessions_expire_by_batch_clock_and_are_evicted_by_last_use() {
     let mut table = table(&[]);
@@ -145,8 +145,8 @@ fn s4_sessions_expire_by_batch_clock_and_are_evicted_by_last_use() {
     assert_eq!(table.begin(clock(u64::MAX)), 0);
 }
 
-/// **S5** What is applied is a function of the log alone, from the first slot on, whatever a state
-/// machine includes by itself. Replies that are kept take no part in it.
+/// **S5** Which requests are applied depends only on the log, from the first slot on, whatever the
+/// state machine has persisted itself. Cached replies play no part in it.
 #[test]
 fn s5_cached_replies_do_not_affect_verdicts() {
     let few = Bounds { replies_max: 2, reply_bytes_max: 200, table_bytes_max: 300, ..bounds() };

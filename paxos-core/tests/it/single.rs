@@ -163,8 +163,8 @@ fn proposer_retries_above_the_highest_rejecting_ballot() {
     assert_eq!(register.begin().ballot, ballot(8, 1));
 }
 
-/// **C1** A register proposes, at each of its ballots once, the change of the value of the highest
-/// ballot that a prepare quorum named.
+/// **C1** A register proposes at most once per ballot. It proposes the result of applying its
+/// change to the highest-ballot value that a prepare quorum reported.
 #[test]
 fn c1_a_register_proposes_a_change_of_the_highest_value() {
     let mut register = Register::recover(id(1), three(), None);
@@ -185,8 +185,8 @@ fn c1_a_register_proposes_a_change_of_the_highest_value() {
     assert_eq!(asked, 1, "once per ballot");
 }
 
-/// **C2** A client of a register is answered, a read's too, only when an accept quorum has accepted
-/// what its own ballot proposed.
+/// **C2** A register answers a client, even for a read, only after an accept quorum has accepted
+/// the proposal made at that request's own ballot.
 #[test]
 fn c2_a_register_answers_when_its_own_ballot_is_chosen() {
     let mut register = Register::recover(id(1), three(), None);

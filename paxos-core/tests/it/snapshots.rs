@@ -49,8 +49,8 @@ fn gone(first: u64, trimmed: u64, committed: u64) -> Fetched {
     Fetched { first, values: Vec::new(), committed: slot(committed), trimmed }
 }
 
-/// **N1** A slot is trimmed only when it is applied here and a snapshot that includes it is durable
-/// here.
+/// **N1** A replica trims a slot only after it has applied that slot and has a durable snapshot
+/// that includes it.
 ///
 /// p24: `TigerBeetle` and redisraft trimmed the log before enough replicas held a snapshot of it.
 /// r43: `OmniPaxos` trimmed values that were chosen but not yet applied
@@ -80,8 +80,8 @@ fn n1_p24_r43_trim_requires_a_durable_snapshot_and_applied_slots() {
     assert_eq!(bed.replica.status().trimmed, slot(2));
 }
 
-/// **N2** A snapshot of a slot is made of a state that has applied that slot and none above. Images
-/// of one slot are equal on all replicas.
+/// **N2** A snapshot of a slot is taken from a state that has applied that slot and no later one.
+/// Images of the same slot are equal on all replicas.
 ///
 /// The host enforces this rule. The core delivers slots in order, and reports the same memberships
 /// for a slot on every replica.
@@ -101,10 +101,10 @@ fn n2_replicas_agree_on_snapshot_contents_for_a_slot() {
     assert_eq!(governs, meta(2).governs);
 }
 
-/// **N3** A replica that starts has committed and applied whatever its newest snapshot includes. If
-/// the log had not recorded that as committed, those slots are trimmed before anything in them is
-/// read. A replica whose log is trimmed beyond what its state machine and its newest snapshot
-/// include does not start.
+/// **N3** At startup, a replica treats everything in its newest snapshot as committed and applied.
+/// If the log had not recorded those slots as committed, they are trimmed before any of them is
+/// read. A replica does not start if its log is trimmed beyond both its state machine and its
+/// newest snapshot.
 ///
 /// t22, r33: power fails between a snapshot's rename and the trim. `TiKV` and `raft-rs` did not
 /// update the snapshot position and the log atomically.
@@ -165,9 +165,9 @@ fn n3_p26_r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
     assert_eq!((tail.trimmed, tail.applied, tail.committed), (slot(3), slot(5), slot(5)));
 }
 
-/// **N8** A snapshot that is damaged, or that the state machine cannot be restored from, does not count when
-/// a replica starts: an older one is the newest then, if the log has every slot above that. If there is none,
-/// the replica does not start.
+/// **N8** At startup, a replica ignores a snapshot that is damaged or that the state machine cannot
+/// be restored from. An older snapshot then counts as the newest, provided that the log has every
+/// slot above it. If there is no such snapshot, the replica does not start.
 ///
 /// The storage and the host pick that snapshot. The core treats it like any other.
 #[test]
@@ -224,9 +224,9 @@ fn p17_a_snapshot_that_names_other_voters_is_refused() {
     assert_eq!(bed.committed(), Slot::ZERO);
 }
 
-/// **N4** A snapshot is installed only when it is durable here, and only if it includes a slot that
-/// is not committed here: then what is committed, applied and trimmed becomes its slot, at once.
-/// Another changes nothing.
+/// **N4** A replica installs a snapshot only after it is durable locally, and only if it includes a
+/// slot that the replica has not committed. The committed, applied and trimmed positions then move
+/// to the snapshot's slot together. Any other snapshot changes nothing.
 ///
 /// r34: in openraft, a snapshot at an already committed position silently replaced the state.
 #[test]
@@ -299,7 +299,7 @@ fn n4_r35_queued_values_are_dropped_by_an_install() {
     assert_eq!(bed.applied, []);
 }
 
-/// **N5** A leader that has proposed in a slot which a snapshot includes, and has not seen that slot
+/// **N5** A leader that has proposed in a slot that a snapshot includes, and has not seen that slot
 /// chosen, stops leading before it installs the snapshot.
 ///
 /// Otherwise: only one follower receives the leader's Accept, a later leader gets another value
@@ -375,8 +375,9 @@ fn slots_chosen_above_a_snapshot_commit_right_after_install() {
     assert_eq!(bed.applied, [(slot(6), value("f"))]);
 }
 
-/// **N6** A replica asks for a snapshot only of a peer that said that its log begins above what is
-/// missing, and asks a connected peer whose log may reach back for the values first.
+/// **N6** A replica requests a snapshot only from a peer that reported that its log starts above
+/// the missing slots. It first requests the values from a connected peer whose log may still have
+/// them.
 ///
 /// r36: in openraft, a follower behind a purged log was never sent a snapshot.
 #[test]
@@ -439,7 +440,7 @@ fn n6_a_peer_that_starts_again_is_asked_for_values_again() {
     assert_eq!((fetches, bed.wanted.len()), (1, 1));
 }
 
-/// **N7** The clock of a snapshot counts as that of a batch in its slots (V1).
+/// **N7** A snapshot's clock counts as the clock of a batch in its slots (V1).
 #[test]
 fn n7_new_batches_are_stamped_above_the_snapshot() {
     let clock = LogClock::from_millis(500);

@@ -76,8 +76,9 @@ fn transfer(bed: &mut Bed, to: u16) -> Result<(), TransferError> {
     asked
 }
 
-/// **E7** A leader that hands over assigns no new slot until it stops leading, or until an election
-/// timeout has passed since it was asked to, or until its heir votes no more: then it goes on as before.
+/// **E7** During a transfer the leader assigns no new slot. This lasts until it stops leading, or
+/// until an election timeout has passed since the request or the target is no longer a voter; in
+/// the last two cases it resumes normal operation.
 #[test]
 fn e7_no_slot_is_assigned_for_an_election_timeout() {
     let (mut bed, own) = leader();
@@ -144,9 +145,9 @@ fn transfer_waits_half_its_timeout_for_in_flight_slots() {
     assert_eq!((counters.transfers_done, counters.transfers_given_up), (1, 0));
 }
 
-/// **E8** A leader hands over to a voter of the next slot that is connected, says that it is
-/// quorum-connected, and has committed, or accepted under this leader, a slot no more than a window below
-/// the leader's prefix; to one at a time.
+/// **E8** A leader transfers to one target at a time. The target is a voter for the next slot, is
+/// connected, reports being quorum-connected, and has committed, or accepted under this leader, a
+/// slot at most one window below the leader's prefix.
 #[test]
 fn e8_transfer_target_must_be_a_connected_up_to_date_voter() {
     let (mut bed, own) = leader();
@@ -227,9 +228,10 @@ fn observer_is_not_a_transfer_target() {
     assert_eq!(bed.replica.transfer_candidates(), []);
 }
 
-/// **E9** A replica that hears a Transfer under the ballot of the leader that it hears and follows
-/// campaigns at once. E3 does not hold it back; E2, E4, E5 and a grant (R6, R9) do. Under any other ballot a Transfer is
-/// no reason to campaign, nor is one that names less than what the hearer has committed: that leader went on.
+/// **E9** A replica campaigns immediately when it receives a Transfer with the ballot of the leader
+/// that it hears from and follows. E3 does not prevent this; E2, E4, E5 and a lease grant (R6, R9)
+/// do. A Transfer with any other ballot starts no campaign. Nor does one whose prefix is below the
+/// receiver's committed prefix, because that leader has since resumed.
 #[test]
 fn e9_transfer_from_current_leader_starts_a_campaign() {
     let (mut bed, led) = follower();
@@ -384,8 +386,9 @@ fn with_priority(own: u16, priority: u8) -> Bed {
     Bed::start(blank(own, &members(3, 8)), config)
 }
 
-/// **E10** A replica whose election timer is due, while a connected and quorum-connected voter says a
-/// higher priority or is known to have trimmed a slot that this replica lacks, gives way to it once: it waits for one more `election_jitter`.
+/// **E10** When a replica's election timer fires, it defers once, by one more `election_jitter`, if
+/// a connected and quorum-connected voter reports a higher priority or is known to have trimmed a
+/// slot that this replica lacks.
 #[test]
 fn e10_higher_priority_replica_campaigns_first() {
     let campaigns_after = |own: u8, other: u8, connectivity: Connectivity| {
@@ -460,9 +463,9 @@ fn priorities(of_two: u8, of_three: u8) -> impl Fn(u16, &mut Heartbeat) {
     }
 }
 
-/// **E11** A leader hands over by itself to a voter of higher priority that E8 allows, once its reign
-/// is four election timeouts old. It waits twice as long, up to 64 times, if it got the lead back soon
-/// after the last time.
+/// **E11** Once it has led for four election timeouts, a leader automatically transfers leadership
+/// to a higher-priority voter that E8 allows. Each time it regains leadership soon after such a
+/// transfer, it waits twice as long, up to a factor of 64.
 #[test]
 fn e11_leader_transfers_to_higher_priority_voter_with_backoff() {
     let mut bed = with_priority(1, 1);

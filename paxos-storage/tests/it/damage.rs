@@ -208,8 +208,9 @@ fn damage_value(fs: &SimFs, seed: u8) {
     }
 }
 
-/// **X1** Of each slot above the trimmed prefix, storage gives back the last thing that was recorded, or says that it
-/// is lost. It gives back the promise and the recorded prefix, and what it remembers of peers and memberships, or fails.
+/// **X1** For each slot above the trimmed prefix, storage returns the last thing recorded or
+/// reports the slot as lost. It returns the promise, the recorded prefix and its records of peers
+/// and memberships, or it fails.
 #[test]
 fn x1_value_replaced_by_a_lost_record_is_not_returned() {
     let fs = SimFs::new();
@@ -320,7 +321,7 @@ fn x1_flip_in_the_records_of_a_start_does_not_prevent_the_next() {
     }
 }
 
-/// **X4** What is lost stays lost at each start, until something recorded later makes it good.
+/// **X4** A loss is reported again at every start, until a later record repairs it.
 #[test]
 fn x4_loss_is_reported_at_each_start_until_repaired() {
     for last in [false, true] {

@@ -365,8 +365,9 @@ async fn p35_refuses_image_of_machine_ahead_of_log() {
     assert!(matches!(bed.told.try_recv(), Ok(WorkerEvent::Given(ImageResult::Image(..)))));
 }
 
-/// **H1** What a node says of its state after a slot is a digest of a state that includes that slot and none
-/// above; it is said of slots whose number is a multiple of one number, the same on all nodes.
+/// **H1** The digest that a node reports for a slot is of a state that includes that slot and no
+/// later one. Digests are reported for the slots that are multiples of an interval, which is the
+/// same on all nodes.
 #[tokio::test]
 async fn h1_digest_covers_exactly_its_slot() {
     let (log, other) = (Log::default(), Log::default());
@@ -394,7 +395,7 @@ async fn h1_digest_covers_exactly_its_slot() {
     assert_eq!(marks(&mut ahead), expected[1..3], "its state is already past slot 3");
 }
 
-/// **U4** The level never falls: each number of it is the highest that was named in a slot.
+/// **U4** The level never decreases: each of its numbers is the highest named in any slot.
 #[tokio::test]
 async fn u4_the_level_never_falls() {
     let log = Log::default();

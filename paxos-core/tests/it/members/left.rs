@@ -10,8 +10,9 @@ fn left(number: u16) -> FormerMember {
     FormerMember { id: id(number), keys: keyed(number).keys }
 }
 
-/// **M11** Whoever proves to have a key of a replica that left, and of no member, is told that it is removed,
-/// and gets no link: nothing that it says is heard.
+/// **M11** A peer that proves possession of a key that belongs to a former member, and to no
+/// current member, is notified of its removal and gets no link: everything that it sends is
+/// ignored.
 ///
 /// The transport is responsible for links. This test checks the notice, and that it is withheld
 /// until the removed replica is no longer needed.

@@ -18,9 +18,9 @@ use paxos::core::port::{
     Blocking, Format, LoadRange, Loaded, Recovered, RecoveredVote, Start, Storage, StorageError,
 };
 use paxos::core::sim::suite::storage::{Testbed, run};
-use paxos::core::snapshot::Governs;
+use paxos::core::snapshot::EffectiveMembership;
 use paxos::core::value::Value;
-use paxos::{Ballot, ReplicaId, Room, Slot};
+use paxos::{Ballot, DiskSpace, ReplicaId, Slot};
 use redb::{
     Database, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, WriteTransaction,
 };
@@ -155,7 +155,9 @@ fn read_tables(write: &WriteTransaction, recovered: &mut Recovered) -> Result<()
         let membership = decode_membership(bytes.value()).map_err(corrupt)?;
         match from.value() {
             0 => recovered.format.membership = membership,
-            from => recovered.governs.push(Governs { from: Slot::new(from), membership }),
+            from => {
+                recovered.governs.push(EffectiveMembership { from: Slot::new(from), membership })
+            }
         }
     }
     Ok(())
@@ -257,8 +259,8 @@ impl Storage for Store {
         Ok(Loaded { values, trimmed })
     }
 
-    fn room(&self) -> Room {
-        Room::Ample
+    fn room(&self) -> DiskSpace {
+        DiskSpace::Ample
     }
 
     fn blocking(&self) -> Blocking {

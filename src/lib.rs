@@ -171,7 +171,9 @@ pub use paxos_core::ids::{
 pub use paxos_core::membership::{Change, KeyPin, Member, Membership};
 pub use paxos_core::message::Connectivity;
 pub use paxos_core::output::{Halt, RecoverError, Role, Status};
-pub use paxos_core::port::{Format, Room, StorageError};
+#[doc(hidden)]
+pub use paxos_core::port::Room;
+pub use paxos_core::port::{DiskSpace, Format, StorageError};
 pub use paxos_core::quorum::QuorumRule;
 pub use paxos_core::snapshot::ImageDigest;
 pub use paxos_core::value::Level;

@@ -8,7 +8,7 @@ use paxos_core::durable::Durable;
 use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::membership::Change;
 use paxos_core::output::LoadTicket;
-use paxos_core::port::{Loaded, Room, SnapshotReader, StorageError};
+use paxos_core::port::{DiskSpace, Loaded, SnapshotReader, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 use tokio::sync::oneshot;
@@ -57,7 +57,7 @@ pub(crate) enum ApplyMsg<W> {
 /// A message from a worker to the driver.
 #[derive(Debug)]
 pub(crate) enum WorkerEvent {
-    Durable(Vec<Durable>, Room),
+    Durable(Vec<Durable>, DiskSpace),
     Loaded(LoadTicket, Loaded),
     /// The apply task's reply to [`ApplyMsg::Image`].
     Given(ImageResult),

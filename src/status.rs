@@ -8,7 +8,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
 use paxos_core::membership::Membership;
 use paxos_core::output::{Counters, Status};
-use paxos_core::port::{Room, TransportCounters};
+use paxos_core::port::{DiskSpace, TransportCounters};
 use paxos_core::replica::Replica;
 use paxos_core::value::Level;
 
@@ -24,7 +24,7 @@ pub struct NodeStatus {
     /// The replica's status. Its `applied` is the state machine's last applied slot.
     pub replica: Status,
     /// Whether the storage has space for new commands.
-    pub room: Room,
+    pub room: DiskSpace,
     /// Snapshots stored, being made and being transferred.
     pub snapshots: SnapshotStatus,
     /// The result of comparing state and history with the other members.
@@ -236,7 +236,7 @@ pub(crate) struct Published {
     /// The time of publication.
     pub(crate) at: Time,
     pub(crate) status: Status,
-    pub(crate) room: Room,
+    pub(crate) room: DiskSpace,
     pub(crate) snapshots: SnapshotStatus,
     pub(crate) comparison: ComparisonStatus,
     /// The level that each peer announced.
@@ -258,7 +258,7 @@ impl Published {
         Self {
             at: Time::ZERO,
             status,
-            room: Room::Ample,
+            room: DiskSpace::Ample,
             membership: replica.membership().clone(),
             memberships: replica.memberships(),
             snapshots: SnapshotStatus::default(),

@@ -17,7 +17,7 @@ use paxos::core::message::Message;
 use paxos::core::output::{Output, Recipients, Role};
 use paxos::core::port::{Format, Recovered};
 use paxos::core::replica::Replica;
-use paxos::core::snapshot::{Governs, ImageDigest, SnapshotMeta};
+use paxos::core::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 use paxos::core::value::{Command, Value};
 
 /// Each replica trims its log after this many commands.
@@ -41,7 +41,10 @@ fn snapshot(replica: &Replica, slot: Slot) -> SnapshotMeta {
         group: GroupId::default(),
         slot,
         clock: LogClock::default(),
-        governs: vec![Governs { from: Slot::FIRST, membership: replica.membership().clone() }],
+        governs: vec![EffectiveMembership {
+            from: Slot::FIRST,
+            membership: replica.membership().clone(),
+        }],
         bytes: 0,
         digest: ImageDigest::default(),
     }

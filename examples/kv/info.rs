@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
-use paxos::{Metrics, NodeStatus, Room, Slot, SnapshotStatus};
+use paxos::{DiskSpace, Metrics, NodeStatus, Slot, SnapshotStatus};
 use tokio::runtime::Handle;
 
 use crate::command::InfoSection;
@@ -139,7 +139,7 @@ fn paxos(status: &NodeStatus, summary: &Summary) -> String {
         .line("connected_peer_ids", peers.join(","))
         .line("trimmed", replica.trimmed.number())
         .line("incarnation", replica.incarnation)
-        .line("storage_full", u8::from(status.room == Room::Full))
+        .line("storage_full", u8::from(status.room == DiskSpace::Full))
         .0
 }
 

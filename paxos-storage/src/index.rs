@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{GroupId, Incarnation, LogClock, ReplicaId, Slot};
-use paxos_core::snapshot::Governs;
+use paxos_core::snapshot::EffectiveMembership;
 
 use crate::layout::{GroupCheckpoint, Progress};
 use crate::locations::{Holds, Location, Locations};
@@ -29,7 +29,7 @@ pub(crate) struct Group {
     pub(crate) peers: BTreeMap<ReplicaId, Incarnation>,
     /// Memberships by first effective slot, ascending. Trimming keeps the one in effect after the
     /// trimmed prefix, and its predecessor.
-    pub(crate) governs: Vec<Governs>,
+    pub(crate) governs: Vec<EffectiveMembership>,
     /// The peer that refused this directory, and the incarnation it remembers.
     pub(crate) refused: Option<(ReplicaId, Incarnation)>,
     /// The record to read for each slot above `trimmed`.
@@ -57,7 +57,7 @@ impl Group {
     }
 
     /// Records a membership and the first slot for which it is in effect.
-    pub(crate) fn govern(&mut self, governs: Governs) {
+    pub(crate) fn govern(&mut self, governs: EffectiveMembership) {
         if self.governs.last().is_none_or(|last| last.from < governs.from) {
             self.governs.push(governs);
         }

@@ -13,7 +13,7 @@ use bytes::Buf;
 use paxos_core::ballot::Ballot;
 use paxos_core::codec::{decode_membership, encode_membership};
 use paxos_core::ids::{ClusterId, GroupId, Incarnation, LogClock, ReplicaId, Slot};
-use paxos_core::snapshot::Governs;
+use paxos_core::snapshot::EffectiveMembership;
 
 /// The format version of META and the log.
 pub(crate) const VERSION: u16 = 7;
@@ -545,7 +545,7 @@ pub(crate) struct GroupCheckpoint {
     pub(crate) refused: Option<(ReplicaId, Incarnation)>,
     pub(crate) peers: Vec<(ReplicaId, Incarnation)>,
     /// The memberships after the initial one, each with its first effective slot.
-    pub(crate) governs: Vec<Governs>,
+    pub(crate) governs: Vec<EffectiveMembership>,
 }
 
 /// The payload of a Checkpoint record.
@@ -589,7 +589,7 @@ impl Checkpoint {
                 out.extend_from_slice(&peer.number().to_le_bytes());
                 out.extend_from_slice(&incarnation.bits().to_le_bytes());
             }
-            for Governs { from, membership } in &group.governs {
+            for EffectiveMembership { from, membership } in &group.governs {
                 let membership = encode_membership(membership);
                 out.extend_from_slice(&from.number().to_le_bytes());
                 out.extend_from_slice(&count(membership.len()));
@@ -639,13 +639,13 @@ fn take_group(rest: &mut &[u8]) -> Option<GroupCheckpoint> {
     Some(GroupCheckpoint { group, progress, trimmed, refused, peers, governs })
 }
 
-fn take_governs(rest: &mut &[u8]) -> Option<Governs> {
+fn take_governs(rest: &mut &[u8]) -> Option<EffectiveMembership> {
     let from = Slot::new(rest.try_get_u64_le().ok()?);
     let len = rest.try_get_u32_le().ok()? as usize;
     let (membership, after) = rest.split_at_checked(len)?;
     *rest = after;
     let membership = decode_membership(membership).ok()?;
-    Some(Governs { from, membership })
+    Some(EffectiveMembership { from, membership })
 }
 
 fn take_flag(rest: &mut &[u8]) -> Option<bool> {

@@ -21,7 +21,7 @@ use paxos_core::codec::decode_value;
 use paxos_core::durable::WriteBatch;
 use paxos_core::ids::{GroupId, Incarnation, Slot};
 use paxos_core::message::Origin;
-use paxos_core::port::{LoadRange, Loaded, Room, StorageError};
+use paxos_core::port::{DiskSpace, LoadRange, Loaded, StorageError};
 use paxos_core::value::Value;
 
 use crate::error::{damaged_since_start, failed};
@@ -346,8 +346,8 @@ impl<F: FileSystem> Log<F> {
         self.groups.get(&group)
     }
 
-    pub(crate) fn room(&self) -> Room {
-        if self.spares.is_full() { Room::Full } else { Room::Ample }
+    pub(crate) fn room(&self) -> DiskSpace {
+        if self.spares.is_full() { DiskSpace::Full } else { DiskSpace::Ample }
     }
 
     /// Reads values back.

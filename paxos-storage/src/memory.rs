@@ -13,10 +13,10 @@ use paxos_core::ballot::Ballot;
 use paxos_core::durable::{Durable, Write, WriteBatch};
 use paxos_core::ids::{GroupId, Incarnation, LogClock, ReplicaId, Slot};
 use paxos_core::port::{
-    Blocking, Format, LoadRange, Loaded, Recovered, RecoveredVote, Room, SnapshotStore, Start,
+    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, RecoveredVote, SnapshotStore, Start,
     Storage, StorageError,
 };
-use paxos_core::snapshot::Governs;
+use paxos_core::snapshot::EffectiveMembership;
 use paxos_core::value::Value;
 
 use snapshots::{Images, MemorySnapshots};
@@ -47,7 +47,7 @@ struct MemoryLog {
     trimmed: Slot,
     clock: LogClock,
     peers: BTreeMap<ReplicaId, Incarnation>,
-    governs: Vec<Governs>,
+    governs: Vec<EffectiveMembership>,
     /// The slots above `trimmed`.
     slots: VecDeque<Entry>,
     /// Slots far beyond `slots`, in which a lagging replica may vote.
@@ -136,7 +136,8 @@ impl MemoryLog {
             }
             Write::Committed(through) => self.committed = self.committed.max(*through),
             Write::Governs { from, membership } => {
-                self.governs.push(Governs { from: *from, membership: (**membership).clone() });
+                self.governs
+                    .push(EffectiveMembership { from: *from, membership: (**membership).clone() });
             }
             Write::Trimmed(through) => self.trim(*through),
             Write::Peer { peer, incarnation } => {
@@ -306,8 +307,8 @@ impl Storage for MemoryStorage {
         Ok(loaded)
     }
 
-    fn room(&self) -> Room {
-        Room::Ample
+    fn room(&self) -> DiskSpace {
+        DiskSpace::Ample
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {

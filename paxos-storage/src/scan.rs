@@ -19,7 +19,7 @@ use bytes::Buf;
 use paxos_core::codec::decode_membership;
 use paxos_core::ids::{GroupId, LogClock, Slot};
 use paxos_core::port::StorageError;
-use paxos_core::snapshot::Governs;
+use paxos_core::snapshot::EffectiveMembership;
 
 use crate::error::{corrupt, other_version};
 use crate::fs::FileSystem;
@@ -566,7 +566,7 @@ impl<F: FileSystem> Reading<'_, F> {
             }
             Kind::Governs => {
                 let membership = decode_membership(record.payload).ok()?;
-                group.govern(Governs { from: slot, membership });
+                group.govern(EffectiveMembership { from: slot, membership });
             }
             Kind::Refused => group.refused = Some(take_peer(record.payload)?),
             Kind::Checkpoint | Kind::Freed | Kind::Seal | Kind::Watermark => {}

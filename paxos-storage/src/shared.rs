@@ -17,7 +17,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Slot};
 use paxos_core::port::{
-    Blocking, LoadRange, Loaded, Recovered, Room, SnapshotStore, Storage, StorageError,
+    Blocking, DiskSpace, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
 };
 
 /// A log shared by several nodes in one process, one node per group.
@@ -73,7 +73,7 @@ impl SharedLog {
 
     /// Returns the storage for one group's node. Each group can be recovered only once.
     pub fn group(&self, group: GroupId) -> GroupLog {
-        GroupLog { group, state: Arc::clone(&self.state), room: Room::Ample }
+        GroupLog { group, state: Arc::clone(&self.state), room: DiskSpace::Ample }
     }
 }
 
@@ -83,7 +83,7 @@ pub struct GroupLog {
     group: GroupId,
     state: Arc<SharedState>,
     /// The disk space reported after the last write.
-    room: Room,
+    room: DiskSpace,
 }
 
 struct SharedState {
@@ -119,7 +119,7 @@ enum State {
     Failed,
 }
 
-type Written = (Vec<Durable>, Room);
+type Written = (Vec<Durable>, DiskSpace);
 
 impl fmt::Debug for SharedState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -229,7 +229,7 @@ impl Storage for GroupLog {
         self.state.shared()?.storage.load(range)
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> DiskSpace {
         self.room
     }
 

@@ -16,7 +16,7 @@ use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Incarnation, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::port::{
-    Blocking, Format, LoadRange, Loaded, Recovered, Room, SnapshotStore, Storage, StorageError,
+    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
 };
 
 use crate::descriptors::{RetryFs, WaitPermit};
@@ -381,10 +381,10 @@ impl<F: FileSystem> Storage for Wal<F> {
 
     /// While the disk is full, an empty [`Storage::persist`] retries creating a spare segment. A
     /// trim that frees a segment also provides one.
-    fn room(&self) -> Room {
+    fn room(&self) -> DiskSpace {
         match &self.phase {
             Phase::Running { log, .. } => log.room(),
-            Phase::Opened | Phase::Poisoned => Room::Ample,
+            Phase::Opened | Phase::Poisoned => DiskSpace::Ample,
         }
     }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use paxos_core::codec::{encode_membership, value_kind};
 use paxos_core::durable::{Write, WriteBatch};
 use paxos_core::ids::{GroupId, Slot};
-use paxos_core::snapshot::Governs;
+use paxos_core::snapshot::EffectiveMembership;
 use paxos_core::value::Value;
 
 use crate::index::{Group, Segments};
@@ -170,7 +170,10 @@ impl Writer {
             }
             Write::Governs { from, membership } => {
                 self.put(of(Kind::Governs, *from), &encode_membership(membership));
-                group.govern(Governs { from: *from, membership: (**membership).clone() });
+                group.govern(EffectiveMembership {
+                    from: *from,
+                    membership: (**membership).clone(),
+                });
             }
             Write::Trimmed(through) => {
                 self.put(of(Kind::Trimmed, *through), &[]);

@@ -16,7 +16,7 @@ use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
 use paxos_core::ids::ReplicaId;
-use paxos_core::membership::{Former, KeyPin, Member, Membership};
+use paxos_core::membership::{FormerMember, KeyPin, Member, Membership};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ClientConfig, Resumption};
@@ -197,7 +197,7 @@ pub(crate) struct FormerMembers {
 
 impl FormerMembers {
     /// `frame` is the encoded notice, including its header.
-    pub(crate) fn new(former: &[Former], frame: Bytes) -> Self {
+    pub(crate) fn new(former: &[FormerMember], frame: Bytes) -> Self {
         let pins = former.iter().flat_map(|left| left.keys.iter().map(|pin| (*pin, left.id)));
         Self { owner_by_pin: pins.collect(), frame }
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use paxos_core::ids::{Incarnation, ReplicaId};
-use paxos_core::membership::{Former, Member, Membership};
+use paxos_core::membership::{FormerMember, Member, Membership};
 use paxos_core::port::{Frame, Released, Sent, Transport, TransportCounters, TransportEvent};
 use quinn::Endpoint;
 use tokio::task::JoinHandle;
@@ -262,7 +262,7 @@ impl Transport for QuicTransport {
         invalid.map(|(id, _)| id).collect()
     }
 
-    fn set_former(&mut self, former: &[Former], farewell: &Frame) {
+    fn set_former(&mut self, former: &[FormerMember], farewell: &Frame) {
         let header = wire::header(farewell.len() as u32, farewell.channel);
         let mut frame = header.to_vec();
         farewell.chunks.iter().for_each(|chunk| frame.extend_from_slice(chunk));

@@ -15,7 +15,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::codec::BATCH_HEADER_LEN;
 use paxos_core::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
 use paxos_core::output::NotProposed;
-use paxos_core::port::{Channel, Frame, Lane, Room, Sent};
+use paxos_core::port::{Channel, DiskSpace, Frame, Lane, Sent};
 use paxos_core::trace::Event;
 use paxos_core::value::Batch;
 
@@ -53,7 +53,7 @@ impl<W: Waiter> Driver<W> {
             return;
         }
         while let Some(mut proposal) = self.queue.next(now) {
-            if self.room == Room::Full {
+            if self.room == DiskSpace::Full {
                 self.refuse_forwards(&mut proposal, Refusal::StorageFull);
                 self.fail(proposal, Rejection::StorageFull);
                 continue;

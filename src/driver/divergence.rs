@@ -1,5 +1,5 @@
 //! Detects diverged state machines by comparing their digests. See "Equal states" in protocol.md;
-//! ZooKeeper and etcd have similar checks.
+//! etcd has a similar check.
 //!
 //! # Invariants
 //!

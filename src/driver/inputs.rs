@@ -4,7 +4,7 @@ use core::task::{Context, Poll};
 
 use paxos_core::ids::Time;
 use paxos_core::message::{Body, Message};
-use paxos_core::port::{Channel, Room, TransportEvent};
+use paxos_core::port::{Channel, DiskSpace, TransportEvent};
 use paxos_core::trace::Event;
 
 use crate::driver::{Driver, packet};
@@ -57,7 +57,7 @@ impl<W: Waiter> Driver<W> {
                         // Keep the remaining space for promises and trims. To the protocol the
                         // message is lost: other replicas vote, and the value is fetched later. A
                         // full node should not take over leadership either.
-                        Ok(message) if self.room == Room::Full && needs_space(&message) => {
+                        Ok(message) if self.room == DiskSpace::Full && needs_space(&message) => {
                             self.shared.meters.dropped_no_room.add(1);
                         }
                         // The core fetches again, from another peer if there is one.
@@ -152,13 +152,13 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn on_room(&mut self, room: Room) {
+    fn on_room(&mut self, room: DiskSpace) {
         if room != core::mem::replace(&mut self.room, room) {
             match room {
-                Room::Full => {
+                DiskSpace::Full => {
                     tracing::warn!(replica = %self.id, "storage full: commands are refused");
                 }
-                Room::Ample => {
+                DiskSpace::Ample => {
                     tracing::info!(replica = %self.id, "storage has space again");
                     self.note_space();
                 }

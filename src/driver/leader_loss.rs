@@ -18,7 +18,7 @@ impl<W: Waiter> Driver<W> {
         match leader {
             Some(ballot) if leads => tracing::info!(%replica, %ballot, "became leader"),
             Some(ballot) => {
-                tracing::info!(%replica, leader = %ballot.leader(), %ballot, "following a leader")
+                tracing::info!(%replica, leader = %ballot.leader(), %ballot, "following a leader");
             }
             None => tracing::info!(%replica, "no leader is known"),
         }

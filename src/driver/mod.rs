@@ -46,7 +46,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::config::Config;
 use paxos_core::ids::{ClientId, GroupId, Incarnation, ReplicaId, Slot, Time};
 use paxos_core::message::Message;
-use paxos_core::port::{Room, Transport, TransportEvent};
+use paxos_core::port::{DiskSpace, Transport, TransportEvent};
 use paxos_core::replica::Replica;
 use paxos_core::trace::{Event, Packet};
 use tokio::sync::mpsc;
@@ -115,7 +115,7 @@ pub(crate) struct Driver<W> {
     peer_configs: PeerConfigs,
     failover: Failover,
     disk: WriteTracker,
-    room: Room,
+    room: DiskSpace,
     stop: Option<StopReason>,
     /// Slots proposed here and not yet committed.
     rounds: VecDeque<Round>,

@@ -150,7 +150,7 @@ impl<W: Waiter> Driver<W> {
                 self.finish_snapshot(&newest.ok_or(MakeSnapshotError::Nothing), now);
             }
             ImageResult::Nothing(why) => {
-                self.finish_snapshot(&Err(MakeSnapshotError::Failed(why)), now)
+                self.finish_snapshot(&Err(MakeSnapshotError::Failed(why)), now);
             }
         }
     }
@@ -174,7 +174,7 @@ impl<W: Waiter> Driver<W> {
                 self.trim_and_prune(now);
             }
             SnapshotEvent::Made(Err(why)) => {
-                self.finish_snapshot(&Err(MakeSnapshotError::Failed(why)), now)
+                self.finish_snapshot(&Err(MakeSnapshotError::Failed(why)), now);
             }
             SnapshotEvent::Began(name, held) => self.snapshots.receiver.began(name, held, now),
             SnapshotEvent::Written(name, held) => self.snapshots.receiver.written(name, held, now),
@@ -327,7 +327,7 @@ impl<W: Waiter> Driver<W> {
         for request in self.shared.take_log_requests() {
             match (request, self.snapshots.newest().cloned()) {
                 (LogRequest::Lend(request), Some(newest)) => {
-                    self.submit_snapshot_job(SnapshotJob::Lend(newest, request))
+                    self.submit_snapshot_job(SnapshotJob::Lend(newest, request));
                 }
                 // The caller may have stopped waiting.
                 (LogRequest::Lend(request), None) => {

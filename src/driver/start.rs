@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use paxos_core::config::Config;
 use paxos_core::ids::{ClientId, Incarnation, ReplicaId, Slot, Time};
-use paxos_core::port::{Format, Room, Transport};
+use paxos_core::port::{DiskSpace, Format, Transport};
 use paxos_core::replica::Replica;
 use tokio::sync::mpsc;
 
@@ -106,7 +106,7 @@ impl<W: Waiter> Driver<W> {
             history,
             releases: Releases::default(),
             disk: WriteTracker::default(),
-            room: Room::Ample,
+            room: DiskSpace::Ample,
             stop: None,
             rounds: VecDeque::new(),
             intake: Intake::new(reached),

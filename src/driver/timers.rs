@@ -1,7 +1,7 @@
 //! Periodic work, shutdown, and the next wake-up.
 
 use paxos_core::ids::Time;
-use paxos_core::port::Room;
+use paxos_core::port::DiskSpace;
 
 use crate::driver::Driver;
 use crate::error::{ClientError, Rejection, StopReason};
@@ -39,7 +39,7 @@ impl<W: Waiter> Driver<W> {
         if let Some(waited) = self.disk.overdue(now, self.config.disk_stall) {
             tracing::warn!(replica = %self.id, ?waited, "slow storage: a write has not returned");
         }
-        if self.room == Room::Full && self.stop.is_none() {
+        if self.room == DiskSpace::Full && self.stop.is_none() {
             // Only a write refreshes the disk space, and a full node writes nothing else.
             let intake = &mut self.intake;
             intake.jobs.push(Job::Persist(Vec::new()));
@@ -65,7 +65,7 @@ impl<W: Waiter> Driver<W> {
         let reads = !self.reads.is_empty() || !self.quorum_reads.is_empty();
         let mut at_latest = |at: Time| due = Some(due.map_or(at, |due| due.min(at)));
         let waits = !self.queue.is_empty() || self.forwarder.unanswered() > 0 || reads;
-        if waits || self.room == Room::Full {
+        if waits || self.room == DiskSpace::Full {
             at_latest(self.timer.tended.after(SWEEP_INTERVAL));
         }
         if let Some(at) = self.queue.retry_at()

@@ -9,7 +9,7 @@ use core::time::Duration;
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Time};
-use paxos_core::port::Room;
+use paxos_core::port::DiskSpace;
 use tokio::sync::oneshot;
 
 use crate::driver::Driver;
@@ -65,7 +65,7 @@ impl<W: Waiter> Driver<W> {
         }
         if self.shared.closing() == Closing::Graceful && self.transfers.close_by.is_none() {
             self.begin_shutdown_transfer(now);
-        } else if self.leads && self.room == Room::Full && self.transfers.full_at <= now {
+        } else if self.leads && self.room == DiskSpace::Full && self.transfers.full_at <= now {
             self.transfer_from_full_disk(now);
         }
     }
@@ -124,7 +124,7 @@ impl<W: Waiter> Driver<W> {
 
     /// Whether to hold commands rather than reject them, since the next leader may have space.
     pub(super) fn holds_commands(&self) -> bool {
-        self.room == Room::Full && self.replica.transferring().is_some()
+        self.room == DiskSpace::Full && self.replica.transferring().is_some()
     }
 
     /// Starts the transfer that precedes a shutdown.

@@ -105,7 +105,9 @@ impl HistoryCheck {
             new_conflicts: Vec::new(),
             outbox: Vec::new(),
         };
-        snapshot.into_iter().for_each(|meta| check.on_installed(meta));
+        if let Some(meta) = snapshot {
+            check.on_installed(meta);
+        }
         check
     }
 

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::session::Bounds;
 use paxos_core::sim::linear::{History, OperationId, Outcome};
-use paxos_core::sim::{ClientAction, Fleet, Host, HostInit, Options, RequestCounts, Rng, Temper};
+use paxos_core::sim::{ClientAction, Fleet, Host, HostInit, Options, RequestCounts, Rng, Workload};
 use paxos_core::value::Command;
 
 use crate::error::{ClientError, Rejection, Uncertainty};
@@ -114,7 +114,7 @@ pub(super) struct SimFleet<M: StateMachine> {
     setting: Arc<Setting<M>>,
     common: Common<M>,
     election_timeout: Duration,
-    temper: Temper,
+    temper: Workload,
     /// Nodes that clients may contact.
     reached: Vec<ReplicaId>,
     /// Draws the requests. Their timing comes from the simulator's generator.
@@ -286,7 +286,7 @@ where
         let full = if rng.chance(300) { rng.between(1, 100) as u32 } else { 0 };
         let full = Arc::new(AtomicU32::new(if usual { 0 } else { full }));
         let mut drawn = draw_options(&mut rng);
-        if options.temper == Temper::Hurried && rng.chance(600) {
+        if options.temper == Workload::Hurried && rng.chance(600) {
             drawn.session_ttl = rng.duration(Duration::from_millis(40), Duration::from_millis(200));
         }
         let node_options = if usual { NodeOptions::default() } else { drawn };
@@ -350,7 +350,7 @@ where
     /// Returns a client with a random timeout for node `at`, if the node is running.
     fn door(&mut self, at: ReplicaId) -> Option<Client<Watched<M>>> {
         let place = self.places[usize::from(at.number()) - 1].as_ref()?;
-        let most = if self.temper == Temper::Hurried { 2 } else { PATIENCE_MAX };
+        let most = if self.temper == Workload::Hurried { 2 } else { PATIENCE_MAX };
         let patience = self.election_timeout * self.rng.between(1, most) as u32;
         let client = place.client.clone().with_timeout(patience);
         self.raiser.before_request(at, &client, &self.common.ledger);

@@ -23,7 +23,9 @@ use paxos_core::membership::{Change, Member};
 use paxos_core::output::{Counters, Status, StatusSummary};
 use paxos_core::port::{Recovered, SnapshotStore, TransportEvent};
 use paxos_core::session::Bounds;
-use paxos_core::sim::{ClockReadings, Effect, Ending, Host, HostInit, Rng, Stimulus};
+use paxos_core::sim::{
+    ClockReadings, Effect, Host, HostInit, HostInput, Rng, StopReason as Ending,
+};
 use paxos_core::snapshot::SnapshotMeta;
 use tokio::sync::mpsc;
 
@@ -231,39 +233,39 @@ impl<M: StateMachine> SimHost<M> {
         restored
     }
 
-    fn take_in(&mut self, stimulus: Stimulus, effects: &mut Vec<Effect>) {
+    fn take_in(&mut self, stimulus: HostInput, effects: &mut Vec<Effect>) {
         match stimulus {
-            Stimulus::Frame { from, channel, bytes } => {
+            HostInput::Frame { from, channel, bytes } => {
                 self.wire.arrive(TransportEvent::Frame { from, channel, bytes });
             }
-            Stimulus::Up(peer, incarnation) => {
+            HostInput::Up(peer, incarnation) => {
                 self.wire.arrive(TransportEvent::Up { peer, incarnation });
             }
-            Stimulus::Down(peer) => {
+            HostInput::Down(peer) => {
                 let reason = "the simulator's network".to_owned();
                 self.wire.arrive(TransportEvent::Down { peer, reason });
             }
-            Stimulus::Durable(proofs, room) => self.is_done(WorkerEvent::Durable(proofs, room)),
-            Stimulus::Loaded(ticket, loaded) => self.is_done(WorkerEvent::Loaded(ticket, loaded)),
-            Stimulus::Failed(error) => {
+            HostInput::Durable(proofs, room) => self.is_done(WorkerEvent::Durable(proofs, room)),
+            HostInput::Loaded(ticket, loaded) => self.is_done(WorkerEvent::Loaded(ticket, loaded)),
+            HostInput::Failed(error) => {
                 self.is_done(WorkerEvent::Failed(StopReason::Storage(Arc::new(error))));
             }
-            Stimulus::Timer => self.armed = None,
-            Stimulus::Part(SHELF) => self.go_aside(effects),
-            Stimulus::Part(_) => {
+            HostInput::Timer => self.armed = None,
+            HostInput::Part(SHELF) => self.go_aside(effects),
+            HostInput::Part(_) => {
                 self.clock.show();
                 self.applier_waits = false;
                 self.poll_applier();
             }
             // The result is not needed.
-            Stimulus::Transfer(to) => drop(self.shared.request_transfer(Some(to))),
-            Stimulus::Moved(member) => self.moves(member),
-            Stimulus::Campaign => {
+            HostInput::Transfer(to) => drop(self.shared.request_transfer(Some(to))),
+            HostInput::Moved(member) => self.moves(member),
+            HostInput::Campaign => {
                 self.clock.show();
                 self.driver.campaign_now();
                 self.shared.wake();
             }
-            Stimulus::Start | Stimulus::Asked => {}
+            HostInput::Start | HostInput::Asked => {}
         }
     }
 
@@ -407,7 +409,7 @@ impl<M: StateMachine> SimHost<M> {
 }
 
 impl<M: StateMachine> Host for SimHost<M> {
-    fn turn(&mut self, stimulus: Stimulus, moment: ClockReadings, effects: &mut Vec<Effect>) {
+    fn turn(&mut self, stimulus: HostInput, moment: ClockReadings, effects: &mut Vec<Effect>) {
         if self.stopped {
             return;
         }

@@ -564,7 +564,7 @@ impl<W: Waiter> ApplyInbox<W> {
                 ApplyMsg::Proposed(numbers, slot) => self.waiters.proposed(numbers, slot),
                 ApplyMsg::Fail(numbers, error) => self.waiters.fail(numbers, &error),
                 ApplyMsg::Read(point, waiting) => {
-                    self.reads.entry(point).or_default().extend(waiting)
+                    self.reads.entry(point).or_default().extend(waiting);
                 }
                 ApplyMsg::Values { values, wake } => {
                     self.work

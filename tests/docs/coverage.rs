@@ -42,7 +42,11 @@ fn ids_are_unique_and_numbered_without_gaps() {
         }
     }
     for (prefix, numbers) in series {
-        assert_eq!(numbers, Vec::from_iter(1..=numbers.len()), "ids that start with {prefix}");
+        assert_eq!(
+            numbers,
+            (1..=numbers.len()).collect::<Vec<_>>(),
+            "ids that start with {prefix}"
+        );
     }
 }
 

@@ -10,7 +10,7 @@ use paxos::core::ids::{ClientId, LogClock, RequestNumber, Time};
 use paxos::core::output::{Output, Role};
 use paxos::core::port::Storage as _;
 use paxos::core::replica::Replica;
-use paxos::core::snapshot::{Governs, SnapshotMeta};
+use paxos::core::snapshot::{EffectiveMembership, SnapshotMeta};
 use paxos::core::value::Command;
 use paxos::storage::MemoryStorage;
 use paxos::{
@@ -113,7 +113,7 @@ fn lost_snapshot(slot: Slot) -> SnapshotMeta {
         group: GroupId::new(0),
         slot,
         clock: LogClock::default(),
-        governs: vec![Governs { from: Slot::FIRST, membership }],
+        governs: vec![EffectiveMembership { from: Slot::FIRST, membership }],
         bytes: 1,
         digest: ImageDigest(0),
     }

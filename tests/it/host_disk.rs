@@ -5,7 +5,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use paxos::core::durable::{Durable, Write, WriteBatch};
-use paxos::core::port::{Blocking, LoadRange, Loaded, Recovered, Room, Storage, StorageError};
+use paxos::core::port::{Blocking, DiskSpace, LoadRange, Loaded, Recovered, Storage, StorageError};
 use paxos::storage::MemoryStorage;
 use paxos::{
     ClientError, Config, Delivery, MemoryNetwork, Node, Rejection, StopReason, Uncertainty,
@@ -59,8 +59,8 @@ impl Storage for Device {
         self.inner.load(range)
     }
 
-    fn room(&self) -> Room {
-        if self.hand.full.load(Ordering::SeqCst) { Room::Full } else { Room::Ample }
+    fn room(&self) -> DiskSpace {
+        if self.hand.full.load(Ordering::SeqCst) { DiskSpace::Full } else { DiskSpace::Ample }
     }
 
     fn blocking(&self) -> Blocking {
@@ -160,10 +160,10 @@ async fn a_full_disk_refuses_commands_until_there_is_space() {
     // This write discovers the full disk, unless one of the node's own writes does first.
     let first = soon("an answer", client.execute(Op::Mark(1))).await;
     assert!(first == Ok(2) || first == full, "{first:?}");
-    until("the status update", || node.status().room == Room::Full).await;
+    until("the status update", || node.status().room == DiskSpace::Full).await;
     assert_eq!(soon("an answer", client.execute(Op::Mark(1))).await, full);
     hand.full.store(false, Ordering::SeqCst);
-    until("space", || node.status().room == Room::Ample).await;
+    until("space", || node.status().room == DiskSpace::Ample).await;
     // Rejected commands were not applied.
     assert_eq!(mark(&client, 1).await, Ok(first.unwrap_or(1) + 1));
 }
@@ -180,7 +180,7 @@ async fn leader_with_full_disk_transfers_to_node_with_space() {
     // A follower whose disk is also full must not take over.
     hands[others[0]].full.store(true, Ordering::SeqCst);
     assert_eq!(mark(&nodes[others[1]].client(), 1).await, Ok(2));
-    until("the status update", || nodes[others[0]].status().room == Room::Full).await;
+    until("the status update", || nodes[others[0]].status().room == DiskSpace::Full).await;
     let client = nodes[others[1]].client();
     hands[leader].full.store(true, Ordering::SeqCst);
     // This write discovers the full disk. If one of the node's own writes does first, the command
@@ -211,7 +211,7 @@ async fn leader_stays_and_rejects_when_all_disks_are_full() {
     let leader = nodes.iter().position(|node| node.watch().borrow().is_leader).unwrap();
     // A node discovers that its disk is full when it next writes.
     let _ = soon("an answer", client.execute(Op::Mark(1))).await;
-    until("the status update", || nodes[leader].status().room == Room::Full).await;
+    until("the status update", || nodes[leader].status().room == DiskSpace::Full).await;
     let full = Err(ClientError::Rejected(Rejection::StorageFull));
     let mut refused = 0;
     soon("refusals", async {
@@ -226,7 +226,7 @@ async fn leader_stays_and_rejects_when_all_disks_are_full() {
     for hand in &hands {
         hand.full.store(false, Ordering::SeqCst);
     }
-    until("space", || nodes.iter().all(|node| node.status().room == Room::Ample)).await;
+    until("space", || nodes.iter().all(|node| node.status().room == DiskSpace::Ample)).await;
     let times = marked(&nodes[leader].client(), 1).await;
     assert_eq!(mark(&nodes[leader].client(), 1).await, Ok(times + 1));
 }
@@ -241,7 +241,7 @@ async fn a_follower_whose_disk_is_full_takes_no_values_until_there_is_space() {
     let (full, client) = ((leader + 1) % 3, nodes[leader].client());
     hands[full].full.store(true, Ordering::SeqCst);
     assert_eq!(mark(&client, 1).await, Ok(2));
-    until("the status update", || nodes[full].status().room == Room::Full).await;
+    until("the status update", || nodes[full].status().room == DiskSpace::Full).await;
     let before = hands[full].values.load(Ordering::SeqCst);
     for times in 3..=20 {
         assert_eq!(mark(&client, 1).await, Ok(times));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use paxos::core::durable::{Durable, WriteBatch};
 use paxos::core::port::{
-    Blocking, LoadRange, Loaded, Recovered, Room, SnapshotStore, Storage, StorageError,
+    Blocking, DiskSpace, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
 };
 use paxos::storage::sim::{SimFs, SimOp};
 use paxos::storage::{SharedLog, Wal, WalOptions};
@@ -33,7 +33,7 @@ impl Storage for Slow {
         self.0.load(range)
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> DiskSpace {
         self.0.room()
     }
 

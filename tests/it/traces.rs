@@ -11,7 +11,7 @@ use paxos::core::message::{
     Body, Fetched, Message, Origin, Promise, PromiseEntry, Removed, SlotState,
 };
 use paxos::core::sim::{Limits, Options, Script, run_seed};
-use paxos::core::trace::{Delivery, Event, Packet, Sealed};
+use paxos::core::trace::{Delivery, Event, Packet, PacketBytes};
 use paxos::core::value::{Batch, Command, CommandKind, Level, Value as Filling};
 use paxos::{
     Bytes, ClusterId, GroupId, Incarnation, LogClock, Membership, NodeOptions, ReplicaId, Slot,
@@ -211,7 +211,7 @@ fn rarities() -> String {
         let event = Event::Received { from: ReplicaId::new(2), packet };
         event.write_json(Time::ZERO, None, &mut lines);
     }
-    let packet = Packet::Host(Sealed::new(Bytes::from_static(b"asks")));
+    let packet = Packet::Host(PacketBytes::new(Bytes::from_static(b"asks")));
     let sent = Event::Sent { to: ReplicaId::new(2), delivery: Delivery::Full, packet };
     sent.write_json(Time::ZERO, Some(ReplicaId::new(1)), &mut lines);
     let writes = vec![Write::Governs { from: first, membership }];

@@ -15,7 +15,7 @@ use paxos_core::durable::Write;
 use paxos_core::ids::{Incarnation, LogClock, ReplicaId, Slot};
 use paxos_core::message::{Accepted, Body, Promise, SlotState};
 use paxos_core::port::{Format, LoadRange, Loaded, Recovered, RecoveredVote, Start};
-use paxos_core::snapshot::Governs;
+use paxos_core::snapshot::EffectiveMembership;
 use paxos_core::value::Value;
 
 /// The durable state of one replica.
@@ -26,7 +26,7 @@ pub(crate) struct Disk {
     committed: Slot,
     votes: BTreeMap<Slot, (Ballot, Value)>,
     chosen: BTreeMap<Slot, Value>,
-    governs: Vec<Governs>,
+    governs: Vec<EffectiveMembership>,
     peers: BTreeMap<ReplicaId, Incarnation>,
     /// Every vote that was ever durable, including replaced ones. These determine what is chosen.
     ever: Vec<(Slot, Ballot, Value)>,
@@ -67,7 +67,7 @@ impl Disk {
     }
 
     /// Returns the durable membership history.
-    pub(crate) fn governs(&self) -> &[Governs] {
+    pub(crate) fn governs(&self) -> &[EffectiveMembership] {
         &self.governs
     }
 
@@ -110,7 +110,7 @@ impl Disk {
             }
             Write::Governs { from, membership } => {
                 let membership = (**membership).clone();
-                self.governs.push(Governs { from: *from, membership });
+                self.governs.push(EffectiveMembership { from: *from, membership });
             }
             Write::Trimmed(_) | Write::Refused { .. } => {
                 return Err(format!("the model does not support this write: {write:?}"));

@@ -23,7 +23,7 @@ use paxos_core::membership::LeaseTerms;
 use paxos_core::message::{Body, Connectivity, Message, Origin, SlotState};
 use paxos_core::output::{Halt, NotProposed, Output, Recipients, ReconfigureError};
 use paxos_core::port::Format;
-use paxos_core::replica::{Prospect, Replica, SafetyState};
+use paxos_core::replica::{ModelScope, Replica, SafetyState};
 use paxos_core::value::{Command, Value};
 
 use crate::disk::Disk;
@@ -165,7 +165,7 @@ impl Node {
         let first = |id: &ReplicaId| {
             self.disk.incarnation(*id).is_some_and(|incarnation| incarnation.boot() == 1)
         };
-        let prospect = Prospect { changes: self.changes, starts: self.victim.filter(first) };
+        let prospect = ModelScope { changes: self.changes, starts: self.victim.filter(first) };
         self.replica.safety_state(prospect)
     }
 

@@ -122,7 +122,7 @@ impl Node {
                 cluster: self.format.cluster,
                 group: self.format.group,
                 epoch: self.format.membership.epoch(),
-                membership: self.format.membership.foundation(),
+                membership: self.format.membership.initial_digest(),
                 replica: peer,
                 incarnation,
             };

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use paxos::core::durable::{Durable, WriteBatch};
 use paxos::core::port::{
-    Blocking, LoadRange, Loaded, Recovered, Room, SnapshotStore, Storage, StorageError,
+    Blocking, DiskSpace, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
 };
 
 /// A switch that slows a disk to 1 % of its speed. Clones control the same disk.
@@ -47,7 +47,7 @@ impl<S: Storage> Storage for Throttled<S> {
         self.drag(|storage| storage.load(range))
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> DiskSpace {
         self.0.room()
     }
 

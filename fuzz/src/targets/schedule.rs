@@ -9,8 +9,8 @@ use core::time::Duration;
 use paxos_core::fuzzing::Input;
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::sim::{
-    Blow, Cue, Fact, Fault, Kind, Limits, LinkQuality, Plan, Profile, Rule, Shape, Side, SimDisk,
-    Target, TriggeredFault, run_plan_on,
+    Fault, FaultAction, Kind, Limits, LinkQuality, Plan, Profile, Rule, Shape, Side, SimDisk,
+    Target, Trigger, TriggeredFault, WriteKind, run_plan_on,
 };
 
 /// More faults would slow a run without finding more.
@@ -159,20 +159,20 @@ impl<'a> Draw<'a> {
     }
 
     fn ambush(&mut self) -> TriggeredFault {
-        let fact = Fact::ALL[self.input.below(Fact::ALL.len())];
+        let fact = WriteKind::ALL[self.input.below(WriteKind::ALL.len())];
         let cue = match self.input.below(6) {
-            0 => Cue::Writing(fact),
-            1 => Cue::Written(fact),
-            2 => Cue::Sending(self.kind()),
-            3 => Cue::Hearing(self.kind()),
-            4 => Cue::Leading,
-            _ => Cue::Recovering,
+            0 => Trigger::Writing(fact),
+            1 => Trigger::Written(fact),
+            2 => Trigger::Sending(self.kind()),
+            3 => Trigger::Hearing(self.kind()),
+            4 => Trigger::Leading,
+            _ => Trigger::Recovering,
         };
         let blow = match self.input.below(4) {
-            0 => Blow::Crash(self.time(10)),
-            1 => Blow::Pause(self.time(12)),
-            2 => Blow::Cut(self.side(), self.time(12)),
-            _ => Blow::CutAllButOne(self.time(12)),
+            0 => FaultAction::Crash(self.time(10)),
+            1 => FaultAction::Pause(self.time(12)),
+            2 => FaultAction::Cut(self.side(), self.time(12)),
+            _ => FaultAction::CutAllButOne(self.time(12)),
         };
         let (after, times) = (self.input.below(4) as u32, 1 + self.input.below(2) as u32);
         TriggeredFault { whom: self.whom(), cue, after, times, blow }

@@ -1,13 +1,15 @@
 //! Checks that each directed simulation scenario actually produces the situation that it targets.
 
-use paxos_core::sim::{FaultKind, Kind, Limits, Plan, SimDisk, Spot, Totals, Trace, run_plan_on};
+use paxos_core::sim::{
+    FaultKind, Kind, Limits, Plan, Scenario, SimDisk, Totals, Trace, run_plan_on,
+};
 use paxos_core::trace::{Delivery, Event};
 
 /// Number of seeds run per scenario.
 const SEEDS: u64 = 20;
 
 /// Runs a scenario for all seeds and returns the combined totals and the traces.
-fn aim(spot: Spot) -> (Totals, Vec<Trace>) {
+fn aim(spot: Scenario) -> (Totals, Vec<Trace>) {
     let limits = Limits {
         replicas_min: 3,
         replicas_max: 5,
@@ -44,20 +46,20 @@ fn faults(totals: &Totals, kind: FaultKind) -> u64 {
 
 #[test]
 fn leader_crash_and_pause_scenarios_trigger() {
-    for spot in [Spot::LeaderDiesBeforeItsSync, Spot::LeaderDiesAfterItsSync] {
+    for spot in [Scenario::LeaderDiesBeforeItsSync, Scenario::LeaderDiesAfterItsSync] {
         let (totals, _) = aim(spot);
         assert!(totals.ambushes_sprung >= SEEDS, "{spot:?}\n{totals}");
         assert!(totals.crashes >= totals.ambushes_sprung, "{spot:?}\n{totals}");
         assert!(totals.elections > SEEDS, "{spot:?}\n{totals}");
     }
-    let (totals, _) = aim(Spot::LeaderPaused);
+    let (totals, _) = aim(Scenario::LeaderPaused);
     assert!(totals.ambushes_sprung >= SEEDS && totals.pauses >= SEEDS, "{totals}");
 }
 
 #[test]
 fn leader_crash_scenario_hits_between_accept_and_fsync() {
     // The crash must directly follow the Accepts, before the leader's own vote is durable.
-    let (_, traces) = aim(Spot::LeaderDiesBeforeItsSync);
+    let (_, traces) = aim(Scenario::LeaderDiesBeforeItsSync);
     let torn = traces.iter().filter(|trace| {
         let mut last_sent = None;
         trace.records().any(|record| {
@@ -74,16 +76,16 @@ fn leader_crash_scenario_hits_between_accept_and_fsync() {
 
 #[test]
 fn election_scenarios_trigger() {
-    for spot in [Spot::ManyBallots, Spot::CampaignCut, Spot::SplitAtElection] {
+    for spot in [Scenario::ManyBallots, Scenario::CampaignCut, Scenario::SplitAtElection] {
         let (totals, _) = aim(spot);
         assert!(totals.ambushes_sprung >= SEEDS, "{spot:?}\n{totals}");
         assert!(totals.partitions > 0 && totals.elections >= 2 * SEEDS, "{spot:?}\n{totals}");
     }
-    let (totals, traces) = aim(Spot::NothingIsChosen);
+    let (totals, traces) = aim(Scenario::NothingIsChosen);
     assert!(lost(&traces, Kind::Accepted) as u64 >= SEEDS && totals.elections > SEEDS, "{totals}");
-    let (totals, traces) = aim(Spot::PromisesLost);
+    let (totals, traces) = aim(Scenario::PromisesLost);
     assert!(lost(&traces, Kind::Promise) > 0 && totals.elections > SEEDS, "{totals}");
-    for spot in [Spot::Duel, Spot::HalfDeafLeader] {
+    for spot in [Scenario::Duel, Scenario::HalfDeafLeader] {
         let (totals, _) = aim(spot);
         assert!(totals.elections > SEEDS, "{spot:?}\n{totals}");
     }
@@ -91,30 +93,30 @@ fn election_scenarios_trigger() {
 
 #[test]
 fn acceptor_and_disk_scenarios_trigger() {
-    for spot in [Spot::PromiserDies, Spot::AcceptorDies, Spot::DiesAtRecovery] {
+    for spot in [Scenario::PromiserDies, Scenario::AcceptorDies, Scenario::DiesAtRecovery] {
         let (totals, _) = aim(spot);
         assert!(totals.ambushes_sprung > 0 && totals.crashes >= SEEDS, "{spot:?}\n{totals}");
     }
-    let (totals, _) = aim(Spot::WholeCluster);
+    let (totals, _) = aim(Scenario::WholeCluster);
     assert!(faults(&totals, FaultKind::CrashAll) >= SEEDS, "{totals}");
     assert!(totals.crashes >= 3 * SEEDS, "{totals}");
     // Every wiped replica must be refused before a run can end.
-    let (totals, _) = aim(Spot::Wiped);
+    let (totals, _) = aim(Scenario::Wiped);
     assert!(totals.wipes > 0 && totals.refusals >= totals.wipes, "{totals}");
 }
 
 #[test]
 fn late_and_lost_message_scenarios_trigger() {
-    for spot in [Spot::OldAcks, Spot::OldProposals] {
+    for spot in [Scenario::OldAcks, Scenario::OldProposals] {
         let (totals, _) = aim(spot);
         assert_eq!(faults(&totals, FaultKind::Delay), SEEDS, "{spot:?}\n{totals}");
         assert!(totals.elections > SEEDS, "{spot:?}\n{totals}");
     }
-    let (totals, traces) = aim(Spot::WatermarksLost);
+    let (totals, traces) = aim(Scenario::WatermarksLost);
     assert!(lost(&traces, Kind::Commit) > 0, "{totals}");
-    let (totals, _) = aim(Spot::LaggardLeads);
+    let (totals, _) = aim(Scenario::LaggardLeads);
     assert!(totals.values_fetched > 0 && faults(&totals, FaultKind::Sever) == SEEDS, "{totals}");
-    let (totals, _) = aim(Spot::Clocks);
+    let (totals, _) = aim(Scenario::Clocks);
     let clocks = faults(&totals, FaultKind::ClockRate) + faults(&totals, FaultKind::WallClock);
     assert!(clocks >= 3 * SEEDS, "{totals}");
 }

@@ -15,7 +15,7 @@ use paxos_core::port::{
     Storage, StorageError,
 };
 use paxos_core::quorum::VoterSet;
-use paxos_core::sim::{CrashStorage, DiskFault, Harm, Limits, Rng, SimDisk, run_seed_on};
+use paxos_core::sim::{CrashStorage, DiskFault, FaultImpact, Limits, Rng, SimDisk, run_seed_on};
 use paxos_core::value::Value;
 
 /// All votes that were ever durable, and the current contents of each disk.
@@ -159,7 +159,7 @@ impl CrashStorage for Watched {
 
     fn inject(&mut self, fault: DiskFault, rng: &mut Rng) -> bool {
         let struck = self.disk.inject(fault, rng);
-        if struck && fault.harm() != Harm::Passing {
+        if struck && fault.harm() != FaultImpact::Passing {
             self.ledger.lock().unwrap().forgetful.insert(self.id);
         }
         struck

@@ -4,7 +4,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::Incarnation;
 use paxos_core::membership::Member;
 use paxos_core::port::{Recovered, StorageError};
-use paxos_core::snapshot::{Governs, SnapshotMeta};
+use paxos_core::snapshot::{EffectiveMembership, SnapshotMeta};
 use serde_json::{Value, json};
 
 use super::Table;
@@ -131,8 +131,8 @@ fn governs(meta: &SnapshotMeta) -> String {
     meta.governs.iter().map(who).collect::<Vec<_>>().join("; ")
 }
 
-fn who(governs: &Governs) -> String {
-    let Governs { from, membership } = governs;
+fn who(governs: &EffectiveMembership) -> String {
+    let EffectiveMembership { from, membership } = governs;
     let voters = membership.voters().iter().map(|member| member.id.number().to_string());
     let voters: Vec<_> = voters.collect();
     format!("replicas {} ({}) from {from}", voters.join(", "), membership.epoch())
@@ -170,8 +170,8 @@ fn ids(members: &[Member]) -> Vec<u16> {
     members.iter().map(|member| member.id.number()).collect()
 }
 
-fn spans(governs: &[Governs]) -> Vec<Value> {
-    let span = |governs: &Governs| {
+fn spans(governs: &[EffectiveMembership]) -> Vec<Value> {
+    let span = |governs: &EffectiveMembership| {
         json!({
             "from": governs.from.number(), "epoch": governs.membership.epoch().number(),
             "voters": ids(governs.membership.voters()),

@@ -42,8 +42,8 @@ impl Storage for Blocked {
         Ok(Loaded { values: Vec::new(), trimmed: Slot::ZERO })
     }
 
-    fn room(&self) -> Room {
-        Room::Full
+    fn room(&self) -> DiskSpace {
+        DiskSpace::Full
     }
 
     fn blocking(&self) -> Blocking {
@@ -67,7 +67,7 @@ fn caller(log: &SharedLog, group: u64, count: usize) -> Caller {
     spawn(move || {
         let mut batches = Batches::new(origin);
         let proofs = storage.persist((0..count).map(|_| batches.batch(Vec::new())).collect())?;
-        assert_eq!(storage.room(), Room::Full, "disk space is refreshed after a write");
+        assert_eq!(storage.room(), DiskSpace::Full, "disk space is refreshed after a write");
         Ok(proofs.iter().map(|p| (p.origin().group, p.through().number())).collect())
     })
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_core::port::{
-    Blocking, Format, LoadRange, Loaded, Recovered, Room, SnapshotStore, Storage, StorageError,
+    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
 };
 use paxos_core::sim::{CrashStorage, DiskFault, Rng};
 
@@ -254,8 +254,8 @@ impl Storage for SimWal {
         self.running().load(range)
     }
 
-    fn room(&self) -> Room {
-        self.wal.as_ref().map_or(Room::Ample, Wal::room)
+    fn room(&self) -> DiskSpace {
+        self.wal.as_ref().map_or(DiskSpace::Ample, Wal::room)
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {

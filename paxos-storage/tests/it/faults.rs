@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 
 use paxos_core::durable::Write;
 use paxos_core::ids::Slot;
-use paxos_core::port::{Room, Storage, StorageError};
+use paxos_core::port::{DiskSpace, Storage, StorageError};
 use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{SEGMENT_BYTES_MIN, Wal, WalOptions};
 
@@ -132,11 +132,11 @@ fn t19_a_full_disk_refuses_commands_and_takes_promises_and_recovers_after_a_trim
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     log.write(vec![accepted(1, 1, value(1, 100))]).unwrap();
-    assert_eq!(log.storage.room(), Room::Ample);
+    assert_eq!(log.storage.room(), DiskSpace::Ample);
     // The free space is less than a segment, but enough for META.
     fs.set_capacity(Some(fs.used() + 4096));
     let mut slot = 1;
-    while log.storage.room() == Room::Ample {
+    while log.storage.room() == DiskSpace::Ample {
         slot += 1;
         log.write(vec![accepted(slot, 1, value(slot, 1000))]).unwrap();
         assert!(slot < 200, "creating a spare must detect the full disk");
@@ -147,10 +147,10 @@ fn t19_a_full_disk_refuses_commands_and_takes_promises_and_recovers_after_a_trim
         slot += 1;
         log.write(vec![accepted(slot, 8, value(slot, 1000))]).unwrap();
     }
-    assert_eq!(log.storage.room(), Room::Full);
+    assert_eq!(log.storage.room(), DiskSpace::Full);
     let through = Slot::new(slot);
     log.write(vec![Write::Committed(through), Write::Trimmed(through)]).unwrap();
-    assert_eq!(log.storage.room(), Room::Ample, "the freed segment is a spare");
+    assert_eq!(log.storage.room(), DiskSpace::Ample, "the freed segment is a spare");
     drop(log);
     let log = open(&fs).unwrap();
     assert_eq!(log.recovered.promised, Some(ballot(8)));
@@ -166,7 +166,7 @@ fn t19_p31_log_starts_on_a_full_disk_and_accepts_promises() {
         let mut log = open(&fs).unwrap();
         let mut slot = 0;
         fs.set_capacity(Some(fs.used() + spares * SEGMENT_BYTES_MIN));
-        while log.storage.room() == Room::Ample {
+        while log.storage.room() == DiskSpace::Ample {
             slot += 1;
             log.write(vec![accepted(slot, 1, value(slot, 1000))]).unwrap();
         }
@@ -196,7 +196,7 @@ fn t19_p31_log_starts_on_a_full_disk_and_accepts_promises() {
             assert_eq!(log.recovered.votes.len() as u64, slot);
             assert_eq!(log.recovered.promised, Some(ballot(8 + life)));
             log.write(vec![Write::Promised(ballot(9 + life))]).unwrap();
-            assert_eq!(log.storage.room(), Room::Full);
+            assert_eq!(log.storage.room(), DiskSpace::Full);
             drop(log);
             if life % 3 == 0 {
                 fs.kill();
@@ -206,7 +206,7 @@ fn t19_p31_log_starts_on_a_full_disk_and_accepts_promises() {
         let mut log = open(&fs).unwrap();
         log.write(vec![accepted(slot + 1, 40, value(slot, 1000))]).unwrap();
         log.storage.persist(Vec::new()).unwrap();
-        assert_eq!(log.storage.room(), Room::Ample);
+        assert_eq!(log.storage.room(), DiskSpace::Ample);
     }
 }
 
@@ -221,7 +221,7 @@ fn t19_many_batches_fit_the_spares_of_a_full_disk() {
     let batches: Vec<_> = writes.map(|writes| log.batches.batch(writes)).collect();
     let proofs = log.storage.persist(batches).unwrap();
     assert_eq!(proofs.len(), 60);
-    assert_eq!(log.storage.room(), Room::Full);
+    assert_eq!(log.storage.room(), DiskSpace::Full);
     drop(log);
     fs.crash_keeping(|_| false);
     assert_eq!(open(&fs).unwrap().recovered.votes.len(), 60);
@@ -244,13 +244,13 @@ fn t19_nearly_full_disk_continues_with_small_segments() {
     while newest(&fs) == SEGMENT_BYTES_MIN {
         write(&mut log);
     }
-    assert_eq!(log.storage.room(), Room::Full);
+    assert_eq!(log.storage.room(), DiskSpace::Full);
     write(&mut log);
     fs.set_capacity(None);
     while newest(&fs) < SEGMENT_BYTES_MIN {
         write(&mut log);
     }
-    assert_eq!(log.storage.room(), Room::Ample);
+    assert_eq!(log.storage.room(), DiskSpace::Ample);
     drop(log);
     assert_eq!(open(&fs).unwrap().recovered.votes.len() as u64, slot);
 }
@@ -262,15 +262,15 @@ fn t19_space_freed_by_others_is_noticed() {
     let mut log = open(&fs).unwrap();
     fs.set_capacity(Some(fs.used()));
     let mut slot = 0;
-    while log.storage.room() == Room::Ample {
+    while log.storage.room() == DiskSpace::Ample {
         slot += 1;
         log.write(vec![accepted(slot, 1, value(slot, 1000))]).unwrap();
     }
     log.storage.persist(Vec::new()).unwrap();
-    assert_eq!(log.storage.room(), Room::Full);
+    assert_eq!(log.storage.room(), DiskSpace::Full);
     fs.set_capacity(None);
     log.storage.persist(Vec::new()).unwrap();
-    assert_eq!(log.storage.room(), Room::Ample);
+    assert_eq!(log.storage.room(), DiskSpace::Ample);
 }
 
 /// When the reserve is used up too, the write fails permanently, but no acknowledged write is lost.

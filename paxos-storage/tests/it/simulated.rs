@@ -1,7 +1,7 @@
 //! Whole clusters in the core's simulator, using the real log on simulated disks.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-use paxos_core::sim::{Limits, Outcome, Plan, Spot, Totals, run_plan_on, run_seed_on};
+use paxos_core::sim::{Limits, Outcome, Plan, Scenario, Totals, run_plan_on, run_seed_on};
 use paxos_storage::sim::SimWal;
 
 const SEEDS: u64 = 300;
@@ -42,7 +42,7 @@ fn replica_restored_from_an_old_copy_elects_no_leader() {
         Limits { replicas_min: 3, replicas_max: 5, leases: 0, commands: 1000, ..Limits::default() };
     let mut totals = Totals::default();
     for seed in 0..COPIES {
-        let plan = Plan::for_scenario(seed, &limits, Spot::OldCopyElects);
+        let plan = Plan::for_scenario(seed, &limits, Scenario::OldCopyElects);
         let outcome = run_plan_on(&plan, &limits, |format| Box::new(SimWal::new(format)));
         assert_eq!(outcome.violation, None, "seed {seed}");
         totals.add(&outcome.totals);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::FutureExt;
 use paxos_core::ids::{Incarnation, LogClock};
-use paxos_core::port::{Room, Storage};
+use paxos_core::port::{DiskSpace, Storage};
 use paxos_core::sim::{CrashStorage, SimDisk};
 
 use crate::{
@@ -66,7 +66,7 @@ struct World {
     disks: [SimDisk; 3],
     nodes: [Option<Running>; 3],
     /// Pending stimuli by time and order of arrival, each with its node.
-    agenda: BTreeMap<(Time, u64), (usize, Stimulus)>,
+    agenda: BTreeMap<(Time, u64), (usize, HostInput)>,
     scheduled: u64,
     /// Why a node stopped by itself.
     failures: BTreeMap<usize, String>,
@@ -102,7 +102,7 @@ impl World {
         world
     }
 
-    fn schedule(&mut self, at: Time, node: usize, stimulus: Stimulus) {
+    fn schedule(&mut self, at: Time, node: usize, stimulus: HostInput) {
         self.scheduled += 1;
         self.agenda.insert((at, self.scheduled), (node, stimulus));
     }
@@ -130,11 +130,11 @@ impl World {
             full: Arc::default(),
         };
         let (host, client, _) = SimHost::start(birth, Sum::default(), &common);
-        self.schedule(self.now, node, Stimulus::Start);
+        self.schedule(self.now, node, HostInput::Start);
         for peer in 0..3 {
             let Some(running) = &self.nodes[peer] else { continue };
-            self.schedule(self.now, node, Stimulus::Up(id(peer), running.incarnation));
-            self.schedule(self.now, peer, Stimulus::Up(id(node), incarnation));
+            self.schedule(self.now, node, HostInput::Up(id(peer), running.incarnation));
+            self.schedule(self.now, peer, HostInput::Up(id(node), incarnation));
         }
         self.nodes[node] = Some(Running { host, client, incarnation });
     }
@@ -143,7 +143,7 @@ impl World {
         self.nodes[node] = None;
         self.disks[node].crash(Vec::new(), &mut self.rng);
         self.agenda.retain(|_, (to, _)| *to != node);
-        (0..3).for_each(|peer| self.schedule(self.now, peer, Stimulus::Down(id(node))));
+        (0..3).for_each(|peer| self.schedule(self.now, peer, HostInput::Down(id(node))));
     }
 
     fn step(&mut self) {
@@ -158,19 +158,19 @@ impl World {
                 Effect::Send { to, frame } if !self.rng.chance(30) => {
                     let at = self.now.after(Duration::from_micros(self.rng.between(100, 5000)));
                     let (channel, bytes) = (frame.channel, frame.chunks.concat().into());
-                    let frame = Stimulus::Frame { from: id(node), channel, bytes };
+                    let frame = HostInput::Frame { from: id(node), channel, bytes };
                     self.schedule(at, usize::from(to.number()) - 1, frame);
                 }
                 Effect::Persist(batch) => {
                     let proofs = self.disks[node].persist(vec![batch]).unwrap();
-                    self.schedule(soon, node, Stimulus::Durable(proofs, Room::Ample));
+                    self.schedule(soon, node, HostInput::Durable(proofs, DiskSpace::Ample));
                 }
                 Effect::Load(ticket, range) => {
                     let loaded = self.disks[node].load(range).unwrap();
-                    self.schedule(soon, node, Stimulus::Loaded(ticket, loaded));
+                    self.schedule(soon, node, HostInput::Loaded(ticket, loaded));
                 }
-                Effect::WakeAt(Some(at)) => self.schedule(at, node, Stimulus::Timer),
-                Effect::Later(part) => self.schedule(soon, node, Stimulus::Part(part)),
+                Effect::WakeAt(Some(at)) => self.schedule(at, node, HostInput::Timer),
+                Effect::Later(part) => self.schedule(soon, node, HostInput::Part(part)),
                 Effect::Stopped(ending) => {
                     self.failures.insert(node, format!("{ending:?}"));
                     return self.crash(node);
@@ -202,7 +202,7 @@ impl World {
                 return result;
             }
             if self.nodes[node].as_ref().is_some_and(|up| up.host.driver_flag.is_raised()) {
-                self.schedule(self.now, node, Stimulus::Asked);
+                self.schedule(self.now, node, HostInput::Asked);
             }
             self.step();
         }

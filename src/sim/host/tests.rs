@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use futures::FutureExt;
 use paxos_core::durable::WriteBatch;
 use paxos_core::ids::{Incarnation, LogClock};
-use paxos_core::port::Room;
+use paxos_core::port::DiskSpace;
 use paxos_core::trace::Event;
 
 use super::*;
@@ -66,14 +66,14 @@ fn r7_clock_is_read_after_read_request_arrives() {
     };
     let (mut host, client, _) = SimHost::start(birth, Nothing, &common);
     let mut effects = Vec::new();
-    host.turn(Stimulus::Start, at(Time::ZERO), &mut effects);
-    host.turn(Stimulus::Timer, at(Time::ZERO), &mut effects);
+    host.turn(HostInput::Start, at(Time::ZERO), &mut effects);
+    host.turn(HostInput::Timer, at(Time::ZERO), &mut effects);
     let written = |effect| if let Effect::Persist(batch) = effect { Some(batch) } else { None };
     let proofs = effects.drain(..).filter_map(written).map(WriteBatch::into_durable).collect();
-    host.turn(Stimulus::Durable(proofs, Room::Ample), at(Time::ZERO), &mut effects);
+    host.turn(HostInput::Durable(proofs, DiskSpace::Ample), at(Time::ZERO), &mut effects);
 
     let (mut read, later) = (Box::pin(client.query(())), Time::from_nanos(60_000_000_000));
     assert_eq!((&mut read).now_or_never(), None);
-    host.turn(Stimulus::Asked, at(later), &mut effects);
+    host.turn(HostInput::Asked, at(later), &mut effects);
     assert_eq!(*readings.0.lock().unwrap(), [later]);
 }

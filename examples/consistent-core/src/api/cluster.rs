@@ -1,7 +1,7 @@
 //! The supported methods of the `Cluster` and `Maintenance` services: member list, status, alarms,
 //! state hash and leadership transfer.
 
-use paxos::{Ballot, ReplicaId, Room};
+use paxos::{Ballot, ReplicaId, DiskSpace};
 use tonic::Status;
 
 use crate::api::fault;
@@ -71,7 +71,7 @@ pub(crate) async fn alarms(member: Member, request: AlarmRequest) -> Result<Alar
             "alarms cannot be raised or cleared: they end when their cause does",
         ));
     }
-    let full = member.node.status().room == Room::Full;
+    let full = member.node.status().room == DiskSpace::Full;
     let alarm = AlarmMember { member_id: member.layout.replica.number().into(), alarm: NO_SPACE };
     let alarms = full.then_some(alarm).into_iter().collect();
     Ok(AlarmResponse { header: Some(member.header_now()), alarms })

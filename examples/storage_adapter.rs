@@ -156,7 +156,7 @@ fn read_tables(write: &WriteTransaction, recovered: &mut Recovered) -> Result<()
         match from.value() {
             0 => recovered.format.membership = membership,
             from => {
-                recovered.governs.push(EffectiveMembership { from: Slot::new(from), membership })
+                recovered.governs.push(EffectiveMembership { from: Slot::new(from), membership });
             }
         }
     }

@@ -64,7 +64,7 @@ struct World {
     rng: Rng,
     now: Time,
     disks: [SimDisk; 3],
-    nodes: [Option<Running>; 3],
+    nodes: Vec<Option<Running>>,
     /// Pending stimuli by time and order of arrival, each with its node.
     agenda: BTreeMap<(Time, u64), (usize, HostInput)>,
     scheduled: u64,
@@ -91,7 +91,7 @@ impl World {
             rng: Rng::new(seed),
             now: Time::ZERO,
             disks: [0, 1, 2].map(disk),
-            nodes: [None, None, None],
+            nodes: vec![None, None, None],
             agenda: BTreeMap::new(),
             scheduled: 0,
             failures: BTreeMap::new(),

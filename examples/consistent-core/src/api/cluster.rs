@@ -1,7 +1,7 @@
 //! The supported methods of the `Cluster` and `Maintenance` services: member list, status, alarms,
 //! state hash and leadership transfer.
 
-use paxos::{Ballot, ReplicaId, DiskSpace};
+use paxos::{Ballot, DiskSpace, ReplicaId};
 use tonic::Status;
 
 use crate::api::fault;

@@ -39,14 +39,14 @@ pub trait CommandCodec<C>: Send + Sync + 'static {
         self.decode(encoded).map(drop)
     }
 
-    /// Whether `encode` and `encode_to` already read their output back, so that clients need not
-    /// call [`CommandCodec::check`].
+    /// Returns whether `encode` and `encode_to` already read their output back, so that clients
+    /// need not call [`CommandCodec::check`].
     fn encode_includes_check(&self) -> bool {
         false
     }
 
-    /// The nesting limit for commands from clients, and for the replies, queries and answers of
-    /// remote clients. It does not apply to commands that are already in the log.
+    /// Returns the nesting limit for commands from clients, and for the replies, queries and
+    /// answers of remote clients. It does not apply to commands that are already in the log.
     fn nesting_max(&self) -> usize {
         DEFAULT_NESTING_MAX
     }
@@ -66,13 +66,15 @@ impl<'a> Encoded<'a> {
         Self { bytes, within: bytes, nesting_max: None }
     }
 
-    /// The same bytes, to be refused if they nest deeper than `levels`. Slices inherit the limit.
+    /// Returns the same bytes, which are refused if they nest deeper than `levels`. Slices inherit
+    /// the
+    /// limit.
     #[must_use]
     pub fn with_nesting_max(self, levels: usize) -> Self {
         Self { nesting_max: Some(levels), ..self }
     }
 
-    /// The nesting limit that a decoder must enforce, if any.
+    /// Returns the nesting limit that a decoder must enforce, if any.
     pub fn nesting_max(self) -> Option<usize> {
         self.nesting_max
     }
@@ -129,7 +131,7 @@ impl std::error::Error for CodecError {}
 pub struct Postcard;
 
 impl Postcard {
-    /// The same codec with another nesting limit. Give it to every node and remote client.
+    /// Returns the same codec with another nesting limit. Give it to every node and remote client.
     ///
     /// The default limit fits a 2 MiB stack. For each level above it, add 1,280 bytes to the stacks
     /// of the threads that run clients and nodes.

@@ -259,7 +259,7 @@ impl Shared {
         }
     }
 
-    /// A guard for background work that has something to release after the node stops.
+    /// Returns a guard for background work that has something to release after the node stops.
     pub(crate) fn delay_end(&self) -> EndGuard {
         self.guards.subscribe()
     }

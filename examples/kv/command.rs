@@ -30,7 +30,7 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// A request that is answered with a fixed reply.
+    /// Returns a request that is answered with a fixed reply.
     pub(crate) fn ready(reply: Reply) -> Self {
         Self::Command(None, Deferred::Ready(reply))
     }
@@ -340,7 +340,7 @@ fn config(arguments: &[Bytes]) -> Result<Reply, String> {
     }
 }
 
-/// The sections that `INFO` names, each once. Unknown ones are left out, as in Redis.
+/// Returns the sections that `INFO` names, each once. Unknown ones are left out, as in Redis.
 fn info_sections(names: &[Bytes]) -> Vec<InfoSection> {
     if names.is_empty() {
         return vec![InfoSection::All];

@@ -114,7 +114,7 @@ impl io::Write for LogWriter {
     }
 }
 
-/// The UTC time in RFC 3339 format, to the millisecond.
+/// Returns the UTC time in RFC 3339 format, to the millisecond.
 pub(crate) fn timestamp() -> String {
     let mut time = String::new();
     SystemTime.format_time(&mut Writer::new(&mut time)).expect("a string accepts any text");

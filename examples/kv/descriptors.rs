@@ -45,7 +45,7 @@ impl Allowance {
         Ok(allowance)
     }
 
-    /// The allowance of a replica that may use this many descriptors.
+    /// Returns the allowance of a replica that may use this many descriptors.
     pub(crate) fn of(descriptors: usize, clients_max: usize) -> Self {
         let reserve = (descriptors / 2).clamp(RESERVE_MIN, RESERVE_MAX);
         let clients = descriptors.saturating_sub(reserve).max(CLIENTS_MIN).min(clients_max);

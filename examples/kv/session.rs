@@ -27,7 +27,7 @@ pub(crate) enum SessionCommand {
     Reset,
 }
 
-/// What a client has set on its connection.
+/// The settings of one client connection.
 #[derive(Debug)]
 pub(crate) struct Session {
     /// The version in which replies are written.

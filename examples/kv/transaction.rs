@@ -168,7 +168,7 @@ impl Iterator for Outcomes {
     }
 }
 
-/// The keys whose values are in the operation's outcome.
+/// Returns the keys whose values are in the operation's outcome.
 fn returned_keys(op: &Op) -> &[Bytes] {
     match op {
         Op::Read(Read::Get(key))
@@ -187,7 +187,8 @@ fn returned_keys(op: &Op) -> &[Bytes] {
     }
 }
 
-/// An operation with the same effect and no values in its outcome; `None` if it only reads values.
+/// Returns an operation with the same effect and no values in its outcome; `None` if it only reads
+/// values.
 fn without_values(op: &Op) -> Option<Op> {
     match op.clone() {
         Op::Read(Read::Get(_) | Read::MGet(_)) => None,

@@ -54,7 +54,8 @@ impl Catchup {
         }
     }
 
-    /// Returns a copy for state comparison. It drops reports at or below `committed`, and resets
+    /// Returns a copy that the model checker uses to compare states. It drops reports at or below
+    /// `committed`, and resets
     /// `noticed_at` if the prefix has grown past it.
     #[must_use]
     pub(crate) fn normalized(&self, committed: Slot) -> Self {
@@ -274,8 +275,8 @@ mod tests {
     const FIRST: ReplicaId = ReplicaId::new(1);
     const SECOND: ReplicaId = ReplicaId::new(2);
 
-    /// Regression: a new leader retried an unreachable peer before every page that another peer
-    /// served. It fetched one page per timeout and was unavailable for seconds.
+    /// Regression: after each page from a responsive peer, a new leader tried an unreachable peer
+    /// again. It fetched one page per timeout and was unavailable for seconds.
     #[test]
     fn last_responder_is_asked_until_it_stops_answering() {
         let mut catchup = Catchup::new();

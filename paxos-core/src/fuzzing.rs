@@ -27,12 +27,12 @@ impl<'a> Input<'a> {
         u16::from_le_bytes(self.array())
     }
 
-    /// A number below `bound`, from one byte; 0 if `bound` is 0.
+    /// Returns a number below `bound`, from one byte; 0 if `bound` is 0.
     pub fn below(&mut self, bound: usize) -> usize {
         usize::from(self.byte()).checked_rem(bound).unwrap_or_default()
     }
 
-    /// A number below `bound`, from three bytes; 0 if `bound` is 0.
+    /// Returns a number below `bound`, from three bytes; 0 if `bound` is 0.
     pub fn place(&mut self, bound: usize) -> usize {
         let [a, b, c] = self.array();
         (u32::from_le_bytes([a, b, c, 0]) as usize).checked_rem(bound).unwrap_or_default()

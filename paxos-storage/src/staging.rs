@@ -35,8 +35,8 @@ pub struct StagedDir {
 }
 
 impl StagedDir {
-    /// Whether `dir` is missing, empty but for `lost+found`, or left over from an interrupted
-    /// attempt.
+    /// Returns whether `dir` is missing, empty but for `lost+found`, or left over from an
+    /// interrupted attempt.
     pub fn is_vacant(dir: &Path) -> io::Result<bool> {
         if fs::symlink_metadata(dir).is_err() || dir.join(FINISHED).is_dir() {
             return Ok(true);
@@ -75,7 +75,7 @@ impl StagedDir {
         Ok(staged)
     }
 
-    /// The directory to write into.
+    /// Returns the directory to write into.
     pub fn path(&self) -> &Path {
         &self.staging
     }

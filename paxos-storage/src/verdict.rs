@@ -49,7 +49,7 @@ pub(crate) enum Verdict {
     Corrupt(&'static str),
 }
 
-/// The recovery table.
+/// Applies the recovery table.
 pub(crate) const fn judge(ending: Ending, successor: Successor, vouched: Vouched) -> Verdict {
     match (ending, successor, vouched) {
         (_, _, Vouched::Missing) => Verdict::Corrupt(

@@ -82,13 +82,13 @@ impl Authority {
         Self { accepts_hosts: false, ..self }
     }
 
-    /// The DNS name that identifies a replica wherever it runs.
+    /// Returns the DNS name that identifies a replica wherever it runs.
     pub fn name_of(cluster: ClusterId, replica: ReplicaId) -> String {
         format!("replica-{}.{cluster}{REPLICA_DOMAIN}", replica.number())
     }
 
-    /// The member that a certificate identifies. The other side has not yet proved that it holds
-    /// the key, so a rejection leaves the record of that key unchanged.
+    /// Returns the member that a certificate identifies. The other side has not yet proved that it
+    /// holds the key, so a rejection leaves the record of that key unchanged.
     pub(crate) fn verify_member(
         &self,
         pin: &KeyPin,
@@ -105,7 +105,7 @@ impl Authority {
         Ok(replica)
     }
 
-    /// The member that a certificate names.
+    /// Returns the member that a certificate names.
     fn identify(&self, certificate: &CertificateDer<'_>, members: &Addresses) -> Option<ReplicaId> {
         let certificate = EndEntityCert::try_from(certificate).ok()?;
         let names = dns_names(&certificate);
@@ -145,13 +145,13 @@ impl Authority {
         Ok(parsed)
     }
 
-    /// The member that this key's last verified certificate names.
+    /// Returns the member that this key's last verified certificate names.
     pub(crate) fn owner(&self, pin: &KeyPin, members: &Addresses) -> Option<ReplicaId> {
         let verified = self.verified.read().expect("no holder of this lock panics");
         self.identify(verified.get(pin)?, members)
     }
 
-    /// The names that would identify `replica`, for error messages.
+    /// Returns the names that would identify `replica`, for error messages.
     pub(crate) fn names_for(&self, replica: ReplicaId, members: &Addresses) -> String {
         let name = Self::name_of(self.cluster, replica);
         let hosts = exclusive_hosts(members, replica);
@@ -164,7 +164,7 @@ impl Authority {
         }
     }
 
-    /// The members that the certificates verified so far identify.
+    /// Returns the members that the certificates verified so far identify.
     pub(crate) fn identified(&self, members: &Addresses) -> Vec<ReplicaId> {
         let verified = self.verified.read().expect("no holder of this lock panics");
         verified.values().filter_map(|certificate| self.identify(certificate, members)).collect()
@@ -179,7 +179,7 @@ fn hosts_of(members: &Addresses, replica: ReplicaId) -> impl Iterator<Item = Str
     members.get(&replica).into_iter().flatten().map(|address| host_of(address))
 }
 
-/// The hosts of `replica` that no other member has.
+/// Returns the hosts of `replica` that no other member has.
 fn exclusive_hosts(members: &Addresses, replica: ReplicaId) -> Vec<String> {
     let others = members.keys().filter(|id| **id != replica);
     let taken: Vec<_> = others.flat_map(|id| hosts_of(members, *id)).collect();

@@ -18,7 +18,7 @@ use crate::error::QuicError;
 /// The addresses of each member.
 pub(crate) type Addresses = BTreeMap<ReplicaId, Vec<String>>;
 
-/// The address that covers every way in which peers may reach `address` (`host:port`).
+/// Returns the address that covers every way in which peers may reach `address` (`host:port`).
 ///
 /// An IP address or `localhost` is returned unchanged. Any other name may resolve differently on
 /// its own machine, so the result is all interfaces of both address families.
@@ -39,7 +39,7 @@ pub fn listen_address(address: &str) -> String {
     }
 }
 
-/// The host of `host:port` in canonical form, for comparisons.
+/// Returns the host of `host:port` in canonical form, for comparisons.
 pub(crate) fn host_of(address: &str) -> String {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_matches(['[', ']']).trim_end_matches('.');
@@ -57,7 +57,7 @@ fn is_localhost(host: &str) -> bool {
         )
 }
 
-/// The address to bind for `address`, so that other machines can reach it.
+/// Returns the address to bind for `address`, so that other machines can reach it.
 ///
 /// Debian and others map a machine's own name to 127.0.1.1, while everyone else resolves it to a
 /// real interface. If `address` has the replica's own host name and that resolves to loopback, all

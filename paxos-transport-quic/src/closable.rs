@@ -35,7 +35,7 @@ impl Sockets {
         Self(Arc::new(Tracking { inner, sockets: Mutex::default() }))
     }
 
-    /// The runtime to create endpoints with.
+    /// Returns the runtime to create endpoints with.
     pub(crate) fn runtime(&self) -> Arc<dyn Runtime> {
         Arc::clone(&self.0) as _
     }

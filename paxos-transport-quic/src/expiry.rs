@@ -41,7 +41,7 @@ enum State {
     Expired,
 }
 
-/// The state at `now`, and the seconds until it changes.
+/// Returns the state at `now`, and the seconds until it changes.
 fn state(Validity { not_before, not_after }: Validity, now: u64) -> (State, u64) {
     let notice = (not_after.saturating_sub(not_before) / 4).min(NOTICE_SECONDS_MAX);
     let warn_from = not_after - notice;

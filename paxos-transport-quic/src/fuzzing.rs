@@ -144,7 +144,7 @@ fn close(data: &[u8]) {
     }
 }
 
-/// The initial corpus.
+/// Returns the initial corpus.
 pub fn seeds() -> Seeds {
     let hello = Hello {
         versions: wire::SPOKEN,

@@ -170,7 +170,7 @@ impl Identity {
         self.proof().is_issued
     }
 
-    /// The validity of the supplied certificate that expires first.
+    /// Returns the validity of the supplied certificate that expires first.
     pub(crate) fn validity(&self) -> Option<Validity> {
         let proof = Some(self.proof()).filter(|proof| proof.is_issued)?;
         proof.certified.cert.iter().filter_map(Validity::of).min_by_key(|one| one.not_after)

@@ -131,7 +131,7 @@ impl Peer {
     /// Waits until this side is not dialling. Cancel safe.
     pub(crate) async fn dialled(&self) {
         let mut dialling = self.dialling.subscribe();
-        // The sender lives as long as `self`, so that waiting cannot fail.
+        // `self` owns the sender, so waiting cannot fail.
         let _ = dialling.wait_for(|dialling| !dialling).await;
     }
 

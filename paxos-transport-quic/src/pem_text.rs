@@ -15,7 +15,8 @@ pub(crate) struct Block<'a> {
 }
 
 impl Block<'_> {
-    /// Whether the block is password-protected, in PKCS#8 or in OpenSSL's traditional format.
+    /// Returns whether the block is password-protected, in PKCS#8 or in OpenSSL's traditional
+    /// format.
     pub(crate) fn is_encrypted(&self) -> bool {
         self.label.starts_with("ENCRYPTED") || self.text.contains("4,ENCRYPTED")
     }
@@ -42,7 +43,7 @@ pub(crate) fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
     })
 }
 
-/// The certificates in `text`, in order. There is at least one.
+/// Returns the certificates in `text`, in order. There is at least one.
 pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = blocks(text).filter(|block| block.label == "CERTIFICATE");
     let all: Vec<_> =

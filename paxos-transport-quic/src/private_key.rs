@@ -29,7 +29,7 @@ const UNSUPPORTED: &[(&[u64], &str)] = &[
 
 const SUPPORTED: &str = "use ECDSA on P-256 or P-384, Ed25519, or RSA of 2048, 3072 or 4096 bits";
 
-/// The first private key in `text`. The error never quotes key material.
+/// Returns the first private key in `text`. The error never quotes key material.
 pub(crate) fn parse(text: &str) -> Result<KeyPair, String> {
     let block =
         pem_text::blocks(text).find(|block| block.label.ends_with("KEY") && !is_public(block));

@@ -1,7 +1,7 @@
 //! Host name lookups that do not hold up the end of the process.
 //!
 //! A lookup cannot be cancelled, and a tokio runtime waits for its blocking pool when it is
-//! dropped. Each lookup therefore runs on a detached thread of its own.
+//! dropped. Each lookup therefore runs on its own detached thread.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};

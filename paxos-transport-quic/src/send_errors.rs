@@ -93,7 +93,7 @@ struct Socket {
 impl Socket {
     fn report(&self, remote: SocketAddr, error: &io::Error) {
         let (local, remote) = (self.local, unmapped(remote));
-        // Without a receiver, nobody is dialling.
+        // The send fails only if no task is dialling, and then the error is not needed.
         let _ =
             self.errors.0.send((remote, format!("this machine cannot send from {local}: {error}")));
         let mut logged = self.logged.lock().expect("no holder of this lock panics");
@@ -158,7 +158,7 @@ impl AsyncUdpSocket for Socket {
 
 type Writable = Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>;
 
-/// Each connection waits with a future of its own, because `poll_send_ready` wakes only one task.
+/// Each connection waits with its own future, because `poll_send_ready` wakes only one task.
 struct Poller {
     socket: Arc<Socket>,
     writable: Option<Writable>,

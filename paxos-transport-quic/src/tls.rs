@@ -162,7 +162,7 @@ impl Roster {
         })
     }
 
-    /// The addresses that `replica` binds in order to be reachable at `names`.
+    /// Returns the addresses that `replica` binds in order to be reachable at `names`.
     pub(crate) fn listen_addresses(&self, replica: ReplicaId, names: &[String]) -> Vec<String> {
         names.iter().map(|name| bind::reachable(name, replica, &self.addresses)).collect()
     }

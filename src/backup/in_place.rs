@@ -28,12 +28,12 @@ const CONTENTS: [&str; 3] = ["META.tmp", "wal", "snapshots"];
 const KEPT_PREFIX: &str = "of-cluster-";
 const PARTIAL: &str = "partial";
 
-/// The directory in which the new log is built.
+/// Returns the directory in which the new log is built.
 pub(super) fn staging(dir: &Path) -> PathBuf {
     dir.join(".recovering")
 }
 
-/// The directory in which the old log is kept.
+/// Returns the directory in which the old log is kept.
 pub(super) fn kept(dir: &Path, old: ClusterId) -> PathBuf {
     dir.join(format!("{KEPT_PREFIX}{old}"))
 }

@@ -123,7 +123,8 @@ where
     Ok(())
 }
 
-/// Whether `value` encodes to `bytes` in any order: two equal hash maps iterate differently.
+/// Returns whether `value` encodes to `bytes` in any order: two equal hash maps iterate
+/// differently.
 fn encodes_to<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
     let histogram = |bytes: &[u8]| {
         let mut counts = [0_usize; 256];

@@ -19,7 +19,8 @@ const SHALLOW: usize = 16;
 /// Types with larger frames, common in debug builds, are refused before they reach the limit.
 const STACK_BYTES_PER_LEVEL: usize = 1280;
 
-/// Why a value was refused. Unlike postcard's error, it keeps the messages of the user's types.
+/// The reason that a value was refused. Unlike postcard's error, it keeps the messages of the
+/// user's types.
 #[derive(Clone, Debug)]
 pub(super) struct Fault(Box<str>);
 

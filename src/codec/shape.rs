@@ -24,13 +24,13 @@ fn mix(number: u64) -> u64 {
     (mixed ^ (mixed >> 32)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
 }
 
-/// The hash of a struct's field.
+/// Returns the hash of a struct's field.
 #[inline]
 pub(super) fn named_field(name: &str) -> u64 {
     mix(name.bytes().fold(0, |hash: u64, byte| hash.rotate_left(7) ^ u64::from(byte)))
 }
 
-/// The hash of a tuple struct's or tuple variant's field.
+/// Returns the hash of a tuple struct's or tuple variant's field.
 #[inline]
 pub(super) fn numbered_field(position: usize) -> u64 {
     mix(position as u64)

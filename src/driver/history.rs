@@ -44,7 +44,8 @@ impl<W: Waiter> Driver<W> {
         verified_now
     }
 
-    /// Whether a quorum, or a leader that has one, has the same history as this node. Rule H5.
+    /// Returns whether a quorum, or a leader that has one, has the same history as this node. Rule
+    /// H5.
     fn has_support(&self) -> bool {
         if !self.history.has_reached_target() {
             return false;
@@ -89,12 +90,12 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Whether fetched values and snapshots from `peer` are accepted.
+    /// Returns whether fetched values and snapshots from `peer` are accepted.
     pub(super) fn may_learn_from(&self, peer: ReplicaId) -> bool {
         self.releases.lacks(peer, HISTORY) || self.history.may_learn_from(peer)
     }
 
-    /// The conflict at the lowest slot.
+    /// Returns the conflict at the lowest slot.
     pub(super) fn history_conflict(&self) -> Option<HistoryConflict> {
         let conflicts = self.history.conflicts(self.replica.peers());
         conflicts.map(|(conflict, _)| conflict).min_by_key(|conflict| conflict.slot)

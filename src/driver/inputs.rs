@@ -168,7 +168,7 @@ impl<W: Waiter> Driver<W> {
     }
 }
 
-/// Whether a message makes its receiver write values, now or as the next leader.
+/// Returns whether a message makes its receiver write values, now or as the next leader.
 fn needs_space(message: &Message) -> bool {
     matches!(message.body, Body::Accept(_) | Body::Fetched(_) | Body::Transfer(_))
 }

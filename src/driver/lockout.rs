@@ -103,7 +103,7 @@ mod tests {
         Membership::voters_only(ids(numbers)).unwrap()
     }
 
-    /// The view of replica 1.
+    /// Returns the view of replica 1.
     fn reach(heard: &[u16], linked: &[u16], locked_out: &[u16]) -> Reach {
         let leader = ReplicaId::new(1);
         Reach { leader, heard: ids(heard), linked: ids(linked), locked_out: ids(locked_out) }

@@ -81,6 +81,7 @@ pub(crate) struct Driver<W> {
     /// Included in log lines, since a process may run several nodes.
     id: ReplicaId,
     group: GroupId,
+    /// This node's incarnation.
     life: Incarnation,
     client: fn(ReplicaId, Incarnation) -> ClientId,
     config: Config,
@@ -158,9 +159,9 @@ struct Intake<W> {
     requests_closed: bool,
     done: Vec<WorkerEvent>,
     jobs: Vec<Job>,
-    /// The last slot delivered to the apply task; `reported` is the last one reported to the
-    /// replica as applied.
+    /// The last slot delivered to the apply task.
     delivered: Slot,
+    /// The last slot reported to the replica as applied.
     reported: Slot,
     unreported_bytes: usize,
 }
@@ -173,7 +174,7 @@ struct Timer {
     wake_at: Option<Time>,
     /// The time of the last sweep of the queues.
     tended: Time,
-    /// The time of the last status publication; `None` forces the next.
+    /// The time when the status was last published. `None` forces it to be published again.
     published: Option<Time>,
     close_by: Option<Time>,
     /// The deadline for warning that there is still no leader.
@@ -251,7 +252,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Whether some requests have been collected while more are admitted but not yet received.
+    /// Returns whether the driver has collected some, but not all, of the admitted requests.
     fn more_requests_pending(&self) -> bool {
         let seen = self.intake.requests.len();
         seen > 0 && self.shared.waiting() > seen

@@ -60,8 +60,8 @@ impl<W: Waiter> Driver<W> {
                     self.trace(now, || Event::Halted { reason: halt.clone() });
                     self.end_changes(&halt);
                     self.stop = Some(StopReason::Halt(halt));
-                    // Submit the records that the halt must leave behind. Shutdown waits for the
-                    // journal thread, so they are written.
+                    // Submit the pending writes, which must reach the disk despite the halt.
+                    // Shutdown waits for the journal thread to finish them.
                     let intake = &mut self.intake;
                     self.journal.submit(&mut intake.jobs, &mut intake.done);
                 }
@@ -79,7 +79,7 @@ impl<W: Waiter> Driver<W> {
                 }
             }
         }
-        // A round ends at commit, even if the state machine lags.
+        // A proposal is no longer in flight once committed, even if it is not yet applied.
         let ended = self.end_rounds(self.replica.committed(), now);
         let committed = self.deliver(values);
         self.refresh(now) || committed || ended
@@ -152,8 +152,8 @@ impl<W: Waiter> Driver<W> {
         true
     }
 
-    /// Ends the rounds up to `last` and releases their in-flight bytes. Returns whether there were
-    /// any.
+    /// Completes the proposals up to slot `last` and releases their in-flight bytes. Returns
+    /// whether there were any.
     pub(super) fn end_rounds(&mut self, last: Slot, now: Time) -> bool {
         let before = self.rounds.len();
         while self.rounds.front().is_some_and(|round| round.slot <= last) {

@@ -122,7 +122,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// The leader's checks that need more than the replica knows: retired ids, links and keys.
+    /// Runs the leader's checks that need more than the replica knows: retired ids, links and keys.
     fn vet(&self, next: &Membership, may_wait: bool) -> Verdict {
         if self.replica.role() != Role::Leader {
             // The replica refuses, and names the leader.

@@ -25,17 +25,17 @@ impl<W: Waiter> Driver<W> {
         core::mem::replace(&mut self.apply, tap)
     }
 
-    /// The last slot delivered to the apply task.
+    /// Returns the last slot delivered to the apply task.
     pub(crate) fn delivered(&self) -> Slot {
         self.intake.delivered
     }
 
-    /// The lowest slot that this node proposed and still counts as in flight.
+    /// Returns the lowest slot that this node proposed and still counts as in flight.
     pub(crate) fn oldest_in_flight(&self) -> Option<Slot> {
         self.rounds.front().map(|round| round.slot)
     }
 
-    /// Whether no command or read is queued or forwarded.
+    /// Returns whether no command or read is queued or forwarded.
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty()
             && self.reads.is_empty()

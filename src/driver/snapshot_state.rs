@@ -140,7 +140,7 @@ impl Snapshots {
         self.known.iter().map(|meta| meta.slot).rfind(|slot| *slot <= applied)
     }
 
-    /// Whether the snapshot is not known to be unrestorable.
+    /// Returns whether the snapshot is not known to be unrestorable.
     pub(super) fn is_fit(&self, meta: &SnapshotMeta) -> bool {
         !self.unfit.contains(&Name::of(meta))
     }
@@ -187,7 +187,7 @@ impl Snapshots {
         self.log.add(slot, bytes);
     }
 
-    /// Whether an automatic snapshot is due.
+    /// Returns whether an automatic snapshot is due.
     ///
     /// While a newer one is being received, none is due unless the log has grown enough since then.
     /// While a peer is reading one, only the log's size in bytes triggers another.
@@ -236,7 +236,7 @@ impl Snapshots {
         lacking.map(needed).map_or(tail, |lacking| lacking.min(tail)).min(newest.slot)
     }
 
-    /// The snapshots in the store, oldest first.
+    /// Returns the snapshots in the store, oldest first.
     pub(super) fn known(&self) -> &[SnapshotMeta] {
         &self.known
     }

@@ -122,7 +122,8 @@ impl<W: Waiter> Driver<W> {
         (self.transfers.full, self.transfers.full_at) = (0, Time::ZERO);
     }
 
-    /// Whether to hold commands rather than reject them, since the next leader may have space.
+    /// Returns whether to hold commands rather than reject them, since the next leader may have
+    /// space.
     pub(super) fn holds_commands(&self) -> bool {
         self.room == DiskSpace::Full && self.replica.transferring().is_some()
     }
@@ -141,7 +142,7 @@ impl<W: Waiter> Driver<W> {
         self.transfers.close_by = Some(now.after(wait));
     }
 
-    /// Whether a shutdown must still wait for the transfer, which lasts at most an election
+    /// Returns whether a shutdown must still wait for the transfer, which lasts at most an election
     /// timeout. The node stays one heartbeat past seeing its successor, to refuse commands still
     /// being forwarded to it.
     pub(super) fn is_handoff_pending(&mut self, now: Time) -> bool {
@@ -178,7 +179,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// The interval at which a shutdown checks whether it can finish.
+    /// Returns the interval at which a shutdown checks whether it can finish.
     pub(super) fn shutdown_poll_interval(&self) -> Duration {
         self.config.heartbeat_interval.min(crate::worker::apply::SWEEP_INTERVAL / 10)
     }

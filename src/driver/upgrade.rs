@@ -55,12 +55,13 @@ pub(crate) struct Releases {
 }
 
 impl Releases {
-    /// Whether the peer announced this feature.
+    /// Returns whether the peer announced this feature.
     pub(super) fn knows(&self, peer: ReplicaId, feature: u64) -> bool {
         self.said.get(&peer).is_some_and(|said| said.features & feature == feature)
     }
 
-    /// Whether the peer has announced features without this one, or is too old to announce any.
+    /// Returns whether the peer has announced features without this one, or is too old to announce
+    /// any.
     pub(super) fn lacks(&self, peer: ReplicaId, feature: u64) -> bool {
         (self.said.contains_key(&peer) || self.silent.contains(&peer)) && !self.knows(peer, feature)
     }

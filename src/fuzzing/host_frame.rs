@@ -30,7 +30,7 @@ pub fn run(data: &[u8]) {
     assert_eq!(frame::decode(GROUP, longer), None, "trailing bytes must be rejected");
 }
 
-/// The initial corpus.
+/// Returns the initial corpus.
 pub fn seeds() -> Seeds {
     let origin = Incarnation::new(3, 0xdead_beef);
     let command =

@@ -26,13 +26,13 @@ pub(crate) struct HistoryDigest {
 }
 
 impl HistoryDigest {
-    /// The digest of a history that is known only above `slot`, where its clock is `clock`.
+    /// Returns the digest of a history that is known only above `slot`, where its clock is `clock`.
     pub(crate) fn starting_at(slot: Slot, clock: LogClock) -> Self {
         Self { since: slot, slot, sum: clock.millis(), clock }
     }
 
-    /// Whether the two digests cannot belong to one history. Within one history, the clock never
-    /// decreases as the slot grows.
+    /// Returns whether the two digests cannot belong to one history. Within one history, the clock
+    /// never decreases as the slot grows.
     pub(super) fn contradicts(self, other: Self) -> bool {
         match self.slot.cmp(&other.slot) {
             Ordering::Less => self.clock > other.clock,
@@ -61,12 +61,12 @@ impl Chain {
         self.latest
     }
 
-    /// The lowest slot whose digest is remembered.
+    /// Returns the lowest slot whose digest is remembered.
     pub(super) fn oldest(&self) -> Slot {
         Slot::new(self.latest.slot.number() + 1 - self.recent.len() as u64)
     }
 
-    /// The digest at `slot`, or at the nearest remembered slot.
+    /// Returns the digest at `slot`, or at the nearest remembered slot.
     pub(super) fn nearest(&self, slot: Slot) -> HistoryDigest {
         let slot = slot.clamp(self.oldest(), self.latest.slot);
         let (sum, clock) = self.recent[slot.distance_from(self.oldest()) as usize];

@@ -111,7 +111,7 @@ impl HistoryCheck {
         check
     }
 
-    /// Whether this node may serve clients. Rule H5.
+    /// Returns whether this node may serve clients. Rule H5.
     pub(crate) fn is_verified(&self) -> bool {
         self.verified
     }
@@ -146,7 +146,8 @@ impl HistoryCheck {
         }
     }
 
-    /// The note for the snapshot store, if it has changed. `stored` lists the store's snapshots.
+    /// Returns the note for the snapshot store, if it has changed. `stored` lists the store's
+    /// snapshots.
     pub(crate) fn take_note(&mut self, stored: &[SnapshotMeta]) -> Option<Bytes> {
         core::mem::take(&mut self.unsaved).then(|| {
             self.checkpoints.retain_for(stored);
@@ -330,7 +331,7 @@ impl HistoryCheck {
         }
     }
 
-    /// Whether the comparison with `peer` supports this node's history.
+    /// Returns whether the comparison with `peer` supports this node's history.
     ///
     /// A follower needs agreement on everything that it had committed. A leader's peers may lag,
     /// so for a leader a common prefix counts, unless it ends below a known conflict.
@@ -343,14 +344,14 @@ impl HistoryCheck {
         })
     }
 
-    /// Whether values and snapshots from `peer` may extend this node's history. Rule H8.
+    /// Returns whether values and snapshots from `peer` may extend this node's history. Rule H8.
     pub(crate) fn may_learn_from(&self, peer: ReplicaId) -> bool {
         self.peers.get(&peer).map_or(!self.verified, |peer| {
             peer.conflict.is_none() && (peer.is_safe_source || !self.verified)
         })
     }
 
-    /// Whether `peer` says that it has verified its own history.
+    /// Returns whether `peer` says that it has verified its own history.
     pub(crate) fn has_verified(&self, peer: ReplicaId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.verified)
     }
@@ -359,7 +360,8 @@ impl HistoryCheck {
         self.verified = true;
     }
 
-    /// The conflicts with `members`, each with whether the search for its first slot has ended.
+    /// Returns the conflicts with `members`, each with whether the search for its first slot has
+    /// ended.
     pub(crate) fn conflicts<'a>(
         &'a self,
         members: &'a [ReplicaId],

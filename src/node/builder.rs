@@ -266,7 +266,7 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
     Ok(restored)
 }
 
-/// Whether the state machine implements both `snapshot` and `restore`.
+/// Returns whether the state machine implements both `snapshot` and `restore`.
 async fn supports_snapshots(
     machine: &impl StateMachine,
     can_restore: bool,

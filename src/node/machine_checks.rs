@@ -7,7 +7,7 @@ use paxos_core::port::Recovered;
 use crate::error::StartError;
 use crate::machine::StateMachine;
 
-/// The highest slot that the storage holds anything for.
+/// Returns the highest slot that the storage holds anything for.
 ///
 /// A slot is applied only once its value or a snapshot of it is durable here (rules D6 and N4), so
 /// no state machine of this replica is beyond it. It may be beyond the committed prefix, which is
@@ -33,7 +33,7 @@ pub(crate) fn check_applied(machine: &impl StateMachine, stored: Slot) -> Result
     Ok(())
 }
 
-/// Whether `machine` overrides [`StateMachine::restore`].
+/// Returns whether `machine` overrides [`StateMachine::restore`].
 ///
 /// A trial restore could destroy the state, so the future is never polled. The default method
 /// returns a zero-sized future, which no `async fn` does.

@@ -42,7 +42,8 @@ impl<P> Forwarder<P> {
         }
     }
 
-    /// Whether another frame may be sent to this leader. Frames to former leaders do not count.
+    /// Returns whether another frame may be sent to this leader. Frames to former leaders do not
+    /// count.
     pub(crate) fn has_room(&self, ballot: Ballot) -> bool {
         let unanswered = self.unanswered.values().filter(|sent| sent.ballot == ballot);
         self.unanswered.len() < self.unanswered_max || unanswered.count() < self.unanswered_max
@@ -113,7 +114,7 @@ struct Window {
 }
 
 impl ReplayWindow {
-    /// Whether the frame is new. Only a new frame may be proposed or refused.
+    /// Returns whether the frame is new. Only a new frame may be proposed or refused.
     pub(crate) fn pass(&mut self, from: ReplicaId, life: Incarnation, sequence: u64) -> bool {
         let fresh = Window { life, highest: 0, seen: [0; WORDS] };
         let window = self.windows.entry(from).or_insert(fresh);

@@ -242,7 +242,7 @@ impl<W> Queue<W> {
         self.session.ask_again();
     }
 
-    /// Whether a batch opens the own session.
+    /// Returns whether a batch opens this node's session.
     pub(crate) fn is_opening(&self, proposal: &PendingBatch<W>) -> bool {
         proposal.commands.first().is_some_and(|first| opens(first, self.client).is_some())
     }

@@ -28,7 +28,7 @@ impl<W> QuorumReads<W> {
         self.pending.push(waiting);
     }
 
-    /// Whether any read has no ticket yet.
+    /// Returns whether any read has no ticket yet.
     pub(crate) fn wants_ticket(&self) -> bool {
         !self.pending.is_empty()
     }

@@ -92,7 +92,7 @@ impl<W> Reads<W> {
         self.newest.filter(|(asked_at, _)| now.since(*asked_at) <= lag).map(|(_, point)| point)
     }
 
-    /// Whether any read is not yet covered by a ticket or request.
+    /// Returns whether any read is not yet covered by a ticket or request.
     pub(crate) fn wants_ticket(&self) -> bool {
         !self.pending.is_empty()
     }
@@ -118,7 +118,7 @@ impl<W> Reads<W> {
         self.tickets.push_back((ticket, Ticketed::Peer(asker)));
     }
 
-    /// Whether to send a request to the leader. Only one is outstanding at a time.
+    /// Returns whether to send a request to the leader. Only one is outstanding at a time.
     pub(crate) fn wants_question(&self, now: Time) -> bool {
         self.question.is_none() && !self.pending.is_empty() && self.retry_at <= now
     }

@@ -24,7 +24,7 @@ use crate::pipeline::session::{Numbering, Place, Ticket};
 pub(crate) trait Waiter: Send + 'static {
     /// Reports an error, with a ticket if the request can be retried.
     fn fail(self, error: ClientError, ticket: Option<Ticket>);
-    /// Whether the caller has stopped waiting.
+    /// Returns whether the caller has stopped waiting.
     fn is_gone(&self) -> bool;
 }
 

@@ -129,7 +129,7 @@ impl InflightWindow {
         }
     }
 
-    /// Whether the owner may send this many more bytes.
+    /// Returns whether the owner may send this many more bytes.
     pub(crate) fn has_room(&mut self, owner: Owner, bytes: usize, now: Time) -> bool {
         if !self.is_contended(owner, now) {
             return true;

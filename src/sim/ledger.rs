@@ -236,7 +236,7 @@ impl<M: StateMachine> Ledger<M> {
         self.state().fail(|| format!("unexpected request outcome \"{ending}\""));
     }
 
-    /// Whether the state machine knows `level`. Fails the seed if it does not.
+    /// Returns whether the state machine knows `level`. Fails the seed if it does not.
     pub(super) fn require_level(&self, level: u32) -> bool {
         let mut state = self.state();
         let known = state.reference.level();

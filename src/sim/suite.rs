@@ -59,7 +59,7 @@ pub async fn transport<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) 
     pair.something_arrives(TWO, Lane::Control).await;
 }
 
-/// Runs [`transport`], then checks the behaviour that makes a cluster fast:
+/// Runs [`transport`], then checks the behaviour that a cluster needs to perform well:
 ///
 /// - while a link is up, each lane delivers frames of any size in order and without loss;
 /// - a full lane rejects new frames, does not block other lanes and reports when it has drained;

@@ -113,7 +113,7 @@ fn weigh(storage: &dyn Storage, groups: &[Recovered]) -> Vec<(Slot, u64)> {
 }
 
 impl Journal {
-    /// A journal whose jobs the simulator takes from this queue.
+    /// Returns a journal whose jobs the simulator takes from this queue.
     #[cfg(feature = "sim")]
     pub(crate) fn queue(jobs: std_mpsc::Sender<Job>) -> Self {
         Self::Queue { jobs, _shutdown: ShutdownFlag::default() }

@@ -164,7 +164,7 @@ impl SnapshotWorker {
         self.store.list(self.group)
     }
 
-    /// Whether an image is being made.
+    /// Returns whether an image is being made.
     pub(crate) fn is_making(&self) -> bool {
         self.making.is_some()
     }

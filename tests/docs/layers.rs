@@ -2,7 +2,7 @@
 
 use crate::source::{all, assert_none, identifiers, quoted, read, table_rows};
 
-/// The top-level modules of `src/`, lowest first.
+/// Returns the top-level modules of `src/`, lowest first.
 fn modules() -> Vec<String> {
     let text = read("ARCHITECTURE.md");
     let (_, table) = text.split_once("| Layer | Modules |").expect("the layers are listed");

@@ -144,7 +144,7 @@ async fn status_and_members_match_the_node() {
     assert_eq!(report.quorums.text, "2 of 3 voters elect and commit");
 }
 
-/// O5: "The requests of a connection are answered one after another, in their order, each by one line".
+/// Guarantee O5 (docs/admin.md): a connection's requests are answered in order, with one line each.
 #[tokio::test]
 async fn pipelined_requests_are_answered_in_order() {
     let cluster = Cluster::start(1).await;
@@ -231,8 +231,8 @@ async fn serves_prometheus_metrics_over_json_and_http() {
     assert_eq!(operator.line().await, "HTTP/1.1 404 Not Found\r\n");
 }
 
-/// O3: "A request is understood whole or refused: another version, an unknown verb and an unknown field
-/// are errors that say so, and nothing is done."
+/// Guarantee O3: a request with another version, an unknown verb or an unknown field gets an error
+/// and has no effect.
 #[tokio::test]
 async fn invalid_request_gets_error_and_oversized_one_closes_connection() {
     let cluster = Cluster::start(1).await;
@@ -257,8 +257,8 @@ async fn invalid_request_gets_error_and_oversized_one_closes_connection() {
     assert_eq!(operator.line().await, "");
 }
 
-/// O4: "Connections, the bytes of a line, the time of silence, and the time that an answer may be left
-/// untaken are bounded. What goes beyond is closed, and told why where it still listens."
+/// Guarantee O4: the number of connections is limited. A connection over the limit is closed, with
+/// the reason if the client is still reading.
 #[tokio::test]
 async fn connection_limit_is_enforced_and_freed_on_close() {
     let cluster = Cluster::start(1).await;
@@ -378,8 +378,8 @@ async fn transfer_fails_without_another_voter() {
     assert_eq!(mark(&cluster.node(0).client(), 1).await, Ok(1));
 }
 
-/// O5: "a watch by one line for each change, and it is the last request of its connection"; O6: "An
-/// endpoint outlives its node: it then says why the node stopped, and carries out nothing."
+/// Guarantees O5 and O6: `watch` answers with one line per change. The endpoint outlives its node;
+/// it then reports why the node stopped, and executes nothing.
 #[tokio::test]
 async fn watch_reports_leader_changes_and_shutdown() {
     let mut cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
@@ -425,8 +425,7 @@ async fn watch_reports_leader_changes_and_shutdown() {
     assert_eq!(fault.code, FaultCode::Stopped);
 }
 
-/// O1: "The socket's file has the mode 0600 from the moment it has its name: whoever may not write it, by
-/// the rules of the file system, cannot speak to the node."
+/// Guarantee O1: the socket has mode 0600 from the moment it appears at its path.
 #[tokio::test]
 async fn socket_is_owner_only_and_removed_on_close() {
     let cluster = Cluster::start(1).await;
@@ -442,8 +441,8 @@ async fn socket_is_owner_only_and_removed_on_close() {
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
 }
 
-/// O2: "A file that is in the way is replaced only if it is a socket on which nobody listens; at the end
-/// the file is removed only if it is the one that was made."
+/// Guarantee O2: an existing file is replaced only if it is a socket with no listener. On close,
+/// the file is removed only if it is still the one that this endpoint created.
 #[tokio::test]
 async fn replaces_only_a_stale_socket() {
     let cluster = Cluster::start(1).await;

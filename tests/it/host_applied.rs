@@ -20,7 +20,7 @@ use paxos::{
 
 use crate::support::{Cluster, Kept, Marks, Op, config, id, mark, soon, storage, until};
 
-/// The names that were marked in a slot.
+/// Returns the names that were marked in a slot.
 fn names(slot: AppliedSlot<Op>) -> Vec<u64> {
     let AppliedSlot::Batch(batch) = slot else { return Vec::new() };
     let name = |op| if let Op::Mark(name) = op { name } else { panic!("{op:?} is no mark") };

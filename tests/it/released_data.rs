@@ -1,4 +1,4 @@
-//! Logs of two groups each, written by the released library, open whole.
+//! Tests that two-group logs written by the released library open with all of their data.
 //!
 //! The state machine and the commands here define `tests/compat/fixtures/groups.tar.gz`, so they
 //! depend on no other test file and must not change.
@@ -115,12 +115,12 @@ async fn append(node: &Node<Lines>, name: SessionRequest, line: &str) -> usize {
     retry(async || node.client().execute_in_session(name, line.to_owned()).await).await.reply
 }
 
-/// The lines of a group: enough of them to fill several segments.
+/// Returns the lines of a group: enough of them to fill several segments.
 fn lines(group: u64) -> Vec<String> {
     (0..84).map(|number| format!("group {group} line {number} {}", "x".repeat(1500))).collect()
 }
 
-/// The observers that a group gains before and after its snapshot. They never run.
+/// Returns the observers that a group gains before and after its snapshot. They never run.
 fn observers(group: u64) -> [ReplicaId; 2] {
     [10, 20].map(|number| ReplicaId::new(number + u16::try_from(group).unwrap()))
 }

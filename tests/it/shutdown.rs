@@ -1,4 +1,4 @@
-//! What a node has released when `shutdown` returns, and what it reports when its runtime ends.
+//! Tests that `shutdown` releases a node's resources, and that a node reports a dropped runtime.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;

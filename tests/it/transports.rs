@@ -81,7 +81,7 @@ impl Sockets {
     }
 }
 
-/// The whole suite over this carrier.
+/// Runs the whole suite over this carrier.
 async fn sockets(carrier: Carrier) {
     let (pair, here) = (Sockets::new(carrier), Handle::current());
     suite::lanes(async |replica| pair.end(replica, &here).await).await;

@@ -87,13 +87,13 @@ impl Shifted {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// A field of the clock report of one replica.
+    /// Returns a field of the clock report of one replica.
     fn reported(&self, id: u16, field: &str) -> Option<i64> {
         let status: Value = serde_json::from_str(&self.paxosctl(&["status", "--json"], id)).ok()?;
         status["nodes"][0]["status"]["clock"][field].as_i64()
     }
 
-    /// The `apply` events that a replica has traced since it started.
+    /// Returns the `apply` events that a replica has traced since it started.
     fn applied(&self, id: u16) -> Vec<Value> {
         let trace = fs::read_to_string(self.file("trace", id)).unwrap();
         let events = trace.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());

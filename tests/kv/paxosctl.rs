@@ -134,8 +134,8 @@ fn a_watch_prints_each_change() {
     assert!(complaint(&child.wait_with_output().unwrap(), 3).contains("ended the connection"));
 }
 
-/// O7: "An order whose answer did not come may have been carried out. Nothing is withdrawn when a connection
-/// ends."
+/// Guarantee O7 (docs/admin.md): a request that got no answer may still have been executed. Closing
+/// the connection does not cancel it.
 #[test]
 fn admin_request_takes_effect_after_the_client_disconnects() {
     let cluster = Cluster::started(3);

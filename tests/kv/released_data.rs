@@ -1,5 +1,5 @@
-//! Directories and backups written by the released `kv` open whole. `tests/compat/fixtures/make`
-//! wrote them, and shows the commands behind the contents expected here.
+//! Tests that directories and backups written by the released `kv` open with all of their data.
+//! `tests/compat/fixtures/make` has the commands that wrote them.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -28,7 +28,7 @@ fn unpack(archive: &str) -> TempDir {
     scratch
 }
 
-/// The keys left by one round of writes for each prefix, and the counter.
+/// Returns the keys left by one round of writes for each prefix, and the counter.
 fn contents(prefixes: &[&str], counter: u32) -> Contents {
     let mut contents = vec![("counter".to_owned(), counter.to_string().into_bytes())];
     for prefix in prefixes {
@@ -76,7 +76,8 @@ fn serve_all(dir: &Path) -> [Process; 3] {
     REPLICAS.map(|id| Process::start(&["serve".as_ref(), dir.join(id.to_string()).as_os_str()]))
 }
 
-/// How many sessions a replica has known since it started: the open ones and the expired ones.
+/// Returns how many sessions a replica has known since it started: the open ones and the expired
+/// ones.
 fn sessions(home: &Path) -> u64 {
     let metrics = text(&done("metrics", home, &[]));
     let counts = metrics.lines().filter(|line| {
@@ -129,7 +130,7 @@ fn released_directories_keep_keys_sessions_and_membership_and_accept_writes() {
     together.signal("TERM");
     assert_eq!(together.wait(), 0);
 
-    // Then as processes of their own, authenticated by the released keys.
+    // Then run them as separate processes, authenticated by the released keys.
     let _processes = serve_all(&dir);
     assert_eq!(call(base_port + 1, "SET last write"), Answer::ok());
     contents.push(("last".to_owned(), b"write".to_vec()));

@@ -11,7 +11,8 @@ use crate::cluster::{Cluster, Process};
 use crate::console::Queue;
 use crate::examples::{PATIENCE, wait_for};
 
-/// A stream whose buffer is full, like the socket of a hung log collector, and its reading end.
+/// Returns a stream whose buffer is full, like the socket of a hung log collector, and its reading
+/// end.
 fn full_stream() -> (OwnedFd, UnixStream) {
     let (mut writer, reader) = UnixStream::pair().unwrap();
     writer.set_nonblocking(true).unwrap();

@@ -103,7 +103,8 @@ pub(crate) fn text(run: &Run, findings: &Findings, cluster: &Cluster) -> String 
     text
 }
 
-/// Appends one row. `gaps` covers all episodes with this fault, then those with only this fault.
+/// Appends one row. `gaps` holds the longest gap in any episode with this fault, and the longest in
+/// an episode with no other fault.
 fn row(
     text: &mut String,
     name: &str,

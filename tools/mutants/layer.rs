@@ -273,12 +273,12 @@ fn world(name: &str, states_max: Option<u64>) -> Work {
 }
 
 impl Tests {
-    /// The arguments that select all tests of the layer.
+    /// Returns the arguments that select all tests of the layer.
     pub(crate) fn filter(&self) -> Vec<&'static str> {
         [self.only, &skip(&self.skipped.concat())].concat()
     }
 
-    /// The arguments of each run: the quick tests, then the slow ones unless `is_brief`.
+    /// Returns the arguments of each run: the quick tests, then the slow ones unless `is_brief`.
     pub(crate) fn passes(&self, is_brief: bool) -> Vec<Vec<&'static str>> {
         let mut quick = [self.filter(), skip(self.slow)].concat();
         if self.seeds > 0 {

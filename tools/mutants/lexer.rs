@@ -34,7 +34,7 @@ pub(crate) fn tokens(text: &str) -> Vec<Token> {
     tokens
 }
 
-/// The length of the comment that `text` starts with.
+/// Returns the length of the comment that `text` starts with.
 fn comment_len(text: &str) -> Option<usize> {
     if text.starts_with("//") {
         return Some(text.find('\n').unwrap_or(text.len()));
@@ -43,7 +43,7 @@ fn comment_len(text: &str) -> Option<usize> {
     Some(body.find("*/").map_or(text.len(), |end| end + "/**/".len()))
 }
 
-/// The length of the string or character literal that `text` starts with.
+/// Returns the length of the string or character literal that `text` starts with.
 fn literal_len(text: &str) -> Option<usize> {
     let rest = text.strip_prefix('b').unwrap_or(text);
     if let Some(raw) = rest.strip_prefix('r') {

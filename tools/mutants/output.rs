@@ -13,7 +13,7 @@ pub(crate) fn first_error(output: &str) -> String {
     errors.next().or(output.lines().last()).unwrap_or("cargo printed nothing").to_owned()
 }
 
-/// The names of the tests that failed.
+/// Returns the names of the tests that failed.
 pub(crate) fn failed_tests(output: &str) -> Vec<&str> {
     let failed = |line| str::strip_suffix(str::strip_prefix(line, "test ")?, " ... FAILED");
     output.lines().filter_map(failed).collect()
@@ -46,7 +46,7 @@ pub(crate) fn failure(output: &str) -> Option<String> {
         .map(|_| format!("panic: {}", lines.next().unwrap_or_default()))
 }
 
-/// The test that failed or, in the simulator's output, `seed N`.
+/// Returns the test that failed or, in the simulator's output, `seed N`.
 pub(crate) fn killer(output: &str) -> Option<String> {
     // A documentation test has spaces in its name and cannot be selected.
     let test = failed_tests(output).into_iter().filter(|name| !name.contains(' ')).min();

@@ -14,7 +14,8 @@ pub(crate) struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// Whether every test layer caught the mutant. A timeout counts only for a liveness mutant.
+    /// Returns whether every test layer caught the mutant. A timeout counts only for a liveness
+    /// mutant.
     pub(crate) fn is_caught(&self) -> bool {
         self.found.iter().all(|(_, seen)| match seen {
             Verdict::Caught { .. } => true,
@@ -23,7 +24,7 @@ impl Row<'_> {
         })
     }
 
-    /// The test or seed that failed in each layer, where there is one.
+    /// Returns the test or seed that failed in each layer, where there is one.
     pub(crate) fn killers(&self) -> Vec<(Layer, &str)> {
         let mut killers = Vec::new();
         for (layer, seen) in &self.found {

@@ -64,8 +64,8 @@ pub(crate) struct Run<'a> {
 pub(crate) struct Built(Vec<(PathBuf, Vec<String>)>);
 
 impl Built {
-    /// The programs and full names of the test `known`. If its module was moved or renamed, the
-    /// function name is enough.
+    /// Returns the programs and full names of the test `known`. If its module was moved or renamed,
+    /// the function name is enough.
     fn find(&self, known: &str) -> Vec<(usize, &str)> {
         let mut found = Vec::new();
         for (program, (_, tests)) in self.0.iter().enumerate() {

@@ -158,7 +158,7 @@ impl Scratch {
     }
 }
 
-/// The files below `root` that git tracks or would track.
+/// Returns the files below `root` that git tracks or would track.
 pub(crate) fn list_files(root: &Path) -> Result<Vec<PathBuf>, String> {
     let listed = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])

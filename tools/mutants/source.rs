@@ -48,7 +48,7 @@ impl Source {
         Self { functions: functions(&tokens), tokens, text }
     }
 
-    /// The byte ranges that match `edit`.
+    /// Returns the byte ranges that match `edit`.
     fn find(&self, edit: &Edit, wanted: &[Token]) -> Vec<Range<usize>> {
         let in_scope = |span: &Range<usize>| {
             let Some(scope) = &edit.function else { return true };
@@ -129,7 +129,7 @@ impl Sources {
         found.pop().ok_or_else(|| "is not found".to_owned())
     }
 
-    /// The new text of each file that `changes` touch.
+    /// Returns the new text of each file that `changes` touch.
     pub(crate) fn mutated(&self, changes: &[Change]) -> BTreeMap<PathBuf, String> {
         let text_of = |file: &PathBuf| {
             let text = &self.0[file].text;
@@ -156,7 +156,7 @@ pub(crate) fn splice<'a>(
     out + &text[done..range.end]
 }
 
-/// The package that `file` is product code of.
+/// Returns the package that `file` is product code of.
 pub(crate) fn package_of(file: &Path) -> Option<&str> {
     let parts: Vec<&str> = file.to_str()?.strip_suffix(".rs")?.split('/').collect();
     if parts.iter().any(|part| EXCLUDED_MODULES.contains(part)) {
@@ -217,7 +217,7 @@ fn functions(tokens: &[Token]) -> Vec<Function> {
     found
 }
 
-/// The name of the type in the header of an `impl` block.
+/// Returns the name of the type in the header of an `impl` block.
 fn self_type(header: &[Token]) -> &str {
     let (mut name, mut depth, mut before) = ("", 0, "");
     for key in header.iter().map(|token| token.key.as_str()).take_while(|key| *key != "where") {
@@ -232,7 +232,7 @@ fn self_type(header: &[Token]) -> &str {
     name
 }
 
-/// The index of the `{` or `;` that ends the header of the item at `at`.
+/// Returns the index of the `{` or `;` that ends the header of the item at `at`.
 fn header_end(tokens: &[Token], mut at: usize) -> usize {
     while at + 1 < tokens.len() && !["{", ";"].contains(&tokens[at].key.as_str()) {
         at = (closing(tokens, at) + 1).min(tokens.len() - 1);
@@ -240,7 +240,7 @@ fn header_end(tokens: &[Token], mut at: usize) -> usize {
     at
 }
 
-/// The index of the bracket that closes the one at `open`, or `open` if it is no bracket.
+/// Returns the index of the bracket that closes the one at `open`, or `open` if it is no bracket.
 fn closing(tokens: &[Token], open: usize) -> usize {
     let mut depth = 0;
     let length = tokens[open..].iter().position(|token| {

@@ -5,7 +5,7 @@ pub(crate) struct Contender<W> {
     pub(crate) name: &'static str,
     /// `false` for a baseline of the machine, which is left out of the ratio.
     pub(crate) is_peer: bool,
-    /// Where a command is stored when it counts as done.
+    /// The storage that a command must reach to count as done.
     pub(crate) durability: &'static str,
     /// Runs the workload on a fresh instance and returns commands per second.
     pub(crate) rate: fn(&W) -> f64,

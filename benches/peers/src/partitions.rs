@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// A store's nodes, addressed by index.
 pub(crate) trait Cluster: Clone + Send + Sync + 'static {
-    /// The longest time from the loss of a leader to the start of a campaign.
+    /// Returns the longest time from the loss of a leader to the start of a campaign.
     fn election_timeout(&self) -> Duration;
 
     fn size(&self) -> usize;

@@ -54,7 +54,7 @@ impl Member {
         Self { child, address: format!("127.0.0.1:{port}"), _dir: dir }
     }
 
-    /// A new connection that has written a key.
+    /// Returns a new connection that has written a key.
     async fn writer(&self) -> Client {
         wait_for("a write", async || {
             let client = Client::connect(&self.address).await.ok()?;

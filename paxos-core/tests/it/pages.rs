@@ -99,7 +99,7 @@ fn replies_to_retransmitted_prepare_are_limited_while_disk_hangs() {
     assert_eq!(ask(100), waiting);
 }
 
-/// The same limit applies to promises and votes for ever higher ballots.
+/// The same limit applies to promises and votes at ever-increasing ballots.
 #[test]
 fn promises_and_votes_of_ever_higher_ballots_are_bounded_while_a_disk_hangs() {
     let mut bed = Bed::new(1, 3);

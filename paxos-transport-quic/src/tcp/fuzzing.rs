@@ -67,7 +67,7 @@ fn records(mut rest: &[u8]) {
     }
 }
 
-/// The initial corpus.
+/// Returns the initial corpus.
 pub fn seeds() -> Seeds {
     let opening = Opening { lane: Lane::Log, sought: ReplicaId::new(2), token: 1 << 100 };
     let close = record::close(wire::Code::Cluster, "of another\ncluster");

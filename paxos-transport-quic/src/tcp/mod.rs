@@ -81,11 +81,11 @@ impl End {
         let mut watched = self.0.subscribe();
         let ending = watched.wait_for(|ending| ending.close.is_some()).await;
         let reason = ending.ok().and_then(|ending| ending.close.clone());
-        reason.expect("the sender lives in self, and there is a reason")
+        reason.expect("self owns the sender, and the wait ends only once a reason is set")
     }
 
     async fn over(&self) {
-        // The sender lives in self, so that waiting cannot fail.
+        // `self` owns the sender, so waiting cannot fail.
         let _ = self.0.subscribe().wait_for(|ending| ending.over).await;
     }
 }

@@ -27,7 +27,7 @@ fn commit(check: &mut HistoryCheck, last: u64, fork: Option<u64>) {
     }
 }
 
-/// A node that restarted from a snapshot of slot `start`, whose digest it does not have.
+/// Returns a node that restarted from a snapshot of slot `start`, whose digest it does not have.
 fn node(start: u64, last: u64, fork: Option<u64>) -> HistoryCheck {
     let snapshot = (start > 0).then(|| snapshot(start));
     let mut check = HistoryCheck::new(Checkpoints::default(), snapshot.as_ref(), Slot::new(last));

@@ -68,7 +68,7 @@ struct World {
     /// Pending stimuli by time and order of arrival, each with its node.
     agenda: BTreeMap<(Time, u64), (usize, HostInput)>,
     scheduled: u64,
-    /// Why a node stopped by itself.
+    /// The reason that a node stopped by itself.
     failures: BTreeMap<usize, String>,
 }
 
@@ -77,7 +77,7 @@ fn id(node: usize) -> ReplicaId {
 }
 
 impl World {
-    /// A cluster whose state is 100 on all three replicas.
+    /// Returns a cluster whose state is 100 on all three replicas.
     fn new(seed: u64) -> Self {
         let disk = |node| {
             SimDisk::new(Format {
@@ -232,7 +232,7 @@ impl World {
 /// Replicas 1 and 3 commit writes while 2 is down. Then 3 is rolled back, and 2 and 3 commit other
 /// writes in the same slots. Returns the world with replica 1 still down, and the first reused slot.
 fn forked(seed: u64) -> (World, Slot) {
-    // The same seed gives the same disks, which stand in for a copy.
+    // The same seed gives the same disks, which serve as a copy.
     let [mut world, mut earlier] = [seed; 2].map(World::new);
     let fork = world.nodes[0].as_ref().unwrap().host.status().committed.next();
     earlier.crash(2);

@@ -22,12 +22,12 @@ pub(crate) fn is_transient(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted || status.message() == timed_out().message()
 }
 
-/// The error for a put that has both `ignore_value` and a value.
+/// Returns the error for a put that has both `ignore_value` and a value.
 pub(crate) fn value_provided() -> Status {
     Status::invalid_argument("etcdserver: value is provided")
 }
 
-/// The error for a put that has both `ignore_lease` and a lease.
+/// Returns the error for a put that has both `ignore_lease` and a lease.
 pub(crate) fn lease_provided() -> Status {
     Status::invalid_argument("etcdserver: lease is provided")
 }

@@ -13,7 +13,7 @@ use crate::store::entry::Revision;
 use crate::store::txn::{Op, Txn, TxnResult};
 use crate::store::{Command, Reply};
 
-/// The error for a reply whose type does not match the request.
+/// Returns the error for a reply whose type does not match the request.
 pub(crate) fn unexpected_reply() -> Status {
     Status::internal("the reply type does not match the request")
 }

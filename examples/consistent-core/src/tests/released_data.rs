@@ -1,5 +1,6 @@
-//! A directory written by the released consistent-core opens whole. `tests/compat/fixtures/make`
-//! in the repository's root wrote it, and shows the commands behind the contents expected here.
+//! Tests that a directory written by the released consistent-core opens with all of its data.
+//!
+//! `tests/compat/fixtures/make`, under the repository root, has the commands that wrote it.
 
 use std::fs;
 use std::path::Path;
@@ -25,7 +26,7 @@ const LAST_REVISION: i64 = 29;
 /// Key, value, create revision, mod revision and version.
 type Entry = (String, String, i64, i64, i64);
 
-/// The keys left by a round of writes whose first revision is `first`, in key order.
+/// Returns the keys left by a round of writes whose first revision is `first`, in key order.
 fn round(prefix: &str, first: i64) -> Vec<Entry> {
     let once =
         |key: &str, value: &str, at| (format!("{prefix}/{key}"), value.to_owned(), at, at, 1);
@@ -35,7 +36,7 @@ fn round(prefix: &str, first: i64) -> Vec<Entry> {
     entries
 }
 
-/// Every key at a revision; 0 is the newest.
+/// Returns all entries at `revision`, or the latest ones if it is 0.
 async fn entries(client: &Client, revision: i64) -> Result<Vec<Entry>, Status> {
     let (key, range_end) = ("\0".into(), "\0".into());
     let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
@@ -47,7 +48,7 @@ async fn entries(client: &Client, revision: i64) -> Result<Vec<Entry>, Status> {
     Ok(entries.collect())
 }
 
-/// The granted time and the keys of each lease.
+/// Returns the granted TTL and the keys of each lease.
 async fn leases(client: &Client) -> Vec<(i64, Vec<bytes::Bytes>)> {
     let request = Request::new(LeaseLeasesRequest {});
     let listed: LeaseLeasesResponse =

@@ -92,7 +92,7 @@ fn tidy_protocol_modules_do_not_import_ports() {
         source.path != "paxos-core/src/port.rs" && !source.path.contains("/src/sim/")
     });
     let faults = lines_where(&protocol, |_, line| {
-        let imports = line.contains("port::") && !line.contains("pub mod");
+        let imports = line.contains("port::") && mentions(line, "port");
         imports || mentions(line, "Storage") || mentions(line, "Transport")
     });
     assert_none(&faults, "protocol modules must not import the ports");

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(dead_code, reason = "the client and its messages are included whole")]
 
-#[path = "../src/node/client.rs"]
+#[path = "../src/client.rs"]
 mod client;
 #[path = "../src/api/messages.rs"]
 mod messages;

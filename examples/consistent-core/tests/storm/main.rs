@@ -7,7 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stderr, reason = "reports progress")]
 
-#[path = "../../src/node/client.rs"]
+#[path = "../../src/client.rs"]
 #[allow(dead_code, reason = "no watch here ends for want of a leader")]
 mod client;
 mod judge;

@@ -395,15 +395,25 @@ impl Monitor {
                 self.left_fetched(from, first, values, committed)
             }
             Message::Refused { refused, remembered } => {
-                // D7 also refuses an incarnation that reports less than its predecessor, which only
-                // a replaced directory does.
-                let forgot = to.is_some_and(|to| self.replica(to).replaced);
-                let old = refused != remembered && (forgot || !refused.succeeds(remembered));
-                require(old, Rule::Lives, Invariant::S19, || {
-                    format!("{from} refuses {refused:?} for {remembered:?}")
-                })
+                self.left_refused(from, to, refused, remembered)
             }
         }
+    }
+
+    fn left_refused(
+        &mut self,
+        from: Acceptor,
+        to: Option<Acceptor>,
+        refused: Incarnation,
+        remembered: Incarnation,
+    ) -> StepResult {
+        // D7 also refuses an incarnation that reports less than its predecessor, which only a
+        // replaced directory does.
+        let forgot = to.is_some_and(|to| self.replica(to).replaced);
+        let old = refused != remembered && (forgot || !refused.succeeds(remembered));
+        require(old, Rule::Lives, Invariant::S19, || {
+            format!("{from} refuses {refused:?} for {remembered:?}")
+        })
     }
 
     fn delivered(
@@ -459,13 +469,7 @@ impl Monitor {
                 // The receiver may drop a page that leaves a gap or comes from an incarnation that
                 // has not reported its state yet (D7).
                 let is_taken = heard && is_newest && first <= receiver.memory.committed + 1;
-                for (slot, value) in (first..).zip(values) {
-                    if is_taken {
-                        self.learned(to, slot, *value);
-                    } else {
-                        self.replica(to).memory.offered.insert(slot);
-                    }
-                }
+                self.delivered_page(to, first, values, is_taken);
             }
             Message::Heartbeat { committed, leader, .. } => {
                 if let Some(ballot) = leader.filter(|ballot| ballot.leader == from) {
@@ -480,6 +484,16 @@ impl Monitor {
             | Message::Confirmed { .. }
             | Message::Survey
             | Message::Surveyed { .. } => {}
+        }
+    }
+
+    fn delivered_page(&mut self, to: Acceptor, first: u64, values: &[Value], is_taken: bool) {
+        for (slot, value) in (first..).zip(values) {
+            if is_taken {
+                self.learned(to, slot, *value);
+            } else {
+                self.replica(to).memory.offered.insert(slot);
+            }
         }
     }
 

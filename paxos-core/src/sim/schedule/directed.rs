@@ -126,16 +126,7 @@ impl Scenario {
                 plan.triggered(Target::Leader, Trigger::Written(WriteKind::Accepted), few, crash);
             }
             Self::ManyBallots => plan.many_ballots(few, crash),
-            Self::NothingIsChosen => {
-                plan.lose(Kind::Accepted, 20, 80);
-                let cut = plan.timeouts(10, 20);
-                let blow = if plan.rng.chance(500) {
-                    FaultAction::CutAllButOne(cut)
-                } else {
-                    FaultAction::Pause(cut)
-                };
-                plan.triggered(Target::Leader, Trigger::Sending(Kind::Accept), 4, blow);
-            }
+            Self::NothingIsChosen => plan.nothing_is_chosen(),
             Self::PromisesLost => {
                 plan.lose(Kind::Promise, 5, 30);
                 plan.unseat(3);
@@ -317,6 +308,18 @@ impl PlanBuilder<'_> {
             self.triggered(Target::Any, phase, 2, blow);
         }
         self.unseat(3);
+    }
+
+    /// Drops Accepted messages, then isolates or pauses the leader as it sends an Accept.
+    fn nothing_is_chosen(&mut self) {
+        self.lose(Kind::Accepted, 20, 80);
+        let cut = self.timeouts(10, 20);
+        let action = if self.rng.chance(500) {
+            FaultAction::CutAllButOne(cut)
+        } else {
+            FaultAction::Pause(cut)
+        };
+        self.triggered(Target::Leader, Trigger::Sending(Kind::Accept), 4, action);
     }
 
     /// Has one replica re-elected repeatedly while its Accepted messages arrive late.

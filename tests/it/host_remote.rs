@@ -723,7 +723,7 @@ const RULES: [&str; 6] = [
      session and with the same number. It may freely retry reads, and commands that certainly \
      were not proposed.",
     "**C4** A remote client reports a command as rejected only if no attempt can have been \
-     proposed: the command was never sent, or every node that it was sent to said so.",
+     proposed: the command was never sent, or every node that it was sent to rejected it.",
     "**C5** The number of links is limited, in total and per key. So are a link's unanswered \
      requests, in number and in bytes, the responses that its client has not read, and the \
      sessions that a key opens per minute. A link that is over its limits is not read; other \

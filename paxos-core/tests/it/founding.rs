@@ -246,8 +246,7 @@ fn b5_bootstrap_writes_trimmed_then_chosen_then_committed() {
 /// **B6** A bootstrap from one survivor of a lost quorum keeps every slot up to the survivor's
 /// committed prefix. In each slot above that, up to the highest slot that the survivor knows
 /// anything about, it keeps the value known to be chosen, otherwise the last accepted value,
-/// otherwise a no-op. What its disk lost (§19) he is told
-/// before.
+/// otherwise a no-op.
 #[test]
 fn b6_salvage_keeps_every_possibly_acknowledged_value() {
     let accepted = |at: u64, round, text: &str| Write::Accepted {

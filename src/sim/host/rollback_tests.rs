@@ -293,7 +293,7 @@ fn h6_replica_with_the_lost_writes_stops_before_it_answers() {
 }
 
 /// **H5** After it starts, and after each change of leader, a node proposes and forwards no command and
-/// takes no new read point until its history digest is known to equal that of a quorum, or that of a
+/// takes no new read index until its history digest is known to equal that of a quorum, or that of a
 /// leader for which this holds.
 #[test]
 fn h5_two_replicas_that_disagree_both_refuse_to_serve() {

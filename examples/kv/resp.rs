@@ -139,6 +139,10 @@ impl Parser {
     /// recoverable](ProtocolError::is_recoverable).
     pub(crate) fn next(&mut self, arguments: &mut Vec<Bytes>) -> Result<bool, ProtocolError> {
         arguments.clear();
+        // The previous call may have returned an error before dropping the bytes it had parsed.
+        if self.discarding {
+            self.discard();
+        }
         loop {
             let complete = match self.expecting {
                 Expecting::Request => match self.buffer.first() {

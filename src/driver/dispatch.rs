@@ -250,7 +250,7 @@ impl<W: Waiter> Driver<W> {
             }
             Some(HostFrame::History { origin, frame }) => {
                 if self.incarnations.get(&from) == Some(&origin) {
-                    self.history.on_frame(from, frame);
+                    self.on_history_frame(from, frame);
                 }
             }
             Some(HostFrame::Clock { origin, reading }) => self.on_reading(from, origin, reading),

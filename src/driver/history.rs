@@ -2,12 +2,13 @@
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Time};
+use paxos_core::message::{Body, Message};
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::driver::Driver;
 use crate::driver::upgrade::HISTORY;
 use crate::error::StopReason;
-use crate::history::HistoryConflict;
+use crate::history::{HistoryConflict, HistoryFrame};
 use crate::mailbox::SnapshotJob;
 use crate::pipeline::waiters::Waiter;
 use crate::wire::frame::HostFrame;
@@ -93,6 +94,20 @@ impl<W: Waiter> Driver<W> {
     /// Returns whether fetched values and snapshots from `peer` are accepted.
     pub(super) fn may_learn_from(&self, peer: ReplicaId) -> bool {
         self.releases.lacks(peer, HISTORY) || self.history.may_learn_from(peer)
+    }
+
+    /// Returns whether `message` carries fetched values that must be dropped. Rule H8.
+    pub(crate) fn distrusts(&self, from: ReplicaId, message: &Message) -> bool {
+        matches!(message.body, Body::Fetched(_)) && !self.may_learn_from(from)
+    }
+
+    pub(super) fn on_history_frame(&mut self, from: ReplicaId, frame: HistoryFrame) {
+        // The peer's announcement was lost, and it may be waiting for this node's digest. Ask now,
+        // because the next retry can be many election timeouts away.
+        if !self.releases.knows(from, HISTORY) {
+            self.announce(from, true);
+        }
+        self.history.on_frame(from, frame);
     }
 
     /// Returns the conflict at the lowest slot.

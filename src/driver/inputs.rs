@@ -61,8 +61,7 @@ impl<W: Waiter> Driver<W> {
                             self.shared.meters.dropped_no_room.add(1);
                         }
                         // The core fetches again, from another peer if there is one.
-                        Ok(Message { body: Body::Fetched(_), .. })
-                            if !self.may_learn_from(from) => {}
+                        Ok(message) if self.distrusts(from, &message) => {}
                         Ok(message) => {
                             self.record_heartbeat(from, &message, now);
                             self.trace(now, || Event::Received { from, packet: packet(&message) });

@@ -20,6 +20,7 @@ use std::sync::{Arc, mpsc as std_mpsc};
 use futures::StreamExt;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::membership::{Change, Member};
+use paxos_core::message::Message;
 use paxos_core::output::{Counters, Status, StatusSummary};
 use paxos_core::port::{Recovered, SnapshotStore, TransportEvent};
 use paxos_core::session::Bounds;
@@ -459,6 +460,10 @@ impl<M: StateMachine> Host for SimHost<M> {
 
     fn is_idle(&self) -> bool {
         self.shared.waiting() == 0 && self.driver.is_idle()
+    }
+
+    fn drops(&self, from: ReplicaId, message: &Message) -> bool {
+        self.driver.distrusts(from, message)
     }
 }
 

@@ -67,6 +67,19 @@ mod tests {
         assert_pass(42_016_061);
     }
 
+    /// A follower missed the leader's announcement, took it for an old release and sent it no
+    /// digest, so the leader never verified its history (H5).
+    #[test]
+    fn leader_verifies_history_after_its_announcement_is_lost() {
+        assert_pass(2191);
+    }
+
+    /// The monitor counted a fetched value as learned although the node had dropped it (H8).
+    #[test]
+    fn dropped_fetched_value_does_not_overrule_the_leader() {
+        assert_pass(3975);
+    }
+
     /// A lying fsync left a hole in a log. The second restart reported one more lost vote than the
     /// first, for an empty slot, and the checker demanded a new cause for it.
     #[test]

@@ -18,7 +18,7 @@ use crate::ballot::Ballot;
 use crate::config::Config;
 use crate::durable::{Durable, WriteBatch};
 use crate::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
-use crate::message::Connectivity;
+use crate::message::{Connectivity, Message};
 use crate::output::{Counters, Halt, LoadTicket, Status, StatusSummary};
 use crate::port::{
     Channel, DiskSpace, Frame, LoadRange, Loaded, Recovered, SnapshotStore, StorageError,
@@ -143,6 +143,12 @@ pub trait Host: Debug {
 
     /// Returns whether all client request queues are empty.
     fn is_idle(&self) -> bool;
+
+    /// Returns whether the host would drop this message instead of passing it to its replica. The
+    /// checks treat such a message as lost.
+    fn drops(&self, _from: ReplicaId, _message: &Message) -> bool {
+        false
+    }
 }
 
 /// The inputs for starting a host.

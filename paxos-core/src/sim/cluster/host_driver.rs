@@ -45,6 +45,11 @@ impl Cluster {
     /// Delivers a packet to a bare replica or a host.
     pub(crate) fn deliver(&mut self, id: ReplicaId, from: ReplicaId, packet: &Packet) {
         if let Some(message) = packet.message() {
+            if let Some(Process::Host(host)) = &self.node(id).process
+                && host.drops(from, message)
+            {
+                return;
+            }
             self.check.heard(id, message);
             self.observe(|observer| observer.delivered(from, id, message));
             if self.fleet.is_none() {

@@ -378,6 +378,20 @@ fn set_order_does_not_affect_equality() {
     );
 }
 
+#[test]
+fn disjoint_explicit_quorums_are_refused() {
+    let (prepare, accept) = (set(0b01), set(0b10));
+    let rule = QuorumRule::Sets { prepare: vec![prepare], accept: vec![accept] };
+    assert_eq!(QuorumSystem::new(2, rule), Err(QuorumError::Apart { prepare, accept }));
+}
+
+#[test]
+fn thresholds_that_split_the_weight_exactly_are_refused() {
+    let rule = QuorumRule::Weights { weights: vec![1, 2], prepare: 1, accept: 2 };
+    let apart = QuorumError::Apart { prepare: set(0b01), accept: set(0b10) };
+    assert_eq!(QuorumSystem::new(2, rule), Err(apart));
+}
+
 /// Worst case for the threshold search: 31 heavy voters, with no subset weight between the
 /// thresholds.
 #[test]

@@ -2,6 +2,11 @@
 //!
 //! A [`Rejection`] means that the command was not applied and never will be. Anything less certain
 //! is an [`Uncertainty`].
+//!
+//! An error's `is_retryable` method returns true if repeating the same call is safe and may succeed
+//! without an operator's help. Wait between attempts, and limit their number.
+
+mod retryable;
 
 use core::fmt::{self, Write as _};
 use std::sync::Arc;
@@ -105,6 +110,19 @@ pub enum Rejection {
         /// The log's level.
         raised: u32,
     },
+    /// A remote client was given a session id outside the range that remote clients may use.
+    #[error(
+        "a remote client's session id must have its upper 16 bits zero; get one from \
+         `RemoteClient::new_session_id`"
+    )]
+    ReservedSessionId,
+    /// The remote client's node runs a release that cannot close sessions. The session stays open
+    /// until it expires.
+    #[error(
+        "the node's release cannot close a remote client's session; let the session expire, or \
+         upgrade the node"
+    )]
+    CloseUnsupported,
 }
 
 /// The reason why a command's outcome is unknown.
@@ -440,14 +458,15 @@ impl fmt::Display for Listed<'_> {
     }
 }
 
-/// The reason why an [`crate::AppliedStream`] ended.
+/// The reason why an [`crate::AppliedStream`] or a [`crate::CommandStream`] ended.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum StreamEnd {
-    /// The next slot was trimmed from the log. Its effect remains in the state.
+    /// The next slot was trimmed from the log or, for a [`crate::CommandStream`], is in a snapshot
+    /// that the node restored. Its effect remains in the state.
     #[error("the requested slot was trimmed; the log begins with {first}")]
     Trimmed {
-        /// The first slot that the log still holds.
+        /// The first slot that can still be streamed.
         first: Slot,
     },
     /// A command does not decode.

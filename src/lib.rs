@@ -191,6 +191,7 @@ pub use crate::node::Node;
 pub use crate::node::applied_stream::{AppliedSlot, AppliedStream};
 pub use crate::node::builder::Builder;
 pub use crate::node::client::Client;
+pub use crate::node::command_stream::{AppliedCommand, CommandStream};
 pub use crate::options::NodeOptions;
 pub use crate::remote::client::RemoteClient;
 pub use crate::remote::client::options::{ConnectError, RemoteOptions};

@@ -11,9 +11,14 @@ use core::time::Duration;
 use paxos_core::output::Counters;
 use paxos_core::port::TransportCounters;
 
-use crate::metrics::histogram::Histogram;
+use crate::metrics::histogram::{BYTE_BOUNDS, COUNT_BOUNDS, NANOSECOND_BOUNDS};
 
 pub use crate::metrics::histogram::Distribution;
+pub(crate) use crate::metrics::histogram::Histogram;
+
+/// The HTTP `Content-Type` for the text of `Node::prometheus` (feature `ctl`).
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 impl Histogram {
     pub(crate) fn record_duration(&self, duration: Duration) {
         self.record(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
@@ -42,7 +47,7 @@ macro_rules! meters {
     (
         counters { $($(#[doc = $cell_doc:literal])* $cell:ident,)* }
         gauges { $($(#[doc = $gauge_doc:literal])* $gauge:ident,)* }
-        histograms { $($(#[doc = $histogram_doc:literal])* $histogram:ident,)* }
+        histograms { $($(#[doc = $histogram_doc:literal])* $histogram:ident: $bounds:expr,)* }
     ) => {
         /// The live values behind [`Metrics`].
         #[derive(Debug)]
@@ -57,7 +62,7 @@ macro_rules! meters {
                 Self {
                     $($cell: Cell::default(),)*
                     $($gauge: Cell::default(),)*
-                    $($histogram: Histogram::new(),)*
+                    $($histogram: Histogram::new($bounds),)*
                 }
             }
 
@@ -192,15 +197,15 @@ meters! {
     histograms {
         /// Duration of a log write including its fsync, in nanoseconds. The count is the number of
         /// fsyncs.
-        sync,
+        sync: NANOSECOND_BOUNDS,
         /// Commands per proposed batch.
-        batch_commands,
+        batch_commands: COUNT_BOUNDS,
         /// Encoded bytes per proposed batch.
-        batch_bytes,
+        batch_bytes: BYTE_BOUNDS,
         /// Time from proposing a batch to committing it as leader, in nanoseconds.
-        round,
+        round: NANOSECOND_BOUNDS,
         /// Delay of a peer's heartbeat beyond this node's heartbeat interval, in nanoseconds.
-        heartbeat_delay,
+        heartbeat_delay: NANOSECOND_BOUNDS,
     }
 }
 

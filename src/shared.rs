@@ -24,6 +24,7 @@ use crate::metrics::{Meters, Metrics};
 use crate::options::NodeOptions;
 use crate::pipeline::admission::{Admission, ClientBucket};
 use crate::pipeline::session::Numbering;
+use crate::pipeline::unapplied::Unapplied;
 use crate::pipeline::waiters::{Waiter, Waiting};
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
@@ -59,6 +60,8 @@ pub(crate) struct Shared {
     pub(crate) meters: Arc<Meters>,
     /// The acknowledged request numbers of this incarnation's session.
     pub(crate) numbering: Arc<Numbering>,
+    /// The commands in the log that the state machine did not get.
+    pub(crate) unapplied: Unapplied,
     /// The newest own session that the log opened and the driver has not yet seen, or zero.
     opened: AtomicU64,
     /// The number of clients created.
@@ -103,6 +106,7 @@ impl Shared {
             clock,
             meters,
             numbering: Numbering::new(),
+            unapplied: Unapplied::new(applied),
             opened: AtomicU64::new(0),
             owners: AtomicU64::new(0),
             published: Mutex::new(published),

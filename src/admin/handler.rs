@@ -87,7 +87,7 @@ impl Handler {
     }
 
     pub(crate) fn metrics(&self) -> String {
-        prometheus::text(&self.status(), &self.shared.metrics())
+        prometheus::text(self.place, &self.shared)
     }
 
     fn status(&self) -> StatusReport {

@@ -81,5 +81,12 @@ pub enum AdminError {
     },
 }
 
+impl AdminError {
+    /// Returns whether the same call may succeed later, once the socket's current owner has exited.
+    pub const fn is_retryable(&self) -> bool {
+        matches!(self, Self::InUse { .. })
+    }
+}
+
 /// The longest socket path that every Unix accepts, in bytes.
 pub(crate) const PATH_BYTES_MAX: usize = 103;

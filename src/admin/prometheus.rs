@@ -14,15 +14,29 @@ use paxos_core::output::{Counters, Role};
 use paxos_core::port::{DiskSpace, TransportCounters};
 
 use crate::admin::report::StatusReport;
-use crate::metrics::{Distribution, Metrics};
-
-/// The HTTP content type of the text format.
-pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+use crate::machine::StateMachine;
+use crate::metrics::{Distribution, Histogram, Meters, Metrics};
+use crate::node::{Node, Place};
+use crate::shared::Shared;
 
 const NANOS: u64 = 1_000_000_000;
 
+impl<M: StateMachine> Node<M> {
+    /// Renders the node's metrics in the Prometheus text format, as the admin endpoint does. Serve
+    /// the text with the content type [`crate::metrics::CONTENT_TYPE`].
+    ///
+    /// It does not wait for the node, and also works after the node has stopped.
+    pub fn prometheus(&self) -> String {
+        text(self.place, &self.shared())
+    }
+}
+
 /// Renders all metrics of one node.
-pub(crate) fn text(status: &StatusReport, metrics: &Metrics) -> String {
+pub(crate) fn text(place: Place, shared: &Shared) -> String {
+    let at = shared.published(|published| published.at);
+    let (status, membership) = (shared.status(), shared.membership());
+    let status = &StatusReport::of(place, &status, &membership, at, shared.clock.now());
+    let metrics = shared.metrics();
     let mut page = Page { text: String::new(), replica: status.replica.number() };
     status_gauges(&mut page, status);
     flows(&mut page, status);
@@ -38,17 +52,46 @@ pub(crate) fn text(status: &StatusReport, metrics: &Metrics) -> String {
     for (name, help, value) in transport(&metrics.transport) {
         page.counter(&format!("transport_{name}"), help, value);
     }
-    let sync = "Duration of a log write, including its fsync.";
-    page.summary("sync_seconds", sync, &metrics.sync, Unit::Nanoseconds);
-    let round = "Time from proposing a batch until it commits on this leader.";
-    page.summary("round_seconds", round, &metrics.round, Unit::Nanoseconds);
-    let late = "Time between a peer's heartbeats in excess of the heartbeat interval.";
-    page.summary("heartbeat_delay_seconds", late, &metrics.heartbeat_delay, Unit::Nanoseconds);
-    let commands = "Commands per batch proposed by this node.";
-    page.summary("batch_commands", commands, &metrics.batch_commands, Unit::One);
-    let bytes = "Encoded size of each batch proposed by this node.";
-    page.summary("batch_bytes", bytes, &metrics.batch_bytes, Unit::One);
+    distributions(&mut page, &metrics, &shared.meters);
     page.text
+}
+
+/// Renders each distribution twice: as a summary since startup, and as a histogram.
+fn distributions(page: &mut Page, metrics: &Metrics, meters: &Meters) {
+    let mut both = |names: [&str; 2], help, (counted, live): (&Distribution, &Histogram), unit| {
+        page.summary(names[0], help, counted, unit);
+        page.histogram(names[1], help, live, counted.sum, unit);
+    };
+    both(
+        ["sync_seconds", "sync_duration_seconds"],
+        "Duration of a log write, including its fsync.",
+        (&metrics.sync, &meters.sync),
+        Unit::Nanoseconds,
+    );
+    both(
+        ["round_seconds", "round_duration_seconds"],
+        "Time from proposing a batch until it commits on this leader.",
+        (&metrics.round, &meters.round),
+        Unit::Nanoseconds,
+    );
+    both(
+        ["heartbeat_delay_seconds", "heartbeat_delay_duration_seconds"],
+        "Time between a peer's heartbeats in excess of the heartbeat interval.",
+        (&metrics.heartbeat_delay, &meters.heartbeat_delay),
+        Unit::Nanoseconds,
+    );
+    both(
+        ["batch_commands", "batch_size_commands"],
+        "Commands per batch proposed by this node.",
+        (&metrics.batch_commands, &meters.batch_commands),
+        Unit::One,
+    );
+    both(
+        ["batch_bytes", "batch_size_bytes"],
+        "Encoded size of each batch proposed by this node.",
+        (&metrics.batch_bytes, &meters.batch_bytes),
+        Unit::One,
+    );
 }
 
 fn status_gauges(page: &mut Page, status: &StatusReport) {
@@ -198,6 +241,16 @@ impl Unit {
             Self::One => value.to_string(),
         }
     }
+
+    /// Shows a bucket's bound without trailing zeros, because queries match labels as text.
+    fn label(self, bound: u64) -> String {
+        match self {
+            Self::Nanoseconds => {
+                seconds(bound).trim_end_matches('0').trim_end_matches('.').to_owned()
+            }
+            Self::One => bound.to_string(),
+        }
+    }
 }
 
 fn seconds(nanos: u64) -> String {
@@ -243,6 +296,18 @@ impl Page {
         self.value(&format!("{name}_sum"), "", unit.show(counted.sum));
         self.value(&format!("{name}_count"), "", counted.count);
     }
+
+    fn histogram(&mut self, name: &str, help: &str, live: &Histogram, sum: u64, unit: Unit) {
+        self.describe(name, "histogram", help);
+        let mut total = 0;
+        for (bound, count) in live.cumulative() {
+            let bound = bound.map_or_else(|| "+Inf".to_owned(), |bound| unit.label(bound));
+            self.value(&format!("{name}_bucket"), &format!("le=\"{bound}\""), count);
+            total = count;
+        }
+        self.value(&format!("{name}_sum"), "", unit.show(sum));
+        self.value(&format!("{name}_count"), "", total);
+    }
 }
 
 #[cfg(test)]
@@ -250,7 +315,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::metrics::Meters;
 
     /// Extracts the field names from a struct's `Debug` output.
     fn fields(shown: &str) -> Vec<&str> {
@@ -313,5 +377,7 @@ mod tests {
         assert_eq!(seconds(1), "0.000000001");
         assert_eq!(seconds(61 * NANOS + 500_000_000), "61.500000000");
         assert_eq!(Unit::One.show(7), "7");
+        let labels = [2_500_000, 10 * NANOS].map(|bound| Unit::Nanoseconds.label(bound));
+        assert_eq!(labels, ["0.0025", "10"]);
     }
 }

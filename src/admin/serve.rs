@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::admin::connection::{AdminConn, Input, Page};
 use crate::admin::handler::Handler;
 use crate::admin::options::{AdminError, AdminOptions};
-use crate::admin::prometheus::CONTENT_TYPE;
 use crate::admin::socket::Socket;
 use crate::admin::wire::{Answer, Fault, FaultCode, Request};
 use crate::machine::StateMachine;
+use crate::metrics::CONTENT_TYPE;
 use crate::node::Node;
 
 /// The size of the read buffer.

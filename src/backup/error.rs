@@ -65,6 +65,14 @@ pub enum BackupError {
     Snapshot(#[source] MakeSnapshotError),
 }
 
+impl BackupError {
+    /// Returns whether the same call may succeed later without an operator's help, which is so only
+    /// if the node failed to take a snapshot.
+    pub const fn is_retryable(&self) -> bool {
+        matches!(self, Self::Snapshot(error) if error.is_retryable())
+    }
+}
+
 /// Returns a function that adds the operation and the path to an I/O error.
 pub(crate) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {
     let what = format!("{what} {}", path.display());

@@ -23,6 +23,7 @@ impl<W: Waiter> Driver<W> {
         }
         self.timer.published = Some(now);
         let (status, clock) = (self.replica.status(), self.check_clocks());
+        self.shared.unapplied.forget_through(status.trimmed);
         let (disagreeing, repairing) = (status.disagreeing.clone(), status.repairing);
         let before = self.shared.published(|published| {
             (published.at, published.room, published.clock) = (now, self.room, clock);

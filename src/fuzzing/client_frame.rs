@@ -105,6 +105,7 @@ pub fn seeds() -> Seeds {
         requests_max: 64,
         replica: ReplicaId::new(2),
         leader: Some(ReplicaId::new(3)),
+        can_close: false,
     };
     let words = Rejection::Answer("no such key".into());
     let level = Rejection::Level { needed: 7, raised: 6 };
@@ -125,6 +126,7 @@ pub fn seeds() -> Seeds {
         ("unknown", answer(3, Err(ClientError::Unknown(Uncertainty::LinkLost)))),
         ("not-kept", answer(4, Err(ClientError::ReplyNotKept { slot }))),
         ("goodbye", Frame::Goodbye),
+        ("close", request(9, Operation::Close(name.session))),
     ];
     let stream = |frames: &[Frame]| {
         let mut out = BytesMut::from(&[0, 8, 7][..]);

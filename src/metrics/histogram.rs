@@ -1,6 +1,7 @@
 //! A lock-free histogram of fixed size.
 //!
-//! A bucket is at most a sixteenth of its value wide, which bounds the error of quantiles.
+//! A bucket is at most a sixteenth of its value wide, which bounds the error of quantiles. Those
+//! buckets do not end at round numbers, so the few that Prometheus gets are counted separately.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,18 +11,43 @@ const PART_BITS: u32 = 4;
 /// Covers values up to 2^48, which is three days in nanoseconds.
 const BUCKETS: usize = (48 - PART_BITS as usize + 1) * PARTS;
 
-/// Takes 6 KiB. Recording a value costs three atomic operations.
+const MICROS: u64 = 1000;
+const MILLIS: u64 = 1000 * MICROS;
+
+/// The upper bounds of the exported buckets for durations: 100 µs to 10 s.
+#[rustfmt::skip]
+pub(super) const NANOSECOND_BOUNDS: &[u64] = &[
+    100 * MICROS, 250 * MICROS, 500 * MICROS,
+    MILLIS, 2500 * MICROS, 5 * MILLIS,
+    10 * MILLIS, 25 * MILLIS, 50 * MILLIS,
+    100 * MILLIS, 250 * MILLIS, 500 * MILLIS,
+    1000 * MILLIS, 2500 * MILLIS, 5000 * MILLIS,
+    10_000 * MILLIS,
+];
+/// The upper bounds of the exported buckets for numbers of commands.
+pub(super) const COUNT_BOUNDS: &[u64] = &[1, 4, 16, 64, 256, 1024, 4096, 16_384];
+/// The upper bounds of the exported buckets for sizes: 64 bytes to 4 MiB.
+pub(super) const BYTE_BOUNDS: &[u64] =
+    &[64, 256, 1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20];
+
+/// Takes 6 KiB. Recording a value costs four atomic operations.
 #[derive(Debug)]
 pub(crate) struct Histogram {
     buckets: Box<[AtomicU64]>,
+    /// The inclusive upper bounds of the exported buckets, in ascending order.
+    bounds: &'static [u64],
+    /// One count per bound, and one for larger values.
+    exported: Box<[AtomicU64]>,
     sum: AtomicU64,
     max: AtomicU64,
 }
 
 impl Histogram {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(bounds: &'static [u64]) -> Self {
         Self {
             buckets: (0..BUCKETS).map(|_| AtomicU64::new(0)).collect(),
+            bounds,
+            exported: (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect(),
             sum: AtomicU64::new(0),
             max: AtomicU64::new(0),
         }
@@ -29,8 +55,22 @@ impl Histogram {
 
     pub(crate) fn record(&self, value: u64) {
         self.buckets[bucket(value)].fetch_add(1, Ordering::Relaxed);
+        let exported = self.bounds.partition_point(|bound| *bound < value);
+        self.exported[exported].fetch_add(1, Ordering::Relaxed);
         self.sum.fetch_add(value, Ordering::Relaxed);
         self.max.fetch_max(value, Ordering::Relaxed);
+    }
+
+    /// Returns each exported bound with the number of values up to and including it. The last
+    /// entry has no bound and counts all values.
+    #[cfg(any(test, all(unix, feature = "ctl")))]
+    pub(crate) fn cumulative(&self) -> Vec<(Option<u64>, u64)> {
+        let mut total = 0;
+        let counts = self.exported.iter().enumerate().map(|(index, count)| {
+            total += count.load(Ordering::Relaxed);
+            (self.bounds.get(index).copied(), total)
+        });
+        counts.collect()
     }
 
     pub(crate) fn snapshot(&self) -> Distribution {
@@ -122,8 +162,20 @@ mod tests {
     }
 
     #[test]
+    fn exported_buckets_are_cumulative_and_include_their_bound() {
+        let histogram = Histogram::new(&[10, 1000]);
+        for value in [0, 10, 11, 1000, 1001, 1 << 50] {
+            histogram.record(value);
+        }
+        assert_eq!(histogram.cumulative(), [(Some(10), 2), (Some(1000), 4), (None, 6)]);
+        for bounds in [NANOSECOND_BOUNDS, COUNT_BOUNDS, BYTE_BOUNDS] {
+            assert!(bounds.is_sorted_by(|a, b| a < b), "{bounds:?}");
+        }
+    }
+
+    #[test]
     fn quantiles_are_close_and_never_underestimate() {
-        let histogram = Histogram::new();
+        let histogram = Histogram::new(COUNT_BOUNDS);
         assert_eq!(histogram.snapshot(), Distribution::default());
         for value in 1..=1000 {
             histogram.record(value);

@@ -29,6 +29,7 @@ use crate::wire::replay;
 pub enum AppliedSlot<C> {
     /// The commands as the log holds them, before deduplication. A retried command may appear in
     /// several slots, and one whose session was unknown or full appears although it had no effect.
+    /// [`crate::CommandStream`] leaves both out.
     Batch(Batch<C>),
     /// A slot without commands for the state machine.
     Skipped(Slot),
@@ -83,13 +84,24 @@ impl<C: 'static> AppliedStream<C> {
     ///
     /// Cancel safe: no slot is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<AppliedSlot<C>, StreamEnd> {
+        let (slot, value) = self.next_value().await?;
+        self.decode(slot, &value, &[])
+    }
+
+    /// Returns the slot that the stream yields next.
+    pub(super) fn position(&self) -> Slot {
+        self.next
+    }
+
+    /// Waits for the next applied slot and returns it undecoded. Cancel safe.
+    pub(super) async fn next_value(&mut self) -> Result<(Slot, Value), StreamEnd> {
         while self.page.is_empty() {
             self.turn_page().await?;
         }
         let value = self.page.pop_front().expect("the page is not empty");
         let slot = self.next;
         self.next = slot.next();
-        self.decode(slot, &value)
+        Ok((slot, value))
     }
 
     /// Converts this into a [`Stream`], which ends after the first error.
@@ -126,14 +138,22 @@ impl<C: 'static> AppliedStream<C> {
         Ok(())
     }
 
-    fn decode(&self, slot: Slot, value: &Value) -> Result<AppliedSlot<C>, StreamEnd> {
+    /// Decodes a slot's commands, except those at the ascending positions in `omitted`.
+    pub(super) fn decode(
+        &self,
+        slot: Slot,
+        value: &Value,
+        omitted: &[usize],
+    ) -> Result<AppliedSlot<C>, StreamEnd> {
         let Value::Batch(batch) = value else {
             return Ok(AppliedSlot::Skipped(slot));
         };
         let told = |kind| matches!(kind, CommandKind::Apply | CommandKind::InSession { .. });
-        let applied = batch.commands().iter().filter(|command| told(command.kind));
+        let applied = batch.commands().iter().enumerate().filter(|(position, command)| {
+            told(command.kind) && omitted.binary_search(position).is_err()
+        });
         let mut commands = Vec::new();
-        for command in applied {
+        for (_, command) in applied {
             (self.decode_command)(&*self.codec, command, &mut commands)
                 .map_err(|error| StreamEnd::Undecodable { slot, what: error.to_string() })?;
         }

@@ -5,6 +5,7 @@
 pub(crate) mod applied_stream;
 pub(crate) mod builder;
 pub(crate) mod client;
+pub(crate) mod command_stream;
 pub(crate) mod control;
 mod deprecated;
 pub(crate) mod machine_checks;
@@ -145,7 +146,7 @@ impl<M: StateMachine> Node<M> {
 
     /// Streams every applied slot from `slot` on: first past slots from memory or the log, then new
     /// ones as they are applied. Ends with [`crate::StreamEnd::Trimmed`] if the log no longer has a
-    /// slot.
+    /// slot. A retried command may appear twice; [`Node::commands_from`] yields each once.
     pub fn applied_from(&self, slot: Slot) -> AppliedStream<M::Command> {
         AppliedStream::new(Arc::clone(&self.shared), Arc::clone(&self.codec), slot)
     }

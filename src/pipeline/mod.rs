@@ -8,5 +8,6 @@ pub(crate) mod queue;
 pub(crate) mod quorum_reads;
 pub(crate) mod reads;
 pub(crate) mod session;
+pub(crate) mod unapplied;
 pub(crate) mod waiters;
 pub(crate) mod window;

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod explicit_sessions;
+
 use core::fmt::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,6 +33,7 @@ const WELCOME: Welcome = Welcome {
     requests_max: 2,
     replica: ReplicaId::new(2),
     leader: Some(ReplicaId::new(1)),
+    can_close: false,
 };
 
 fn request(number: u64, payload: &'static [u8]) -> Request {

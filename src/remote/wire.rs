@@ -24,6 +24,10 @@ pub(crate) const LENGTH_BYTES: usize = 4;
 pub(crate) const HEAD_BYTES: usize = 48;
 /// The maximum size of a greeting. It leaves space for later versions to add fields.
 pub(crate) const GREETING_BYTES_MAX: usize = 1024;
+/// The bit of a [`Welcome`]'s features that announces [`Operation::Close`].
+const FEATURE_CLOSE: u32 = 1;
+/// The bits that a remote client's session id may use. The others are zero (rule C1).
+pub(crate) const SESSION_ID_MASK: u128 = u128::MAX >> 16;
 /// The length at which error messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 1024;
 /// The initial capacity of a frame's buffer.
@@ -52,6 +56,8 @@ pub(crate) struct Welcome {
     pub(crate) replica: ReplicaId,
     /// The leader, if the node knows one.
     pub(crate) leader: Option<ReplicaId>,
+    /// Whether the node accepts [`Operation::Close`]. An older node would close the link instead.
+    pub(crate) can_close: bool,
 }
 
 /// The operation that a request asks for.
@@ -61,6 +67,8 @@ pub(crate) enum Operation {
     Command(Option<SessionRequest>, Payload),
     /// Opens a session.
     Open(SessionId, SessionTtl),
+    /// Closes a session.
+    Close(SessionId),
     /// Runs a query.
     Read(Consistency, Bytes),
 }
@@ -127,11 +135,13 @@ pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
     match frame {
         Frame::Hello(hello) => {
             let Hello { cluster, group, frame_max } = *hello;
-            put_greeting(out, 1, 0, frame_max, cluster, group);
+            put_greeting(out, 1, 0, frame_max, 0, cluster, group);
         }
         Frame::Welcome(welcome) => {
-            let Welcome { cluster, group, frame_max, requests_max, replica, leader } = *welcome;
-            put_greeting(out, 2, replica.number(), frame_max, cluster, group);
+            let Welcome { cluster, group, frame_max, requests_max, replica, leader, can_close } =
+                *welcome;
+            let features = if can_close { FEATURE_CLOSE } else { 0 };
+            put_greeting(out, 2, replica.number(), frame_max, features, cluster, group);
             out.put_u32_le(requests_max);
             out.put_u16_le(u16::from(leader.is_some()));
             out.put_u16_le(leader.map_or(0, ReplicaId::number));
@@ -154,6 +164,7 @@ fn put_greeting(
     kind: u8,
     replica: u16,
     frame_max: u32,
+    features: u32,
     cluster: ClusterId,
     group: GroupId,
 ) {
@@ -161,7 +172,7 @@ fn put_greeting(
     out.put_u16_le(VERSION);
     out.put_u16_le(replica);
     out.put_u32_le(frame_max);
-    out.put_u32_le(0);
+    out.put_u32_le(features);
     out.put_u128_le(cluster.bits());
     out.put_u64_le(group.number());
 }
@@ -196,6 +207,10 @@ fn put_request(out: &mut BytesMut, request: &Request) {
             out.put_u128_le(session.bits());
             out.put_u64_le(ttl.millis());
         }
+        Operation::Close(session) => {
+            put_head(out, 3, 3, timeout, request.number);
+            out.put_u128_le(session.bits());
+        }
         Operation::Read(consistency, payload) => {
             let (detail, argument) = match *consistency {
                 Consistency::Linearizable => (0, 0),
@@ -223,7 +238,10 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Rejected(Rejection::Stopped) => 7,
         ClientError::Rejected(Rejection::Codec(_)) => 8,
         ClientError::Rejected(Rejection::Answer(_)) => 9,
-        ClientError::Rejected(Rejection::Unreachable) => 10,
+        // These arise in the client, so no node sends them.
+        ClientError::Rejected(
+            Rejection::Unreachable | Rejection::ReservedSessionId | Rejection::CloseUnsupported,
+        ) => 10,
         ClientError::Rejected(Rejection::SessionUnknown) => 11,
         ClientError::Rejected(Rejection::StaleRequest) => 12,
         ClientError::Rejected(Rejection::NoQuorum) => 13,
@@ -312,7 +330,7 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
     }
     let replica = ReplicaId::new(u16::from_le_bytes(take(rest)?));
     let frame_max = u32::from_le_bytes(take(rest)?);
-    let _: [u8; 4] = take(rest)?;
+    let can_close = u32::from_le_bytes(take(rest)?) & FEATURE_CLOSE != 0;
     let cluster = ClusterId::new(u128::from_le_bytes(take(rest)?));
     let group = GroupId::new(u64::from_le_bytes(take(rest)?));
     if kind == 1 {
@@ -322,7 +340,7 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
     let known = u16::from_le_bytes(take(rest)?);
     let leader = ReplicaId::new(u16::from_le_bytes(take(rest)?));
     let leader = (known == 1).then_some(leader);
-    let welcome = Welcome { cluster, group, frame_max, requests_max, replica, leader };
+    let welcome = Welcome { cluster, group, frame_max, requests_max, replica, leader, can_close };
     Ok(Frame::Welcome(welcome))
 }
 
@@ -331,6 +349,9 @@ fn command(detail: u8, is_group: bool, rest: &mut Bytes) -> Result<Operation, Pr
         return Ok(Operation::Command(None, Payload { bytes: core::mem::take(rest), is_group }));
     }
     let session = SessionId::new(u128::from_le_bytes(take(rest)?));
+    if detail == 3 {
+        return whole(rest, Operation::Close(session));
+    }
     let number = u64::from_le_bytes(take(rest)?);
     match detail {
         1 => {

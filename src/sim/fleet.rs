@@ -208,6 +208,8 @@ fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
             Rejection::SessionUnknown => "session unknown",
             Rejection::StaleRequest => "stale",
             Rejection::Level { .. } => "of a level too high",
+            Rejection::ReservedSessionId => "reserved session id",
+            Rejection::CloseUnsupported => "close unsupported",
         },
         Err(ClientError::ReplyNotKept { .. }) => "reply not kept",
         Err(ClientError::Unknown(uncertainty)) => match uncertainty {

@@ -348,6 +348,7 @@ impl<M: StateMachine> Applier<M> {
             // The restored state includes the skipped slots.
             self.skipped = None;
             self.inbox.waiters.skip(slot);
+            self.inbox.shared.unapplied.forget_through(slot);
             if let Some(observer) = &mut self.observer {
                 observer(slot, self.dedup.table());
             }
@@ -367,6 +368,7 @@ impl<M: StateMachine> Applier<M> {
             }
             Unsupported::Level(needed) => StopReason::Level { slot, needed, known },
         })?;
+        self.inbox.shared.unapplied.record(slot, self.dedup.unapplied());
         let level = self.dedup.level();
         if level != before {
             let mut machine = AssertUnwindSafe(&mut self.machine);

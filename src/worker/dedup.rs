@@ -70,6 +70,8 @@ pub(crate) struct Dedup {
     known: Level,
     /// One per command of the current batch.
     dispositions: Vec<Disposition>,
+    /// The positions of the current batch's skipped commands.
+    unapplied: Vec<usize>,
     reply_limits: Limits,
     /// Whether a reply that cannot be kept was logged. Only the first is.
     has_warned: bool,
@@ -90,6 +92,7 @@ impl Dedup {
             level,
             known,
             dispositions: Vec::new(),
+            unapplied: Vec::new(),
             reply_limits,
             has_warned: false,
             meters,
@@ -116,11 +119,17 @@ impl Dedup {
         &self.dispositions
     }
 
+    /// Returns the positions of the last decided batch's skipped commands, in ascending order.
+    pub(crate) fn unapplied(&self) -> &[usize] {
+        &self.unapplied
+    }
+
     /// Decides the disposition of each command of the next batch. Rule U2.
     pub(crate) fn decide(&mut self, batch: &Batch) -> Result<(), Unsupported> {
         let mut expired = self.table.begin(batch.clock());
         let (mut repeated, mut astray, mut refused) = (0, 0, 0);
         self.dispositions.clear();
+        self.unapplied.clear();
         for command in batch.commands() {
             let disposition = match command.kind {
                 CommandKind::Apply => Disposition::Apply,
@@ -153,6 +162,9 @@ impl Dedup {
             repeated += u64::from(disposition == Disposition::Repeated);
             astray += u64::from(disposition == Disposition::NoSession);
             refused += u64::from(matches!(disposition, Disposition::Stale | Disposition::Crowded));
+            if !matches!(disposition, Disposition::Apply | Disposition::Done) {
+                self.unapplied.push(self.dispositions.len());
+            }
             self.dispositions.push(disposition);
         }
         let meters = &self.meters;

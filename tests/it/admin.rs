@@ -185,9 +185,13 @@ fn check_exposition(text: &str) {
         }
         let (series, value) = line.rsplit_once(' ').unwrap();
         let (name, labels) = series.split_once('{').unwrap();
-        let parts = ["", "_sum", "_count"].map(|part| format!("{current}{part}"));
-        let mut own = if kind == "summary" { &parts[..] } else { &parts[..1] }.iter();
-        assert!(own.any(|own| own == name), "{line} follows {current}");
+        let parts = match kind.as_str() {
+            "summary" => &["", "_sum", "_count"][..],
+            "histogram" => &["_bucket", "_sum", "_count"],
+            _ => &[""],
+        };
+        let is_own = parts.iter().any(|part| format!("{current}{part}") == name);
+        assert!(is_own, "{line} follows {current}");
         assert!(labels.starts_with("replica=\"1\"") && labels.ends_with("\"}"), "{line}");
         assert!(value.parse::<f64>().is_ok_and(f64::is_finite), "{line}");
         values += 1;
@@ -229,6 +233,34 @@ async fn serves_prometheus_metrics_over_json_and_http() {
     let mut operator = endpoints.operator(0).await;
     operator.say(b"GET /favicon.ico HTTP/1.1\r\n\r\n").await;
     assert_eq!(operator.line().await, "HTTP/1.1 404 Not Found\r\n");
+}
+
+#[tokio::test]
+async fn node_renders_the_series_of_the_endpoint_with_histogram_buckets() {
+    let cluster = Cluster::start(1).await;
+    cluster.leader().await;
+    mark(&cluster.node(0).client(), 1).await.unwrap();
+    let endpoints = Endpoints::open(&cluster).await;
+    let Answer::Metrics(served) = endpoints.ask(0, Request::Metrics).await else {
+        panic!("no metrics");
+    };
+    let text = cluster.node(0).prometheus();
+    check_exposition(&text);
+    let series = |text: &str| -> Vec<String> {
+        text.lines().map(|line| line.rsplit_once(' ').unwrap().0.to_owned()).collect()
+    };
+    assert_eq!(series(&text), series(&served));
+    let batches = cluster.node(0).metrics().batch_bytes;
+    assert!(batches.count > 0 && batches.max < 1024, "{batches:?}");
+    for line in [
+        "# TYPE paxos_batch_size_bytes histogram".to_owned(),
+        format!("paxos_batch_size_bytes_bucket{{replica=\"1\",le=\"1024\"}} {}", batches.count),
+        format!("paxos_batch_size_bytes_bucket{{replica=\"1\",le=\"+Inf\"}} {}", batches.count),
+        format!("paxos_batch_size_bytes_count{{replica=\"1\"}} {}", batches.count),
+        format!("paxos_batch_size_bytes_sum{{replica=\"1\"}} {}", batches.sum),
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+    }
 }
 
 /// Guarantee O3: a request with another version, an unknown verb or an unknown field gets an error

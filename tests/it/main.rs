@@ -4,6 +4,8 @@
 
 mod admin;
 mod codec;
+mod command_stream;
+mod errors;
 mod host_applied;
 mod host_backup;
 mod host_cluster;
@@ -34,6 +36,7 @@ mod programs;
 mod released_data;
 mod remote_link;
 mod remote_ports;
+mod remote_sessions;
 mod shutdown;
 mod sim_levels;
 mod sim_machines;

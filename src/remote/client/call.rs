@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
+use paxos_core::ids::{SessionId, SessionTtl};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::remote::client::session::Number;
 use crate::remote::wire::Done;
-use crate::request::Consistency;
+use crate::request::{Consistency, SessionRequest};
 use crate::wire::payload::Payload;
 
 /// How far a call has progressed.
@@ -70,6 +71,13 @@ pub(crate) enum CallKind {
     ExactlyOnce(Payload),
     /// A command that is not retried once it may have been proposed.
     AtMostOnce(Payload),
+    /// A command in a session that the caller manages. It is retried under the same name.
+    InSession(SessionRequest, Payload),
+    /// Opens a session that the caller manages. It is not retried once it may have been proposed,
+    /// because a delayed copy could reopen the session after it has ended.
+    Open(SessionId, SessionTtl),
+    /// Closes a session that the caller manages. Closing twice is harmless, so it is retried.
+    Close(SessionId),
     /// A query.
     Read(Consistency, Bytes),
 }
@@ -97,17 +105,26 @@ impl Call {
         self.answer.is_closed() || self.deadline <= now
     }
 
+    /// Returns whether the call needs the client's own session.
     pub(crate) fn is_exactly_once(&self) -> bool {
         matches!(self.kind, CallKind::ExactlyOnce(_))
     }
 
     pub(crate) fn is_at_most_once(&self) -> bool {
-        matches!(self.kind, CallKind::AtMostOnce(_))
+        matches!(self.kind, CallKind::AtMostOnce(_) | CallKind::Open(..))
+    }
+
+    /// Returns whether the call writes to the log and may be retried after an unknown outcome.
+    pub(crate) fn is_idempotent_write(&self) -> bool {
+        matches!(self.kind, CallKind::ExactlyOnce(_) | CallKind::InSession(..) | CallKind::Close(_))
     }
 
     pub(crate) fn payload_len(&self) -> usize {
         match &self.kind {
-            CallKind::ExactlyOnce(payload) | CallKind::AtMostOnce(payload) => payload.bytes.len(),
+            CallKind::ExactlyOnce(payload)
+            | CallKind::AtMostOnce(payload)
+            | CallKind::InSession(_, payload) => payload.bytes.len(),
+            CallKind::Open(..) | CallKind::Close(_) => 0,
             CallKind::Read(_, query) => query.len(),
         }
     }

@@ -179,7 +179,7 @@ impl Calls {
                     self.finish(call, Err(ClientError::Unknown(Uncertainty::LinkLost)));
                 }
                 Sent::Call(mut call) => {
-                    if call.is_exactly_once() {
+                    if call.is_idempotent_write() {
                         call.uncertainty = Some(Uncertainty::LinkLost);
                     } else {
                         call.progress.refused(Rejection::Unreachable);
@@ -260,6 +260,19 @@ impl Calls {
         let (operation, timeout) = match &call.kind {
             CallKind::AtMostOnce(payload) => (Operation::Command(None, payload.clone()), left),
             CallKind::Read(level, query) => (Operation::Read(*level, query.clone()), shared),
+            CallKind::InSession(name, payload) => {
+                (Operation::Command(Some(*name), payload.clone()), shared)
+            }
+            CallKind::Open(session, ttl) => (Operation::Open(*session, *ttl), left),
+            CallKind::Close(session) if self.welcome().is_some_and(|node| node.can_close) => {
+                (Operation::Close(*session), shared)
+            }
+            CallKind::Close(_) => {
+                // A newer node may already have proposed it.
+                let unsupported = ClientError::Rejected(Rejection::CloseUnsupported);
+                let error = call.uncertainty.map_or(unsupported, ClientError::Unknown);
+                return self.finish(call, Err(error));
+            }
             CallKind::ExactlyOnce(payload) => {
                 let known = call.number.and_then(|number| self.session.header(number));
                 let name = match (known, call.uncertainty) {
@@ -308,7 +321,7 @@ impl Calls {
                 Frame::Answer(Answer { number, outcome }) => {
                     match link.sent.remove(&number).ok_or(ProtocolError::Number(number))?.sent {
                         Sent::Opening => self.opened(outcome, now),
-                        Sent::Call(call) if call.is_exactly_once() => {
+                        Sent::Call(call) if call.is_idempotent_write() => {
                             self.on_session_answer(call, outcome, now);
                         }
                         Sent::Call(call) => self.answered(call, outcome, now),
@@ -376,7 +389,7 @@ impl Calls {
         }
     }
 
-    /// Handles the answer to a call outside the session.
+    /// Handles the answer to a read or an at-most-once call.
     fn answered(&mut self, call: Call, outcome: Outcome, now: Instant) {
         // Retry only the rejections that another node may not give.
         let again = match &outcome {
@@ -396,7 +409,7 @@ impl Calls {
         self.requeue(call);
     }
 
-    /// Handles the answer to a command in the session.
+    /// Handles the answer to a command in a session, or to a request to close one.
     fn on_session_answer(&mut self, mut call: Call, outcome: Outcome, now: Instant) {
         match (&outcome, call.uncertainty) {
             (
@@ -420,6 +433,10 @@ impl Calls {
                 if uncertainty.is_some() {
                     let lost = ClientError::Unknown(Uncertainty::SessionLost);
                     return self.finish(call, Err(lost));
+                }
+                // Only the client's own session is replaced automatically.
+                if !call.is_exactly_once() {
+                    return self.finish(call, outcome);
                 }
                 call.progress.refused(Rejection::SessionUnknown);
             }

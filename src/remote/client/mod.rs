@@ -2,6 +2,7 @@
 
 pub(super) mod call;
 pub(super) mod calls;
+mod explicit_sessions;
 pub(crate) mod options;
 mod reconnect;
 mod session;
@@ -230,11 +231,19 @@ impl<M: StateMachine> RemoteClient<M> {
         delivery: Delivery,
         payload: Result<Payload, CodecError>,
     ) -> Result<Applied<T>, ClientError> {
-        let payload = payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
         let kind = match delivery {
-            Delivery::ExactlyOnce => CallKind::ExactlyOnce(payload),
-            Delivery::AtMostOnce => CallKind::AtMostOnce(payload),
+            Delivery::ExactlyOnce => CallKind::ExactlyOnce,
+            Delivery::AtMostOnce => CallKind::AtMostOnce,
         };
+        self.send_as(payload.map(kind)).await
+    }
+
+    /// Sends a command, unless it failed to encode, and decodes its reply.
+    async fn send_as<T: DeserializeOwned>(
+        &self,
+        kind: Result<CallKind, CodecError>,
+    ) -> Result<Applied<T>, ClientError> {
+        let kind = kind.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
         let Done { slot, payload } = self.call(kind).await?;
         match self.decode_response(&payload) {
             Ok(reply) => Ok(Applied { slot, reply }),

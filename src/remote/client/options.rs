@@ -82,6 +82,16 @@ pub enum ConnectError {
     Unreachable(Vec<(ReplicaId, String)>),
 }
 
+impl ConnectError {
+    /// Returns whether connecting again with the same options may succeed.
+    pub const fn is_retryable(&self) -> bool {
+        match self {
+            Self::Unreachable(_) => true,
+            Self::Options(_) | Self::NoNodes => false,
+        }
+    }
+}
+
 impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -13,7 +13,15 @@ use std::hash::BuildHasher as _;
 
 use paxos_core::ids::{RequestNumber, SessionId};
 
+use crate::remote::wire::SESSION_ID_MASK;
 use crate::request::SessionRequest;
+
+/// Returns a random session id in the range of remote clients.
+pub(super) fn random_id() -> SessionId {
+    // `RandomState` is the standard library's only source of randomness.
+    let [high, low] = [RandomState::new(), RandomState::new()].map(|keys| keys.hash_one(0_u8));
+    SessionId::new((u128::from(high) << 64 | u128::from(low)) & SESSION_ID_MASK)
+}
 
 /// A request number, tagged with the generation of its session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -55,9 +63,7 @@ impl Session {
         if self.state != State::Closed {
             return None;
         }
-        // `RandomState` is the standard library's only source of randomness.
-        let [high, low] = [RandomState::new(), RandomState::new()].map(|keys| keys.hash_one(0_u8));
-        let id = SessionId::new((u128::from(high) << 64 | u128::from(low)) & (u128::MAX >> 16));
+        let id = random_id();
         self.state = State::Opening(id);
         Some(id)
     }

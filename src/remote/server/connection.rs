@@ -131,7 +131,7 @@ impl ServerConn {
     fn take(&mut self, request: &Request) -> Result<(), ProtocolError> {
         let (bytes, is_read) = match &request.operation {
             Operation::Command(_, payload) => (payload.bytes.len(), false),
-            Operation::Open(..) => (0, false),
+            Operation::Open(..) | Operation::Close(_) => (0, false),
             Operation::Read(_, payload) => (payload.len(), true),
         };
         if self.open.insert(request.number, Open { bytes, is_read }).is_some() {

@@ -31,7 +31,7 @@ use crate::node::client::Client;
 use crate::remote::server::connection::{LinkLimits, ServerConn};
 use crate::remote::server::options::ServeOptions;
 use crate::remote::server::quota::{Counts, Quota};
-use crate::remote::wire::{Done, HEAD_BYTES, Operation, Request, Welcome};
+use crate::remote::wire::{Done, HEAD_BYTES, Operation, Request, SESSION_ID_MASK, Welcome};
 use crate::remote::{LinkIo, READ_BYTES, after, poll_link};
 use crate::request::{Consistency, SessionRequest};
 use crate::shared::Shared;
@@ -171,6 +171,7 @@ where
             requests_max: u32::try_from(self.options.requests_max).unwrap_or(u32::MAX),
             replica: self.place.replica,
             leader,
+            can_close: true,
         }
     }
 
@@ -194,6 +195,10 @@ where
             Operation::Open(session, ttl) => {
                 let ttl = Duration::from_millis(ttl.millis());
                 self.open(&client, key, session, ttl).await
+            }
+            Operation::Close(session) => {
+                let closed = client.close_session(remote_session_id(session)).await;
+                closed.map(|slot| Done { slot, payload: Bytes::new() })
             }
             Operation::Read(consistency, query) => self.read(&client, consistency, &query).await,
         };
@@ -266,5 +271,5 @@ fn codec_rejection(error: CodecError) -> ClientError {
 /// Maps a session id into the range of remote clients, whose upper 16 bits are zero. A node's own
 /// sessions have its nonzero replica id there, so clients cannot use them (rule C1).
 fn remote_session_id(session: SessionId) -> SessionId {
-    SessionId::new(session.bits() & (u128::MAX >> 16))
+    SessionId::new(session.bits() & SESSION_ID_MASK)
 }

@@ -4,6 +4,8 @@
 //! cluster, must decode them to the same command. A node stops at a command that it cannot decode,
 //! because applying anything else would make replicas diverge.
 
+#[cfg(feature = "service")]
+pub(crate) mod cbor;
 pub(crate) mod checked;
 mod limits;
 mod reader;
@@ -15,6 +17,8 @@ use core::ops::{Deref, RangeBounds};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+#[cfg(feature = "service")]
+pub use self::cbor::Cbor;
 pub use self::limits::DEFAULT_NESTING_MAX;
 pub(crate) use self::limits::Limits;
 

@@ -121,6 +121,8 @@
 
 #[cfg(all(unix, feature = "ctl"))]
 pub mod admin;
+#[cfg(feature = "service")]
+pub mod app;
 pub mod backup;
 pub mod codec;
 pub mod error;
@@ -178,6 +180,10 @@ pub use paxos_core::quorum::QuorumRule;
 pub use paxos_core::snapshot::ImageDigest;
 pub use paxos_core::value::Level;
 
+#[cfg(feature = "service")]
+pub use crate::app::{App, Context};
+#[cfg(feature = "service")]
+pub use crate::codec::Cbor;
 pub use crate::codec::{CodecError, CommandCodec, Encoded, LimitedPostcard, Postcard};
 pub use crate::error::{
     ClientError, MakeSnapshotError, RaiseError, ReconfigureError, Rejection, StartError,

@@ -16,7 +16,7 @@ use crate::codec::{CodecError, CommandCodec, DEFAULT_NESTING_MAX};
 use crate::wire::payload;
 
 /// Address space only: the system commits the pages that are used.
-const LARGE_STACK_BYTES: usize = 256 << 20;
+pub(crate) const LARGE_STACK_BYTES: usize = 256 << 20;
 
 /// The stack that a command needs.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

@@ -1,0 +1,49 @@
+//! [`Context`]: the inputs of a command that are the same on every replica.
+
+use std::time::{Duration, SystemTime};
+
+use paxos_core::ids::Slot;
+
+/// The position and time of a command in the log. Every replica sees the same values.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Context {
+    slot: Slot,
+    now: SystemTime,
+    level: u32,
+}
+
+impl Context {
+    /// Creates a context at level 0, for calling [`crate::App::apply`] in a unit test.
+    pub fn new(slot: Slot, now: SystemTime) -> Self {
+        Self { slot, now, level: 0 }
+    }
+
+    /// Creates a context at this many milliseconds of log time.
+    pub(crate) fn at_millis(slot: Slot, millis: u64) -> Self {
+        Self::new(slot, SystemTime::UNIX_EPOCH + Duration::from_millis(millis))
+    }
+
+    /// Returns the same context at another level.
+    #[must_use]
+    pub fn with_level(self, level: u32) -> Self {
+        Self { level, ..self }
+    }
+
+    /// Returns the command's slot in the log. Commands of one batch share a slot, so it is not a
+    /// unique id: keep a counter in the state for that.
+    pub fn slot(&self) -> Slot {
+        self.slot
+    }
+
+    /// Returns the log's time, in whole milliseconds. It follows the leader's wall clock, but never
+    /// goes back, even when the leader changes. See [`crate::ClockStatus`].
+    pub fn now(&self) -> SystemTime {
+        self.now
+    }
+
+    /// Returns the level that the cluster has been raised to. Branch on it to change what an
+    /// existing command does at the same slot on every replica.
+    pub fn level(&self) -> u32 {
+        self.level
+    }
+}

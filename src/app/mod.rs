@@ -1,0 +1,145 @@
+//! The [`App`] trait: a replicated state that needs only serde and one synchronous method.
+//!
+//! [`Replicated`] adapts an `App` to [`crate::StateMachine`], so everything that takes a state
+//! machine takes an `App` too.
+
+mod context;
+mod image;
+mod read;
+mod replicated;
+mod reply;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+pub use self::context::Context;
+pub use self::read::{Answer, Query, Read};
+#[allow(unused_imports, reason = "for the service handle")]
+pub(crate) use self::read::{QueryHandler, query_remote, read_with};
+pub use self::replicated::Replicated;
+pub use self::reply::Reply;
+use crate::codec::cbor;
+use crate::machine::StateDigest;
+
+/// A state that every replica keeps in memory and changes by applying the same commands in the same
+/// order. Snapshots, restoring and log trimming come from its serde implementations.
+///
+/// ```
+/// use std::collections::HashMap;
+/// use std::time::{Duration, SystemTime};
+///
+/// use paxos::{App, Context, Slot};
+/// use serde::{Deserialize, Serialize};
+///
+/// /// The time at which each lock expires.
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Locks(HashMap<String, SystemTime>);
+///
+/// impl App for Locks {
+///     type Command = String;
+///     type Reply = bool;
+///
+///     fn apply(&mut self, cx: &Context, name: String) -> bool {
+///         let is_free = self.0.get(&name).is_none_or(|expiry| *expiry <= cx.now());
+///         if is_free {
+///             self.0.insert(name, cx.now() + Duration::from_secs(30));
+///         }
+///         is_free
+///     }
+/// }
+///
+/// // A unit test needs no cluster.
+/// let at = |secs| Context::new(Slot::FIRST, SystemTime::UNIX_EPOCH + Duration::from_secs(secs));
+/// let mut locks = Locks::default();
+/// assert!(locks.apply(&at(0), "a".into()));
+/// assert!(!locks.apply(&at(29), "a".into()));
+/// assert!(locks.apply(&at(30), "a".into()));
+/// ```
+///
+/// # Rules for the state
+///
+/// - **`apply` is deterministic.** It uses only the state, the command and the [`Context`]: no
+///   local clock, randomness, environment or I/O. It runs on every replica, and again when a
+///   restart replays the log.
+/// - **`HashMap` and `HashSet` work, but `apply` must not depend on their order,** which differs
+///   between replicas. Lookups, sums and `retain` are fine. To pick or list entries, sort them or
+///   use a `BTreeMap`.
+/// - **Everything that `apply` reads is serialized.** A `#[serde(skip)]` field is reset whenever a
+///   replica restores a snapshot, so use it only for caches that are rebuilt on demand.
+/// - **The initial state is the same on every replica and in every release,** because the log is
+///   replayed on top of it until the first snapshot. Load configuration and seed data by commands.
+///
+/// `Simulation::for_app` (feature `sim`) tests the first three rules.
+///
+/// # Changing commands and state
+///
+/// Commands stay in the log and states in snapshots, so a new release must read the old ones.
+/// [`crate::Cbor`] lists the changes that are compatible, such as new variants and new fields with
+/// `#[serde(default)]`. An old command must also keep its effect.
+///
+/// During a rolling upgrade, old replicas read what new ones write. They stop at an unknown
+/// variant, and they *ignore an unknown field*, which makes their state diverge. Either send the
+/// new commands only once every replica is upgraded, or let the cluster enforce that with
+/// [`App::level`] and [`App::level_of`].
+///
+/// # Snapshots
+///
+/// A snapshot serializes the whole state into memory. Commands and reads on that replica wait
+/// meanwhile; heartbeats and voting continue.
+///
+/// Before the log is trimmed, a background thread decodes the snapshot again, which briefly takes
+/// the memory of a second state. If the state cannot be restored as it is, or is nested deeper than
+/// 8,000 levels, the node logs "cannot make a snapshot" with the cause, keeps its log and retries.
+///
+/// Implement [`crate::StateMachine`] instead when that pause or memory is too much, when the state
+/// lives in a database, or when applying needs `async` or whole batches.
+pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// A request that changes the state.
+    type Command: Serialize + DeserializeOwned + Send + 'static;
+    /// The result of a command.
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Applies one command and returns its reply. It should return quickly, and must not block.
+    ///
+    /// Report an invalid command in the reply. A panic stops the node, and every other replica
+    /// when it reaches the same command.
+    fn apply(&mut self, cx: &Context, command: Self::Command) -> Self::Reply;
+
+    /// Returns the highest command level that this release supports. Increase it by one when a
+    /// release adds a command or a field, or changes what a command does.
+    ///
+    /// The cluster's level, [`Context::level`], can be raised once every member supports the new
+    /// one. See [`crate::Node::raise_level`].
+    fn level(&self) -> u32 {
+        0
+    }
+
+    /// Returns the level that a command needs. It is rejected while the cluster's level is lower.
+    fn level_of(_command: &Self::Command) -> u32 {
+        0
+    }
+
+    /// Returns a digest of the state, or `None` (the default) to disable state comparison. A node
+    /// whose digest differs from the majority's stops with [`crate::StopReason::Diverged`].
+    ///
+    /// It is called every [`crate::NodeOptions::digest_slots`] slots, while commands wait. For a
+    /// small state, return [`digest(self)`](digest()).
+    fn digest(&self) -> Option<StateDigest> {
+        None
+    }
+}
+
+/// Hashes everything that `state` serializes, for [`App::digest`]. Returns `None`, and logs why, if
+/// serialization fails or exceeds [`crate::codec::DEFAULT_NESTING_MAX`] levels.
+///
+/// The order of struct fields, map entries and the elements of a `HashSet` (from `std` or
+/// `hashbrown`) is ignored. The order of any other sequence counts.
+///
+/// Adding or renaming a field changes the digest, and replicas of two releases would take that for
+/// divergence. Hash a tuple of the fields that both releases have, or return `None` in the release
+/// that changes them.
+pub fn digest(state: &impl Serialize) -> Option<StateDigest> {
+    cbor::digest::of(state)
+        .inspect_err(|error| tracing::warn!(%error, "cannot compute the state's digest"))
+        .ok()
+        .map(StateDigest)
+}

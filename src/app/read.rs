@@ -1,0 +1,195 @@
+//! Reads of an app's state: closures in the same process, and [`Query`] values from remote clients.
+
+use core::fmt;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
+use tokio::sync::oneshot;
+
+use super::reply::ByteString;
+use super::{App, Replicated};
+use crate::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
+use crate::error::{ClientError, Rejection};
+use crate::node::client::Client;
+use crate::remote::client::RemoteClient;
+use crate::request::Consistency;
+
+/// A read-only request that a remote client can send, usually an enum of all the app's queries.
+/// Code in the node's own process reads with a closure instead.
+pub trait Query<A>: Serialize + DeserializeOwned + Send + 'static {
+    /// The result of the query.
+    type Answer: Serialize + DeserializeOwned;
+
+    /// Answers from the current state. Commands wait meanwhile, so it should return quickly.
+    fn answer(self, state: &A) -> Self::Answer;
+}
+
+/// The query type of [`Replicated`]: a function of the state, or a remote client's [`Query`].
+pub struct Read<A>(Source<A>);
+
+enum Source<A> {
+    Local(Arc<dyn Fn(&A) -> Answer + Send + Sync>),
+    /// The CBOR of a [`Query`].
+    Remote(ByteString),
+}
+
+impl<A> Read<A> {
+    /// Creates a read that answers with the result of `read`, for a simulation's workload.
+    pub fn new<T: Serialize>(read: impl Fn(&A) -> T + Send + Sync + 'static) -> Self {
+        Self(Source::Local(Arc::new(move |state| {
+            let value = read(state);
+            let digest = cbor::digest::of(&value).ok();
+            Answer { digest, ..Answer::new(cbor::encode_one_way(&value)) }
+        })))
+    }
+
+    pub(crate) fn answer(&self, state: &A, queries: &QueryHandler<A>) -> Answer {
+        match &self.0 {
+            Source::Local(read) => read(state),
+            Source::Remote(query) => Answer::new(queries.answer(state, &query.0)),
+        }
+    }
+}
+
+impl<A> Clone for Read<A> {
+    fn clone(&self) -> Self {
+        Self(match &self.0 {
+            Source::Local(read) => Source::Local(Arc::clone(read)),
+            Source::Remote(query) => Source::Remote(query.clone()),
+        })
+    }
+}
+
+impl<A> fmt::Debug for Read<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Source::Local(_) => f.write_str("Read(closure)"),
+            Source::Remote(query) => write!(f, "Read({} bytes)", query.0.len()),
+        }
+    }
+}
+
+impl<A> Serialize for Read<A> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.0 {
+            Source::Local(_) => Err(ser::Error::custom(
+                "a closure cannot be sent to another process; implement `paxos::app::Query`",
+            )),
+            Source::Remote(query) => query.serialize(serializer),
+        }
+    }
+}
+
+impl<'de, A> Deserialize<'de> for Read<A> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        ByteString::deserialize(deserializer).map(|query| Self(Source::Remote(query)))
+    }
+}
+
+/// The result of a [`Read`]: an encoded value, or the reason why there is none.
+///
+/// Two results of [`Read::new`] are equal if their values have the same [`digest`](super::digest).
+#[derive(Clone, Deserialize, Serialize)]
+pub struct Answer {
+    encoded: Result<ByteString, String>,
+    #[serde(skip)]
+    digest: Option<u128>,
+}
+
+impl Answer {
+    fn new(encoded: Result<Vec<u8>, CodecError>) -> Self {
+        Self { encoded: encoded.map(ByteString).map_err(|error| error.0), digest: None }
+    }
+
+    /// Decodes the value. Fails if the read failed, or if its result is not a `T`.
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, CodecError> {
+        let bytes = self.encoded.as_ref().map_err(|why| CodecError(why.clone()))?;
+        cbor::decode(&bytes.0, DEFAULT_NESTING_MAX)
+    }
+}
+
+impl PartialEq for Answer {
+    fn eq(&self, other: &Self) -> bool {
+        self.digest == other.digest && (self.digest.is_some() || self.encoded == other.encoded)
+    }
+}
+
+impl fmt::Debug for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.decode::<ciborium::Value>() {
+            Ok(value) => value.fmt(f),
+            Err(error) => error.fmt(f),
+        }
+    }
+}
+
+type Handler<A> = fn(&A, &[u8]) -> Result<Vec<u8>, CodecError>;
+
+/// The [`Query`] type that a node answers. It can be set while the node runs.
+pub(crate) struct QueryHandler<A>(Arc<RwLock<Option<Handler<A>>>>);
+
+impl<A> QueryHandler<A> {
+    pub(crate) fn new() -> Self {
+        Self(Arc::default())
+    }
+
+    /// Decodes all later remote queries as `Q`.
+    #[allow(dead_code, reason = "for the service handle")]
+    pub(crate) fn set<Q: Query<A>>(&self) {
+        let handler: Handler<A> = |state, query| {
+            cbor::encode(&cbor::decode::<Q>(query, DEFAULT_NESTING_MAX)?.answer(state))
+        };
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+    }
+
+    fn answer(&self, state: &A, query: &[u8]) -> Result<Vec<u8>, CodecError> {
+        let handler = *self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let unset = "this node answers no remote queries; give it a `paxos::app::Query` type";
+        handler.ok_or_else(|| CodecError(unset.to_owned()))?(state, query)
+    }
+}
+
+impl<A> Clone for QueryHandler<A> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<A> fmt::Debug for QueryHandler<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QueryHandler").finish_non_exhaustive()
+    }
+}
+
+/// Runs `read` on the node's state once that is as fresh as `consistency` requires.
+#[allow(dead_code, reason = "for the service handle")]
+pub(crate) async fn read_with<A: App, T: Send + 'static>(
+    client: &Client<Replicated<A>>,
+    consistency: Consistency,
+    read: impl FnOnce(&A) -> T + Send + 'static,
+) -> Result<T, ClientError> {
+    let (sender, result) = oneshot::channel();
+    let once = Mutex::new(Some((read, sender)));
+    let run = move |state: &A| {
+        if let Some((read, sender)) = once.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            // The caller may have stopped waiting.
+            let _ = sender.send(read(state));
+        }
+        Answer::new(Ok(Vec::new()))
+    };
+    client.read(consistency, Read(Source::Local(Arc::new(run)))).await?;
+    Ok(result.await.expect("an answered read has run its closure"))
+}
+
+/// Sends `query` to a node whose [`QueryHandler`] is set to `Q`.
+#[allow(dead_code, reason = "for the service handle")]
+pub(crate) async fn query_remote<A: App, Q: Query<A>>(
+    client: &RemoteClient<Replicated<A>>,
+    consistency: Consistency,
+    query: Q,
+) -> Result<Q::Answer, ClientError> {
+    let query = cbor::encode(&query).map_err(|e| ClientError::Rejected(Rejection::Codec(e.0)))?;
+    let answer = client.read(consistency, Read(Source::Remote(ByteString(query)))).await?;
+    answer.decode().map_err(|error| ClientError::Rejected(Rejection::Answer(error.0)))
+}

@@ -1,0 +1,171 @@
+//! [`Replicated`]: the state machine that runs an [`App`].
+//!
+//! # Invariants
+//!
+//! - The clock that the app sees never goes back, and is part of every snapshot.
+//! - A snapshot's stream yields bytes only after they have been decoded once.
+//! - A failed restore leaves the state as it was.
+
+use core::fmt;
+use core::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::{io, thread};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use paxos_core::ids::{LogClock, Slot};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::{Answer, App, Context, QueryHandler, Read, Reply, image};
+use crate::error::panic_message;
+use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
+use crate::wire::replay::LARGE_STACK_BYTES;
+
+/// The size of a snapshot stream's chunks, which the node writes at a limited rate.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// The [`StateMachine`] that runs an [`App`]. To start it with [`crate::Node::builder`], also give
+/// the builder the [`crate::Cbor`] codec.
+pub struct Replicated<A> {
+    /// Shared with the thread that encodes a snapshot, while the apply task waits for it.
+    state: Arc<RwLock<A>>,
+    /// The highest clock of any applied batch.
+    clock: LogClock,
+    level: u32,
+    queries: QueryHandler<A>,
+    /// Whether futures must finish without waiting, as the simulator requires.
+    is_simulated: bool,
+}
+
+impl<A: App> Replicated<A> {
+    /// Wraps the initial state, which must be the same on every replica.
+    pub fn new(state: A) -> Self {
+        Self {
+            state: Arc::new(RwLock::new(state)),
+            clock: LogClock::default(),
+            level: 0,
+            queries: QueryHandler::new(),
+            is_simulated: false,
+        }
+    }
+
+    /// Borrows the app's state.
+    pub fn state(&self) -> impl Deref<Target = A> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the handler of remote queries.
+    #[allow(dead_code, reason = "for the service handle")]
+    pub(crate) fn queries(&self) -> QueryHandler<A> {
+        self.queries.clone()
+    }
+
+    fn may_wait(&self) -> bool {
+        !self.is_simulated && Handle::try_current().is_ok()
+    }
+}
+
+impl<A> fmt::Debug for Replicated<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replicated")
+            .field("clock", &self.clock)
+            .field("level", &self.level)
+            .finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl<A: App> StateMachine for Replicated<A> {
+    type Command = A::Command;
+    type Reply = Reply<A::Reply>;
+    type Query = Read<A>;
+    type Answer = Answer;
+
+    async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
+        self.clock = self.clock.max(batch.clock);
+        let cx = Context::at_millis(batch.slot, self.clock.millis()).with_level(self.level);
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        batch.commands.into_iter().map(|command| Reply::new(state.apply(&cx, command))).collect()
+    }
+
+    async fn query(&self, read: Read<A>) -> Answer {
+        read.answer(&self.state(), &self.queries)
+    }
+
+    fn level(&self) -> u32 {
+        self.state().level()
+    }
+
+    fn level_of(command: &A::Command) -> u32 {
+        A::level_of(command)
+    }
+
+    fn raised(&mut self, level: u32) {
+        self.level = level;
+    }
+
+    fn digest(&self) -> Option<StateDigest> {
+        self.state().digest()
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
+        let (state, clock, may_wait) = (Arc::clone(&self.state), self.clock, self.may_wait());
+        let encode =
+            move || image::encode(&*state.read().unwrap_or_else(PoisonError::into_inner), clock);
+        let image = on_thread(may_wait, encode).await.map_err(SnapshotError::Io)?;
+        let verified = on_thread(may_wait, move || image::verify::<A>(&image).map(|()| image));
+        Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed())
+    }
+
+    async fn restore(&mut self, _: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
+        let mut image = Vec::new();
+        while let Some(chunk) = from.next().await {
+            image.extend_from_slice(&chunk.map_err(SnapshotError::Io)?);
+        }
+        let state = Arc::clone(&self.state);
+        // Dropping the old state takes time and stack too.
+        let replace = move || {
+            let (restored, clock) = image::decode(&image)?;
+            *state.write().unwrap_or_else(PoisonError::into_inner) = restored;
+            Ok(clock)
+        };
+        self.clock = on_thread(self.may_wait(), replace).await.map_err(SnapshotError::Io)?;
+        Ok(())
+    }
+}
+
+fn chunks(image: Bytes) -> SnapshotStream {
+    let len = image.len();
+    let chunk = move |start| Ok(image.slice(start..len.min(start + CHUNK_BYTES)));
+    stream::iter((0..len).step_by(CHUNK_BYTES).map(chunk)).boxed()
+}
+
+/// Runs `work` on a new thread with a large stack, so that a large state does not hold up the
+/// runtime and a deep one does not overflow its stack. Blocks unless `may_wait`.
+async fn on_thread<T: Send + 'static>(
+    may_wait: bool,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (sender, mut result) = oneshot::channel();
+    let builder = thread::Builder::new().name("paxos-app-image".to_owned());
+    let thread = builder.stack_size(LARGE_STACK_BYTES).spawn(move || {
+        let done = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+            let what = panic_message(panic.as_ref());
+            Err(io::Error::other(format!("the state's serde implementation panicked: {what}")))
+        });
+        // The node may have stopped.
+        let _ = sender.send(done);
+    });
+    let thread = thread.map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot start a thread for a snapshot: {error}"))
+    })?;
+    if may_wait {
+        return result.await.map_err(io::Error::other)?;
+    }
+    // The thread catches its panics.
+    let _ = thread.join();
+    result.try_recv().map_err(io::Error::other)?
+}

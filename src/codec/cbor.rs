@@ -1,0 +1,165 @@
+//! [`Cbor`], the self-describing codec. See docs/formats/app.md for the encoding.
+//!
+//! # Invariants
+//!
+//! - Every traversal is bounded in depth and stack use.
+//! - Bytes that [`encode`] returns have been decoded once, to a value that encodes alike.
+
+pub(crate) mod digest;
+mod reader;
+mod writer;
+
+use core::any::type_name;
+use core::fmt;
+use std::io;
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::limits::{Fault, Guard};
+use super::{CodecError, CommandCodec, DEFAULT_NESTING_MAX, Encoded};
+
+/// The nesting limit for stored values. It fits the stack of [`crate::wire::replay::Stack::Large`].
+pub(crate) const STORED_NESTING_MAX: usize = 160_000;
+
+/// The CBOR tag of a `Some` whose content is null: "Some" in ASCII.
+const SOME_TAG: u64 = 0x536f_6d65;
+
+/// Messages can quote the input, so they are cut off after this many characters.
+const MESSAGE_CHARS_MAX: usize = 500;
+
+/// A codec that stores the names of fields and variants: serde through CBOR (RFC 8949). It is the
+/// codec of [`crate::App`].
+///
+/// A later release still reads its commands after it has:
+///
+/// - added or reordered variants, or reordered named fields;
+/// - added a field that is an `Option` or has `#[serde(default)]`, or removed one;
+/// - renamed a variant or field, and kept the old name as `#[serde(alias)]`;
+/// - changed an integer's type to one that holds the stored values, or `T` to `Option<T>`.
+///
+/// `tag`, `untagged`, `flatten`, `skip_serializing_if`, `serde_json::Value`, nested options and
+/// maps with any key type work. A `Vec<u8>` takes up to two bytes per element; use [`Bytes`] or
+/// `serde_bytes` for binary data.
+///
+/// Encoding fails, with the cause, if the bytes would not decode, or would decode to a value that
+/// serializes differently. It also fails beyond [`DEFAULT_NESTING_MAX`] levels of nesting. Inside
+/// `serde_json::Value`, `tag`, `untagged` and `flatten`, each level counts as eight.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cbor;
+
+impl<C: Serialize + DeserializeOwned> CommandCodec<C> for Cbor {
+    fn encode(&self, command: &C) -> Result<Bytes, CodecError> {
+        encode(command).map(Bytes::from)
+    }
+
+    fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError> {
+        decode(&bytes, bytes.nesting_max().unwrap_or(STORED_NESTING_MAX))
+    }
+
+    fn check(&self, encoded: Encoded<'_>) -> Result<(), CodecError> {
+        decode::<C>(&encoded, DEFAULT_NESTING_MAX).map(drop)
+    }
+
+    fn encode_includes_check(&self) -> bool {
+        true
+    }
+}
+
+/// Encodes `value` within the default nesting limit, and reads it back.
+pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, CodecError> {
+    let bytes = encode_one_way(value)?;
+    verify::<T>(&bytes, DEFAULT_NESTING_MAX)?;
+    Ok(bytes)
+}
+
+/// Encodes `value` within the default nesting limit.
+pub(crate) fn encode_one_way<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = Vec::with_capacity(64);
+    append(value, DEFAULT_NESTING_MAX, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Appends the encoding of `value` to `out`, without reading it back.
+pub(crate) fn append<T: Serialize>(
+    value: &T,
+    nesting_max: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), CodecError> {
+    writer::write(value, nesting_max, out).map_err(|fault| error::<T>("encode", fault))
+}
+
+/// Decodes all of `bytes`.
+pub(crate) fn decode<T: DeserializeOwned>(
+    bytes: &[u8],
+    nesting_max: usize,
+) -> Result<T, CodecError> {
+    reader::read(bytes, nesting_max).map_err(|fault| error::<T>("decode", fault))
+}
+
+/// Checks that freshly encoded `bytes` decode to a value with the same encoding, in any order: two
+/// equal hash maps iterate differently.
+pub(crate) fn verify<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    nesting_max: usize,
+) -> Result<(), CodecError> {
+    let refuse = |why: fmt::Arguments<'_>| error::<T>("encode", why);
+    let copy: T = reader::read(bytes, nesting_max)
+        .map_err(|fault| refuse(format_args!("it could not be decoded again: {fault}")))?;
+    let (mut written, mut rewritten) = (Histogram([0; 256]), Histogram([0; 256]));
+    written.add(bytes);
+    writer::write(&copy, nesting_max, &mut rewritten).map_err(|f| error::<T>("encode", f))?;
+    if written.0 != rewritten.0 {
+        return Err(refuse(format_args!(
+            "it would be decoded as a different value; look for `skip_deserializing`, for \
+             `untagged` variants that overlap, and for `Serialize` and `Deserialize` \
+             implementations that disagree"
+        )));
+    }
+    Ok(())
+}
+
+/// The number of occurrences of each byte value.
+struct Histogram([usize; 256]);
+
+impl Histogram {
+    fn add(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.0[usize::from(*byte)] += 1;
+        }
+    }
+}
+
+impl io::Write for Histogram {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.add(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Fails if the traversal exceeded its limit. The guard's own message suggests a postcard option.
+fn check_nesting(guard: Guard, nesting_max: usize) -> Result<(), Fault> {
+    guard.finish().map_err(|_| {
+        Fault::new(format_args!(
+            "it is nested too deeply for the limit of {nesting_max} levels; flatten it, for \
+             example into a list whose items refer to each other by index"
+        ))
+    })
+}
+
+#[cold]
+fn error<T>(verb: &str, why: impl fmt::Display) -> CodecError {
+    let mut message = format!("cannot {verb} `{}`: ", type_name::<T>());
+    for character in why.to_string().chars().take(MESSAGE_CHARS_MAX) {
+        if character.is_control() {
+            message.extend(character.escape_default());
+        } else {
+            message.push(character);
+        }
+    }
+    CodecError(message)
+}

@@ -1,0 +1,201 @@
+//! An adapter around ciborium's serializer, which writes every byte.
+//!
+//! The adapter bounds the recursion, keeps `Some(None)` and `Some(())` distinct from `None`, and
+//! asks types for their human-readable form.
+
+use core::cell::RefCell;
+use std::io;
+
+use ciborium::tag::Required;
+use serde::ser::{self, Error as _, Serialize, Serializer};
+
+use super::{SOME_TAG, check_nesting};
+use crate::codec::limits::{Fault, Guard, Limits};
+
+/// Writes `value` to `out`.
+pub(super) fn write<T: Serialize>(
+    value: &T,
+    nesting_max: usize,
+    out: impl io::Write,
+) -> Result<(), Fault> {
+    let guard = RefCell::new(Guard::new(Limits::request(nesting_max)));
+    let written = ciborium::into_writer(&Guarded { inner: value, guard: &guard }, out);
+    check_nesting(guard.into_inner(), nesting_max)?;
+    written.map_err(|error| match error {
+        ciborium::ser::Error::Io(error) => Fault::new(error),
+        ciborium::ser::Error::Value(message) => Fault::new(message),
+    })
+}
+
+/// A value, or one of the serializer's compound states, with the traversal's guard.
+struct Guarded<'g, T> {
+    inner: T,
+    guard: &'g RefCell<Guard>,
+}
+
+impl<T: Serialize + ?Sized> Serialize for Guarded<'_, &T> {
+    fn serialize<S: Serializer>(&self, inner: S) -> Result<S::Ok, S::Error> {
+        self.inner.serialize(Writer { inner, guard: self.guard, somes: 0 })
+    }
+}
+
+/// Null inside this many `Some`s.
+struct Null(usize);
+
+impl Serialize for Null {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0.checked_sub(1) {
+            Some(somes) => Required::<_, SOME_TAG>(Self(somes)).serialize(serializer),
+            None => serializer.serialize_none(),
+        }
+    }
+}
+
+struct Writer<'g, S> {
+    inner: S,
+    guard: &'g RefCell<Guard>,
+    /// The number of `Some`s entered since the last byte was written.
+    somes: usize,
+}
+
+impl<'g, S: Serializer> Writer<'g, S> {
+    /// Runs `write` one level down.
+    fn nested(
+        self,
+        write: impl FnOnce(Self) -> Result<S::Ok, S::Error>,
+    ) -> Result<S::Ok, S::Error> {
+        let guard = self.guard;
+        guard.borrow_mut().enter().map_err(S::Error::custom)?;
+        let written = write(self);
+        guard.borrow_mut().leave();
+        written
+    }
+
+    /// Descends one level, until the compound that `begin` returns is ended.
+    fn compound<C>(
+        self,
+        begin: impl FnOnce(S) -> Result<C, S::Error>,
+    ) -> Result<Guarded<'g, C>, S::Error> {
+        self.guard.borrow_mut().enter().map_err(S::Error::custom)?;
+        Ok(Guarded { inner: begin(self.inner)?, guard: self.guard })
+    }
+}
+
+macro_rules! primitives {
+    ($($method:ident: $type:ty),* $(,)?) => {$(
+        fn $method(self, value: $type) -> Result<S::Ok, S::Error> {
+            self.inner.$method(value)
+        }
+    )*};
+}
+
+macro_rules! compounds {
+    ($($method:ident($($argument:ident: $type:ty),*) -> $state:ident;)*) => {$(
+        type $state = Guarded<'g, S::$state>;
+
+        fn $method(self, $($argument: $type),*) -> Result<Self::$state, S::Error> {
+            self.compound(|inner| inner.$method($($argument),*))
+        }
+    )*};
+}
+
+type Name = &'static str;
+
+impl<'g, S: Serializer> Serializer for Writer<'g, S> {
+    type Ok = S::Ok;
+    type Error = S::Error;
+
+    primitives! {
+        serialize_bool: bool, serialize_char: char, serialize_str: &str, serialize_bytes: &[u8],
+        serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64,
+        serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64,
+        serialize_i128: i128, serialize_u128: u128, serialize_f32: f32, serialize_f64: f64,
+    }
+
+    compounds! {
+        serialize_seq(len: Option<usize>) -> SerializeSeq;
+        serialize_map(len: Option<usize>) -> SerializeMap;
+        serialize_tuple(len: usize) -> SerializeTuple;
+        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
+        serialize_struct(name: Name, len: usize) -> SerializeStruct;
+        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize)
+            -> SerializeTupleVariant;
+        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize)
+            -> SerializeStructVariant;
+    }
+
+    /// Inside `tag`, `untagged` and `flatten`, serde always reads the human-readable form, so the
+    /// compact form of an address or a UUID would not decode there.
+    fn is_human_readable(&self) -> bool {
+        true
+    }
+
+    fn serialize_none(self) -> Result<S::Ok, S::Error> {
+        Null(self.somes).serialize(self.inner)
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
+        self.nested(|writer| value.serialize(Self { somes: writer.somes + 1, ..writer }))
+    }
+
+    fn serialize_unit(self) -> Result<S::Ok, S::Error> {
+        self.serialize_none()
+    }
+
+    fn serialize_unit_struct(self, _: Name) -> Result<S::Ok, S::Error> {
+        self.serialize_none()
+    }
+
+    fn serialize_unit_variant(self, _: Name, _: u32, variant: Name) -> Result<S::Ok, S::Error> {
+        self.inner.serialize_str(variant)
+    }
+
+    fn serialize_newtype_struct<T>(self, _: Name, value: &T) -> Result<S::Ok, S::Error>
+    where
+        T: Serialize + ?Sized,
+    {
+        self.nested(|writer| value.serialize(writer))
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        name: Name,
+        index: u32,
+        variant: Name,
+        value: &T,
+    ) -> Result<S::Ok, S::Error> {
+        self.nested(|Self { inner, guard, .. }| {
+            inner.serialize_newtype_variant(name, index, variant, &Guarded { inner: value, guard })
+        })
+    }
+}
+
+/// Implements one of serde's compound traits by forwarding the given methods.
+macro_rules! forward {
+    ($trait:ident: $($method:ident($($key:ident)?)),+) => {
+        impl<C: ser::$trait> ser::$trait for Guarded<'_, C> {
+            type Ok = C::Ok;
+            type Error = C::Error;
+
+            $(fn $method<T>(&mut self, $($key: Name,)? value: &T) -> Result<(), C::Error>
+            where
+                T: Serialize + ?Sized,
+            {
+                self.inner.$method($($key,)? &Guarded { inner: value, guard: self.guard })
+            })+
+
+            fn end(self) -> Result<C::Ok, C::Error> {
+                self.guard.borrow_mut().leave();
+                self.inner.end()
+            }
+        }
+    };
+}
+
+forward!(SerializeSeq: serialize_element());
+forward!(SerializeMap: serialize_key(), serialize_value());
+forward!(SerializeTuple: serialize_element());
+forward!(SerializeTupleStruct: serialize_field());
+forward!(SerializeTupleVariant: serialize_field());
+forward!(SerializeStruct: serialize_field(key));
+forward!(SerializeStructVariant: serialize_field(key));

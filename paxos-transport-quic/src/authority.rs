@@ -21,6 +21,7 @@ use crate::bind::{Addresses, host_of};
 use crate::certificate::{Chain, Rejection};
 use crate::error::IdentityError;
 use crate::pem_text;
+use crate::provider::provider;
 
 /// The domain of [`Authority::name_of`].
 const REPLICA_DOMAIN: &str = ".paxos.internal";
@@ -136,7 +137,7 @@ impl Authority {
         (usage, usage_name): (KeyUsage, &'static str),
     ) -> Result<EndEntityCert<'a>, Rejection> {
         let rejected = |error| rejection(&error, usage_name);
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = provider().signature_verification_algorithms;
         let parsed = EndEntityCert::try_from(certificate).map_err(rejected)?;
         let roots = &self.roots.roots;
         parsed

@@ -57,6 +57,7 @@ mod peer;
 mod pem_text;
 mod pin;
 mod private_key;
+mod provider;
 mod queue;
 mod redial;
 mod resolve;

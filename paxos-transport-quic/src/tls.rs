@@ -35,6 +35,7 @@ use crate::close::NEW_REPLICA_HINT;
 use crate::error::{QuicError, RosterError};
 use crate::identity::{CertResolver, Form, Identity};
 use crate::pin::{fingerprint, pin_of, pin_of_key};
+use crate::provider::provider;
 
 /// The connection that carries the control and log lanes.
 pub(crate) const ALPN_MAIN: &[u8] = b"paxos/1";
@@ -326,11 +327,6 @@ pub(crate) fn random() -> Result<u128, Error> {
     let mut bytes = [0; 16];
     provider().secure_random.fill(&mut bytes)?;
     Ok(u128::from_le_bytes(bytes))
-}
-
-/// Passed explicitly everywhere, so that the process-wide default provider is never read or set.
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// The keys that a handshake accepts.

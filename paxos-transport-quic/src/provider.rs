@@ -1,0 +1,14 @@
+//! The cryptography provider: ring (docs/adr/0001).
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+
+/// Passed explicitly everywhere, so that the process-wide default provider is never read or set.
+#[allow(
+    deprecated,
+    reason = "rustls 0.23.48 deprecates ring for lacking post-quantum algorithms (docs/security.md)"
+)]
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}

@@ -24,6 +24,8 @@ pub struct MembershipDigest {
 
 /// The way in which a peer's initial membership differs from this replica's.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Disagreement {
     /// The voters or observers differ.

@@ -30,6 +30,8 @@ use crate::membership::Membership;
 
 /// A replica's local settings. Start from [`Config::default`] (local network) or [`Config::wan`].
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct Config {
     /// Time between heartbeats to each peer. At most a third of `election_timeout`, so that two
     /// heartbeats can be lost. Default 100 ms.

@@ -13,6 +13,8 @@ use core::time::Duration;
 
 /// Identifies a replica within its cluster. The operator assigns ids from 1 and never reuses one.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct ReplicaId(u16);
 
 impl ReplicaId {
@@ -62,6 +64,8 @@ impl fmt::Display for ClusterId {
 
 /// Identifies one of several replicated logs that share a storage and a transport.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct GroupId(u64);
 
 impl GroupId {
@@ -148,6 +152,8 @@ impl fmt::Display for Incarnation {
 /// A position in the replicated log, like Raft's log index. The first value is in slot 1. A prefix
 /// is named by its last slot, so [`Slot::ZERO`] is the empty prefix.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct Slot(u64);
 
 impl Slot {
@@ -205,6 +211,8 @@ impl fmt::Display for Slot {
 
 /// The version number of a cluster's membership. It starts at 1, and each change adds one.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct Epoch(u32);
 
 impl Epoch {
@@ -236,6 +244,8 @@ impl fmt::Display for Epoch {
 
 /// Identifies a client, or one run of a client. Never reused within a cluster.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct ClientId(u64);
 
 impl ClientId {
@@ -252,6 +262,8 @@ impl ClientId {
 
 /// The number of a client's request. It counts from 1, and the client never reuses it.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct RequestNumber(u64);
 
 impl RequestNumber {
@@ -268,6 +280,8 @@ impl RequestNumber {
 
 /// A replica's preference as leader; higher is preferred. Advisory: it never affects safety.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct Priority(u8);
 
 impl Priority {
@@ -320,6 +334,8 @@ impl fmt::Display for SessionId {
 /// It drives timers. Safety depends on it only if the membership has leases. The host must never
 /// let it go backwards.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct Time(u64);
 
 impl Time {
@@ -368,6 +384,8 @@ const fn whole_nanos(duration: Duration) -> u64 {
 /// original clock. Code that expires things should therefore keep the highest clock so far in its
 /// replicated state (protocol.md §3).
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct LogClock(u64);
 
 impl LogClock {
@@ -384,6 +402,8 @@ impl LogClock {
 
 /// The idle time after which a session expires, in milliseconds of [`LogClock`].
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct SessionTtl(u64);
 
 impl SessionTtl {

@@ -12,6 +12,8 @@
 //! - [`message`], [`value`] and [`codec`]: the data on the wire and in the log.
 //! - [`single`]: single-decree Paxos, a good place to start reading.
 //!
+//! The feature `serde` adds `Serialize` and `Deserialize` to ids, memberships, settings and status.
+//!
 //! # A complete run loop
 //!
 //! A single-voter cluster on a storage that never blocks:
@@ -107,11 +109,14 @@ mod read;
 pub mod replica;
 mod retransmit;
 mod ring;
+#[cfg(feature = "serde")]
+mod serialize;
 pub mod session;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
 pub mod single;
 pub mod snapshot;
 mod stored;
+pub mod text;
 pub mod trace;
 pub mod value;

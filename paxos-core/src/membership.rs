@@ -11,6 +11,8 @@
 
 mod change;
 pub(crate) mod encode;
+#[cfg(feature = "serde")]
+mod serialize;
 
 pub use change::{Change, ChangeError};
 
@@ -34,18 +36,23 @@ pub const FORMER_MAX: usize = 32;
 /// Maximum length of an address: twice what a DNS name and a port need.
 pub const ADDRESS_BYTES_MAX: usize = 512;
 
-/// SHA-256 of a replica's public key (its subject public key info).
+/// SHA-256 of a replica's public key (its subject public key info). [`crate::text`] parses and
+/// formats it.
 pub type KeyPin = [u8; 32];
 
 /// A replica's entry in a membership.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(deny_unknown_fields))]
 pub struct Member {
     /// The replica's id.
     pub id: ReplicaId,
     /// Its `host:port` addresses, resolved at each connection attempt. May be empty if the
     /// transport needs none.
+    #[cfg_attr(feature = "serde", serde(default))]
     pub addresses: Vec<String>,
     /// The keys it may authenticate with. May be empty if the transport needs none.
+    #[cfg_attr(feature = "serde", serde(default, with = "crate::serialize::pins"))]
     pub keys: Vec<KeyPin>,
 }
 
@@ -68,6 +75,8 @@ impl Member {
 
 /// An observer that becomes a voter once it has caught up.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(deny_unknown_fields))]
 pub struct Joining {
     /// The observer.
     pub id: ReplicaId,
@@ -80,10 +89,13 @@ pub struct Joining {
 /// The membership remembers it so that it can be notified of its removal, however long it was
 /// offline. These keys authorize only that notice, not a link.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(deny_unknown_fields))]
 pub struct FormerMember {
     /// The replica's id.
     pub id: ReplicaId,
     /// Its keys at the time of removal.
+    #[cfg_attr(feature = "serde", serde(with = "crate::serialize::pins"))]
     pub keys: Vec<KeyPin>,
 }
 

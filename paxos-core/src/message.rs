@@ -183,6 +183,8 @@ pub struct Commit {
 
 /// Whether a replica exchanges heartbeats, both ways, with enough voters for both kinds of quorum.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum Connectivity {
     /// It reaches too few voters.
     Partial,

@@ -31,6 +31,8 @@ pub use crate::stored::{Format, LoadRange, Loaded, Recovered, RecoveredVote, Sta
 
 /// Whether the storage has disk space for new commands.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum DiskSpace {
     /// There is enough space.
     Ample,
@@ -497,6 +499,8 @@ pub type Released = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A transport's counters.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(default))]
 #[non_exhaustive]
 pub struct TransportCounters {
     /// Frames handed to the network.

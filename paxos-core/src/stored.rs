@@ -11,6 +11,8 @@ use crate::value::Value;
 
 /// The identity written into an empty directory when it is formatted.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(deny_unknown_fields))]
 pub struct Format {
     /// The cluster.
     pub cluster: ClusterId,

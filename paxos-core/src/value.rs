@@ -78,6 +78,7 @@ pub enum CommandKind {
 
 /// The feature level required to read a log. Both numbers are zero in the first release.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
 pub struct Level {
     /// The level of the library's values and commands.
     pub library: u16,

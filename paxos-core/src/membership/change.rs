@@ -15,6 +15,8 @@ use crate::quorum::QuorumRule;
 
 /// A membership change. Only one can be in progress at a time.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "snake_case", deny_unknown_fields))]
 pub enum Change {
     /// Adds a voter. It joins as an observer, and the leader promotes it with a second change once
     /// it has caught up.

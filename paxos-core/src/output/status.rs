@@ -9,6 +9,8 @@ use crate::message::Connectivity;
 
 /// A replica's current role.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum Role {
     /// Votes and follows the leader.
     Follower,
@@ -33,6 +35,7 @@ impl fmt::Display for Role {
 
 /// The part of [`Status`] that any step may change. It is cheap enough to read after every step.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
 pub struct StatusSummary {
     /// The replica's incarnation.
     pub incarnation: Incarnation,
@@ -65,6 +68,7 @@ impl StatusSummary {
 
 /// The observable state of a replica.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
 pub struct Status {
     /// The replica's id.
     pub replica: ReplicaId,
@@ -125,6 +129,7 @@ pub struct Status {
 
 /// The progress of an observer that is waiting to become a voter.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
 pub struct JoiningStatus {
     /// The observer.
     pub id: ReplicaId,
@@ -139,6 +144,7 @@ pub struct JoiningStatus {
 /// The values are shared with the log's tail and the in-flight slots, not copied. Apart from
 /// answers to fetches, the transport queues at most this much for the peer.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
 pub struct PeerFlow {
     /// The peer.
     pub peer: ReplicaId,
@@ -153,6 +159,8 @@ pub struct PeerFlow {
 
 /// Event counts for the replica's current incarnation.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(default))]
 #[non_exhaustive]
 pub struct Counters {
     /// Campaigns started.

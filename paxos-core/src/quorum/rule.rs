@@ -7,6 +7,8 @@ use super::{QUORUM_SETS_MAX, QuorumError, VOTERS_MAX, VoterSet};
 
 /// A description of a membership's quorums. [`super::QuorumSystem::new`] validates it.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "snake_case", deny_unknown_fields))]
 pub enum QuorumRule {
     /// More than half of the voters, in both phases.
     Majority,

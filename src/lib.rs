@@ -132,6 +132,8 @@ pub mod fuzzing;
 pub mod machine;
 pub mod memory;
 pub mod metrics;
+#[cfg(feature = "service")]
+pub mod settings;
 #[cfg(feature = "sim")]
 pub mod sim;
 
@@ -178,6 +180,7 @@ pub use paxos_core::port::Room;
 pub use paxos_core::port::{DiskSpace, Format, StorageError};
 pub use paxos_core::quorum::QuorumRule;
 pub use paxos_core::snapshot::ImageDigest;
+pub use paxos_core::text::{ParseError, format_pin, parse_pin};
 pub use paxos_core::value::Level;
 
 #[cfg(feature = "service")]
@@ -204,6 +207,8 @@ pub use crate::remote::client::options::{ConnectError, RemoteOptions};
 pub use crate::remote::server::options::ServeOptions;
 pub use crate::remote::server::{Serving, ServingStatus};
 pub use crate::request::{Applied, Consistency, Delivery, SessionRequest};
+#[cfg(feature = "service")]
+pub use crate::settings::{Credentials, Secret, Settings, SettingsError};
 pub use crate::snapshot::status::{Receiving, Sending, SnapshotInfo, SnapshotStatus};
 pub use crate::status::{
     Changed, ClockStatus, ComparisonStatus, Difference, Leadership, Mismatch, NodeEventState,

@@ -10,6 +10,8 @@ use crate::trace::TraceSink;
 
 /// A node's limits and timeouts. Start from [`NodeOptions::default`].
 #[derive(Clone, Debug)]
+#[cfg_attr(feature = "service", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "service", serde(default, deny_unknown_fields))]
 pub struct NodeOptions {
     /// Maximum number of pending requests of all local clients; further ones are rejected as
     /// `Busy`. Default 65,536.
@@ -79,6 +81,7 @@ pub struct NodeOptions {
     pub digest_slots: u64,
     /// Receives every event of the replica: messages, writes, values and leader changes. Default
     /// `None`, which costs nothing.
+    #[cfg_attr(feature = "service", serde(skip))]
     pub trace: Option<Arc<dyn TraceSink>>,
 }
 

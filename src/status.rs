@@ -19,6 +19,7 @@ use crate::snapshot::status::SnapshotStatus;
 
 /// The status of a node.
 #[derive(Clone, Debug)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct NodeStatus {
     /// The replica's status. Its `applied` is the state machine's last applied slot.
@@ -43,6 +44,7 @@ pub struct NodeStatus {
 
 /// The state reported by [`crate::Node::watch`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct NodeEventState {
     /// The current leader's ballot, if a leader is known.
@@ -60,6 +62,8 @@ pub struct NodeEventState {
 /// fencing token and reject it wherever a higher one has been seen. Later leaders have higher
 /// ballots.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
+#[cfg_attr(feature = "service", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Leadership {
     /// The node knows no leader, or has stopped.
@@ -73,6 +77,7 @@ pub enum Leadership {
 
 /// A peer's state digest that differs from this node's. See [`ComparisonStatus::differing`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Difference {
     /// The slot after which both digests were taken.
@@ -87,6 +92,7 @@ pub struct Difference {
 
 /// The result of comparing this node's state and history with those of its peers.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct ComparisonStatus {
     /// This node's latest state digest and its slot; `None` if the state machine provides no
@@ -106,6 +112,8 @@ pub struct ComparisonStatus {
 /// A conflict between this node's settings and a peer's. It is reported by the node that suffers
 /// from it or would cause the harm.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
+#[cfg_attr(feature = "service", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Mismatch {
     /// This node's [`crate::Config::election_timeout`] is less than three of the peer's
@@ -181,6 +189,7 @@ impl fmt::Display for Mismatch {
 /// A completed membership change. No earlier membership is needed, so removed members can be
 /// switched off.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Deserialize, serde::Serialize))]
 #[non_exhaustive]
 pub struct Changed {
     /// The new membership's epoch.
@@ -191,6 +200,7 @@ pub struct Changed {
 
 /// How a node's wall clock relates to log time and to the other voters' clocks.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct ClockStatus {
     /// How far log time ([`crate::Batch::clock`]) is ahead of this node's wall clock.
@@ -227,6 +237,22 @@ impl ClockStatus {
 
     pub(crate) fn skew(&self) -> Duration {
         Duration::from_millis(self.skew_millis.unsigned_abs())
+    }
+}
+
+/// Serializes as the message that `Display` prints.
+#[cfg(feature = "service")]
+impl serde::Serialize for StopReason {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// Serializes as 32 hexadecimal digits.
+#[cfg(feature = "service")]
+impl serde::Serialize for StateDigest {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 

@@ -66,7 +66,8 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    pub(crate) fn check(&self) -> Result<(), StorageError> {
+    /// Checks that every setting is in range. Opening a log does this too.
+    pub fn check(&self) -> Result<(), StorageError> {
         let size = (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&self.segment_bytes)
             && self.segment_bytes.is_multiple_of(4096);
         if !size {

@@ -293,7 +293,8 @@ impl Limits {
         }
     }
 
-    pub(crate) fn check(&self) -> Result<(), QuicError> {
+    /// Checks that every limit is in range. Creating a transport does this too.
+    pub fn check(&self) -> Result<(), QuicError> {
         let rules = [
             (
                 (1 << 10..=1 << 30).contains(&self.frame_bytes_max),
@@ -314,7 +315,7 @@ impl Limits {
                 "handshake_timeout and handshakes_max must be above zero",
             ),
             (
-                !self.keep_alive.is_zero() && self.keep_alive * 3 < self.idle_timeout,
+                !self.keep_alive.is_zero() && self.keep_alive.saturating_mul(3) < self.idle_timeout,
                 "keep_alive must be above zero and below a third of idle_timeout",
             ),
             (

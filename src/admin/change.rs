@@ -3,8 +3,9 @@
 //! Invalid addresses and keys are refused here, before anything is proposed.
 
 use paxos_core::ids::ReplicaId;
-use paxos_core::membership::{Change, KeyPin, Member, Membership};
+use paxos_core::membership::{Change, Member, Membership};
 use paxos_core::quorum::QuorumRule;
+use paxos_core::text::parse_pin;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::plain;
@@ -173,24 +174,11 @@ fn member(id: ReplicaId, addresses: Vec<String>, keys: &[String]) -> Result<Memb
         return Err(format!("an address must be HOST:PORT, not {}", address.escape_debug()));
     }
     let keys = keys.iter().map(|text| {
-        pin_of(text).ok_or_else(|| {
+        parse_pin(text).map_err(|_| {
             format!("a key must be 64 hexadecimal digits, not {}", text.escape_debug())
         })
     });
     Ok(Member { id, addresses, keys: keys.collect::<Result<_, _>>()? })
-}
-
-/// Parses a key pin from hex.
-pub(crate) fn pin_of(text: &str) -> Option<KeyPin> {
-    let mut pin = KeyPin::default();
-    if text.len() != 2 * pin.len() || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (byte, hex) in pin.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-        let hex = core::str::from_utf8(hex).ok()?;
-        *byte = u8::from_str_radix(hex, 16).ok()?;
-    }
-    Some(pin)
 }
 
 #[cfg(test)]

@@ -93,59 +93,23 @@ impl Plain for Duration {
     }
 }
 
-/// 32 hex digits.
-impl Plain for ClusterId {
-    type Form = String;
+macro_rules! texts {
+    ($($type:ty),*) => {$(
+        impl Plain for $type {
+            type Form = String;
 
-    fn form(&self) -> String {
-        self.to_string()
-    }
+            fn form(&self) -> String {
+                self.to_string()
+            }
 
-    fn of(form: String) -> Option<Self> {
-        u128::from_str_radix(&form, 16).ok().map(Self::new)
-    }
+            fn of(form: String) -> Option<Self> {
+                form.parse().ok()
+            }
+        }
+    )*};
 }
 
-/// `BOOT.NONCE`, with the nonce in hex.
-impl Plain for Incarnation {
-    type Form = String;
-
-    fn form(&self) -> String {
-        self.to_string()
-    }
-
-    fn of(form: String) -> Option<Self> {
-        let (boot, nonce) = form.split_once('.')?;
-        Some(Self::new(boot.parse().ok()?, u32::from_str_radix(nonce, 16).ok()?))
-    }
-}
-
-/// `ROUND.REPLICA`.
-impl Plain for Ballot {
-    type Form = String;
-
-    fn form(&self) -> String {
-        self.to_string()
-    }
-
-    fn of(form: String) -> Option<Self> {
-        let (round, leader) = form.split_once('.')?;
-        Some(Self::new(round.parse().ok()?, ReplicaId::new(leader.parse().ok()?)))
-    }
-}
-
-impl Plain for Role {
-    type Form = String;
-
-    fn form(&self) -> String {
-        self.to_string()
-    }
-
-    fn of(form: String) -> Option<Self> {
-        let all = [Self::Follower, Self::Candidate, Self::Leader, Self::Observer];
-        all.into_iter().find(|role| role.to_string() == form)
-    }
-}
+texts!(ClusterId, Incarnation, Ballot, Role);
 
 impl Plain for Connectivity {
     type Form = String;

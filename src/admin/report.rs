@@ -13,6 +13,7 @@ use paxos_core::message::Connectivity;
 use paxos_core::output::{PeerFlow, Role};
 use paxos_core::port::DiskSpace;
 use paxos_core::quorum::{QuorumRule, QuorumSystem, VoterSet};
+use paxos_core::text::format_pin;
 use paxos_core::value::Level;
 use serde::{Deserialize, Serialize};
 
@@ -542,7 +543,7 @@ impl MemberReport {
         Self {
             id: member.id,
             addresses: member.addresses.clone(),
-            keys: member.keys.iter().map(|pin| hex(pin)).collect(),
+            keys: member.keys.iter().map(format_pin).collect(),
         }
     }
 }

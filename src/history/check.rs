@@ -23,6 +23,7 @@ use crate::history::frame::HistoryFrame;
 
 /// A peer that committed different values than this node. See [`crate::ComparisonStatus::history`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct HistoryConflict {
     /// The peer.

@@ -7,6 +7,7 @@ use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 
 /// A durable snapshot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct SnapshotInfo {
     /// The last slot that the snapshot includes.
@@ -25,6 +26,7 @@ impl SnapshotInfo {
 
 /// Progress of a snapshot transfer to a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Sending {
     /// The receiving peer.
@@ -39,6 +41,7 @@ pub struct Sending {
 
 /// Progress of a snapshot transfer from a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Receiving {
     /// The sending peer.
@@ -53,6 +56,7 @@ pub struct Receiving {
 
 /// The state of a node's snapshots and snapshot transfers.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct SnapshotStatus {
     /// Whether both the state machine and the storage support snapshots. If not, the log is never

@@ -10,6 +10,7 @@ use crate::remote::wire::GREETING_BYTES_MAX;
 
 /// The limits and timeouts of a remote client.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct RemoteOptions {
     /// The cluster to connect to. Nodes of other clusters refuse the client.

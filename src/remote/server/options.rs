@@ -6,6 +6,8 @@ use crate::error::StartError;
 
 /// The limits of [`crate::Node::serve`]. Start from [`ServeOptions::default`].
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "service", serde(default, deny_unknown_fields))]
 pub struct ServeOptions {
     /// The maximum number of open links. Further ones are closed with a reason. Default 256.
     pub links_max: usize,
@@ -50,7 +52,7 @@ impl Default for ServeOptions {
 }
 
 impl ServeOptions {
-    pub(super) fn check(&self) -> Result<(), StartError> {
+    pub(crate) fn check(&self) -> Result<(), StartError> {
         let rules = [
             (self.links_max > 0, "links_max"),
             (self.links_per_key_max > 0, "links_per_key_max"),

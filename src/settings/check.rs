@@ -1,0 +1,87 @@
+//! Validates complete settings, whatever their sources.
+
+use paxos_core::port::StorageError;
+use paxos_transport_quic::QuicError;
+
+use super::{Credentials, Settings, SettingsError, address, keys};
+use crate::error::StartError;
+
+impl Settings {
+    /// Checks that addresses are well formed and that limits and timeouts are in range and fit
+    /// together. Starting a node does this too.
+    ///
+    /// It does not require `dir`, `peers` or `credentials`, because a restart and a remote client
+    /// each need only some of them.
+    pub fn check(&self) -> Result<(), SettingsError> {
+        let invalid = |key: &str, why: String| SettingsError::new(format!("{key}: {why}"));
+        if self.dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
+            return Err(SettingsError::missing("dir"));
+        }
+        address::check_peers(&self.peers).map_err(|why| invalid("peers", why))?;
+        if let Some(listen) = &self.listen {
+            address::parse(listen).map_err(|why| invalid("listen", why))?;
+        }
+        if let Some(advertise) = &self.advertise {
+            address::reachable(advertise).map_err(|why| invalid("advertise", why))?;
+        }
+        if let Some(Credentials::Certificates { authority, certificate, key }) = &self.credentials {
+            let paths =
+                [("tls.authority", authority), ("tls.certificate", certificate), ("tls.key", key)];
+            if let Some((name, _)) = paths.iter().find(|(_, path)| path.as_os_str().is_empty()) {
+                return Err(SettingsError::missing(name));
+            }
+        }
+        self.check_tunables()
+    }
+
+    fn check_tunables(&self) -> Result<(), SettingsError> {
+        let start_rule = |error: StartError| {
+            if let StartError::Options(field) = error {
+                format!("{field} must be above zero")
+            } else {
+                error.to_string()
+            }
+        };
+        let wal_rule = |error: StorageError| {
+            if let StorageError::Mismatch { what } = error { what } else { error.to_string() }
+        };
+        let network_rule = |error: QuicError| {
+            if let QuicError::Limits { rule } = error { rule.to_owned() } else { error.to_string() }
+        };
+        let results = [
+            ("", self.config.check().map_err(|e| format!("{} must be {}", e.field, e.bound))),
+            ("", self.node.check(&self.config).map_err(start_rule)),
+            ("wal.", self.wal.check().map_err(wal_rule)),
+            ("network.", self.network.check().map_err(network_rule)),
+            ("remote.", self.remote.check().map_err(start_rule)),
+        ];
+        for (table, result) in results {
+            result.map_err(|rule| self.violation(table, &rule))?;
+        }
+        let needed = self.config.message_bytes_max();
+        if needed > self.network.frame_bytes_max as usize {
+            let rule = format!(
+                "network.frame_bytes_max must be at least {needed}, to hold messages of \
+                 batch_bytes_max and page_bytes_max"
+            );
+            return Err(self.violation("", &rule));
+        }
+        Ok(())
+    }
+
+    /// Creates the error for a rule of the options in `table`. The fields that the rule mentions
+    /// become keys, and the error points at the first one that a source has set.
+    fn violation(&self, table: &str, rule: &str) -> SettingsError {
+        let rule = rule.replace("the election timeout", "election_timeout");
+        let rule = rule.replace("backoff must", "backoff_min and backoff_max must");
+        let mut origin = None;
+        let mut words = Vec::new();
+        for word in rule.split(' ') {
+            let key = keys::find(&format!("{table}{}", word.trim_end_matches(',')));
+            origin = origin.or_else(|| self.origin(key?));
+            words.push(if key.is_some() { format!("{table}{word}") } else { word.to_owned() });
+        }
+        let message = words.join(" ");
+        origin.map_or_else(|| SettingsError::new(&message), |origin| origin.error(&message))
+    }
+}

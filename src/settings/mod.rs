@@ -1,0 +1,242 @@
+//! The settings of a node or a remote client, from code, a TOML file or environment variables.
+//!
+//! A new node needs three: a directory, the peers' addresses and credentials. docs/settings.md
+//! lists every key.
+//!
+//! ```
+//! use paxos::Settings;
+//!
+//! let settings = Settings::from_toml(
+//!     r#"
+//!     dir = "/var/lib/queue"
+//!     peers = ["db1:7101", "db2:7101", "db3:7101"]
+//!     election_timeout = "800ms"
+//!
+//!     [wal]
+//!     segment_bytes = "64MiB"
+//!     "#,
+//! )?
+//! .with_env()?; // PAXOS_SECRET, and any overrides
+//! settings.check()?;
+//! # Ok::<(), paxos::SettingsError>(())
+//! ```
+//!
+//! A key's environment variable is its name in upper case after `PAXOS_`: `election_timeout` is
+//! `PAXOS_ELECTION_TIMEOUT`, and `wal.segment_bytes` is `PAXOS_WAL_SEGMENT_BYTES`.
+
+mod address;
+mod apply;
+mod check;
+mod deserialize;
+mod env;
+mod error;
+mod file;
+mod keys;
+mod secret;
+mod value;
+
+use core::fmt;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use paxos_core::config::Config;
+use paxos_storage::WalOptions;
+use paxos_transport_quic::Limits;
+
+use self::apply::Origins;
+pub use self::error::SettingsError;
+pub use self::secret::Secret;
+use crate::options::NodeOptions;
+use crate::remote::server::options::ServeOptions;
+
+/// Everything needed to start a node or connect a remote client.
+///
+/// Create it with [`Settings::from_env`], [`Settings::from_file`] or [`Settings::new`], then change
+/// any field. It also implements `Deserialize`, so it can be a table in your own config file. Your
+/// parser's errors may then quote that file, so use `secret_file` there instead of `secret`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The node's data directory. A remote client needs none.
+    pub dir: Option<PathBuf>,
+    /// Addresses as `HOST:PORT`. For a node these are the cluster's founders, the same on every
+    /// node.
+    pub peers: Vec<String>,
+    /// The proof of belonging to the cluster.
+    pub credentials: Option<Credentials>,
+    /// The secret under which the directory was created, while moving to a new secret.
+    pub previous_secret: Option<Secret>,
+    /// The address to listen on. Default: all interfaces, at the peers' port.
+    pub listen: Option<String>,
+    /// The address that other nodes dial to reach this one, if it is not in `peers`.
+    pub advertise: Option<String>,
+    /// The encoding of commands and snapshots. It is fixed when the directory is created.
+    pub codec: Codec,
+    /// The location of the admin socket, which `paxosctl` uses.
+    pub admin: AdminSocket,
+    /// The protocol's timeouts and limits.
+    pub config: Config,
+    /// The node's timeouts and limits.
+    pub node: NodeOptions,
+    /// The write-ahead log's options. Segments are 8 MiB by default.
+    pub wal: WalOptions,
+    /// The transport's timeouts and limits.
+    pub network: Limits,
+    /// The limits for remote clients.
+    pub remote: ServeOptions,
+    pub(crate) origins: Origins,
+}
+
+/// The way nodes and remote clients authenticate each other.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Credentials {
+    /// One secret that all of them share.
+    Secret(Secret),
+    /// Certificates from one authority, as PEM files.
+    Certificates {
+        /// The authority's certificate.
+        authority: PathBuf,
+        /// This node's or client's certificate chain.
+        certificate: PathBuf,
+        /// Its private key.
+        key: PathBuf,
+    },
+}
+
+impl From<Secret> for Credentials {
+    fn from(secret: Secret) -> Self {
+        Self::Secret(secret)
+    }
+}
+
+/// The encoding of commands and snapshots.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+#[non_exhaustive]
+pub enum Codec {
+    /// CBOR, which stores names: a new release may reorder variants and add defaulted fields.
+    #[default]
+    Cbor,
+    /// Postcard, which stores positions. It is more compact, but misreads old data if fields or
+    /// variants move.
+    Postcard,
+}
+
+impl Codec {
+    /// Returns the name used in settings: `cbor` or `postcard`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Cbor => "cbor",
+            Self::Postcard => "postcard",
+        }
+    }
+}
+
+impl fmt::Display for Codec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// The location of a node's admin socket.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum AdminSocket {
+    /// `admin.sock` in the data directory.
+    #[default]
+    InDir,
+    /// No admin socket.
+    Off,
+    /// The socket is at this path.
+    At(PathBuf),
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            dir: None,
+            peers: Vec::new(),
+            credentials: None,
+            previous_secret: None,
+            listen: None,
+            advertise: None,
+            codec: Codec::default(),
+            admin: AdminSocket::default(),
+            config: Config::default(),
+            node: NodeOptions::default(),
+            wal: WalOptions { segment_bytes: 8 << 20, ..WalOptions::default() },
+            network: Limits::default(),
+            remote: ServeOptions::default(),
+            origins: Origins::default(),
+        }
+    }
+}
+
+impl Settings {
+    /// Creates settings from the three that a new node needs, with defaults for the rest.
+    pub fn new(
+        dir: impl Into<PathBuf>,
+        peers: impl IntoIterator<Item = impl Into<String>>,
+        credentials: impl Into<Credentials>,
+    ) -> Self {
+        Self {
+            dir: Some(dir.into()),
+            peers: peers.into_iter().map(Into::into).collect(),
+            credentials: Some(credentials.into()),
+            ..Self::default()
+        }
+    }
+
+    /// Sets the address to listen on, as `HOST:PORT`.
+    #[must_use]
+    pub fn listen(mut self, address: impl Into<String>) -> Self {
+        self.listen = Some(address.into());
+        self
+    }
+
+    /// Sets the address that other nodes dial to reach this one, as `HOST:PORT`.
+    #[must_use]
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.advertise = Some(address.into());
+        self
+    }
+
+    /// Reads settings from the environment: `PAXOS_DIR`, `PAXOS_PEERS` (separated by commas),
+    /// `PAXOS_SECRET` or `PAXOS_SECRET_FILE`, and any others. See [`Settings::with_env`].
+    pub fn from_env() -> Result<Self, SettingsError> {
+        Self::default().with_env()
+    }
+
+    /// Reads settings from a TOML file. Relative paths in it are relative to its directory.
+    pub fn from_file(path: impl AsRef<Path>) -> Result<Self, SettingsError> {
+        let path = path.as_ref();
+        let text = file::read(path).map_err(|why| {
+            SettingsError::new(format!("cannot read {}: {why}", error::escaped_path(path)))
+        })?;
+        Self::default().apply(file::entries(&text, Some(path))?)
+    }
+
+    /// Reads settings from TOML text. Relative paths in it are relative to the working directory.
+    pub fn from_toml(text: &str) -> Result<Self, SettingsError> {
+        Self::default().apply(file::entries(text, None)?)
+    }
+
+    /// Overrides these settings with the TOML file that `PAXOS_CONFIG` names, if any, and then with
+    /// the other `PAXOS_` variables.
+    ///
+    /// An empty variable counts as unset. An unknown one is an error, except for those that
+    /// Kubernetes sets for a Service.
+    pub fn with_env(self) -> Result<Self, SettingsError> {
+        self.with_vars(std::env::vars_os())
+    }
+
+    /// Like [`Settings::with_env`], with the given names and values instead of the environment.
+    pub fn with_vars(
+        self,
+        variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
+    ) -> Result<Self, SettingsError> {
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        let (from_file, from_variables) = env::entries(variables)?;
+        self.apply(from_file)?.apply(from_variables)
+    }
+}

@@ -1,0 +1,98 @@
+//! A cluster's shared secret, and the check that refuses weak ones.
+
+use core::fmt;
+use core::str::FromStr;
+use std::collections::BTreeSet;
+
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use super::SettingsError;
+
+/// The shortest secret: 128 bits in hexadecimal.
+pub(super) const CHARACTERS_MIN: usize = 32;
+pub(super) const HOW_TO_GENERATE: &str =
+    "generate a secret with `paxosctl secret` or `openssl rand -hex 32`";
+
+const KEYBOARD: &str = "1234567890qwertyuiopasdfghjklzxcvbnm";
+
+/// The secret that all nodes and remote clients of a cluster share.
+///
+/// Parse one with [`str::parse`], which ignores surrounding whitespace and refuses text that is
+/// shorter than 32 characters or follows a simple pattern. That catches placeholders, not every
+/// guessable phrase: use the output of `paxosctl secret` or `openssl rand -hex 32`.
+///
+/// `Debug` hides the text, and there is no `Display` or `Serialize`.
+#[derive(Clone, Eq, PartialEq)]
+pub struct Secret(String);
+
+impl Secret {
+    /// Generates a random secret, for nodes that run in one process.
+    pub fn generate() -> Self {
+        Self(Self::generate_text())
+    }
+
+    /// Generates the text of a new secret, to store and hand out: 32 random bytes in hexadecimal.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the operating system provides no random numbers.
+    pub fn generate_text() -> String {
+        let mut bytes = [0_u8; 32];
+        SystemRandom::new().fill(&mut bytes).expect("the operating system provides random numbers");
+        bytes.map(|byte| format!("{byte:02x}")).concat()
+    }
+
+    /// Returns the text, without surrounding whitespace or a byte order mark.
+    #[allow(dead_code, reason = "key derivation is its only caller")]
+    pub(crate) fn expose(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+}
+
+impl FromStr for Secret {
+    type Err = SettingsError;
+
+    fn from_str(text: &str) -> Result<Self, SettingsError> {
+        let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        match weakness(text) {
+            Some(why) => {
+                Err(SettingsError::new(format!("the secret is too weak: {why}; {HOW_TO_GENERATE}")))
+            }
+            None => Ok(Self(text.to_owned())),
+        }
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(<hidden>)")
+    }
+}
+
+/// Returns the reason to refuse `text`.
+///
+/// The thresholds are low enough for the shortest good secret, 32 random hexadecimal digits.
+fn weakness(text: &str) -> Option<&'static str> {
+    let characters: Vec<char> = text.chars().collect();
+    let count = characters.len();
+    if count < CHARACTERS_MIN {
+        return Some("it has fewer than 32 characters");
+    }
+    if characters.iter().collect::<BTreeSet<_>>().len() < 6 {
+        return Some("it has too few distinct characters");
+    }
+    let has_period = |period: usize| characters[period..] == characters[..count - period];
+    let mut triples: BTreeSet<&[char]> = characters.windows(3).collect();
+    if (1..CHARACTERS_MIN.min(count / 2 + 1)).any(has_period) || triples.len() < 14 {
+        return Some("it repeats a short pattern");
+    }
+    let keyboard: Vec<char> = KEYBOARD.chars().collect();
+    for triple in keyboard.windows(3) {
+        triples.remove(triple);
+    }
+    let is_jump = |pair: &&[char]| u32::from(pair[0]).abs_diff(u32::from(pair[1])) > 1;
+    if characters.windows(2).filter(is_jump).count() < 7 || triples.len() < 12 {
+        return Some("it consists of runs such as 1234, abcd or qwerty");
+    }
+    None
+}

@@ -36,8 +36,6 @@ pub struct Replicated<A> {
     clock: LogClock,
     level: u32,
     queries: QueryHandler<A>,
-    /// Whether futures must finish without waiting, as the simulator requires.
-    is_simulated: bool,
 }
 
 impl<A: App> Replicated<A> {
@@ -48,8 +46,13 @@ impl<A: App> Replicated<A> {
             clock: LogClock::default(),
             level: 0,
             queries: QueryHandler::new(),
-            is_simulated: false,
         }
+    }
+
+    /// Returns the highest clock of any applied batch.
+    #[cfg(feature = "sim")]
+    pub(crate) fn clock(&self) -> LogClock {
+        self.clock
     }
 
     /// Borrows the app's state.
@@ -61,10 +64,6 @@ impl<A: App> Replicated<A> {
     #[allow(dead_code, reason = "for the service handle")]
     pub(crate) fn queries(&self) -> QueryHandler<A> {
         self.queries.clone()
-    }
-
-    fn may_wait(&self) -> bool {
-        !self.is_simulated && Handle::try_current().is_ok()
     }
 }
 
@@ -112,11 +111,11 @@ impl<A: App> StateMachine for Replicated<A> {
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
-        let (state, clock, may_wait) = (Arc::clone(&self.state), self.clock, self.may_wait());
+        let (state, clock) = (Arc::clone(&self.state), self.clock);
         let encode =
             move || image::encode(&*state.read().unwrap_or_else(PoisonError::into_inner), clock);
-        let image = on_thread(may_wait, encode).await.map_err(SnapshotError::Io)?;
-        let verified = on_thread(may_wait, move || image::verify::<A>(&image).map(|()| image));
+        let image = on_thread(encode).await.map_err(SnapshotError::Io)?;
+        let verified = on_thread(move || image::verify::<A>(&image).map(|()| image));
         Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed())
     }
 
@@ -132,7 +131,7 @@ impl<A: App> StateMachine for Replicated<A> {
             *state.write().unwrap_or_else(PoisonError::into_inner) = restored;
             Ok(clock)
         };
-        self.clock = on_thread(self.may_wait(), replace).await.map_err(SnapshotError::Io)?;
+        self.clock = on_thread(replace).await.map_err(SnapshotError::Io)?;
         Ok(())
     }
 }
@@ -144,9 +143,9 @@ fn chunks(image: Bytes) -> SnapshotStream {
 }
 
 /// Runs `work` on a new thread with a large stack, so that a large state does not hold up the
-/// runtime and a deep one does not overflow its stack. Blocks unless `may_wait`.
+/// runtime and a deep one does not overflow its stack. Without a runtime it blocks, because the
+/// simulator cannot wait for another thread.
 async fn on_thread<T: Send + 'static>(
-    may_wait: bool,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (sender, mut result) = oneshot::channel();
@@ -162,7 +161,7 @@ async fn on_thread<T: Send + 'static>(
     let thread = thread.map_err(|error| {
         io::Error::new(error.kind(), format!("cannot start a thread for a snapshot: {error}"))
     })?;
-    if may_wait {
+    if Handle::try_current().is_ok() {
         return result.await.map_err(io::Error::other)?;
     }
     // The thread catches its panics.

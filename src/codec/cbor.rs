@@ -163,3 +163,6 @@ fn error<T>(verb: &str, why: impl fmt::Display) -> CodecError {
     }
     CodecError(message)
 }
+
+#[cfg(test)]
+mod tests;

@@ -319,7 +319,7 @@ where
                 codec: Arc::clone(&setting.codec),
                 options: node_options,
                 sessions,
-                ledger: Arc::new(ledger),
+                ledger: Arc::new(ledger.with_unordered(setting.unordered)),
                 full,
             },
             raiser: Raiser::new(setting.level, options.seed, commands),
@@ -787,7 +787,7 @@ where
             return Ok(());
         }
         self.check_order()?;
-        let log = self.log();
-        self.setting.checks.iter().try_for_each(|check| check(&self.history, &log))
+        let (log, moments) = (self.log(), self.common.ledger.moments());
+        self.setting.checks.iter().try_for_each(|check| check(&self.history, &log, &moments))
     }
 }

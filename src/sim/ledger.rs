@@ -19,12 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use paxos_core::ids::{ReplicaId, SessionId, Slot};
+use paxos_core::ids::{LogClock, ReplicaId, SessionId, Slot};
 use paxos_core::session::SessionTable;
 use paxos_core::value::{Command, CommandKind, Level, Value};
 
 use crate::codec::{CodecError, CommandCodec, Encoded};
-use crate::machine::{Batch, StateMachine};
+use crate::machine::{Batch, SnapshotError, StateMachine};
 use crate::sim::referee::Referee;
 use crate::sim::turn::poll_to_end;
 use crate::sim::{Digest, digest_of};
@@ -32,6 +32,19 @@ use crate::wire::payload;
 
 /// Length of the number that prefixes each command.
 const NUMBER_LEN: usize = 8;
+
+/// Reduces a reply to bytes that are equal for equal replies.
+pub(super) type ReplyDigest<M> = fn(&<M as StateMachine>::Reply) -> Vec<u8>;
+
+/// The point in the log at which a command was applied.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only apps are replayed"))]
+pub(super) struct Moment {
+    pub(super) slot: Slot,
+    /// The highest clock of any batch with commands so far.
+    pub(super) clock: LogClock,
+    pub(super) level: u32,
+}
 
 /// The record of one command.
 #[derive(Debug, Default)]
@@ -64,6 +77,14 @@ pub(super) struct Ledger<M: StateMachine> {
 struct State<M: StateMachine> {
     codec: Arc<dyn CommandCodec<M::Command>>,
     digest: Option<Digest<M>>,
+    /// Set if equal states and replies may serialize in different orders.
+    unordered: Option<ReplyDigest<M>>,
+    /// The first image of each state, by its last slot with commands and its digest.
+    images: BTreeMap<(Slot, Option<u64>), Vec<Bytes>>,
+    /// The last slot that a replica's machine applied or restored.
+    included: BTreeMap<ReplicaId, Slot>,
+    /// The moment of each applied command, in log order.
+    moments: Vec<Moment>,
     reference: M,
     referee: Referee,
     /// The last slot whose commands a replica's machine applied.
@@ -99,6 +120,10 @@ impl<M: StateMachine> State<M> {
         if self.wrong.is_none() {
             self.wrong = Some(wrong());
         }
+    }
+
+    fn encoded(&self, reply: &M::Reply) -> Vec<u8> {
+        self.unordered.unwrap_or(encoded)(reply)
     }
 
     fn find(&mut self, payload: &Bytes) -> Option<(u64, &mut Entry)> {
@@ -163,7 +188,9 @@ impl<M: StateMachine> State<M> {
                 }
             }
         }
+        let clock = self.moments.last().map_or(batch.clock(), |last| last.clock.max(batch.clock()));
         for number in &numbers {
+            self.moments.push(Moment { slot, clock, level: self.level.machine });
             self.count += 1;
             if let Some(entry) = self.entries.get_mut(number) {
                 entry.place = self.count;
@@ -175,7 +202,7 @@ impl<M: StateMachine> State<M> {
             let Some(given) = poll_to_end(self.reference.apply(batch)) else {
                 return self.fail(|| "`apply` waits for an external event".to_owned());
             };
-            replies = given.iter().map(encoded).collect();
+            replies = given.iter().map(|reply| self.encoded(reply)).collect();
         }
         for (number, reply) in numbers.iter().zip(&replies) {
             if let Some(entry) = self.entries.get_mut(number) {
@@ -198,6 +225,10 @@ impl<M: StateMachine> Ledger<M> {
         let state = State {
             codec,
             digest,
+            unordered: None,
+            images: BTreeMap::new(),
+            included: BTreeMap::new(),
+            moments: Vec::new(),
             reference,
             referee: Referee::new(sessions_max),
             applied: BTreeMap::new(),
@@ -219,6 +250,40 @@ impl<M: StateMachine> Ledger<M> {
 
     fn state(&self) -> MutexGuard<'_, State<M>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Compares replies by `digest`, if there is one, and lets images differ in order.
+    pub(super) fn with_unordered(self, digest: Option<ReplyDigest<M>>) -> Self {
+        self.state().unordered = digest;
+        self
+    }
+
+    pub(super) fn is_unordered(&self) -> bool {
+        self.state().unordered.is_some()
+    }
+
+    /// Returns the first image that any replica made of this state, and fails the seed if `image`
+    /// is an error. The order of a hash map thus neither violates N2 nor makes a seed's transfers
+    /// differ from run to run, while a different state still has a different image.
+    pub(super) fn share_image(
+        &self,
+        by: ReplicaId,
+        machine: &M,
+        image: Result<Vec<Bytes>, SnapshotError>,
+    ) -> Result<Vec<Bytes>, SnapshotError> {
+        let mut state = self.state();
+        let image = image
+            .inspect_err(|error| state.fail(|| format!("{by} cannot make a snapshot: {error}")))?;
+        let included = state.included.get(&by).copied().unwrap_or_default();
+        let last = state.moments.iter().rfind(|moment| moment.slot <= included);
+        let slot = last.map_or(Slot::ZERO, |moment| moment.slot);
+        let digest = state.digest.as_ref().map(|digest| digest(machine));
+        Ok(state.images.entry((slot, digest)).or_insert(image).clone())
+    }
+
+    /// Returns the moment of each applied command, in log order.
+    pub(super) fn moments(&self) -> Vec<Moment> {
+        self.state().moments.clone()
     }
 
     /// Returns the first violation found.
@@ -290,12 +355,17 @@ impl<M: StateMachine> Ledger<M> {
     pub(super) fn applied(&self, by: ReplicaId, slot: Slot, replies: &[M::Reply], machine: &M) {
         let mut state = self.state();
         state.applied.insert(by, slot);
+        state.included.insert(by, slot);
         let digest = state.digest.as_ref().map(|digest| digest(machine));
         let Some(truth) = state.truths.get(&slot) else {
             return state.fail(|| format!("{by} applied {slot}, which was never delivered"));
         };
         let same = truth.replies.len() == replies.len()
-            && truth.replies.iter().zip(replies).all(|(truth, reply)| *truth == encoded(reply));
+            && truth
+                .replies
+                .iter()
+                .zip(replies)
+                .all(|(truth, reply)| *truth == state.encoded(reply));
         let expected = truth.digest;
         if !same {
             state.fail(|| format!("the replies of {by} in {slot} differ from the reference"));
@@ -312,6 +382,7 @@ impl<M: StateMachine> Ledger<M> {
         state.restored.remove(&id);
         state.restoring.remove(&id);
         state.applied.remove(&id);
+        state.included.remove(&id);
     }
 
     /// Checks a replica's state after it restored a snapshot of `slot`.
@@ -336,6 +407,7 @@ impl<M: StateMachine> Ledger<M> {
     fn check_restored(&self, by: ReplicaId, slot: Slot, machine: &M) {
         let mut state = self.state();
         state.restored.insert(by);
+        state.included.insert(by, slot);
         let digest = state.digest.as_ref().map(|digest| digest(machine));
         // Slots without a batch change nothing.
         let truth = state.truths.range(..=slot).next_back();
@@ -355,7 +427,9 @@ impl<M: StateMachine> Ledger<M> {
     /// Checks a replica's session table after it finished `slot`.
     pub(super) fn passed(&self, by: ReplicaId, slot: Slot, table: &SessionTable) {
         let mut state = self.state();
-        let whole = (!state.restored.contains(&by)).then(|| digest_of(table));
+        // Cached replies are bytes, which are comparable only if their order is fixed.
+        let whole =
+            (state.unordered.is_none() && !state.restored.contains(&by)).then(|| digest_of(table));
         let table = digest_of(&table.encode_without_replies());
         let applied = state.applied.get(&by) == Some(&slot);
         // A slot without a batch changes no table.
@@ -388,7 +462,7 @@ impl<M: StateMachine> Ledger<M> {
     pub(super) fn answered(&self, number: u64, reply: &M::Reply) {
         let mut state = self.state();
         let known = state.entries.get(&number).and_then(|entry| entry.reply.as_ref());
-        match known.map(|known| *known == encoded(reply)) {
+        match known.map(|known| *known == state.encoded(reply)) {
             Some(true) => {}
             Some(false) => state.fail(|| format!("command {number} got the wrong reply")),
             None => state.fail(|| format!("command {number} was answered but never applied")),

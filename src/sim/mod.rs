@@ -51,6 +51,8 @@
 //! # Ok::<(), Box<paxos::sim::Failure>>(())
 //! ```
 
+#[cfg(feature = "service")]
+mod app;
 mod clock;
 mod fleet;
 mod host;

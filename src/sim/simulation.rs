@@ -14,6 +14,8 @@ use paxos_core::sim::{
 
 use super::fleet::SimFleet;
 use super::itself::AsItself;
+use super::ledger::{Moment, ReplyDigest};
+use super::turn::outside_runtime;
 use super::witness::explains;
 use super::{Answer, Digest, HistoryOf, Question};
 use crate::codec::{CommandCodec, Postcard};
@@ -32,8 +34,9 @@ type Workload<M> = Arc<
         + Send
         + Sync,
 >;
-/// A check that takes a history and the indexes of its logged operations, in log order.
-type HistoryCheck<M> = Arc<dyn Fn(&HistoryOf<M>, &[usize]) -> Result<(), String> + Send + Sync>;
+/// A check that takes a history, and the indexes and moments of its logged operations in log order.
+type HistoryCheck<M> =
+    Arc<dyn Fn(&HistoryOf<M>, &[usize], &[Moment]) -> Result<(), String> + Send + Sync>;
 type MakeStorage = Arc<dyn Fn(Format) -> Box<dyn CrashStorage> + Send + Sync>;
 
 /// Settings shared by all seeds.
@@ -42,6 +45,8 @@ pub(super) struct Setting<M: StateMachine> {
     pub(super) workload: Workload<M>,
     pub(super) codec: Arc<dyn CommandCodec<M::Command>>,
     pub(super) digest: Option<Digest<M>>,
+    /// Set if equal states and replies may serialize in different orders.
+    pub(super) unordered: Option<ReplyDigest<M>>,
     pub(super) checks: Vec<HistoryCheck<M>>,
     pub(super) limits: Limits,
     pub(super) storage: MakeStorage,
@@ -56,6 +61,7 @@ impl<M: StateMachine> Clone for Setting<M> {
             workload: Arc::clone(&self.workload),
             codec: Arc::clone(&self.codec),
             digest: self.digest.clone(),
+            unordered: self.unordered,
             checks: self.checks.clone(),
             limits: self.limits.clone(),
             storage: Arc::clone(&self.storage),
@@ -68,7 +74,7 @@ impl<M: StateMachine> Clone for Setting<M> {
 ///
 /// Create it with [`Simulation::new`] and run it with [`Simulation::run`].
 pub struct Simulation<M: StateMachine> {
-    setting: Setting<M>,
+    pub(super) setting: Setting<M>,
     seeds: Range<u64>,
 }
 
@@ -111,6 +117,7 @@ where
             workload: Arc::new(workload),
             codec: Arc::new(Postcard),
             digest: None,
+            unordered: None,
             checks: Vec::new(),
             limits: Limits::default(),
             storage: Arc::new(usual_storage),
@@ -175,7 +182,7 @@ where
         mut self,
         check: impl Fn(&HistoryOf<M>) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        self.setting.checks.push(Arc::new(move |history: &_, _: &_| check(history)));
+        self.setting.checks.push(Arc::new(move |history: &_, _: &_, _: &_| check(history)));
         self
     }
 
@@ -190,7 +197,7 @@ where
             + Sync
             + 'static,
     {
-        let judge = move |history: &HistoryOf<M>, log: &[usize]| {
+        let judge = move |history: &HistoryOf<M>, log: &[usize], _: &[Moment]| {
             // Try log order first. Searching for another order takes time exponential in the number
             // of requests with unknown outcome.
             let Err(why) = explains(&specification, history, log) else {
@@ -224,31 +231,35 @@ where
         let setting = Setting { limits: limits.clone(), ..self.setting.clone() };
         let setting = Arc::new(setting);
         let storage = Arc::clone(&setting.storage);
-        run_seed_of_hosts(
-            seed,
-            limits,
-            |format| storage(format),
-            |options| {
-                // Keep the default size limits, since user commands can be large.
-                let usual = paxos_core::config::Config::default();
-                options.config.batch_bytes_max = usual.batch_bytes_max;
-                options.config.window_bytes_max = usual.window_bytes_max;
-                Box::new(SimFleet::new(Arc::clone(&setting), options, limits.commands, false))
-            },
-        )
+        outside_runtime(|| {
+            run_seed_of_hosts(
+                seed,
+                limits,
+                |format| storage(format),
+                |options| {
+                    // Keep the default size limits, since user commands can be large.
+                    let usual = paxos_core::config::Config::default();
+                    options.config.batch_bytes_max = usual.batch_bytes_max;
+                    options.config.window_bytes_max = usual.window_bytes_max;
+                    Box::new(SimFleet::new(Arc::clone(&setting), options, limits.commands, false))
+                },
+            )
+        })
     }
 
     /// Measures downtime and leader stability under the link failures of `case`.
     pub fn run_preset(&self, seed: u64, case: Case, limits: &Limits) -> Measured {
         let setting = Arc::new(Setting { limits: limits.clone(), ..self.setting.clone() });
         let storage = Arc::clone(&setting.storage);
-        run_preset_of_hosts(
-            seed,
-            case,
-            limits,
-            |format| storage(format),
-            |options| Box::new(SimFleet::new(Arc::clone(&setting), options, 0, true)),
-        )
+        outside_runtime(|| {
+            run_preset_of_hosts(
+                seed,
+                case,
+                limits,
+                |format| storage(format),
+                |options| Box::new(SimFleet::new(Arc::clone(&setting), options, 0, true)),
+            )
+        })
     }
 
     /// Runs the seeds in order.

@@ -50,3 +50,13 @@ pub(super) fn poll_to_end<T>(future: impl Future<Output = T>) -> Option<T> {
     }
     None
 }
+
+/// Runs a simulation on another thread if this one is in a tokio runtime, as in a `#[tokio::test]`.
+/// There, a node that yields would wait for the runtime's scheduler, which the simulation blocks.
+pub(super) fn outside_runtime<T: Send>(run: impl FnOnce() -> T + Send) -> T {
+    if tokio::runtime::Handle::try_current().is_err() {
+        return run();
+    }
+    let joined = std::thread::scope(|scope| scope.spawn(run).join());
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}

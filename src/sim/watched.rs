@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use futures::stream::{self, StreamExt, TryStreamExt};
 use paxos_core::ids::{ReplicaId, Slot};
 
 use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
@@ -36,7 +37,13 @@ impl<M: StateMachine> StateMachine for Watched<M> {
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
-        self.machine.snapshot().await
+        let image = self.machine.snapshot().await;
+        if !self.ledger.is_unordered() {
+            return image;
+        }
+        let whole = async { image?.try_collect().await.map_err(SnapshotError::Io) };
+        let chunks = self.ledger.share_image(self.id, &self.machine, whole.await)?;
+        Ok(stream::iter(chunks).map(Ok).boxed())
     }
 
     // Not an `async fn`, so that the node can tell whether the inner machine implements it.

@@ -8,6 +8,8 @@
 //! - A length is believed only if the remaining input could hold it.
 //! - Every item is consumed whole, so a changed type never shifts the items after it.
 
+use std::collections::BTreeMap;
+
 use ciborium_ll::{Decoder, Header, simple, tag};
 use serde::de::value::{BorrowedStrDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{self, Deserialize, DeserializeSeed, IgnoredAny, Unexpected, Visitor};
@@ -313,10 +315,10 @@ impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
 impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     type Error = Fault;
 
-    /// Ignores the data of a variant that has lost its last field.
+    /// Also accepts a variant that was written with named fields, which are ignored.
     fn unit_variant(self) -> Result<(), Fault> {
         if self.has_data {
-            IgnoredAny::deserialize(self.reader)?;
+            BTreeMap::<&str, IgnoredAny>::deserialize(self.reader)?;
         }
         Ok(())
     }

@@ -46,9 +46,7 @@ impl StateMachine for Counter {
 fn member(line: &str) -> Option<Member> {
     let mut words = line.split_whitespace();
     let id = ReplicaId::new(words.next()?.parse().ok()?);
-    let (address, pin) = (words.next()?, words.next().filter(|pin| pin.is_ascii())?);
-    let bytes = (0..32).map(|at| u8::from_str_radix(pin.get(2 * at..2 * at + 2)?, 16).ok());
-    let pin = bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()?;
+    let (address, pin) = (words.next()?, paxos::parse_pin(words.next()?).ok()?);
     Some(Member { id, addresses: vec![address.to_owned()], keys: vec![pin] })
 }
 
@@ -62,7 +60,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(&home)?;
     let identity = Identity::load_or_generate(Path::new(&home).join("key.pem"))?;
     if second.contains(':') {
-        let pin = identity.pin().map(|byte| format!("{byte:02x}")).concat();
+        let pin = paxos::format_pin(&identity.pin());
         println!("{id} {second} {pin}");
         return Ok(());
     }

@@ -13,12 +13,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use paxos::core::membership::{
-    KeyPin, LeaseTerms, Member, Membership, MembershipError, WINDOW_DEFAULT,
-};
+use paxos::core::membership::{LeaseTerms, Member, Membership, MembershipError, WINDOW_DEFAULT};
 use paxos::core::quorum::QuorumRule;
 use paxos::quic::Carrier;
-use paxos::{ClusterId, Consistency, Epoch, Format, GroupId, ReplicaId};
+use paxos::{ClusterId, Consistency, Epoch, Format, GroupId, ReplicaId, format_pin, parse_pin};
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -190,7 +188,7 @@ pub(crate) fn with_lease(membership: Membership, lease: Option<Duration>) -> Mem
 fn member(member: &FileMember) -> Result<Member, Invalid> {
     check_address(&member.address, "address")?;
     let pin = parse_pin(member.pin.get_ref())
-        .ok_or_else(|| invalid(&member.pin, "pin must be 64 hexadecimal digits"))?;
+        .map_err(|_| invalid(&member.pin, "pin must be 64 hexadecimal digits"))?;
     if member.id == 0 {
         return Err(invalid(&member.address, "a member's id must be at least 1"));
     }
@@ -215,17 +213,6 @@ fn check_address(address: &Spanned<String>, name: &str) -> Result<(), Invalid> {
         Some((host, Ok(_))) if !host.is_empty() => Ok(()),
         _ => Err(invalid(address, &format!("{name} must be HOST:PORT"))),
     }
-}
-
-fn parse_pin(text: &str) -> Option<KeyPin> {
-    let mut pin = KeyPin::default();
-    if text.len() != 2 * pin.len() || !text.is_ascii() {
-        return None;
-    }
-    for (at, byte) in pin.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok()?;
-    }
-    Some(pin)
 }
 
 impl Settings {
@@ -301,9 +288,7 @@ fn push_members(text: &mut String, membership: &Membership) {
             member.id.number()
         )
         .expect("writing to a string does not fail");
-        for byte in member.keys.first().into_iter().flatten() {
-            write!(text, "{byte:02x}").expect("writing to a string does not fail");
-        }
+        text.extend(member.keys.first().map(format_pin));
         text.push_str("\"\n");
         if membership.voter_index(member.id).is_none() {
             text.push_str("observes = true\n");

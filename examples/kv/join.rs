@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use paxos::admin::{Answer, MembersReport, Request};
 use paxos::core::codec::decode_membership;
-use paxos::{Change, Format, KeyPin, Member, Membership};
+use paxos::{Change, Format, KeyPin, Member, Membership, format_pin};
 
 use crate::cli::JoinOptions;
 use crate::setup::{cannot, clients_of, generate_key, listen_of, stage, write_home};
@@ -44,7 +44,7 @@ pub(crate) fn join(options: &JoinOptions) -> Result<JoinInstructions, String> {
     let known = membership(&report)?;
     let pin = lay_out(options, &report, &known, staged.path())?;
     staged.commit().map_err(|error| cannot("create", dir, &error))?;
-    let pin = pin.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
+    let pin = format_pin(&pin);
     let verb = replaces.map_or("add".to_owned(), |old| format!("replace --old {}", old.number()));
     let command = format!(
         "paxosctl {verb} --replica {} --address {} --key {pin} {}",

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use paxos::quic::Identity;
 use paxos::storage::{StagedDir, Wal, WalOptions, private};
-use paxos::{ClusterId, Format, GroupId, KeyPin, Member, Membership, ReplicaId};
+use paxos::{ClusterId, Format, GroupId, Member, Membership, ReplicaId, format_pin, parse_pin};
 use serde::{Deserialize, Serialize};
 
 /// The config file's name in a member's directory.
@@ -67,15 +67,15 @@ impl Layout {
         })?;
         let wrong = |what: &str| format!("{}: {what}", path.display());
         let file: File = toml::from_str(&text).map_err(|error| wrong(error.message()))?;
-        let cluster = decode_hex::<16>(&file.cluster).map(u128::from_be_bytes);
+        let cluster = file.cluster.parse::<ClusterId>().ok().filter(|_| file.cluster.len() == 32);
         let cluster = cluster.ok_or_else(|| wrong("cluster must be 32 hexadecimal digits"))?;
         let mut members = Vec::new();
         for member in &file.member {
             if member.clients.contains(char::is_control) {
                 return Err(wrong("clients contains a control character"));
             }
-            let pin = decode_hex::<32>(&member.pin);
-            let pin: KeyPin = pin.ok_or_else(|| wrong("pin must be 64 hexadecimal digits"))?;
+            let pin = parse_pin(&member.pin);
+            let pin = pin.map_err(|_| wrong("pin must be 64 hexadecimal digits"))?;
             let (id, addresses) = (ReplicaId::new(member.id), vec![member.peers.clone()]);
             members.push(Member { id, addresses, keys: vec![pin] });
         }
@@ -87,12 +87,7 @@ impl Layout {
         }
         let clients = file.member.into_iter().map(|one| (ReplicaId::new(one.id), one.clients));
         Ok(Self {
-            format: Format {
-                cluster: ClusterId::new(cluster),
-                group: GroupId::default(),
-                replica,
-                membership,
-            },
+            format: Format { cluster, group: GroupId::default(), replica, membership },
             replica,
             clients: clients.collect(),
             home: home.to_owned(),
@@ -157,7 +152,7 @@ pub(crate) fn init(dir: &Path, replicas: u16, port: u16) -> Result<(), String> {
             id,
             clients: address(port + id - 1),
             peers: address(port + id - 1 + PEER_PORTS),
-            pin: pin.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}")),
+            pin: format_pin(&pin),
         });
     }
     for replica in 1..=replicas {
@@ -172,18 +167,6 @@ pub(crate) fn init(dir: &Path, replicas: u16, port: u16) -> Result<(), String> {
             .map_err(|error| error.to_string())?;
     }
     staged.commit().map_err(|error| cannot(dir, error))
-}
-
-/// Decodes exactly `LEN` bytes of hexadecimal.
-fn decode_hex<const LEN: usize>(text: &str) -> Option<[u8; LEN]> {
-    let mut bytes = [0; LEN];
-    if text.len() != 2 * LEN || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok()?;
-    }
-    Some(bytes)
 }
 
 #[cfg(test)]

@@ -233,6 +233,17 @@ fn paxosctl_usage_errors_exit_with_code_two() {
     }
 }
 
+#[cfg(feature = "service")]
+#[test]
+fn secret_prints_a_new_valid_secret_each_time() {
+    let secrets = [(); 2].map(|()| {
+        let output = paxosctl(&["secret"]);
+        assert_eq!(output.status.code(), Some(0));
+        text(&output).parse::<paxos::Secret>().unwrap()
+    });
+    assert_ne!(secrets[0], secrets[1]);
+}
+
 #[test]
 fn admin_socket_is_required_only_when_given_explicitly() {
     let mut cluster = Cluster::laid_out(1);

@@ -40,7 +40,8 @@ paxosctl export c/1/data monday.backup
 paxosctl log inspect c/1
 paxosctl log inspect --json c/1/data
 paxosctl recover c/1
-paxosctl recover c/1 --yes-lose-what-only-others-have";
+paxosctl recover c/1 --yes-lose-what-only-others-have
+paxosctl secret";
 
 /// A valid command line.
 #[derive(Debug, Eq, PartialEq)]
@@ -73,10 +74,16 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Inv
 
 fn with_examples(command: Command, parents: &str) -> Command {
     let prefix = format!("{parents}{} ", command.get_name());
-    let examples: Vec<_> = EXAMPLES.lines().filter(|line| line.starts_with(&prefix)).collect();
     command
-        .after_help(format!("Examples:\n  {}", examples.join("\n  ")))
+        .after_help(format!("Examples:\n  {}", examples(&prefix).join("\n  ")))
         .mut_subcommands(|verb| with_examples(verb, &prefix))
+}
+
+/// Returns the examples whose words begin with `prefix`, which ends in a space.
+fn examples(prefix: &str) -> Vec<&'static str> {
+    let is_built = |line: &&str| cfg!(feature = "service") || *line != "paxosctl secret";
+    let lines = EXAMPLES.lines().filter(is_built);
+    lines.filter(|line| format!("{line} ").starts_with(prefix)).collect()
 }
 
 /// Separates the words of the verb from the other arguments.
@@ -165,10 +172,10 @@ mod tests {
         for command in Verb::command().get_subcommands() {
             let name = command.get_name().replace("log", "log inspect");
             let prefix = format!("paxosctl {name} ");
-            let examples: Vec<_> = EXAMPLES.lines().filter(|at| at.starts_with(&prefix)).collect();
+            let examples = examples(&prefix);
             assert!(!examples.is_empty(), "{name}");
             let help = printed(&format!("{name} --help"));
-            assert!(help.contains(&format!("Usage: {prefix}")), "{help}");
+            assert!(help.replace('\n', " ").contains(&format!("Usage: {prefix}")), "{help}");
             assert_eq!(printed(&format!("help {name}")), help);
             for example in examples {
                 let variant = format!("{:?}", verb(&example["paxosctl ".len()..])).to_lowercase();

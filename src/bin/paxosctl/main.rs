@@ -70,5 +70,8 @@ fn run() -> Result<(), Failure> {
         Verb::Export { target, file } => export::run(&target, &file),
         Verb::Log(LogVerb::Inspect(target)) => log::run(&target),
         Verb::Recover { yes, target } => recover::run(&target, yes),
+        #[cfg(feature = "service")]
+        Verb::Secret => outcome::try_print_line(paxos::Secret::generate_text())
+            .map_err(|error| Failure::Failed(format!("cannot print the secret: {error}"))),
     }
 }

@@ -272,6 +272,15 @@ pub(crate) enum Verb {
         #[command(flatten)]
         target: Directory,
     },
+
+    /// Print a new random secret for a cluster
+    ///
+    /// Give the same secret to every node and remote client, in PAXOS_SECRET or in the file that
+    /// PAXOS_SECRET_FILE names. Anyone who has it can join the cluster.
+    #[cfg(feature = "service")]
+    #[command(verbatim_doc_comment)]
+    #[allow(clippy::doc_markdown, reason = "this is help text")]
+    Secret,
 }
 
 #[derive(Debug, Eq, PartialEq, Subcommand)]

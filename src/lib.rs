@@ -146,6 +146,8 @@ mod options;
 mod pipeline;
 mod remote;
 mod request;
+#[cfg(all(test, feature = "service"))]
+mod serde_tests;
 mod shared;
 mod snapshot;
 mod status;

@@ -52,12 +52,28 @@ pub(super) fn entries(text: &str, path: Option<&Path>) -> Result<Vec<Entry>, Set
     // The parser's own `Display` and `Debug` quote the text, which may hold a secret.
     let document = DeTable::parse(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
-        origin(offset).error(format!("invalid TOML: {}", error.message()))
+        origin(offset).error(format!(
+            "invalid TOML: {}{}",
+            error.message(),
+            paste_hint(text, offset)
+        ))
     })?;
     let mut found = Vec::new();
     flatten("", document.get_ref(), &mut found);
     found.sort_by_key(|(offset, ..)| *offset);
     found.into_iter().map(|(at, name, value)| Entry::named(&name, value, origin(at))).collect()
+}
+
+/// Points out characters on the line at `offset` that come from pasting and are hard to see.
+fn paste_hint(text: &str, offset: usize) -> &'static str {
+    let line = text.lines().nth(line_at(text.as_bytes(), offset) - 1).unwrap_or_default();
+    if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
+        "; replace the no-break space on this line with a plain one"
+    } else if line.contains(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}']) {
+        "; replace the curly quotes on this line with straight ones"
+    } else {
+        ""
+    }
 }
 
 /// Collects the offset, dotted name and value of every key.

@@ -33,6 +33,8 @@ mod error;
 mod file;
 mod keys;
 mod secret;
+#[cfg(test)]
+mod tests;
 mod value;
 
 use core::fmt;

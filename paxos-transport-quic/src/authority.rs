@@ -70,10 +70,7 @@ impl Authority {
     /// Reads the authority's certificates from PEM: one, or the old and the new during a rotation.
     pub fn from_pem(cluster: ClusterId, pem: &str) -> Result<Self, IdentityError> {
         let refused = |what| IdentityError::Certificate { what };
-        let mut roots = RootCertStore::empty();
-        for certificate in pem_text::certificates(pem).map_err(refused)? {
-            roots.add(certificate).map_err(|error| refused(error.to_string()))?;
-        }
+        let roots = roots_of(pem_text::certificates(pem).map_err(refused)?)?;
         Ok(Self { cluster, roots: Arc::new(roots), accepts_hosts: true, verified: Arc::default() })
     }
 
@@ -97,7 +94,7 @@ impl Authority {
         now: UnixTime,
         members: &Addresses,
     ) -> Result<ReplicaId, Rejection> {
-        let certificate = self.verify(chain, now, (KeyUsage::server_auth(), "serverAuth"))?;
+        let certificate = verify(&self.roots, chain, now, (KeyUsage::server_auth(), "serverAuth"))?;
         let Some(replica) = self.identify(chain.0, members) else {
             return Err(Rejection::WrongName { names: dns_names(&certificate) });
         };
@@ -127,23 +124,7 @@ impl Authority {
     }
 
     pub(crate) fn verify_client(&self, chain: Chain<'_>, now: UnixTime) -> Result<(), Rejection> {
-        self.verify(chain, now, (KeyUsage::client_auth(), "clientAuth")).map(drop)
-    }
-
-    fn verify<'a>(
-        &self,
-        (certificate, intermediates): Chain<'a>,
-        now: UnixTime,
-        (usage, usage_name): (KeyUsage, &'static str),
-    ) -> Result<EndEntityCert<'a>, Rejection> {
-        let rejected = |error| rejection(&error, usage_name);
-        let algorithms = provider().signature_verification_algorithms;
-        let parsed = EndEntityCert::try_from(certificate).map_err(rejected)?;
-        let roots = &self.roots.roots;
-        parsed
-            .verify_for_usage(algorithms.all, roots, intermediates, now, usage, None, None)
-            .map_err(rejected)?;
-        Ok(parsed)
+        verify(&self.roots, chain, now, (KeyUsage::client_auth(), "clientAuth")).map(drop)
     }
 
     /// Returns the member that this key's last verified certificate names.
@@ -172,7 +153,36 @@ impl Authority {
     }
 }
 
-fn dns_names(certificate: &EndEntityCert<'_>) -> Vec<String> {
+pub(crate) fn roots_of(
+    certificates: Vec<CertificateDer<'static>>,
+) -> Result<RootCertStore, IdentityError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates {
+        roots
+            .add(certificate)
+            .map_err(|error| IdentityError::Certificate { what: error.to_string() })?;
+    }
+    Ok(roots)
+}
+
+/// Checks that a certificate chains to `roots`, is valid at `now` and allows `usage`.
+pub(crate) fn verify<'a>(
+    roots: &RootCertStore,
+    (certificate, intermediates): Chain<'a>,
+    now: UnixTime,
+    (usage, usage_name): (KeyUsage, &'static str),
+) -> Result<EndEntityCert<'a>, Rejection> {
+    let rejected = |error| rejection(&error, usage_name);
+    let algorithms = provider().signature_verification_algorithms;
+    let parsed = EndEntityCert::try_from(certificate).map_err(rejected)?;
+    let roots = &roots.roots;
+    parsed
+        .verify_for_usage(algorithms.all, roots, intermediates, now, usage, None, None)
+        .map_err(rejected)?;
+    Ok(parsed)
+}
+
+pub(crate) fn dns_names(certificate: &EndEntityCert<'_>) -> Vec<String> {
     certificate.valid_dns_names().map(str::to_ascii_lowercase).collect()
 }
 

@@ -13,6 +13,12 @@ use yasna::{ASN1Result, BERReader, Tag};
 /// authentication.
 pub(crate) const SERVER_NAME: &str = "replica.paxos.internal";
 
+/// Returns whether a certificate has the name of those that an identity generates for itself.
+pub(crate) fn is_generated(certificate: &CertificateDer<'_>) -> bool {
+    let parsed = webpki::EndEntityCert::try_from(certificate);
+    parsed.is_ok_and(|parsed| parsed.valid_dns_names().any(|name| name == SERVER_NAME))
+}
+
 /// A certificate followed by its intermediates.
 pub(crate) type Chain<'a> = (&'a CertificateDer<'a>, &'a [CertificateDer<'a>]);
 

@@ -219,7 +219,7 @@ async fn dial_name<C, D: Future<Output = Result<C, Close>>>(
     Err(failure.unwrap_or_else(|| Close::lost(format!("address {name} resolves to nothing"))))
 }
 
-async fn connect_to(
+pub(crate) async fn connect_to(
     endpoints: &[Endpoint],
     send_errors: &SendErrors,
     limits: &Limits,

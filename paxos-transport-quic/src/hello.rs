@@ -28,7 +28,7 @@ use crate::shared::{Shared, proven};
 use crate::wire::{Code, Greeting};
 
 /// Handles an incoming connection. `connecting` yields `None` for a socket that joined another
-/// connection.
+/// connection, and for a control connection.
 pub(crate) async fn answer(
     shared: Arc<Shared>,
     remote: SocketAddr,

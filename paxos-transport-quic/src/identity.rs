@@ -60,6 +60,8 @@ pub(crate) enum Form {
 pub(crate) struct CertResolver {
     pub(crate) identity: Identity,
     pub(crate) form: Form,
+    /// Presented instead to a process that opens a control connection, whose ALPN this is.
+    pub(crate) control: Option<(&'static [u8], Identity)>,
 }
 
 impl fmt::Debug for Identity {
@@ -68,7 +70,7 @@ impl fmt::Debug for Identity {
     }
 }
 
-fn generate(error: rcgen::Error) -> IdentityError {
+pub(crate) fn generate(error: rcgen::Error) -> IdentityError {
     IdentityError::Generate { source: CryptoError(CryptoCause::Key(error)) }
 }
 
@@ -193,6 +195,10 @@ impl Identity {
         self.proof().certified.cert.clone()
     }
 
+    pub(crate) fn key_pair(&self) -> Arc<KeyPair> {
+        self.proof().key
+    }
+
     fn proof(&self) -> KeyMaterial {
         self.0.read().expect("no holder of this lock panics").clone()
     }
@@ -247,7 +253,12 @@ impl CertResolver {
 }
 
 impl ResolvesServerCert for CertResolver {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if let Some((alpn, identity)) = &self.control
+            && hello.alpn().is_some_and(|mut offered| offered.any(|name| name == *alpn))
+        {
+            return Some(identity.proof().certified);
+        }
         Some(self.now())
     }
 

@@ -11,6 +11,9 @@
 //! Remote clients use a [`QuicConnector`] to reach a [`QuicListener`] on a separate port. These
 //! implement the client ports of `paxos-core`.
 //!
+//! A [`ControlEndpoint`] opens streams on the replicas' port between processes that share a secret
+//! or an authority, so that a host can found or join a cluster without exchanging pins by hand.
+//!
 //! Frames are opaque to this crate. The wire formats are in docs/formats/quic.md and
 //! docs/formats/tcp.md.
 //!
@@ -37,6 +40,7 @@ mod client;
 mod closable;
 mod close;
 mod connection;
+mod control;
 mod dial;
 mod endpoint;
 mod error;
@@ -75,6 +79,9 @@ pub use authority::Authority;
 pub use bind::listen_address;
 pub use carrier::{Carrier, UnknownCarrier};
 pub use client::QuicConnector;
+pub use control::{
+    Caller, ClusterCredentials, ControlEndpoint, ControlListener, ControlStream, DialError,
+};
 pub use error::{CryptoError, IdentityError, QuicError, RosterError};
 pub use identity::Identity;
 pub use listener::{ListenOptions, ListenerHandle, QuicListener};

@@ -11,10 +11,13 @@ use quinn::{Endpoint, Runtime};
 
 use crate::bind;
 use crate::carrier::Carrier;
+use crate::closable::Sockets;
+use crate::control::ControlEndpoint;
 use crate::endpoint;
 use crate::error::QuicError;
 use crate::identity::Identity;
 use crate::options::Limits;
+use crate::send_errors::SendErrors;
 #[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::SharedRoster;
@@ -36,6 +39,8 @@ pub(crate) struct ListenSpec {
 
 pub(crate) struct Listeners {
     pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) sockets: Sockets,
+    pub(crate) send_errors: SendErrors,
     #[cfg(feature = "tcp")]
     pub(crate) tcp: Vec<tcp::Acceptor>,
     /// The address of the first socket.
@@ -43,6 +48,19 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
+    /// Takes over the sockets of a control endpoint.
+    pub(crate) fn of_control(control: &ControlEndpoint) -> Result<Self, QuicError> {
+        let (sockets, endpoints, send_errors) = control.take_sockets()?;
+        Ok(Self {
+            endpoints,
+            sockets,
+            send_errors,
+            #[cfg(feature = "tcp")]
+            tcp: Vec::new(),
+            first: control.local_addr(),
+        })
+    }
+
     #[cfg_attr(
         not(feature = "tcp"),
         expect(unused_variables, reason = "QUIC is configured in `start`")
@@ -53,13 +71,18 @@ impl Listeners {
         identity: &Identity,
         roster: &SharedRoster,
     ) -> Result<Self, QuicError> {
+        let ListenSpec { carriers, names, mut udp, runtime, replica, .. } = spec;
+        let send_errors = SendErrors::new();
+        let sockets = Sockets::new(runtime.unwrap_or_else(|| send_errors.runtime()));
+        let runtime = Some(sockets.runtime());
         let mut listeners = Self {
             endpoints: Vec::new(),
+            sockets,
+            send_errors,
             #[cfg(feature = "tcp")]
             tcp: Vec::new(),
             first: None,
         };
-        let ListenSpec { carriers, names, mut udp, runtime, replica, .. } = spec;
         let members = roster.current();
         #[cfg(feature = "tcp")]
         let mut tcp = spec.tcp;

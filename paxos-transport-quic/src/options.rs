@@ -13,6 +13,7 @@ use quinn::Runtime;
 
 use crate::authority::Authority;
 use crate::carrier::Carrier;
+use crate::control::ControlEndpoint;
 use crate::error::QuicError;
 use crate::identity::{Form, Identity};
 
@@ -33,6 +34,7 @@ pub struct QuicOptions {
     pub(crate) sockets: Vec<UdpSocket>,
     #[cfg(feature = "tcp")]
     pub(crate) tcp_listeners: Vec<TcpListener>,
+    pub(crate) control: Option<ControlEndpoint>,
     pub(crate) limits: Limits,
 }
 
@@ -53,6 +55,7 @@ impl QuicOptions {
             sockets: Vec::new(),
             #[cfg(feature = "tcp")]
             tcp_listeners: Vec::new(),
+            control: None,
             limits: Limits::default(),
         }
     }
@@ -130,6 +133,14 @@ impl QuicOptions {
     #[must_use]
     pub fn tcp_listener(mut self, listener: TcpListener) -> Self {
         self.tcp_listeners.push(listener);
+        self
+    }
+
+    /// Runs on the sockets of `endpoint`, which keeps accepting control connections, and takes its
+    /// limits. This overrides the carrier, the addresses to listen on and raw public keys.
+    #[must_use]
+    pub fn control(mut self, endpoint: &ControlEndpoint) -> Self {
+        self.control = Some(endpoint.clone());
         self
     }
 

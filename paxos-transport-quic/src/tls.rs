@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! - A handshake completes only if the other side signs with a pinned or certified key. A former
-//!   member may also dial in, to receive its removal notice.
+//!   member may also dial in, to receive its removal notice. Before a transport starts, a
+//!   control endpoint checks certificates after the handshake instead.
 //! - A dialled peer must authenticate as the replica that was dialled.
 //! - Tickets, resumption and early data are off: resumption would skip the key check, and early
 //!   data can be replayed.
@@ -30,8 +31,9 @@ use crate::admission::SharedClients;
 use crate::authority::Authority;
 use crate::bind;
 use crate::bind::Addresses;
-use crate::certificate::{Chain, Rejection};
+use crate::certificate::{self, Chain, Rejection};
 use crate::close::NEW_REPLICA_HINT;
+use crate::control::ClusterCredentials;
 use crate::error::{QuicError, RosterError};
 use crate::identity::{CertResolver, Form, Identity};
 use crate::pin::{fingerprint, pin_of, pin_of_key};
@@ -47,6 +49,11 @@ pub(crate) const ALPN_TCP: &[u8] = b"paxos-tcp/1";
 /// A remote client's TCP socket.
 #[cfg(feature = "tcp")]
 pub(crate) const ALPN_TCP_CLIENT: &[u8] = b"paxos-tcp-client/1";
+/// A control connection, on the replicas' port.
+pub(crate) const ALPN_CONTROL: &[u8] = b"paxos-control/1";
+/// The protocols of a port with control connections. The first that both sides offer is chosen, so
+/// whenever the control certificate is presented, the connection is a control connection.
+pub(crate) const ALPN_WITH_CONTROL: [&[u8]; 3] = [ALPN_CONTROL, ALPN_MAIN, ALPN_BULK];
 /// A remote client's QUIC connection. No port accepts both client and replica protocols.
 pub(crate) const ALPN_CLIENT: &[u8] = b"paxos-client/1";
 
@@ -275,7 +282,8 @@ pub(crate) fn server_tls(
     alpn: &[&[u8]],
 ) -> Result<ServerConfig, Error> {
     let provider = provider();
-    let shown = CertResolver { identity: identity.clone(), form: trust.form() };
+    let control = trust.control().map(|control| (ALPN_CONTROL, control.identity().clone()));
+    let shown = CertResolver { identity: identity.clone(), form: trust.form(), control };
     let verifier = Arc::new(Verifier { trust, provider: Arc::clone(&provider) });
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -306,9 +314,17 @@ pub(crate) fn client_tls(
     expected: ReplicaId,
     alpn: &[u8],
 ) -> Result<ClientConfig, Error> {
+    dial_tls(identity, Trust::Members { roster: roster.clone(), expected: Some(expected) }, alpn)
+}
+
+/// Returns the TLS configuration for dialling a process that `trust` accepts.
+pub(crate) fn dial_tls(
+    identity: &Identity,
+    trust: Trust,
+    alpn: &[u8],
+) -> Result<ClientConfig, Error> {
     let provider = provider();
-    let trust = Trust::Members { roster: roster.clone(), expected: Some(expected) };
-    let shown = CertResolver { identity: identity.clone(), form: trust.form() };
+    let shown = CertResolver { identity: identity.clone(), form: trust.form(), control: None };
     let verifier = Arc::new(Verifier { trust, provider: Arc::clone(&provider) });
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -336,6 +352,13 @@ pub(crate) enum Trust {
     Members { roster: SharedRoster, expected: Option<ReplicaId> },
     /// The key of an allowed client.
     Clients(SharedClients),
+    /// The key of any member, or credentials for a control connection. Which of the two the
+    /// connection needs is checked after the handshake.
+    MembersOrControl(SharedRoster, ClusterCredentials),
+    /// Any key. The credentials are checked after the handshake.
+    Deferred(ClusterCredentials),
+    /// The credentials of the node that was dialled at `host`.
+    Node { credentials: ClusterCredentials, host: String },
 }
 
 impl Trust {
@@ -343,7 +366,20 @@ impl Trust {
     fn form(&self) -> Form {
         match self {
             Self::Members { roster, .. } => roster.form,
-            Self::Clients(_) => Form::Certificate,
+            Self::Clients(_)
+            | Self::MembersOrControl(..)
+            | Self::Deferred(_)
+            | Self::Node { .. } => Form::Certificate,
+        }
+    }
+
+    /// Returns the credentials with which control connections are accepted.
+    fn control(&self) -> Option<&ClusterCredentials> {
+        match self {
+            Self::MembersOrControl(_, credentials) | Self::Deferred(credentials) => {
+                Some(credentials)
+            }
+            Self::Members { .. } | Self::Clients(_) | Self::Node { .. } => None,
         }
     }
 }
@@ -382,6 +418,21 @@ impl Verifier {
                 Ok(()) => return Ok(()),
                 Err(why) => why,
             },
+            Trust::MembersOrControl(roster, credentials) => {
+                match roster.current().judge(&pin, (certificate, more), now) {
+                    Ok(_) => return Ok(()),
+                    Err(_) if roster.farewell(&pin).is_some() => return Ok(()),
+                    Err(why) if certificate::is_generated(certificate) => why,
+                    Err(_) => match credentials.verify_caller((certificate, more), now) {
+                        Ok(_) => return Ok(()),
+                        Err(why) => why,
+                    },
+                }
+            }
+            Trust::Deferred(_) => return Ok(()),
+            Trust::Node { credentials, host } => {
+                return Ok(credentials.verify_node((certificate, more), now, host)?);
+            }
         };
         Err(refused.into())
     }

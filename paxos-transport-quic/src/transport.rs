@@ -16,14 +16,15 @@ use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::membership::{FormerMember, Member, Membership};
 use paxos_core::port::{Frame, Released, Sent, Transport, TransportCounters, TransportEvent};
 use quinn::Endpoint;
+use quinn::crypto::rustls::QuicServerConfig;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-#[cfg(feature = "tcp")]
 use crate::carrier::Carrier;
 use crate::closable::{DRAIN_TIMEOUT, Sockets};
 use crate::close::Close;
 use crate::connection::Connection;
+use crate::control::{self, Admission, ControlEndpoint};
 use crate::endpoint::Purpose;
 use crate::error::{QuicError, RosterError};
 use crate::expiry::ExpiryWatch;
@@ -33,7 +34,6 @@ use crate::inbox::{Outlet, StopOnDrop};
 use crate::listen::{ListenSpec, Listeners};
 use crate::options::QuicOptions;
 use crate::peer::Peer;
-use crate::send_errors::SendErrors;
 use crate::shared::{Entry, Shared};
 #[cfg(feature = "tcp")]
 use crate::tcp;
@@ -50,6 +50,7 @@ pub struct QuicTransport {
     #[cfg(feature = "tcp")]
     listeners: Vec<tcp::Acceptor>,
     address: Option<SocketAddr>,
+    control: Option<ControlEndpoint>,
     /// Taken when the transport closes.
     sockets: Option<Sockets>,
     /// The accept tasks, and the task that detects the runtime's shutdown.
@@ -101,7 +102,11 @@ impl QuicTransport {
     ///
     /// Call it within a tokio runtime with the time and I/O drivers enabled, and keep that runtime
     /// alive.
-    pub fn new(options: QuicOptions) -> Result<Self, QuicError> {
+    pub fn new(mut options: QuicOptions) -> Result<Self, QuicError> {
+        if let Some(control) = &options.control {
+            (options.carriers, options.form) = (vec![Carrier::Quic], Form::Certificate);
+            options.limits = control.limits().clone();
+        }
         let QuicOptions { cluster, replica, membership, identity, carriers, limits, .. } = options;
         let carrier = carriers[0];
         limits.check()?;
@@ -121,25 +126,24 @@ impl QuicTransport {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(QuicError::NoRuntime);
         }
-        let send_errors = SendErrors::new();
-        let sockets = Sockets::new(options.runtime.unwrap_or_else(|| send_errors.runtime()));
+        let roster = SharedRoster::new(roster, options.form);
         let spec = ListenSpec {
             carriers,
             names: options.listen,
             udp: options.sockets,
-            runtime: Some(sockets.runtime()),
+            runtime: options.runtime,
             #[cfg(feature = "tcp")]
             tcp: options.tcp_listeners,
             replica,
         };
-        let roster = SharedRoster::new(roster, options.form);
-        let listeners = Listeners::open(spec, &limits, &identity, &roster)?;
+        let listeners = match &options.control {
+            Some(control) => Listeners::of_control(control)?,
+            None => Listeners::open(spec, &limits, &identity, &roster)?,
+        };
         let expiry = options.authority.map(|_| ExpiryWatch::start(&identity, replica.to_string()));
-        let trust = Trust::Members { roster: roster.clone(), expected: None };
-        let alpn = [tls::ALPN_MAIN, tls::ALPN_BULK];
-        let crypto = tls::server_config(&identity, trust, &alpn).map_err(QuicError::tls)?;
+        let crypto = server_crypto(&identity, &roster, options.control.as_ref())?;
         let server = endpoint::server_config(crypto, &limits, Purpose::Main);
-        let endpoints = (listeners.endpoints, send_errors);
+        let endpoints = (listeners.endpoints, listeners.send_errors);
         let shared = Shared::new(cluster, replica, identity, limits, roster, carrier, endpoints);
         // The sockets die with this runtime, which may not be the host's, so end the event queue
         // then.
@@ -156,7 +160,8 @@ impl QuicTransport {
             #[cfg(feature = "tcp")]
             listeners: listeners.tcp,
             address: listeners.first,
-            sockets: Some(sockets),
+            control: options.control,
+            sockets: Some(listeners.sockets),
             tasks: vec![sentinel],
         })
     }
@@ -170,6 +175,23 @@ impl QuicTransport {
     pub fn handle(&self) -> QuicHandle {
         QuicHandle { shared: Arc::clone(&self.shared) }
     }
+}
+
+/// Returns the TLS configuration for accepting members, and control connections if there are any.
+fn server_crypto(
+    identity: &Identity,
+    roster: &SharedRoster,
+    control: Option<&ControlEndpoint>,
+) -> Result<QuicServerConfig, QuicError> {
+    let roster = roster.clone();
+    let (trust, alpn) = match control {
+        Some(control) => (
+            Trust::MembersOrControl(roster, control.credentials().clone()),
+            &tls::ALPN_WITH_CONTROL[..],
+        ),
+        None => (Trust::Members { roster, expected: None }, &[tls::ALPN_MAIN, tls::ALPN_BULK][..]),
+    };
+    tls::server_config(identity, trust, alpn).map_err(QuicError::tls)
 }
 
 impl Transport for QuicTransport {
@@ -190,9 +212,10 @@ impl Transport for QuicTransport {
             add_peer(&self.shared, id);
         }
         // Accept only now that the peers are registered.
+        let control = self.control.as_ref().map(ControlEndpoint::stop_accepting);
         for endpoint in &self.shared.endpoints {
             endpoint.set_server_config(Some(server.clone()));
-            let accepting = accept(Arc::clone(&self.shared), endpoint.clone());
+            let accepting = accept(Arc::clone(&self.shared), endpoint.clone(), control.clone());
             self.tasks.push(tokio::spawn(accepting));
         }
         #[cfg(feature = "tcp")]
@@ -448,7 +471,7 @@ fn add_peer(shared: &Arc<Shared>, id: ReplicaId) {
 }
 
 /// Accepts QUIC connections, with a limit on concurrent handshakes.
-async fn accept(shared: Arc<Shared>, endpoint: Endpoint) {
+async fn accept(shared: Arc<Shared>, endpoint: Endpoint, control: Option<Arc<Admission>>) {
     let handshakes = Handshakes::new(shared.limits.handshakes_max);
     while let Some(incoming) = endpoint.accept().await {
         let remote = incoming.remote_address();
@@ -456,7 +479,15 @@ async fn accept(shared: Arc<Shared>, endpoint: Endpoint) {
         let Some((incoming, handshake)) = handshakes.admit(incoming, reject_handshake) else {
             continue;
         };
-        let connecting = async move { Ok(Some(Connection::Quic(incoming.await?))) };
+        let control = control.clone();
+        let connecting = async move {
+            let connection = incoming.await?;
+            let Some(control) = control.filter(|_| control::is_control(&connection)) else {
+                return Ok(Some(Connection::Quic(connection)));
+            };
+            tokio::spawn(async move { control.deliver(connection).await });
+            Ok(None)
+        };
         let answering = hello::answer(Arc::clone(&shared), remote, connecting);
         tokio::spawn(async move {
             answering.await;

@@ -1,0 +1,390 @@
+//! Control connections: authenticated streams between processes that need not be members.
+//!
+//! A host uses them to found or join a cluster before it has a replica id, and to reach other nodes
+//! afterwards. They share the replicas' UDP port, and are authenticated by [`ClusterCredentials`]
+//! instead of the membership's pins.
+//!
+//! # Invariants
+//!
+//! - A stream is delivered only after the other side's certificate was checked against the
+//!   credentials.
+//! - Credentials never grant a replica link, and a pinned key never grants a control connection.
+
+mod credentials;
+mod secret;
+
+use core::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use paxos_core::ids::ReplicaId;
+use paxos_core::port::ClientLink;
+use quinn::crypto::rustls::{HandshakeData, QuicClientConfig};
+use quinn::{ClientConfig, Connection, Endpoint, VarInt};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
+
+pub use self::credentials::ClusterCredentials;
+use crate::client::Stream;
+use crate::closable::Sockets;
+use crate::close::Close;
+use crate::endpoint::{self, Purpose};
+use crate::error::QuicError;
+use crate::expiry::ExpiryWatch;
+use crate::handshakes::Handshakes;
+use crate::identity::Identity;
+use crate::options::Limits;
+use crate::send_errors::SendErrors;
+use crate::tls::{self, Trust};
+use crate::wire::Code;
+use crate::{bind, connection, dial, resolve};
+
+/// The most incoming control connections that are open at once, for nodes and again for clients.
+const CONNECTIONS_MAX: usize = 512;
+/// The most streams that wait to be accepted.
+const BACKLOG: usize = 16;
+
+/// Dials control connections and, if created by [`ControlEndpoint::bind`], accepts them. Cheap to
+/// clone.
+///
+/// Pass it to [`crate::QuicOptions::control`] to run a transport on the same sockets. They then
+/// close with the transport.
+#[derive(Clone)]
+pub struct ControlEndpoint(Arc<Shared>);
+
+struct Shared {
+    admission: Arc<Admission>,
+    endpoints: Vec<Endpoint>,
+    send_errors: SendErrors,
+    /// Taken by the transport.
+    sockets: Mutex<Option<Sockets>>,
+    /// The tasks that accept connections until the transport starts.
+    acceptors: Mutex<Vec<AbortHandle>>,
+    _expiry: ExpiryWatch,
+}
+
+/// Checks incoming control connections and delivers their streams.
+pub(crate) struct Admission {
+    credentials: ClusterCredentials,
+    limits: Limits,
+    /// Permits for the connections of clients, and of nodes.
+    connections: [Arc<Semaphore>; 2],
+    streams: mpsc::Sender<ControlStream>,
+    /// When a refusal was last logged as a warning.
+    warned: Mutex<Option<Instant>>,
+}
+
+/// The streams that other processes open to a [`ControlEndpoint`].
+#[derive(Debug)]
+pub struct ControlListener(mpsc::Receiver<ControlStream>);
+
+/// An accepted control connection.
+#[non_exhaustive]
+pub struct ControlStream {
+    /// The connection's only stream. Dropping it closes the connection.
+    pub link: Box<dyn ClientLink>,
+    /// The process that dialled.
+    pub caller: Caller,
+}
+
+/// The authenticated process at the other end of a [`ControlStream`].
+#[derive(Debug)]
+pub struct Caller {
+    credentials: ClusterCredentials,
+    certificates: Vec<CertificateDer<'static>>,
+}
+
+impl Caller {
+    /// Returns whether its credentials allow it to be the node at `address` (`host:port`). A secret
+    /// allows that for any address, and a client's certificate for none.
+    pub fn may_be_node_at(&self, address: &str) -> bool {
+        let host = bind::host_of(address);
+        let verify = |chain| self.credentials.verify_node(chain, UnixTime::now(), &host);
+        self.certificates.split_first().is_some_and(|chain| verify(chain).is_ok())
+    }
+}
+
+/// A control connection could not be opened.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("{0}")]
+pub struct DialError(String);
+
+impl fmt::Debug for ControlEndpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ControlEndpoint").field("address", &self.local_addr()).finish()
+    }
+}
+
+impl fmt::Debug for ControlStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ControlStream").field("remote", &self.link.remote()).finish_non_exhaustive()
+    }
+}
+
+impl ControlListener {
+    /// Waits for the next stream. Returns `None` once the endpoint is gone. Cancel safe.
+    pub async fn accept(&mut self) -> Option<ControlStream> {
+        self.0.recv().await
+    }
+}
+
+impl ControlEndpoint {
+    /// Listens on `address`, which is interpreted as in [`crate::QuicOptions::listen`] with `peers`
+    /// as the other members. `identity` is the key that this process will use as a replica.
+    ///
+    /// Call it within a tokio runtime with the time and I/O drivers enabled.
+    pub fn bind(
+        address: &str,
+        peers: &[String],
+        identity: &Identity,
+        credentials: ClusterCredentials,
+        limits: Limits,
+    ) -> Result<(Self, ControlListener), QuicError> {
+        let (own, others) = (ReplicaId::new(1), ReplicaId::new(2));
+        let peers = peers.iter().filter(|peer| *peer != address).cloned().collect();
+        let members = [(own, vec![address.to_owned()]), (others, peers)].into();
+        let (this, listener) =
+            Self::open(&bind::reachable(address, own, &members), credentials, limits)?;
+        let Shared { admission, endpoints, acceptors, .. } = &*this.0;
+        // Replicas that dial too early complete the handshake and are told to try again. Failing it
+        // would make them report a wrong key.
+        let trust = Trust::Deferred(admission.credentials.clone());
+        let crypto = tls::server_config(identity, trust, &tls::ALPN_WITH_CONTROL);
+        let server =
+            endpoint::server_config(crypto.map_err(QuicError::tls)?, this.limits(), Purpose::Main);
+        for endpoint in endpoints {
+            endpoint.set_server_config(Some(server.clone()));
+            let accepting = accept_without_transport(Arc::clone(admission), endpoint.clone());
+            lock(acceptors).push(tokio::spawn(accepting).abort_handle());
+        }
+        Ok((this, listener))
+    }
+
+    /// Creates an endpoint that only dials, from a port that the system chooses.
+    pub fn dialer(credentials: ClusterCredentials, limits: Limits) -> Result<Self, QuicError> {
+        Ok(Self::open("[::]:0", credentials, limits)?.0)
+    }
+
+    fn open(
+        address: &str,
+        credentials: ClusterCredentials,
+        limits: Limits,
+    ) -> Result<(Self, ControlListener), QuicError> {
+        limits.check()?;
+        tokio::runtime::Handle::try_current().map_err(|_| QuicError::NoRuntime)?;
+        let send_errors = SendErrors::new();
+        let sockets = Sockets::new(send_errors.runtime());
+        let open = |socket| endpoint::endpoint(socket, &limits, Some(sockets.runtime()));
+        let endpoints = bind::udp(address)?.into_iter().map(open).collect::<Result<_, _>>()?;
+        let expiry = ExpiryWatch::start(credentials.identity(), "this process".to_owned());
+        let (streams, accepted) = mpsc::channel(BACKLOG);
+        let connections = [(); 2].map(|()| Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        let admission =
+            Admission { credentials, limits, connections, streams, warned: Mutex::default() };
+        let shared = Shared {
+            admission: Arc::new(admission),
+            endpoints,
+            send_errors,
+            sockets: Mutex::new(Some(sockets)),
+            acceptors: Mutex::default(),
+            _expiry: expiry,
+        };
+        Ok((Self(Arc::new(shared)), ControlListener(accepted)))
+    }
+
+    /// Returns the address of the first socket.
+    pub fn local_addr(&self) -> Option<SocketAddr> {
+        self.0.endpoints.first()?.local_addr().ok()
+    }
+
+    /// Returns the credentials, so that they can be renewed.
+    pub fn credentials(&self) -> &ClusterCredentials {
+        &self.0.admission.credentials
+    }
+
+    /// Returns the limits that it was created with.
+    pub fn limits(&self) -> &Limits {
+        &self.0.admission.limits
+    }
+
+    /// Opens a stream to the process at `address` (`host:port`), trying all of the host's IP
+    /// addresses at once. The other side sees the stream once something is written to it.
+    pub async fn connect(&self, address: &str) -> Result<Box<dyn ClientLink>, DialError> {
+        let remotes = resolve::lookup(address).await;
+        let remotes =
+            remotes.map_err(|error| DialError(format!("its name cannot be resolved: {error}")))?;
+        let config = self.client_config(address).map_err(|error| DialError(error.to_string()))?;
+        let mut attempts = JoinSet::new();
+        for remote in remotes {
+            let (shared, config) = (Arc::clone(&self.0), config.clone());
+            attempts.spawn(async move { shared.dial(config, remote).await });
+        }
+        let mut failure = Close::lost("its name resolves to nothing");
+        while let Some(Ok(attempt)) = attempts.join_next().await {
+            match attempt {
+                Ok(stream) => return Ok(Box::new(stream)),
+                Err(close) if close.is_refusal() => return Err(DialError(close.text)),
+                Err(close) => failure = close,
+            }
+        }
+        Err(DialError(failure.text))
+    }
+
+    /// Closes the sockets now, unless a transport has taken them.
+    pub fn close(&self) {
+        self.stop_accepting();
+        drop(lock(&self.0.sockets).take());
+    }
+
+    fn client_config(&self, address: &str) -> Result<ClientConfig, rustls::Error> {
+        let credentials = self.credentials().clone();
+        let identity = credentials.identity().clone();
+        let trust = Trust::Node { credentials, host: bind::host_of(address) };
+        let crypto =
+            QuicClientConfig::try_from(tls::dial_tls(&identity, trust, tls::ALPN_CONTROL)?);
+        let crypto = crypto.map_err(|error| rustls::Error::General(error.to_string()))?;
+        let mut config = ClientConfig::new(Arc::new(crypto));
+        config.transport_config(endpoint::transport_config(self.limits(), Purpose::Client));
+        Ok(config)
+    }
+
+    /// Gives the sockets to a transport. Fails if they were closed or given away before.
+    pub(crate) fn take_sockets(&self) -> Result<(Sockets, Vec<Endpoint>, SendErrors), QuicError> {
+        let sockets = lock(&self.0.sockets).take().ok_or(QuicError::NoAddress)?;
+        Ok((sockets, self.0.endpoints.clone(), self.0.send_errors.clone()))
+    }
+
+    /// Leaves accepting to the transport, which passes control connections to the result.
+    pub(crate) fn stop_accepting(&self) -> Arc<Admission> {
+        lock(&self.0.acceptors).drain(..).for_each(|acceptor| acceptor.abort());
+        Arc::clone(&self.0.admission)
+    }
+}
+
+impl Shared {
+    async fn dial(&self, config: ClientConfig, remote: SocketAddr) -> Result<Stream, Close> {
+        let limits = &self.admission.limits;
+        let connection =
+            dial::connect_to(&self.endpoints, &self.send_errors, limits, config, remote).await?;
+        // The other side allows a stream only once it has accepted this side's certificate.
+        let streams = timeout(limits.handshake_timeout, connection.open_bi()).await;
+        let streams = streams.map_err(|_| Close::lost("timed out opening a stream"))?;
+        let streams = streams.map_err(Close::from).map_err(|mut close| {
+            if close.by_peer && close.is_refusal() {
+                close.text = format!("it refused this process, saying: {}", close.text);
+            }
+            close
+        })?;
+        let key = connection::key_of(&connection);
+        Ok(Stream::new(connection, streams, key, None))
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        lock(&self.acceptors).iter().for_each(AbortHandle::abort);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns whether the dialling side asked for a control connection.
+pub(crate) fn is_control(connection: &Connection) -> bool {
+    let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+    data.and_then(|data| data.protocol).is_some_and(|protocol| protocol == tls::ALPN_CONTROL)
+}
+
+impl Admission {
+    /// Delivers the stream of a control connection, or closes it with a reason.
+    pub(crate) async fn deliver(&self, connection: Connection) {
+        match self.admit(&connection).await {
+            // Fails only if the listener was dropped.
+            Ok(stream) => drop(self.streams.send(stream).await),
+            Err(close) => {
+                let code = close.code.unwrap_or(Code::Protocol);
+                connection.close(code.number(), close.text.as_bytes());
+                self.log_failure(connection.remote_address(), &close);
+            }
+        }
+    }
+
+    async fn admit(&self, connection: &Connection) -> Result<ControlStream, Close> {
+        let certificates = connection::certificates_of(connection).unwrap_or_default();
+        let chain = certificates.split_first();
+        let chain = chain.ok_or_else(|| Close::ours(Code::Key, "it presented no key"))?;
+        let is_node = self.credentials.verify_caller(chain, UnixTime::now());
+        let is_node = is_node.map_err(|why| Close::ours(Code::Key, why.to_string()))?;
+        let permit = Arc::clone(&self.connections[usize::from(is_node)]).try_acquire_owned();
+        let permit = permit.map_err(|_| Close::ours(Code::Shutdown, "too many connections"))?;
+        tokio::spawn(refuse_lanes(connection.clone()));
+        connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
+        let opened = timeout(self.limits.handshake_timeout, connection.accept_bi()).await;
+        let streams = opened.map_err(|_| Close::lost("no stream was opened in time"))??;
+        let (key, guard) = (connection::key_of(connection), (permit, Box::new(()) as _));
+        let link = Box::new(Stream::new(connection.clone(), streams, key, Some(guard)));
+        let caller = Caller { credentials: self.credentials.clone(), certificates };
+        Ok(ControlStream { link, caller })
+    }
+
+    /// Logs a failed connection. Refused credentials are warnings, at a limited rate.
+    fn log_failure(&self, remote: SocketAddr, close: &Close) {
+        let (remote, reason) = (bind::unmapped(remote), &close.text);
+        let mut warned = lock(&self.warned);
+        let is_due = warned.is_none_or(|at| at.elapsed() >= self.limits.refused_interval);
+        if close.code != Some(Code::Key) || !is_due {
+            return tracing::debug!(%remote, reason, "a control connection failed");
+        }
+        *warned = Some(Instant::now());
+        drop(warned);
+        if close.by_peer {
+            tracing::warn!(%remote, reason, "a process refused this node's credentials");
+        } else {
+            tracing::warn!(%remote, reason, "refused a process's credentials");
+        }
+    }
+}
+
+/// Closes a control connection that opens one of the streams that the port allows for replicas.
+/// Their data would never be read.
+async fn refuse_lanes(connection: Connection) {
+    if connection.accept_uni().await.is_ok() {
+        connection.close(Code::Protocol.number(), b"a control connection has only one stream");
+    }
+}
+
+/// Accepts control connections, and asks replicas to dial again later.
+async fn accept_without_transport(admission: Arc<Admission>, endpoint: Endpoint) {
+    let handshakes = Handshakes::new(admission.limits.handshakes_max);
+    while let Some(incoming) = endpoint.accept().await {
+        let remote = incoming.remote_address();
+        let reject_handshake = |_| tracing::debug!(%remote, "too many handshakes");
+        let Some((incoming, handshake)) = handshakes.admit(incoming, reject_handshake) else {
+            continue;
+        };
+        let admission = Arc::clone(&admission);
+        tokio::spawn(async move {
+            match timeout(admission.limits.handshake_timeout, incoming).await {
+                Ok(Ok(connection)) if is_control(&connection) => {
+                    admission.deliver(connection).await;
+                }
+                Ok(Ok(connection)) => {
+                    connection.close(Code::Superseded.number(), b"the replica has not started yet");
+                }
+                // A replica that expects the previous holder of this address refuses its key.
+                Ok(Err(error)) => {
+                    let close = Close::from(error);
+                    if !close.text.contains("is not pinned") {
+                        admission.log_failure(remote, &close);
+                    }
+                }
+                Err(_) => tracing::debug!(%remote, "handshake took too long"),
+            }
+            drop(handshake);
+        });
+    }
+}

@@ -133,6 +133,8 @@ pub mod machine;
 pub mod memory;
 pub mod metrics;
 #[cfg(feature = "service")]
+pub mod service;
+#[cfg(feature = "service")]
 pub mod settings;
 #[cfg(feature = "sim")]
 pub mod sim;
@@ -209,6 +211,8 @@ pub use crate::remote::client::options::{ConnectError, RemoteOptions};
 pub use crate::remote::server::options::ServeOptions;
 pub use crate::remote::server::{Serving, ServingStatus};
 pub use crate::request::{Applied, Consistency, Delivery, SessionRequest};
+#[cfg(feature = "service")]
+pub use crate::service::{AppClient, AppNode, Health, Service, ServiceError, connect, open};
 #[cfg(feature = "service")]
 pub use crate::settings::{Credentials, Secret, Settings, SettingsError};
 pub use crate::snapshot::status::{Receiving, Sending, SnapshotInfo, SnapshotStatus};

@@ -5,7 +5,7 @@ use core::fmt;
 use bytes::Bytes;
 use paxos_core::ballot::Ballot;
 use paxos_core::durable::Durable;
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::{Epoch, ReplicaId, Slot};
 use paxos_core::membership::Change;
 use paxos_core::output::LoadTicket;
 use paxos_core::port::{DiskSpace, Loaded, SnapshotReader, StorageError};
@@ -167,6 +167,8 @@ pub(crate) type ChangeReply = oneshot::Sender<Result<Changed, ReconfigureError>>
 #[derive(Debug)]
 pub(crate) struct ReconfigureRequest {
     pub(crate) change: Change,
+    /// If given, the change is made only to the membership of this epoch.
+    pub(crate) based_on: Option<Epoch>,
     pub(crate) answer: ChangeReply,
 }
 

@@ -10,7 +10,7 @@ use futures::task::AtomicWaker;
 use paxos_core::ballot::Ballot;
 use paxos_core::codec::BATCH_HEADER_LEN;
 use paxos_core::config::Config;
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::{Epoch, ReplicaId, Slot};
 use paxos_core::membership::{Change, Membership};
 use paxos_core::value::Level;
 use tokio::sync::{oneshot, watch};
@@ -210,10 +210,11 @@ impl Shared {
     pub(crate) fn request_reconfigure(
         &self,
         change: Change,
+        based_on: Option<Epoch>,
     ) -> oneshot::Receiver<Result<Changed, ReconfigureError>> {
         let (answer, outcome) = oneshot::channel();
         let orders = &mut *self.changes.lock().unwrap_or_else(PoisonError::into_inner);
-        orders.push(ReconfigureRequest { change, answer });
+        orders.push(ReconfigureRequest { change, based_on, answer });
         self.wake();
         outcome
     }

@@ -16,12 +16,14 @@ use crate::usage::{self, Parsed};
 const AFTER_HELP: &str = "\
 Examples:
   kv                      Run three replicas in this process
+  kv run --dir DIR --listen A:7101 --clients A:7001 --peers A:7101,B:7101,C:7101
   kv init DIR --replicas 3
   kv serve DIR/1          Run one of the replicas that `kv init` created
 In the repository, replace `kv` with `cargo run --release --example kv --`.
 
 Environment:
-  KV_LOG  Log level on standard error: error, warn, info (default) or debug
+  KV_LOG        Log level on standard error: error, warn, info (default) or debug
+  PAXOS_SECRET  For `kv run`: the cluster's secret, such as the output of `openssl rand -hex 32`
 
 The first word of an error reply tells the client what happened to its command:
   BUSY, NOLEADER, TOOLARGE  Not applied, and never will be
@@ -59,10 +61,17 @@ pub(crate) enum Invocation {
     /// No subcommand: three replicas in this process.
     #[command(skip)]
     Demo(DemoOptions),
+    /// Run one replica, which founds a cluster with its peers or joins theirs
+    ///
+    /// Give every replica the same --peers, and the same secret in the environment variable
+    /// `PAXOS_SECRET`. A replica that lost its directory replaces its old self. A restart needs only
+    /// --dir. docs/settings.md lists the other `PAXOS_*` variables.
+    #[command(display_name = "kv")]
+    Run(NodeOptions),
     /// Create the directories of a new cluster, one per replica
     #[command(display_name = "kv")]
     Init(InitOptions),
-    /// Run one replica
+    /// Run one replica that `kv init` or `kv join` created
     #[command(display_name = "kv")]
     Serve(ServeOptions),
     /// Create the directory of a replica that will join a running cluster, and print the `paxosctl`
@@ -106,6 +115,28 @@ pub(crate) struct RunOptions {
     /// If the last snapshot is larger than N MiB, its size is used instead.
     #[arg(long, value_name = "N", default_value_t = SNAPSHOT_MIB_DEFAULT, value_parser = mib())]
     pub(crate) snapshot_mib: u64,
+}
+
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
+pub(crate) struct NodeOptions {
+    /// The replica's directory, created if it is missing
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Listen for peers on this UDP address [default: all interfaces, at the port of --peers]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub(crate) listen: Option<String>,
+    /// Listen for Redis clients, which are not authenticated [default: as last time, or
+    /// 127.0.0.1:6379]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub(crate) clients: Option<String>,
+    /// The peer addresses of the replicas that found the cluster, or of some that are members
+    #[arg(long, value_name = "HOST:PORT,...", value_parser = addresses)]
+    pub(crate) peers: Option<Hosts>,
+    /// The address at which peers reach this replica, if it is neither in --peers nor --listen
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub(crate) advertise: Option<String>,
+    #[command(flatten)]
+    pub(crate) run: RunOptions,
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
@@ -286,6 +317,10 @@ fn address(text: &str) -> Result<String, &'static str> {
     } else {
         Err("expected HOST:PORT")
     }
+}
+
+fn addresses(text: &str) -> Result<Hosts, &'static str> {
+    text.split(',').map(str::trim).map(address).collect()
 }
 
 fn reads(text: &str) -> Result<Consistency, &'static str> {

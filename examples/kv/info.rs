@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
-use paxos::{DiskSpace, Metrics, NodeStatus, Slot, SnapshotStatus};
+use paxos::{DiskSpace, Health, Metrics, NodeStatus, Slot, SnapshotStatus};
 use tokio::runtime::Handle;
 
 use crate::command::InfoSection;
@@ -38,6 +38,22 @@ pub(crate) fn text(
         InfoSection::Keyspace => vec![keyspace(summary)],
     };
     sections.join("\r\n")
+}
+
+/// Returns the text of a node that is not a member of a cluster yet.
+pub(crate) fn without_replica(section: InfoSection, health: &Health, shared: &Shared) -> String {
+    let reason = health.to_string().replace(['\r', '\n'], " ");
+    let paxos = Section::new("Paxos").line("role", "waiting").line("health", reason).0;
+    match section {
+        InfoSection::All => [server(shared), clients(shared), paxos].join("\r\n"),
+        InfoSection::Server => server(shared),
+        InfoSection::Clients => clients(shared),
+        InfoSection::Paxos => paxos,
+        InfoSection::Memory
+        | InfoSection::Stats
+        | InfoSection::Snapshots
+        | InfoSection::Keyspace => String::new(),
+    }
 }
 
 /// Builder for a section: a heading and its fields.

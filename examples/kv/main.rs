@@ -1,7 +1,8 @@
 //! A replicated key-value server that speaks the Redis protocol.
 //!
-//! Without a subcommand, `kv` runs three replicas in one process. `kv init` and `kv serve` run one
-//! replica per process. See `kv --help`.
+//! Without a subcommand, `kv` runs three replicas in one process. `kv run` runs one replica that
+//! finds its cluster by itself; `kv init` and `kv serve` do the same with explicit ids and keys.
+//! See `kv --help`.
 //!
 //! A startup error prints one line on standard error and exits non-zero. The process also exits if
 //! a node stops by itself.
@@ -30,9 +31,11 @@ mod memory;
 mod read_ahead;
 mod replica;
 mod resp;
+mod run;
 mod server;
 mod session;
 mod setup;
+mod signals;
 mod store;
 mod transaction;
 mod usage;
@@ -44,8 +47,7 @@ use futures::future::{join_all, select_all};
 use paxos::backup::Backup;
 use paxos::storage::StagedDir;
 use paxos::{Format, MemoryNetwork, ReplicaId, StopReason};
-use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::runtime::{Builder, Runtime};
 
 use crate::budget::Budget;
 use crate::cli::{
@@ -58,6 +60,7 @@ use crate::join::JoinInstructions;
 use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::replica::{Prepared, Replica};
 use crate::setup::Plan;
+use crate::signals::interrupted;
 
 /// Threads here often free memory that other threads allocated; see
 /// docs/adr/0015-kv-allocator.md.
@@ -92,6 +95,7 @@ fn run(invocation: Invocation) -> Result<(), String> {
             say(text);
             Ok(())
         }
+        Invocation::Run(options) => runtime(None)?.block_on(run::run(options)),
         Invocation::Init(options) => init(&options),
         Invocation::Adopt { dir } => {
             let Format { cluster, membership, .. } = setup::adopt(&dir)?.format;
@@ -211,18 +215,19 @@ fn demo_settings(data: &Path, base_port: Option<u16>) -> Result<Vec<Settings>, S
     }
 }
 
-/// Runs the replicas until a signal arrives or one of them stops by itself.
-fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Result<(), String> {
+/// Starts the log, and returns a runtime with one thread per CPU unless `threads` is given.
+fn runtime(threads: Option<usize>) -> Result<Runtime, String> {
     log::start()?;
     let mut builder = Builder::new_multi_thread();
     if let Some(threads) = threads {
         builder.worker_threads(threads);
     }
-    let runtime = builder
-        .enable_all()
-        .build()
-        .map_err(|error| format!("cannot start the async runtime: {error}"))?;
-    runtime.block_on(async {
+    builder.enable_all().build().map_err(|error| format!("cannot start the async runtime: {error}"))
+}
+
+/// Runs the replicas until a signal arrives or one of them stops by itself.
+fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Result<(), String> {
+    runtime(threads)?.block_on(async {
         let budget = Budget::new(BUFFERS_BYTES_MAX);
         let members = settings[0].format.membership.voters().len();
         let bound = memory::bound_besides_data(settings.len(), members);
@@ -273,20 +278,6 @@ async fn end(
     }
     say(format_args!("{program}: stopped; all acknowledged writes are on disk"));
     Ok(())
-}
-
-/// Installs SIGINT and SIGTERM handlers now, and returns a future for the first signal's
-/// description.
-fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
-    let listen = |kind| signal(kind).map_err(|error| format!("cannot listen for signals: {error}"));
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => "interrupted",
-            _ = terminate.recv() => "terminated",
-        }
-    })
 }
 
 fn banner(replicas: &[Replica], bound: usize) {

@@ -280,7 +280,7 @@ impl Backend for NodeBackend {
     clippy::wildcard_enum_match_arm,
     reason = "errors that the library adds later use its own message"
 )]
-fn failure(error: ClientError) -> Failure {
+pub(crate) fn failure(error: ClientError) -> Failure {
     match error {
         ClientError::Rejected(rejection) => match rejection {
             Rejection::NoLeader

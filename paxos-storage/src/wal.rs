@@ -114,6 +114,19 @@ impl Wal {
         Self::open_on(RealFs, dir, format, options)
     }
 
+    /// Returns the format that a log was created with, of its first group. Takes no lock.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError::NotFormatted`] if there is no log, and [`StorageError::Corrupt`] if META is
+    /// damaged.
+    pub fn format_of(dir: impl AsRef<Path>) -> Result<Format, StorageError> {
+        let dir = dir.as_ref();
+        let meta = read_meta(&RealFs, dir)?;
+        let meta = meta.ok_or_else(|| StorageError::NotFormatted { path: dir.to_owned() })?;
+        Ok(meta.format().clone())
+    }
+
     /// Opens a log, formatting the directory first if it is empty or missing.
     ///
     /// Peers remember a replica's incarnations, so they refuse one whose directory was wiped.

@@ -1,10 +1,13 @@
 //! Executes admin requests, with the semantics of the matching [`crate::Node`] methods.
 
+use core::convert::identity;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::membership::Change;
 use paxos_core::value::Level;
 use tokio::sync::watch;
 
@@ -29,16 +32,28 @@ use crate::status::{Changed, Leadership};
 /// machine.
 type Raise = Box<dyn Fn(u32) -> BoxFuture<'static, Result<Level, RaiseError>> + Send + Sync>;
 
+/// Carries out changes and transfers on whichever node is the leader. Errors are messages.
+pub(crate) trait Forward: Send + Sync {
+    fn reconfigure(&self, change: Change) -> BoxFuture<'_, Result<Changed, String>>;
+    fn transfer(&self, to: Option<ReplicaId>) -> BoxFuture<'_, Result<Ballot, String>>;
+}
+
 /// The request handler for one node.
 pub(crate) struct Handler {
     place: Place,
     shared: Arc<Shared>,
     raise: Raise,
+    forward: Option<Box<dyn Forward>>,
 }
 
 impl Handler {
-    pub(crate) fn new(place: Place, shared: Arc<Shared>, raise: Raise) -> Self {
-        Self { place, shared, raise }
+    pub(crate) fn new(
+        place: Place,
+        shared: Arc<Shared>,
+        raise: Raise,
+        forward: Option<Box<dyn Forward>>,
+    ) -> Self {
+        Self { place, shared, raise, forward }
     }
 
     pub(crate) fn replica(&self) -> ReplicaId {
@@ -68,7 +83,10 @@ impl Handler {
     /// Dropping the future does not cancel the operation.
     pub(crate) async fn answer(&self, request: Request) -> Answer {
         match request {
-            Request::Status => Answer::Status(Box::new(self.status())),
+            Request::Status => {
+                let forwards = self.forward.is_some();
+                Answer::Status(Box::new(StatusReport { forwards, ..self.status() }))
+            }
             Request::Members => {
                 let (status, membership) = (self.shared.status(), self.shared.membership());
                 let memberships = self.shared.memberships();
@@ -107,17 +125,15 @@ impl Handler {
             Ok(change) => change,
             Err(reason) => return failed(reason),
         };
-        match reconfigure(&self.shared, change).await {
-            Ok(Changed { epoch, from }) => {
-                let took = self.now().since(started);
-                Answer::Changed(ChangeReport { epoch, from, took })
-            }
-            Err(error @ ReconfigureError::Stopped) => {
-                let reason = error.to_string();
-                Answer::Error(Fault { code: FaultCode::Stopped, reason })
-            }
-            Err(error) => failed(error.to_string()),
-        }
+        let changed = match &self.forward {
+            Some(forward) => forward.reconfigure(change).await.map_err(failed),
+            None => reconfigure(&self.shared, change)
+                .await
+                .map_err(|error| error_answer(error == ReconfigureError::Stopped, &error)),
+        };
+        changed.map_or_else(identity, |Changed { epoch, from }| {
+            Answer::Changed(ChangeReport { epoch, from, took: self.now().since(started) })
+        })
     }
 
     async fn raise(&self, level: u32) -> Answer {
@@ -136,13 +152,16 @@ impl Handler {
 
     async fn transfer(&self, to: Option<ReplicaId>) -> Answer {
         let started = self.now();
-        match transfer(&self.shared, to).await {
-            Ok(ballot) => {
-                let took = self.now().since(started);
-                Answer::Transferred(TransferReport { leader: ballot.leader(), ballot, took })
-            }
-            Err(error) => error_answer(matches!(error, TransferError::Stopped), &error),
-        }
+        let transferred = match &self.forward {
+            Some(forward) => forward.transfer(to).await.map_err(|why| error_answer(false, &why)),
+            None => transfer(&self.shared, to)
+                .await
+                .map_err(|error| error_answer(error == TransferError::Stopped, &error)),
+        };
+        transferred.map_or_else(identity, |ballot| {
+            let took = self.now().since(started);
+            Answer::Transferred(TransferReport { leader: ballot.leader(), ballot, took })
+        })
     }
 
     async fn snapshot(&self) -> Answer {

@@ -27,6 +27,8 @@ mod wire;
 
 pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
+#[cfg(feature = "service")]
+pub(crate) use handler::Forward;
 pub use options::{AdminError, AdminOptions};
 pub use report::{
     ChangeReport, ClockReport, ConflictReport, DisagreementReport, ExportReport, FlowReport,

@@ -120,6 +120,9 @@ pub struct StatusReport {
     pub known: LevelReport,
     /// The reason why the node stopped, if it has.
     pub stopped: Option<String>,
+    /// Whether the node passes membership changes and transfers on to the leader.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub forwards: bool,
 }
 
 /// A peer whose committed history differs from the reporting node's.
@@ -481,6 +484,7 @@ impl StatusReport {
             level: node.level.into(),
             known: node.known.into(),
             stopped: node.stopped.as_ref().map(ToString::to_string),
+            forwards: false,
         }
     }
 }

@@ -17,7 +17,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::admin::connection::{AdminConn, Input, Page};
-use crate::admin::handler::Handler;
+use crate::admin::handler::{Forward, Handler};
 use crate::admin::options::{AdminError, AdminOptions};
 use crate::admin::socket::Socket;
 use crate::admin::wire::{Answer, Fault, FaultCode, Request};
@@ -75,6 +75,14 @@ impl<M: StateMachine> Node<M> {
     ///
     /// Dropping the future leaves no endpoint and no file.
     pub async fn serve_admin(&self, options: AdminOptions) -> Result<AdminServing, AdminError> {
+        self.serve_admin_with(options, None).await
+    }
+
+    pub(crate) async fn serve_admin_with(
+        &self,
+        options: AdminOptions,
+        forward: Option<Box<dyn Forward>>,
+    ) -> Result<AdminServing, AdminError> {
         options.check()?;
         let (socket, listener) = Socket::bind(&options.socket).await?;
         let client = self.client();
@@ -82,7 +90,7 @@ impl<M: StateMachine> Node<M> {
             let client = client.clone();
             async move { client.raise(level).await }.boxed()
         };
-        let handler = Arc::new(Handler::new(self.place, self.shared(), Box::new(raise)));
+        let handler = Arc::new(Handler::new(self.place, self.shared(), Box::new(raise), forward));
         let task = tokio::spawn(accept_connections(listener, handler, options)).abort_handle();
         Ok(AdminServing { task, socket })
     }

@@ -13,7 +13,6 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::context::Context;
 pub use self::read::{Answer, Query, Read};
-#[allow(unused_imports, reason = "for the service handle")]
 pub(crate) use self::read::{QueryHandler, query_remote, read_with};
 pub use self::replicated::Replicated;
 pub use self::reply::Reply;

@@ -135,7 +135,6 @@ impl<A> QueryHandler<A> {
     }
 
     /// Decodes all later remote queries as `Q`.
-    #[allow(dead_code, reason = "for the service handle")]
     pub(crate) fn set<Q: Query<A>>(&self) {
         let handler: Handler<A> = |state, query| {
             cbor::encode(&cbor::decode::<Q>(query, DEFAULT_NESTING_MAX)?.answer(state))
@@ -163,7 +162,6 @@ impl<A> fmt::Debug for QueryHandler<A> {
 }
 
 /// Runs `read` on the node's state once that is as fresh as `consistency` requires.
-#[allow(dead_code, reason = "for the service handle")]
 pub(crate) async fn read_with<A: App, T: Send + 'static>(
     client: &Client<Replicated<A>>,
     consistency: Consistency,
@@ -183,7 +181,6 @@ pub(crate) async fn read_with<A: App, T: Send + 'static>(
 }
 
 /// Sends `query` to a node whose [`QueryHandler`] is set to `Q`.
-#[allow(dead_code, reason = "for the service handle")]
 pub(crate) async fn query_remote<A: App, Q: Query<A>>(
     client: &RemoteClient<Replicated<A>>,
     consistency: Consistency,

@@ -61,7 +61,6 @@ impl<A: App> Replicated<A> {
     }
 
     /// Returns the handler of remote queries.
-    #[allow(dead_code, reason = "for the service handle")]
     pub(crate) fn queries(&self) -> QueryHandler<A> {
         self.queries.clone()
     }

@@ -84,8 +84,11 @@ impl<W: Waiter> Driver<W> {
     }
 
     fn begin_change(&mut self, request: ReconfigureRequest, until: Time, now: Time) {
-        let ReconfigureRequest { change, answer } = request;
+        let ReconfigureRequest { change, based_on, answer } = request;
         let newest = self.replica.membership();
+        if based_on.is_some_and(|epoch| epoch != newest.epoch()) {
+            return reply(answer, Err(ReconfigureError::Superseded));
+        }
         let proposed = match newest.changed(change.clone()) {
             Err(error) if self.leads => Err(Refused::Change(error)),
             // The replica's error names the leader.
@@ -99,7 +102,7 @@ impl<W: Waiter> Driver<W> {
                         return self
                             .changes
                             .busy
-                            .push((ReconfigureRequest { change, answer }, until));
+                            .push((ReconfigureRequest { change, based_on, answer }, until));
                     }
                     Verdict::Refuse(error) => return reply(answer, Err(error)),
                 }
@@ -116,7 +119,7 @@ impl<W: Waiter> Driver<W> {
             }
             Ok((_, None)) => unreachable!("an invalid change is never proposed"),
             Err(Refused::Busy) if now < until => {
-                self.changes.busy.push((ReconfigureRequest { change, answer }, until));
+                self.changes.busy.push((ReconfigureRequest { change, based_on, answer }, until));
             }
             Err(error) => reply(answer, Err(ReconfigureError::Refused(error))),
         }

@@ -411,6 +411,15 @@ impl<M: StateMachine> Client<M> {
         reply.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
     }
 
+    /// Waits until this node has applied every command acknowledged before this call.
+    #[cfg(feature = "service")]
+    pub(crate) async fn barrier(&self) -> Result<Slot, ClientError> {
+        let (answer, slot) = oneshot::channel();
+        let asked = RequestKind::Read(Consistency::Linearizable);
+        self.ask(asked, self.deadline(), ReplyTo::Session(answer), Attempt::First)?;
+        slot.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
+    }
+
     fn ask(
         &self,
         asked: RequestKind,

@@ -1,7 +1,7 @@
 //! Admin requests that a handle sends to the driver and awaits.
 
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::{Epoch, ReplicaId, Slot};
 use paxos_core::membership::Change;
 use tokio::sync::oneshot;
 
@@ -16,10 +16,19 @@ pub(crate) async fn reconfigure(
     shared: &Shared,
     change: Change,
 ) -> Result<Changed, ReconfigureError> {
+    reconfigure_from(shared, change, None).await
+}
+
+/// Like [`reconfigure`], but fails as superseded unless the newest epoch is `based_on`.
+pub(crate) async fn reconfigure_from(
+    shared: &Shared,
+    change: Change,
+    based_on: Option<Epoch>,
+) -> Result<Changed, ReconfigureError> {
     if shared.closing() != Closing::No {
         return Err(ReconfigureError::Stopped);
     }
-    let outcome = shared.request_reconfigure(change);
+    let outcome = shared.request_reconfigure(change, based_on);
     shared.unless_stopped(outcome).await.unwrap_or(Err(ReconfigureError::Stopped))
 }
 

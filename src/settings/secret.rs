@@ -43,7 +43,6 @@ impl Secret {
     }
 
     /// Returns the text, without surrounding whitespace or a byte order mark.
-    #[allow(dead_code, reason = "key derivation is its only caller")]
     pub(crate) fn expose(&self) -> &[u8] {
         self.0.as_bytes()
     }

@@ -282,7 +282,7 @@ impl<M: StateMachine> SimHost<M> {
         });
         if let Some(member) = moved {
             // The result is not needed.
-            drop(self.shared.request_reconfigure(Change::Addresses(member)));
+            drop(self.shared.request_reconfigure(Change::Addresses(member), None));
         }
     }
 

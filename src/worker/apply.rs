@@ -71,7 +71,7 @@ impl From<ClientError> for Failed {
 pub(crate) enum ReplyTo<M: StateMachine> {
     Command(Replied<M::Reply>),
     Group(Replied<Vec<M::Reply>>),
-    /// Opening or closing a session.
+    /// Opening or closing a session, or a read without a query.
     Session(Answer<Slot>),
     Query(Box<(M::Query, Answer<M::Answer>)>),
 }
@@ -509,11 +509,16 @@ impl<M: StateMachine> Applier<M> {
         for _ in 0..self.inbox.reads_due(slot) {
             // Take one at a time, so that timeouts and shutdown still reach the others.
             let Some(read) = self.inbox.next_read(slot) else { break };
-            let ReplyTo::Query(query) = read.waiter else {
-                unreachable!("a read waits for the answer to a query")
-            };
             self.inbox.shared.admission.release(read.load.lane, 1);
-            let (query, answer) = *query;
+            let (query, answer) = match read.waiter {
+                ReplyTo::Query(query) => *query,
+                ReplyTo::Session(barrier) => {
+                    // The caller may have stopped waiting.
+                    let _ = barrier.send(Ok(slot));
+                    continue;
+                }
+                ReplyTo::Command(_) | ReplyTo::Group(_) => unreachable!("a command is not a read"),
+            };
             if answer.is_closed() {
                 continue;
             }

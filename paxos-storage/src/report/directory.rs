@@ -7,13 +7,18 @@ use crate::layout::META;
 /// The subdirectory in which programs like `kv` keep their data.
 const DATA: &str = "data";
 
-/// Returns the data directory for `named`: the path itself, or its `data` subdirectory. The latter
-/// is returned even if an interrupted recovery left it missing.
+/// The subdirectory that holds `data` in a directory that the library manages.
+const REPLICA: &str = "replica";
+
+/// Returns the data directory for `named`: the path itself, or its subdirectory `data` or
+/// `replica/data`. A subdirectory is returned even if an interrupted recovery left it missing.
 pub fn data(named: &str) -> PathBuf {
     let named = Path::new(named);
-    let inner = named.join(DATA);
-    let is_home = inner.exists() || named.join(format!("{DATA}.recovering")).exists();
-    if !named.join(META).exists() && is_home { inner } else { named.to_owned() }
+    let is_home = |home: &PathBuf| {
+        home.join(DATA).exists() || home.join(format!("{DATA}.recovering")).exists()
+    };
+    let home = [named.join(REPLICA), named.to_owned()].into_iter().find(is_home);
+    home.filter(|_| !named.join(META).exists()).map_or_else(|| named.to_owned(), |at| at.join(DATA))
 }
 
 /// Returns whether `named` resolves to a formatted data directory.

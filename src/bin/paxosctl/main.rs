@@ -15,6 +15,8 @@ mod nodes;
 mod outcome;
 mod raise;
 mod recover;
+#[cfg(feature = "service")]
+mod restore;
 mod snapshot;
 mod status;
 mod transfer;
@@ -69,6 +71,8 @@ fn run() -> Result<(), Failure> {
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Export { target, file } => export::run(&target, &file),
         Verb::Log(LogVerb::Inspect(target)) => log::run(&target),
+        #[cfg(feature = "service")]
+        Verb::Restore { file, dir, address } => restore::run(&file, &dir, &address),
         Verb::Recover { yes, target } => recover::run(&target, yes),
         #[cfg(feature = "service")]
         Verb::Secret => outcome::try_print_line(paxos::Secret::generate_text())

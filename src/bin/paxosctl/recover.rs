@@ -85,5 +85,11 @@ fn print_recovery(recovery: &Recovery, json: bool) {
     if let Some(kept) = kept {
         print_line(format_args!("the old directory is kept as {kept}"));
     }
-    print_line("next, configure the new cluster id and its single member; for kv: kv adopt DIR/I");
+    if recovery.dir.ends_with("replica/data") {
+        print_line("next, start this node as usual; the others join it with empty directories");
+    } else {
+        print_line(
+            "next, configure the new cluster id and its single member; for kv: kv adopt DIR/I",
+        );
+    }
 }

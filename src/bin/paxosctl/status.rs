@@ -74,7 +74,8 @@ fn as_json(one: &NodeAnswer) -> serde_json::Value {
     }
 }
 
-/// Queries the given nodes, and returns the leader's socket and status.
+/// Queries the given nodes, and returns the socket and status of the leader, or else of a node that
+/// forwards requests to it.
 pub(crate) fn find_leader(target: &ManyNodes) -> Result<(PathBuf, StatusReport), Failure> {
     let answered = ask_all(nodes::sockets(&target.nodes)?, target.timeout);
     if answered.iter().all(|one| one.report.is_err()) {
@@ -82,6 +83,14 @@ pub(crate) fn find_leader(target: &ManyNodes) -> Result<(PathBuf, StatusReport),
     }
     if let Some((socket, report)) = leader(&answered) {
         return Ok((socket.to_owned(), report.clone()));
+    }
+    for one in &answered {
+        if let Ok(report) = &one.report
+            && report.forwards
+            && report.leader.is_some()
+        {
+            return Ok((one.socket.clone(), (**report).clone()));
+        }
     }
     let known = answered.iter().filter_map(|one| one.report.as_ref().ok()?.ballot).max();
     Err(Failure::Failed(match known.map(Ballot::leader) {

@@ -11,7 +11,7 @@ use crate::status;
 
 pub(crate) fn run(target: &ManyNodes, to: Option<ReplicaId>) -> Result<(), Failure> {
     let (socket, report) = status::find_leader(target)?;
-    if to == Some(report.replica) {
+    if to == Some(report.replica) && report.leader == to {
         let (leader, ballot) = (report.replica, report.ballot);
         let ballot = ballot.map_or("-".to_owned(), |ballot| ballot.to_string());
         if target.json {

@@ -263,7 +263,8 @@ pub(crate) enum Verb {
     ///
     /// With the flag, the directory becomes a new cluster with a new id and this replica as its only
     /// voter. The old directory is kept. If the command is interrupted, run it again. Never start
-    /// the other replicas again. For kv, continue with `kv adopt DIR/I` and `kv serve DIR/I`.
+    /// the other replicas' directories again. A node of `paxos::open` or `kv run` then starts as
+    /// usual. For `kv serve`, run `kv adopt DIR/I` first.
     #[command(verbatim_doc_comment)]
     Recover {
         /// Perform the recovery, instead of only reporting what it would do
@@ -281,6 +282,21 @@ pub(crate) enum Verb {
     #[command(verbatim_doc_comment)]
     #[allow(clippy::doc_markdown, reason = "this is help text")]
     Secret,
+    /// Create the first node of a new cluster from a backup
+    ///
+    /// This is for nodes of `paxos::open` or `kv run`. Stop the old cluster first. The other nodes
+    /// join the restored one when they start with empty directories.
+    #[cfg(feature = "service")]
+    #[command(verbatim_doc_comment)]
+    Restore {
+        /// A backup written by `paxosctl export`
+        file: String,
+        /// The node's directory, which must not hold a replica
+        dir: String,
+        /// The address at which its peers reach the node
+        #[arg(long, value_name = "HOST:PORT")]
+        address: String,
+    },
 }
 
 #[derive(Debug, Eq, PartialEq, Subcommand)]

@@ -5,7 +5,7 @@ pub(super) mod calls;
 mod explicit_sessions;
 pub(crate) mod options;
 mod reconnect;
-mod session;
+pub(crate) mod session;
 
 use core::fmt;
 use core::marker::PhantomData;

@@ -58,13 +58,18 @@ enum End {
 impl Reconnector {
     /// Maintains a link until the last client is dropped.
     pub(crate) async fn run(mut self) {
-        let replicas = self.connector.replicas();
+        let mut replicas = self.connector.replicas();
         let mut failures = Vec::new();
         let (mut index, mut redirect) = (0, None);
         // The node that just failed. Redirects to it are ignored.
         let mut avoided = None;
         let mut pause = BACKOFF.0;
         loop {
+            // A connector may follow membership changes.
+            let current = self.connector.replicas();
+            if !current.is_empty() && current != replicas {
+                (replicas, index) = (current, 0);
+            }
             let replica = redirect.unwrap_or_else(|| replicas[index % replicas.len()]);
             self.greeted_at = None;
             let follows = redirect.take().is_none() && self.options.follow_leader;

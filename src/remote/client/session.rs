@@ -17,7 +17,7 @@ use crate::remote::wire::SESSION_ID_MASK;
 use crate::request::SessionRequest;
 
 /// Returns a random session id in the range of remote clients.
-pub(super) fn random_id() -> SessionId {
+pub(crate) fn random_id() -> SessionId {
     // `RandomState` is the standard library's only source of randomness.
     let [high, low] = [RandomState::new(), RandomState::new()].map(|keys| keys.hash_one(0_u8));
     SessionId::new((u128::from(high) << 64 | u128::from(low)) & SESSION_ID_MASK)

@@ -1,0 +1,137 @@
+//! `kv run`: one replica that founds or joins its cluster by itself, through [`paxos::service`].
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use paxos::service::{self, Service};
+use paxos::settings::Codec;
+use paxos::{Consistency, Settings};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::backend::{Backend, Executed, Failure};
+use crate::budget::Budget;
+use crate::cli::NodeOptions;
+use crate::command::InfoSection;
+use crate::console::say;
+use crate::descriptors::Allowance;
+use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
+use crate::machine::{Command, Machine, Published};
+use crate::replica::{self, failure};
+use crate::server::{self, Shared};
+use crate::signals::interrupted;
+use crate::store::{Op, Read};
+use crate::{info, memory};
+
+/// The file in which a directory remembers `--clients`.
+const CLIENTS_FILE: &str = "clients";
+const CLIENTS_DEFAULT: &str = "127.0.0.1:6379";
+
+/// Runs the replica until a signal arrives or it stops by itself.
+pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
+    let signal = interrupted()?;
+    let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
+    let settings = settings(&options, allowance).map_err(|error| error.to_string())?;
+    let (dir, members) = (settings.dir.clone().unwrap_or_default(), settings.peers.len().max(3));
+    let published = Published::default();
+    let node = service::open_machine(settings, Machine::new(published.clone())).await;
+    let node = node.map_err(|error| error.to_string())?;
+    let (listener, clients) = listen(&dir, options.clients).await?;
+    say(format_args!("clients on {clients}, data in {}", dir.display()));
+
+    let bound = memory::bound_besides_data(1, members);
+    let shared = Shared::new(Budget::new(BUFFERS_BYTES_MAX), bound, allowance.clients);
+    let (consistency, (closing, closed)) = (options.run.reads, watch::channel(false));
+    let backend =
+        ServiceBackend { node: node.clone(), consistency, published, shared: Arc::clone(&shared) };
+    let server = tokio::spawn(server::serve(listener, backend, shared, closed));
+    tokio::select! {
+        name = signal => say(format_args!("kv run: {name}, stopping")),
+        _ = node.stopped() => {}
+    }
+    let stopping = async {
+        closing.send_replace(true);
+        if let Err(error) = server.await {
+            tracing::error!(%error, "the Redis server task failed");
+        }
+        node.shutdown().await.map_err(|error| format!("the replica stopped by itself: {error}"))
+    };
+    tokio::select! {
+        stopped = stopping => stopped?,
+        name = interrupted()? => return Err(format!("{name} again: exiting without a clean shutdown")),
+    }
+    say("kv run: stopped; all acknowledged writes are on disk");
+    Ok(())
+}
+
+/// Returns kv's limits, overridden by the environment and then by the flags.
+fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, paxos::SettingsError> {
+    let mut settings = Settings::default();
+    settings.codec = Codec::Postcard;
+    settings.config = replica::protocol_config();
+    settings.network = allowance.transport_limits();
+    settings.node = replica::node_options();
+    settings.wal = replica::wal_options();
+    let log_bytes = options.run.snapshot_mib << 20;
+    settings.node.snapshot_log_bytes = log_bytes;
+    settings.node.trim_reserve_bytes = log_bytes;
+    settings.wal.recycled_bytes_max = log_bytes;
+    let mut settings = settings.with_env()?;
+    settings.dir = options.dir.clone().or(settings.dir);
+    settings.listen = options.listen.clone().or(settings.listen);
+    settings.advertise = options.advertise.clone().or(settings.advertise);
+    settings.peers = options.peers.clone().unwrap_or(settings.peers);
+    Ok(settings)
+}
+
+/// Listens for clients on the given address, or else on the one that the directory remembers.
+async fn listen(dir: &Path, given: Option<String>) -> Result<(TcpListener, String), String> {
+    let file = dir.join(CLIENTS_FILE);
+    let remembered = fs::read_to_string(&file).ok().filter(|text| !text.trim().is_empty());
+    let remembered = remembered.map(|text| text.trim().to_owned());
+    let address = given.or(remembered.clone()).unwrap_or_else(|| CLIENTS_DEFAULT.to_owned());
+    let listener = TcpListener::bind(&address).await.map_err(|error| {
+        format!("cannot listen for clients on {address}: {error}; choose another with --clients")
+    })?;
+    if remembered.as_ref() != Some(&address)
+        && let Err(error) = fs::write(&file, &address)
+    {
+        tracing::warn!(%error, "cannot remember --clients in {}", file.display());
+    }
+    Ok((listener, address))
+}
+
+/// The [`Backend`] of a node that may not be a member yet.
+#[derive(Clone, Debug)]
+struct ServiceBackend {
+    node: Service<Machine>,
+    consistency: Consistency,
+    published: Published,
+    shared: Arc<Shared>,
+}
+
+impl Backend for ServiceBackend {
+    async fn execute(&self, ops: Vec<Op>) -> Result<Executed<Op>, Failure> {
+        let client = self.node.client().await.map_err(failure)?;
+        client.execute(Command::Many(ops)).await.map_err(failure)
+    }
+
+    async fn read(&self, reads: Vec<Read>) -> Result<Executed<Read>, Failure> {
+        let client = self.node.client().await.map_err(failure)?;
+        client.read(self.consistency, reads).await.map_err(failure)
+    }
+
+    fn info(&self, section: InfoSection) -> String {
+        let Some(node) = self.node.node() else {
+            return info::without_replica(section, &self.node.health(), &self.shared);
+        };
+        info::text(
+            section,
+            &node.status(),
+            &node.metrics(),
+            &self.published.summary(),
+            &self.shared,
+        )
+    }
+}

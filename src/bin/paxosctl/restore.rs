@@ -1,0 +1,17 @@
+//! `restore`: creates the first node of a new cluster from a backup.
+
+use std::path::Path;
+
+use paxos::backup::Backup;
+
+use crate::outcome::{Failure, print_line};
+
+pub(crate) fn run(file: &str, dir: &str, address: &str) -> Result<(), Failure> {
+    let backup = Backup::open(file).map_err(|error| Failure::Failed(error.to_string()))?;
+    let restored = paxos::service::restore(&backup, Path::new(dir), address);
+    let cluster = restored.map_err(|error| Failure::Failed(error.to_string()))?;
+    let last = backup.info().last;
+    print_line(format_args!("{dir} is the only voter of the new cluster {cluster}, up to {last}"));
+    print_line("start it as usual; the other nodes join it when they start with empty directories");
+    Ok(())
+}

@@ -1,0 +1,188 @@
+//! The [`AppNode`] handle.
+
+use core::fmt;
+use core::ops::Deref;
+use core::time::Duration;
+
+use paxos_core::ids::{SessionId, Slot};
+
+use crate::app::{self, App, Query, QueryHandler, Replicated};
+use crate::error::ClientError;
+use crate::node::command_stream::CommandStream;
+use crate::remote::client::session::random_id;
+use crate::request::{Applied, Consistency, SessionRequest};
+use crate::service::error::ServiceError;
+use crate::service::handle::Service;
+
+/// A node that replicates an [`App`], started by [`super::open`]. Cheap to clone.
+///
+/// Any node accepts commands and reads. It dereferences to [`Service`], which has
+/// [`ready`](Service::ready), [`health`](Service::health),
+/// [`while_leading`](Service::while_leading), [`prometheus`](Service::prometheus),
+/// [`shutdown`](Service::shutdown) and the membership.
+pub struct AppNode<A: App> {
+    service: Service<Replicated<A>>,
+    queries: QueryHandler<A>,
+}
+
+impl<A: App> Clone for AppNode<A> {
+    fn clone(&self) -> Self {
+        Self { service: self.service.clone(), queries: self.queries.clone() }
+    }
+}
+
+impl<A: App> fmt::Debug for AppNode<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.service.fmt(f)
+    }
+}
+
+impl<A: App> Deref for AppNode<A> {
+    type Target = Service<Replicated<A>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.service
+    }
+}
+
+pub(super) fn unwrapped<R>(applied: Applied<app::Reply<R>>) -> Applied<R> {
+    Applied { slot: applied.slot, reply: applied.reply.into_inner() }
+}
+
+impl<A: App> AppNode<A> {
+    pub(super) fn new(service: Service<Replicated<A>>, queries: QueryHandler<A>) -> Self {
+        Self { service, queries }
+    }
+
+    /// Replicates `command`, applies it exactly once and returns the reply. It is retried through
+    /// leader changes until the request timeout, five seconds by default.
+    ///
+    /// # Errors
+    ///
+    /// After [`ClientError::Rejected`] the command was not applied, and
+    /// [`ClientError::is_retryable`] says whether to send it again. After [`ClientError::Unknown`]
+    /// it may have been applied, or may still be.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not withdraw the command.
+    pub async fn execute(&self, command: A::Command) -> Result<A::Reply, ClientError> {
+        Ok(self.execute_at(command).await?.reply)
+    }
+
+    /// Like [`AppNode::execute`], but also returns the command's slot.
+    ///
+    /// # Errors
+    ///
+    /// As [`AppNode::execute`].
+    pub async fn execute_at(&self, command: A::Command) -> Result<Applied<A::Reply>, ClientError> {
+        self.client().await?.execute_at(command).await.map(unwrapped)
+    }
+
+    /// Applies several commands in order, with no other command between them, for about the cost of
+    /// one.
+    ///
+    /// # Errors
+    ///
+    /// As [`AppNode::execute`], for all commands together.
+    pub async fn execute_all(
+        &self,
+        commands: Vec<A::Command>,
+    ) -> Result<Vec<A::Reply>, ClientError> {
+        let replies = self.client().await?.execute_all(commands).await?;
+        Ok(replies.into_iter().map(app::Reply::into_inner).collect())
+    }
+
+    /// Runs `read` on this node's state once that includes every command acknowledged before this
+    /// call, on any node: the read is linearizable. Commands wait while it runs, so keep it short.
+    ///
+    /// # Errors
+    ///
+    /// Always [`ClientError::Rejected`], for example without a leader.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&A) -> T + Send + 'static,
+    ) -> Result<T, ClientError> {
+        self.read_with(Consistency::Linearizable, read).await
+    }
+
+    /// Like [`AppNode::read`], with a choice of consistency.
+    ///
+    /// # Errors
+    ///
+    /// As [`AppNode::read`].
+    pub async fn read_with<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        read: impl FnOnce(&A) -> T + Send + 'static,
+    ) -> Result<T, ClientError> {
+        app::read_with(self.client().await?, consistency, read).await
+    }
+
+    /// Streams the commands that this node applies from now on, each exactly once. Waits until the
+    /// node is [ready](Service::ready), so that none is from before a restart.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node stops first.
+    pub async fn commands(&self) -> Result<CommandStream<A::Command>, ServiceError> {
+        self.ready().await?;
+        Ok(self.node().expect("a ready node is a member").commands())
+    }
+
+    /// Like [`AppNode::commands`], from `slot` on, so that a consumer can resume after a restart.
+    /// See [`crate::Node::commands_from`] for how far back that reaches.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node stops before it is ready.
+    pub async fn commands_from(
+        &self,
+        slot: Slot,
+    ) -> Result<CommandStream<A::Command>, ServiceError> {
+        self.ready().await?;
+        Ok(self.node().expect("a ready node is a member").commands_from(slot))
+    }
+
+    /// Answers [`super::AppClient::query`] with queries of type `Q`, instead of any earlier type.
+    /// Call it on every node, right after [`super::open`].
+    pub fn serve_queries<Q: Query<A>>(&self) {
+        self.queries.set::<Q>();
+    }
+
+    /// Opens a session that lasts until it is closed or idle for `ttl`.
+    ///
+    /// [`AppNode::execute`] needs none. A session is for retries that the caller makes itself,
+    /// through another node or after [`ClientError::Unknown`].
+    ///
+    /// # Errors
+    ///
+    /// As [`AppNode::execute`]. It is always safe to call again.
+    pub async fn open_session(&self, ttl: Duration) -> Result<SessionId, ClientError> {
+        let session = random_id();
+        self.client().await?.open_session(session, ttl).await.map(|_| session)
+    }
+
+    /// Sends a command that is applied at most once, however often and through whichever nodes it
+    /// is sent with the same `request`.
+    ///
+    /// # Errors
+    ///
+    /// As [`crate::Client::execute_in_session`].
+    pub async fn execute_in_session(
+        &self,
+        request: SessionRequest,
+        command: A::Command,
+    ) -> Result<Applied<A::Reply>, ClientError> {
+        self.client().await?.execute_in_session(request, command).await.map(unwrapped)
+    }
+
+    /// Closes a session, which frees its records.
+    ///
+    /// # Errors
+    ///
+    /// As [`AppNode::execute`]. It is always safe to call again.
+    pub async fn close_session(&self, session: SessionId) -> Result<(), ClientError> {
+        self.client().await?.close_session(session).await.map(drop)
+    }
+}

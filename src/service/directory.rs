@@ -1,0 +1,215 @@
+//! The directory of a node that [`super::open`] manages.
+//!
+//! ```text
+//! DIR/pending/   key.pem, until the node is a member
+//! DIR/replica/   key.pem, node.json, and the log in data/
+//! ```
+//!
+//! # Invariants
+//!
+//! - The key is durable before any peer learns it.
+//! - A replica never runs from `pending`. One rename makes it `replica`, so a key is in `pending`
+//!   only if no replica has run with it, and deleting `replica` deletes the key too (rule J4).
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Duration;
+
+use paxos_core::port::Format;
+use paxos_storage::{Wal, WalOptions, private};
+use paxos_transport_quic::Identity;
+use serde::{Deserialize, Serialize};
+
+use crate::service::error::ServiceError;
+
+const PENDING: &str = "pending";
+const REPLICA: &str = "replica";
+const KEY: &str = "key.pem";
+const RECORD: &str = "node.json";
+const LOG: &str = "data";
+const VERSION: u32 = 1;
+/// Where the low-level API and the examples keep a log. Its directory must not pass for empty.
+const FOREIGN_LOGS: [&str; 5] = ["META", "data/META", "log/META", "1/data/META", "1/log/META"];
+/// How long to wait for the previous holder of the lock to finish stopping.
+const LOCK_ATTEMPTS: u32 = 50;
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+
+/// The settings that a replica's directory remembers.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Record {
+    /// `None` after a restore from a backup, until the first start.
+    pub(super) codec: Option<String>,
+    pub(super) listen: Option<String>,
+    pub(super) credentials: Option<SavedCredentials>,
+}
+
+/// Enough to authenticate again. Never the secret.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum SavedCredentials {
+    /// The certificates that were derived from the secret.
+    Derived(String),
+    Files {
+        authority: PathBuf,
+        certificate: PathBuf,
+        key: PathBuf,
+    },
+}
+
+#[derive(Deserialize, Serialize)]
+struct Versioned<T> {
+    version: u32,
+    #[serde(flatten)]
+    contents: T,
+}
+
+/// A locked directory. Every method blocks on the disk.
+#[derive(Debug)]
+pub(super) struct Directory {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Directory {
+    /// Creates the directory if it is missing, and locks it.
+    pub(super) fn lock(path: &Path) -> Result<Self, ServiceError> {
+        let failed = |why: &dyn core::fmt::Display| ServiceError::directory(path, why);
+        create_durably(path).map_err(|error| failed(&format!("cannot create it: {error}")))?;
+        if !path.is_dir() {
+            return Err(failed(&"it is not a directory"));
+        }
+        let lock = File::open(path).map_err(|error| failed(&error))?;
+        for _ in 0..LOCK_ATTEMPTS {
+            // On a file system without such locks, the log's own lock still applies.
+            if !matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+                return Ok(Self { path: path.to_owned(), _lock: lock });
+            }
+            sleep(LOCK_PAUSE);
+        }
+        Err(failed(&"another node is running in it; give each node its own directory"))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the replica's record, or `None` if the directory holds no replica.
+    pub(super) fn record(&self) -> Result<Option<Record>, ServiceError> {
+        let replica = self.path.join(REPLICA);
+        match fs::symlink_metadata(&replica) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            found => found.map_err(|error| self.failed(&error))?,
+        };
+        // The rename may not be durable yet if the previous process was killed just after it.
+        sync_dir(&self.path).map_err(|error| self.failed(&error))?;
+        let text = fs::read(replica.join(RECORD)).map_err(|error| self.damaged(RECORD, &error))?;
+        let damaged = |error| self.damaged(RECORD, &error);
+        match serde_json::from_slice::<Versioned<()>>(&text).map_err(damaged)?.version {
+            VERSION => serde_json::from_slice(&text).map(Some).map_err(damaged),
+            other => Err(self.failed(&format!(
+                "{REPLICA}/{RECORD} has version {other}, but this release reads {VERSION}; start \
+                 the release that wrote it"
+            ))),
+        }
+    }
+
+    /// Returns the key and the format of the replica.
+    pub(super) fn replica(&self) -> Result<(Identity, Format), ServiceError> {
+        let key = Identity::load(self.path.join(REPLICA).join(KEY));
+        let key = key.map_err(|error| self.damaged(KEY, &error))?;
+        let format = Wal::format_of(self.log()).map_err(|error| self.damaged(LOG, &error))?;
+        Ok((key, format))
+    }
+
+    pub(super) fn log(&self) -> PathBuf {
+        self.path.join(REPLICA).join(LOG)
+    }
+
+    /// Returns the key of a directory that holds no replica, generating it on the first call.
+    pub(super) fn pending_key(&self) -> Result<Identity, ServiceError> {
+        if let Some(found) = FOREIGN_LOGS.iter().find(|log| self.path.join(log).exists()) {
+            return Err(self.failed(&format!(
+                "it holds a log ({found}) that `paxos::open` did not create; start it as before, or \
+                 choose an empty directory"
+            )));
+        }
+        let pending = self.path.join(PENDING);
+        create_durably(&pending).map_err(|error| self.failed(&error))?;
+        let key = Identity::load_or_generate(pending.join(KEY));
+        let key = key.map_err(|error| self.failed(&error))?;
+        // The previous process may have been killed before its own fsync.
+        let synced = sync_dir(&pending).and_then(|()| sync_dir(&self.path));
+        synced
+            .and_then(|()| private::inherit_owner(&pending.join(KEY)))
+            .map_err(|e| self.failed(&e))?;
+        Ok(key)
+    }
+
+    /// Creates the replica atomically, with the pending key. `fill` may write to the new log.
+    pub(super) fn create_replica(
+        &self,
+        (format, record): (&Format, &Record),
+        options: WalOptions,
+        fill: impl FnOnce(&mut Wal) -> Result<(), ServiceError>,
+    ) -> Result<(), ServiceError> {
+        let pending = self.path.join(PENDING);
+        match fs::remove_dir_all(pending.join(LOG)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(self.failed(&error)),
+            Ok(()) | Err(_) => {}
+        }
+        let wal = Wal::format(pending.join(LOG), format, options);
+        fill(&mut wal.map_err(|error| self.failed(&error))?)?;
+        write_record(&pending, record)
+            .and_then(|()| fs::rename(&pending, self.path.join(REPLICA)))
+            .and_then(|()| sync_dir(&self.path))
+            .map_err(|error| self.failed(&error))
+    }
+
+    /// Replaces the replica's record atomically.
+    pub(super) fn update(&self, record: &Record) -> Result<(), ServiceError> {
+        write_record(&self.path.join(REPLICA), record).map_err(|error| self.failed(&error))
+    }
+
+    pub(super) fn failed(&self, why: &dyn core::fmt::Display) -> ServiceError {
+        ServiceError::directory(&self.path, why)
+    }
+
+    fn damaged(&self, name: &str, why: &dyn core::fmt::Display) -> ServiceError {
+        self.failed(&format!(
+            "cannot read {REPLICA}/{name}: {why}. If that cannot be repaired and a majority of the \
+             nodes is running, move the directory away, and this node joins again"
+        ))
+    }
+}
+
+fn write_record(dir: &Path, record: &Record) -> io::Result<()> {
+    let temporary = dir.join(RECORD).with_extension("tmp");
+    // A leftover of an interrupted write. If it cannot be removed, creating it fails too.
+    let _ = fs::remove_file(&temporary);
+    let mut file = private::create_file(&temporary)?;
+    file.write_all(&serde_json::to_vec_pretty(&Versioned { version: VERSION, contents: record })?)?;
+    file.sync_all()?;
+    fs::rename(&temporary, dir.join(RECORD))?;
+    sync_dir(dir)
+}
+
+/// Creates a directory and its missing parents, each durably.
+fn create_durably(dir: &Path) -> io::Result<()> {
+    if dir.exists() {
+        return Ok(());
+    }
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    parent.map_or(Ok(()), create_durably)?;
+    match private::create_dir(dir) {
+        // Another node created a common parent.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && dir.is_dir() => {}
+        created => created?,
+    }
+    sync_dir(parent.unwrap_or(Path::new(".")))
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}

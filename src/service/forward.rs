@@ -1,0 +1,181 @@
+//! Membership changes and leadership transfers from any node: a follower sends them to the leader.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::ReplicaId;
+use paxos_core::membership::{Change, Membership};
+use paxos_core::output::Halt;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::admin::Forward;
+use crate::error::{ReconfigureError, StopReason, TransferError};
+use crate::machine::StateMachine;
+use crate::node::{Node, control};
+use crate::service::error::OperationError;
+use crate::service::message::{self, Request, Response};
+use crate::service::state::State;
+use crate::status::Changed;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Changes the membership, wherever the leader is.
+pub(super) async fn reconfigure<M: StateMachine>(
+    state: &State<M>,
+    change: Change,
+) -> Result<Changed, OperationError> {
+    let expected = state.node().and_then(|node| node.membership().changed(change.clone()).ok());
+    let error = match on_leader(state, &Request::Change(change)).await {
+        Ok(Response::Changed(changed)) => return Ok(changed),
+        other => message::failure(other),
+    };
+    // A removed node stops, and may take the answer with it.
+    if let (OperationError::Unknown(_), Some(node), Some(expected)) =
+        (&error, state.node(), expected)
+    {
+        let observed = timeout(state.request_timeout, observe(node, &expected)).await;
+        return observed.map_err(|_| error);
+    }
+    Err(error)
+}
+
+/// Waits until this node knows that `expected` is in effect.
+async fn observe<M: StateMachine>(node: &Node<M>, expected: &Membership) -> Changed {
+    loop {
+        let (status, epoch) = (node.status(), expected.epoch());
+        if let [(Some(from), known)] = &node.memberships()[..]
+            && **known == *expected
+        {
+            return Changed { epoch, from: *from };
+        }
+        if let Some(StopReason::Halt(Halt::Removed { epoch: removed_in, from })) = status.stopped
+            && removed_in == epoch
+            && !expected.contains(status.replica.replica)
+        {
+            return Changed { epoch, from };
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Transfers leadership, wherever the leader is.
+pub(super) async fn transfer<M: StateMachine>(
+    state: &State<M>,
+    to: Option<ReplicaId>,
+) -> Result<Ballot, OperationError> {
+    match on_leader(state, &Request::Transfer(to)).await {
+        Ok(Response::Transferred(ballot)) => Ok(ballot),
+        other => Err(message::failure(other)),
+    }
+}
+
+/// Runs `request` on the leader. Retries until the request timeout while it certainly had no effect.
+async fn on_leader<M: StateMachine>(
+    state: &State<M>,
+    request: &Request,
+) -> Result<Response, OperationError> {
+    let deadline = Instant::now() + state.request_timeout;
+    loop {
+        match attempt(state, request).await {
+            Err(error) if error.is_retryable() && Instant::now() < deadline => {}
+            outcome => return outcome,
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn attempt<M: StateMachine>(
+    state: &State<M>,
+    request: &Request,
+) -> Result<Response, OperationError> {
+    let no_leader = || OperationError::Unavailable("no leader is known".to_owned());
+    let (node, view) = state.node().zip(state.view()).ok_or_else(no_leader)?;
+    if let Some(reason) = node.status().stopped {
+        return Err(OperationError::Refused(format!("this node has stopped: {reason}")));
+    }
+    let leader = view.leader.ok_or_else(no_leader)?;
+    if leader == view.replica {
+        return execute(state, node, request.clone()).await;
+    }
+    let memberships = node.memberships();
+    let mut members = memberships.iter().rev().flat_map(|(_, membership)| membership.members());
+    let member = members.find(|member| member.id == leader).ok_or_else(no_leader)?;
+    let mut outcome = Err(no_leader());
+    for address in &member.addresses {
+        let called = message::call(&state.endpoint, address, request, state.operation_timeout);
+        outcome = called.await.map(|(response, _)| response);
+        if !outcome.as_ref().is_err_and(OperationError::is_retryable) {
+            break;
+        }
+    }
+    outcome
+}
+
+/// Runs a change or a transfer on this node, which should be the leader.
+pub(super) async fn execute<M: StateMachine>(
+    state: &State<M>,
+    node: &Node<M>,
+    request: Request,
+) -> Result<Response, OperationError> {
+    let operation = async {
+        match request {
+            Request::Change(change) => {
+                node.reconfigure(change).await.map(Response::Changed).map_err(of_change)
+            }
+            Request::Transfer(to) => {
+                let own = node.watch().borrow().leader.filter(|_| to == Some(node.place.replica));
+                let transferred = match own.filter(|ballot| Some(ballot.leader()) == to) {
+                    Some(ballot) => Ok(ballot),
+                    None => control::transfer(&node.shared(), to).await,
+                };
+                transferred.map(Response::Transferred).map_err(of_transfer)
+            }
+            Request::Describe { .. } | Request::Join { .. } | Request::Client(_) => {
+                unreachable!("only changes and transfers are forwarded")
+            }
+        }
+    };
+    let late = |_| OperationError::Unknown("timed out; it may still take effect".to_owned());
+    timeout(state.operation_timeout, operation).await.map_err(late)?
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub(super) fn of_change(error: ReconfigureError) -> OperationError {
+    let kind = match error {
+        ReconfigureError::Unknown | ReconfigureError::Stopped => OperationError::Unknown,
+        _ if error.is_retryable() => OperationError::Unavailable,
+        ReconfigureError::Refused(_)
+        | ReconfigureError::Links(_)
+        | ReconfigureError::Superseded => OperationError::Refused,
+    };
+    kind(error.to_string())
+}
+
+fn of_transfer(error: TransferError) -> OperationError {
+    let kind = match error {
+        TransferError::OtherLeads(_) | TransferError::NoLeader | TransferError::Stopped => {
+            OperationError::Unknown
+        }
+        _ if error.is_retryable() => OperationError::Unavailable,
+        TransferError::Refused(_) | TransferError::GivenUp | TransferError::NoHeir => {
+            OperationError::Refused
+        }
+    };
+    kind(error.to_string())
+}
+
+/// Lets the admin endpoint of a follower accept changes and transfers.
+pub(super) struct AdminForward<M: StateMachine>(pub(super) Arc<State<M>>);
+
+impl<M: StateMachine> Forward for AdminForward<M> {
+    fn reconfigure(&self, change: Change) -> BoxFuture<'_, Result<Changed, String>> {
+        reconfigure(&self.0, change).map(|done| done.map_err(|error| error.to_string())).boxed()
+    }
+
+    fn transfer(&self, to: Option<ReplicaId>) -> BoxFuture<'_, Result<Ballot, String>> {
+        transfer(&self.0, to).map(|done| done.map_err(|error| error.to_string())).boxed()
+    }
+}

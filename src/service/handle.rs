@@ -1,0 +1,259 @@
+//! The [`Service`] handle.
+
+use core::fmt;
+use std::sync::Arc;
+
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::ReplicaId;
+use paxos_core::membership::{Change, Membership};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+
+use crate::error::{ClientError, Rejection, StopReason};
+use crate::machine::StateMachine;
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::service::error::{OperationError, ServiceError};
+use crate::service::forward;
+use crate::service::health::Health;
+use crate::service::leading::{self, LeaderTask, Leading};
+use crate::service::server::ClientQueue;
+use crate::service::state::{Phase, State};
+use crate::status::{Changed, Leadership, NodeStatus};
+
+/// The most links of remote clients that wait to be served.
+const CLIENT_BACKLOG: usize = 16;
+
+/// A node started by [`super::open_machine`], or behind an [`super::AppNode`]. Cheap to clone.
+///
+/// It exists before its replica does, so probes work while the node waits for its peers. Dropping
+/// the last clone stops the node immediately, like a crash; prefer [`Service::shutdown`].
+pub struct Service<M: StateMachine> {
+    state: Arc<State<M>>,
+    runner: Arc<AbortOnDrop>,
+}
+
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl<M: StateMachine> Clone for Service<M> {
+    fn clone(&self) -> Self {
+        Self { state: Arc::clone(&self.state), runner: Arc::clone(&self.runner) }
+    }
+}
+
+impl<M: StateMachine> fmt::Debug for Service<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (replica, health) = (self.id(), self.health());
+        f.debug_struct("Service").field("replica", &replica).field("health", &health).finish()
+    }
+}
+
+impl<M: StateMachine> Service<M> {
+    pub(super) fn new(state: Arc<State<M>>, runner: AbortHandle) -> Self {
+        Self { state, runner: Arc::new(AbortOnDrop(runner)) }
+    }
+
+    /// Waits until the node is a member, has caught up and knows a leader. It waits for as long as
+    /// that takes; [`Service::health`] reports the reason. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node stops first.
+    pub async fn ready(&self) -> Result<(), ServiceError> {
+        let mut leadership = self.state.started().await?.node.leadership();
+        let mut phase = self.state.phase.subscribe();
+        while !self.health().is_ready() {
+            tokio::select! {
+                error = self.state.stopped() => return Err(error),
+                Ok(()) = leadership.changed() => {}
+                _ = phase.changed() => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the node can serve requests, and if not, why. Cheap, and never waits.
+    pub fn health(&self) -> Health {
+        let phase = self.state.phase.borrow().clone();
+        let has_leader =
+            || self.node().is_some_and(|node| *node.leadership().borrow() != Leadership::Unknown);
+        match phase {
+            Phase::Stopped(error) => Health::Stopped(error.to_string()),
+            _ if *self.state.closing.borrow() => Health::Stopping,
+            Phase::Waiting(reason) => Health::Waiting(reason),
+            _ if !has_leader() => Health::NoLeader,
+            Phase::CatchingUp => Health::CatchingUp,
+            Phase::Serving => Health::Ready,
+        }
+    }
+
+    /// Returns a client of this node. If the node is not a member yet, waits for that until the
+    /// request timeout.
+    ///
+    /// # Errors
+    ///
+    /// [`Rejection::NoLeader`] after the timeout, and [`Rejection::Stopped`] if the node stopped
+    /// without becoming a member.
+    pub async fn client(&self) -> Result<&Client<M>, ClientError> {
+        if let Some(running) = self.state.running.get() {
+            return Ok(&running.client);
+        }
+        match timeout(self.state.request_timeout, self.state.started()).await {
+            Ok(Ok(running)) => Ok(&running.client),
+            Ok(Err(_)) => Err(ClientError::Rejected(Rejection::Stopped)),
+            Err(_) => Err(ClientError::Rejected(Rejection::NoLeader)),
+        }
+    }
+
+    /// Returns the low-level node, for snapshots, backups and command levels. It is `None` until
+    /// this node is a member, which it is once [`Service::ready`] has returned.
+    pub fn node(&self) -> Option<&Node<M>> {
+        self.state.node()
+    }
+
+    /// Returns this node's replica id, once it is a member. A node that lost its directory gets a
+    /// new one.
+    pub fn id(&self) -> Option<ReplicaId> {
+        self.state.format.get().map(|format| format.replica)
+    }
+
+    /// Returns the leader's id, if one is known. It may have changed by the time it is used.
+    pub fn leader(&self) -> Option<ReplicaId> {
+        self.node()?.watch().borrow().leader.map(Ballot::leader)
+    }
+
+    /// Returns the newest membership that this node knows, once it is a member.
+    pub fn membership(&self) -> Option<Membership> {
+        self.node().map(Node::membership)
+    }
+
+    /// Returns the replica's status, once this node is a member.
+    pub fn status(&self) -> Option<NodeStatus> {
+        self.node().map(Node::status)
+    }
+
+    /// Renders the node's metrics as Prometheus text, to be served as
+    /// [`crate::metrics::CONTENT_TYPE`]. Until the node is a member there is only `paxos_ready`.
+    pub fn prometheus(&self) -> String {
+        format!(
+            "# HELP paxos_ready Whether the node serves requests.\n\
+             # TYPE paxos_ready gauge\npaxos_ready {}\n{}",
+            u8::from(self.health().is_ready()),
+            self.node().map(Node::prometheus).unwrap_or_default()
+        )
+    }
+
+    /// Runs `task` whenever this node is the leader, and cancels it when the leadership ends.
+    ///
+    /// Each leadership gets a new future, which starts once this node's state includes every
+    /// earlier command. It is cancelled by being dropped at an `await`, also at shutdown. If it
+    /// returns or panics, it is not run again until the next leadership.
+    ///
+    /// A deposed leader may not know it yet, so two nodes can briefly run the task at once. Commands
+    /// are safe from that, because the state machine orders them. For effects elsewhere, pass
+    /// [`Leading::token`] along.
+    ///
+    /// A clone of the node inside `task` keeps the node running until [`Service::shutdown`].
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # fn run<A: paxos::App<Command = ()>>(node: paxos::AppNode<A>) {
+    /// let handle = node.clone();
+    /// node.while_leading(move |leading| {
+    ///     let node = handle.clone();
+    ///     async move {
+    ///         println!("leading with token {}", leading.token());
+    ///         loop {
+    ///             tokio::time::sleep(Duration::from_secs(1)).await;
+    ///             if let Err(error) = node.execute(()).await {
+    ///                 println!("the tick failed: {error}");
+    ///             }
+    ///         }
+    ///     }
+    /// });
+    /// # }
+    /// ```
+    pub fn while_leading<F>(&self, task: impl FnMut(Leading) -> F + Send + 'static) -> LeaderTask
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        leading::spawn(Arc::clone(&self.state), task)
+    }
+
+    /// Changes the membership, on whichever node is the leader. See [`Node::reconfigure`].
+    ///
+    /// New nodes join by themselves, so this is mostly for [`Change::Remove`], after which the
+    /// removed node stops.
+    ///
+    /// # Errors
+    ///
+    /// The error says whether the change may have been made.
+    pub async fn reconfigure(&self, change: Change) -> Result<Changed, OperationError> {
+        forward::reconfigure(&self.state, change).await
+    }
+
+    /// Makes `to` the leader, or the best other voter if it is `None`, and returns the new leader's
+    /// ballot. Works on any node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no leader, or the target is not a connected voter that has caught up.
+    pub async fn transfer(&self, to: Option<ReplicaId>) -> Result<Ballot, OperationError> {
+        forward::transfer(&self.state, to).await
+    }
+
+    /// Stops the node gracefully, as [`Node::shutdown`] does: a leader first transfers leadership.
+    /// When it returns, the directory and the port are free. Any clone may call it, more than once.
+    ///
+    /// # Errors
+    ///
+    /// Returns the cause if the node had stopped for another reason.
+    pub async fn shutdown(&self) -> Result<(), ServiceError> {
+        self.state.closing.send_replace(true);
+        let error = self.stopped().await;
+        if matches!(error, ServiceError::Stopped(StopReason::Shutdown)) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    }
+
+    /// Waits until the node has stopped, and returns why. A node stops by itself if its disk fails,
+    /// `apply` panics or it is removed from the cluster; the program should then exit. Cancel safe.
+    pub async fn stopped(&self) -> ServiceError {
+        self.state.stopped().await
+    }
+}
+
+impl<M> Service<M>
+where
+    M: StateMachine,
+    M::Query: DeserializeOwned,
+    M::Answer: Serialize,
+{
+    /// Serves the clients of [`super::connect_machine`] on the peers' port, until the node stops.
+    /// [`super::open`] does this already. Further calls do nothing.
+    pub fn serve_clients(&self) {
+        let (sender, links) = mpsc::channel(CLIENT_BACKLOG);
+        if self.state.clients.set(sender).is_err() {
+            return;
+        }
+        let state = Arc::clone(&self.state);
+        tokio::spawn(async move {
+            let Ok(running) = state.started().await else { return };
+            match running.node.serve(ClientQueue(links), state.remote.clone()) {
+                Ok(_serving) => drop(state.stopped().await),
+                Err(error) => tracing::error!(%error, "cannot serve remote clients"),
+            }
+        });
+    }
+}

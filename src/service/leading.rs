@@ -1,0 +1,92 @@
+//! Runs a task only while this node is the leader.
+
+use core::time::Duration;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use paxos_core::ballot::Ballot;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+use crate::error::panic_message;
+use crate::machine::StateMachine;
+use crate::service::state::{Running, State};
+use crate::status::Leadership;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// One period in which this node is the leader. See [`super::Service::while_leading`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Leading(Ballot);
+
+impl Leading {
+    /// Returns the fencing token, which is higher for every later leadership of this cluster.
+    ///
+    /// Send it with each write to another system, and have that system reject tokens below the
+    /// highest that it has seen. Tokens start over in a cluster that was recovered from a survivor
+    /// or a backup.
+    pub fn token(self) -> u64 {
+        self.0.round().saturating_mul(1 << 16).saturating_add(self.0.leader().number().into())
+    }
+
+    /// Returns the leader's ballot.
+    pub fn ballot(self) -> Ballot {
+        self.0
+    }
+}
+
+/// A task registered with [`super::Service::while_leading`]. Dropping this does not cancel it.
+#[derive(Debug)]
+pub struct LeaderTask(AbortHandle);
+
+impl LeaderTask {
+    /// Cancels the task, now and for later leaderships.
+    pub fn cancel(&self) {
+        self.0.abort();
+    }
+}
+
+pub(super) fn spawn<M: StateMachine, F: Future<Output = ()> + Send + 'static>(
+    state: Arc<State<M>>,
+    task: impl FnMut(Leading) -> F + Send + 'static,
+) -> LeaderTask {
+    let run = async move {
+        let Ok(running) = state.started().await else { return };
+        tokio::select! {
+            biased;
+            () = state.closing() => {}
+            _ = state.stopped() => {}
+            () = follow(running, task) => {}
+        }
+    };
+    LeaderTask(tokio::spawn(run).abort_handle())
+}
+
+async fn follow<M: StateMachine, F: Future<Output = ()>>(
+    Running { node, client }: &Running<M>,
+    mut task: impl FnMut(Leading) -> F,
+) {
+    let mut leadership = node.leadership();
+    loop {
+        let current = *leadership.borrow_and_update();
+        let work = async {
+            if let Leadership::Leads(ballot) = current {
+                while client.barrier().await.is_err() {
+                    sleep(RETRY_PAUSE).await;
+                }
+                let work = AssertUnwindSafe(async { task(Leading(ballot)).await });
+                if let Err(panic) = work.catch_unwind().await {
+                    tracing::error!(message = panic_message(&*panic), "a leader's task panicked");
+                }
+            }
+            core::future::pending::<()>().await;
+        };
+        let ended = async { drop(leadership.wait_for(|now| *now != current).await) };
+        tokio::select! {
+            biased;
+            () = ended => {}
+            () = work => {}
+        }
+    }
+}

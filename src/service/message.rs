@@ -1,0 +1,181 @@
+//! The requests and responses of control connections (docs/formats/control.md).
+//!
+//! A connection carries one request and one response, each a length and that many bytes of CBOR.
+
+use core::future::poll_fn;
+use core::time::Duration;
+use std::io;
+
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::{ClusterId, ReplicaId};
+use paxos_core::membership::{Change, KeyPin, Membership};
+use paxos_core::port::ClientLink;
+use paxos_transport_quic::ControlEndpoint;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::service::error::OperationError;
+use crate::status::Changed;
+
+/// The size limit of a message: more than the largest membership needs.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// The nesting limit of a message.
+const NESTING_MAX: usize = 32;
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) enum Request {
+    /// Asks for a [`Description`]. A member gives its own address, so that an empty node learns of
+    /// the cluster.
+    Describe { member: Option<String> },
+    /// Asks the leader to add the empty node that has this key and listens at this address.
+    Join { address: String, key: KeyPin },
+    /// Asks the leader for a membership change.
+    Change(Change),
+    /// Asks the leader to transfer leadership, to the best voter if none is named.
+    Transfer(Option<ReplicaId>),
+    /// Continues the connection with the client protocol, if the node runs this replica.
+    Client(ReplicaId),
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) enum Response {
+    Description(Box<Description>),
+    /// The answer to `Join` and `Client`.
+    Accepted,
+    Changed(Changed),
+    Transferred(Ballot),
+    Failed(OperationError),
+}
+
+/// What a node says about itself.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Description {
+    /// Drawn at each start. By it a node recognizes which address is its own.
+    pub(super) process: u64,
+    /// The key in its directory.
+    pub(super) key: KeyPin,
+    pub(super) codec: String,
+    pub(super) standing: Standing,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Standing {
+    /// No replica has ever run with this key.
+    Empty {
+        /// Its list of peers, sorted.
+        founders: Vec<String>,
+        /// Whether it has run long enough for any members to have contacted it.
+        has_waited: bool,
+        /// The address of a member that has contacted it and is not among its peers.
+        contact: Option<String>,
+    },
+    Member(View),
+}
+
+/// A member's view of its cluster.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct View {
+    pub(super) cluster: ClusterId,
+    pub(super) replica: ReplicaId,
+    /// The newest membership that it knows.
+    pub(super) membership: Membership,
+    pub(super) leader: Option<ReplicaId>,
+}
+
+impl Description {
+    pub(super) fn view(&self) -> Option<&View> {
+        match &self.standing {
+            Standing::Member(view) => Some(view),
+            Standing::Empty { .. } => None,
+        }
+    }
+}
+
+/// The result of asking a node for its description. The error is a clause about that node.
+pub(super) type Probe = Result<Description, String>;
+
+/// Asks the node at `address` for its description, within a bounded time.
+pub(super) async fn describe(
+    endpoint: &ControlEndpoint,
+    address: &str,
+    member: Option<String>,
+) -> Probe {
+    let limit = endpoint.limits().handshake_timeout * 2;
+    match call(endpoint, address, &Request::Describe { member }, limit).await {
+        Ok((Response::Description(description), _)) => Ok(*description),
+        other => Err(failure(other).to_string()),
+    }
+}
+
+/// Sends a request and returns the response and the open connection.
+///
+/// Fails as [`OperationError::Unavailable`] if the request was certainly not sent, and with the
+/// other side's error if it answers with one.
+pub(super) async fn call(
+    endpoint: &ControlEndpoint,
+    address: &str,
+    request: &Request,
+    limit: Duration,
+) -> Result<(Response, Box<dyn ClientLink>), OperationError> {
+    let connected = timeout(endpoint.limits().handshake_timeout * 2, endpoint.connect(address));
+    let mut link = match connected.await {
+        Ok(Ok(link)) => link,
+        Ok(Err(error)) => return Err(OperationError::Unavailable(error.to_string())),
+        Err(_) => return Err(OperationError::Unavailable("timed out connecting".to_owned())),
+    };
+    let exchange = async {
+        write(&mut *link, request).await?;
+        read(&mut *link).await
+    };
+    match timeout(limit, exchange).await {
+        Ok(Ok(Response::Failed(error))) => Err(error),
+        Ok(Ok(response)) => Ok((response, link)),
+        Ok(Err(error)) => Err(OperationError::Unknown(error.to_string())),
+        Err(_) => Err(OperationError::Unknown(format!("no answer within {limit:?}"))),
+    }
+}
+
+/// Returns the error of a call that did not end with the response that its request succeeds with.
+pub(super) fn failure<T>(outcome: Result<T, OperationError>) -> OperationError {
+    let mismatch = || OperationError::Unknown("the answer does not match the request".to_owned());
+    outcome.err().unwrap_or_else(mismatch)
+}
+
+pub(super) async fn write(link: &mut dyn ClientLink, message: &impl Serialize) -> io::Result<()> {
+    let mut bytes = vec![0; 4];
+    ciborium::into_writer(message, &mut bytes).map_err(io::Error::other)?;
+    let length = u32::try_from(bytes.len() - 4).map_err(io::Error::other)?;
+    bytes[..4].copy_from_slice(&length.to_le_bytes());
+    let mut rest = &bytes[..];
+    while !rest.is_empty() {
+        rest = &rest[poll_fn(|cx| link.poll_write(cx, rest)).await?..];
+    }
+    Ok(())
+}
+
+/// Reads exactly one message, so that the link can go on with another protocol.
+pub(super) async fn read<T: DeserializeOwned>(link: &mut dyn ClientLink) -> io::Result<T> {
+    let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+    let prefix = read_exact(link, 4).await?.try_into().expect("four bytes were read");
+    let length = u32::from_le_bytes(prefix) as usize;
+    if length > MESSAGE_BYTES_MAX {
+        return Err(invalid(format!("a message of {length} bytes exceeds {MESSAGE_BYTES_MAX}")));
+    }
+    let bytes = read_exact(link, length).await?;
+    ciborium::de::from_reader_with_recursion_limit(&bytes[..], NESTING_MAX).map_err(|error| {
+        invalid(format!("a message is malformed, or from a newer release: {error:?}"))
+    })
+}
+
+async fn read_exact(link: &mut dyn ClientLink, length: usize) -> io::Result<Vec<u8>> {
+    let (mut bytes, mut buffer) = (Vec::new(), [0; 1024]);
+    while bytes.len() < length {
+        let wanted = buffer.len().min(length - bytes.len());
+        match poll_fn(|cx| link.poll_read(cx, &mut buffer[..wanted])).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => bytes.extend_from_slice(&buffer[..count]),
+        }
+    }
+    Ok(bytes)
+}

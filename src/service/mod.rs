@@ -1,0 +1,135 @@
+//! The high-level API: a node that sets up its own directory, keys and membership.
+//!
+//! [`open`] runs an [`App`], and [`open_machine`] any [`StateMachine`]. Every replica makes the
+//! same call with the same peers and credentials:
+//!
+//! | The directory | The peers | The node |
+//! |---|---|---|
+//! | holds a replica | anything | restarts it |
+//! | is empty | are all empty, and list the same peers | founds a cluster with them |
+//! | is empty | include a member of a cluster | joins under a new id, and replaces the member that had its address |
+//! | is empty | anything else | waits, and logs why |
+//!
+//! [`connect`] uses the same settings in a program that runs no replica. docs/deployment.md covers
+//! running a cluster, and docs/protocol.md §20 has the safety argument.
+
+mod admit;
+mod app_client;
+mod app_node;
+mod bootstrap;
+mod connector;
+mod credentials;
+mod directory;
+mod error;
+mod forward;
+mod handle;
+mod health;
+mod leading;
+mod message;
+mod plan;
+mod restore;
+mod runner;
+mod server;
+mod state;
+
+pub use self::app_client::AppClient;
+pub use self::app_node::AppNode;
+pub use self::error::{OperationError, ServiceError};
+pub use self::handle::Service;
+pub use self::health::Health;
+pub use self::leading::{LeaderTask, Leading};
+pub use self::restore::restore;
+use crate::app::{App, Replicated};
+use crate::machine::StateMachine;
+use crate::remote::client::RemoteClient;
+use crate::settings::Settings;
+
+/// Starts a replica of `state`, which must be the same initial value on every replica and at every
+/// start. The node rebuilds the current state from its directory.
+///
+/// This does not wait for other nodes: use [`Service::ready`] for that. The node reports what it is
+/// waiting for through `tracing` and in [`Service::health`]. Call it in a tokio runtime with I/O
+/// and time enabled.
+///
+/// # Example
+///
+/// ```no_run
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Guests(Vec<String>);
+///
+/// impl paxos::App for Guests {
+///     type Command = String;
+///     type Reply = usize;
+///
+///     fn apply(&mut self, _: &paxos::Context, name: String) -> usize {
+///         self.0.push(name);
+///         self.0.len()
+///     }
+/// }
+///
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// // Reads PAXOS_DIR, PAXOS_PEERS and PAXOS_SECRET.
+/// let node = paxos::open(paxos::Settings::from_env()?, Guests::default()).await?;
+/// node.ready().await?;
+/// let place = node.execute("Ada".to_owned()).await?;
+/// let count = node.read(|guests| guests.0.len()).await?;
+/// assert!(count >= place);
+/// node.shutdown().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// Fails if a setting is missing or invalid, the port is in use, or the directory is in use,
+/// damaged, or was created with another codec or secret.
+pub async fn open<A: App>(settings: Settings, state: A) -> Result<AppNode<A>, ServiceError> {
+    let machine = Replicated::new(state);
+    let queries = machine.queries();
+    let service = open_machine(settings, machine).await?;
+    service.serve_clients();
+    Ok(AppNode::new(service, queries))
+}
+
+/// Like [`open`], for a [`StateMachine`]. Remote clients are refused until
+/// [`Service::serve_clients`] is called.
+///
+/// # Errors
+///
+/// As [`open`].
+pub async fn open_machine<M: StateMachine>(
+    settings: Settings,
+    machine: M,
+) -> Result<Service<M>, ServiceError> {
+    let (state, runner) = runner::start(settings, machine).await?;
+    Ok(Service::new(state, runner))
+}
+
+/// Connects to a cluster of `A` from a program that runs no replica.
+///
+/// Only the peers, the credentials and the codec of `settings` are needed. One reachable peer is
+/// enough: the client learns the other members from it, and follows membership changes.
+///
+/// # Errors
+///
+/// Fails if a setting is missing, the cluster uses another codec, or no member answers within the
+/// request timeout.
+pub async fn connect<A: App>(settings: Settings) -> Result<AppClient<A>, ServiceError> {
+    connect_machine(settings).await.map(AppClient::new)
+}
+
+/// Like [`connect`], for a [`StateMachine`] whose nodes call [`Service::serve_clients`].
+///
+/// # Errors
+///
+/// As [`connect`].
+pub async fn connect_machine<M: StateMachine>(
+    settings: Settings,
+) -> Result<RemoteClient<M>, ServiceError> {
+    connector::connect(settings).await
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,338 @@
+//! Decides, without I/O, what an empty node does next: found a cluster, join one, or wait.
+//!
+//! docs/protocol.md §20 states the rules and why they are safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
+
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
+use paxos_core::membership::{KeyPin, Member, Membership};
+use paxos_core::port::Format;
+use paxos_transport_quic::listen_address;
+use ring::digest::{Context, SHA256};
+
+use crate::service::message::{Description, Probe, Standing, View};
+
+/// The answers of one round of probes, by address.
+pub(super) type Round = BTreeMap<String, Probe>;
+
+/// An empty node's next step.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum Step {
+    /// Probe again at once.
+    Probe,
+    /// Probe again after a pause. Holds the reason, for the log.
+    Wait(String),
+    /// Ask the leader, at the first address, to add this node with the second.
+    Join { leader: String, address: String },
+    /// Create the replica.
+    Format(Format),
+    /// Give up: the cluster uses this other codec.
+    WrongCodec(String),
+}
+
+/// An empty node's settings, and its memory from one round to the next.
+#[derive(Clone, Debug)]
+pub(super) struct Planner {
+    process: u64,
+    key: KeyPin,
+    codec: String,
+    /// The configured peers, sorted.
+    founders: Vec<String>,
+    listen: String,
+    advertise: Option<String>,
+    /// The addresses of the members that the last round named.
+    members: BTreeSet<String>,
+    /// The cluster that the previous round would have founded.
+    proposed: Option<Format>,
+}
+
+/// Returns the form in which addresses are compared and stored.
+pub(super) fn canonical(address: &str) -> String {
+    address.parse().map_or_else(|_| address.to_ascii_lowercase(), |at: SocketAddr| at.to_string())
+}
+
+impl Planner {
+    pub(super) fn new(own: &Description, listen: &str, advertise: Option<&str>) -> Self {
+        let Standing::Empty { founders, .. } = &own.standing else {
+            unreachable!("only an empty node plans");
+        };
+        Self {
+            process: own.process,
+            key: own.key,
+            codec: own.codec.clone(),
+            founders: founders.clone(),
+            listen: canonical(listen),
+            advertise: advertise.map(canonical),
+            members: BTreeSet::new(),
+            proposed: None,
+        }
+    }
+
+    /// Returns the address that is this node's by configuration.
+    pub(super) fn advertised(&self) -> Option<&str> {
+        self.advertise.as_deref()
+    }
+
+    /// Returns the addresses to probe in the next round.
+    pub(super) fn addresses(&self) -> BTreeSet<String> {
+        self.founders.iter().chain(&self.members).cloned().collect()
+    }
+
+    /// Decides the next step. The probes of `round` must have started after the previous call.
+    pub(super) fn step(&mut self, round: &Round) -> Step {
+        let proposed = self.proposed.take();
+        let members: Vec<_> = answers(round).filter(|(_, node)| node.view().is_some()).collect();
+        if !members.is_empty() {
+            return self.toward_cluster(round, &members);
+        }
+        match self.propose(round) {
+            // Rule J1.
+            Ok(format) if proposed.as_ref() == Some(&format) => Step::Format(format),
+            Ok(format) => {
+                self.proposed = Some(format);
+                Step::Probe
+            }
+            Err(reason) => Step::Wait(reason),
+        }
+    }
+
+    /// Returns the cluster that the founders would form, or the reason why they cannot.
+    fn propose(&self, round: &Round) -> Result<Format, String> {
+        let mut founders: Vec<(&String, KeyPin)> = Vec::new();
+        let mut obstacles = Vec::new();
+        for address in &self.founders {
+            match self.founder(address, round, &founders) {
+                Ok(key) => founders.push((address, key)),
+                Err(why) => obstacles.push(format!("{address}: {why}")),
+            }
+        }
+        if !obstacles.is_empty() {
+            return Err(format!(
+                "found no cluster to join, and a new one needs all listed peers; {}",
+                obstacles.join("; ")
+            ));
+        }
+        let is_own = |(address, _): &(&String, _)| self.is_own(round, address);
+        let place = founders.iter().position(is_own).ok_or(
+            "this node is not among the listed peers, so it joins once they have founded a cluster",
+        )?;
+        let id = |place: usize| ReplicaId::new(place as u16 + 1);
+        let member = |(place, (address, key)): (usize, &(&String, KeyPin))| Member {
+            id: id(place),
+            addresses: vec![(*address).clone()],
+            keys: vec![*key],
+        };
+        let membership = Membership::majority(founders.iter().enumerate().map(member).collect());
+        let membership = membership.map_err(|error| error.to_string())?;
+        let (cluster, group) = (cluster_of(&founders), GroupId::default());
+        Ok(Format { cluster, group, replica: id(place), membership })
+    }
+
+    /// Returns a founder's key if it agrees to found, or else the obstacle.
+    fn founder(
+        &self,
+        address: &str,
+        round: &Round,
+        others: &[(&String, KeyPin)],
+    ) -> Result<KeyPin, String> {
+        let node = round.get(address).ok_or("it was not asked")?.as_ref()?;
+        let Standing::Empty { founders, has_waited, contact } = &node.standing else {
+            unreachable!("a round with a member founds nothing");
+        };
+        if let Some((other, _)) = others.iter().find(|(_, key)| *key == node.key) {
+            Err(format!("it is the same node as {other}, or a copy of its directory"))
+        } else if *founders != self.founders {
+            Err(format!("its list of peers differs: {}", founders.join(",").escape_debug()))
+        } else if node.codec != self.codec {
+            Err(format!("its codec differs: {:?}", node.codec))
+        } else if let Some(contact) = contact {
+            Err(format!(
+                "a member of an existing cluster contacted it from {}. Start that member if it is \
+                 down; if its data is obsolete, restart {address} to found a new, empty cluster",
+                contact.escape_debug()
+            ))
+        } else if !has_waited {
+            Err("it has only just started".to_owned())
+        } else {
+            Ok(node.key)
+        }
+    }
+
+    /// Decides how to become a member of the cluster that `members` belong to.
+    fn toward_cluster(&mut self, round: &Round, members: &[(&String, &Description)]) -> Step {
+        let views = || members.iter().filter_map(|(at, node)| Some((*at, node.view()?)));
+        let (at, newest) =
+            views().max_by_key(|(_, view)| view.membership.epoch()).expect("there is a member");
+        if let Some((other_at, other)) = views().find(|(_, view)| view.cluster != newest.cluster) {
+            return Step::Wait(format!(
+                "the peers belong to different clusters: {at} to {}, and {other_at} to {}; correct \
+                 the list of peers, or stop the nodes of the cluster that is obsolete",
+                newest.cluster, other.cluster
+            ));
+        }
+        if let Some((_, node)) = members.iter().find(|(_, node)| node.codec != self.codec) {
+            return Step::WrongCodec(node.codec.clone());
+        }
+        let is_copy = |node: &Description| node.key == self.key && node.process != self.process;
+        if let Some((at, _)) = answers(round).find(|(_, node)| is_copy(node)) {
+            return Step::Wait(format!(
+                "this directory is a copy of the one at {at}; delete it, and start again"
+            ));
+        }
+        let membership = &newest.membership;
+        // Rule J3.
+        if let Some(own) = membership.members().find(|member| member.keys.contains(&self.key)) {
+            let (cluster, group) = (newest.cluster, GroupId::default());
+            let membership = membership.clone();
+            return Step::Format(Format { cluster, group, replica: own.id, membership });
+        }
+        let addresses = membership.members().flat_map(|member| &member.addresses);
+        self.members = addresses.map(|address| canonical(address)).collect();
+        if !self.members.iter().all(|address| round.contains_key(address)) {
+            return Step::Probe;
+        }
+        let leader = views().find(|(_, view)| view.leader == Some(view.replica));
+        match (leader, self.own_address(round)) {
+            (Some((leader, _)), Ok(address)) => Step::Join { leader: leader.clone(), address },
+            (Some(_), Err(reason)) => Step::Wait(reason),
+            (None, _) => Step::Wait(leaderless(newest, round, None)),
+        }
+    }
+
+    fn is_own(&self, round: &Round, address: &str) -> bool {
+        matches!(round.get(address), Some(Ok(node)) if node.process == self.process)
+    }
+
+    /// Returns the address to join with. A member's is preferred, so that the member is replaced.
+    fn own_address(&self, round: &Round) -> Result<String, String> {
+        let known = self.members.iter().chain(&self.advertise).chain(&self.founders);
+        let own: Vec<_> = known.filter(|address| self.is_own(round, address)).collect();
+        // A stale DNS record must not make this node replace a member that is only restarting.
+        let mut names = own.iter().filter(|address| listen_address(address) != ***address);
+        if let Some(first) = names.next()
+            && let Some(second) = names.find(|name| *name != first)
+        {
+            return Err(format!(
+                "both {first} and {second} lead to this node: a DNS record is out of date, or the \
+                 peers know this node under another name than its settings"
+            ));
+        }
+        if let Some(address) = own.first() {
+            return Ok((*address).clone());
+        }
+        if let Some(address) = &self.advertise {
+            return Err(format!("another node answers at {address}: correct `advertise`"));
+        }
+        let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
+        // A name that does not answer may be this node's, with a DNS record that is not there yet.
+        let may_be_own = |address: &&String| {
+            **address != self.listen
+                && address.parse::<SocketAddr>().is_err()
+                && port(address) == port(&self.listen)
+        };
+        let silent = round.iter().filter(|(_, probe)| probe.is_err()).map(|(address, _)| address);
+        let doubtful: Vec<_> = silent.filter(may_be_own).map(String::as_str).collect();
+        let is_wildcard = self.listen.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified());
+        if !is_wildcard && doubtful.is_empty() {
+            return Ok(self.listen.clone());
+        }
+        let unless = match doubtful[..] {
+            [] => String::new(),
+            _ => format!(", unless it is {}, which does not answer", doubtful.join(" or ")),
+        };
+        Err(format!(
+            "none of the peers' addresses leads to this node{unless}; add its address to the list \
+             of peers, or set `advertise` (PAXOS_ADVERTISE)"
+        ))
+    }
+}
+
+fn answers(round: &Round) -> impl Iterator<Item = (&String, &Description)> {
+    round.iter().filter_map(|(address, probe)| Some((address, probe.as_ref().ok()?)))
+}
+
+/// Derives the cluster id from the founders, so that they compute the same one. Rule J2.
+fn cluster_of(founders: &[(&String, KeyPin)]) -> ClusterId {
+    let mut hash = Context::new(&SHA256);
+    for (address, key) in founders {
+        hash.update(key);
+        hash.update(&(address.len() as u64).to_le_bytes());
+        hash.update(address.as_bytes());
+    }
+    let digest = hash.finish();
+    let (first, _) = digest.as_ref().split_first_chunk().expect("SHA-256 yields 32 bytes");
+    ClusterId::new(u128::from_le_bytes(*first))
+}
+
+/// Returns the voters whose address now leads to an empty node with another key.
+fn wiped<'a>(view: &'a View, round: &Round) -> Vec<&'a Member> {
+    let is_wiped = |voter: &&Member| {
+        let mut nodes = voter.addresses.iter().filter_map(|at| round.get(&canonical(at)));
+        nodes.any(|node| {
+            node.as_ref().is_ok_and(|node| node.view().is_none() && !voter.keys.contains(&node.key))
+        })
+    };
+    view.membership.voters().iter().filter(is_wiped).collect()
+}
+
+/// Returns whether so many voters are empty that the others can never elect a leader.
+pub(super) fn has_lost_quorum(view: &View, round: &Round) -> bool {
+    let wiped = wiped(view, round);
+    let rest = view.membership.voters_where(|id| wiped.iter().all(|voter| voter.id != id));
+    let quorums = view.membership.quorums();
+    !(quorums.is_prepare_quorum(rest) && quorums.is_accept_quorum(rest))
+}
+
+/// Returns a warning if the node at a member's address shows that this member, whose view is
+/// `own`, cannot reconnect without an operator.
+pub(super) fn estranged(own: &View, round: &Round) -> Option<String> {
+    let mut views = answers(round).filter_map(|(at, node)| Some((at, node.view()?)));
+    views.find_map(|(at, theirs)| {
+        let is_shared = |member: &Member| member.id != own.replica && own.membership.contains(member.id);
+        if theirs.cluster != own.cluster {
+            Some(format!(
+                "the node at {at} belongs to cluster {}, but this node to {}; keep the directories \
+                 of the cluster whose data you need, and start the other nodes with empty ones",
+                theirs.cluster, own.cluster
+            ))
+        } else if theirs.membership.epoch() > own.membership.epoch()
+            && !theirs.membership.members().any(is_shared)
+        {
+            Some(format!(
+                "every member that this node knows was replaced while it was down, as {at} reports; \
+                 delete this node's directory and start it again, and it rejoins"
+            ))
+        } else {
+            None
+        }
+    })
+}
+
+/// Explains why a cluster has no leader, and what to do. `dir` is the directory of the member that
+/// logs this, if one does.
+pub(super) fn leaderless(view: &View, round: &Round, dir: Option<&Path>) -> String {
+    let (cluster, voters) = (view.cluster, view.membership.voters());
+    if has_lost_quorum(view, round) {
+        let wiped = wiped(view, round);
+        let addresses = wiped.iter().flat_map(|voter| &voter.addresses).map(String::as_str);
+        let dir = dir.map_or("DIR".into(), Path::to_string_lossy);
+        return format!(
+            "cluster {cluster} has lost its quorum and serves nothing: {} of its {} voters have an \
+             empty directory ({}). To recover, put their directories back. If those are gone, stop \
+             a node that still has its data, run `paxosctl recover {dir}` on its directory and \
+             start it again. Writes that it lacks are lost. Every other node then joins it with an \
+             empty directory",
+            wiped.len(),
+            voters.len(),
+            addresses.collect::<Vec<_>>().join(", ")
+        );
+    }
+    let failures = round.iter().filter_map(|(at, probe)| Some((at, probe.as_ref().err()?)));
+    let failures: Vec<_> = failures.map(|(address, why)| format!("; {address}: {why}")).collect();
+    format!("cluster {cluster} has no leader that could add this node{}", failures.concat())
+}
+
+#[cfg(test)]
+mod tests;

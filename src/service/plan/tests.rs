@@ -1,0 +1,278 @@
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+use paxos_core::membership::Change;
+use paxos_core::sim::Rng;
+
+use super::*;
+use crate::service::admit::next_change;
+
+const PEERS: [&str; 3] = ["a:1", "b:1", "c:1"];
+
+fn empty_listing(key: u8, peers: &[&str]) -> Description {
+    let founders = peers.iter().map(|peer| (*peer).to_owned()).collect();
+    let standing = Standing::Empty { founders, has_waited: true, contact: None };
+    Description { process: key.into(), key: [key; 32], codec: "cbor".into(), standing }
+}
+
+fn empty(key: u8) -> Description {
+    empty_listing(key, &PEERS)
+}
+
+fn member_of(format: &Format, key: u8, leader: Option<u16>) -> Description {
+    let Format { cluster, replica, membership, .. } = format.clone();
+    let view = View { cluster, replica, membership, leader: leader.map(ReplicaId::new) };
+    Description { standing: Standing::Member(view), ..empty(key) }
+}
+
+fn round(probes: [Option<Description>; 3]) -> Round {
+    let probe = |found: Option<Description>| found.ok_or_else(|| "no answer".to_owned());
+    PEERS.map(str::to_owned).into_iter().zip(probes.map(probe)).collect()
+}
+
+fn planner(key: u8) -> Planner {
+    Planner::new(&empty(key), "[::]:1", None)
+}
+
+/// Returns the format that founder `key` of keys 1, 2 and 3 decides on.
+fn founded(key: u8) -> Format {
+    let (mut planner, all) = (planner(key), round([1, 2, 3].map(|key| Some(empty(key)))));
+    assert_eq!(planner.step(&all), Step::Probe, "one round is not enough");
+    let Step::Format(format) = planner.step(&all) else { panic!("two equal rounds found") };
+    format
+}
+
+/// Returns the step after as many rounds as the planner asks for.
+fn settled(planner: &mut Planner, round: &Round) -> Step {
+    (0..3).map(|_| planner.step(round)).find(|step| *step != Step::Probe).unwrap()
+}
+
+#[track_caller]
+fn assert_waits(step: &Step, expected: &str) {
+    assert!(matches!(step, Step::Wait(reason) if reason.contains(expected)), "{step:?}");
+}
+
+/// **J2** The cluster id, the replica ids and the first membership are a function of the founders'
+/// addresses and keys.
+#[test]
+fn j2_founders_derive_one_cluster_and_distinct_ids() {
+    let formats = [1, 2, 3].map(founded);
+    assert_eq!(formats.each_ref().map(|format| format.replica.number()), [1, 2, 3]);
+    for format in &formats {
+        assert_eq!(
+            (format.cluster, &format.membership),
+            (formats[0].cluster, &formats[0].membership)
+        );
+    }
+    let other_keys = round([1, 2, 9].map(|key| Some(empty(key))));
+    let Step::Format(other) = settled(&mut planner(1), &other_keys) else { panic!("it founds") };
+    assert_ne!(other.cluster, formats[0].cluster);
+}
+
+#[test]
+fn names_the_founder_that_is_missing_or_differs() {
+    let standing = |has_waited, contact: Option<&str>| {
+        let (founders, contact) = (PEERS.map(Into::into).into(), contact.map(Into::into));
+        Some(Description {
+            standing: Standing::Empty { founders, has_waited, contact },
+            ..empty(3)
+        })
+    };
+    for (third, expected) in [
+        (None, "c:1: no answer"),
+        (Some(empty_listing(3, &["a:1", "c:1"])), "c:1: its list of peers differs: a:1,c:1"),
+        (Some(Description { codec: "postcard".into(), ..empty(3) }), "c:1: its codec differs"),
+        (Some(Description { process: 9, ..empty(2) }), "c:1: it is the same node as b:1"),
+        (standing(false, None), "c:1: it has only just started"),
+        (standing(true, Some("d:1")), "c:1: a member of an existing cluster contacted it from d:1"),
+    ] {
+        let round = round([Some(empty(1)), Some(empty(2)), third]);
+        assert_waits(&settled(&mut planner(1), &round), expected);
+    }
+    let all = round([1, 2, 3].map(|key| Some(empty(key))));
+    assert_waits(&settled(&mut planner(4), &all), "not among the listed peers");
+}
+
+/// **J3** An empty node whose key is in a member's membership creates its replica with that
+/// membership, under the id that the key has there.
+#[test]
+fn j3_founder_adopts_the_cluster_that_pins_its_key() {
+    let round = round([Some(member_of(&founded(1), 1, None)), Some(empty(2)), None]);
+    assert_eq!(planner(2).step(&round), Step::Format(founded(2)));
+}
+
+#[test]
+fn wiped_node_joins_through_the_leader_with_its_old_address() {
+    let (first, second) = (member_of(&founded(1), 1, Some(2)), member_of(&founded(2), 2, Some(2)));
+    let round = round([Some(first), Some(second), Some(empty(7))]);
+    let join = |address: &str| Step::Join { leader: "b:1".into(), address: address.into() };
+    assert_eq!(settled(&mut planner(7), &round), join("c:1"));
+    assert_waits(&settled(&mut planner(8), &round), "set `advertise`");
+    assert_eq!(
+        settled(&mut Planner::new(&empty(8), "10.0.0.4:1", None), &round),
+        join("10.0.0.4:1")
+    );
+}
+
+#[test]
+fn does_not_join_as_an_extra_member_while_a_silent_name_may_be_its_own() {
+    let round = round([Some(member_of(&founded(1), 1, Some(1))), Some(empty(2)), None]);
+    let step = settled(&mut Planner::new(&empty(8), "10.0.0.3:1", None), &round);
+    assert_waits(&step, "unless it is c:1");
+}
+
+#[test]
+fn two_of_three_wiped_wait_and_explain_the_recovery() {
+    let survivor = Some(member_of(&founded(1), 1, None));
+    let wiped = round([survivor.clone(), Some(empty(7)), Some(empty(8))]);
+    assert_waits(&settled(&mut planner(7), &wiped), "paxosctl recover");
+    // The third voter may only be down, so a recovery would lose writes for nothing.
+    let down = round([survivor, Some(empty(7)), None]);
+    assert_waits(&settled(&mut planner(7), &down), "no leader that could add this node; c:1: no");
+}
+
+#[test]
+fn does_not_replace_a_member_whose_name_leads_here_beside_its_own() {
+    let mut round = round([Some(member_of(&founded(1), 1, Some(1))), Some(empty(8)), None]);
+    round.insert("d:1".into(), Ok(empty(8)));
+    let step = settled(&mut Planner::new(&empty(8), "[::]:1", Some("d:1")), &round);
+    assert_waits(&step, "both b:1 and d:1 lead to this node");
+}
+
+#[test]
+fn copy_of_a_members_directory_does_not_take_its_id() {
+    let original = Description { process: 9, ..member_of(&founded(1), 1, Some(1)) };
+    let round = round([Some(original), Some(empty(1)), None]);
+    assert_waits(&settled(&mut planner(1), &round), "a copy of the one at a:1");
+}
+
+#[test]
+fn member_reports_another_cluster_and_the_replacement_of_all_its_peers() {
+    let own = member_of(&founded(1), 1, None);
+    let warning = |theirs: &Format| {
+        estranged(own.view().unwrap(), &round([None, Some(member_of(theirs, 7, None)), None]))
+    };
+    assert_eq!(warning(&founded(2)), None);
+    let other = Format { cluster: ClusterId::new(5), ..founded(2) };
+    assert!(warning(&other).unwrap().contains("the node at b:1 belongs to cluster"));
+    let mut later = founded(2);
+    for (address, key) in [("b:1", 7), ("c:1", 8)] {
+        assert_eq!(warning(&later), None);
+        let change = next_change(&later.membership, address, [key; 32]).unwrap();
+        let joining = later.membership.changed(change).unwrap();
+        later.membership = joining.promoted(joining.joining()[0]).unwrap();
+    }
+    assert!(warning(&later).unwrap().contains("was replaced while it was down"));
+}
+
+#[test]
+fn joins_neither_of_two_clusters() {
+    let other = Format { cluster: ClusterId::new(5), ..founded(2) };
+    let (first, second) = (member_of(&founded(1), 1, Some(1)), member_of(&other, 2, Some(2)));
+    let round = round([Some(first), Some(second), Some(empty(7))]);
+    assert_waits(&settled(&mut planner(7), &round), "different clusters");
+}
+
+/// **J5** The leader gives a joining node an id above those of all members and former members, and
+/// proposes the change only if its membership is still the newest.
+#[test]
+fn j5_every_join_takes_an_id_above_all_earlier_ones() {
+    let mut membership = founded(1).membership;
+    let mut join = |address, key| {
+        let change = next_change(&membership, address, [key; 32]).unwrap();
+        membership = membership.changed(change.clone()).unwrap();
+        change
+    };
+    let new = |id, address: &str, key| Member {
+        id: ReplicaId::new(id),
+        addresses: vec![address.to_owned()],
+        keys: vec![[key; 32]],
+    };
+    let old = ReplicaId::new(3);
+    assert_eq!(join("c:1", 7), Change::Replace { old, new: new(4, "c:1", 7) });
+    // Replica 4 is wiped before its promotion.
+    assert_eq!(join("c:1", 8), Change::Remove(ReplicaId::new(4)));
+    assert_eq!(join("c:1", 8), Change::Replace { old, new: new(5, "c:1", 8) });
+    assert_eq!(join("d:1", 9), Change::AddVoter(new(6, "d:1", 9)));
+}
+
+/// One founder in the model of founding.
+struct Founder {
+    key: u8,
+    stored: Option<Format>,
+    planner: Planner,
+    round: Round,
+    /// Decided, but not yet durable.
+    decided: Option<Format>,
+}
+
+impl Founder {
+    fn start(key: u8, stored: Option<Format>) -> Self {
+        Self { key, stored, planner: planner(key), round: Round::new(), decided: None }
+    }
+
+    fn describe(&self) -> Description {
+        self.stored.as_ref().map_or_else(|| empty(self.key), |at| member_of(at, self.key, None))
+    }
+}
+
+/// Lets one founder make one probe, decide, or store its decision.
+fn advance(founders: &mut [Founder; 3], at: usize, rng: &mut Rng) {
+    let descriptions = founders.each_ref().map(Founder::describe);
+    let founder = &mut founders[at];
+    let unasked: Vec<_> = (0..3).filter(|peer| !founder.round.contains_key(PEERS[*peer])).collect();
+    if founder.stored.is_some() || founder.decided.is_some() {
+        founder.stored = founder.stored.take().or(founder.decided.take());
+    } else if !unasked.is_empty() {
+        let peer = unasked[rng.below(unasked.len() as u64) as usize];
+        founder.round.insert(PEERS[peer].to_owned(), Ok(descriptions[peer].clone()));
+    } else if let Step::Format(format) = founder.planner.step(&core::mem::take(&mut founder.round))
+    {
+        founder.decided = Some(format);
+    }
+}
+
+/// Interleaves the founders' steps with crashes and, if `wipes`, with lost directories. Checks that
+/// no cluster gets a majority while a directory remains that may hold the writes of another.
+fn run_founding(seed: u64, wipes: bool) -> [Founder; 3] {
+    let (mut rng, mut next_key) = (Rng::new(seed), 4);
+    let mut founders = [1, 2, 3].map(|key| Founder::start(key, None));
+    let mut served = BTreeSet::new();
+    for _ in 0..25 {
+        let at = rng.below(3) as usize;
+        match rng.below(8) {
+            0 => founders[at] = Founder::start(founders[at].key, founders[at].stored.take()),
+            1 if wipes => (founders[at], next_key) = (Founder::start(next_key, None), next_key + 1),
+            // Long turns let one founder finish while another is paused between two probes.
+            _ => (0..=rng.below(10)).for_each(|_| advance(&mut founders, at, &mut rng)),
+        }
+        let stored =
+            founders.iter().filter_map(|one| Some((one.key, one.stored.as_ref()?.cluster)));
+        let stored: Vec<_> = stored.collect();
+        let has_majority = |id| stored.iter().filter(|(_, cluster)| *cluster == id).count() >= 2;
+        served.extend(stored.iter().filter(|(_, cluster)| has_majority(*cluster)).copied());
+        let remaining = stored.iter().filter(|directory| served.contains(*directory));
+        let remaining: BTreeSet<_> = remaining.map(|(_, cluster)| cluster).collect();
+        assert!(remaining.len() <= 1, "seed {seed}: two clusters");
+    }
+    (0..60).for_each(|turn| advance(&mut founders, turn % 3, &mut rng));
+    founders
+}
+
+/// **J1** An empty node founds a cluster only after two consecutive rounds in which every listed
+/// peer was empty, listed the same peers, and had the same key both times.
+#[test]
+fn j1_no_second_cluster_while_a_directory_of_the_first_remains() {
+    (0..3000).for_each(|seed| drop(run_founding(seed, true)));
+}
+
+#[test]
+fn founding_completes_after_crashes_at_any_step() {
+    let expected = [1, 2, 3].map(|key| Some(founded(key)));
+    for seed in 0..500 {
+        assert_eq!(
+            run_founding(seed, false).map(|founder| founder.stored),
+            expected,
+            "seed {seed}"
+        );
+    }
+}

@@ -1,0 +1,332 @@
+//! The life cycle of a service: open the directory, find a cluster, run the replica, stop.
+
+use core::hash::BuildHasher as _;
+use core::time::Duration;
+use std::collections::BTreeSet;
+use std::hash::RandomState;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use futures::FutureExt as _;
+use paxos_core::ids::Epoch;
+use paxos_core::port::Format;
+use paxos_storage::Wal;
+use paxos_transport_quic::{
+    ClusterCredentials, ControlEndpoint, ControlListener, Identity, QuicError, QuicOptions,
+    QuicTransport, listen_address,
+};
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep};
+
+use crate::admin::{AdminOptions, AdminServing};
+use crate::codec::{Cbor, Postcard};
+use crate::error::{StartError, StopReason, panic_message};
+use crate::machine::StateMachine;
+use crate::node::Node;
+use crate::service::directory::{Directory, Record};
+use crate::service::error::ServiceError;
+use crate::service::forward::AdminForward;
+use crate::service::plan::{Planner, canonical};
+use crate::service::state::{Phase, Running, State};
+use crate::service::{bootstrap, credentials, server};
+use crate::settings::{AdminSocket, Codec, Settings, SettingsError};
+use crate::shared::Closing;
+
+/// The name under which `paxosctl` looks for the socket in a node's directory.
+const ADMIN_SOCKET: &str = "admin.sock";
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a starting node checks whether its port is free, and whether it has caught up.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// Time for the admin endpoint to report the change that removed this node.
+const LAST_ANSWER: Duration = Duration::from_millis(200);
+
+/// The contents of a directory, combined with the settings.
+struct Opened {
+    directory: Arc<Directory>,
+    key: Identity,
+    /// `None` if the directory holds no replica.
+    format: Option<Format>,
+    record: Record,
+}
+
+/// Owns what a service must release when it stops.
+struct Runner<M: StateMachine> {
+    state: Arc<State<M>>,
+    settings: Settings,
+    opened: Opened,
+    admin: Option<AdminServing>,
+    tasks: JoinSet<()>,
+    /// Declared last, so that the stop is announced after everything else is dropped.
+    end: End<M>,
+}
+
+/// Announces the stop when it is dropped, also if the runner's task is aborted.
+struct End<M: StateMachine> {
+    state: Arc<State<M>>,
+    error: ServiceError,
+}
+
+impl<M: StateMachine> Drop for End<M> {
+    fn drop(&mut self) {
+        if let Some(node) = self.state.node() {
+            node.shared().close(Closing::AtOnce);
+        }
+        self.state.endpoint.close();
+        self.state.phase.send_replace(Phase::Stopped(self.error.clone()));
+    }
+}
+
+/// Opens the directory and the port, starts the replica if there is one, and spawns the task that
+/// does the rest.
+pub(super) async fn start<M: StateMachine>(
+    settings: Settings,
+    machine: M,
+) -> Result<(Arc<State<M>>, AbortHandle), ServiceError> {
+    settings.check()?;
+    let given = settings.clone();
+    let (opened, credentials) = blocking(move || open_directory(&given)).await?;
+    let (endpoint, listener) = bind(&settings, &opened, &credentials).await?;
+    let state = Arc::new(new_state(&settings, &opened, endpoint));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(server::serve(Arc::clone(&state), listener));
+    let dir = opened.directory.path().to_owned();
+    tasks.spawn(bootstrap::contact_missing_members(Arc::clone(&state), dir));
+    if let Some(saved) = opened.record.credentials.clone() {
+        tasks.spawn(credentials::keep_current(credentials, saved, opened.key.clone()));
+    }
+    let error = ServiceError::Stopped(StopReason::RuntimeDropped);
+    let end = End { state: Arc::clone(&state), error };
+    let mut runner =
+        Runner { state: Arc::clone(&state), settings, opened, admin: None, tasks, end };
+    let mut machine = Some(machine);
+    if let Some(machine) = machine.take_if(|_| runner.opened.format.is_some()) {
+        let (directory, record) =
+            (Arc::clone(&runner.opened.directory), runner.opened.record.clone());
+        runner.start_replica(machine).await?;
+        // Only now, so that settings with which the replica cannot start are not remembered.
+        blocking(move || match directory.record()? {
+            Some(stored) if stored == record => Ok(()),
+            Some(_) | None => directory.update(&record),
+        })
+        .await?;
+    }
+    Ok((state, tokio::spawn(runner.run(machine)).abort_handle()))
+}
+
+/// Opens the port. Waits briefly for a node that was dropped in this process to release it.
+async fn bind(
+    settings: &Settings,
+    opened: &Opened,
+    credentials: &ClusterCredentials,
+) -> Result<(ControlEndpoint, ControlListener), QuicError> {
+    let listen = opened.record.listen.as_deref().expect("opening chooses the address");
+    let members = opened.format.iter().flat_map(|format| format.membership.members());
+    let mut peers = settings.peers.clone();
+    peers.extend(members.flat_map(|member| member.addresses.clone()));
+    let deadline = Instant::now() + BIND_TIMEOUT;
+    loop {
+        let limits = settings.network.clone();
+        match ControlEndpoint::bind(listen, &peers, &opened.key, credentials.clone(), limits) {
+            Err(QuicError::InUse { .. }) if Instant::now() < deadline => sleep(POLL_PAUSE).await,
+            bound => return bound,
+        }
+    }
+}
+
+fn new_state<M: StateMachine>(
+    settings: &Settings,
+    opened: &Opened,
+    endpoint: ControlEndpoint,
+) -> State<M> {
+    let founders: BTreeSet<_> = settings.peers.iter().map(|peer| canonical(peer)).collect();
+    State {
+        endpoint,
+        // `RandomState` is the standard library's only source of randomness.
+        process: RandomState::new().hash_one(0_u8),
+        key: opened.key.pin(),
+        codec: settings.codec.name(),
+        founders: founders.into_iter().collect(),
+        opened_at: Instant::now(),
+        request_timeout: settings.node.request_timeout,
+        operation_timeout: settings.node.request_timeout.saturating_mul(3),
+        remote: settings.remote.clone(),
+        format: opened.format.clone().map_or_else(OnceLock::new, OnceLock::from),
+        running: OnceLock::new(),
+        clients: OnceLock::new(),
+        contacts: Mutex::default(),
+        admitting: tokio::sync::Mutex::default(),
+        phase: watch::Sender::new(Phase::Waiting("looking for the peers".to_owned())),
+        closing: watch::Sender::new(false),
+    }
+}
+
+/// Locks and reads the directory, and checks the settings against it. Blocks on the disk.
+fn open_directory(settings: &Settings) -> Result<(Opened, ClusterCredentials), ServiceError> {
+    let path = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
+    let directory = Directory::lock(path)?;
+    let (stored, key, format) = if let Some(record) = directory.record()? {
+        let (key, format) = directory.replica()?;
+        (record, key, Some(format))
+    } else if settings.peers.is_empty() {
+        return Err(SettingsError::missing("peers").into());
+    } else {
+        (Record::default(), directory.pending_key()?, None)
+    };
+    let configured = settings.codec.name();
+    if let Some(found) = stored.codec.filter(|found| found != configured) {
+        let holder = format!("directory {}", path.display());
+        return Err(ServiceError::Codec { holder, found, configured });
+    }
+    let (credentials, saved) = credentials::resolve(settings, stored.credentials.as_ref(), &key)?;
+    if !credentials.is_node() {
+        let reason = "the certificate is a client's: a node's must allow serverAuth";
+        return Err(ServiceError::Credentials(reason.to_owned()));
+    }
+    let listen = match settings.listen.clone().or(stored.listen) {
+        Some(listen) => listen,
+        None => default_listen(settings, format.as_ref())?,
+    };
+    let record = Record {
+        codec: Some(configured.to_owned()),
+        listen: Some(listen),
+        credentials: Some(saved),
+    };
+    Ok((Opened { directory: Arc::new(directory), key, format, record }, credentials))
+}
+
+/// Returns the address to listen on if none is configured: all interfaces, at the peers' port.
+fn default_listen(settings: &Settings, format: Option<&Format>) -> Result<String, SettingsError> {
+    let own = format.and_then(|at| at.membership.members().find(|member| member.id == at.replica));
+    if let Some(address) = own.and_then(|own| own.addresses.first()) {
+        return Ok(listen_address(address));
+    }
+    let addresses = settings.advertise.as_ref().map_or(&settings.peers[..], core::slice::from_ref);
+    let mut ports = addresses.iter().filter_map(|at| Some(at.rsplit_once(':')?.1));
+    let port = ports.next().filter(|first| ports.all(|port| port == *first));
+    port.map(|port| format!("[::]:{port}")).ok_or_else(|| SettingsError::missing("listen"))
+}
+
+/// Runs disk work off the runtime's threads.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ServiceError> + Send + 'static,
+) -> Result<T, ServiceError> {
+    match spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(outcome) => outcome,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => Err(ServiceError::Stopped(StopReason::RuntimeDropped)),
+    }
+}
+
+impl<M: StateMachine> Runner<M> {
+    /// Runs until the service stops. `machine` is given if the replica has yet to be created.
+    async fn run(mut self, machine: Option<M>) {
+        // A state machine may panic while the node restores its snapshot.
+        let outcome = AssertUnwindSafe(self.work(machine)).catch_unwind().await;
+        let panicked = |panic: Box<_>| Ok(StopReason::Panicked(panic_message(&*panic)));
+        self.end.error = outcome.unwrap_or_else(panicked).map_or_else(
+            |error| {
+                tracing::error!(%error, "the node cannot start");
+                error
+            },
+            ServiceError::Stopped,
+        );
+        if let Some(node) = self.state.node() {
+            node.begin_shutdown();
+            node.stopped().await;
+        }
+        self.tasks.shutdown().await;
+    }
+
+    async fn work(&mut self, machine: Option<M>) -> Result<StopReason, ServiceError> {
+        let state = Arc::clone(&self.state);
+        if let Some(machine) = machine {
+            let listen = self.opened.record.listen.as_deref().expect("opening chooses the address");
+            tracing::info!(listen, peers = state.founders.join(","), "the directory is empty");
+            let planner =
+                Planner::new(&state.describe(), listen, self.settings.advertise.as_deref());
+            let format = tokio::select! {
+                format = bootstrap::find_cluster(&state, planner) => format?,
+                () = state.closing() => return Ok(StopReason::Shutdown),
+            };
+            self.create_replica(format).await?;
+            self.start_replica(machine).await?;
+        }
+        let running = state.started().await?;
+        let catching_up = catch_up(&state, running).then(|()| core::future::pending());
+        tokio::select! {
+            () = state.closing() => running.node.begin_shutdown(),
+            _ = running.node.stopped() => sleep(LAST_ANSWER).await,
+            () = catching_up => {}
+        }
+        Ok(running.node.stopped().await)
+    }
+
+    async fn create_replica(&mut self, format: Format) -> Result<(), ServiceError> {
+        let (directory, record) = (Arc::clone(&self.opened.directory), self.opened.record.clone());
+        let (options, stored) = (self.settings.wal.clone(), format.clone());
+        blocking(move || directory.create_replica((&stored, &record), options, |_| Ok(()))).await?;
+        let Format { cluster, replica, membership, .. } = &format;
+        let verb = if membership.epoch() == Epoch::FIRST { "founded" } else { "joined" };
+        tracing::info!("{verb} cluster {cluster} as {replica}");
+        self.state.format.set(format).expect("the replica is created once");
+        Ok(())
+    }
+
+    async fn start_replica(&mut self, machine: M) -> Result<(), ServiceError> {
+        let format = self.state.format.get().expect("the directory holds a replica");
+        let (log, stored, options) =
+            (self.opened.directory.log(), format.clone(), self.settings.wal.clone());
+        let open = move || Ok(Wal::open(log, &stored, options).map_err(StartError::Storage)?);
+        let storage = blocking(open).await?;
+        let links = QuicOptions::new(format, self.opened.key.clone()).control(&self.state.endpoint);
+        let builder = Node::builder()
+            .storage(storage)
+            .transport(QuicTransport::new(links)?)
+            .config(self.settings.config.clone())
+            .options(self.settings.node.clone());
+        let builder = match self.settings.codec {
+            Codec::Cbor => builder.codec(Cbor),
+            Codec::Postcard => builder.codec(Postcard),
+        };
+        let node = builder.start(machine).await?;
+        self.admin = self.serve_admin(&node).await?;
+        let running = Running { client: node.client(), node };
+        assert!(self.state.running.set(running).is_ok(), "the replica is started once");
+        self.state.phase.send_replace(Phase::CatchingUp);
+        Ok(())
+    }
+
+    /// Opens the admin socket. Only one that the settings name is required.
+    async fn serve_admin(&self, node: &Node<M>) -> Result<Option<AdminServing>, ServiceError> {
+        let (path, is_required) = match &self.settings.admin {
+            AdminSocket::Off => return Ok(None),
+            AdminSocket::InDir => (self.opened.directory.path().join(ADMIN_SOCKET), false),
+            AdminSocket::At(path) => (path.clone(), true),
+        };
+        let forward = Box::new(AdminForward(Arc::clone(&self.state)));
+        match node.serve_admin_with(AdminOptions::socket(path), Some(forward)).await {
+            Ok(serving) => Ok(Some(serving)),
+            Err(error) if is_required => Err(ServiceError::Admin(error.to_string())),
+            Err(error) => {
+                tracing::warn!(%error, "no admin socket: choose another path with `admin`");
+                Ok(None)
+            }
+        }
+    }
+}
+
+/// Marks the service as serving once its replica has its final role and has applied everything
+/// that was committed before.
+async fn catch_up<M: StateMachine>(state: &State<M>, Running { node, client }: &Running<M>) {
+    let own = node.place.replica;
+    let is_settled = || match &node.memberships()[..] {
+        [(Some(_), only)] => only.joining().iter().all(|joining| joining.id != own),
+        _ => false,
+    };
+    while !(is_settled() && client.barrier().await.is_ok() && is_settled()) {
+        sleep(POLL_PAUSE).await;
+    }
+    tracing::info!(replica = %own, "ready");
+    state.phase.send_replace(Phase::Serving);
+}

@@ -1,0 +1,114 @@
+//! Answers the control connections of other nodes and of remote clients.
+
+use core::task::{Context, Poll};
+use std::io;
+use std::sync::Arc;
+
+use paxos_core::ids::ReplicaId;
+use paxos_core::membership::Member;
+use paxos_core::port::{ClientLink, ClientListener};
+use paxos_transport_quic::{Caller, ControlListener, ControlStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::machine::StateMachine;
+use crate::service::error::OperationError;
+use crate::service::message::{self, Request, Response};
+use crate::service::plan::canonical;
+use crate::service::state::State;
+use crate::service::{admit, forward};
+
+/// Answers connections until it is cancelled. The endpoint limits their number.
+pub(super) async fn serve<M: StateMachine>(state: Arc<State<M>>, mut listener: ControlListener) {
+    let mut connections = JoinSet::new();
+    while let Some(stream) = listener.accept().await {
+        while connections.try_join_next().is_some() {}
+        let state = Arc::clone(&state);
+        connections.spawn(async move {
+            let (remote, limit) = (stream.link.remote(), state.operation_timeout * 2);
+            if let Ok(Err(error)) = timeout(limit, answer(&state, stream)).await {
+                tracing::debug!(remote, %error, "a control connection failed");
+            }
+        });
+    }
+}
+
+async fn answer<M: StateMachine>(state: &State<M>, stream: ControlStream) -> io::Result<()> {
+    let ControlStream { mut link, caller, .. } = stream;
+    let request = timeout(state.request_timeout, message::read(&mut *link)).await?;
+    let outcome = match request {
+        Ok(Request::Client(replica)) => match client_queue(state, replica) {
+            Ok(queue) => {
+                message::write(&mut *link, &Response::Accepted).await?;
+                // Fails only if the node has stopped.
+                drop(queue.send(link).await);
+                return Ok(());
+            }
+            Err(error) => Err(error),
+        },
+        Ok(Request::Describe { member }) => {
+            if let Some(address) = member.filter(|address| caller.may_be_node_at(address)) {
+                state.note_contact(canonical(&address));
+            }
+            Ok(Response::Description(Box::new(state.describe())))
+        }
+        Ok(request) => on_replica(state, &caller, request).await,
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(OperationError::Refused(error.to_string()))
+        }
+        Err(error) => return Err(error),
+    };
+    message::write(&mut *link, &outcome.unwrap_or_else(Response::Failed)).await
+}
+
+/// Handles a request that only a node may make.
+async fn on_replica<M: StateMachine>(
+    state: &State<M>,
+    caller: &Caller,
+    request: Request,
+) -> Result<Response, OperationError> {
+    let node = state.node().ok_or_else(not_started)?;
+    let refused = |host: &str| {
+        Err(OperationError::Refused(format!("its certificate is not that of a node at {host}")))
+    };
+    if let Request::Join { address, key } = request {
+        if !caller.may_be_node_at(&address) {
+            return refused(&address.escape_debug().to_string());
+        }
+        admit::admit(state, node, &canonical(&address), key).await?;
+        return Ok(Response::Accepted);
+    }
+    let membership = node.membership();
+    let is_member = |member: &Member| member.addresses.iter().any(|at| caller.may_be_node_at(at));
+    if !membership.members().any(is_member) {
+        return refused("a member's address");
+    }
+    forward::execute(state, node, request).await
+}
+
+/// Returns the queue for a client that asked for `replica`.
+fn client_queue<M: StateMachine>(
+    state: &State<M>,
+    replica: ReplicaId,
+) -> Result<&mpsc::Sender<Box<dyn ClientLink>>, OperationError> {
+    let own = state.node().ok_or_else(not_started)?.place.replica;
+    if own != replica {
+        return Err(OperationError::Unavailable(format!("this is {own}, not {replica}")));
+    }
+    let refused = || "this node serves no remote clients: call `serve_clients` on it".to_owned();
+    state.clients.get().ok_or_else(|| OperationError::Refused(refused()))
+}
+
+fn not_started() -> OperationError {
+    OperationError::Unavailable("the node has not started its replica yet".to_owned())
+}
+
+/// The links of remote clients, after their control request.
+pub(super) struct ClientQueue(pub(super) mpsc::Receiver<Box<dyn ClientLink>>);
+
+impl ClientListener for ClientQueue {
+    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<dyn ClientLink>>> {
+        self.0.poll_recv(cx)
+    }
+}

@@ -1,0 +1,138 @@
+//! Shared secrets and certificate authorities.
+
+use core::time::Duration;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use paxos_core::ids::ReplicaId;
+use paxos_core::membership::Change;
+use paxos_transport_quic::{ControlEndpoint, Identity};
+use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+
+use super::{PATIENCE, Site, Words, count, has_voters, ready, say, waits_because};
+use crate::service::credentials::resolve;
+use crate::service::message::{Request, call, failure};
+use crate::service::{connect, open};
+use crate::settings::{Credentials, Secret, Settings};
+
+fn with_secret(settings: Settings, secret: &Secret) -> Settings {
+    Settings { credentials: Some(secret.clone().into()), ..settings }
+}
+
+#[tokio::test]
+async fn wrong_secret_is_refused_for_founders_joiners_clients_and_directories() {
+    let (site, wrong) = (Site::new(), Secret::generate());
+    let right = site.open(0).await;
+    let mistaken = open(with_secret(site.settings(1), &wrong), Words::default()).await.unwrap();
+    waits_because(&right, &format!("{}: wrong secret", site.addresses[1])).await;
+    waits_because(&mistaken, &format!("{}: wrong secret", site.addresses[0])).await;
+    mistaken.shutdown().await.unwrap();
+
+    let others = [site.open(1).await, site.open_ready(2).await];
+    let joining = open(with_secret(site.settings(3), &wrong), Words::default()).await.unwrap();
+    waits_because(&joining, "wrong secret").await;
+    let mut client = with_secret(site.settings(3), &wrong);
+    client.node.request_timeout = Duration::from_secs(1);
+    let error = connect::<Words>(client).await.unwrap_err().to_string();
+    assert!(error.contains("wrong secret"), "{error}");
+    has_voters(&right, &[1, 2, 3]).await;
+
+    others[1].shutdown().await.unwrap();
+    let error = open(with_secret(site.settings(2), &wrong), Words::default()).await.unwrap_err();
+    assert!(error.to_string().starts_with("wrong secret"), "{error}");
+    let record = fs::read_to_string(site.dir(2).join("replica/node.json")).unwrap();
+    let secret = str::from_utf8(site.secret.expose()).unwrap();
+    assert!(!format!("{record} {right:?} {:?}", right.status()).contains(secret));
+}
+
+#[tokio::test]
+async fn secret_is_changed_by_a_rolling_restart() {
+    let (site, new) = (Site::new(), Secret::generate());
+    let mut nodes = site.founded().await;
+    for (at, node) in nodes.iter_mut().enumerate() {
+        node.shutdown().await.unwrap();
+        let mut settings = with_secret(site.settings(at), &new);
+        settings.previous_secret = Some(site.secret.clone());
+        *node = open(settings, Words::default()).await.unwrap();
+        assert_eq!(say(node, "first").await, at as u64 + 2);
+    }
+    waits_because(&site.open(3).await, "wrong secret").await;
+    let joined = open(with_secret(site.settings(4), &new), Words::default()).await.unwrap();
+    assert_eq!(count(&joined, "first").await, 4);
+}
+
+struct Pki(Issuer<'static, KeyPair>, String);
+
+impl Pki {
+    fn new() -> Self {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let root = params.self_signed(&key).unwrap().pem();
+        Self(Issuer::new(params, key), root)
+    }
+
+    /// Returns the settings of `node` with a new key and a certificate for `host`.
+    fn issue(
+        &self,
+        site: &Site,
+        node: usize,
+        host: &str,
+        usage: ExtendedKeyUsagePurpose,
+    ) -> Settings {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
+        params.extended_key_usages = vec![usage];
+        let certificate = params.signed_by(&key, &self.0).unwrap().pem();
+        let write = |name: &str, text: &str| {
+            let path = site.scratch.path().join(format!("{node}.{name}"));
+            fs::write(&path, text).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+            path
+        };
+        let credentials = Credentials::Certificates {
+            authority: write("authority", &self.1),
+            certificate: write("certificate", &certificate),
+            key: write("key", &key.serialize_pem()),
+        };
+        Settings { credentials: Some(credentials), ..site.settings(node) }
+    }
+}
+
+#[tokio::test]
+async fn certificates_admit_nodes_by_host_and_clients_by_usage() {
+    use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    let (site, pki) = (Site::new(), Pki::new());
+    let start = async |node| {
+        open(pki.issue(&site, node, "127.0.0.1", ServerAuth), Words::default()).await.unwrap()
+    };
+    let mut nodes = [start(0).await, start(1).await, start(2).await];
+    ready(&nodes[0]).await;
+    let client = pki.issue(&site, 3, "client", ClientAuth);
+    let remote = connect::<Words>(client.clone()).await.unwrap();
+    assert_eq!(remote.execute("first".into()).await, Ok(1));
+    // Only a certificate for a member's host may change the membership.
+    for settings in [client.clone(), pki.issue(&site, 4, "elsewhere", ServerAuth)] {
+        let (credentials, _) = resolve(&settings, None, &Identity::generate().unwrap()).unwrap();
+        let endpoint = ControlEndpoint::dialer(credentials, settings.network).unwrap();
+        let request = Request::Change(Change::Remove(ReplicaId::new(2)));
+        let refused = failure(call(&endpoint, &site.addresses[0], &request, PATIENCE).await);
+        assert!(refused.to_string().contains("not that of a node at a member's"), "{refused}");
+    }
+    let error = open(client, Words::default()).await.unwrap_err().to_string();
+    assert!(error.contains("the certificate is a client's"), "{error}");
+
+    // A restart with a renewed key keeps the id, and a wiped node is replaced.
+    ready(&nodes[1]).await;
+    nodes[1].shutdown().await.unwrap();
+    nodes[1] = start(1).await;
+    ready(&nodes[2]).await;
+    site.wipe(2, &nodes[2]).await;
+    nodes[2] = start(2).await;
+    has_voters(&nodes[2], &[1, 2, 4]).await;
+
+    let misnamed = open(pki.issue(&site, 3, "elsewhere", ServerAuth), Words::default()).await;
+    waits_because(&misnamed.unwrap(), "its certificate is not valid for 127.0.0.1").await;
+    let foreign = open(Pki::new().issue(&site, 4, "127.0.0.1", ServerAuth), Words::default()).await;
+    waits_because(&foreign.unwrap(), "unknown issuer").await;
+    has_voters(&nodes[0], &[1, 2, 4]).await;
+}

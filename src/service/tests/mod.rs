@@ -1,0 +1,144 @@
+//! Tests of nodes in one process, with real directories and QUIC on loopback.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+mod bootstrap;
+mod crashes;
+mod credentials;
+mod handles;
+
+use core::time::Duration;
+use std::collections::HashMap;
+use std::net::UdpSocket;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+
+use super::{AppNode, Health, open};
+use crate::app::{App, Context};
+use crate::settings::{Secret, Settings};
+
+/// Generous, because other tests may be loading the machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How often each word was said.
+#[derive(Default, Deserialize, Serialize)]
+struct Words(HashMap<String, u64>);
+
+impl App for Words {
+    type Command = String;
+    type Reply = u64;
+
+    fn apply(&mut self, _: &Context, word: String) -> u64 {
+        let count = self.0.entry(word).or_default();
+        *count += 1;
+        *count
+    }
+}
+
+type Words3 = [AppNode<Words>; 3];
+
+/// Directories and addresses for five nodes, of which the first three are the founders.
+struct Site {
+    scratch: TempDir,
+    addresses: Vec<String>,
+    secret: Secret,
+}
+
+impl Site {
+    fn new() -> Self {
+        static NEXT: AtomicU16 = AtomicU16::new(0);
+        // Below the ephemeral range, so that a port stays free while its node is down.
+        let port =
+            || 9000 + (std::process::id() % 8) as u16 * 240 + NEXT.fetch_add(1, Ordering::Relaxed);
+        let candidates = (0..200).map(|_| format!("127.0.0.1:{}", port()));
+        let addresses =
+            candidates.filter(|address| UdpSocket::bind(address).is_ok()).take(5).collect();
+        Self { scratch: tempfile::tempdir().unwrap(), addresses, secret: Secret::generate() }
+    }
+
+    fn dir(&self, node: usize) -> PathBuf {
+        self.scratch.path().join(node.to_string())
+    }
+
+    fn settings(&self, node: usize) -> Settings {
+        let settings = Settings::new(self.dir(node), &self.addresses[..3], self.secret.clone());
+        let mut settings = settings.listen(&self.addresses[node]);
+        settings.wal.segment_bytes = 256 << 10;
+        settings
+    }
+
+    async fn open(&self, node: usize) -> AppNode<Words> {
+        open(self.settings(node), Words::default()).await.unwrap()
+    }
+
+    async fn open_ready(&self, node: usize) -> AppNode<Words> {
+        let node = self.open(node).await;
+        ready(&node).await;
+        node
+    }
+
+    /// Founds a cluster in which "first" was said once.
+    async fn founded(&self) -> Words3 {
+        let nodes = [self.open(0).await, self.open(1).await, self.open(2).await];
+        for node in &nodes {
+            ready(node).await;
+        }
+        assert_eq!(say(&nodes[0], "first").await, 1);
+        nodes
+    }
+
+    async fn wipe(&self, node: usize, running: &AppNode<Words>) {
+        running.shutdown().await.unwrap();
+        std::fs::remove_dir_all(self.dir(node)).unwrap();
+    }
+}
+
+async fn ready(node: &AppNode<Words>) {
+    let outcome = timeout(PATIENCE, node.ready()).await;
+    outcome.unwrap_or_else(|_| panic!("not ready: {}", node.health())).unwrap();
+}
+
+/// Polls `look` until it returns a value.
+async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let found = async {
+        loop {
+            match look().await {
+                Some(found) => return found,
+                None => sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
+}
+
+async fn say(node: &AppNode<Words>, word: &str) -> u64 {
+    let attempt = async || match node.execute(word.to_owned()).await {
+        Err(error) if error.is_retryable() => None,
+        outcome => Some(outcome.unwrap()),
+    };
+    eventually("a reply", attempt).await
+}
+
+async fn count(node: &AppNode<Words>, word: &'static str) -> u64 {
+    let read = async || node.read(move |words| words.0.get(word).copied()).await.ok();
+    eventually("a read", read).await.unwrap_or_default()
+}
+
+/// Waits until the node says that it waits for a reason that contains `expected`.
+async fn waits_because(node: &AppNode<Words>, expected: &str) {
+    let is_expected = |health| matches!(health, Health::Waiting(why) if why.contains(expected));
+    eventually(expected, async || is_expected(node.health()).then_some(())).await;
+}
+
+/// Waits until the node knows exactly these voters, and no observers.
+async fn has_voters(node: &AppNode<Words>, expected: &[u16]) {
+    let look = async || {
+        let membership = node.membership()?;
+        let ids = membership.voters().iter().map(|voter| voter.id.number());
+        (ids.eq(expected.iter().copied()) && membership.observers().is_empty()).then_some(())
+    };
+    eventually("the voters", look).await;
+}

@@ -1,11 +1,15 @@
 //! Multi-Paxos consensus as a library: replicate a state machine across machines.
 //!
-//! You implement [`StateMachine`]. Each replica runs a [`Node`] with its own copy of it. Commands
-//! sent through a [`Client`] of any node are applied in the same order on all replicas, as long as
-//! a majority is up and connected. An acknowledged command survives the loss of any minority of
-//! replicas, disks included.
+//! Commands sent to any node are applied in the same order on all replicas, as long as a majority is
+//! up and connected. An acknowledged command survives the loss of any minority of replicas, disks
+//! included.
 //!
-//! # Example
+#![cfg_attr(feature = "service", doc = include_str!("service/overview.md"))]
+//!
+//! # The low-level API
+//!
+//! You implement [`StateMachine`]. Each replica runs a [`Node`] with its own copy of it, on a storage
+//! and a transport of your choice, and takes commands through a [`Client`].
 //!
 //! A replicated counter with three replicas in one process, using the in-memory transport and
 //! storage. A real deployment runs one node per process and passes the builder a write-ahead log

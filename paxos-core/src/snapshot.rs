@@ -7,8 +7,8 @@
 //! # Invariants
 //!
 //! - An image includes every slot up to its own and none above.
-//! - Replicas that applied the same log produce identical images of a slot, so length and digest
-//!   identify an image.
+//! - Length and digest identify an image. Replicas' images of one slot may differ in their bytes, as
+//!   those of a hash map do, so parts of two images are combined only if the digests are equal.
 
 use core::fmt;
 use core::hash::Hasher;

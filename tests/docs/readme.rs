@@ -1,9 +1,6 @@
-//! Checks the README's copy of the quickstart.
+//! Checks the README's copy of the counter example, and the length of the first examples.
 
 use crate::source::read;
-
-/// The maximum number of code lines in the quickstart.
-const LINES_MAX: usize = 60;
 
 /// Returns the contents of the first code block in `language`.
 fn first_block(text: &str, language: &str) -> String {
@@ -14,23 +11,29 @@ fn first_block(text: &str, language: &str) -> String {
 }
 
 #[test]
-fn readme_matches_the_quickstart() {
+fn readme_matches_the_counter_example() {
     let readme = read("README.md");
     let first = readme.find("```").expect("the README has no code block");
     assert!(
         readme[first..].starts_with("```rust\n"),
-        "the README's first code block must be the quickstart"
+        "the README's first code block must be the counter example"
     );
-    assert_eq!(first_block(&readme, "rust"), read("examples/quickstart.rs"));
+    assert_eq!(first_block(&readme, "rust"), read("examples/counter.rs"));
+}
+
+fn lines_of_code(path: &str) -> usize {
+    let text = read(path);
+    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+}
+
+#[test]
+fn counter_has_at_most_thirty_lines_of_code() {
+    let lines = lines_of_code("examples/counter.rs");
+    assert!(lines <= 30, "{lines} lines of code");
 }
 
 #[test]
 fn quickstart_has_at_most_sixty_lines_of_code() {
-    let text = read("examples/quickstart.rs");
-    let lines = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !line.starts_with("//"))
-        .count();
-    assert!(lines <= LINES_MAX, "{lines} lines of code, at most {LINES_MAX}");
+    let lines = lines_of_code("examples/quickstart.rs");
+    assert!(lines <= 60, "{lines} lines of code");
 }

@@ -86,6 +86,7 @@ mod refusals;
 mod released_data;
 mod resp3;
 mod rollback;
+mod run;
 mod snapshots;
 #[cfg(target_os = "linux")]
 mod source;

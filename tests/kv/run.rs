@@ -1,0 +1,167 @@
+//! `kv run` as real processes: founding, self-replacement under load, and refusals.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+
+use crate::client::{Answer, Client};
+use crate::cluster::{Process, binary, free_base_port};
+use crate::examples::{PATIENCE, wait_for};
+use crate::paxosctl::{ask, done, json};
+
+const SECRET: &str = "5f1c0e9a7b3d48c2a6e0f49d1b7c83e52d90a4f6c1b8e37d05a9f2c64e8b1d73";
+const OTHER_SECRET: &str = "c41e7a0b9d2f6385e1a7c90b4d6f28e3b5a1d7094c8e2f63a0b7d5194e6c8f2a";
+
+struct Site {
+    scratch: TempDir,
+    base: u16,
+}
+
+impl Site {
+    fn new() -> Self {
+        Self { scratch: tempfile::tempdir().unwrap(), base: free_base_port() }
+    }
+
+    fn dir(&self, node: u16) -> PathBuf {
+        self.scratch.path().join(node.to_string())
+    }
+
+    fn peer(&self, node: u16) -> String {
+        format!("127.0.0.1:{}", self.base + 100 + node)
+    }
+
+    fn start_with(&self, node: u16, secret: &str) -> Process {
+        let mut kv = Command::new(binary());
+        kv.args(["run", "--listen", &self.peer(node), "--dir"]).arg(self.dir(node));
+        kv.args(["--clients", &format!("127.0.0.1:{}", self.base + node)]);
+        kv.args(["--peers", &[1, 2, 3].map(|peer| self.peer(peer)).join(",")]);
+        Process::spawn(kv.env("PAXOS_SECRET", secret).env("KV_LOG", "debug"))
+    }
+
+    fn start(&self, node: u16) -> Process {
+        self.start_with(node, SECRET)
+    }
+
+    fn say(&self, node: u16, line: &str) -> Option<Answer> {
+        Client::connect(("127.0.0.1", self.base + node), PATIENCE).ok()?.say(line).ok()
+    }
+
+    fn wait_for_answer(&self, node: u16, line: &str, expected: &Answer) {
+        wait_for(line, || self.say(node, line).filter(|answer| answer == expected));
+    }
+
+    fn wait_for_voters(&self, node: u16, expected: &[u64]) {
+        wait_for("the voters", || {
+            let members = Some(ask("members", &self.dir(node), &["--json"]));
+            let members = json(&members.filter(|output| output.status.success())?);
+            let voters = members["voters"].as_array()?.iter().map(|voter| voter["id"].as_u64());
+            let is_settled = members["governs"].as_array()?.len() == 1;
+            (is_settled && voters.eq(expected.iter().copied().map(Some))).then_some(())
+        });
+    }
+}
+
+fn wait_for_output(process: &Process, expected: &str) {
+    wait_for(expected, || process.output().contains(expected).then_some(()));
+}
+
+#[test]
+fn every_node_is_wiped_in_turn_under_load_and_no_acknowledged_write_is_lost() {
+    let site = Site::new();
+    let mut nodes = [3, 2, 1].map(|node| site.start(node));
+    nodes.reverse();
+    site.wait_for_answer(1, "SET k0 0", &Answer::ok());
+    let (acknowledged, is_over) = (Mutex::new(BTreeSet::from([0])), AtomicBool::new(false));
+    let count = || acknowledged.lock().unwrap().len();
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let start = Instant::now();
+            for number in 1..1_000_000_u32 {
+                if is_over.load(Ordering::Relaxed) || start.elapsed() > 2 * PATIENCE {
+                    break;
+                }
+                let answer = site.say(1 + (number % 3) as u16, &format!("SET k{number} {number}"));
+                acknowledged
+                    .lock()
+                    .unwrap()
+                    .extend((answer == Some(Answer::ok())).then_some(number));
+                thread::sleep(Duration::from_millis(2));
+            }
+        });
+        for (node, voters) in [(1, [2, 3, 4]), (2, [3, 4, 5]), (3, [4, 5, 6])] {
+            let before = count();
+            wait_for("more writes", || (count() > before + 20).then_some(()));
+            nodes[usize::from(node) - 1].kill();
+            fs::remove_dir_all(site.dir(node)).unwrap();
+            nodes[usize::from(node) - 1] = site.start(node);
+            site.wait_for_voters(node, &voters);
+        }
+        is_over.store(true, Ordering::Relaxed);
+    });
+    nodes[0].kill();
+    for number in acknowledged.into_inner().unwrap() {
+        site.wait_for_answer(3, &format!("GET k{number}"), &Answer::bulk(number.to_string()));
+    }
+
+    // A restart needs only the directory, and any node takes an operator's request.
+    let mut restarted =
+        Process::start(&["run".as_ref(), "--dir".as_ref(), site.dir(1).as_os_str()]);
+    site.wait_for_answer(1, "GET k0", &Answer::bulk("0"));
+    for to in [4, 5] {
+        let report = done("transfer-leader", &site.dir(3), &["--json", "--to", &to.to_string()]);
+        assert_eq!(json(&report)["leader"], to);
+    }
+    done("remove", &site.dir(3), &["--replica", "4"]);
+    assert_eq!(restarted.wait(), 1);
+    assert!(restarted.output().contains("was removed from the cluster"), "{}", restarted.output());
+    nodes[1].signal("TERM");
+    assert_eq!(nodes[1].wait(), 0);
+    assert!(nodes.iter().all(|node| !node.output().contains(SECRET)));
+}
+
+#[test]
+fn two_wiped_nodes_serve_nothing_until_the_logged_recovery_is_done() {
+    let site = Site::new();
+    let mut nodes = [1, 2, 3].map(|node| site.start(node));
+    site.wait_for_answer(1, "SET kept 1", &Answer::ok());
+    for node in [2, 3] {
+        nodes[usize::from(node) - 1].kill();
+        fs::remove_dir_all(site.dir(node)).unwrap();
+    }
+    [nodes[1], nodes[2]] = [2, 3].map(|node| site.start(node));
+    nodes.iter().for_each(|node| wait_for_output(node, "paxosctl recover"));
+    for node in [1, 2, 3] {
+        assert_eq!(site.say(node, "GET kept").unwrap().error_word(), "NOLEADER");
+    }
+    nodes[0].kill();
+    done("recover", &site.dir(1), &["--yes-lose-what-only-others-have"]);
+    nodes[0] = site.start(1);
+    site.wait_for_voters(1, &[1, 2, 3]);
+    site.wait_for_answer(3, "GET kept", &Answer::bulk("1"));
+}
+
+#[test]
+fn both_sides_report_a_wrong_secret_and_neither_prints_one() {
+    let site = Site::new();
+    let nodes = [1, 2, 3].map(|node| site.start(node));
+    site.wait_for_answer(1, "SET kept 1", &Answer::ok());
+    let mistaken = site.start_with(4, OTHER_SECRET);
+    let is_warning = |line: &str| line.contains("WARN") && line.contains("wrong secret");
+    for process in [&mistaken, &nodes[0]] {
+        wait_for("a warning", || process.output().lines().any(is_warning).then_some(()));
+        assert!(!process.output().contains(SECRET) && !process.output().contains(OTHER_SECRET));
+    }
+    assert_eq!(site.say(4, "GET kept").unwrap().error_word(), "NOLEADER");
+
+    let mut weak = site.start_with(5, "correct-horse");
+    assert_eq!(weak.wait(), 1);
+    let output = weak.output();
+    assert!(output.contains("paxosctl secret") && !output.contains("horse"), "{output}");
+}

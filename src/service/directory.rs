@@ -11,8 +11,9 @@
 //! - A replica never runs from `pending`. One rename makes it `replica`, so a key is in `pending`
 //!   only if no replica has run with it, and deleting `replica` deletes the key too (rule J4).
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
@@ -117,7 +118,7 @@ impl Directory {
 
     /// Returns the key and the format of the replica.
     pub(super) fn replica(&self) -> Result<(Identity, Format), ServiceError> {
-        let key = Identity::load(self.path.join(REPLICA).join(KEY));
+        let key = Identity::load(made_private(self.path.join(REPLICA).join(KEY)));
         let key = key.map_err(|error| self.damaged(KEY, &error))?;
         let format = Wal::format_of(self.log()).map_err(|error| self.damaged(LOG, &error))?;
         Ok((key, format))
@@ -137,7 +138,7 @@ impl Directory {
         }
         let pending = self.path.join(PENDING);
         create_durably(&pending).map_err(|error| self.failed(&error))?;
-        let key = Identity::load_or_generate(pending.join(KEY));
+        let key = Identity::load_or_generate(made_private(pending.join(KEY)));
         let key = key.map_err(|error| self.failed(&error))?;
         // The previous process may have been killed before its own fsync.
         let synced = sync_dir(&pending).and_then(|()| sync_dir(&self.path));
@@ -182,6 +183,15 @@ impl Directory {
              nodes is running, move the directory away, and this node joins again"
         ))
     }
+}
+
+/// Restores the mode of a key file, which Kubernetes makes group-writable when it mounts a volume.
+fn made_private(key: PathBuf) -> PathBuf {
+    if fs::symlink_metadata(&key).is_ok_and(|file| file.is_file() && file.mode() & 0o077 != 0) {
+        // If this fails, loading the key reports its mode.
+        let _ = fs::set_permissions(&key, Permissions::from_mode(0o600));
+    }
+    key
 }
 
 fn write_record(dir: &Path, record: &Record) -> io::Result<()> {

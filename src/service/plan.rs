@@ -287,7 +287,7 @@ pub(super) fn has_lost_quorum(view: &View, round: &Round) -> bool {
 
 /// Returns a warning if the node at a member's address shows that this member, whose view is
 /// `own`, cannot reconnect without an operator.
-pub(super) fn estranged(own: &View, round: &Round) -> Option<String> {
+pub(super) fn needs_operator(own: &View, round: &Round) -> Option<String> {
     let mut views = answers(round).filter_map(|(at, node)| Some((at, node.view()?)));
     views.find_map(|(at, theirs)| {
         let is_shared = |member: &Member| member.id != own.replica && own.membership.contains(member.id);

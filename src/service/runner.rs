@@ -29,7 +29,7 @@ use crate::service::error::ServiceError;
 use crate::service::forward::AdminForward;
 use crate::service::plan::{Planner, canonical};
 use crate::service::state::{Phase, Running, State};
-use crate::service::{bootstrap, credentials, server};
+use crate::service::{bootstrap, contact, credentials, server};
 use crate::settings::{AdminSocket, Codec, Settings, SettingsError};
 use crate::shared::Closing;
 
@@ -91,7 +91,7 @@ pub(super) async fn start<M: StateMachine>(
     let mut tasks = JoinSet::new();
     tasks.spawn(server::serve(Arc::clone(&state), listener));
     let dir = opened.directory.path().to_owned();
-    tasks.spawn(bootstrap::contact_missing_members(Arc::clone(&state), dir));
+    tasks.spawn(contact::contact_missing_members(Arc::clone(&state), dir));
     if let Some(saved) = opened.record.credentials.clone() {
         tasks.spawn(credentials::keep_current(credentials, saved, opened.key.clone()));
     }

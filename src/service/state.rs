@@ -18,8 +18,8 @@ use crate::remote::server::options::ServeOptions;
 use crate::service::error::ServiceError;
 use crate::service::message::{Description, Standing, View};
 
-/// How long an empty node allows members to contact it before it agrees to found a cluster. They
-/// try every [`super::bootstrap::CONTACT_INTERVAL`]. Rule J6.
+/// How long an empty node allows members to contact it before it agrees to found a cluster
+/// (rule J6).
 const FOUNDING_DELAY: Duration = Duration::from_millis(1500);
 /// The most addresses of members that an empty node remembers.
 const CONTACTS_MAX: usize = 64;

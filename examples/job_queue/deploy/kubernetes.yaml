@@ -61,7 +61,7 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # The default makes every file group-writable at each mount, and the node refuses such a key.
+        # The default makes every file group-writable at each mount.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       # One pod per machine. Remove this to try it on a cluster of fewer than three.

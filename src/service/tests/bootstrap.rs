@@ -16,7 +16,7 @@ use crate::settings::{Codec, Settings};
 
 #[tokio::test]
 async fn founds_only_with_all_peers_and_restarts_from_the_directory_alone() {
-    let site = Site::new();
+    let site = Site::new().await;
     let (last, first) = (site.open(2).await, site.open(0).await);
     waits_because(&first, &format!("{}: no answer", site.addresses[1])).await;
     assert_eq!(first.prometheus().lines().last(), Some("paxos_ready 0"));
@@ -37,7 +37,7 @@ async fn founds_only_with_all_peers_and_restarts_from_the_directory_alone() {
 
 #[tokio::test]
 async fn each_wiped_node_replaces_itself_from_a_snapshot() {
-    let site = Site::new();
+    let site = Site::new().await;
     let mut nodes = site.founded().await;
     for node in &nodes {
         assert_eq!(count(node, "first").await, 1);
@@ -54,7 +54,7 @@ async fn each_wiped_node_replaces_itself_from_a_snapshot() {
 
 #[tokio::test]
 async fn two_more_nodes_join_at_once_whichever_list_they_have() {
-    let site = Site::new();
+    let site = Site::new().await;
     let nodes = site.founded().await;
     let mut longer = site.settings(4);
     longer.peers.clone_from(&site.addresses);
@@ -68,7 +68,7 @@ async fn two_more_nodes_join_at_once_whichever_list_they_have() {
 
 #[tokio::test]
 async fn two_wiped_nodes_serve_nothing_until_the_survivor_is_recovered() {
-    let site = Site::new();
+    let site = Site::new().await;
     let nodes = site.founded().await;
     site.wipe(1, &nodes[1]).await;
     site.wipe(2, &nodes[2]).await;
@@ -92,7 +92,7 @@ async fn two_wiped_nodes_serve_nothing_until_the_survivor_is_recovered() {
 /// does not agree to found a cluster in its first 1.5 seconds, nor while it knows of such a member.
 #[tokio::test]
 async fn j6_wiped_founders_do_not_found_again_while_a_later_member_runs() {
-    let site = Site::new();
+    let site = Site::new().await;
     let nodes = site.founded().await;
     let _later = site.open_ready(3).await;
     for (at, node) in nodes.iter().enumerate() {
@@ -106,7 +106,7 @@ async fn j6_wiped_founders_do_not_found_again_while_a_later_member_runs() {
 
 #[tokio::test]
 async fn node_with_a_running_members_address_does_not_displace_it() {
-    let site = Site::new();
+    let site = Site::new().await;
     let nodes = site.founded().await;
     let mistaken = site.settings(3).advertise(&site.addresses[0]);
     let mistaken = open(mistaken, Words::default()).await.unwrap();
@@ -125,7 +125,7 @@ async fn node_with_a_running_members_address_does_not_displace_it() {
 
 #[tokio::test]
 async fn j5_change_computed_from_an_outdated_membership_is_not_made() {
-    let site = Site::new();
+    let site = Site::new().await;
     let settings = Settings { peers: site.addresses[..1].to_vec(), ..site.settings(0) };
     let only = open(settings, Words::default()).await.unwrap();
     ready(&only).await;
@@ -137,7 +137,7 @@ async fn j5_change_computed_from_an_outdated_membership_is_not_made() {
 
 #[tokio::test]
 async fn directory_and_cluster_refuse_another_codec() {
-    let site = Site::new();
+    let site = Site::new().await;
     let nodes = site.founded().await;
     let postcard = |node| Settings { codec: Codec::Postcard, ..site.settings(node) };
     let joining = open(postcard(3), Words::default()).await.unwrap();
@@ -154,7 +154,7 @@ async fn directory_and_cluster_refuse_another_codec() {
 
 #[tokio::test]
 async fn backup_is_restored_into_one_node_that_the_others_join() {
-    let site = Site::new();
+    let site = Site::new().await;
     let nodes = site.founded().await;
     let file = site.scratch.path().join("backup");
     nodes[0].node().unwrap().export(&file).await.unwrap();

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 
 use paxos_core::ids::GroupId;
 use paxos_core::port::Format;
@@ -69,7 +70,7 @@ fn crash(site: &Site, directory: Directory, format: &Format, reached: Reached) {
 
 /// Crashes node 2 while it founds a cluster or, if `joins`, while it replaces its wiped self.
 async fn resumes_after(reached: Reached, joins: bool) {
-    let site = Site::new();
+    let site = Site::new().await;
     let others = if joins {
         let [first, second, third] = site.founded().await;
         site.wipe(2, &third).await;
@@ -123,7 +124,7 @@ async fn joining_node_resumes_after_a_crash_at_each_step() {
 /// directory that has only part of a replica is refused.
 #[tokio::test]
 async fn j4_directory_that_lost_a_part_is_never_taken_for_empty() {
-    let site = Site::new();
+    let site = Site::new().await;
     let nodes = site.founded().await;
     let id = nodes[2].id();
     let error = open(site.settings(2), Words::default()).await.unwrap_err().to_string();
@@ -141,6 +142,9 @@ async fn j4_directory_that_lost_a_part_is_never_taken_for_empty() {
     let error = open(foreign, Words::default()).await.unwrap_err().to_string();
     assert!(error.contains("that `paxos::open` did not create"), "{error}");
 
+    // As after Kubernetes has applied `fsGroup` to the volume.
+    let group_writable = fs::Permissions::from_mode(0o660);
+    fs::set_permissions(site.dir(2).join("replica/key.pem"), group_writable).unwrap();
     // Dropping the handle is a crash, after which the directory and the port become free.
     drop(site.open(2).await);
     let restarted = site.open(2).await;

@@ -21,7 +21,7 @@ fn with_secret(settings: Settings, secret: &Secret) -> Settings {
 
 #[tokio::test]
 async fn wrong_secret_is_refused_for_founders_joiners_clients_and_directories() {
-    let (site, wrong) = (Site::new(), Secret::generate());
+    let (site, wrong) = (Site::new().await, Secret::generate());
     let right = site.open(0).await;
     let mistaken = open(with_secret(site.settings(1), &wrong), Words::default()).await.unwrap();
     waits_because(&right, &format!("{}: wrong secret", site.addresses[1])).await;
@@ -47,7 +47,7 @@ async fn wrong_secret_is_refused_for_founders_joiners_clients_and_directories() 
 
 #[tokio::test]
 async fn secret_is_changed_by_a_rolling_restart() {
-    let (site, new) = (Site::new(), Secret::generate());
+    let (site, new) = (Site::new().await, Secret::generate());
     let mut nodes = site.founded().await;
     for (at, node) in nodes.iter_mut().enumerate() {
         node.shutdown().await.unwrap();
@@ -101,7 +101,7 @@ impl Pki {
 #[tokio::test]
 async fn certificates_admit_nodes_by_host_and_clients_by_usage() {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-    let (site, pki) = (Site::new(), Pki::new());
+    let (site, pki) = (Site::new().await, Pki::new());
     let start = async |node| {
         open(pki.issue(&site, node, "127.0.0.1", ServerAuth), Words::default()).await.unwrap()
     };
@@ -131,7 +131,7 @@ async fn certificates_admit_nodes_by_host_and_clients_by_usage() {
     has_voters(&nodes[2], &[1, 2, 4]).await;
 
     let misnamed = open(pki.issue(&site, 3, "elsewhere", ServerAuth), Words::default()).await;
-    waits_because(&misnamed.unwrap(), "its certificate is not valid for 127.0.0.1").await;
+    waits_because(&misnamed.unwrap(), "its certificate is not that of a node at 127.0.0.1").await;
     let foreign = open(Pki::new().issue(&site, 4, "127.0.0.1", ServerAuth), Words::default()).await;
     waits_because(&foreign.unwrap(), "unknown issuer").await;
     has_voters(&nodes[0], &[1, 2, 4]).await;

@@ -33,7 +33,7 @@ impl Drop for Cancelled {
 
 #[tokio::test]
 async fn leader_task_moves_with_the_leadership_under_a_rising_token() {
-    let site = Site::new();
+    let site = Site::new().await;
     let nodes = site.founded().await;
     let ((start, mut started), (end, mut ended)) =
         (mpsc::unbounded_channel(), mpsc::unbounded_channel());
@@ -62,7 +62,7 @@ async fn leader_task_moves_with_the_leadership_under_a_rising_token() {
 
 #[tokio::test]
 async fn follower_removes_the_leader_and_then_itself() {
-    let site = Site::new();
+    let site = Site::new().await;
     let [leader, follower, last] = by_role(&site.founded().await).await;
     let unknown = follower.reconfigure(Change::Remove(ReplicaId::new(9))).await;
     assert_eq!(unknown, Err(OperationError::Refused("replica 9 is not a member".into())));
@@ -88,7 +88,7 @@ impl Query<Words> for Count {
 
 #[tokio::test]
 async fn remote_client_follows_the_cluster_to_addresses_that_it_was_never_given() {
-    let site = Site::new();
+    let site = Site::new().await;
     let nodes = site.founded().await;
     let settings = Settings { dir: None, peers: site.addresses[..1].to_vec(), ..site.settings(0) };
     let client = connect::<Words>(settings).await.unwrap().with_timeout(PATIENCE);

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 use super::{AppNode, Health, open};
@@ -45,18 +46,27 @@ struct Site {
     scratch: TempDir,
     addresses: Vec<String>,
     secret: Secret,
+    _turn: SemaphorePermit<'static>,
 }
 
 impl Site {
-    fn new() -> Self {
+    async fn new() -> Self {
+        // Unoptimised handshakes are slow, and all nodes of a test share one thread.
+        static RUNNING: Semaphore = Semaphore::const_new(3);
         static NEXT: AtomicU16 = AtomicU16::new(0);
+        let turn = RUNNING.acquire().await.unwrap();
         // Below the ephemeral range, so that a port stays free while its node is down.
         let port =
             || 9000 + (std::process::id() % 8) as u16 * 240 + NEXT.fetch_add(1, Ordering::Relaxed);
         let candidates = (0..200).map(|_| format!("127.0.0.1:{}", port()));
         let addresses =
             candidates.filter(|address| UdpSocket::bind(address).is_ok()).take(5).collect();
-        Self { scratch: tempfile::tempdir().unwrap(), addresses, secret: Secret::generate() }
+        Self {
+            scratch: tempfile::tempdir().unwrap(),
+            addresses,
+            secret: Secret::generate(),
+            _turn: turn,
+        }
     }
 
     fn dir(&self, node: usize) -> PathBuf {

@@ -29,6 +29,11 @@ pub(super) async fn find_cluster<M: StateMachine>(
         let round = probe_all(state, &planner).await;
         let reason = match planner.step(&round) {
             Step::Probe => continue,
+            Step::Delay => {
+                state.phase.send_replace(Phase::Waiting("about to found a cluster".to_owned()));
+                sleep(ROUND_PAUSE).await;
+                continue;
+            }
             Step::Format(format) => return Ok(format),
             Step::WrongCodec(found) => {
                 let holder = "the cluster".to_owned();

@@ -24,6 +24,8 @@ pub(super) enum Step {
     Probe,
     /// Probe again after a pause. Holds the reason, for the log.
     Wait(String),
+    /// Probe again after a pause: all founders agree, but one has only just started (rule J6).
+    Delay,
     /// Ask the leader, at the first address, to add this node with the second.
     Join { leader: String, address: String },
     /// Create the replica.
@@ -87,7 +89,10 @@ impl Planner {
         if !members.is_empty() {
             return self.toward_cluster(round, &members);
         }
+        let is_new =
+            |node: &Description| matches!(node.standing, Standing::Empty { has_waited: false, .. });
         match self.propose(round) {
+            Ok(_) if answers(round).any(|(_, node)| is_new(node)) => Step::Delay,
             // Rule J1.
             Ok(format) if proposed.as_ref() == Some(&format) => Step::Format(format),
             Ok(format) => {
@@ -138,7 +143,7 @@ impl Planner {
         others: &[(&String, KeyPin)],
     ) -> Result<KeyPin, String> {
         let node = round.get(address).ok_or("it was not asked")?.as_ref()?;
-        let Standing::Empty { founders, has_waited, contact } = &node.standing else {
+        let Standing::Empty { founders, contact, .. } = &node.standing else {
             unreachable!("a round with a member founds nothing");
         };
         if let Some((other, _)) = others.iter().find(|(_, key)| *key == node.key) {
@@ -153,8 +158,6 @@ impl Planner {
                  down; if its data is obsolete, restart {address} to found a new, empty cluster",
                 contact.escape_debug()
             ))
-        } else if !has_waited {
-            Err("it has only just started".to_owned())
         } else {
             Ok(node.key)
         }

@@ -63,7 +63,8 @@ struct Shared {
     sockets: Mutex<Option<Sockets>>,
     /// The tasks that accept connections until the transport starts.
     acceptors: Mutex<Vec<AbortHandle>>,
-    _expiry: ExpiryWatch,
+    /// `None` for a secret, whose certificates do not expire.
+    _expiry: Option<ExpiryWatch>,
 }
 
 /// Checks incoming control connections and delivers their streams.
@@ -179,7 +180,8 @@ impl ControlEndpoint {
         let sockets = Sockets::new(send_errors.runtime());
         let open = |socket| endpoint::endpoint(socket, &limits, Some(sockets.runtime()));
         let endpoints = bind::udp(address)?.into_iter().map(open).collect::<Result<_, _>>()?;
-        let expiry = ExpiryWatch::start(credentials.identity(), "this process".to_owned());
+        let watch = || ExpiryWatch::start(credentials.identity(), "this process".to_owned());
+        let expiry = credentials.derived().is_none().then(watch);
         let (streams, accepted) = mpsc::channel(BACKLOG);
         let connections = [(); 2].map(|()| Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         let admission =

@@ -82,12 +82,13 @@ fn names_the_founder_that_is_missing_or_differs() {
         (Some(empty_listing(3, &["a:1", "c:1"])), "c:1: its list of peers differs: a:1,c:1"),
         (Some(Description { codec: "postcard".into(), ..empty(3) }), "c:1: its codec differs"),
         (Some(Description { process: 9, ..empty(2) }), "c:1: it is the same node as b:1"),
-        (standing(false, None), "c:1: it has only just started"),
         (standing(true, Some("d:1")), "c:1: a member of an existing cluster contacted it from d:1"),
     ] {
         let round = round([Some(empty(1)), Some(empty(2)), third]);
         assert_waits(&settled(&mut planner(1), &round), expected);
     }
+    let early = round([Some(empty(1)), Some(empty(2)), standing(false, None)]);
+    assert_eq!(settled(&mut planner(1), &early), Step::Delay);
     let all = round([1, 2, 3].map(|key| Some(empty(key))));
     assert_waits(&settled(&mut planner(4), &all), "not among the listed peers");
 }

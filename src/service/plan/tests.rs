@@ -217,7 +217,7 @@ impl Founder {
 }
 
 /// Lets one founder make one probe, decide, or store its decision.
-fn advance(founders: &mut [Founder; 3], at: usize, rng: &mut Rng) {
+fn advance(founders: &mut [Founder; 3], at: usize, rng: &mut Rng, loss_per_mille: u32) {
     let descriptions = founders.each_ref().map(Founder::describe);
     let founder = &mut founders[at];
     let unasked: Vec<_> = (0..3).filter(|peer| !founder.round.contains_key(PEERS[*peer])).collect();
@@ -225,7 +225,9 @@ fn advance(founders: &mut [Founder; 3], at: usize, rng: &mut Rng) {
         founder.stored = founder.stored.take().or(founder.decided.take());
     } else if !unasked.is_empty() {
         let peer = unasked[rng.below(unasked.len() as u64) as usize];
-        founder.round.insert(PEERS[peer].to_owned(), Ok(descriptions[peer].clone()));
+        let is_lost = peer != at && rng.chance(loss_per_mille);
+        let probe = if is_lost { Err("no answer".into()) } else { Ok(descriptions[peer].clone()) };
+        founder.round.insert(PEERS[peer].to_owned(), probe);
     } else if let Step::Format(format) = founder.planner.step(&core::mem::take(&mut founder.round))
     {
         founder.decided = Some(format);
@@ -244,7 +246,7 @@ fn run_founding(seed: u64, wipes: bool) -> [Founder; 3] {
             0 => founders[at] = Founder::start(founders[at].key, founders[at].stored.take()),
             1 if wipes => (founders[at], next_key) = (Founder::start(next_key, None), next_key + 1),
             // Long turns let one founder finish while another is paused between two probes.
-            _ => (0..=rng.below(10)).for_each(|_| advance(&mut founders, at, &mut rng)),
+            _ => (0..=rng.below(10)).for_each(|_| advance(&mut founders, at, &mut rng, 150)),
         }
         let stored =
             founders.iter().filter_map(|one| Some((one.key, one.stored.as_ref()?.cluster)));
@@ -255,7 +257,7 @@ fn run_founding(seed: u64, wipes: bool) -> [Founder; 3] {
         let remaining: BTreeSet<_> = remaining.map(|(_, cluster)| cluster).collect();
         assert!(remaining.len() <= 1, "seed {seed}: two clusters");
     }
-    (0..60).for_each(|turn| advance(&mut founders, turn % 3, &mut rng));
+    (0..60).for_each(|turn| advance(&mut founders, turn % 3, &mut rng, 0));
     founders
 }
 
@@ -264,6 +266,17 @@ fn run_founding(seed: u64, wipes: bool) -> [Founder; 3] {
 #[test]
 fn j1_no_second_cluster_while_a_directory_of_the_first_remains() {
     (0..3000).for_each(|seed| drop(run_founding(seed, true)));
+}
+
+/// Founder 2 asks founder 1, and pauses. Founders 1 and 3 found a cluster and serve, and 3 is wiped.
+/// Founder 2 then completes a round in which every answer is that of an empty node.
+#[test]
+fn round_that_spans_the_life_of_a_cluster_founds_nothing() {
+    let mut planner = planner(2);
+    assert_eq!(planner.step(&round([1, 2, 3].map(|key| Some(empty(key))))), Step::Probe);
+    assert_eq!(planner.step(&round([1, 2, 7].map(|key| Some(empty(key))))), Step::Probe);
+    let next = round([Some(member_of(&founded(1), 1, None)), Some(empty(2)), Some(empty(7))]);
+    assert_eq!(planner.step(&next), Step::Format(founded(2)));
 }
 
 #[test]

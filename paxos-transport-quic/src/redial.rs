@@ -29,7 +29,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
             if since.elapsed() >= shared.limits.stable_after {
                 backoff.reset();
             }
-        } else {
+        } else if !shared.is_predecessor(peer.id) {
             if peer.take_shut_down() {
                 // A peer that announced its shutdown is expected to be away for a while.
                 failures = Failures(Some(Instant::now()));

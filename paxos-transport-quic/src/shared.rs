@@ -41,6 +41,8 @@ pub(crate) struct Shared {
     pub(crate) roster: SharedRoster,
     /// The carrier used for dialling.
     pub(crate) carrier: Carrier,
+    /// Whether a replica takes over the address of the member that it replaces.
+    pub(crate) inherits_addresses: bool,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) send_errors: SendErrors,
     #[cfg(feature = "tcp")]
@@ -129,6 +131,7 @@ impl Shared {
             limits,
             roster,
             carrier,
+            inherits_addresses: false,
             endpoints,
             send_errors,
             #[cfg(feature = "tcp")]
@@ -182,6 +185,15 @@ impl Shared {
             );
         }
         Ok(())
+    }
+
+    /// Returns whether `id` is the earlier holder of this replica's address, so that dialling it
+    /// would reach this replica.
+    pub(crate) fn is_predecessor(&self, id: ReplicaId) -> bool {
+        let roster = self.roster.current();
+        self.inherits_addresses
+            && id < self.replica
+            && roster.addresses(id) == roster.addresses(self.replica)
     }
 
     pub(crate) fn peer(&self, id: ReplicaId) -> Option<Arc<Peer>> {

@@ -144,7 +144,9 @@ impl QuicTransport {
         let crypto = server_crypto(&identity, &roster, options.control.as_ref())?;
         let server = endpoint::server_config(crypto, &limits, Purpose::Main);
         let endpoints = (listeners.endpoints, listeners.send_errors);
-        let shared = Shared::new(cluster, replica, identity, limits, roster, carrier, endpoints);
+        let mut shared =
+            Shared::new(cluster, replica, identity, limits, roster, carrier, endpoints);
+        shared.inherits_addresses = options.control.is_some();
         // The sockets die with this runtime, which may not be the host's, so end the event queue
         // then.
         let stop = StopOnDrop(Arc::clone(&shared.inbox));

@@ -124,6 +124,9 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// It is called every [`crate::NodeOptions::digest_slots`] slots, while commands wait. For a
     /// small state, return [`digest(self)`](digest()).
+    ///
+    /// Releases that run together must compute the same digest. Adding a field to the state changes
+    /// `digest(self)`, so return `None` in that release, or the first upgraded node stops.
     fn digest(&self) -> Option<StateDigest> {
         None
     }

@@ -277,7 +277,7 @@ impl Survey {
         lines.extend(self.damage());
         lines.push(format!(
             "lost:      every write that only the other replicas accepted. Their number is \
-             unknown; they are in slots above {committed}, possibly also above {last}"
+             unknown; they are in slots above {committed}"
         ));
         if let Some((by, remembered)) = self.found.refused {
             lines.push(format!(
@@ -285,12 +285,11 @@ impl Survey {
                  {remembered}. The directory was wiped or is an old copy, and may lack much more"
             ));
         }
-        lines.push(
-            "ended:     all client sessions, the old cluster id and its incarnations".to_owned(),
-        );
+        lines.push("ended:     all client sessions, and the old cluster id".to_owned());
         lines.push(format!(
-            "the others: never start them again. They cannot join the new cluster, but if a \
-             majority of replicas {voters} restarts, it serves clients as the old cluster"
+            "the others: never start them again from their old directories. Those cannot join the \
+             new cluster, but if a majority of replicas {voters} restarts, it serves clients as the \
+             old cluster"
         ));
         lines.join("\n")
     }

@@ -47,14 +47,14 @@ pub(super) async fn contact_missing_members<M: StateMachine>(state: Arc<State<M>
             }
             _ = ticks.tick() => {}
         }
+        let is_running = state.node().is_some();
         let Some(view) = state.view() else { continue };
         let own = view.membership.members().find(|member| member.id == view.replica);
         let own = own.and_then(|own| own.addresses.first());
         let missing = missing_addresses(&state, &view, own);
         round.retain(|address, _| missing.contains(address));
-        if view.leader.is_none() && plan::has_lost_quorum(&view, &round) {
-            reporter.warn(&plan::leaderless(&view, &round, Some(&dir)));
-        } else if let Some(warning) = plan::needs_operator(&view, &round) {
+        // Until the replica runs, the view has the membership that the directory was created with.
+        if is_running && let Some(warning) = plan::needs_operator(&view, &round, &dir) {
             reporter.warn(&warning);
         }
         let now = Instant::now();

@@ -115,7 +115,7 @@ impl Planner {
         }
         if !obstacles.is_empty() {
             return Err(format!(
-                "found no cluster to join, and a new one needs all listed peers; {}",
+                "{}. This node must reach a member to join a cluster, or all listed peers to found one",
                 obstacles.join("; ")
             ));
         }
@@ -281,16 +281,19 @@ fn wiped<'a>(view: &'a View, round: &Round) -> Vec<&'a Member> {
 }
 
 /// Returns whether so many voters are empty that the others can never elect a leader.
-pub(super) fn has_lost_quorum(view: &View, round: &Round) -> bool {
+fn has_lost_quorum(view: &View, round: &Round) -> bool {
     let wiped = wiped(view, round);
     let rest = view.membership.voters_where(|id| wiped.iter().all(|voter| voter.id != id));
     let quorums = view.membership.quorums();
     !(quorums.is_prepare_quorum(rest) && quorums.is_accept_quorum(rest))
 }
 
-/// Returns a warning if the node at a member's address shows that this member, whose view is
-/// `own`, cannot reconnect without an operator.
-pub(super) fn needs_operator(own: &View, round: &Round) -> Option<String> {
+/// Returns a warning if the nodes at the other members' addresses show that this member, whose view
+/// is `own`, cannot reconnect without an operator.
+pub(super) fn needs_operator(own: &View, round: &Round, dir: &Path) -> Option<String> {
+    if own.leader.is_none() && has_lost_quorum(own, round) {
+        return Some(leaderless(own, round, Some(dir)));
+    }
     let mut views = answers(round).filter_map(|(at, node)| Some((at, node.view()?)));
     views.find_map(|(at, theirs)| {
         let is_shared = |member: &Member| member.id != own.replica && own.membership.contains(member.id);
@@ -300,7 +303,7 @@ pub(super) fn needs_operator(own: &View, round: &Round) -> Option<String> {
                  of the cluster whose data you need, and start the other nodes with empty ones",
                 theirs.cluster, own.cluster
             ))
-        } else if theirs.membership.epoch() > own.membership.epoch()
+        } else if own.leader.is_none() && theirs.membership.epoch() > own.membership.epoch()
             && !theirs.membership.members().any(is_shared)
         {
             Some(format!(
@@ -315,7 +318,7 @@ pub(super) fn needs_operator(own: &View, round: &Round) -> Option<String> {
 
 /// Explains why a cluster has no leader, and what to do. `dir` is the directory of the member that
 /// logs this, if one does.
-pub(super) fn leaderless(view: &View, round: &Round, dir: Option<&Path>) -> String {
+fn leaderless(view: &View, round: &Round, dir: Option<&Path>) -> String {
     let (cluster, voters) = (view.cluster, view.membership.voters());
     if has_lost_quorum(view, round) {
         let wiped = wiped(view, round);

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// The shortest time between two different warnings.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the same warning is repeated.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Reporter {

@@ -136,7 +136,9 @@ fn two_wiped_nodes_serve_nothing_until_the_logged_recovery_is_done() {
         fs::remove_dir_all(site.dir(node)).unwrap();
     }
     [nodes[1], nodes[2]] = [2, 3].map(|node| site.start(node));
-    nodes.iter().for_each(|node| wait_for_output(node, "paxosctl recover"));
+    for node in &nodes {
+        wait_for_output(node, "paxosctl recover");
+    }
     for node in [1, 2, 3] {
         assert_eq!(site.say(node, "GET kept").unwrap().error_word(), "NOLEADER");
     }
@@ -145,6 +147,12 @@ fn two_wiped_nodes_serve_nothing_until_the_logged_recovery_is_done() {
     nodes[0] = site.start(1);
     site.wait_for_voters(1, &[1, 2, 3]);
     site.wait_for_answer(3, "GET kept", &Answer::bulk("1"));
+
+    // The survivor's directory was created for one voter, which must not look outdated.
+    nodes[0].kill();
+    nodes[0] = site.start(1);
+    site.wait_for_answer(1, "GET kept", &Answer::bulk("1"));
+    assert!(!nodes[0].output().contains("delete this node's directory"));
 }
 
 #[test]

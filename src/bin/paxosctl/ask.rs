@@ -125,7 +125,8 @@ fn connect_error(socket: &Path, error: &io::Error) -> RequestError {
     let kind = error.kind();
     if kind == io::ErrorKind::NotFound {
         RequestError::NoAnswer(format!(
-            "there is no socket {shown}: its node is not running, or uses another path"
+            "there is no socket {shown}: its node is not running, or uses another path, or is still \
+             waiting to found or join a cluster"
         ))
     } else if kind == io::ErrorKind::ConnectionRefused {
         RequestError::NoAnswer(format!(

@@ -150,7 +150,11 @@ fn copy_of_a_members_directory_does_not_take_its_id() {
 fn member_reports_another_cluster_and_the_replacement_of_all_its_peers() {
     let own = member_of(&founded(1), 1, None);
     let warning = |theirs: &Format| {
-        needs_operator(own.view().unwrap(), &round([None, Some(member_of(theirs, 7, None)), None]))
+        needs_operator(
+            own.view().unwrap(),
+            &round([None, Some(member_of(theirs, 7, None)), None]),
+            Path::new("d"),
+        )
     };
     assert_eq!(warning(&founded(2)), None);
     let other = Format { cluster: ClusterId::new(5), ..founded(2) };

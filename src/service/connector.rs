@@ -12,7 +12,7 @@ use paxos_core::port::{ClientConnector, ClientLink, Connecting};
 use paxos_transport_quic::{ControlEndpoint, Identity};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::codec::{Cbor, Postcard};
 use crate::machine::StateMachine;
@@ -20,14 +20,12 @@ use crate::remote::client::RemoteClient;
 use crate::remote::client::options::RemoteOptions;
 use crate::service::credentials;
 use crate::service::error::ServiceError;
-use crate::service::message::{self, Description, Request, Response, View};
+use crate::service::message::{self, Description, Request, Response, View, WATCH_TIMEOUT};
 use crate::service::runner::blocking;
 use crate::settings::{Codec, Settings, SettingsError};
 
-/// How often a connected client asks for the membership.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
-/// The shortest time between two refreshes.
-const REFRESH_PAUSE: Duration = Duration::from_millis(200);
+/// The pause after asking all members.
+const REFRESH_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) async fn connect<M: StateMachine>(
     settings: Settings,
@@ -113,24 +111,54 @@ impl Members {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Refreshes the membership until it is cancelled.
+    /// Follows the membership until it is cancelled: watches one member, and asks all of them if that
+    /// fails or a link could not be opened.
     async fn keep_current(self: Arc<Self>) {
         loop {
-            let _ = timeout(REFRESH_INTERVAL, self.outdated.notified()).await;
-            let mut addresses: BTreeSet<_> = self.peers.iter().cloned().collect();
-            addresses.extend(self.view().membership.members().flat_map(|at| at.addresses.clone()));
-            let mut probes = probe(&self.endpoint, addresses.into_iter());
-            while let Some((_, probe)) = probes.next().await {
-                let Some(found) = probe.as_ref().ok().and_then(Description::view) else { continue };
-                let mut view = self.view();
-                if found.cluster == view.cluster
-                    && found.membership.epoch() > view.membership.epoch()
-                {
-                    *view = found.clone();
-                }
+            let watched = tokio::select! {
+                watched = self.watch() => watched,
+                () = self.outdated.notified() => None,
+            };
+            if watched.is_none() {
+                self.ask_all().await;
+                sleep(REFRESH_PAUSE).await;
             }
-            sleep(REFRESH_PAUSE).await;
         }
+    }
+
+    /// Waits for the member that last answered to report a change, or that there was none.
+    async fn watch(&self) -> Option<()> {
+        let View { replica, membership, .. } = self.view().clone();
+        let address =
+            membership.members().find(|member| member.id == replica)?.addresses.first()?;
+        let request = Request::Watch(membership.epoch());
+        let called = message::call(&self.endpoint, address, &request, WATCH_TIMEOUT * 2).await;
+        let (Response::Description(node), _) = called.ok()? else { return None };
+        self.update(&node).then_some(())
+    }
+
+    async fn ask_all(&self) {
+        let mut addresses: BTreeSet<_> = self.peers.iter().cloned().collect();
+        addresses.extend(self.view().membership.members().flat_map(|at| at.addresses.clone()));
+        let mut probes = probe(&self.endpoint, addresses.into_iter());
+        while let Some((_, probe)) = probes.next().await {
+            if probe.is_ok_and(|node| self.update(&node)) {
+                return;
+            }
+        }
+    }
+
+    /// Takes a node's view unless it is outdated. Returns whether that node is worth watching: a
+    /// member that knows a leader.
+    fn update(&self, node: &Description) -> bool {
+        let mut view = self.view();
+        let Some(found) = node.view().filter(|found| {
+            found.cluster == view.cluster && found.membership.epoch() >= view.membership.epoch()
+        }) else {
+            return false;
+        };
+        *view = found.clone();
+        found.membership.contains(found.replica) && found.leader.is_some()
     }
 
     async fn link(&self, to: ReplicaId) -> Result<Box<dyn ClientLink>, String> {

@@ -133,7 +133,10 @@ pub(super) async fn execute<M: StateMachine>(
                 };
                 transferred.map(Response::Transferred).map_err(of_transfer)
             }
-            Request::Describe { .. } | Request::Join { .. } | Request::Client(_) => {
+            Request::Describe { .. }
+            | Request::Watch(_)
+            | Request::Join { .. }
+            | Request::Client(_) => {
                 unreachable!("only changes and transfers are forwarded")
             }
         }

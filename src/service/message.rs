@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::io;
 
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{ClusterId, ReplicaId};
+use paxos_core::ids::{ClusterId, Epoch, ReplicaId};
 use paxos_core::membership::{Change, KeyPin, Membership};
 use paxos_core::port::ClientLink;
 use paxos_transport_quic::ControlEndpoint;
@@ -20,6 +20,8 @@ use crate::status::Changed;
 
 /// The size limit of a message: more than the largest membership needs.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// The longest time that a node holds a [`Request::Watch`].
+pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The nesting limit of a message.
 const NESTING_MAX: usize = 32;
 
@@ -28,6 +30,9 @@ pub(super) enum Request {
     /// Asks for a [`Description`]. A member gives its own address, so that an empty node learns of
     /// the cluster.
     Describe { member: Option<String> },
+    /// Asks for a [`Description`] once the node knows a later membership than this one, or after
+    /// [`WATCH_TIMEOUT`].
+    Watch(Epoch),
     /// Asks the leader to add the empty node that has this key and listens at this address.
     Join { address: String, key: KeyPin },
     /// Asks the leader for a membership change.

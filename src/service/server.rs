@@ -1,23 +1,28 @@
 //! Answers the control connections of other nodes and of remote clients.
 
 use core::task::{Context, Poll};
+use core::time::Duration;
 use std::io;
 use std::sync::Arc;
 
-use paxos_core::ids::ReplicaId;
+use paxos_core::ids::{Epoch, ReplicaId};
 use paxos_core::membership::Member;
 use paxos_core::port::{ClientLink, ClientListener};
 use paxos_transport_quic::{Caller, ControlListener, ControlStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::machine::StateMachine;
+use crate::node::Node;
 use crate::service::error::OperationError;
-use crate::service::message::{self, Request, Response};
+use crate::service::message::{self, Request, Response, WATCH_TIMEOUT};
 use crate::service::plan::canonical;
 use crate::service::state::State;
 use crate::service::{admit, forward};
+
+/// How often a watch looks at the membership: as often as the driver publishes it by default.
+const WATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers connections until it is cancelled. The endpoint limits their number.
 pub(super) async fn serve<M: StateMachine>(state: Arc<State<M>>, mut listener: ControlListener) {
@@ -26,7 +31,10 @@ pub(super) async fn serve<M: StateMachine>(state: Arc<State<M>>, mut listener: C
         while connections.try_join_next().is_some() {}
         let state = Arc::clone(&state);
         connections.spawn(async move {
-            let (remote, limit) = (stream.link.remote(), state.operation_timeout * 2);
+            let (remote, limit) = (
+                stream.link.remote(),
+                state.operation_timeout.saturating_mul(2).max(WATCH_TIMEOUT * 2),
+            );
             if let Ok(Err(error)) = timeout(limit, answer(&state, stream)).await {
                 tracing::debug!(remote, %error, "a control connection failed");
             }
@@ -53,6 +61,10 @@ async fn answer<M: StateMachine>(state: &State<M>, stream: ControlStream) -> io:
             }
             Ok(Response::Description(Box::new(state.describe())))
         }
+        Ok(Request::Watch(known)) => {
+            let _ = timeout(WATCH_TIMEOUT, later_membership(state, known)).await;
+            Ok(Response::Description(Box::new(state.describe())))
+        }
         Ok(request) => on_replica(state, &caller, request).await,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             Err(OperationError::Refused(error.to_string()))
@@ -60,6 +72,14 @@ async fn answer<M: StateMachine>(state: &State<M>, stream: ControlStream) -> io:
         Err(error) => return Err(error),
     };
     message::write(&mut *link, &outcome.unwrap_or_else(Response::Failed)).await
+}
+
+/// Waits until this node knows a membership after `known`.
+async fn later_membership<M: StateMachine>(state: &State<M>, known: Epoch) {
+    let epoch = |node: &Node<M>| node.shared().published(|published| published.membership.epoch());
+    while state.node().is_none_or(|node| epoch(node) <= known) {
+        sleep(WATCH_PAUSE).await;
+    }
 }
 
 /// Handles a request that only a node may make.

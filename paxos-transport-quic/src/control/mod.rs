@@ -43,7 +43,7 @@ use crate::wire::Code;
 use crate::{bind, connection, dial, resolve};
 
 /// The most incoming control connections that are open at once, for nodes and again for clients.
-const CONNECTIONS_MAX: usize = 512;
+const CONNECTIONS_MAX: usize = 1024;
 /// The most streams that wait to be accepted.
 const BACKLOG: usize = 16;
 

@@ -67,7 +67,9 @@ impl Reconnector {
         loop {
             // A connector may follow membership changes.
             let current = self.connector.replicas();
-            if !current.is_empty() && current != replicas {
+            let is_same =
+                current.len() == replicas.len() && current.iter().all(|id| replicas.contains(id));
+            if !current.is_empty() && !is_same {
                 (replicas, index) = (current, 0);
             }
             let replica = redirect.unwrap_or_else(|| replicas[index % replicas.len()]);

@@ -49,8 +49,8 @@ pub struct Config {
     pub priority: Priority,
     /// Time that a write may wait for the disk before the leader steps down. Default 2 s.
     pub disk_stall: Duration,
-    /// Time before a leader or candidate retransmits an unanswered `Accept` or `Prepare`. Default
-    /// 100 ms.
+    /// Time before a leader or candidate retransmits an unanswered `Accept` or `Prepare`. It is
+    /// extended for a voter with much data outstanding (protocol.md F5). Default 100 ms.
     pub retransmit_interval: Duration,
     /// Time to wait for fetched values before asking another peer. Default 200 ms.
     pub fetch_timeout: Duration,

@@ -120,6 +120,11 @@ impl Flows {
         }
     }
 
+    /// Returns the bytes in flight to a peer.
+    pub(crate) fn bytes(&self, peer: ReplicaId) -> usize {
+        self.peers.iter().find(|flow| flow.peer == peer).map_or(0, |flow| flow.bytes)
+    }
+
     /// Returns for each peer whether it is probed.
     pub(crate) fn probed(&self) -> Vec<bool> {
         self.peers.iter().map(|flow| flow.probed).collect()

@@ -370,7 +370,8 @@ impl Frame {
 pub enum Sent {
     /// The frame is queued. It may still be lost.
     Queued,
-    /// The frame was dropped because the lane is full. [`TransportEvent::Drained`] will follow.
+    /// The frame was refused because the lane is full. [`TransportEvent::Drained`] will follow, and
+    /// the host may then send the frame again.
     Full,
     /// The frame was dropped because there is no link to the peer.
     Down,

@@ -205,11 +205,15 @@ impl Replica {
     }
 
     /// Retransmits proposals that have been in flight for a whole interval to the voters that have
-    /// not acknowledged them.
+    /// probably lost them. Rule F5.
     fn retransmit_accepts(&mut self, ballot: Ballot) {
         let in_flight = self.learner.tallies().last().map(|(slot, _)| slot);
-        self.retransmits.interval(in_flight.unwrap_or_else(|| self.window_end()));
+        let committed = self.learner.committed();
+        self.retransmits.interval(in_flight.unwrap_or(committed));
         for voter in self.open_voters() {
+            let voted = self.pacemaker.voted(voter).filter(|(at, _)| *at == ballot);
+            let voted = voted.map_or(Slot::ZERO, |(_, slot)| slot);
+            self.retransmits.review(voter, voted, committed, self.flows.bytes(voter));
             // Rule F4.
             let silent = self.retransmits.is_unanswered(voter);
             self.retransmit_page(
@@ -226,7 +230,7 @@ impl Replica {
         if voter == self.outbox.replica() || !self.pacemaker.hears(voter, self.now) {
             return;
         }
-        let through = self.retransmits.through();
+        let through = self.retransmits.through(voter);
         let mut bytes = 0;
         let missing: Vec<_> = self
             .learner

@@ -43,6 +43,7 @@ mod reads;
 mod recovery;
 mod regressions;
 mod rejoin;
+mod retransmission;
 mod salvage;
 mod same_round;
 mod samples;

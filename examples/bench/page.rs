@@ -165,6 +165,7 @@ mod tests {
             unsent: 0,
             late_us: None,
             costs: None,
+            delays: None,
             processor: None,
             processor_us: None,
             commit_limit: Some(10_000.0),

@@ -42,6 +42,7 @@ pub(crate) struct Row {
     /// The median and p99 of the open loop's own send delay, which is included in the latencies.
     pub(crate) late_us: Option<(f64, f64)>,
     pub(crate) costs: Option<Costs>,
+    pub(crate) delays: Option<Delays>,
     pub(crate) processor: Option<Shares>,
     /// This process's CPU time per answer.
     pub(crate) processor_us: Option<f64>,
@@ -101,6 +102,18 @@ impl Costs {
     }
 }
 
+/// The usual causes of slow answers, over the in-process nodes.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct Delays {
+    pub(crate) frames_dropped: u64,
+    /// Frames that waited for room in a transport lane.
+    pub(crate) frames_held: u64,
+    pub(crate) retransmissions: u64,
+    pub(crate) values_fetched: u64,
+    /// Each node's longest log write with its fsync, including those before this load.
+    pub(crate) longest_sync_us: Vec<f64>,
+}
+
 impl Row {
     pub(crate) fn of(measured: &Measured, clients: usize, rate: Option<f64>) -> Self {
         let Measured { counted, shares, late, .. } = measured;
@@ -119,6 +132,13 @@ impl Row {
             unsent: counted.unsent,
             late_us: late.as_ref().map(|late| (micros(late, 0.5), micros(late, 0.99))),
             costs: measured.counts.and_then(Costs::of),
+            delays: measured.counts.map(|counts| Delays {
+                frames_dropped: counts.dropped,
+                frames_held: counts.held,
+                retransmissions: counts.retransmissions,
+                values_fetched: counts.fetched,
+                longest_sync_us: measured.longest_syncs.iter().map(|ns| *ns as f64 / 1e3).collect(),
+            }),
             processor: *shares,
             processor_us: shares.map(|shares| shares.own_seconds * 1e6 / answered),
             commit_limit: None,

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::fault::Dip;
-use crate::report::{Latency, Report, Row};
+use crate::report::{Delays, Latency, Report, Row};
 
 /// The placeholder for a missing value.
 const NOTHING: &str = "-";
@@ -105,6 +105,9 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
         if let Some(shares) = &row.processor {
             notes.push(format!("{load}: {shares}"));
         }
+        if let Some(delays) = &row.delays {
+            notes.push(format!("{load}: {}", longest_answer(row, delays)));
+        }
         if let Some((middle, most)) = row.late_us {
             notes.push(format!(
                 "{load}: requests were sent {middle:.0} us late at the median and {most:.0} us \
@@ -124,6 +127,20 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
     }
     notes.extend(report.dip.iter().map(dip));
     notes
+}
+
+/// Describes the longest answer beside its possible causes.
+fn longest_answer(row: &Row, delays: &Delays) -> String {
+    let Delays { frames_dropped, frames_held, retransmissions, values_fetched, .. } = delays;
+    let millis = |micros: &f64| format!("{:.1}", micros / 1e3);
+    let answers = row.writes.iter().chain(&row.reads);
+    let answer = millis(&answers.map(|latency| latency.max).fold(0.0, f64::max));
+    let syncs = delays.longest_sync_us.iter().map(millis).collect::<Vec<_>>().join(", ");
+    format!(
+        "longest answer {answer} ms, each node's longest sync so far {syncs} ms; {frames_dropped} \
+         frames dropped, {frames_held} held, {retransmissions} retransmissions, {values_fetched} \
+         values fetched"
+    )
 }
 
 fn dip(dip: &Dip) -> String {

@@ -25,6 +25,8 @@ pub(crate) struct Measured {
     pub(crate) counted: Counted,
     /// The counters of the in-process nodes, if all of them survived the window.
     pub(crate) counts: Option<Counts>,
+    /// Each in-process node's longest sync since it started, in nanoseconds.
+    pub(crate) longest_syncs: Vec<u64>,
     pub(crate) shares: Option<Shares>,
     pub(crate) samples: Vec<Sample>,
     /// How late open-loop requests were sent.
@@ -68,7 +70,8 @@ impl Window {
         let tally = std::sync::Arc::clone(&load.tally);
         let late = load.end().await?;
         counted.join(tally.take());
-        Ok(Measured { elapsed, answered, counted, counts, shares, samples, late })
+        let longest_syncs = cluster.map(Cluster::longest_syncs).unwrap_or_default();
+        Ok(Measured { elapsed, answered, counted, counts, longest_syncs, shares, samples, late })
     }
 }
 

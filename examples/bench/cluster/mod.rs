@@ -95,8 +95,21 @@ impl Cluster {
             counts.syncs += metrics.sync.count;
             counts.sync_nanos += metrics.sync.sum;
             counts.wire_bytes += metrics.transport.bytes_sent;
+            counts.dropped += metrics.dropped_full
+                + metrics.dropped_down
+                + metrics.dropped_too_large
+                + metrics.transport.dropped_oldest
+                + metrics.transport.dropped_down;
+            counts.held += metrics.frames_held;
+            counts.retransmissions += metrics.core.retransmissions;
+            counts.fetched += metrics.core.values_fetched;
         }
         counts
+    }
+
+    /// Returns each node's longest log write with its fsync since it started, in nanoseconds.
+    pub(crate) fn longest_syncs(&self) -> Vec<u64> {
+        self.nodes.iter().map(|node| node.metrics().sync.max).collect()
     }
 
     /// Shuts the nodes down. Fails if one had already stopped.
@@ -155,6 +168,13 @@ pub(crate) struct Counts {
     pub(crate) sync_nanos: u64,
     /// Bytes sent between nodes.
     pub(crate) wire_bytes: u64,
+    /// Frames that a node or its transport dropped.
+    pub(crate) dropped: u64,
+    /// Frames that waited for room in a transport lane.
+    pub(crate) held: u64,
+    pub(crate) retransmissions: u64,
+    /// Values that a node fetched because it fell behind.
+    pub(crate) fetched: u64,
 }
 
 impl Sub for Counts {
@@ -167,6 +187,10 @@ impl Sub for Counts {
             syncs: self.syncs.saturating_sub(earlier.syncs),
             sync_nanos: self.sync_nanos.saturating_sub(earlier.sync_nanos),
             wire_bytes: self.wire_bytes.saturating_sub(earlier.wire_bytes),
+            dropped: self.dropped.saturating_sub(earlier.dropped),
+            held: self.held.saturating_sub(earlier.held),
+            retransmissions: self.retransmissions.saturating_sub(earlier.retransmissions),
+            fetched: self.fetched.saturating_sub(earlier.fetched),
         }
     }
 }

@@ -151,7 +151,9 @@ meters! {
         dropped_undecodable,
         /// Messages with values that were dropped because the disk is full.
         dropped_no_room,
-        /// Messages dropped because a transport lane was full.
+        /// Frames that waited in this node because a transport lane was full.
+        frames_held,
+        /// Messages dropped because a transport lane and the queue in front of it were full.
         dropped_full,
         /// Messages dropped because the peer was not connected.
         dropped_down,

@@ -52,7 +52,10 @@ impl<W: Waiter> Driver<W> {
         if self.holds_commands() || !self.history.is_verified() {
             return;
         }
-        while let Some(mut proposal) = self.queue.next(now) {
+        let mut unsent = 0;
+        while !self.is_quorum_blocked()
+            && let Some(mut proposal) = self.queue.next(now)
+        {
             if self.room == DiskSpace::Full {
                 self.refuse_forwards(&mut proposal, Refusal::StorageFull);
                 self.fail(proposal, Rejection::StorageFull);
@@ -83,6 +86,7 @@ impl<W: Waiter> Driver<W> {
                         };
                         self.reply(forwarded.from, &taken);
                     }
+                    unsent += proposal.bytes;
                 }
                 Err(error) => {
                     self.trace(now, || Event::NotProposed { reason: error.reason });
@@ -90,6 +94,14 @@ impl<W: Waiter> Driver<W> {
                     if !self.on_not_proposed(proposal, error.reason) {
                         return;
                     }
+                }
+            }
+            // Send large batches one by one, so that a full lane stops the next.
+            if unsent >= self.config.batch_bytes_max / 2 {
+                unsent = 0;
+                self.drain(now);
+                if self.stop.is_some() || !self.leads || !self.history.is_verified() {
+                    return;
                 }
             }
         }
@@ -152,7 +164,7 @@ impl<W: Waiter> Driver<W> {
         let Some(target) = self.incarnations.get(&ballot.leader()).copied() else {
             return;
         };
-        while self.forwarder.has_room(ballot) {
+        while self.forwarder.has_room(ballot) && !self.backlog.is_blocked(ballot.leader()) {
             let bytes_max = self.command_bytes_max_of(ballot.leader());
             let eighths = self.forwarder.eighths();
             let Some(mut proposal) = self.queue.next_forward(eighths, bytes_max, now) else {
@@ -326,6 +338,7 @@ impl<W: Waiter> Driver<W> {
     /// Reports commands forwarded over a lost link as unknown: the peer may have proposed them, and
     /// the frames are never resent.
     pub(super) fn on_link_lost(&mut self, peer: ReplicaId) {
+        self.backlog.on_down(peer, &self.shared.meters);
         self.reads.give_up_on(|asked| asked == peer);
         self.queue.open_again();
         for carried in self.forwarder.on_down(peer) {

@@ -64,6 +64,7 @@ impl<W: Waiter> Driver<W> {
                         Ok(message) if self.distrusts(from, &message) => {}
                         Ok(message) => {
                             self.record_heartbeat(from, &message, now);
+                            self.note_peer_needs(from, &message);
                             self.trace(now, || Event::Received { from, packet: packet(&message) });
                             self.replica.handle_message(from, message, now);
                         }
@@ -95,8 +96,7 @@ impl<W: Waiter> Driver<W> {
                     let peer = peer.map_or("unknown".to_owned(), |peer| peer.to_string());
                     tracing::warn!(replica = %self.id, peer, reason, "link refused");
                 }
-                // The core retransmits on its own, and dispatch retries in every step.
-                TransportEvent::Drained { .. } => {}
+                TransportEvent::Drained { peer, lane } => self.backlog.on_drained(peer, lane),
             }
         }
         self.intake.events = events;

@@ -23,6 +23,7 @@ mod peer_config;
 mod publish;
 mod reads;
 mod reconfigure;
+mod send;
 #[cfg(feature = "sim")]
 mod sim_access;
 mod snapshot;
@@ -73,6 +74,7 @@ use crate::pipeline::quorum_reads::QuorumReads;
 use crate::pipeline::reads::Reads;
 use crate::pipeline::waiters::Waiter;
 use crate::shared::Shared;
+use crate::wire::backlog::Backlog;
 use crate::worker::journal::{Job, Journal, WriteTracker};
 
 /// The state of the driver task. The submodules implement its methods, one topic each.
@@ -91,6 +93,7 @@ pub(crate) struct Driver<W> {
     random: u64,
     shared: Arc<Shared>,
     transport: Box<dyn Transport>,
+    backlog: Backlog,
     journal: Journal,
     requests: mpsc::UnboundedReceiver<Request<W>>,
     done: mpsc::UnboundedReceiver<WorkerEvent>,
@@ -262,6 +265,7 @@ impl<W: Waiter> Driver<W> {
     fn step(&mut self, now: Time) {
         self.on_events(now);
         self.on_done(now);
+        self.flush_backlog(now);
         self.on_applied(now);
         self.queue.measure(now);
         let count = self.intake.requests.len() as u64;

@@ -1,18 +1,15 @@
 //! Carries out the replica's outputs.
 
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{ReplicaId, Slot, Time};
-use paxos_core::message::Message;
-use paxos_core::output::{Output, ReadTicket, Recipients, Role};
-use paxos_core::port::{Frame, Sent};
-use paxos_core::trace::{Delivery, Event};
+use paxos_core::ids::{Slot, Time};
+use paxos_core::output::{Output, ReadTicket, Role};
+use paxos_core::trace::Event;
 use paxos_core::value::Value;
 
-use crate::driver::{Driver, packet};
+use crate::driver::Driver;
 use crate::error::StopReason;
 use crate::mailbox::ApplyMsg;
 use crate::pipeline::waiters::Waiter;
-use crate::wire::router;
 use crate::worker::journal::Job;
 
 impl<W: Waiter> Driver<W> {
@@ -91,50 +88,6 @@ impl<W: Waiter> Driver<W> {
         self.snapshots.count_delivered(slot, bytes);
         self.history.on_committed(slot, value);
         self.intake.delivered = slot;
-    }
-
-    fn send(&mut self, to: Recipients, message: &Message, now: Time) {
-        let frame = router::frame(message);
-        match to {
-            Recipients::One(peer) => {
-                let sent = self.transport.send(peer, frame);
-                self.count(sent);
-                self.trace_sent(peer, message, sent, now);
-            }
-            Recipients::AllPeers => {
-                for place in 0..self.replica.peers().len() {
-                    let peer = self.replica.peers()[place];
-                    let sent = self.transport.send(peer, frame.clone());
-                    self.count(sent);
-                    self.trace_sent(peer, message, sent, now);
-                }
-            }
-        }
-    }
-
-    fn trace_sent(&self, to: ReplicaId, message: &Message, sent: Sent, now: Time) {
-        let delivery = match sent {
-            Sent::Queued => Delivery::Sent,
-            Sent::Down => Delivery::Cut,
-            Sent::Full | Sent::TooLarge => Delivery::Full,
-        };
-        self.trace(now, || Event::Sent { to, delivery, packet: packet(message) });
-    }
-
-    pub(super) fn send_host(&mut self, to: ReplicaId, frame: Frame) -> Sent {
-        let sent = self.transport.send(to, frame);
-        self.count(sent);
-        sent
-    }
-
-    fn count(&self, sent: Sent) {
-        let meters = &self.shared.meters;
-        match sent {
-            Sent::Queued => {}
-            Sent::Full => meters.dropped_full.add(1),
-            Sent::Down => meters.dropped_down.add(1),
-            Sent::TooLarge => meters.dropped_too_large.add(1),
-        }
     }
 
     fn deliver(&mut self, values: Vec<(Slot, Value)>) -> bool {

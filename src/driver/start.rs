@@ -33,6 +33,7 @@ use crate::pipeline::reads::Reads;
 use crate::pipeline::session::OwnSession;
 use crate::pipeline::waiters::Waiter;
 use crate::shared::Shared;
+use crate::wire::backlog::Backlog;
 use crate::wire::frame::PeerConfig;
 use crate::worker::journal::{Journal, WriteTracker};
 
@@ -86,6 +87,7 @@ impl<W: Waiter> Driver<W> {
                 &options,
                 transport.frame_bytes_max(),
             )),
+            backlog: Backlog::new(backlog_bytes_max(&config)),
             config,
             options,
             random: clock.seed() | 1, // Xorshift never leaves zero.
@@ -117,6 +119,12 @@ impl<W: Waiter> Driver<W> {
             replica,
         }
     }
+}
+
+/// Returns the limit on the bytes held for one lane. It is above all that flow control lets a leader
+/// have outstanding for a peer, with framing and retransmissions.
+fn backlog_bytes_max(config: &Config) -> usize {
+    config.window_bytes_max.saturating_add(config.message_bytes_max()).saturating_mul(2)
 }
 
 /// Starts the transport with links to all members, and records its frame size for snapshot chunks.

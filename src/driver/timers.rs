@@ -73,6 +73,9 @@ impl<W: Waiter> Driver<W> {
         {
             at_latest(at);
         }
+        if let Some(at) = self.backlog.retry_at() {
+            at_latest(at);
+        }
         if let Some(at) = self.failover.due() {
             at_latest(at);
         }

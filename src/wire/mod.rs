@@ -1,5 +1,6 @@
 //! Encodings of the frames and payloads that nodes exchange outside the core protocol.
 
+pub(crate) mod backlog;
 pub(crate) mod frame;
 pub(crate) mod payload;
 pub(crate) mod replay;

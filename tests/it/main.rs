@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod admin;
+mod backpressure;
 mod codec;
 mod command_stream;
 mod errors;

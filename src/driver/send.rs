@@ -1,0 +1,86 @@
+//! Sends frames, and turns full transport lanes into backpressure.
+//!
+//! # Invariants
+//!
+//! - A leader proposes only while the log lanes to an accept quorum have room. A slower peer's
+//!   frames wait in the backlog, which the core's flow control limits (protocol.md, F1).
+//! - A follower forwards only while the log lane to the leader has room.
+
+use std::borrow::Cow;
+
+use paxos_core::ids::{ReplicaId, Time};
+use paxos_core::message::{Body, Message};
+use paxos_core::output::Recipients;
+use paxos_core::port::{Frame, Sent};
+use paxos_core::trace::{Delivery, Event};
+
+use crate::driver::{Driver, packet};
+use crate::pipeline::waiters::Waiter;
+use crate::wire::backlog::Outgoing;
+use crate::wire::router;
+
+impl<W: Waiter> Driver<W> {
+    /// Sends one of the replica's messages.
+    pub(super) fn send(&mut self, to: Recipients, message: &Message, now: Time) {
+        let frame = router::frame(message);
+        match to {
+            Recipients::One(peer) => self.send_to(peer, Cow::Owned(frame), message, now),
+            Recipients::AllPeers => {
+                for place in 0..self.replica.peers().len() {
+                    let peer = self.replica.peers()[place];
+                    self.send_to(peer, Cow::Borrowed(&frame), message, now);
+                }
+            }
+        }
+    }
+
+    fn send_to(&mut self, to: ReplicaId, frame: Cow<'_, Frame>, message: &Message, now: Time) {
+        let last_slot = if let Body::Accept(accept) = &message.body {
+            Some(accept.first.plus(accept.values.len() as u64).previous())
+        } else {
+            None
+        };
+        let delivery = match self.send_frame_to(to, Outgoing { frame, last_slot }) {
+            Sent::Queued => Delivery::Sent,
+            Sent::Down => Delivery::Cut,
+            Sent::Full | Sent::TooLarge => Delivery::Full,
+        };
+        self.trace(now, || Event::Sent { to, delivery, packet: packet(message) });
+    }
+
+    /// Sends one of the node's own frames.
+    pub(super) fn send_host(&mut self, to: ReplicaId, frame: Frame) -> Sent {
+        self.send_frame_to(to, Outgoing { frame: Cow::Owned(frame), last_slot: None })
+    }
+
+    fn send_frame_to(&mut self, to: ReplicaId, outgoing: Outgoing<'_>) -> Sent {
+        self.backlog.send(&mut *self.transport, to, outgoing, &self.shared.meters)
+    }
+
+    /// Sends the held frames whose lanes may have room again.
+    pub(super) fn flush_backlog(&mut self, now: Time) {
+        if self.stop.is_none() {
+            self.backlog.flush(&mut *self.transport, &self.shared.meters, now);
+        }
+    }
+
+    /// Notes what a peer's message says about the frames that it still needs.
+    pub(super) fn note_peer_needs(&mut self, from: ReplicaId, message: &Message) {
+        if let Body::Heartbeat(heartbeat) = &message.body {
+            self.backlog.on_committed(from, heartbeat.committed);
+        } else if let Body::Fetch(fetch) = &message.body {
+            self.backlog.on_committed(from, fetch.from.previous());
+        }
+    }
+
+    /// Returns whether a new proposal would wait for a full lane before it could be chosen.
+    pub(super) fn is_quorum_blocked(&self) -> bool {
+        if self.backlog.is_empty() {
+            return false;
+        }
+        let has_room = |id| self.incarnations.contains_key(&id) && !self.backlog.is_blocked(id);
+        let membership = self.replica.membership();
+        let voters = membership.voters_where(|id| id == self.id || has_room(id));
+        !membership.quorums().is_accept_quorum(voters)
+    }
+}

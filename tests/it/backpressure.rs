@@ -1,0 +1,143 @@
+//! Tests that full transport lanes slow the senders down instead of losing frames.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::join_all;
+use paxos::core::ids::Incarnation;
+use paxos::core::port::{Frame, Lane, Sent, Transport, TransportCounters, TransportEvent};
+use paxos::{ClientError, Config, MemoryNetwork, Node, NodeOptions, Rejection, ReplicaId};
+
+use crate::support::{Cluster, Marks, Op, PATIENCE, config, id, mark, soon, storage, until};
+
+const COMMANDS: usize = 64;
+const PAYLOAD: usize = 3000;
+
+/// The peers to which the log and bulk lanes stay full.
+type Stuck = Arc<Mutex<BTreeSet<ReplicaId>>>;
+
+/// A transport whose log and bulk lanes take one frame each between two polls.
+struct Narrow<T> {
+    inner: T,
+    /// The full lanes, and whether each has refused a frame.
+    full: BTreeMap<(ReplicaId, Lane), bool>,
+    reports_drained: bool,
+    drained: VecDeque<TransportEvent>,
+    stuck: Stuck,
+}
+
+impl<T: Transport> Transport for Narrow<T> {
+    fn replica(&self) -> ReplicaId {
+        self.inner.replica()
+    }
+
+    fn start(&mut self, incarnation: Incarnation) {
+        self.inner.start(incarnation);
+    }
+
+    fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
+        if frame.lane != Lane::Control {
+            let lane = (to, frame.lane);
+            let is_full = self.full.contains_key(&lane) || self.stuck.lock().unwrap().contains(&to);
+            self.full.insert(lane, is_full);
+            if is_full {
+                return Sent::Full;
+            }
+        }
+        self.inner.send(to, frame)
+    }
+
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
+        for ((peer, lane), refused) in std::mem::take(&mut self.full) {
+            if refused && self.reports_drained && !self.stuck.lock().unwrap().contains(&peer) {
+                self.drained.push_back(TransportEvent::Drained { peer, lane });
+            }
+        }
+        match self.drained.pop_front() {
+            Some(event) => Poll::Ready(Some(event)),
+            None => self.inner.poll_event(cx),
+        }
+    }
+
+    fn counters(&self) -> TransportCounters {
+        self.inner.counters()
+    }
+}
+
+/// Starts three nodes with one command per batch and no retransmission in time to repair a loss.
+/// Returns them with the leader's index.
+async fn start(reports_drained: bool, stuck: &Stuck) -> (Cluster, usize) {
+    let config = Config { batch_bytes_max: 4096, retransmit_interval: 2 * PATIENCE, ..config() };
+    let (network, mut nodes) = (MemoryNetwork::new(), Vec::new());
+    for place in 0..3 {
+        let transport = Narrow {
+            inner: network.transport(id(place)),
+            full: BTreeMap::new(),
+            reports_drained,
+            drained: VecDeque::new(),
+            stuck: Arc::clone(stuck),
+        };
+        let builder = Node::builder().storage(storage(place, 3)).transport(transport);
+        nodes.push(Some(builder.config(config.clone()).start(Marks::default()).await.unwrap()));
+    }
+    let options = NodeOptions::default();
+    let cluster = Cluster { network, storages: Vec::new(), nodes, config, options };
+    for place in 0..3 {
+        mark(&cluster.node(place).client(), 0).await.unwrap();
+    }
+    let leader = cluster.leader().await;
+    (cluster, leader)
+}
+
+async fn burst(node: &Node<Marks>, timeout: Duration) -> Vec<Result<u64, ClientError>> {
+    let client = node.client().with_timeout(timeout);
+    let commands = (0..COMMANDS).map(|_| client.execute(Op::Weight(vec![7; PAYLOAD])));
+    soon("the outcomes", join_all(commands)).await
+}
+
+async fn burst_is_applied(node: &Node<Marks>) {
+    assert_eq!(burst(node, PATIENCE).await, vec![Ok(PAYLOAD as u64); COMMANDS]);
+}
+
+#[tokio::test]
+async fn narrow_lanes_lose_no_accept_or_forwarded_command() {
+    for reports_drained in [true, false] {
+        let (cluster, leader) = start(reports_drained, &Stuck::default()).await;
+        for place in [leader, (leader + 1) % 3] {
+            burst_is_applied(cluster.node(place)).await;
+            let metrics = cluster.node(place).metrics();
+            assert!(metrics.frames_held > 0, "no lane was full");
+            assert_eq!(metrics.dropped_full, 0, "with Drained: {reports_drained}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn full_lane_to_one_follower_does_not_hold_up_the_others() {
+    let stuck = Stuck::default();
+    let (cluster, leader) = start(true, &stuck).await;
+    let slow = (leader + 1) % 3;
+    stuck.lock().unwrap().insert(id(slow));
+    burst_is_applied(cluster.node(leader)).await;
+    let applied = |place| cluster.node(place).metrics().commands_applied;
+    assert!(applied(slow) < COMMANDS as u64);
+    stuck.lock().unwrap().clear();
+    until("the follower to catch up", || applied(slow) >= COMMANDS as u64).await;
+    assert_eq!(cluster.node(leader).metrics().dropped_full, 0);
+}
+
+#[tokio::test]
+async fn commands_are_not_proposed_while_the_lanes_to_a_quorum_are_full() {
+    let stuck = Stuck::default();
+    let (cluster, leader) = start(true, &stuck).await;
+    let node = cluster.node(leader);
+    stuck.lock().unwrap().extend((0..3).map(id));
+    let before = node.metrics().batches_proposed;
+    let outcomes = burst(node, Duration::from_millis(200)).await;
+    assert_eq!(node.metrics().batches_proposed, before + 1, "the batch that found the lanes full");
+    assert!(outcomes.contains(&Err(ClientError::Rejected(Rejection::Busy))), "{outcomes:?}");
+    stuck.lock().unwrap().clear();
+    burst_is_applied(node).await;
+}

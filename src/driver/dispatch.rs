@@ -293,6 +293,7 @@ impl<W: Waiter> Driver<W> {
 
     fn on_forward(&mut self, forwarded: Forwarded, target: Incarnation, batch: Batch, now: Time) {
         self.shared.meters.forwards_received.add(1);
+        self.commit_delay.on_peer_request(now);
         let Forwarded { from, origin, sequence, .. } = forwarded;
         let client = (self.client)(from, origin);
         let honest = batch.commands().iter().all(|c| c.client == client);

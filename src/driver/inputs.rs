@@ -64,7 +64,7 @@ impl<W: Waiter> Driver<W> {
                         Ok(message) if self.distrusts(from, &message) => {}
                         Ok(message) => {
                             self.record_heartbeat(from, &message, now);
-                            self.note_peer_needs(from, &message);
+                            self.note_peer_needs(from, &message, now);
                             self.trace(now, || Event::Received { from, packet: packet(&message) });
                             self.replica.handle_message(from, message, now);
                         }

@@ -9,6 +9,7 @@
 //! - The task waits only for its inputs, never for the disk or the state machine.
 
 mod clock_watch;
+mod commit_delay;
 mod dispatch;
 mod divergence;
 mod heartbeats;
@@ -54,6 +55,7 @@ use tokio::sync::mpsc;
 
 use crate::clock::{Alarm, Clock};
 use crate::driver::clock_watch::ClockWatch;
+use crate::driver::commit_delay::CommitDelay;
 use crate::driver::dispatch::ForwardedBatch;
 use crate::driver::divergence::Comparison;
 use crate::driver::heartbeats::Heartbeats;
@@ -94,6 +96,7 @@ pub(crate) struct Driver<W> {
     shared: Arc<Shared>,
     transport: Box<dyn Transport>,
     backlog: Backlog,
+    commit_delay: CommitDelay,
     journal: Journal,
     requests: mpsc::UnboundedReceiver<Request<W>>,
     done: mpsc::UnboundedReceiver<WorkerEvent>,
@@ -290,6 +293,7 @@ impl<W: Waiter> Driver<W> {
                 break;
             }
         }
+        self.flush_commit(now);
         self.settle_transfer(now);
         self.follow_members();
         self.tend(now);

@@ -105,6 +105,7 @@ impl<W: Waiter> Driver<W> {
 
     /// Handles a follower's request for a read index.
     pub(super) fn on_ask_point(&mut self, asker: Asker, now: Time) {
+        self.commit_delay.on_peer_request(now);
         match self.replica.read(now) {
             Ok(ticket) => {
                 self.trace(now, || Event::ReadAsked { ticket: ticket.number() });

@@ -8,30 +8,55 @@
 
 use std::borrow::Cow;
 
+use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::message::{Body, Message};
-use paxos_core::output::Recipients;
+use paxos_core::output::{Recipients, Role};
 use paxos_core::port::{Frame, Sent};
 use paxos_core::trace::{Delivery, Event};
 
 use crate::driver::{Driver, packet};
 use crate::pipeline::waiters::Waiter;
+use crate::shared::Closing;
 use crate::wire::backlog::Outgoing;
 use crate::wire::router;
 
 impl<W: Waiter> Driver<W> {
     /// Sends one of the replica's messages.
     pub(super) fn send(&mut self, to: Recipients, message: &Message, now: Time) {
-        let frame = router::frame(message);
         match to {
-            Recipients::One(peer) => self.send_to(peer, Cow::Owned(frame), message, now),
-            Recipients::AllPeers => {
-                for place in 0..self.replica.peers().len() {
-                    let peer = self.replica.peers()[place];
-                    self.send_to(peer, Cow::Borrowed(&frame), message, now);
-                }
+            Recipients::One(peer) => {
+                self.send_to(peer, Cow::Owned(router::frame(message)), message, now);
             }
+            Recipients::AllPeers if self.commit_delay.holds(message, now) => {}
+            Recipients::AllPeers => self.broadcast(message, now),
         }
+    }
+
+    /// Sends the delayed `Commit` if no `Accept` has replaced it in time, or the node is closing.
+    pub(super) fn flush_commit(&mut self, now: Time) {
+        if let Some(due) = self.commit_delay.due()
+            && (due <= now || self.shared.closing() != Closing::No)
+            && self.stop.is_none()
+            && let Some(message) = self.commit_delay.take()
+            // Rule P7: a replica sends nothing for a ballot that it has given up.
+            && matches!(message.body, Body::Commit(commit) if self.leads_at(commit.ballot))
+        {
+            self.broadcast(&message, now);
+        }
+    }
+
+    fn leads_at(&self, ballot: Ballot) -> bool {
+        self.replica.role() == Role::Leader && self.replica.leader() == Some(ballot)
+    }
+
+    fn broadcast(&mut self, message: &Message, now: Time) {
+        let frame = router::frame(message);
+        let Some(last) = self.replica.peers().len().checked_sub(1) else { return };
+        for place in 0..last {
+            self.send_to(self.replica.peers()[place], Cow::Borrowed(&frame), message, now);
+        }
+        self.send_to(self.replica.peers()[last], Cow::Owned(frame), message, now);
     }
 
     fn send_to(&mut self, to: ReplicaId, frame: Cow<'_, Frame>, message: &Message, now: Time) {
@@ -65,11 +90,13 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Notes what a peer's message says about the frames that it still needs.
-    pub(super) fn note_peer_needs(&mut self, from: ReplicaId, message: &Message) {
+    pub(super) fn note_peer_needs(&mut self, from: ReplicaId, message: &Message, now: Time) {
         if let Body::Heartbeat(heartbeat) = &message.body {
             self.backlog.on_committed(from, heartbeat.committed);
         } else if let Body::Fetch(fetch) = &message.body {
             self.backlog.on_committed(from, fetch.from.previous());
+        } else if let Body::Survey(_) = message.body {
+            self.commit_delay.on_peer_request(now);
         }
     }
 

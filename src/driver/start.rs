@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use crate::clock::Clock;
 use crate::driver::clock_watch::ClockWatch;
+use crate::driver::commit_delay::CommitDelay;
 use crate::driver::divergence::Comparison;
 use crate::driver::heartbeats::Heartbeats;
 use crate::driver::log_pages::Pages;
@@ -88,6 +89,7 @@ impl<W: Waiter> Driver<W> {
                 transport.frame_bytes_max(),
             )),
             backlog: Backlog::new(backlog_bytes_max(&config)),
+            commit_delay: CommitDelay::default(),
             config,
             options,
             random: clock.seed() | 1, // Xorshift never leaves zero.

@@ -76,6 +76,9 @@ impl<W: Waiter> Driver<W> {
         if let Some(at) = self.backlog.retry_at() {
             at_latest(at);
         }
+        if let Some(at) = self.commit_delay.due() {
+            at_latest(at);
+        }
         if let Some(at) = self.failover.due() {
             at_latest(at);
         }

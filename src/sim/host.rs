@@ -468,6 +468,10 @@ impl<M: StateMachine> Host for SimHost<M> {
 }
 
 #[cfg(test)]
+mod commit_tests;
+#[cfg(test)]
 mod rollback_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod world;

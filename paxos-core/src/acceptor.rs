@@ -69,6 +69,7 @@ impl Acceptor {
     }
 
     /// Phase 2b. Rules A2 and A3. A new vote goes into the write batch `written`.
+    #[inline]
     pub(crate) fn accept(
         &mut self,
         ballot: Ballot,

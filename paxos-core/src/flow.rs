@@ -27,6 +27,13 @@ struct Flow {
 
 impl Flow {
     fn remove(&mut self, first: Slot, last: Slot) {
+        // Answers usually arrive in slot order.
+        while let Some((slot, bytes)) = self.sent.front()
+            && (first..=last).contains(slot)
+        {
+            self.bytes -= bytes;
+            self.sent.pop_front();
+        }
         if self.sent.front().is_none_or(|(slot, _)| *slot > last) {
             return;
         }
@@ -87,6 +94,11 @@ impl Flows {
     /// Records a proposal sent to the peer at index `place`.
     pub(crate) fn sent(&mut self, place: usize, slot: Slot, bytes: usize) {
         let flow = &mut self.peers[place];
+        if flow.sent.back().is_none_or(|(last, _)| *last < slot) {
+            flow.sent.push_back((slot, bytes));
+            flow.bytes += bytes;
+            return;
+        }
         let at = flow.sent.partition_point(|(other, _)| *other < slot);
         if flow.sent.get(at).is_none_or(|(other, _)| *other != slot) {
             flow.sent.insert(at, (slot, bytes));

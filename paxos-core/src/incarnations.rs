@@ -111,6 +111,7 @@ impl PeerIncarnations {
     }
 
     /// Classifies a peer's message by its incarnation. Rules D5 and D7.
+    #[inline]
     pub(crate) fn classify(&self, peer: ReplicaId, message: &Message) -> Verdict {
         let incarnation = message.origin.incarnation;
         match self.newest.get(peer) {
@@ -135,6 +136,7 @@ impl PeerIncarnations {
     }
 
     /// Records what a message from a known incarnation reveals about the peer's disk.
+    #[inline]
     pub(crate) fn note_disk_report(&mut self, peer: ReplicaId, body: &Body) {
         let (report, promised, slot) = if let Body::Heartbeat(heartbeat) = body {
             // The promise in a heartbeat may not be durable yet.
@@ -181,6 +183,7 @@ impl PeerIncarnations {
     }
 
     /// Takes the held messages of one peer whose incarnation has become durable.
+    #[inline]
     pub(crate) fn take_ready(
         &mut self,
         is_durable: impl Fn(WriteSequence) -> bool,

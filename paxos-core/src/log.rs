@@ -167,7 +167,14 @@ impl Log {
         values
     }
 
+    /// Returns whether [`Log::next_apply`] has nothing to do.
+    #[inline]
+    pub(crate) fn is_delivered(&self) -> bool {
+        self.delivered >= self.committed() && self.evicted.is_empty()
+    }
+
     /// Returns the next durable value to deliver, if the apply window has space. Rule D6.
+    #[inline]
     pub(crate) fn next_apply(&mut self, proved: WriteSequence) -> NextApply {
         while let Some((last, written)) = self.evicted.front()
             && *written <= proved

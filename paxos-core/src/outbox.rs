@@ -15,7 +15,7 @@ use crate::ballot::Ballot;
 use crate::durable::{Durable, Write, WriteBatch, WriteSequence};
 use crate::ids::{ReplicaId, Slot, Time};
 use crate::membership::Membership;
-use crate::message::{Accepted, Body, Message, Origin, SendAfterDurable, SendNow};
+use crate::message::{Accept, Accepted, Body, Commit, Message, Origin, SendAfterDurable, SendNow};
 use crate::output::{Halt, LoadTicket, Output, QuorumReadLoss, ReadTicket, Recipients};
 use crate::stored::LoadRange;
 use crate::value::Value;
@@ -23,11 +23,52 @@ use crate::value::Value;
 /// The number of blocked messages at which retransmitted requests are no longer answered.
 const BLOCKED_MAX: usize = 1024;
 
+/// A queued message. Only the three that every command causes are stored inline, which keeps the
+/// queues' entries at a fraction of the size of a [`Body`] and cheap to move.
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+enum Queued {
+    Accept(Accept),
+    Accepted(Accepted),
+    Commit(Commit),
+    Other(Box<Body>),
+}
+
+impl From<Body> for Queued {
+    #[inline]
+    fn from(body: Body) -> Self {
+        if let Body::Accept(accept) = body {
+            Self::Accept(accept)
+        } else if let Body::Accepted(accepted) = body {
+            Self::Accepted(accepted)
+        } else if let Body::Commit(commit) = body {
+            Self::Commit(commit)
+        } else {
+            Self::Other(Box::new(body))
+        }
+    }
+}
+
+impl Queued {
+    #[inline]
+    fn into_body(self) -> Body {
+        match self {
+            Self::Accept(accept) => Body::Accept(accept),
+            Self::Accepted(accepted) => Body::Accepted(accepted),
+            Self::Commit(commit) => Body::Commit(commit),
+            Self::Other(body) => *body,
+        }
+    }
+
+    fn is_prepare(&self) -> bool {
+        matches!(self, Self::Other(body) if matches!(**body, Body::Prepare(_)))
+    }
+}
+
 /// An effect that is ready to be emitted. Effects are `Clone` so that a model checker can fork a
 /// replica. A `WriteBatch` is not, so it is only created when polled.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 enum Effect {
-    Send { to: Recipients, body: Body },
+    Send { to: Recipients, body: Queued },
     Load { ticket: LoadTicket, range: LoadRange },
     Apply { slot: Slot, value: Value },
     ReadsReady { through: ReadTicket, point: Slot },
@@ -48,7 +89,7 @@ enum Addressee {
 struct Blocked {
     after: WriteSequence,
     to: Addressee,
-    body: Body,
+    body: Queued,
 }
 
 /// Pending effects and writes.
@@ -63,7 +104,7 @@ pub(crate) struct Outbox {
     /// Messages waiting for a durability proof, ordered by batch.
     blocked: VecDeque<Blocked>,
     /// Messages to this replica that are ready to be handled.
-    own: VecDeque<Body>,
+    own: VecDeque<Queued>,
     /// Batches that are issued and not yet durable.
     pending: VecDeque<Pending>,
     /// The `Accepted` message being built. Votes in consecutive slots are merged into it.
@@ -97,8 +138,8 @@ pub(crate) struct OutboxState<'a> {
     effects: &'a VecDeque<Effect>,
     writes: &'a [Write],
     issued: WriteSequence,
-    blocked: Vec<(WriteSequence, Addressee, &'a Body)>,
-    own: &'a VecDeque<Body>,
+    blocked: Vec<(WriteSequence, Addressee, &'a Queued)>,
+    own: &'a VecDeque<Queued>,
     pending: Vec<(WriteSequence, Option<Slot>, usize)>,
     acknowledgement: Option<(Addressee, Accepted)>,
     halt: &'a Option<Halt>,
@@ -153,6 +194,7 @@ impl Outbox {
     }
 
     /// Adds a record to the open batch.
+    #[inline]
     pub(crate) fn write(&mut self, write: Write) {
         self.open_bytes += write.value_len();
         self.writes.push(write);
@@ -214,12 +256,14 @@ impl Outbox {
 
     /// Drops the blocked `Prepare` messages of a campaign that has ended.
     pub(crate) fn drop_prepares(&mut self) {
-        self.blocked.retain(|blocked| !matches!(blocked.body, Body::Prepare(_)));
+        self.blocked.retain(|blocked| !blocked.body.is_prepare());
     }
 
     /// Sends a message immediately.
+    #[inline]
     pub(crate) fn send(&mut self, to: Recipients, message: impl SendNow) {
-        self.effects.push_back(Effect::Send { to, body: message.into() });
+        let body: Body = message.into();
+        self.effects.push_back(Effect::Send { to, body: body.into() });
     }
 
     /// Sends a message once every write so far is durable.
@@ -252,18 +296,19 @@ impl Outbox {
         self.acknowledgement = Some((to, Accepted { ballot, first: slot, last: slot }));
     }
 
+    #[inline]
     fn close_acknowledgement(&mut self) {
         if let Some((to, accepted)) = self.acknowledgement.take() {
-            self.block_or_enqueue(to, accepted.into());
+            self.block_or_enqueue(to, Queued::Accepted(accepted));
         }
     }
 
     fn send_behind_barrier(&mut self, to: Addressee, body: Body) {
         self.close_acknowledgement();
-        self.block_or_enqueue(to, body);
+        self.block_or_enqueue(to, body.into());
     }
 
-    fn block_or_enqueue(&mut self, to: Addressee, body: Body) {
+    fn block_or_enqueue(&mut self, to: Addressee, body: Queued) {
         let after = self.after_writes();
         if self.is_durable(after) {
             self.enqueue(to, body);
@@ -274,7 +319,8 @@ impl Outbox {
 
     /// Queues a released message. Messages to this replica are queued too, so that they are never
     /// handled in the middle of another input.
-    fn enqueue(&mut self, to: Addressee, body: Body) {
+    #[inline]
+    fn enqueue(&mut self, to: Addressee, body: Queued) {
         match to {
             Addressee::Peers(to) => self.effects.push_back(Effect::Send { to, body }),
             Addressee::Own => self.own.push_back(body),
@@ -285,6 +331,7 @@ impl Outbox {
         self.effects.push_back(Effect::Load { ticket, range });
     }
 
+    #[inline]
     pub(crate) fn apply(&mut self, slot: Slot, value: Value) {
         self.effects.push_back(Effect::Apply { slot, value });
     }
@@ -359,12 +406,14 @@ impl Outbox {
     }
 
     /// Returns the next message to this replica whose writes are durable.
+    #[inline]
     pub(crate) fn next_to_self(&mut self) -> Option<Body> {
         self.close_acknowledgement();
-        self.own.pop_front()
+        self.own.pop_front().map(Queued::into_body)
     }
 
     /// Returns the next effect or, if there is none, the open batch.
+    #[inline]
     pub(crate) fn poll(&mut self, now: Time) -> Option<Output> {
         if self.closed {
             return self.poll_closed(now);
@@ -376,9 +425,10 @@ impl Outbox {
             return Some(Output::Persist(self.issue_batch(now)));
         }
         Some(match self.effects.pop_front()? {
-            Effect::Send { to, body } => {
-                Output::Send { to, message: Message { origin: self.origin, body } }
-            }
+            Effect::Send { to, body } => Output::Send {
+                to,
+                message: Message { origin: self.origin, body: body.into_body() },
+            },
             Effect::Apply { slot, value } => Output::Apply { slot, value },
             Effect::Load { ticket, range } => Output::Load { ticket, range },
             Effect::ReadsReady { through, point } => Output::ReadsReady { through, point },
@@ -395,6 +445,7 @@ impl Outbox {
 
     /// Emits the halt. A refusal is persisted first, because the host may exit as soon as it sees
     /// the halt.
+    #[cold]
     fn poll_closed(&mut self, now: Time) -> Option<Output> {
         if matches!(self.halt, Some(Halt::Refused { .. })) {
             if !self.writes.is_empty() {

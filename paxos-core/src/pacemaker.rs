@@ -204,6 +204,7 @@ impl Pacemaker {
     // --- timers
 
     /// Returns the earliest deadline.
+    #[inline]
     pub(crate) fn wake_at(&self) -> Option<Time> {
         self.deadlines.into_iter().min().filter(|earliest| *earliest < NEVER)
     }

@@ -273,6 +273,11 @@ impl LeaderState {
         self.promises.named() < self.next && !self.is_behind(committed)
     }
 
+    /// Returns whether a promise named a slot that is not yet proposed.
+    pub(crate) fn has_slots_to_adopt(&self) -> bool {
+        self.promises.named() >= self.next
+    }
+
     /// Takes the next value to adopt, skipping slots known to be chosen. Returns `None` if its slot
     /// is outside the window or lacks promises, or if the value exceeds `bytes_max`.
     pub(crate) fn next_adoption(

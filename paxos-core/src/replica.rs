@@ -564,13 +564,20 @@ impl Replica {
                 for message in &held {
                     self.route(peer, message);
                 }
-            } else if !self.propose_adopted() && !self.fill_window() {
+            } else if !self.may_owe_proposals() || !self.propose_adopted() && !self.fill_window() {
                 break;
             }
         }
         self.notify_transfer_target();
         self.read_back();
         self.deliver();
+    }
+
+    /// Returns whether this replica leads and has values to adopt, or slots to fill before a new
+    /// membership takes effect. Both are rare, and this check is made after every input.
+    fn may_owe_proposals(&self) -> bool {
+        matches!(&self.proposer, Proposer::Leading(leadership)
+            if leadership.has_slots_to_adopt() || leadership.next() < self.history.newest_from())
     }
 
     fn on_refused(&mut self, from: ReplicaId, refused: Refused) {

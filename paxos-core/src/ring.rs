@@ -48,6 +48,11 @@ impl<T> SlotRing<T> {
         if self.items.is_empty() {
             self.first = slot;
         }
+        if self.index(slot) == Some(self.items.len()) {
+            self.items.push_back(Some(item));
+            self.count += 1;
+            return None;
+        }
         while slot < self.first {
             self.first = self.first.previous();
             self.items.push_front(None);
@@ -102,6 +107,7 @@ impl<T> SlotRing<T> {
         self.items.iter_mut().flatten()
     }
 
+    #[inline]
     fn trim_ends(&mut self) {
         while let Some(None) = self.items.front() {
             self.items.pop_front();

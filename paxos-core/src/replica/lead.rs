@@ -73,6 +73,7 @@ impl Replica {
 
     /// Proposes the next page of adopted values, as far as the window allows. Returns whether it
     /// proposed any. Rules P2 and Q3.
+    #[cold]
     pub(super) fn propose_adopted(&mut self) -> bool {
         let committed = self.learner.committed();
         let Proposer::Leading(leadership) = &mut self.proposer else {

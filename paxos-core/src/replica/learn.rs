@@ -193,10 +193,15 @@ impl Replica {
     // --- applying
 
     /// Delivers committed values to the state machine, up to the apply window. Rule L5.
+    #[inline]
     pub(super) fn deliver(&mut self) {
-        if self.halted {
-            return;
+        if !self.halted && !self.log.is_delivered() {
+            self.deliver_committed();
         }
+    }
+
+    #[inline(never)]
+    fn deliver_committed(&mut self) {
         loop {
             match self.log.next_apply(self.outbox.proved()) {
                 NextApply::Value(slot, value) => self.outbox.apply(slot, value),

@@ -126,6 +126,7 @@ impl Replica {
 
     /// Fills the slots before a new membership with no-ops, in one message, so that it takes effect
     /// soon. Returns whether any slot was filled. Rule M5.
+    #[cold]
     pub(super) fn fill_window(&mut self) -> bool {
         let committed = self.learner.committed();
         let end = self.history.newest_from().previous();

@@ -18,6 +18,7 @@ use crate::error::{
     TrimLogError,
 };
 use crate::machine::{SnapshotStream, StateDigest};
+use crate::pipeline::run::Callers;
 use crate::pipeline::waiters::{Numbers, Waiting};
 use crate::snapshot::frame::Name;
 use crate::snapshot::image::Head;
@@ -28,8 +29,8 @@ use crate::status::Changed;
 /// A message from the driver to the apply task.
 #[derive(Debug)]
 pub(crate) enum ApplyMsg<W> {
-    /// Registers waiters for consecutive request numbers, starting with this one.
-    Register(u64, Vec<Waiting<W>>),
+    /// Registers the callers of consecutive request numbers, starting with this one.
+    Register(u64, Vec<Callers<W>>),
     /// The leader of this ballot may propose these requests; `None` if it certainly did not.
     Given(Numbers, Option<Ballot>),
     /// Leaders below this ballot will no longer answer.

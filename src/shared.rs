@@ -23,6 +23,7 @@ use crate::mailbox::{
 use crate::metrics::{Meters, Metrics};
 use crate::options::NodeOptions;
 use crate::pipeline::admission::{Admission, ClientBucket};
+use crate::pipeline::run::Callers;
 use crate::pipeline::session::Numbering;
 use crate::pipeline::unapplied::Unapplied;
 use crate::pipeline::waiters::{Waiter, Waiting};
@@ -149,9 +150,12 @@ impl Shared {
     }
 
     /// Fails a request that is in flight, and releases its bytes and its admission.
-    pub(crate) fn reject_in_flight<W: Waiter>(&self, waiting: Waiting<W>, error: ClientError) {
-        self.admission.land(waiting.load.lane, u64::from(waiting.load.bytes));
-        self.reject(waiting, error);
+    pub(crate) fn reject_in_flight<W: Waiter>(&self, callers: Callers<W>, error: &ClientError) {
+        for Waiting { load, .. } in callers.iter() {
+            self.admission.land(load.lane, u64::from(load.bytes));
+            self.admission.release(load.lane, 1);
+        }
+        callers.fail(error, &self.numbering);
     }
 
     pub(crate) fn waiting(&self) -> usize {

@@ -26,6 +26,7 @@ use crate::pipeline::queue::{Forwarded, PendingBatch};
 use crate::pipeline::reads::Asker;
 use crate::pipeline::waiters::{Numbers, Waiter};
 use crate::wire::frame::{self, HostFrame, Refusal};
+use crate::wire::payload;
 
 /// A batch forwarded to the leader, kept in case the leader refuses it.
 #[derive(Debug)]
@@ -62,7 +63,8 @@ impl<W: Waiter> Driver<W> {
                 continue;
             }
             let commands = core::mem::take(&mut proposal.commands);
-            let count = commands.len() as u64;
+            let count =
+                commands.iter().map(|c| payload::count(&c.payload, c.is_group) as u64).sum();
             let stamp = self.stamp();
             match self.replica.propose(commands, stamp.clock, now) {
                 Ok(proposed) => {
@@ -387,8 +389,8 @@ impl<W: Waiter> Driver<W> {
             }
             return;
         }
-        for waiting in proposal.waiting {
-            self.shared.reject_in_flight(waiting, error.clone());
+        for callers in proposal.waiting {
+            self.shared.reject_in_flight(callers, &error);
         }
     }
 

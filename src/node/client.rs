@@ -21,7 +21,7 @@ use crate::machine::StateMachine;
 use crate::node::raise::target;
 use crate::pipeline::admission::ClientBucket;
 use crate::pipeline::queue::{Request, RequestKind, SessionTag};
-use crate::pipeline::session::Ticket;
+use crate::pipeline::run::Retry;
 use crate::request::{Applied, Consistency, Delivery, SessionRequest};
 use crate::shared::{Closing, Shared};
 use crate::wire::payload::{self, Payload};
@@ -53,7 +53,8 @@ use crate::worker::apply::{Failed, Replied, ReplyTo};
 /// # Cancel safety
 ///
 /// Dropping the future of [`Client::execute`] or a similar method stops the retries but does not
-/// withdraw the command. It may still be applied, as after [`ClientError::Unknown`].
+/// withdraw the command. It may still be applied, as after [`ClientError::Unknown`], also by the
+/// retry of a concurrent call that shares its log entry.
 pub struct Client<M: StateMachine> {
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<M::Command>>,
@@ -134,7 +135,7 @@ impl<M: StateMachine> Client<M> {
     /// Returns their slot and one reply each.
     ///
     /// Either all reach the state machine or none does; there is no rollback if the state machine
-    /// refuses one. The group costs about as much as a single command, so it raises throughput
+    /// refuses one. The group costs about as much as a single call, so it raises throughput
     /// severalfold. An empty group sends nothing and returns slot zero.
     ///
     /// # Errors
@@ -322,31 +323,34 @@ impl<M: StateMachine> Client<M> {
     ) -> Result<Applied<T>, ClientError> {
         let spare = RetryPayload::of(&payload);
         let mut payload = Some(payload);
-        let (mut ticket, mut lost) = (None::<Ticket>, None);
+        let (mut retry, mut lost) = (None::<Retry>, None);
         let mut attempt = Attempt::First;
         loop {
-            let stamp = match &ticket {
-                Some(ticket) => SessionTag::Own(ticket.place, ticket.acknowledged_below()),
+            let stamp = match &retry {
+                Some(Retry::Alone(ticket)) => {
+                    SessionTag::Own(ticket.place, ticket.acknowledged_below())
+                }
+                Some(Retry::InRun(member)) => SessionTag::Run(member.clone()),
                 None => SessionTag::Next { lost },
             };
             let payload = payload.take().unwrap_or_else(|| spare.payload());
             let outcome = self.send(stamp, payload, (deadline, attempt), waits).await;
             let outcome = outcome.map_err(|failed| {
-                ticket = failed.ticket.or(ticket.take());
+                retry = failed.retry.or(retry.take());
                 failed.error
             });
             let late = || self.shared.clock.now() >= deadline;
             match attempt.judge(outcome) {
                 Next::Done(outcome) => return outcome,
                 // Without its number a retry would be a different request.
-                Next::Again(why) if late() || ticket.is_none() => {
+                Next::Again(why) if late() || retry.is_none() => {
                     return Err(ClientError::Unknown(why));
                 }
                 Next::Again(why) => attempt = Attempt::After(why),
                 Next::Anew if late() => {
                     return Err(ClientError::Rejected(Rejection::SessionUnknown));
                 }
-                Next::Anew => lost = ticket.take().map(|ticket| ticket.place.session),
+                Next::Anew => lost = retry.take().map(|retry| retry.ticket().place.session),
             }
             self.shared.meters.requests_again.add(1);
         }

@@ -6,6 +6,7 @@
 //! - In a batch, local commands come first and are numbered consecutively.
 //! - Nothing in the queue has been proposed, so rejecting it is safe.
 //! - A command that needs the session waits until it is open.
+//! - Joining commands into a run changes neither their order nor how many fit in a batch.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use paxos_core::value::{Batch, Command, CommandKind};
 
 use crate::pipeline::admission::{Admission, ClientBucket, Load};
 use crate::pipeline::fair_queue::FairQueue;
+use crate::pipeline::run::{Callers, MEMBER_BYTES_MAX, Member, RUN_COMMANDS_MAX, Run};
 use crate::pipeline::session::{OwnSession, Place, opens};
 use crate::pipeline::waiters::{Numbers, Waiting};
 use crate::pipeline::window::{InflightWindow, Owner};
@@ -26,7 +28,7 @@ use crate::wire::payload::Payload;
 const FORWARD_BYTES: usize = 16 << 10;
 
 /// The session that a command belongs to.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Debug)]
 pub(crate) enum SessionTag {
     /// No session.
     Single,
@@ -35,6 +37,8 @@ pub(crate) enum SessionTag {
     Next { lost: Option<u32> },
     /// A retry in the node's session: its original number, and the acknowledged prefix.
     Own(Place, RequestNumber),
+    /// A retry of a command that was sent in a run.
+    Run(Member),
     /// An explicit command kind and acknowledged prefix.
     Given(Box<(CommandKind, RequestNumber)>),
 }
@@ -44,8 +48,17 @@ impl SessionTag {
     pub(crate) fn encoded_len(&self) -> usize {
         match self {
             Self::Single => 0,
-            Self::Next { .. } | Self::Own(..) => IN_SESSION_LEN,
+            Self::Next { .. } | Self::Own(..) | Self::Run(_) => IN_SESSION_LEN,
             Self::Given(given) => given.0.encoded_len(),
+        }
+    }
+
+    /// Returns the original position of a retry in the node's session.
+    fn retried(&self) -> Option<Place> {
+        match self {
+            Self::Own(place, _) => Some(*place),
+            Self::Run(member) => Some(member.run.ticket.place),
+            Self::Single | Self::Next { .. } | Self::Given(_) => None,
         }
     }
 }
@@ -92,6 +105,35 @@ struct Pending<W> {
     waiting: Waiting<W>,
 }
 
+impl<W> Pending<W> {
+    /// Returns the size of a log command that carries this request and no new one besides.
+    fn encoded_len(&self) -> usize {
+        let payload = if let SessionTag::Run(member) = &self.stamp {
+            &member.run.payload
+        } else {
+            &self.payload
+        };
+        COMMAND_HEADER_LEN + self.stamp.encoded_len() + payload.bytes.len()
+    }
+
+    fn may_join_run(&self) -> bool {
+        matches!(self.stamp, SessionTag::Next { .. })
+            && !self.payload.is_group
+            && self.payload.bytes.len() <= MEMBER_BYTES_MAX
+    }
+}
+
+/// The state of assembling one batch.
+struct Assembly {
+    now: Time,
+    /// The bytes left. A new command is charged its own header even if it joins a run.
+    room: usize,
+    /// The latest deadline so far.
+    deadline: Time,
+    /// Whether the driver has asked to be woken by the next reply.
+    waits: bool,
+}
+
 /// Identifies a frame of commands forwarded by a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Forwarded {
@@ -108,8 +150,8 @@ pub(crate) struct PendingBatch<W> {
     pub(crate) commands: Vec<Command>,
     /// The request numbers of the local commands.
     pub(crate) numbers: Numbers,
-    /// Their waiters; empty once they are registered with the apply task.
-    pub(crate) waiting: Vec<Waiting<W>>,
+    /// Their callers; empty once they are registered with the apply task.
+    pub(crate) waiting: Vec<Callers<W>>,
     /// The latest deadline of the local commands.
     pub(crate) deadline: Time,
     pub(crate) forwards: Vec<Forwarded>,
@@ -209,20 +251,14 @@ impl<W> Queue<W> {
         let lane = waiting.load.lane.index();
         self.limits.asks(Owner::client(lane), now);
         let count = self.session.count();
-        match stamp {
-            SessionTag::Own(place, _) if place.session != count => {
-                self.orphaned.push(waiting);
-                return;
-            }
-            SessionTag::Next { lost: Some(lost) } if lost == count => {
-                self.session.leave();
-                let again = self.take_if(|stamp| matches!(stamp, SessionTag::Own(..)));
-                self.orphaned.extend(again);
-            }
-            SessionTag::Single
-            | SessionTag::Next { .. }
-            | SessionTag::Own(..)
-            | SessionTag::Given(_) => {}
+        if stamp.retried().is_some_and(|place| place.session != count) {
+            self.orphaned.push(waiting);
+            return;
+        }
+        if matches!(stamp, SessionTag::Next { lost: Some(lost) } if lost == count) {
+            self.session.leave();
+            let again = self.take_if(|stamp| stamp.retried().is_some());
+            self.orphaned.extend(again);
         }
         self.pending.push(lane as u64, Pending { stamp, payload, waiting });
     }
@@ -253,7 +289,7 @@ impl<W> Queue<W> {
             return Vec::new();
         }
         self.session.ask_again();
-        self.take_if(|stamp| matches!(stamp, SessionTag::Next { .. } | SessionTag::Own(..)))
+        self.take_if(|stamp| matches!(stamp, SessionTag::Next { .. }) || stamp.retried().is_some())
     }
 
     fn take_if(&mut self, is: impl Fn(&SessionTag) -> bool) -> Vec<Waiting<W>> {
@@ -368,70 +404,129 @@ impl<W> Queue<W> {
     /// Numbers pending requests and moves them into a batch, round-robin by client, within the
     /// windows and `bytes_max`. With `one`, the first command is taken whatever its size.
     fn assemble(&mut self, now: Time, bytes_max: usize, one: bool) -> PendingBatch<W> {
-        let mut bytes = BATCH_HEADER_LEN;
-        let guess = self.pending.len().min(8192);
-        let mut commands = Vec::with_capacity(guess);
-        let mut waiting = Vec::with_capacity(guess);
-        let mut deadline = Time::ZERO;
+        let room = bytes_max.saturating_sub(BATCH_HEADER_LEN);
+        let mut assembly = Assembly { now, room, deadline: Time::ZERO, waits: false };
+        // The log keeps `commands`, so a lone command should leave no spare capacity.
+        let mut commands = Vec::with_capacity(self.pending.len().min(1));
+        let mut waiting: Vec<Callers<W>> = Vec::new();
         let first = self.next_number;
-        let mut waits = false;
-        while let Some(lane) = self.turn(&mut waits, now) {
+        while self.has_turn(&mut assembly) {
             let pending = self.pending.front().expect("the current bucket is not empty");
+            // Callers that retry the same run share one copy of it.
+            if let SessionTag::Run(Member { run, index }) = &pending.stamp
+                && let Some(callers) = waiting.iter_mut().rfind(|callers| callers.wait_for(run))
+            {
+                let index = *index;
+                callers.rejoin(index, self.pop(&mut assembly, 0).waiting);
+                continue;
+            }
             let Some((kind, acknowledged_below)) = self.kind_of(&pending.stamp) else {
                 if commands.is_empty()
                     && let Some(opening) = self.opening(now)
                 {
-                    deadline = self.session.asked_until(now);
-                    bytes += opening.encoded_len();
+                    assembly.deadline = self.session.asked_until(now);
                     commands.push(opening);
                 }
                 break;
             };
-            let len = COMMAND_HEADER_LEN + kind.encoded_len() + pending.payload.bytes.len();
-            if bytes + len > bytes_max && !(one && commands.is_empty()) {
+            let len = pending.encoded_len();
+            if len > assembly.room && !(one && commands.is_empty()) {
                 break;
             }
-            let mut pending = self.pending.pop().expect("the front was just seen");
-            if matches!(pending.stamp, SessionTag::Next { .. }) {
-                pending.waiting.place = Some(self.session.take_place());
-            }
-            let command = self.command(kind, acknowledged_below, pending.payload);
-            self.limits.take(Owner::client(lane), pending.waiting.load.bytes as usize, now);
-            bytes += len;
+            let pending = self.pop(&mut assembly, len);
+            let (payload, callers) = self.fill_command(pending, &mut assembly);
+            commands.push(self.command(kind, acknowledged_below, payload));
+            waiting.push(callers);
             self.next_number += 1;
-            deadline = deadline.max(pending.waiting.deadline);
-            commands.push(command);
-            waiting.push(pending.waiting);
         }
         self.pending.resume_all();
         PendingBatch {
+            bytes: BATCH_HEADER_LEN + commands.iter().map(Command::encoded_len).sum::<usize>(),
             commands,
             numbers: Numbers { first, count: self.next_number - first },
             waiting,
-            deadline,
+            deadline: assembly.deadline,
             forwards: Vec::new(),
-            bytes,
             attempts: 0,
             retry_at: Time::ZERO,
         }
     }
 
-    /// Returns the next client whose window has room for its command, pausing the others.
-    fn turn(&mut self, waits: &mut bool, now: Time) -> Option<usize> {
+    /// Removes the next request, and charges it to its client's window and `len` to the batch.
+    fn pop(&mut self, assembly: &mut Assembly, len: usize) -> Pending<W> {
+        let pending = self.pending.pop().expect("the front was just seen");
+        let Load { lane, bytes } = pending.waiting.load;
+        self.limits.take(Owner::client(lane.index()), bytes as usize, assembly.now);
+        assembly.room = assembly.room.saturating_sub(len);
+        assembly.deadline = assembly.deadline.max(pending.waiting.deadline);
+        pending
+    }
+
+    /// Returns the payload and the callers of the log command that begins with `first`.
+    fn fill_command(
+        &mut self,
+        first: Pending<W>,
+        assembly: &mut Assembly,
+    ) -> (Payload, Callers<W>) {
+        if first.may_join_run()
+            && let Some(second) = self.pop_member(assembly)
+        {
+            return self.fill_run([first, second], assembly);
+        }
+        let Pending { stamp, payload, mut waiting } = first;
+        match stamp {
+            SessionTag::Run(Member { run, index }) => {
+                let payload = run.payload.clone();
+                let mut callers = Callers::Run(run, Vec::new());
+                callers.rejoin(index, waiting);
+                return (payload, callers);
+            }
+            SessionTag::Next { .. } => waiting.place = Some(self.session.take_place()),
+            SessionTag::Single | SessionTag::Own(..) | SessionTag::Given(_) => {}
+        }
+        (payload, Callers::One(waiting))
+    }
+
+    /// Makes a run of two requests and those that follow them. Rule S10.
+    fn fill_run(&mut self, two: [Pending<W>; 2], assembly: &mut Assembly) -> (Payload, Callers<W>) {
+        let most = RUN_COMMANDS_MAX.min(two.len() + self.pending.len());
+        let (mut parts, mut members) = (Vec::with_capacity(most), Vec::with_capacity(most));
+        let rest = core::iter::from_fn(|| self.pop_member(assembly));
+        for Pending { payload, waiting, .. } in two.into_iter().chain(rest).take(most) {
+            parts.push(payload.bytes);
+            members.push(Some(waiting));
+        }
+        let payload = Payload::join(&parts);
+        let run = Run { ticket: self.session.take_ticket(), payload: payload.clone() };
+        (payload, Callers::Run(Arc::new(run), members))
+    }
+
+    /// Removes the next request if it may join a run and fits in the batch.
+    fn pop_member(&mut self, assembly: &mut Assembly) -> Option<Pending<W>> {
+        if !self.has_turn(assembly) {
+            return None;
+        }
+        let len = self.pending.front().filter(|next| next.may_join_run())?.encoded_len();
+        (len <= assembly.room).then(|| self.pop(assembly, len))
+    }
+
+    /// Passes the turn to the next client whose window has room for its command, pausing the
+    /// others. Returns whether there is one.
+    fn has_turn(&mut self, assembly: &mut Assembly) -> bool {
         loop {
             while let (Some(lane), Some(next)) = (self.pending.turn(), self.pending.front()) {
                 let bytes = next.waiting.load.bytes as usize;
-                if self.limits.has_room(Owner::client(lane), bytes, now) {
-                    return Some(lane);
+                if self.limits.has_room(Owner::client(lane), bytes, assembly.now) {
+                    return true;
                 }
                 self.pending.pause();
             }
-            if self.pending.paused().is_empty() || *waits {
-                return None;
+            if self.pending.paused().is_empty() || assembly.waits {
+                return false;
             }
             // From now on a reply wakes the driver. An earlier one did not, so check all clients
             // once more.
-            *waits = true;
+            assembly.waits = true;
             self.limits.admission().wait();
             self.pending.resume_all();
         }
@@ -449,6 +544,10 @@ impl<W> Queue<W> {
             SessionTag::Own(place, acknowledged_below) => {
                 let (session, request) = (self.session.id()?, RequestNumber::new(place.number));
                 Some((CommandKind::InSession { session, request }, *acknowledged_below))
+            }
+            SessionTag::Run(member) => {
+                let ticket = &member.run.ticket;
+                self.kind_of(&SessionTag::Own(ticket.place, ticket.acknowledged_below()))
             }
             SessionTag::Given(given) => Some(**given),
         }
@@ -509,5 +608,7 @@ impl<W> Queue<W> {
     }
 }
 
+#[cfg(test)]
+mod run_tests;
 #[cfg(test)]
 mod tests;

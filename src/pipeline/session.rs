@@ -94,14 +94,7 @@ impl Numbering {
     /// Handles a failed request. Returns a ticket if it can be retried with the same number, or if
     /// its client must report the session as lost.
     pub(crate) fn fail(self: &Arc<Self>, place: Place, error: &ClientError) -> Option<Ticket> {
-        let lasts = match error {
-            ClientError::Unknown(why) => matches!(
-                why,
-                Uncertainty::LeaderChanged | Uncertainty::LinkLost | Uncertainty::Skipped
-            ),
-            ClientError::Rejected(why) => *why == Rejection::SessionUnknown,
-            ClientError::ReplyNotKept { .. } => false,
-        };
+        let lasts = Ticket::is_due(error);
         if !lasts {
             self.finish([place]);
         }
@@ -110,6 +103,18 @@ impl Numbering {
 }
 
 impl Ticket {
+    /// Returns whether a request that failed with this error keeps its number.
+    pub(crate) fn is_due(error: &ClientError) -> bool {
+        match error {
+            ClientError::Unknown(why) => matches!(
+                why,
+                Uncertainty::LeaderChanged | Uncertainty::LinkLost | Uncertainty::Skipped
+            ),
+            ClientError::Rejected(why) => *why == Rejection::SessionUnknown,
+            ClientError::ReplyNotKept { .. } => false,
+        }
+    }
+
     /// Returns the acknowledged prefix, which is at most this ticket's number.
     pub(crate) fn acknowledged_below(&self) -> RequestNumber {
         let numbers = self.numbering.numbers();
@@ -189,6 +194,11 @@ impl OwnSession {
         let place = self.next_place();
         self.next_request += 1;
         place
+    }
+
+    /// Assigns the next position, which is acknowledged once the ticket is dropped.
+    pub(crate) fn take_ticket(&mut self) -> Ticket {
+        Ticket { place: self.take_place(), numbering: Arc::clone(&self.numbering) }
     }
 
     /// Returns the acknowledged prefix, which is at most the lowest number in use.

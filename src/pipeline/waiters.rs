@@ -18,12 +18,13 @@ use paxos_core::ids::{Slot, Time};
 
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::pipeline::admission::{Admission, Load, Tally};
-use crate::pipeline::session::{Numbering, Place, Ticket};
+use crate::pipeline::run::{Callers, Retry};
+use crate::pipeline::session::{Numbering, Place};
 
 /// The reply channel of a request.
 pub(crate) trait Waiter: Send + 'static {
-    /// Reports an error, with a ticket if the request can be retried.
-    fn fail(self, error: ClientError, ticket: Option<Ticket>);
+    /// Reports an error, and whether the request can be retried.
+    fn fail(self, error: ClientError, retry: Option<Retry>);
     /// Returns whether the caller has stopped waiting.
     fn is_gone(&self) -> bool;
 }
@@ -34,7 +35,7 @@ pub(crate) struct Waiting<W> {
     pub(crate) waiter: W,
     pub(crate) deadline: Time,
     pub(crate) load: Load,
-    /// Its position in the node's session, on the first attempt only.
+    /// Its position in the node's session, on the first attempt of a command outside a run.
     pub(crate) place: Option<Place>,
 }
 
@@ -42,7 +43,7 @@ impl<W: Waiter> Waiting<W> {
     /// Reports an error.
     pub(crate) fn fail(self, error: ClientError, numbering: &Arc<Numbering>) {
         let ticket = self.place.and_then(|place| numbering.fail(place, &error));
-        self.waiter.fail(error, ticket);
+        self.waiter.fail(error, ticket.map(Retry::Alone));
     }
 }
 
@@ -61,7 +62,8 @@ impl Numbers {
 
 #[derive(Debug)]
 struct Chunk<W> {
-    waiting: Vec<Option<Waiting<W>>>,
+    /// By request number.
+    waiting: Vec<Option<Callers<W>>>,
     left: usize,
     /// A lower bound on the waiters' deadlines.
     deadline_min: Time,
@@ -81,7 +83,6 @@ pub(crate) struct Waiters<W> {
     settled: Slot,
     /// The slot of the last installed snapshot. The values up to it were not all seen.
     skipped: Slot,
-    waiting: usize,
     answered: Tally,
     numbering: Arc<Numbering>,
 }
@@ -94,7 +95,6 @@ impl<W: Waiter> Waiters<W> {
             by_slot: BTreeMap::new(),
             settled: applied,
             skipped: Slot::ZERO,
-            waiting: 0,
             answered: Tally::new(),
             numbering,
         }
@@ -102,7 +102,8 @@ impl<W: Waiter> Waiters<W> {
 
     #[cfg(test)]
     pub(crate) fn waiting(&self) -> usize {
-        self.waiting
+        let chunks = self.chunks.values().chain(self.current.as_ref().map(|(_, chunk)| chunk));
+        chunks.flat_map(|chunk| chunk.waiting.iter().flatten()).flat_map(Callers::iter).count()
     }
 
     /// Applies the completions since the last call. Returns whether the driver was waiting for one.
@@ -110,13 +111,13 @@ impl<W: Waiter> Waiters<W> {
         self.answered.settle(admission)
     }
 
-    /// Adds waiters with consecutive numbers, above all earlier ones.
-    pub(crate) fn register(&mut self, first: u64, waiting: Vec<Waiting<W>>) {
-        let Some(deadline_min) = waiting.iter().map(|waiting| waiting.deadline).min() else {
+    /// Adds the callers of consecutive request numbers, above all earlier ones.
+    pub(crate) fn register(&mut self, first: u64, waiting: Vec<Callers<W>>) {
+        let deadlines = waiting.iter().flat_map(Callers::iter).map(|waiting| waiting.deadline);
+        let Some(deadline_min) = deadlines.min() else {
             return;
         };
         let left = waiting.len();
-        self.waiting += left;
         let waiting = waiting.into_iter().map(Some).collect();
         let chunk = Chunk { waiting, left, deadline_min, given: None };
         let before = self.chunks.insert(first, chunk);
@@ -136,19 +137,8 @@ impl<W: Waiter> Waiters<W> {
     /// Fails the requests passed to leaders below `ballot`, which might otherwise wait until they
     /// time out.
     pub(crate) fn depose(&mut self, ballot: Ballot) {
-        self.put_back();
-        for chunk in self.chunks.values_mut() {
-            if chunk.given.is_none_or(|given| given >= ballot) {
-                continue;
-            }
-            for waiting in chunk.waiting.iter_mut().filter_map(Option::take) {
-                self.answered.add(waiting.load);
-                waiting.fail(ClientError::Unknown(Uncertainty::LeaderChanged), &self.numbering);
-                self.waiting -= 1;
-            }
-            chunk.left = 0;
-        }
-        self.chunks.retain(|_, chunk| chunk.left > 0);
+        let unknown = ClientError::Unknown(Uncertainty::LeaderChanged);
+        self.fail_chunks(|given| given.is_some_and(|given| given < ballot), &unknown);
     }
 
     /// Records the slot in which these requests were proposed.
@@ -162,8 +152,8 @@ impl<W: Waiter> Waiters<W> {
         }
     }
 
-    /// Removes and returns a request's waiter.
-    pub(crate) fn take(&mut self, number: u64) -> Option<Waiting<W>> {
+    /// Removes and returns a request's callers.
+    pub(crate) fn take(&mut self, number: u64) -> Option<Callers<W>> {
         let hit = self.current.as_ref().is_some_and(|(first, chunk)| {
             number >= *first && number - first < chunk.waiting.len() as u64
         });
@@ -179,11 +169,10 @@ impl<W: Waiter> Waiters<W> {
         }
         let (first, chunk) = self.current.as_mut()?;
         let place = usize::try_from(number - *first).expect("chunks are far below 4 Gi");
-        let waiting = chunk.waiting[place].take()?;
+        let callers = chunk.waiting[place].take()?;
         chunk.left -= 1;
-        self.waiting -= 1;
-        self.answered.add(waiting.load);
-        Some(waiting)
+        callers.iter().for_each(|waiting| self.answered.add(waiting.load));
+        Some(callers)
     }
 
     /// Finishes an applied slot. Requests proposed in it that still wait were superseded.
@@ -203,17 +192,8 @@ impl<W: Waiter> Waiters<W> {
     /// fail as unknown; the others keep waiting.
     pub(crate) fn skip(&mut self, slot: Slot) {
         (self.settled, self.skipped) = (slot, slot);
-        self.put_back();
         let unknown = ClientError::Unknown(Uncertainty::Skipped);
-        for chunk in self.chunks.values_mut().filter(|chunk| chunk.given.is_some()) {
-            for waiting in chunk.waiting.iter_mut().filter_map(Option::take) {
-                self.answered.add(waiting.load);
-                waiting.fail(unknown.clone(), &self.numbering);
-                self.waiting -= 1;
-            }
-            chunk.left = 0;
-        }
-        self.chunks.retain(|_, chunk| chunk.left > 0);
+        self.fail_chunks(|given| given.is_some(), &unknown);
         for numbers in core::mem::take(&mut self.by_slot).into_values().flatten() {
             self.fail(numbers, &unknown);
         }
@@ -222,44 +202,51 @@ impl<W: Waiter> Waiters<W> {
     /// Fails those of these requests that still wait.
     pub(crate) fn fail(&mut self, numbers: Numbers, error: &ClientError) {
         for number in numbers.first..numbers.end() {
-            if let Some(waiting) = self.take(number) {
-                waiting.fail(error.clone(), &self.numbering);
+            if let Some(callers) = self.take(number) {
+                callers.fail(error, &self.numbering);
             }
         }
     }
 
     /// Fails all requests.
     pub(crate) fn fail_all(&mut self, error: &ClientError) {
+        self.fail_chunks(|_| true, error);
+    }
+
+    /// Fails the chunks that `is` selects by the ballot of the leader that may have proposed them.
+    fn fail_chunks(&mut self, is: impl Fn(Option<Ballot>) -> bool, error: &ClientError) {
         self.put_back();
-        for chunk in core::mem::take(&mut self.chunks).into_values() {
-            for waiting in chunk.waiting.into_iter().flatten() {
-                self.answered.add(waiting.load);
-                waiting.fail(error.clone(), &self.numbering);
+        self.chunks.retain(|_, chunk| {
+            if !is(chunk.given) {
+                return true;
             }
-        }
-        self.waiting = 0;
+            for callers in chunk.waiting.drain(..).flatten() {
+                callers.iter().for_each(|waiting| self.answered.add(waiting.load));
+                callers.fail(error, &self.numbering);
+            }
+            false
+        });
     }
 
     /// Fails timed-out requests as unknown and, if `with_gone`, drops those whose caller has gone.
     pub(crate) fn sweep(&mut self, now: Time, with_gone: bool) {
         self.put_back();
+        let is_over =
+            |waiting: &Waiting<W>| waiting.deadline <= now || with_gone && waiting.waiter.is_gone();
+        let mut time_out = |waiting: Waiting<W>| {
+            self.answered.add(waiting.load);
+            waiting.fail(ClientError::Unknown(Uncertainty::Timeout), &self.numbering);
+        };
         for chunk in self.chunks.values_mut() {
             if !with_gone && chunk.deadline_min > now {
                 continue;
             }
-            chunk.deadline_min = Time::from_nanos(u64::MAX);
             for place in &mut chunk.waiting {
-                let Some(waiting) = place else { continue };
-                if waiting.deadline > now && !(with_gone && waiting.waiter.is_gone()) {
-                    chunk.deadline_min = chunk.deadline_min.min(waiting.deadline);
-                    continue;
-                }
-                let waiting = place.take().expect("it was just seen");
-                self.answered.add(waiting.load);
-                waiting.fail(ClientError::Unknown(Uncertainty::Timeout), &self.numbering);
-                chunk.left -= 1;
-                self.waiting -= 1;
+                *place = place.take().and_then(|callers| callers.remove_if(is_over, &mut time_out));
             }
+            let left = || chunk.waiting.iter().flatten();
+            let deadlines = left().flat_map(Callers::iter).map(|waiting| waiting.deadline);
+            (chunk.left, chunk.deadline_min) = (left().count(), deadlines.min().unwrap_or(now));
         }
         self.chunks.retain(|_, chunk| chunk.left > 0);
     }
@@ -284,7 +271,7 @@ mod tests {
     struct Test(u32, Log, bool);
 
     impl Waiter for Test {
-        fn fail(self, error: ClientError, _: Option<Ticket>) {
+        fn fail(self, error: ClientError, _: Option<Retry>) {
             self.1.lock().expect("not poisoned").push((self.0, error));
         }
         fn is_gone(&self) -> bool {
@@ -292,7 +279,7 @@ mod tests {
         }
     }
 
-    fn waiting(names: core::ops::Range<u32>, log: &Log, deadline: u64) -> Vec<Waiting<Test>> {
+    fn waiting(names: core::ops::Range<u32>, log: &Log, deadline: u64) -> Vec<Callers<Test>> {
         names
             .map(|name| Waiting {
                 waiter: Test(name, Arc::clone(log), false),
@@ -300,6 +287,7 @@ mod tests {
                 load: Load::default(),
                 place: None,
             })
+            .map(Callers::One)
             .collect()
     }
 
@@ -314,7 +302,8 @@ mod tests {
         waiters.register(1, waiting(1..4, &log, 10));
         waiters.register(4, waiting(4..6, &log, 10));
         for number in [5, 1, 4, 3, 2] {
-            assert_eq!(waiters.take(number).map(|w| u64::from(w.waiter.0)), Some(number));
+            let Some(Callers::One(taken)) = waiters.take(number) else { panic!("no {number}") };
+            assert_eq!(u64::from(taken.waiter.0), number);
             assert!(waiters.take(number).is_none());
         }
         assert!(waiters.take(6).is_none());
@@ -403,7 +392,8 @@ mod tests {
         waiters.register(1, waiting(1..2, &log, 10));
         waiters.register(2, waiting(2..3, &log, 20));
         let mut gone = waiting(3..4, &log, 1000);
-        gone[0].waiter.2 = true;
+        let Callers::One(first) = &mut gone[0] else { unreachable!() };
+        first.waiter.2 = true;
         waiters.register(3, gone);
         waiters.sweep(Time::from_nanos(9), false);
         assert_eq!(waiters.waiting(), 3);

@@ -768,6 +768,7 @@ where
 
     fn tally(&self) -> RequestCounts {
         let mut tally = self.tally.clone();
+        tally.met.extend(self.common.ledger.runs());
         for place in self.places.iter().flatten() {
             count_met(&mut tally, &place.shared.meters);
         }

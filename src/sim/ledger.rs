@@ -97,6 +97,10 @@ struct State<M: StateMachine> {
     /// Restored machines that have not been told their snapshot's level yet, with its slot.
     restoring: BTreeMap<ReplicaId, Slot>,
     entries: BTreeMap<u64, Entry>,
+    /// The commands that were submitted by themselves. A group of these is a run.
+    singles: BTreeSet<u64>,
+    /// The runs in the log that were applied, and those that were skipped as duplicates.
+    runs: [u64; 2],
     /// Every session opened so far.
     opened: BTreeSet<SessionId>,
     /// The highest command number assigned, and the number of the next command to be encoded.
@@ -161,6 +165,18 @@ impl<M: StateMachine> State<M> {
         }
     }
 
+    /// Counts `command` if it is a run that is applied now or was applied before.
+    fn count_run(&mut self, command: &Command, applies: bool) {
+        let first = payload::parts(&command.payload, command.is_group).flatten().next();
+        let number = first.and_then(|part| number_of(&part.share()));
+        let Some(number) = number.filter(|n| command.is_group && self.singles.contains(n)) else {
+            return;
+        };
+        let was_applied = self.entries.get(&number).is_some_and(|entry| entry.slot.is_some());
+        self.runs[0] += u64::from(applies);
+        self.runs[1] += u64::from(was_applied);
+    }
+
     /// Applies the next batch to the reference.
     fn follow(&mut self, slot: Slot, batch: &paxos_core::value::Batch) {
         let (mut numbers, mut commands) = (Vec::new(), Vec::new());
@@ -172,7 +188,9 @@ impl<M: StateMachine> State<M> {
             {
                 return self.fail(|| format!("{slot} opens {session:?} a second time (S6)"));
             }
-            if !self.referee.applies(command) {
+            let applies = self.referee.applies(command);
+            self.count_run(command, applies);
+            if !applies {
                 continue;
             }
             for part in payload::parts(&command.payload, command.is_group) {
@@ -237,6 +255,8 @@ impl<M: StateMachine> Ledger<M> {
             first_raise: None,
             restoring: BTreeMap::new(),
             entries: BTreeMap::new(),
+            singles: BTreeSet::new(),
+            runs: [0; 2],
             opened: BTreeSet::new(),
             last: 0,
             current: 0,
@@ -316,7 +336,15 @@ impl<M: StateMachine> Ledger<M> {
         let mut state = self.state();
         state.current = state.last + 1;
         state.last += count as u64;
-        state.current
+        let first = state.current;
+        state.singles.extend((count == 1).then_some(first));
+        first
+    }
+
+    /// Returns how often runs were applied and repeated, for the coverage report.
+    pub(super) fn runs(&self) -> [(&'static str, u64); 2] {
+        let [applied, repeated] = self.state().runs;
+        [("run of several callers applied", applied), ("run repeated in the log", repeated)]
     }
 
     /// Marks the next command to be encoded as a retry of command `number`.

@@ -48,6 +48,16 @@ impl Payload {
         Self { bytes: bytes.into(), is_group: true }.checked(codec)
     }
 
+    /// Makes a group of encoded commands, each far below 4 GiB.
+    pub(crate) fn join(commands: &[Bytes]) -> Self {
+        let mut bytes = Vec::with_capacity(commands.iter().map(|part| LENGTH + part.len()).sum());
+        for command in commands {
+            bytes.extend_from_slice(&(command.len() as u32).to_le_bytes());
+            bytes.extend_from_slice(command);
+        }
+        Self { bytes: bytes.into(), is_group: true }
+    }
+
     fn checked<C: 'static>(self, codec: &dyn CommandCodec<C>) -> Result<Self, CodecError> {
         if !codec.encode_includes_check() {
             for part in parts(&self.bytes, self.is_group) {
@@ -84,10 +94,15 @@ pub(crate) fn parts(
     })
 }
 
+/// Returns the number of commands in a payload.
+pub(crate) fn count(bytes: &Bytes, is_group: bool) -> usize {
+    if is_group { parts(bytes, true).count() } else { 1 }
+}
+
 /// Returns a payload's size for the batch limit. Each command of a group is charged a header, so a
 /// group is no more work than a batch.
 pub(crate) fn weight(payload: &Payload) -> usize {
-    let count = if payload.is_group { parts(&payload.bytes, true).count() } else { 1 };
+    let count = count(&payload.bytes, payload.is_group);
     payload.bytes.len() + count.max(1) * COMMAND_HEADER_LEN
 }
 

@@ -32,7 +32,8 @@ use crate::codec::CommandCodec;
 use crate::error::{ClientError, Rejection, StopReason, Uncertainty, panic_message};
 use crate::machine::{Batch, SnapshotError, StateMachine};
 use crate::mailbox::{ApplyMsg, Image, ImageResult, SlotDigest, WorkerEvent};
-use crate::pipeline::session::{Place, Ticket, opens};
+use crate::pipeline::run::{Callers, Retry};
+use crate::pipeline::session::{Place, opens};
 use crate::pipeline::waiters::{Waiter, Waiters, Waiting};
 use crate::request::Applied;
 use crate::shared::Shared;
@@ -54,16 +55,16 @@ type Answer<T> = oneshot::Sender<Result<T, ClientError>>;
 /// The reply channel of a command or a group of commands.
 pub(crate) type Replied<T> = oneshot::Sender<Result<Applied<T>, Failed>>;
 
-/// A command's error, with its ticket if it can be retried.
+/// A command's error, and whether it can be retried.
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub(crate) error: ClientError,
-    pub(crate) ticket: Option<Ticket>,
+    pub(crate) retry: Option<Retry>,
 }
 
 impl From<ClientError> for Failed {
     fn from(error: ClientError) -> Self {
-        Self { error, ticket: None }
+        Self { error, retry: None }
     }
 }
 
@@ -77,11 +78,11 @@ pub(crate) enum ReplyTo<M: StateMachine> {
 }
 
 impl<M: StateMachine> Waiter for ReplyTo<M> {
-    fn fail(self, error: ClientError, ticket: Option<Ticket>) {
+    fn fail(self, error: ClientError, retry: Option<Retry>) {
         // The caller may have stopped waiting.
         match self {
-            Self::Command(answer) => drop(answer.send(Err(Failed { error, ticket }))),
-            Self::Group(answer) => drop(answer.send(Err(Failed { error, ticket }))),
+            Self::Command(answer) => drop(answer.send(Err(Failed { error, retry }))),
+            Self::Group(answer) => drop(answer.send(Err(Failed { error, retry }))),
             Self::Session(answer) => drop(answer.send(Err(error))),
             Self::Query(query) => drop(query.1.send(Err(error))),
         }
@@ -460,7 +461,15 @@ impl<M: StateMachine> Applier<M> {
                 self.inbox.shared.session_opened(number);
             }
             // The request may have timed out.
-            let Some(waiting) = self.inbox.waiters.take(command.request.number()) else { continue };
+            let waiting = match self.inbox.waiters.take(command.request.number()) {
+                None => continue,
+                Some(Callers::One(waiting)) => waiting,
+                Some(run) => {
+                    let recall = || self.dedup.recall(command, disposition, slot);
+                    self.tell_run(run, group.map_or_else(recall, Ok), slot);
+                    continue;
+                }
+            };
             let at = (slot, waiting.place);
             match waiting.waiter {
                 ReplyTo::Command(answer) => self.tell(answer, reply, (command, disposition), at),
@@ -496,9 +505,30 @@ impl<M: StateMachine> Applier<M> {
             Err(error) => {
                 let numbering = &self.inbox.shared.numbering;
                 let ticket = place.and_then(|at| numbering.fail(at, &error));
-                Err(Failed { error, ticket })
+                Err(Failed { error, retry: ticket.map(Retry::Alone) })
             }
         });
+    }
+
+    /// Sends each caller in a run its own reply, or all of them the error.
+    fn tell_run(
+        &self,
+        callers: Callers<ReplyTo<M>>,
+        replies: Result<Vec<M::Reply>, ClientError>,
+        slot: Slot,
+    ) {
+        match (callers, replies) {
+            (callers, Err(error)) => callers.fail(&error, &self.inbox.shared.numbering),
+            (Callers::Run(_, members), Ok(replies)) => {
+                for (member, reply) in members.into_iter().zip(replies) {
+                    if let Some(Waiting { waiter: ReplyTo::Command(answer), .. }) = member {
+                        // The caller may have stopped waiting.
+                        let _ = answer.send(Ok(Applied { slot, reply }));
+                    }
+                }
+            }
+            (Callers::One(_), Ok(_)) => unreachable!("a lone caller is not a run"),
+        }
     }
 
     /// Answers the reads whose read index is applied. Rule R4.

@@ -39,6 +39,10 @@ fn names(waiting: Vec<Waiting<u32>>) -> Vec<u32> {
     waiting.into_iter().map(|waiting| waiting.waiter).collect()
 }
 
+fn callers(proposal: &PendingBatch<u32>) -> Vec<u32> {
+    proposal.waiting.iter().flat_map(Callers::iter).map(|waiting| waiting.waiter).collect()
+}
+
 fn forwarded(sequence: u64) -> Forwarded {
     Forwarded { from: ReplicaId::new(2), origin: Incarnation::new(1, 1), sequence, bytes: 0 }
 }
@@ -82,7 +86,7 @@ fn serves_clients_round_robin_regardless_of_backlog() {
     for name in 0..1000 {
         ask(&mut queue, 1, name);
     }
-    let names = |proposal: PendingBatch<u32>| names(proposal.waiting);
+    let names = |proposal: PendingBatch<u32>| callers(&proposal);
     assert_eq!(names(queue.next(NOW).unwrap()), [0, 1, 2, 3]);
     ask(&mut queue, 2, 2000);
     ask(&mut queue, 3, 3000);
@@ -107,7 +111,7 @@ fn client_window_applies_only_under_contention() {
     }
     ask(&mut queue, 2, 2000, 100, far);
     // Bytes already in flight count too, so only the other client's command goes out.
-    assert_eq!(names(queue.next(NOW).unwrap().waiting), [2000]);
+    assert_eq!(callers(&queue.next(NOW).unwrap()), [2000]);
     assert!(queue.next(NOW).is_none() && queue.pending() == 1000);
     let admission = Arc::clone(queue.limits.admission());
     let land = |bytes: usize| admission.land(ClientBucket::of(1), bytes as u64);
@@ -120,7 +124,7 @@ fn client_window_applies_only_under_contention() {
     // A client with nothing in flight may send one command of any size.
     ask(&mut queue, 3, 3000, 2 * WINDOW_MIN, far);
     ask(&mut queue, 3, 3001, 1, far);
-    assert_eq!(names(queue.next(NOW).unwrap().waiting), [3000]);
+    assert_eq!(callers(&queue.next(NOW).unwrap()), [3000]);
     // Once contention has ended, the window no longer applies.
     let later = NOW.after(RECENT * 2);
     ask(&mut queue, 1, 9, 100, far);
@@ -303,12 +307,11 @@ fn session_commands_wait_until_session_is_open() {
     assert_eq!(opened(&queue.next(late).unwrap()), 2, "the first attempt's outcome is unknown");
     queue.session_opened(1);
     let proposal = queue.next(late).unwrap();
-    assert_eq!((proposal.numbers.first, proposal.numbers.count), (3, 2));
-    for (command, request) in proposal.commands.iter().zip([1, 2].map(RequestNumber::new)) {
-        let session = paxos_core::ids::SessionId::new(1 << 64 | 1);
-        assert_eq!(command.kind, CommandKind::InSession { session, request });
-        assert_eq!(command.acknowledged_below, RequestNumber::new(1));
-    }
+    assert_eq!((proposal.numbers.first, callers(&proposal)), (3, vec![1, 2]));
+    let [run] = &proposal.commands[..] else { panic!("the commands share a run") };
+    let (session, request) = (paxos_core::ids::SessionId::new(1 << 64 | 1), RequestNumber::new(1));
+    assert_eq!(run.kind, CommandKind::InSession { session, request });
+    assert_eq!(run.acknowledged_below, RequestNumber::new(1));
     assert!(!queue.is_opening(&proposal));
 }
 
@@ -357,9 +360,9 @@ fn overtaking_long_queue_leaves_no_gaps_in_session() {
             let CommandKind::InSession { request, .. } = command.kind else { unreachable!() };
             let verdict = table.decide(session, request, command.acknowledged_below);
             assert_eq!(verdict, Verdict::Apply, "{request:?} after {sent}");
-            sent += 1;
         }
-        for waiting in proposal.waiting {
+        for waiting in proposal.waiting.iter().flat_map(Callers::iter) {
+            sent += 1;
             queue.limits.admission().land(waiting.load.lane, 1);
         }
     }

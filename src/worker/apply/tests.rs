@@ -23,8 +23,11 @@ use crate::machine::{SnapshotStream, StateDigest};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
 use crate::pipeline::admission::Load;
+use crate::pipeline::run::Run;
+use crate::pipeline::session::OwnSession;
 use crate::snapshot::tests::meta;
 use crate::status::Published;
+use crate::wire::payload::Payload;
 
 use paxos_core::ballot::Ballot;
 
@@ -165,7 +168,7 @@ impl Bed {
         let (answer, told) = oneshot::channel();
         let deadline = Time::from_nanos(u64::MAX);
         let (waiter, load) = (ReplyTo::Command(answer), Load::default());
-        let waiting = vec![Waiting { waiter, deadline, load, place: None }];
+        let waiting = vec![Callers::One(Waiting { waiter, deadline, load, place: None })];
         self.applier.inbox.waiters.register(number, waiting);
         Told(told)
     }
@@ -275,6 +278,30 @@ async fn reports_outcome_matching_each_requests_disposition() {
 }
 
 /// Builds a value with one command from another node's client.
+/// S10: the callers in a run get their own replies, from the state machine or from the cache.
+#[tokio::test]
+async fn each_caller_in_a_run_gets_its_own_reply_also_on_a_retry() {
+    let mut bed = Bed::new(0, &Log::default());
+    let long = Duration::from_secs(9);
+    let ticket =
+        OwnSession::new(OWN, long, long, &bed.applier.inbox.shared.numbering).take_ticket();
+    let payload = Payload::group(&Postcard, &[100_u64, 200, 300]).unwrap();
+    let run = Arc::new(Run { ticket, payload });
+    bed.apply(vec![open()]).await;
+    // Each attempt has one caller left.
+    for (number, index, reply) in [(1, 1, 2), (2, 2, 3), (3, 0, 1)] {
+        let (answer, told) = oneshot::channel();
+        let (waiter, deadline) = (ReplyTo::Command(answer), Time::from_nanos(u64::MAX));
+        let mut callers = Callers::Run(Arc::clone(&run), Vec::new());
+        callers.rejoin(index, Waiting { waiter, deadline, load: Load::default(), place: None });
+        bed.applier.inbox.waiters.register(number, vec![callers]);
+        let payload = run.payload.bytes.clone();
+        bed.apply(vec![Command { is_group: true, payload, ..request(number, 1, 1, 0) }]).await;
+        assert_eq!(Told(told).try_recv(), Some(Ok(Applied { slot: bed.slot, reply })));
+    }
+    assert_eq!(bed.written(), [100, 200, 300]);
+}
+
 fn value(slot: u64, command: u64) -> Work {
     let payload = postcard::to_stdvec(&command).unwrap();
     let command = Command::apply(ClientId::new(1), RequestNumber::new(command), payload.into());

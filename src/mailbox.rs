@@ -1,5 +1,13 @@
 //! Messages between the driver, its workers and the node's handles.
 
+mod apply_queue;
+mod source;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::apply_queue::{ApplyReceiver, ApplySender, apply_queue};
+pub(crate) use self::source::Source;
+
 use core::fmt;
 
 use bytes::Bytes;
@@ -53,6 +61,26 @@ pub(crate) enum ApplyMsg<W> {
     Restore(SnapshotMeta, Image),
     /// The node has stopped.
     Stop,
+}
+
+impl<W> ApplyMsg<W> {
+    /// Returns whether the message only records where requests are, and so can wait for a sweep.
+    fn is_bookkeeping(&self) -> bool {
+        matches!(self, Self::Register(..) | Self::Given(..) | Self::Proposed(..))
+    }
+}
+
+/// A request from a handle to the driver. It gets no reply if the driver stops first.
+#[derive(Debug)]
+pub(crate) enum Control {
+    Transfer(TransferRequest),
+    Reconfigure(Box<ReconfigureRequest>),
+    Page(PageRequest),
+    Snapshot(SnapshotRequest),
+    /// Opens the newest snapshot.
+    Lend(OpenRequest),
+    /// Trims through this slot, or through the newest snapshot.
+    Trim(Option<Slot>, oneshot::Sender<Result<Slot, TrimLogError>>),
 }
 
 /// A message from a worker to the driver.
@@ -185,12 +213,3 @@ pub(crate) struct PageRequest {
 
 /// The reply channel of a request for a snapshot.
 pub(crate) type SnapshotRequest = oneshot::Sender<Result<SnapshotInfo, MakeSnapshotError>>;
-
-/// A request concerning the log and its snapshots.
-#[derive(Debug)]
-pub(crate) enum LogRequest {
-    /// Opens the newest snapshot.
-    Lend(OpenRequest),
-    /// Trims through this slot, or through the newest snapshot.
-    Trim(Option<Slot>, oneshot::Sender<Result<Slot, TrimLogError>>),
-}

@@ -11,6 +11,7 @@
 //! - A cut link delivers nothing, and the frames queued on it are lost.
 
 use core::fmt;
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::task::{Context, Poll, Waker};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -61,7 +62,9 @@ struct End {
     serial: u64,
     links: VecDeque<TransportEvent>,
     lanes: BTreeMap<(Lane, ReplicaId), Queue>,
-    waker: Option<Waker>,
+    /// Set while there are events that the transport has not fetched.
+    unread: Arc<AtomicBool>,
+    waker: Waker,
     counters: TransportCounters,
 }
 
@@ -91,7 +94,14 @@ impl MemoryNetwork {
     /// Returns a transport for `replica`. It joins the network when its node starts and leaves when
     /// dropped, after which a new one may replace it.
     pub fn transport(&self, replica: ReplicaId) -> MemoryTransport {
-        MemoryTransport { network: self.clone(), replica, serial: None, arrived: VecDeque::new() }
+        MemoryTransport {
+            network: self.clone(),
+            replica,
+            serial: None,
+            arrived: VecDeque::new(),
+            unread: Arc::new(AtomicBool::new(true)),
+            waker: Waker::noop().clone(),
+        }
     }
 
     /// Cuts the link between two replicas: both see it go down.
@@ -185,9 +195,9 @@ impl End {
         self.wake();
     }
 
-    fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
+    fn wake(&self) {
+        if !self.unread.swap(true, Ordering::AcqRel) {
+            self.waker.wake_by_ref();
         }
     }
 }
@@ -230,6 +240,10 @@ pub struct MemoryTransport {
     serial: Option<u64>,
     /// Events fetched but not yet returned. Fetching in bulk takes the lock once for many events.
     arrived: VecDeque<TransportEvent>,
+    /// Shared with this replica's `End`, so that a poll without events needs no lock.
+    unread: Arc<AtomicBool>,
+    /// The waker that the `End` holds.
+    waker: Waker,
 }
 
 impl fmt::Debug for MemoryTransport {
@@ -250,8 +264,14 @@ impl MemoryTransport {
             return false;
         }
         let mut drained = Vec::new();
-        self.arrived.extend(end.links.drain(..));
-        for ((lane, from), queue) in &mut end.lanes {
+        self.unread.store(false, Ordering::Release);
+        self.waker.clone_from(cx.waker());
+        end.waker.clone_from(cx.waker());
+        if !end.links.is_empty() {
+            self.arrived.extend(end.links.drain(..));
+        }
+        // A lane that has refused a frame is not empty.
+        for ((lane, from), queue) in end.lanes.iter_mut().filter(|lane| !lane.1.frames.is_empty()) {
             end.counters.frames_received += queue.frames.len() as u64;
             end.counters.bytes_received += queue.bytes as u64;
             queue.bytes = 0;
@@ -266,7 +286,6 @@ impl MemoryTransport {
                 bytes,
             }));
         }
-        end.waker = Some(cx.waker().clone());
         for (sender, lane) in drained {
             if let Some(sender) = state.ends.get_mut(&sender) {
                 let peer = self.replica;
@@ -300,7 +319,8 @@ impl Transport for MemoryTransport {
             serial,
             links: VecDeque::new(),
             lanes: BTreeMap::new(),
-            waker: None,
+            unread: Arc::clone(&self.unread),
+            waker: self.waker.clone(),
             counters: TransportCounters::default(),
         };
         state.ends.insert(self.replica, end);
@@ -362,6 +382,9 @@ impl Transport for MemoryTransport {
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
         if let Some(event) = self.arrived.pop_front() {
             return Poll::Ready(Some(event));
+        }
+        if !self.unread.load(Ordering::Acquire) && self.waker.will_wake(cx.waker()) {
+            return Poll::Pending;
         }
         if !self.fetch(cx) {
             return Poll::Ready(None);

@@ -3,7 +3,7 @@
 //! `admission` counts every request from its acceptance to its reply, so one limit bounds the
 //! waiting list and all queues before it.
 
-use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::task::AtomicWaker;
@@ -16,10 +16,8 @@ use paxos_core::value::Level;
 use tokio::sync::{oneshot, watch};
 
 use crate::clock::Clock;
-use crate::error::{ClientError, MakeSnapshotError, ReconfigureError, StopReason, TransferError};
-use crate::mailbox::{
-    LogRequest, PageRequest, ReconfigureRequest, SnapshotRequest, TransferRequest,
-};
+use crate::error::{ClientError, ReconfigureError, StopReason, TransferError};
+use crate::mailbox::{Control, ReconfigureRequest, Source, TransferRequest};
 use crate::metrics::{Meters, Metrics};
 use crate::options::NodeOptions;
 use crate::pipeline::admission::{Admission, ClientBucket};
@@ -27,7 +25,6 @@ use crate::pipeline::run::Callers;
 use crate::pipeline::session::Numbering;
 use crate::pipeline::unapplied::Unapplied;
 use crate::pipeline::waiters::{Waiter, Waiting};
-use crate::snapshot::status::SnapshotInfo;
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
 
 /// The node's shutdown mode.
@@ -51,8 +48,10 @@ pub(crate) struct Shared {
     applied: AtomicU64,
     /// The log's level, packed.
     level: AtomicU64,
-    woken: AtomicBool,
-    waker: AtomicWaker,
+    /// The driver's waker, which all of its sources share.
+    pub(crate) driver: Arc<AtomicWaker>,
+    /// Due when a handle or the apply task has changed something here that the driver must see.
+    pub(crate) changed: Source,
     /// The highest level that this release supports.
     pub(crate) known: Level,
     /// The interval between state digests, in slots.
@@ -68,11 +67,7 @@ pub(crate) struct Shared {
     /// The number of clients created.
     owners: AtomicU64,
     pub(crate) published: Mutex<Published>,
-    orders: Mutex<Vec<TransferRequest>>,
-    changes: Mutex<Vec<ReconfigureRequest>>,
-    pages: Mutex<Vec<PageRequest>>,
-    snapshot_requests: Mutex<Vec<SnapshotRequest>>,
-    log_requests: Mutex<Vec<LogRequest>>,
+    controls: Mutex<Vec<Control>>,
     pub(crate) events: watch::Sender<NodeEventState>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) stopped: watch::Sender<Option<StopReason>>,
@@ -94,6 +89,7 @@ impl Shared {
     ) -> Arc<Self> {
         let applied = published.status.applied;
         let events = NodeEventState { applied, ..NodeEventState::default() };
+        let driver = Arc::default();
         Arc::new(Self {
             admission: Arc::new(Admission::new(options.requests_max)),
             command_bytes_max: config.batch_bytes_max.saturating_sub(BATCH_HEADER_LEN),
@@ -102,8 +98,8 @@ impl Shared {
             closing: AtomicU8::new(0),
             applied: AtomicU64::new(applied.number()),
             level: AtomicU64::new(0),
-            woken: AtomicBool::new(false),
-            waker: AtomicWaker::new(),
+            changed: Source::new(&driver),
+            driver,
             clock,
             meters,
             numbering: Numbering::new(),
@@ -111,11 +107,7 @@ impl Shared {
             opened: AtomicU64::new(0),
             owners: AtomicU64::new(0),
             published: Mutex::new(published),
-            orders: Mutex::new(Vec::new()),
-            changes: Mutex::new(Vec::new()),
-            pages: Mutex::new(Vec::new()),
-            snapshot_requests: Mutex::new(Vec::new()),
-            log_requests: Mutex::new(Vec::new()),
+            controls: Mutex::new(Vec::new()),
             events: watch::Sender::new(events),
             leadership: watch::Sender::new(Leadership::Unknown),
             stopped: watch::Sender::new(None),
@@ -194,21 +186,24 @@ impl Shared {
         self.wake();
     }
 
-    /// Queues a leadership transfer. Like the other requests below, it gets no reply if the driver
-    /// stops first.
+    /// Queues a request for the driver.
+    pub(crate) fn request(&self, control: Control) {
+        self.controls.lock().unwrap_or_else(PoisonError::into_inner).push(control);
+        self.wake();
+    }
+
+    /// Moves the queued requests to `into`.
+    pub(crate) fn take_controls(&self, into: &mut Vec<Control>) {
+        into.append(&mut self.controls.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
     pub(crate) fn request_transfer(
         &self,
         to: Option<ReplicaId>,
     ) -> oneshot::Receiver<Result<Ballot, TransferError>> {
         let (answer, outcome) = oneshot::channel();
-        let orders = &mut *self.orders.lock().unwrap_or_else(PoisonError::into_inner);
-        orders.push(TransferRequest { to, answer });
-        self.wake();
+        self.request(Control::Transfer(TransferRequest { to, answer }));
         outcome
-    }
-
-    pub(crate) fn take_transfer_requests(&self) -> Vec<TransferRequest> {
-        core::mem::take(&mut *self.orders.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn request_reconfigure(
@@ -217,45 +212,9 @@ impl Shared {
         based_on: Option<Epoch>,
     ) -> oneshot::Receiver<Result<Changed, ReconfigureError>> {
         let (answer, outcome) = oneshot::channel();
-        let orders = &mut *self.changes.lock().unwrap_or_else(PoisonError::into_inner);
-        orders.push(ReconfigureRequest { change, based_on, answer });
-        self.wake();
+        let request = ReconfigureRequest { change, based_on, answer };
+        self.request(Control::Reconfigure(Box::new(request)));
         outcome
-    }
-
-    pub(crate) fn take_changes(&self) -> Vec<ReconfigureRequest> {
-        core::mem::take(&mut *self.changes.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(crate) fn request_page(&self, order: PageRequest) {
-        self.pages.lock().unwrap_or_else(PoisonError::into_inner).push(order);
-        self.wake();
-    }
-
-    pub(crate) fn take_pages(&self) -> Vec<PageRequest> {
-        core::mem::take(&mut *self.pages.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(crate) fn request_snapshot(
-        &self,
-    ) -> oneshot::Receiver<Result<SnapshotInfo, MakeSnapshotError>> {
-        let (order, made) = oneshot::channel();
-        self.snapshot_requests.lock().unwrap_or_else(PoisonError::into_inner).push(order);
-        self.wake();
-        made
-    }
-
-    pub(crate) fn take_snapshot_requests(&self) -> Vec<SnapshotRequest> {
-        core::mem::take(&mut *self.snapshot_requests.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(crate) fn request_log(&self, order: LogRequest) {
-        self.log_requests.lock().unwrap_or_else(PoisonError::into_inner).push(order);
-        self.wake();
-    }
-
-    pub(crate) fn take_log_requests(&self) -> Vec<LogRequest> {
-        core::mem::take(&mut *self.log_requests.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Waits for the driver's reply, or returns `None` if the node stops first. Cancel safe.
@@ -280,15 +239,16 @@ impl Shared {
 
     /// Wakes the driver.
     pub(crate) fn wake(&self) {
-        self.woken.store(true, Ordering::Release);
-        self.waker.wake();
+        self.changed.wake();
     }
 
-    /// Returns whether [`Shared::wake`] was called, and registers the driver's waker for the next
-    /// call.
-    pub(crate) fn poll_woken(&self, cx: &core::task::Context<'_>) -> bool {
-        self.waker.register(cx.waker());
-        self.woken.swap(false, Ordering::AcqRel)
+    /// Publishes the applied slot to watchers. Notifying is costly, so it needs a watcher.
+    pub(crate) fn announce_applied(&self, applied: Slot) {
+        // A receiver that is counted too late reads the state after this change.
+        self.events.send_if_modified(|state| {
+            state.applied = applied;
+            self.events.receiver_count() > 0
+        });
     }
 
     pub(crate) fn status(&self) -> NodeStatus {

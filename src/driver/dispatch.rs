@@ -40,6 +40,9 @@ pub(crate) struct ForwardedBatch {
 impl<W: Waiter> Driver<W> {
     /// Proposes or forwards all commands that are ready.
     pub(super) fn dispatch(&mut self, now: Time) {
+        if self.queue.is_empty() {
+            return;
+        }
         if self.leads {
             self.propose_all(now);
         }
@@ -144,20 +147,15 @@ impl<W: Waiter> Driver<W> {
     fn register(&mut self, proposal: &mut PendingBatch<W>) {
         if !proposal.waiting.is_empty() {
             let waiting = core::mem::take(&mut proposal.waiting);
-            self.send_apply(ApplyMsg::Register(proposal.numbers.first, waiting));
+            self.apply.send(ApplyMsg::Register(proposal.numbers.first, waiting));
         }
     }
 
     fn report_slot(&mut self, numbers: Numbers, slot: Slot, ballot: Ballot) {
         if numbers.count > 0 {
-            self.send_apply(ApplyMsg::Given(numbers, Some(ballot)));
-            self.send_apply(ApplyMsg::Proposed(numbers, slot));
+            self.apply.send(ApplyMsg::Given(numbers, Some(ballot)));
+            self.apply.send(ApplyMsg::Proposed(numbers, slot));
         }
-    }
-
-    pub(super) fn send_apply(&mut self, item: ApplyMsg<W>) {
-        // If the apply task has ended, it reported why through `done`.
-        let _ = self.apply.send(item);
     }
 
     /// Forwards local commands to the leader, if it is known and connected.
@@ -175,7 +173,7 @@ impl<W: Waiter> Driver<W> {
             self.register(&mut proposal);
             let batch = Batch::new(LogClock::default(), core::mem::take(&mut proposal.commands));
             match self.forward(ballot, target, &batch, &proposal) {
-                Sent::Queued => self.send_apply(ApplyMsg::Given(proposal.numbers, Some(ballot))),
+                Sent::Queued => self.apply.send(ApplyMsg::Given(proposal.numbers, Some(ballot))),
                 Sent::TooLarge => {
                     let bytes = batch.encoded_len();
                     let bytes_max = self.shared.command_bytes_max;
@@ -321,7 +319,7 @@ impl<W: Waiter> Driver<W> {
     fn on_refused(&mut self, by: ReplicaId, carried: &ForwardedBatch, reason: Refusal, now: Time) {
         let attempts = carried.attempts + 1;
         let deadline = carried.deadline;
-        self.send_apply(ApplyMsg::Given(carried.numbers, None));
+        self.apply.send(ApplyMsg::Given(carried.numbers, None));
         let mut proposal =
             PendingBatch::returned(&carried.batch, carried.numbers, deadline, attempts);
         match reason {
@@ -346,7 +344,7 @@ impl<W: Waiter> Driver<W> {
         self.queue.open_again();
         for carried in self.forwarder.on_down(peer) {
             let lost = ClientError::Unknown(Uncertainty::LinkLost);
-            self.send_apply(ApplyMsg::Fail(carried.numbers, lost));
+            self.apply.send(ApplyMsg::Fail(carried.numbers, lost));
         }
     }
 
@@ -385,7 +383,7 @@ impl<W: Waiter> Driver<W> {
         let error = ClientError::Rejected(reason);
         if proposal.waiting.is_empty() {
             if proposal.numbers.count > 0 {
-                self.send_apply(ApplyMsg::Fail(proposal.numbers, error));
+                self.apply.send(ApplyMsg::Fail(proposal.numbers, error));
             }
             return;
         }
@@ -410,7 +408,7 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn depose(&mut self, now: Time) {
         if let Some(ballot) = self.failover.take_due(now) {
             self.forwarder.depose(ballot);
-            self.send_apply(ApplyMsg::Deposed(ballot));
+            self.apply.send(ApplyMsg::Deposed(ballot));
         }
     }
 

@@ -6,14 +6,37 @@ use paxos_core::ids::Time;
 use paxos_core::message::{Body, Message};
 use paxos_core::port::{Channel, DiskSpace, TransportEvent};
 use paxos_core::trace::Event;
+use tokio::sync::mpsc;
 
 use crate::driver::{Driver, packet};
 use crate::error::StopReason;
-use crate::mailbox::WorkerEvent;
+use crate::mailbox::{Control, Source, WorkerEvent};
 use crate::pipeline::waiters::Waiter;
 
+/// A channel that is polled only after it has woken the driver.
+pub(super) struct Inbox<T> {
+    pub(super) receiver: mpsc::UnboundedReceiver<T>,
+    pub(super) source: Source,
+}
+
+impl<T> Inbox<T> {
+    /// Appends up to `max` messages to `into`. Returns whether there were any.
+    fn collect(&mut self, into: &mut Vec<T>, max: usize) -> bool {
+        let Some(mut cx) = self.source.take_due() else { return false };
+        let has_messages =
+            matches!(self.receiver.poll_recv_many(&mut cx, into, max), Poll::Ready(1..));
+        if has_messages {
+            // Only a poll that returns `Pending` registers the waker. Until then further messages do
+            // not wake the driver, which lets it yield until all ready clients have sent theirs.
+            self.source.mark_due();
+        }
+        has_messages
+    }
+}
+
 impl<W: Waiter> Driver<W> {
-    /// Collects all ready inputs.
+    /// Collects all ready inputs. Only those that woke the task are polled, and the transport, which
+    /// may rely on a poll after each `send`.
     pub(super) fn poll_intake(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let intake = &mut self.intake;
         while intake.events.len() < EVENTS_MAX {
@@ -27,21 +50,17 @@ impl<W: Waiter> Driver<W> {
             }
         }
         let mut ready = !intake.events.is_empty();
-        if !intake.requests_closed {
-            let requests = &mut intake.requests;
-            if let Poll::Ready(count) = self.requests.poll_recv_many(cx, requests, REQUESTS_MAX) {
-                intake.requests_closed = count == 0;
-                ready = true;
-            }
-        }
-        // The apply task holds a sender for as long as the driver runs.
-        if let Poll::Ready(count) = self.done.poll_recv_many(cx, &mut intake.done, EVENTS_MAX)
-            && count > 0
-        {
+        self.shared.driver.register(cx.waker());
+        ready |= self.requests.collect(&mut intake.requests, REQUESTS_MAX);
+        ready |= self.done.collect(&mut intake.done, EVENTS_MAX);
+        if self.shared.changed.take_due().is_some() {
+            self.shared.take_controls(&mut intake.controls);
             ready = true;
         }
-        ready |= self.shared.poll_woken(cx);
-        if self.timer.armed.is_some() && self.timer.alarm.poll_ring(cx).is_ready() {
+        if self.timer.armed.is_some()
+            && let Some(mut cx) = self.timer.source.take_due()
+            && self.timer.alarm.poll_ring(&mut cx).is_ready()
+        {
             self.timer.armed = None;
             ready = true;
         }
@@ -135,6 +154,20 @@ impl<W: Waiter> Driver<W> {
         }
         finished.clear();
         self.intake.done = finished;
+    }
+
+    pub(super) fn on_controls(&mut self, now: Time) {
+        for control in core::mem::take(&mut self.intake.controls) {
+            match control {
+                Control::Transfer(request) => self.start_transfer(request, now),
+                Control::Reconfigure(request) => self.queue_change(*request, now),
+                Control::Page(request) => self.serve_page(request, now),
+                Control::Snapshot(request) => self.queue_snapshot(request),
+                Control::Lend(request) => self.lend_snapshot(request),
+                // The caller may have stopped waiting.
+                Control::Trim(through, answer) => drop(answer.send(self.trim_on_request(through))),
+            }
+        }
     }
 
     pub(super) fn on_applied(&mut self, now: Time) {

@@ -19,26 +19,24 @@ use crate::worker::journal::Job;
 pub(crate) struct Pages(BTreeMap<LoadTicket, PageRequest>);
 
 impl<W: Waiter> Driver<W> {
-    /// Answers page requests from memory, or starts a read from storage.
-    pub(super) fn serve_pages(&mut self, now: Time) {
-        for request in self.shared.take_pages() {
-            let page = match self.replica.read_log(request.from, self.shared.applied()) {
-                LogPage::Values(values) => Ok(values),
-                // The stream waits until the slot is applied, then asks again.
-                LogPage::NotYet => Ok(Vec::new()),
-                LogPage::Trimmed { first } => Err(StreamEnd::Trimmed { first }),
-                LogPage::Load(ticket, range) => {
-                    self.shared.meters.loads.add(1);
-                    let (from, through) = (range.from, range.through);
-                    self.trace(now, || Event::Load { from, through });
-                    self.intake.jobs.push(Job::Load(ticket, range));
-                    self.pages.0.insert(ticket, request);
-                    continue;
-                }
-            };
-            // The stream may have been dropped.
-            let _ = request.answer.send(page);
-        }
+    /// Answers a page request from memory, or starts a read from storage.
+    pub(super) fn serve_page(&mut self, request: PageRequest, now: Time) {
+        let page = match self.replica.read_log(request.from, self.shared.applied()) {
+            LogPage::Values(values) => Ok(values),
+            // The stream waits until the slot is applied, then asks again.
+            LogPage::NotYet => Ok(Vec::new()),
+            LogPage::Trimmed { first } => Err(StreamEnd::Trimmed { first }),
+            LogPage::Load(ticket, range) => {
+                self.shared.meters.loads.add(1);
+                let (from, through) = (range.from, range.through);
+                self.trace(now, || Event::Load { from, through });
+                self.intake.jobs.push(Job::Load(ticket, range));
+                self.pages.0.insert(ticket, request);
+                return;
+            }
+        };
+        // The stream may have been dropped.
+        let _ = request.answer.send(page);
     }
 
     /// Answers the page request that this read belongs to. Returns `loaded` if the read was the

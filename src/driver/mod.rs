@@ -51,7 +51,6 @@ use paxos_core::message::Message;
 use paxos_core::port::{DiskSpace, Transport, TransportEvent};
 use paxos_core::replica::Replica;
 use paxos_core::trace::{Event, Packet};
-use tokio::sync::mpsc;
 
 use crate::clock::{Alarm, Clock};
 use crate::driver::clock_watch::ClockWatch;
@@ -59,6 +58,7 @@ use crate::driver::commit_delay::CommitDelay;
 use crate::driver::dispatch::ForwardedBatch;
 use crate::driver::divergence::Comparison;
 use crate::driver::heartbeats::Heartbeats;
+use crate::driver::inputs::Inbox;
 use crate::driver::log_pages::Pages;
 use crate::driver::peer_config::PeerConfigs;
 use crate::driver::reconfigure::Changes;
@@ -67,7 +67,7 @@ use crate::driver::transfer::Transfers;
 use crate::driver::upgrade::Releases;
 use crate::error::StopReason;
 use crate::history::HistoryCheck;
-use crate::mailbox::{ApplyMsg, WorkerEvent};
+use crate::mailbox::{ApplySender, Control, Source, WorkerEvent};
 use crate::options::NodeOptions;
 use crate::pipeline::failover::Failover;
 use crate::pipeline::forward::{Forwarder, ReplayWindow};
@@ -98,9 +98,9 @@ pub(crate) struct Driver<W> {
     backlog: Backlog,
     commit_delay: CommitDelay,
     journal: Journal,
-    requests: mpsc::UnboundedReceiver<Request<W>>,
-    done: mpsc::UnboundedReceiver<WorkerEvent>,
-    apply: mpsc::UnboundedSender<ApplyMsg<W>>,
+    requests: Inbox<Request<W>>,
+    done: Inbox<WorkerEvent>,
+    apply: ApplySender<W>,
     queue: Queue<W>,
     reads: Reads<W>,
     quorum_reads: QuorumReads<W>,
@@ -162,7 +162,7 @@ impl Round {
 struct Intake<W> {
     events: Vec<TransportEvent>,
     requests: Vec<Request<W>>,
-    requests_closed: bool,
+    controls: Vec<Control>,
     done: Vec<WorkerEvent>,
     jobs: Vec<Job>,
     /// The last slot delivered to the apply task.
@@ -175,6 +175,7 @@ struct Intake<W> {
 /// The driver's deadlines.
 struct Timer {
     alarm: Box<dyn Alarm>,
+    source: Source,
     armed: Option<Time>,
     /// The replica's next timeout.
     wake_at: Option<Time>,
@@ -194,7 +195,7 @@ impl<W> Intake<W> {
         Self {
             events: Vec::new(),
             requests: Vec::new(),
-            requests_closed: false,
+            controls: Vec::new(),
             done: Vec::new(),
             jobs: Vec::new(),
             delivered: applied,
@@ -205,9 +206,10 @@ impl<W> Intake<W> {
 }
 
 impl Timer {
-    pub(crate) fn new(alarm: Box<dyn Alarm>, now: Time) -> Self {
+    pub(crate) fn new(alarm: Box<dyn Alarm>, source: Source, now: Time) -> Self {
         Self {
             alarm,
+            source,
             armed: None,
             wake_at: None,
             tended: now,
@@ -277,9 +279,9 @@ impl<W: Waiter> Driver<W> {
         if self.timer.wake_at.is_some_and(|at| at <= now) {
             self.replica.handle_timeout(now);
         }
+        self.on_controls(now);
         self.start_transfers(now);
         self.begin_changes(now);
-        self.serve_pages(now);
         self.tend_snapshots(now);
         self.retry_announcements(now);
         // A commit or a leader change may unblock queued requests.

@@ -100,8 +100,7 @@ impl<W: Waiter> Driver<W> {
         // The replica stalls at these limits, so ask for a wake-up well before.
         let wake = slots * 4 >= u64::from(self.config.apply_slots_max)
             || intake.unreported_bytes * 4 >= self.config.apply_bytes_max;
-        // If the apply task has ended, it reported why through `done`.
-        let _ = self.apply.send(ApplyMsg::Values { values, wake });
+        self.apply.send(ApplyMsg::Values { values, wake });
         true
     }
 

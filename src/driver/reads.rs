@@ -61,7 +61,7 @@ impl<W: Waiter> Driver<W> {
             Some(_) if !self.history.is_verified() && self.history_conflict().is_some() => {
                 self.shared.reject(waiting, ClientError::Rejected(Rejection::NoQuorum));
             }
-            Some(point) => self.send_apply(ApplyMsg::Read(point, vec![waiting])),
+            Some(point) => self.apply.send(ApplyMsg::Read(point, vec![waiting])),
             None => self.reads.push(waiting),
         }
     }
@@ -130,7 +130,7 @@ impl<W: Waiter> Driver<W> {
 
     fn send_on(&mut self, point: Slot, waiting: Vec<Waiting<W>>) {
         if !waiting.is_empty() {
-            self.send_apply(ApplyMsg::Read(point, waiting));
+            self.apply.send(ApplyMsg::Read(point, waiting));
         }
     }
 

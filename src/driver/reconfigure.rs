@@ -72,13 +72,14 @@ impl Changes {
 }
 
 impl<W: Waiter> Driver<W> {
-    /// Proposes the requested changes.
+    /// Queues a requested change behind those that wait.
+    pub(super) fn queue_change(&mut self, request: ReconfigureRequest, now: Time) {
+        self.changes.busy.push((request, now.after(self.config.election_timeout * BUSY_MAX)));
+    }
+
+    /// Proposes the queued changes.
     pub(super) fn begin_changes(&mut self, now: Time) {
-        let until = now.after(self.config.election_timeout * BUSY_MAX);
-        let new = self.shared.take_changes().into_iter().map(|request| (request, until));
-        let mut requests = core::mem::take(&mut self.changes.busy);
-        requests.extend(new);
-        for (request, until) in requests {
+        for (request, until) in core::mem::take(&mut self.changes.busy) {
             self.begin_change(request, until, now);
         }
     }

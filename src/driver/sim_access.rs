@@ -2,10 +2,9 @@
 
 use paxos_core::ids::Slot;
 use paxos_core::replica::Replica;
-use tokio::sync::mpsc;
 
 use crate::driver::Driver;
-use crate::mailbox::ApplyMsg;
+use crate::mailbox::ApplySender;
 use crate::pipeline::waiters::Waiter;
 
 impl<W: Waiter> Driver<W> {
@@ -18,10 +17,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Redirects the messages for the apply task to `tap`, and returns the original sender.
-    pub(crate) fn tap_applier(
-        &mut self,
-        tap: mpsc::UnboundedSender<ApplyMsg<W>>,
-    ) -> mpsc::UnboundedSender<ApplyMsg<W>> {
+    pub(crate) fn tap_applier(&mut self, tap: ApplySender<W>) -> ApplySender<W> {
         core::mem::replace(&mut self.apply, tap)
     }
 

@@ -16,7 +16,7 @@ use paxos_core::trace::Event;
 use crate::driver::Driver;
 use crate::error::{MakeSnapshotError, TrimLogError};
 use crate::mailbox::{
-    ApplyMsg, Image, ImageResult, LogRequest, SnapshotEvent, SnapshotJob, SnapshotRequest,
+    ApplyMsg, Image, ImageResult, OpenRequest, SnapshotEvent, SnapshotJob, SnapshotRequest,
 };
 use crate::pipeline::waiters::Waiter;
 use crate::snapshot::frame::{self, Name, SnapshotFrame};
@@ -223,7 +223,7 @@ impl<W: Waiter> Driver<W> {
         // The missing slots may have arrived from a peer's log in the meantime.
         let wanted = self.replica.accepts_snapshot(&meta).is_ok();
         match opened.map(|image| install_plan(image, wanted)) {
-            Ok(Install::Both(image)) => self.send_apply(ApplyMsg::Restore(meta, image)),
+            Ok(Install::Both(image)) => self.apply.send(ApplyMsg::Restore(meta, image)),
             Ok(Install::Neither) => self.snapshots.receiver.restored(),
             Ok(Install::Done) => self.on_restored(&meta, now),
             Err(error) => {
@@ -256,8 +256,6 @@ impl<W: Waiter> Driver<W> {
 
     /// Advances all snapshot work: making, receiving, sending and trimming.
     pub(super) fn tend_snapshots(&mut self, now: Time) {
-        self.take_snapshot_requests();
-        self.take_log_requests();
         self.make_if_due(now);
         if self.snapshots.jobs_tx.is_none() {
             return;
@@ -308,40 +306,31 @@ impl<W: Waiter> Driver<W> {
         });
     }
 
-    fn take_snapshot_requests(&mut self) {
-        for request in self.shared.take_snapshot_requests() {
-            if self.snapshots.jobs_tx.is_none() {
-                // The caller may have stopped waiting.
-                let _ = request.send(Err(MakeSnapshotError::NotSupported));
-            } else if self.shared.applied() == Slot::ZERO {
-                let _ = request.send(Err(MakeSnapshotError::Nothing));
-            } else {
-                // Include everything acknowledged so far, even if it is not yet applied here.
-                self.snapshots.maker.next_includes = self.replica.committed();
-                self.snapshots.maker.next.push(request);
-            }
+    /// Queues a request for a new snapshot.
+    pub(super) fn queue_snapshot(&mut self, request: SnapshotRequest) {
+        if self.snapshots.jobs_tx.is_none() {
+            // The caller may have stopped waiting.
+            let _ = request.send(Err(MakeSnapshotError::NotSupported));
+        } else if self.shared.applied() == Slot::ZERO {
+            let _ = request.send(Err(MakeSnapshotError::Nothing));
+        } else {
+            // Include everything acknowledged so far, even if it is not yet applied here.
+            self.snapshots.maker.next_includes = self.replica.committed();
+            self.snapshots.maker.next.push(request);
         }
     }
 
-    fn take_log_requests(&mut self) {
-        for request in self.shared.take_log_requests() {
-            match (request, self.snapshots.newest().cloned()) {
-                (LogRequest::Lend(request), Some(newest)) => {
-                    self.submit_snapshot_job(SnapshotJob::Lend(newest, request));
-                }
-                // The caller may have stopped waiting.
-                (LogRequest::Lend(request), None) => {
-                    let _ = request.send(Err("there is no snapshot".to_owned()));
-                }
-                (LogRequest::Trim(through, request), _) => {
-                    let _ = request.send(self.trim_on_request(through));
-                }
-            }
+    /// Opens the newest snapshot for a backup.
+    pub(super) fn lend_snapshot(&mut self, request: OpenRequest) {
+        match self.snapshots.newest().cloned() {
+            Some(newest) => self.submit_snapshot_job(SnapshotJob::Lend(newest, request)),
+            // The caller may have stopped waiting.
+            None => drop(request.send(Err("there is no snapshot".to_owned()))),
         }
     }
 
     /// Trims through the given slot, or through the newest snapshot. Rule N1.
-    fn trim_on_request(&mut self, through: Option<Slot>) -> Result<Slot, TrimLogError> {
+    pub(super) fn trim_on_request(&mut self, through: Option<Slot>) -> Result<Slot, TrimLogError> {
         if self.snapshots.jobs_tx.is_none() {
             return Err(TrimLogError::NotSupported);
         }
@@ -377,7 +366,7 @@ impl<W: Waiter> Driver<W> {
             maker.requests = core::mem::take(&mut maker.next);
         }
         let above = snapshots.newest().map_or(Slot::ZERO, |meta| meta.slot);
-        self.send_apply(ApplyMsg::Image { above });
+        self.apply.send(ApplyMsg::Image { above });
     }
 
     /// Records the outcome of making a snapshot and answers the requests for it.

@@ -14,6 +14,7 @@ use crate::driver::clock_watch::ClockWatch;
 use crate::driver::commit_delay::CommitDelay;
 use crate::driver::divergence::Comparison;
 use crate::driver::heartbeats::Heartbeats;
+use crate::driver::inputs::Inbox;
 use crate::driver::log_pages::Pages;
 use crate::driver::peer_config::PeerConfigs;
 use crate::driver::reconfigure::Changes;
@@ -22,8 +23,7 @@ use crate::driver::transfer::Transfers;
 use crate::driver::upgrade::Releases;
 use crate::driver::{Driver, Intake, Stage, Timer};
 use crate::history::HistoryCheck;
-use crate::mailbox::ApplyMsg;
-use crate::mailbox::WorkerEvent;
+use crate::mailbox::{ApplySender, Source, WorkerEvent};
 use crate::options::NodeOptions;
 use crate::pipeline::failover::Failover;
 use crate::pipeline::forward::{Forwarder, ReplayWindow};
@@ -54,7 +54,7 @@ pub(crate) struct DriverParts<W> {
     pub(crate) snapshots: SnapshotInit,
     pub(crate) requests: mpsc::UnboundedReceiver<Request<W>>,
     pub(crate) done: mpsc::UnboundedReceiver<WorkerEvent>,
-    pub(crate) apply: mpsc::UnboundedSender<ApplyMsg<W>>,
+    pub(crate) apply: ApplySender<W>,
 }
 
 impl<W: Waiter> Driver<W> {
@@ -93,11 +93,10 @@ impl<W: Waiter> Driver<W> {
             config,
             options,
             random: clock.seed() | 1, // Xorshift never leaves zero.
-            shared,
             transport,
             journal,
-            requests,
-            done,
+            requests: Inbox { receiver: requests, source: Source::new(&shared.driver) },
+            done: Inbox { receiver: done, source: Source::new(&shared.driver) },
             apply,
             gate: ReplayWindow::default(),
             incarnations: BTreeMap::new(),
@@ -114,9 +113,10 @@ impl<W: Waiter> Driver<W> {
             stop: None,
             rounds: VecDeque::new(),
             intake: Intake::new(reached),
-            timer: Timer::new(clock.alarm(), now),
+            timer: Timer::new(clock.alarm(), Source::new(&shared.driver), now),
             stage: Stage::Act,
             clock_watch: ClockWatch::new(&replica, now),
+            shared,
             clock,
             replica,
         }

@@ -107,6 +107,7 @@ impl<W: Waiter> Driver<W> {
         let Some(due) = due else { return };
         if self.timer.armed.is_none_or(|armed| due < armed) {
             self.timer.alarm.set(due);
+            self.timer.source.mark_due();
             self.timer.armed = Some(due);
         }
     }
@@ -114,8 +115,8 @@ impl<W: Waiter> Driver<W> {
     /// Fails all requests that the driver still holds.
     pub(super) fn close(&mut self) {
         self.refuse_forwarded(crate::wire::frame::Refusal::NotLeader);
-        self.requests.close();
-        while let Ok(request) = self.requests.try_recv() {
+        self.requests.receiver.close();
+        while let Ok(request) = self.requests.receiver.try_recv() {
             self.intake.requests.push(request);
         }
         let rejected = ClientError::Rejected(Rejection::Stopped);
@@ -127,7 +128,6 @@ impl<W: Waiter> Driver<W> {
             self.shared.reject(waiting, rejected.clone());
         }
         self.refuse_points(askers);
-        // The apply task may have ended already.
-        let _ = self.apply.send(ApplyMsg::Stop);
+        self.apply.send(ApplyMsg::Stop);
     }
 }

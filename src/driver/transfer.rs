@@ -58,11 +58,8 @@ impl Transfers {
 }
 
 impl<W: Waiter> Driver<W> {
-    /// Starts a transfer if one is requested or needed.
+    /// Starts a transfer if a shutdown or a full disk needs one.
     pub(super) fn start_transfers(&mut self, now: Time) {
-        for request in self.shared.take_transfer_requests() {
-            self.start_transfer(request, now);
-        }
         if self.shared.closing() == Closing::Graceful && self.transfers.close_by.is_none() {
             self.begin_shutdown_transfer(now);
         } else if self.leads && self.room == DiskSpace::Full && self.transfers.full_at <= now {
@@ -70,7 +67,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn start_transfer(&mut self, request: TransferRequest, now: Time) {
+    pub(super) fn start_transfer(&mut self, request: TransferRequest, now: Time) {
         let TransferRequest { to, answer } = request;
         let Some(to) = to.or_else(|| self.replica.transfer_candidates().first().copied()) else {
             return reply(answer, Err(self.no_target_error()));

@@ -18,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 use crate::codec::CommandCodec;
 use crate::error::StreamEnd;
 use crate::machine::Batch;
-use crate::mailbox::{Page, PageRequest};
+use crate::mailbox::{Control, Page, PageRequest};
 use crate::shared::Shared;
 use crate::status::NodeEventState;
 use crate::wire::replay;
@@ -123,7 +123,7 @@ impl<C: 'static> AppliedStream<C> {
                 _ = stopped.wait_for(Option::is_some) => return Err(StreamEnd::Stopped),
             }
             let (answer, page) = oneshot::channel();
-            self.shared.request_page(PageRequest { from: next, answer });
+            self.shared.request(Control::Page(PageRequest { from: next, answer }));
             self.ordered = Some(page);
         }
         let Some(page) = &mut self.ordered else { unreachable!("the page was requested") };

@@ -23,7 +23,7 @@ use crate::driver::{Driver, DriverParts, SnapshotInit, Supervisor, client_id};
 use crate::error::StartError;
 use crate::history::{Checkpoints, HistoryCheck};
 use crate::machine::{SnapshotError, StateMachine};
-use crate::mailbox::{Image, WorkerEvent};
+use crate::mailbox::{Image, WorkerEvent, apply_queue};
 use crate::metrics::Meters;
 use crate::node::machine_checks::{check_applied, implements_restore, last_stored};
 use crate::node::{Node, Place as Home};
@@ -329,7 +329,7 @@ pub(crate) fn assemble<M: StateMachine>(
     let shared = Shared::new(&options, &config, time, meters, published, known);
     let client = client_id(format.replica, life);
     let (requests_sender, requests) = mpsc::unbounded_channel();
-    let (apply, items) = mpsc::unbounded_channel();
+    let (apply, items) = apply_queue();
     let (words, told) = (Arc::clone(&codec), Arc::clone(&shared));
     let applier = Applier::new(machine, kept, words, client, items, done_sender, told);
     let timeout = options.request_timeout;

@@ -6,7 +6,7 @@ use paxos_core::membership::Change;
 use tokio::sync::oneshot;
 
 use crate::error::{MakeSnapshotError, ReconfigureError, TransferError, TrimLogError};
-use crate::mailbox::{LogRequest, OpenSnapshot};
+use crate::mailbox::{Control, OpenSnapshot};
 use crate::shared::{Closing, Shared};
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::Changed;
@@ -46,21 +46,22 @@ pub(crate) async fn transfer(
 
 /// Requests a snapshot and waits until it is durable.
 pub(crate) async fn make(shared: &Shared) -> Result<SnapshotInfo, MakeSnapshotError> {
-    let made = shared.request_snapshot();
+    let (order, made) = oneshot::channel();
+    shared.request(Control::Snapshot(order));
     shared.unless_stopped(made).await.unwrap_or(Err(MakeSnapshotError::Stopped))
 }
 
 /// Requests a log trim and returns the last trimmed slot.
 pub(crate) async fn trim(shared: &Shared, through: Option<Slot>) -> Result<Slot, TrimLogError> {
     let (order, trimmed) = oneshot::channel();
-    shared.request_log(LogRequest::Trim(through, order));
+    shared.request(Control::Trim(through, order));
     shared.unless_stopped(trimmed).await.unwrap_or(Err(TrimLogError::Stopped))
 }
 
 /// Opens the newest snapshot for reading.
 pub(crate) async fn lend(shared: &Shared) -> Result<OpenSnapshot, MakeSnapshotError> {
     let (order, lent) = oneshot::channel();
-    shared.request_log(LogRequest::Lend(order));
+    shared.request(Control::Lend(order));
     let lent = shared.unless_stopped(lent).await.ok_or(MakeSnapshotError::Stopped)?;
     lent.map_err(MakeSnapshotError::Failed)
 }

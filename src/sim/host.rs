@@ -12,7 +12,7 @@
 use core::fmt;
 use core::future::Future;
 use core::pin::Pin;
-use core::task::{Context, Poll};
+use core::task::{Context, Poll, Waker};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, mpsc as std_mpsc};
@@ -35,7 +35,9 @@ use crate::driver::Driver;
 use crate::driver::SnapshotInit;
 use crate::error::{StopReason, panic_message};
 use crate::machine::StateMachine;
-use crate::mailbox::{ApplyMsg, SnapshotEvent, SnapshotJob, WorkerEvent};
+use crate::mailbox::{
+    ApplyMsg, ApplyReceiver, ApplySender, SnapshotEvent, SnapshotJob, WorkerEvent, apply_queue,
+};
 use crate::metrics::Meters;
 use crate::node::Node;
 use crate::node::builder::{Environment, Parts, Restored, assemble, restore_at_startup};
@@ -74,8 +76,8 @@ pub(super) struct SimHost<M: StateMachine> {
     applier_waits: bool,
     applier_ended: bool,
     /// Intercepted messages from the driver to the apply task.
-    items: mpsc::UnboundedReceiver<ApplyMsg<Request<M>>>,
-    to_applier: mpsc::UnboundedSender<ApplyMsg<Request<M>>>,
+    items: ApplyReceiver<Request<M>>,
+    to_applier: ApplySender<Request<M>>,
     jobs: std_mpsc::Receiver<Job>,
     done: mpsc::UnboundedSender<WorkerEvent>,
     /// Intercepted events from the apply task to the driver.
@@ -184,7 +186,7 @@ impl<M: StateMachine> SimHost<M> {
             parts.expect("the recovered state is valid");
         let looks = Arc::clone(&ledger);
         applier.observer = Some(Box::new(move |slot, table| looks.passed(id, slot, table)));
-        let (tap, items) = mpsc::unbounded_channel();
+        let (tap, items) = apply_queue();
         let to_applier = driver.tap_applier(tap);
         let client = node.client();
         let applied = shared.applied();
@@ -373,15 +375,16 @@ impl<M: StateMachine> SimHost<M> {
                 Job::Load(ticket, range) => effects.push(Effect::Load(ticket, range)),
             }
         }
-        while let Ok(item) = self.items.try_recv() {
+        let mut items = Vec::new();
+        let _ = self.items.poll_take(&Context::from_waker(Waker::noop()), &mut items);
+        for item in items {
             if let ApplyMsg::Values { values, .. } = &item {
                 for (slot, value) in values {
                     self.ledger.chosen(*slot, value);
                     effects.push(Effect::Apply(*slot, value.clone()));
                 }
             }
-            // An apply task that has ended has already reported why.
-            let _ = self.to_applier.send(item);
+            self.to_applier.send(item);
         }
     }
 

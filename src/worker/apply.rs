@@ -12,6 +12,7 @@
 //! - Requests time out even while the state machine is working, as long as it yields.
 
 use core::future::poll_fn;
+use core::task::{Context, Poll};
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,6 +20,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use futures::task::AtomicWaker;
 use paxos_core::ids::{ClientId, Slot, Time};
 use paxos_core::session::{Bounds, SessionTable};
 use paxos_core::snapshot::SnapshotMeta;
@@ -31,7 +33,9 @@ use crate::clock::{Alarm, Clock};
 use crate::codec::CommandCodec;
 use crate::error::{ClientError, Rejection, StopReason, Uncertainty, panic_message};
 use crate::machine::{Batch, SnapshotError, StateMachine};
-use crate::mailbox::{ApplyMsg, Image, ImageResult, SlotDigest, WorkerEvent};
+use crate::mailbox::{
+    ApplyMsg, ApplyReceiver, Image, ImageResult, SlotDigest, Source, WorkerEvent,
+};
 use crate::pipeline::run::{Callers, Retry};
 use crate::pipeline::session::{Place, opens};
 use crate::pipeline::waiters::{Waiter, Waiters, Waiting};
@@ -130,7 +134,7 @@ pub(crate) struct Applier<M: StateMachine> {
 
 /// The messages, waiters and timeouts that are handled while the state machine works.
 struct ApplyInbox<W> {
-    items: mpsc::UnboundedReceiver<ApplyMsg<W>>,
+    items: ApplyReceiver<W>,
     taken: Vec<ApplyMsg<W>>,
     work: VecDeque<Work>,
     wake: bool,
@@ -140,6 +144,9 @@ struct ApplyInbox<W> {
     clock: Arc<dyn Clock>,
     /// Fires when the next sweep is due.
     alarm: Box<dyn Alarm>,
+    /// Due when the alarm must be polled. Wakes `task`.
+    alarm_source: Source,
+    task: Arc<AtomicWaker>,
     /// The start of the current time slice.
     turn: Time,
     swept: Time,
@@ -178,14 +185,14 @@ impl<M: StateMachine> Applier<M> {
         kept: SessionState,
         codec: Arc<dyn CommandCodec<M::Command>>,
         client: ClientId,
-        items: mpsc::UnboundedReceiver<ApplyMsg<ReplyTo<M>>>,
+        items: ApplyReceiver<ReplyTo<M>>,
         done: mpsc::UnboundedSender<WorkerEvent>,
         shared: Arc<Shared>,
     ) -> Self {
         let (applied, clock) = (shared.applied(), Arc::clone(&shared.clock));
         let (now, mut alarm) = (clock.now(), clock.alarm());
         alarm.set(now.after(SWEEP_INTERVAL));
-        let included = machine.applied();
+        let (included, task) = (machine.applied(), Arc::default());
         shared.set_level(kept.level);
         let (known, meters) = (Level::known(machine.level()), Arc::clone(&shared.meters));
         let dedup = Dedup::new(kept, known, codec.nesting_max(), meters);
@@ -207,6 +214,8 @@ impl<M: StateMachine> Applier<M> {
                 reads: BTreeMap::new(),
                 clock,
                 alarm,
+                alarm_source: Source::new(&task),
+                task,
                 turn: now,
                 swept: now,
                 sweeps: 0,
@@ -265,9 +274,8 @@ impl<M: StateMachine> Applier<M> {
             }
         }
         self.report_skipped();
-        let applied = self.applied;
         let shared = &self.inbox.shared;
-        shared.events.send_modify(|state| state.applied = applied);
+        shared.announce_applied(self.applied);
         if core::mem::take(&mut self.inbox.wake) {
             shared.wake();
         }
@@ -582,16 +590,30 @@ impl<M: StateMachine> Applier<M> {
 }
 
 impl<W: Waiter> ApplyInbox<W> {
+    /// Collects the queued messages, or else polls the alarm. Ready with whether it rang.
+    fn poll_inputs(&mut self, cx: &Context<'_>) -> Poll<bool> {
+        if let Poll::Ready(is_open) = self.items.poll_take(cx, &mut self.taken) {
+            self.ended |= !is_open;
+            return Poll::Ready(false);
+        }
+        self.task.register(cx.waker());
+        match self.alarm_source.take_due() {
+            Some(mut cx) => self.alarm.poll_ring(&mut cx).map(|()| true),
+            None => Poll::Pending,
+        }
+    }
+
     /// Waits for messages or the sweep timer, and handles them. Cancel safe.
     async fn listen(&mut self) {
-        let (mut due, waits) = (false, self.items.is_empty());
-        tokio::select! {
-            biased;
-            count = self.items.recv_many(&mut self.taken, 256) => {
-                self.ended |= count == 0;
-            }
-            () = poll_fn(|cx| self.alarm.poll_ring(cx)) => due = true,
-        }
+        // Messages may never stop coming, and other tasks need this thread too.
+        tokio::task::coop::consume_budget().await;
+        let mut waits = false;
+        let due = poll_fn(|cx| {
+            let polled = self.poll_inputs(cx);
+            waits |= polled.is_pending();
+            polled
+        })
+        .await;
         let mut stopped = false;
         for item in self.taken.drain(..) {
             match item {
@@ -624,6 +646,7 @@ impl<W: Waiter> ApplyInbox<W> {
         if due || now.since(self.swept) >= SWEEP_INTERVAL {
             self.swept = now;
             self.alarm.set(now.after(SWEEP_INTERVAL));
+            self.alarm_source.mark_due();
             self.sweeps += 1;
             let full = self.sweeps.is_multiple_of(SWEEPS_PER_FULL);
             self.waiters.sweep(now, full);

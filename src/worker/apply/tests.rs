@@ -20,6 +20,7 @@ use paxos_core::value::{Command, CommandKind};
 use crate::clock::SystemClock;
 use crate::codec::Postcard;
 use crate::machine::{SnapshotStream, StateDigest};
+use crate::mailbox::{ApplySender, apply_queue};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
 use crate::pipeline::admission::Load;
@@ -89,7 +90,7 @@ const SESSION: SessionId = SessionId::new(5);
 /// Test fixture around an applier.
 struct Bed {
     applier: Applier<Scribe>,
-    items: mpsc::UnboundedSender<ApplyMsg<ReplyTo<Scribe>>>,
+    items: ApplySender<ReplyTo<Scribe>>,
     told: mpsc::UnboundedReceiver<WorkerEvent>,
     log: Log,
     slot: Slot,
@@ -118,7 +119,7 @@ impl Bed {
         let meters = Arc::new(Meters::new());
         let options = NodeOptions { digest_slots, ..NodeOptions::default() };
         let shared = Shared::new(&options, &config, clock, meters, published, Level::known(0));
-        let (items, taken) = mpsc::unbounded_channel();
+        let (items, taken) = apply_queue();
         let (done, told) = mpsc::unbounded_channel();
         let machine = Scribe { applied: Slot::new(included), log: Arc::clone(log) };
         let table = SessionTable::new(Bounds::default());

@@ -1,0 +1,93 @@
+//! The queue from the driver to the apply task.
+//!
+//! Unlike a channel, it wakes the task only for messages that give it something to do. The others
+//! wait for the next such message or the task's next sweep.
+//!
+//! # Invariants
+//!
+//! - Messages arrive in the order sent, whether or not they wake the task.
+//! - Once the receiver is dropped, so is every message, which tells its callers that the node
+//!   stopped.
+
+use core::task::{Context, Poll, Waker};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::mailbox::ApplyMsg;
+
+struct State<W> {
+    messages: Vec<ApplyMsg<W>>,
+    waker: Option<Waker>,
+    /// Whether either end was dropped.
+    closed: bool,
+}
+
+/// The driver's end.
+pub(crate) struct ApplySender<W>(Arc<Mutex<State<W>>>);
+
+/// The apply task's end.
+pub(crate) struct ApplyReceiver<W>(Arc<Mutex<State<W>>>);
+
+pub(crate) fn apply_queue<W>() -> (ApplySender<W>, ApplyReceiver<W>) {
+    let state = Arc::new(Mutex::new(State { messages: Vec::new(), waker: None, closed: false }));
+    (ApplySender(Arc::clone(&state)), ApplyReceiver(state))
+}
+
+fn lock<W>(state: &Mutex<State<W>>) -> MutexGuard<'_, State<W>> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<W> ApplySender<W> {
+    /// Queues a message, or drops it if the apply task has ended. The task reports why itself.
+    pub(crate) fn send(&self, message: ApplyMsg<W>) {
+        let mut state = lock(&self.0);
+        if state.closed {
+            return;
+        }
+        let waker = state.waker.take_if(|_| !message.is_bookkeeping());
+        state.messages.push(message);
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
+
+impl<W> Drop for ApplySender<W> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0);
+        state.closed = true;
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
+
+impl<W> ApplyReceiver<W> {
+    /// Appends all queued messages to `into`. Ready with `false` once none is left and the sender
+    /// is gone.
+    pub(crate) fn poll_take(&self, cx: &Context<'_>, into: &mut Vec<ApplyMsg<W>>) -> Poll<bool> {
+        let mut state = lock(&self.0);
+        if !state.messages.is_empty() {
+            into.append(&mut state.messages);
+            return Poll::Ready(true);
+        }
+        if state.closed {
+            return Poll::Ready(false);
+        }
+        state.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl<W> Drop for ApplyReceiver<W> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0);
+        state.closed = true;
+        let messages = core::mem::take(&mut state.messages);
+        // Dropping a message wakes its callers, which should not happen under the lock.
+        drop(state);
+        drop(messages);
+    }
+}

@@ -1,0 +1,78 @@
+//! Tests of when tasks are woken.
+
+use core::sync::atomic::{AtomicUsize, Ordering};
+use core::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::task::Wake;
+
+use futures::task::AtomicWaker;
+use paxos_core::ids::{Slot, Time};
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use super::{ApplyMsg, Source, apply_queue};
+use crate::pipeline::admission::Load;
+use crate::pipeline::run::Callers;
+use crate::pipeline::waiters::{Numbers, Waiting};
+
+#[derive(Default)]
+struct Wakes(AtomicUsize);
+
+impl Wake for Wakes {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Returns a waker, and a function that returns how often it was woken.
+fn counting_waker() -> (Waker, impl Fn() -> usize) {
+    let count = Arc::new(Wakes::default());
+    (Arc::clone(&count).into(), move || count.0.load(Ordering::Relaxed))
+}
+
+#[test]
+fn bookkeeping_does_not_wake_the_apply_task_but_precedes_the_values_that_do() {
+    let (sender, receiver) = apply_queue::<()>();
+    let (waker, count) = counting_waker();
+    let (cx, mut taken) = (Context::from_waker(&waker), Vec::new());
+    assert_eq!(receiver.poll_take(&cx, &mut taken), Poll::Pending);
+    sender.send(ApplyMsg::Register(1, Vec::new()));
+    sender.send(ApplyMsg::Proposed(Numbers { first: 1, count: 1 }, Slot::FIRST));
+    assert_eq!(count(), 0);
+    sender.send(ApplyMsg::Values { values: Vec::new(), wake: false });
+    assert_eq!(count(), 1);
+    assert_eq!(receiver.poll_take(&cx, &mut taken), Poll::Ready(true));
+    assert!(matches!(
+        taken[..],
+        [ApplyMsg::Register(..), ApplyMsg::Proposed(..), ApplyMsg::Values { .. }]
+    ));
+    assert_eq!(receiver.poll_take(&cx, &mut taken), Poll::Pending);
+    drop(sender);
+    assert_eq!((count(), receiver.poll_take(&cx, &mut taken)), (2, Poll::Ready(false)));
+}
+
+#[test]
+fn callers_are_released_when_the_apply_task_has_ended() {
+    let (sender, receiver) = apply_queue();
+    let register = || {
+        let (waiter, outcome) = oneshot::channel::<()>();
+        let waiting = Waiting { waiter, deadline: Time::ZERO, load: Load::default(), place: None };
+        sender.send(ApplyMsg::Register(1, vec![Callers::One(waiting)]));
+        outcome
+    };
+    let mut before = register();
+    drop(receiver);
+    assert_eq!(before.try_recv(), Err(TryRecvError::Closed));
+    assert_eq!(register().try_recv(), Err(TryRecvError::Closed));
+}
+
+#[test]
+fn only_the_source_that_woke_the_task_is_due() {
+    let task = Arc::new(AtomicWaker::new());
+    let (one, other) = (Source::new(&task), Source::new(&task));
+    let (waker, count) = counting_waker();
+    task.register(&waker);
+    let stored = one.take_due().expect("a new source is due").waker().clone();
+    assert!(other.take_due().is_some() && one.take_due().is_none());
+    stored.wake();
+    assert_eq!((count(), one.take_due().is_some(), other.take_due().is_some()), (1, true, false));
+}

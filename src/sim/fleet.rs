@@ -679,6 +679,10 @@ where
             self.tally.asked_under_faults += u64::from(under_faults);
             self.clients[client].left -= 1;
             self.clients[client].pending = pending;
+            // Commands that arrive together share a run.
+            if under_faults && self.groups.as_mut().is_some_and(|rng| rng.chance(GROUPED)) {
+                (0..GROUP_MAX).for_each(|_| _ = self.probe(at, now));
+            }
         }
         act
     }
@@ -695,6 +699,7 @@ where
                 place.shared.close(Closing::AtOnce);
             }
         }
+        self.probes.retain(|probe| ids.contains(&probe.at));
         for client in &mut self.clients {
             if let Some(roamer) = &mut client.roamer {
                 roamer.give_up_opening();

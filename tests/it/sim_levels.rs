@@ -60,7 +60,7 @@ impl StateMachine for Counter {
 }
 
 fn simulation(levels: &'static [u32]) -> Simulation<Counter> {
-    let seeds = std::env::var("LEVEL_SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("LEVEL_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
     Simulation::new(Counter::default, |rng| Question::Command(*rng.pick(levels)))
         .limits(Limits { commands: 40, ..Limits::default() })
         .digest(digest_of)

@@ -101,9 +101,21 @@ impl<'a> Encoded<'a> {
     }
 }
 
+impl Encoded<'_> {
+    /// Splits off the first part of a group: a little-endian `u32` length, then that many bytes.
+    /// Returns it and the rest, or `None` if the bytes end too early.
+    #[inline]
+    pub(crate) fn split_part(self) -> Option<(Self, Self)> {
+        let (length, rest) = self.bytes.split_first_chunk()?;
+        let (part, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        Some((Self { bytes: part, ..self }, Self { bytes: rest, ..self }))
+    }
+}
+
 impl Deref for Encoded<'_> {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         self.bytes
     }

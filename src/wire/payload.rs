@@ -82,13 +82,10 @@ pub(crate) fn parts(
         if !is_group {
             return Some(Ok(left));
         }
-        let length = left.first_chunk::<LENGTH>();
-        let end = length.map_or(usize::MAX, |length| LENGTH + u32::from_le_bytes(*length) as usize);
-        if end > left.len() {
+        let Some((part, rest)) = left.split_part() else {
             return Some(Err(CodecError("a group of commands is cut short".to_owned())));
-        }
-        let part = left.slice(LENGTH..end);
-        left = left.slice(end..);
+        };
+        left = rest;
         is_left = !left.is_empty();
         Some(Ok(part))
     })

@@ -58,6 +58,7 @@ impl<W: Waiter> Driver<W> {
         }
         let mut unsent = 0;
         while !self.is_quorum_blocked()
+            && !self.awaits_fuller_batch()
             && let Some(mut proposal) = self.queue.next(now)
         {
             if self.room == DiskSpace::Full {
@@ -110,6 +111,15 @@ impl<W: Waiter> Driver<W> {
                 }
             }
         }
+    }
+
+    /// Returns whether to hold a small batch: an earlier slot is in flight, and the disks are still
+    /// writing it, as far as this node's disk tells. The batch would only queue behind that write.
+    /// The wait never exceeds a write, so a long round trip still carries many slots.
+    fn awaits_fuller_batch(&self) -> bool {
+        // Without peers a slot costs no frames, and the journal merges writes by itself.
+        let is_replicating = !self.rounds.is_empty() && !self.replica.peers().is_empty();
+        is_replicating && self.disk.is_writing() && self.queue.is_small()
     }
 
     /// Handles a batch that the replica did not propose. Returns whether to try the next one.

@@ -27,6 +27,9 @@ use crate::wire::payload::Payload;
 /// Bytes per client in a forwarded frame, unless a single command is larger.
 const FORWARD_BYTES: usize = 16 << 10;
 
+/// Below this size a slot's fixed cost outweighs the cost of its bytes.
+const SMALL_BATCH_BYTES: usize = 64 << 10;
+
 /// The session that a command belongs to.
 #[derive(Debug)]
 pub(crate) enum SessionTag {
@@ -238,6 +241,13 @@ impl<W> Queue<W> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.returned.is_empty() && self.forwarded.is_empty()
+    }
+
+    /// Returns whether the queued commands would make a small batch, taking the next local one as
+    /// typical of them.
+    pub(crate) fn is_small(&self) -> bool {
+        let local = self.pending.front().map_or(0, Pending::encoded_len) * self.pending.len();
+        self.returned.is_empty() && local + self.forwarded_bytes < SMALL_BATCH_BYTES
     }
 
     /// Queues a local command.

@@ -70,6 +70,11 @@ impl WriteTracker {
         core::mem::take(&mut self.told).then_some(waited)
     }
 
+    /// Returns whether a write is not yet durable.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.writes > 0
+    }
+
     /// Returns the length of a stall, once, when it exceeds `limit`.
     pub(crate) fn overdue(&mut self, now: Time, limit: Duration) -> Option<Duration> {
         let waited = now.since(self.since);

@@ -1,0 +1,134 @@
+//! Counts the instructions that whole nodes spend on a command, from `Client::execute` to its reply.
+//!
+//! ```text
+//! cargo run --release --example host_instructions
+//! ```
+//!
+//! Valgrind counts while clients of the leader send empty commands to three in-memory nodes, all on
+//! one thread. Exits with 1 if a limit is exceeded. Without valgrind, prints a notice and succeeds.
+//! With the arguments `CLIENTS COMMANDS`, runs that load once, for a profiler.
+
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
+
+use std::env;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use paxos::storage::MemoryStorage;
+use paxos::{
+    Batch, ClusterId, Config, Format, GroupId, Membership, MemoryNetwork, Node, ReplicaId,
+    StateMachine, async_trait,
+};
+
+/// Clients, commands per client, and the instruction limit per command over all three nodes. Each
+/// limit is 10 % above the count on x86-64 in the gate's build. Lower it after an optimisation.
+const LOADS: [(u64, u64, u64); 2] = [(1, 1000, 200_000), (1024, 20, 20_000)];
+
+/// Counts commands.
+struct Counter(u64);
+
+#[async_trait]
+impl StateMachine for Counter {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = u64;
+
+    async fn apply(&mut self, batch: Batch<()>) -> Vec<()> {
+        self.0 += batch.commands.len() as u64;
+        batch.commands
+    }
+
+    async fn query(&self, (): ()) -> u64 {
+        self.0
+    }
+}
+
+fn main() -> ExitCode {
+    let mut numbers = env::args().skip(1).map(|word| word.parse().expect("expected a number"));
+    if let (Some(clients), Some(commands)) = (numbers.next(), numbers.next()) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.expect("the runtime starts").block_on(run(clients, commands));
+        return ExitCode::SUCCESS;
+    }
+    let mut is_within = true;
+    for (clients, commands, limit) in LOADS {
+        // Subtracting two runs cancels the start-up cost.
+        let counts = [commands, 2 * commands].map(|commands| count(clients, commands));
+        let [Some(once), Some(twice)] = counts else {
+            println!("valgrind is not installed: nothing was counted");
+            return ExitCode::SUCCESS;
+        };
+        let each = (twice - once) / (clients * commands);
+        println!("{clients:>5} clients: {each:>6} instructions per command, limit {limit}");
+        is_within &= each <= limit;
+    }
+    if is_within {
+        return ExitCode::SUCCESS;
+    }
+    eprintln!(
+        "the node exceeds its instruction limit; docs/performance.md explains how to profile it"
+    );
+    ExitCode::FAILURE
+}
+
+/// Has each of `clients` clients execute `commands` commands, one at a time.
+async fn run(clients: u64, commands: u64) {
+    let nodes = start().await;
+    let leader = loop {
+        if let Some(leader) = nodes.iter().find(|node| node.watch().borrow().is_leader) {
+            break leader;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    let spawn = |_| {
+        let client = leader.client().with_timeout(Duration::from_secs(60));
+        tokio::spawn(async move {
+            for _ in 0..commands {
+                client.execute(()).await.expect("there are no faults");
+            }
+        })
+    };
+    for task in (0..clients).map(spawn).collect::<Vec<_>>() {
+        task.await.expect("no client panics");
+    }
+    assert_eq!(leader.client().query(()).await, Ok(clients * commands));
+}
+
+async fn start() -> Vec<Node<Counter>> {
+    let ids = [1, 2, 3].map(ReplicaId::new);
+    let membership = Membership::voters_only(ids).expect("three voters");
+    let network = MemoryNetwork::new();
+    // Valgrind is slow. Long intervals keep the timers' share of the count small.
+    let config = Config {
+        heartbeat_interval: Duration::from_secs(1),
+        retransmit_interval: Duration::from_secs(1),
+        election_timeout: Duration::from_secs(3),
+        ..Config::default()
+    };
+    let mut nodes = Vec::new();
+    for replica in ids {
+        let (cluster, group) = (ClusterId::new(1), GroupId::default());
+        let format = Format { cluster, group, replica, membership: membership.clone() };
+        let builder = Node::builder()
+            .storage(MemoryStorage::formatted(format))
+            .transport(network.transport(replica))
+            .config(config.clone());
+        nodes.push(builder.start(Counter(0)).await.expect("a new node starts"));
+    }
+    nodes
+}
+
+/// Counts the instructions of `run` plus start-up. Returns `None` without valgrind.
+fn count(clients: u64, commands: u64) -> Option<u64> {
+    let program = env::current_exe().expect("this program has a path");
+    let mut valgrind = Command::new("valgrind");
+    valgrind.args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"]);
+    let output =
+        valgrind.arg(program).args([clients, commands].map(|n| n.to_string())).output().ok()?;
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}");
+    let (_, refs) = report.split_once("refs:").expect("cachegrind counts instructions");
+    let refs = refs.lines().next().unwrap_or_default().replace(',', "");
+    Some(refs.trim().parse().expect("a number of instructions"))
+}

@@ -84,6 +84,10 @@ impl<W: Waiter> Driver<W> {
 
     /// Sends the held frames whose lanes may have room again.
     pub(super) fn flush_backlog(&mut self, now: Time) {
+        if !self.backlog.is_empty() && self.replica.role() != Role::Leader {
+            // They would delay this node's forwarded commands and promises.
+            self.backlog.discard_accepts(|_, _| true);
+        }
         if self.stop.is_none() {
             self.backlog.flush(&mut *self.transport, &self.shared.meters, now);
         }

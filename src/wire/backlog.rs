@@ -3,7 +3,9 @@
 //! # Invariants
 //!
 //! - Frames of one lane reach the transport in the order in which they were sent.
-//! - A lane holds at most `bytes_max` bytes, or a single frame. Further frames are dropped.
+//! - A log lane holds at most `bytes_max` bytes, or a single frame. Further frames are dropped.
+//! - A bulk lane holds only its newest frame. Those answer requests that a peer repeats while it
+//!   waits, and a queue of duplicates would delay the next answer.
 //! - A held frame is retried on `Drained` and on a timer, since a transport need not send `Drained`.
 //! - Control frames are never held.
 
@@ -79,8 +81,12 @@ impl Backlog {
         if frame.lane == Lane::Control {
             return count(transport.send(to, frame.into_owned()), meters);
         }
-        if let Some(held) = self.lanes.get(&key) {
-            if held.bytes + frame.len() > self.bytes_max {
+        if let Some(held) = self.lanes.get_mut(&key) {
+            if frame.lane == Lane::Bulk {
+                meters.dropped_full.add(held.frames.len() as u64);
+                held.frames.clear();
+                held.bytes = 0;
+            } else if held.bytes + frame.len() > self.bytes_max {
                 return count(Sent::Full, meters);
             }
         } else {
@@ -119,12 +125,17 @@ impl Backlog {
 
     /// Discards the held `Accept`s for slots that a peer has committed by fetching them.
     pub(crate) fn on_committed(&mut self, peer: ReplicaId, committed: Slot) {
-        let Some(held) = self.lanes.get_mut(&(peer, Lane::Log)) else { return };
-        held.frames.retain(|(_, last_slot)| last_slot.is_none_or(|last| last > committed));
-        held.bytes = held.frames.iter().map(|(frame, _)| frame.len()).sum();
-        if held.frames.is_empty() {
-            self.lanes.remove(&(peer, Lane::Log));
-        }
+        self.discard_accepts(|to, last_slot| to == peer && last_slot <= committed);
+    }
+
+    /// Discards the held `Accept`s that `is_obsolete` selects by their peer and last slot.
+    pub(crate) fn discard_accepts(&mut self, is_obsolete: impl Fn(ReplicaId, Slot) -> bool) {
+        self.lanes.retain(|(to, _), held| {
+            held.frames
+                .retain(|(_, last_slot)| last_slot.is_none_or(|last| !is_obsolete(*to, last)));
+            held.bytes = held.frames.iter().map(|(frame, _)| frame.len()).sum();
+            !held.frames.is_empty()
+        });
     }
 
     /// Sends the frames of each lane whose retry is due, until that lane is full again.
@@ -275,6 +286,14 @@ mod tests {
         link.backlog.on_down(PEER, &link.meters);
         assert!(link.backlog.is_empty());
         assert_eq!((link.meters.dropped_full.get(), link.meters.dropped_down.get()), (2, 3));
+    }
+
+    #[test]
+    fn bulk_lane_holds_only_the_newest_frame() {
+        let mut link = Link::new();
+        assert_eq!([7, 8, 9].map(|byte| link.send(Lane::Bulk, byte)), [Sent::Queued; 3]);
+        assert_eq!(link.flush(9, Time::ZERO.after(RETRY_MIN)), [9]);
+        assert_eq!(link.meters.dropped_full.get(), 2);
     }
 
     #[test]

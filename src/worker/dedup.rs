@@ -86,7 +86,8 @@ impl Dedup {
         meters: Arc<Meters>,
     ) -> Self {
         let SessionState { table, level } = kept;
-        let reply_limits = Limits::response(nesting_max);
+        // The list of a run's replies is one more level.
+        let reply_limits = Limits::response(nesting_max.saturating_add(1));
         Self {
             table,
             level,

@@ -33,8 +33,8 @@ fn slot_proposed_after_an_idle_tick_waits_a_whole_interval() {
     assert_eq!(ticks_until_retransmission(&mut bed), Some(2));
 }
 
-/// **F5** An Accept is retransmitted to a voter only if the voter has accepted a later slot, or has
-/// accepted no higher slot than before for an interval. That wait grows by one interval for each
+/// **F5** An Accept is retransmitted to a voter only if the voter has accepted a later slot, or its
+/// highest accepted slot has not advanced for an interval. That wait grows by one interval for each
 /// 256 KiB outstanding for the voter, by at most eight.
 #[test]
 fn f5_a_voter_that_works_through_its_queue_gets_no_retransmission() {

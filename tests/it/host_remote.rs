@@ -716,8 +716,8 @@ async fn serving_ends_with_the_node_and_when_it_is_dropped() {
 /// in the unit tests of src/remote.
 const RULES: [&str; 6] = [
     "**C1** A remote client can request only what a client in the node's process can, and only in \
-     its own sessions. Its key gives no access to a replica port, and no port serves both clients \
-     and replicas.",
+     its own sessions. Its key gives no access to a replica link, and a client port serves no \
+     replicas.",
     "**C2** A node proposes a remote client's command only after its codec has decoded it.",
     "**C3** A remote client retries a command that may have been proposed only in the same \
      session and with the same number. It may freely retry reads, and commands that certainly \

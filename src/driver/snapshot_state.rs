@@ -25,6 +25,8 @@ use crate::snapshot::status::{SnapshotInfo, SnapshotStatus};
 
 /// Initial backoff for automatic snapshots after a failure. It doubles with each further failure.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// A second unreadable snapshot within this time is replaced only after a backoff.
+const DAMAGE_MEMORY: Duration = Duration::from_secs(600);
 /// Minimum number of chunks per timeout, however low the rate limit. Otherwise a slow peer would
 /// look dead, and chunks in flight would be requested again. The rate drops to a quarter while the
 /// state machine has slots to apply.
@@ -81,6 +83,8 @@ pub(super) struct Snapshots {
     pub(super) unfit: Vec<Name>,
     /// Snapshots that could not be read since, and that the store still lists.
     pub(super) damaged: Vec<Name>,
+    /// When a snapshot was last found to be unreadable.
+    damaged_at: Option<Time>,
     pub(super) maker: Maker,
     pub(super) senders: Senders,
     pub(super) receiver: Receiver,
@@ -119,6 +123,7 @@ impl Snapshots {
             known,
             unfit,
             damaged: Vec::new(),
+            damaged_at: None,
             maker: Maker::new(now),
             senders,
             receiver,
@@ -156,12 +161,15 @@ impl Snapshots {
         }
     }
 
-    /// Stops offering an unreadable snapshot, and schedules a replacement.
+    /// Stops offering an unreadable snapshot, and schedules a replacement: at once, because a peer
+    /// is waiting for it, unless the disk keeps damaging snapshots.
     pub(super) fn is_damaged(&mut self, meta: &SnapshotMeta, now: Time) {
         self.known.retain(|known| known != meta);
         self.damaged.push(Name::of(meta));
         self.lacks = self.lacks.max(meta.slot);
-        self.maker.retry.failed(now);
+        if self.damaged_at.replace(now).is_some_and(|last| now.since(last) < DAMAGE_MEMORY) {
+            self.maker.retry.failed(now);
+        }
     }
 
     /// Records a durable snapshot.
@@ -352,6 +360,9 @@ mod tests {
         snapshots.is_damaged(&known[0], at(1));
         snapshots.relearn(known.clone());
         assert_eq!(snapshots.newest(), None, "the store still lists it");
+        let unlimited = NodeOptions { snapshot_slots: u64::MAX, ..NodeOptions::default() };
+        assert!(snapshots.is_due(applied, &unlimited, at(1)), "the first is replaced at once");
+        snapshots.is_damaged(&known[0], at(1));
         assert!(
             !snapshots.is_due(applied, &options, at(1))
                 && snapshots.is_due(applied, &options, at(99))

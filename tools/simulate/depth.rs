@@ -74,6 +74,13 @@ mod tests {
         assert_pass(2191);
     }
 
+    /// Both peers of a lagging voter failed to read their snapshots once, and waited ten seconds
+    /// before they made new ones.
+    #[test]
+    fn unreadable_snapshot_is_replaced_at_once() {
+        assert_pass(4744);
+    }
+
     /// The monitor counted a fetched value as learned although the node had dropped it (H8).
     #[test]
     fn dropped_fetched_value_does_not_overrule_the_leader() {

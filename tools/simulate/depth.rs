@@ -120,7 +120,7 @@ mod tests {
     /// expected it to serve although no peer could repair it.
     #[test]
     fn sole_voter_with_a_damaged_log_counts_as_stranded() {
-        let outcome = Depth::Log.run(118_672, &Limits::default());
+        let outcome = Depth::Log.run(5388, &Limits::default());
         assert_eq!((outcome.violation, outcome.totals.stranded), (None, 1));
     }
 

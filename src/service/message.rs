@@ -53,7 +53,7 @@ pub(super) enum Response {
     Failed(OperationError),
 }
 
-/// What a node says about itself.
+/// A node's description of itself.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Description {
     /// Drawn at each start. By it a node recognizes which address is its own.

@@ -280,7 +280,7 @@ fn wiped<'a>(view: &'a View, round: &Round) -> Vec<&'a Member> {
     view.membership.voters().iter().filter(is_wiped).collect()
 }
 
-/// Returns whether so many voters are empty that the others can never elect a leader.
+/// Returns whether the voters that are not empty are too few to elect a leader.
 fn has_lost_quorum(view: &View, round: &Round) -> bool {
     let wiped = wiped(view, round);
     let rest = view.membership.voters_where(|id| wiped.iter().all(|voter| voter.id != id));

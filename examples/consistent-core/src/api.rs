@@ -13,7 +13,6 @@ use std::future::Future;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::BoxStream;
 use http::{HeaderMap, Request, Response};
-use hyper::body::Incoming;
 use prost::Message;
 use tonic::body::Body;
 use tonic::server::{Grpc, StreamingService, UnaryService};
@@ -24,7 +23,7 @@ use crate::api::watch::Needs;
 use crate::member::Member;
 
 /// Handles one gRPC call.
-pub(crate) async fn answer(member: Member, call: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn answer(member: Member, call: Request<Body>) -> Response<Body> {
     let needs = needs(call.headers());
     if needs == Needs::Leader && member.leader().is_none() {
         return fault::no_leader().into_http();
@@ -69,7 +68,7 @@ fn unknown(path: &str) -> Response<Body> {
 }
 
 /// Handles a unary call.
-async fn unary<A, B, F, O>(member: Member, call: Request<Incoming>, answer: F) -> Response<Body>
+async fn unary<A, B, F, O>(member: Member, call: Request<Body>, answer: F) -> Response<Body>
 where
     A: Message + Default + 'static,
     B: Message + 'static,
@@ -81,7 +80,7 @@ where
 }
 
 /// Handles a bidirectional streaming call.
-async fn streaming<A, B, F, O>(member: Member, call: Request<Incoming>, answer: F) -> Response<Body>
+async fn streaming<A, B, F, O>(member: Member, call: Request<Body>, answer: F) -> Response<Body>
 where
     A: Message + Default + 'static,
     B: Message + 'static,

@@ -11,8 +11,9 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Status;
@@ -31,6 +32,16 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const REFUSAL: &str = "max number of clients reached: close idle connections or use another member";
 
+/// The endpoints that a listener offers.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Scope {
+    /// All of them.
+    Clients,
+    /// Only metrics and health checks, which give no access to data.
+    #[allow(dead_code, reason = "no listener has this scope yet")]
+    Metrics,
+}
+
 /// Serves up to `clients_max` clients. Dropping the future closes all connections.
 pub(crate) async fn serve(listener: TcpListener, member: Member, clients_max: usize) {
     let mut acceptor = Acceptor::new(listener, Arc::new(Semaphore::new(clients_max)));
@@ -38,10 +49,19 @@ pub(crate) async fn serve(listener: TcpListener, member: Member, clients_max: us
     loop {
         match acceptor.next().await {
             Accepted::Admitted(stream, permit) => {
-                connections.spawn(connection(stream, member.connect(), permit));
+                // Responses are small and latency-sensitive.
+                let _set = stream.set_nodelay(true);
+                let member = member.connect();
+                connections.spawn(async move {
+                    connection(stream, member, Scope::Clients).await;
+                    drop(permit);
+                });
             }
             Accepted::Surplus(stream, Some(permit)) => {
-                connections.spawn(refuse(stream, permit));
+                connections.spawn(async move {
+                    refuse(stream).await;
+                    drop(permit);
+                });
             }
             Accepted::Surplus(_, None) => {}
         }
@@ -55,7 +75,7 @@ fn is_grpc(call: &Request<Incoming>) -> bool {
 }
 
 /// Answers a surplus client's calls with `Unavailable` or 503 for a moment, then disconnects it.
-async fn refuse(stream: TcpStream, _permit: OwnedSemaphorePermit) {
+pub(crate) async fn refuse(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
     let answer = service_fn(|call: Request<Incoming>| async move {
         if is_grpc(&call) {
             return Ok(Status::unavailable(REFUSAL).into_http());
@@ -70,14 +90,17 @@ async fn refuse(stream: TcpStream, _permit: OwnedSemaphorePermit) {
     let _ended = timeout(REFUSAL_TIMEOUT, serving).await;
 }
 
-async fn connection(stream: TcpStream, member: Member, _permit: OwnedSemaphorePermit) {
-    // Responses are small and latency-sensitive.
-    let _set = stream.set_nodelay(true);
+/// Serves one connection, in HTTP/1.1 or HTTP/2, until it ends.
+pub(crate) async fn connection(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    member: Member,
+    scope: Scope,
+) {
     let answer = service_fn(move |call: Request<Incoming>| {
         let member = member.clone();
         async move {
-            Ok::<_, Infallible>(if is_grpc(&call) {
-                api::answer(member, call).await
+            Ok::<_, Infallible>(if scope == Scope::Clients && is_grpc(&call) {
+                api::answer(member, call.map(Body::new)).await
             } else {
                 pages::answer(&member, &call)
             })

@@ -127,6 +127,17 @@ impl Log {
         }
     }
 
+    /// Changes the limit on the tail, and evicts the values above it.
+    pub(crate) fn limit_tail(&mut self, bytes_max: usize) {
+        self.tail_bytes_max = bytes_max;
+        while self.tail_bytes > bytes_max && !self.tail.is_empty() {
+            self.pop_first();
+        }
+        if self.tail.is_empty() {
+            self.tail.shrink_to_fit();
+        }
+    }
+
     fn pop_first(&mut self) {
         if let Some(chosen) = self.tail.pop_front() {
             self.tail_bytes -= chosen.value.encoded_len();

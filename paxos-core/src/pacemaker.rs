@@ -12,6 +12,7 @@
 //!   back off exponentially (E11).
 
 mod lease;
+mod quiescence;
 
 use core::time::Duration;
 use std::collections::VecDeque;

@@ -216,6 +216,40 @@ pub trait Storage: Send {
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
         None
     }
+
+    /// Durably adds empty groups in the current incarnation, and returns their state in the same
+    /// order. Called after [`Storage::recover`].
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError::Mismatch`] if a group exists or is retired, or if the storage cannot add
+    /// groups, which is the default. That error adds no group and does not poison the storage.
+    fn create_groups(&mut self, _formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
+        Err(StorageError::Mismatch { what: "this storage cannot create groups".to_owned() })
+    }
+
+    /// Durably marks group ids as retired, whether or not they exist here, and deletes their logs
+    /// and snapshots. A retired id is never created again: an empty replica under it would have
+    /// forgotten its promises.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError::Mismatch`] if the storage cannot retire these groups, which is the default.
+    /// That error changes nothing and does not poison the storage.
+    fn retire_groups(&mut self, _groups: &[GroupId]) -> Result<(), StorageError> {
+        Err(StorageError::Mismatch { what: "this storage cannot retire groups".to_owned() })
+    }
+
+    /// Returns whether [`Storage::retire_groups`] was called with this id.
+    fn is_retired(&self, _group: GroupId) -> bool {
+        false
+    }
+
+    /// If the log is larger than `bytes_max`, returns the groups that keep its oldest part from
+    /// being freed. The host then has them make a snapshot and trim. The default returns none.
+    fn groups_to_trim(&self, _bytes_max: u64) -> Vec<GroupId> {
+        Vec::new()
+    }
 }
 
 // ---------------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ mod lead;
 mod learn;
 mod members;
 mod page;
+mod quiescence;
 mod quorum_read;
 mod read;
 mod reconfigure;

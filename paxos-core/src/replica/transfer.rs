@@ -209,13 +209,18 @@ impl Replica {
         {
             return;
         }
-        let own = self.pacemaker.priority();
-        let preferred =
-            self.pacemaker.transfer_candidates(now).filter(|(priority, _)| *priority > own);
-        let preferred = preferred.filter(|(_, id)| self.check_transfer_target(*id).is_ok());
-        if let Some((_, target)) = preferred.max() {
+        if let Some(target) = self.preferred_leader() {
             self.pacemaker.note_yield(now);
             self.begin_transfer(target);
         }
+    }
+
+    /// Returns the voter with the highest priority above this replica's that can take over.
+    pub(super) fn preferred_leader(&self) -> Option<ReplicaId> {
+        let (own, now) = (self.pacemaker.priority(), self.now);
+        let preferred =
+            self.pacemaker.transfer_candidates(now).filter(|(priority, _)| *priority > own);
+        let preferred = preferred.filter(|(_, id)| self.check_transfer_target(*id).is_ok());
+        preferred.max().map(|(_, id)| id)
     }
 }

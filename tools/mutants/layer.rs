@@ -155,6 +155,9 @@ const STATES_MAX: u64 = 400_000;
 /// Name prefixes of the simulator tests, which read their seed count from `SEEDS`.
 const SEEDS_OF_CORE: &str = "random::";
 const SEEDS_OF_LOG: &str = "simulated::";
+/// Those among them that run the seeds from `FIRST_SEED` on, rather than fixed ones.
+const SEEDED_OF_CORE: [&str; 2] = ["random::random_seeds_", "random::r47_"];
+const SEEDED_OF_LOG: [&str; 1] = ["simulated::no_seed_breaks_"];
 const BYTES: [&str; 3] = ["codec::", "golden::", "fuzz::"];
 /// Tests that target no specific rule: random runs, pinned seeds, codecs and the tools.
 const NO_RULES: [&str; 9] = [
@@ -208,6 +211,8 @@ pub(crate) struct Tests {
     skipped: &'static [&'static [&'static str]],
     /// Slow tests, which run only after all others pass.
     slow: &'static [&'static str],
+    /// The tests that can replay a single seed.
+    pub(crate) seeded: &'static [&'static str],
     pub(crate) seeds: u64,
 }
 
@@ -216,8 +221,15 @@ impl Layer {
     pub(crate) fn work(self, seeds: u64) -> Work {
         let (core, log, it) = ("paxos-core", "paxos-storage", &["--test", "it"][..]);
         let both = &["--lib", "--test", "it"][..];
-        let of =
-            |package, which| Tests { package, which, only: &[], skipped: &[], slow: &[], seeds: 0 };
+        let of = |package, which| Tests {
+            package,
+            which,
+            only: &[],
+            skipped: &[],
+            slow: &[],
+            seeded: &[],
+            seeds: 0,
+        };
         Work::Tests(match self {
             Self::Compile => return Work::Compiler,
             Self::SeedsNode => {
@@ -244,8 +256,12 @@ impl Layer {
             }
             Self::Properties => Tests { only: &PROPERTIES, ..of(core, it) },
             Self::Codec => Tests { only: &BYTES, ..of(core, it) },
-            Self::SeedsCore => Tests { only: &[SEEDS_OF_CORE], seeds, ..of(core, it) },
-            Self::SeedsLog => Tests { only: &[SEEDS_OF_LOG], seeds, ..of(log, it) },
+            Self::SeedsCore => {
+                Tests { only: &[SEEDS_OF_CORE], seeded: &SEEDED_OF_CORE, seeds, ..of(core, it) }
+            }
+            Self::SeedsLog => {
+                Tests { only: &[SEEDS_OF_LOG], seeded: &SEEDED_OF_LOG, seeds, ..of(log, it) }
+            }
             Self::Log => Tests { skipped: &[&[SEEDS_OF_LOG]], ..of(log, both) },
             Self::HostUnit => of("multi-paxos", &["--lib"]),
             Self::Host => of("multi-paxos", it),
@@ -276,6 +292,11 @@ impl Tests {
     /// Returns the arguments that select all tests of the layer.
     pub(crate) fn filter(&self) -> Vec<&'static str> {
         [self.only, &skip(&self.skipped.concat())].concat()
+    }
+
+    /// Returns the arguments of a run that replays one seed.
+    pub(crate) fn seeded_pass(&self) -> Vec<&'static str> {
+        [self.seeded, &["--nocapture"]].concat()
     }
 
     /// Returns the arguments of each run: the quick tests, then the slow ones unless `is_brief`.

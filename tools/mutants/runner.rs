@@ -60,6 +60,13 @@ pub(crate) struct Run<'a> {
     pub(crate) is_brief: bool,
 }
 
+impl Run<'_> {
+    /// Returns the seed that caught this mutant before, if a seed did.
+    fn known_seed(&self) -> Option<&str> {
+        self.known?.strip_prefix("seed ")
+    }
+}
+
 /// The programs of a layer, each with the names of the layer's tests in it.
 pub(crate) struct Built(Vec<(PathBuf, Vec<String>)>);
 
@@ -83,6 +90,7 @@ struct Program<'a> {
     path: &'a Path,
     dir: PathBuf,
     seeds: u64,
+    first_seed: Option<&'a str>,
     number: Option<usize>,
     start: Instant,
     limit: Duration,
@@ -175,14 +183,14 @@ impl Runner {
         let program = |path, dir, seeds| {
             let long = RUN_LIMIT + Duration::from_secs(seeds / SEEDS_PER_SECOND);
             let limit = if run.is_brief { BRIEF_LIMIT } else { long };
-            Program { path, dir, seeds, number: run.number, start, limit }
+            Program { path, dir, seeds, first_seed: None, number: run.number, start, limit }
         };
         match layer.work(run.seeds) {
             Work::Compiler => self.compile(),
             Work::Example { words, .. } => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
                 let program = program(&built.0[0].0, self.tree.clone(), 0);
-                if let Some(seed) = run.known.and_then(|known| known.strip_prefix("seed ")) {
+                if let Some(seed) = run.known_seed() {
                     // The last `--seeds` counts.
                     let one = [&words[..], &["--first-seed", seed, "--seeds", "1"]].concat();
                     if let seen @ Verdict::Caught { .. } = self.execute(&program, &one) {
@@ -196,8 +204,16 @@ impl Runner {
                 let dir = if root { self.tree.clone() } else { self.tree.join(tests.package) };
                 let programs =
                     built.0.iter().map(|(path, _)| program(path, dir.clone(), tests.seeds));
+                let programs: Vec<_> = programs.collect();
+                if let Some(seed) = run.known_seed().filter(|_| !tests.seeded.is_empty()) {
+                    let one = Program { seeds: 1, first_seed: Some(seed), ..programs[0].clone() };
+                    if let seen @ Verdict::Caught { .. } = self.execute(&one, &tests.seeded_pass())
+                    {
+                        return seen;
+                    }
+                }
                 let known = run.known.map(|known| built.find(known)).unwrap_or_default();
-                self.tests(&tests, &programs.collect::<Vec<_>>(), &known, run.is_brief)
+                self.tests(&tests, &programs, &known, run.is_brief)
             }
         }
     }
@@ -308,6 +324,7 @@ impl Runner {
             .env("TMPDIR", &files)
             .env("CARGO_MANIFEST_DIR", &program.dir)
             .env(VARIABLE, program.number.map_or_else(String::new, |number| number.to_string()))
+            .env("FIRST_SEED", program.first_seed.unwrap_or("0"))
             .env_remove("SEEDS");
         // Other layers use the tests' default seed counts.
         if program.seeds > 0 {

@@ -12,12 +12,13 @@ fn run(seed: u64) -> Outcome {
     run_seed_on(seed, &Limits::default(), |format| Box::new(SimWal::new(format)))
 }
 
-/// `SEEDS` overrides the number of seeds.
+/// `SEEDS` overrides the number of seeds, and `FIRST_SEED` the first.
 #[test]
 fn no_seed_breaks_an_invariant_on_the_real_log() {
     let seeds = std::env::var("SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
+    let first = std::env::var("FIRST_SEED").map_or(0, |first| first.parse().unwrap());
     let mut totals = Totals::default();
-    for seed in 0..seeds {
+    for seed in first..first + seeds {
         let outcome = run(seed);
         let violation = outcome.violation;
         assert!(violation.is_none(), "seed {seed}: {violation:?}; simulate --depth log replays it");

@@ -83,6 +83,11 @@ impl PeerConfigs {
         })
     }
 
+    /// Returns the lowest batch size limit of any peer, if it is lower than this node's.
+    fn lowest_batch_bytes(&self) -> Option<usize> {
+        self.found.keys().filter_map(|peer| self.batch_bytes_of(*peer)).min()
+    }
+
     /// Returns all conflicts with these peers.
     pub(super) fn mismatches(&self, peers: &[ReplicaId]) -> Vec<(ReplicaId, Mismatch)> {
         let known = self.found.iter().filter(|(peer, _)| peers.contains(peer));
@@ -114,6 +119,7 @@ impl<W: Waiter> Driver<W> {
             tracing::warn!(replica = %self.id, peer = %from, "settings conflict with {from}: {mismatch}");
             self.timer.published = None;
         }
+        self.queue.limit_runs(self.peer_configs.lowest_batch_bytes().unwrap_or(usize::MAX));
     }
 }
 

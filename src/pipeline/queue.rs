@@ -131,6 +131,8 @@ struct Assembly {
     now: Time,
     /// The bytes left. A new command is charged its own header even if it joins a run.
     room: usize,
+    /// The bytes left in the current run, charged in the same way.
+    run_room: usize,
     /// The latest deadline so far.
     deadline: Time,
     /// Whether the driver has asked to be woken by the next reply.
@@ -195,6 +197,8 @@ impl<W> PendingBatch<W> {
 pub(crate) struct Queue<W> {
     client: ClientId,
     bytes_max: usize,
+    /// The lowest batch limit of any peer, since a retry may take a run to any leader.
+    peers_bytes_max: usize,
     next_number: u64,
     session: OwnSession,
     pending: FairQueue<Pending<W>>,
@@ -218,6 +222,7 @@ impl<W> Queue<W> {
         Self {
             client,
             bytes_max,
+            peers_bytes_max: usize::MAX,
             next_number: 1,
             session,
             pending: FairQueue::new(),
@@ -228,6 +233,11 @@ impl<W> Queue<W> {
             owed: false,
             limits: InflightWindow::new(admission),
         }
+    }
+
+    /// Keeps later runs small enough for a batch of `bytes_max`.
+    pub(crate) fn limit_runs(&mut self, bytes_max: usize) {
+        self.peers_bytes_max = bytes_max;
     }
 
     /// Returns the number of requests not yet numbered.
@@ -415,7 +425,7 @@ impl<W> Queue<W> {
     /// windows and `bytes_max`. With `one`, the first command is taken whatever its size.
     fn assemble(&mut self, now: Time, bytes_max: usize, one: bool) -> PendingBatch<W> {
         let room = bytes_max.saturating_sub(BATCH_HEADER_LEN);
-        let mut assembly = Assembly { now, room, deadline: Time::ZERO, waits: false };
+        let mut assembly = Assembly { now, room, run_room: 0, deadline: Time::ZERO, waits: false };
         // The log keeps `commands`, so a lone command should leave no spare capacity.
         let mut commands = Vec::with_capacity(self.pending.len().min(1));
         let mut waiting: Vec<Callers<W>> = Vec::new();
@@ -443,6 +453,7 @@ impl<W> Queue<W> {
             if len > assembly.room && !(one && commands.is_empty()) {
                 break;
             }
+            assembly.run_room = self.peers_bytes_max.saturating_sub(BATCH_HEADER_LEN);
             let pending = self.pop(&mut assembly, len);
             let (payload, callers) = self.fill_command(pending, &mut assembly);
             commands.push(self.command(kind, acknowledged_below, payload));
@@ -468,6 +479,7 @@ impl<W> Queue<W> {
         let Load { lane, bytes } = pending.waiting.load;
         self.limits.take(Owner::client(lane.index()), bytes as usize, assembly.now);
         assembly.room = assembly.room.saturating_sub(len);
+        assembly.run_room = assembly.run_room.saturating_sub(len);
         assembly.deadline = assembly.deadline.max(pending.waiting.deadline);
         pending
     }
@@ -511,13 +523,13 @@ impl<W> Queue<W> {
         (payload, Callers::Run(Arc::new(run), members))
     }
 
-    /// Removes the next request if it may join a run and fits in the batch.
+    /// Removes the next request if it may join a run and fits in it and in the batch.
     fn pop_member(&mut self, assembly: &mut Assembly) -> Option<Pending<W>> {
         if !self.has_turn(assembly) {
             return None;
         }
         let len = self.pending.front().filter(|next| next.may_join_run())?.encoded_len();
-        (len <= assembly.room).then(|| self.pop(assembly, len))
+        (len <= assembly.room.min(assembly.run_room)).then(|| self.pop(assembly, len))
     }
 
     /// Passes the turn to the next client whose window has room for its command, pausing the

@@ -3,15 +3,17 @@
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use paxos::core::agreement::Disagreement;
 use paxos::core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
 use paxos::storage::MemoryStorage;
 use paxos::{
-    ClientError, ClusterId, Config, Epoch, Format, GroupId, Incarnation, Member, Membership,
-    MemoryNetwork, MemoryTransport, Mismatch, Node, QuorumRule, Rejection, ReplicaId, StartError,
+    Ballot, ClientError, ClusterId, Config, Epoch, Format, GroupId, Incarnation, Member,
+    Membership, MemoryFaults, MemoryNetwork, MemoryTransport, Mismatch, Node, Priority, QuorumRule,
+    Rejection, ReplicaId, StartError,
 };
 
-use crate::support::{Cluster, Marks, Op, config, id, mark, soon, storage, until};
+use crate::support::{Cluster, Marks, Op, PATIENCE, config, id, mark, soon, storage, until};
 
 const MAJORITY: QuorumRule = QuorumRule::Majority;
 
@@ -111,6 +113,33 @@ async fn incompatible_settings_are_reported_by_affected_node() {
     cluster.config = usual;
     start_again(&mut cluster).await;
     until("peace", || cluster.node(0).status().mismatches.is_empty()).await;
+}
+
+/// Small commands share a log entry, which a retry cannot split.
+#[tokio::test]
+async fn small_commands_are_retried_at_a_new_leader_with_a_lower_batch_limit() {
+    let mut cluster = Cluster::start(3).await;
+    for (place, priority, batch_bytes_max) in [(0, 2, 1 << 20), (2, 1, 4096)] {
+        soon("the node to stop", cluster.nodes[place].take().unwrap().shutdown()).await;
+        cluster.config = Config { priority: Priority::new(priority), batch_bytes_max, ..config() };
+        cluster.start_node(place, Marks::default()).await;
+    }
+    let follower = cluster.node(1);
+    let leader = || follower.watch().borrow().leader.map(Ballot::leader);
+    until("the preferred leader", || leader() == Some(id(0))).await;
+    until("the mismatch report", || !follower.status().mismatches.is_empty()).await;
+    let client = follower.client().with_timeout(PATIENCE);
+    mark(&client, 1).await.unwrap();
+    let forwarded = follower.metrics().forwards_sent;
+    cluster.network.set_faults(MemoryFaults { loss: 100, ..MemoryFaults::default() });
+    let commands = join_all((0..32).map(|_| client.execute(Op::Weight(vec![7; 400]))));
+    let failover = async {
+        until("a forwarded batch", || follower.metrics().forwards_sent > forwarded).await;
+        cluster.network.isolate(id(0));
+        cluster.network.set_faults(MemoryFaults::default());
+    };
+    let (outcomes, ()) = tokio::join!(commands, failover);
+    assert_eq!(outcomes, vec![Ok(400); 32]);
 }
 
 /// A transport with a reduced frame size limit.

@@ -115,6 +115,14 @@ fn each_command_of_a_run_counts_in_full_toward_the_batch_limit() {
     assert_eq!(contents(&bed.propose().0), [[4, 5]]);
 }
 
+#[test]
+fn run_fits_in_a_batch_of_the_peer_with_the_lowest_limit() {
+    let mut bed = Bed::new(1 << 20);
+    bed.queue.limit_runs(BATCH_HEADER_LEN + 3 * (COMMAND_HEADER_LEN + IN_SESSION_LEN + 1));
+    bed.execute(1..=7);
+    assert_eq!(contents(&bed.propose().0), [vec![1, 2, 3], vec![4, 5, 6], vec![7]]);
+}
+
 /// **S10** A node may join first attempts of different callers into one request, called a run. A
 /// retry by any of these callers sends the whole run, unchanged and with its original number.
 #[test]

@@ -698,7 +698,8 @@ async fn serving_ends_with_the_node_and_when_it_is_dropped() {
     drop(served.serving.pop());
     let mut buffer = [0; 64];
     assert_eq!(hand.read(&mut buffer).await, 0);
-    assert!(served.pipes.lay(id(0), None).is_err(), "the listener is closed");
+    // The server closes its links first, and its listener afterwards.
+    until("the listener to close", || served.pipes.lay(id(0), None).is_err()).await;
     let serving = served.serve(0, ServeOptions::default());
     let mut hand = Hand::greeted(&served.pipes, id(0), 1).await;
     assert_eq!(mark(&served.cluster.node(0).client(), 1).await, Ok(1));

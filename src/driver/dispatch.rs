@@ -350,9 +350,8 @@ impl<W: Waiter> Driver<W> {
     /// the frames are never resent.
     pub(super) fn on_link_lost(&mut self, peer: ReplicaId) {
         self.backlog.on_down(peer, &self.shared.meters);
-        // A slow peer may now be needed for a quorum. It can fetch the committed slots later.
-        let committed = self.replica.committed();
-        self.backlog.discard_accepts(|_, last_slot| last_slot <= committed);
+        // A slow peer may now be needed for a quorum.
+        self.discard_committed_accepts();
         self.reads.give_up_on(|asked| asked == peer);
         self.queue.open_again();
         for carried in self.forwarder.on_down(peer) {

@@ -27,6 +27,11 @@ impl Heartbeats {
         Some(now.since(before).saturating_sub(interval))
     }
 
+    /// Returns whether a peer has sent no heartbeat for `timeout`, after sending some on its link.
+    pub(super) fn is_silent(&self, peer: ReplicaId, timeout: Duration, now: Time) -> bool {
+        self.0.get(&peer).is_some_and(|last| now.since(*last) >= timeout)
+    }
+
     /// Forgets a peer whose link was lost or replaced.
     pub(super) fn forget(&mut self, peer: ReplicaId) {
         self.0.remove(&peer);

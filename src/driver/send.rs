@@ -6,6 +6,7 @@
 //!   frames wait in the backlog, which the core's flow control limits (protocol.md, F1).
 //! - A follower forwards only while the log lane to the leader has room.
 
+use core::time::Duration;
 use std::borrow::Cow;
 
 use paxos_core::ballot::Ballot;
@@ -31,6 +32,11 @@ impl<W: Waiter> Driver<W> {
             Recipients::AllPeers if self.commit_delay.holds(message, now) => {}
             Recipients::AllPeers => self.broadcast(message, now),
         }
+    }
+
+    /// Implements [`crate::Builder::commit_delay`].
+    pub(crate) fn set_commit_delay(&mut self, limit: Duration) {
+        self.commit_delay.limit = limit;
     }
 
     /// Sends the delayed `Commit` if no `Accept` has replaced it in time, or the node is closing.
@@ -88,9 +94,26 @@ impl<W: Waiter> Driver<W> {
             // They would delay this node's forwarded commands and promises.
             self.backlog.discard_accepts(|_, _| true);
         }
+        if self.needs_slow_peer(now) {
+            self.discard_committed_accepts();
+        }
         if self.stop.is_none() {
             self.backlog.flush(&mut *self.transport, &self.shared.meters, now);
         }
+    }
+
+    /// Returns whether a peer has fallen silent, so that a quorum needs one whose lane is full.
+    fn needs_slow_peer(&self, now: Time) -> bool {
+        let is_silent = |id| self.heartbeats.is_silent(id, self.config.election_timeout, now);
+        !self.backlog.is_empty()
+            && self.incarnations.keys().copied().any(is_silent)
+            && !self.is_quorum_with(|id| self.has_room(id) && !is_silent(id))
+    }
+
+    /// Lets a slow peer vote on the open slots first. It can fetch the committed ones later.
+    pub(super) fn discard_committed_accepts(&mut self) {
+        let committed = self.replica.committed();
+        self.backlog.discard_accepts(|_, last_slot| last_slot <= committed);
     }
 
     /// Notes what a peer's message says about the frames that it still needs.
@@ -106,12 +129,17 @@ impl<W: Waiter> Driver<W> {
 
     /// Returns whether a new proposal would wait for a full lane before it could be chosen.
     pub(super) fn is_quorum_blocked(&self) -> bool {
-        if self.backlog.is_empty() {
-            return false;
-        }
-        let has_room = |id| self.incarnations.contains_key(&id) && !self.backlog.is_blocked(id);
+        !self.backlog.is_empty() && !self.is_quorum_with(|id| self.has_room(id))
+    }
+
+    fn has_room(&self, peer: ReplicaId) -> bool {
+        self.incarnations.contains_key(&peer) && !self.backlog.is_blocked(peer)
+    }
+
+    /// Returns whether this node and the selected peers are an accept quorum.
+    fn is_quorum_with(&self, is_selected: impl Fn(ReplicaId) -> bool) -> bool {
         let membership = self.replica.membership();
-        let voters = membership.voters_where(|id| id == self.id || has_room(id));
-        !membership.quorums().is_accept_quorum(voters)
+        let voters = membership.voters_where(|id| id == self.id || is_selected(id));
+        membership.quorums().is_accept_quorum(voters)
     }
 }

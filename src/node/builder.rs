@@ -3,6 +3,7 @@
 //! Nothing is sent to a peer before the new incarnation is durable.
 
 use core::fmt;
+use core::time::Duration;
 use std::sync::Arc;
 
 use paxos_core::config::Config;
@@ -45,6 +46,7 @@ pub struct Builder<M: StateMachine> {
     transport: Option<Box<dyn Transport>>,
     config: Config,
     options: NodeOptions,
+    commit_delay: Duration,
     codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
@@ -64,6 +66,7 @@ impl<M: StateMachine> Builder<M> {
             transport: None,
             config: Config::default(),
             options: NodeOptions::default(),
+            commit_delay: Duration::ZERO,
             codec: Arc::new(Postcard),
         }
     }
@@ -89,6 +92,17 @@ impl<M: StateMachine> Builder<M> {
     /// Sets the node's limits and timeouts.
     pub fn options(mut self, options: NodeOptions) -> Self {
         self.options = options;
+        self
+    }
+
+    /// Lets this node, as the leader, announce a commit up to `limit` later, so that the next
+    /// proposal carries the news. The default is zero: commits are announced at once.
+    ///
+    /// A limit of about 0.5 ms saves a third of the messages of one client that writes back to
+    /// back. Followers then apply those writes up to `limit` later, which delays their watches and
+    /// their `AtLeast` and `Stale` reads. Forwarded commands and linearizable reads do not wait.
+    pub fn commit_delay(mut self, limit: Duration) -> Self {
+        self.commit_delay = limit;
         self
     }
 
@@ -169,8 +183,9 @@ impl<M: StateMachine> Builder<M> {
             done,
             recovered,
         };
-        let Parts { node, driver, applier, shared } =
+        let Parts { node, mut driver, applier, shared } =
             assemble(environment, machine, self.codec, self.config, self.options)?;
+        driver.set_commit_delay(self.commit_delay);
         let applier = tokio::spawn(applier.run());
         tokio::spawn(Supervisor::new(replica, shared, ends).run(driver, applier));
         Ok(node)

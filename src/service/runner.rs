@@ -284,7 +284,8 @@ impl<M: StateMachine> Runner<M> {
             .storage(storage)
             .transport(QuicTransport::new(links)?)
             .config(self.settings.config.clone())
-            .options(self.settings.node.clone());
+            .options(self.settings.node.clone())
+            .commit_delay(self.settings.commit_delay);
         let builder = match self.settings.codec {
             Codec::Cbor => builder.codec(Cbor),
             Codec::Postcard => builder.codec(Postcard),

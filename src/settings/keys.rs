@@ -133,6 +133,7 @@ const BASICS: &[Key] = &[
     Key { name: "advertise", kind: Kind::Advertise },
     Key { name: "codec", kind: Kind::Codec },
     Key { name: "admin", kind: Kind::Admin },
+    Key { name: "commit_delay", kind: Kind::Tunable(|all| Field::Time(&mut all.commit_delay)) },
     Key { name: "preset", kind: Kind::Preset },
 ];
 

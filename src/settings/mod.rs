@@ -38,6 +38,7 @@ mod tests;
 mod value;
 
 use core::fmt;
+use core::time::Duration;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -76,6 +77,8 @@ pub struct Settings {
     pub codec: Codec,
     /// The location of the admin socket, which `paxosctl` uses.
     pub admin: AdminSocket,
+    /// See [`crate::Builder::commit_delay`]. Default zero.
+    pub commit_delay: Duration,
     /// The protocol's timeouts and limits.
     pub config: Config,
     /// The node's timeouts and limits.
@@ -164,6 +167,7 @@ impl Default for Settings {
             advertise: None,
             codec: Codec::default(),
             admin: AdminSocket::default(),
+            commit_delay: Duration::ZERO,
             config: Config::default(),
             node: NodeOptions::default(),
             wal: WalOptions { segment_bytes: 8 << 20, ..WalOptions::default() },

@@ -13,6 +13,7 @@ use core::fmt;
 use core::future::Future;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
+use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, mpsc as std_mpsc};
@@ -53,6 +54,9 @@ use crate::snapshot::image;
 use crate::worker::apply::ReplyTo;
 use crate::worker::journal::{Job, Journal};
 use crate::worker::snapshot::SnapshotWorker;
+
+/// The commit delay of half of the simulated nodes. The others have none, which is the default.
+const COMMIT_DELAY: Duration = Duration::from_micros(500);
 
 /// Id of the apply task in [`Effect::Later`].
 const APPLIER: u32 = 1;
@@ -184,6 +188,7 @@ impl<M: StateMachine> SimHost<M> {
         let parts = assemble(environment, machine, codec, config, common.options.clone());
         let Parts { node, mut driver, mut applier, shared } =
             parts.expect("the recovered state is valid");
+        driver.set_commit_delay(if seed.is_multiple_of(2) { COMMIT_DELAY } else { Duration::ZERO });
         let looks = Arc::clone(&ledger);
         applier.observer = Some(Box::new(move |slot, table| looks.passed(id, slot, table)));
         let (tap, items) = apply_queue();

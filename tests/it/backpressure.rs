@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use paxos::core::ids::Incarnation;
+use paxos::core::message::Body;
 use paxos::core::port::{Frame, Lane, Sent, Transport, TransportCounters, TransportEvent};
 use paxos::{ClientError, Config, MemoryNetwork, Node, NodeOptions, Rejection, ReplicaId};
 
@@ -15,8 +16,18 @@ use crate::support::{Cluster, Marks, Op, PATIENCE, config, id, mark, soon, stora
 const COMMANDS: usize = 64;
 const PAYLOAD: usize = 3000;
 
-/// The peers to which the log and bulk lanes stay full.
-type Stuck = Arc<Mutex<BTreeSet<ReplicaId>>>;
+/// The state that a test shares with its transports.
+#[derive(Default)]
+struct Links {
+    /// The peers to which the log and bulk lanes stay full.
+    stuck: BTreeSet<ReplicaId>,
+    /// A replica whose frames are lost although its links stay up.
+    silent: Option<ReplicaId>,
+    /// The number of `Accept` frames that reached each replica.
+    accepts: BTreeMap<ReplicaId, usize>,
+}
+
+type SharedLinks = Arc<Mutex<Links>>;
 
 /// A transport whose log and bulk lanes take one frame each between two polls.
 struct Narrow<T> {
@@ -25,7 +36,7 @@ struct Narrow<T> {
     full: BTreeMap<(ReplicaId, Lane), bool>,
     reports_drained: bool,
     drained: VecDeque<TransportEvent>,
-    stuck: Stuck,
+    links: SharedLinks,
 }
 
 impl<T: Transport> Transport for Narrow<T> {
@@ -38,20 +49,29 @@ impl<T: Transport> Transport for Narrow<T> {
     }
 
     fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
+        let mut links = self.links.lock().unwrap();
+        if links.silent == Some(self.inner.replica()) {
+            return Sent::Queued;
+        }
         if frame.lane != Lane::Control {
             let lane = (to, frame.lane);
-            let is_full = self.full.contains_key(&lane) || self.stuck.lock().unwrap().contains(&to);
+            let is_full = self.full.contains_key(&lane) || links.stuck.contains(&to);
             self.full.insert(lane, is_full);
             if is_full {
                 return Sent::Full;
             }
+        }
+        let message = paxos::core::codec::decode(&frame.chunks.concat().into());
+        if message.is_ok_and(|message| matches!(message.body, Body::Accept(_))) {
+            *links.accepts.entry(to).or_default() += 1;
         }
         self.inner.send(to, frame)
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
         for ((peer, lane), refused) in std::mem::take(&mut self.full) {
-            if refused && self.reports_drained && !self.stuck.lock().unwrap().contains(&peer) {
+            if refused && self.reports_drained && !self.links.lock().unwrap().stuck.contains(&peer)
+            {
                 self.drained.push_back(TransportEvent::Drained { peer, lane });
             }
         }
@@ -68,7 +88,7 @@ impl<T: Transport> Transport for Narrow<T> {
 
 /// Starts three nodes with one command per batch and no retransmission in time to repair a loss.
 /// Returns them with the leader's index.
-async fn start(reports_drained: bool, stuck: &Stuck) -> (Cluster, usize) {
+async fn start(reports_drained: bool, links: &SharedLinks) -> (Cluster, usize) {
     let config = Config { batch_bytes_max: 4096, retransmit_interval: 2 * PATIENCE, ..config() };
     let (network, mut nodes) = (MemoryNetwork::new(), Vec::new());
     for place in 0..3 {
@@ -77,7 +97,7 @@ async fn start(reports_drained: bool, stuck: &Stuck) -> (Cluster, usize) {
             full: BTreeMap::new(),
             reports_drained,
             drained: VecDeque::new(),
-            stuck: Arc::clone(stuck),
+            links: Arc::clone(links),
         };
         let builder = Node::builder().storage(storage(place, 3)).transport(transport);
         nodes.push(Some(builder.config(config.clone()).start(Marks::default()).await.unwrap()));
@@ -104,7 +124,7 @@ async fn burst_is_applied(node: &Node<Marks>) {
 #[tokio::test]
 async fn narrow_lanes_lose_no_accept_or_forwarded_command() {
     for reports_drained in [true, false] {
-        let (cluster, leader) = start(reports_drained, &Stuck::default()).await;
+        let (cluster, leader) = start(reports_drained, &SharedLinks::default()).await;
         for place in [leader, (leader + 1) % 3] {
             burst_is_applied(cluster.node(place)).await;
             let metrics = cluster.node(place).metrics();
@@ -116,28 +136,43 @@ async fn narrow_lanes_lose_no_accept_or_forwarded_command() {
 
 #[tokio::test]
 async fn full_lane_to_one_follower_does_not_hold_up_the_others() {
-    let stuck = Stuck::default();
-    let (cluster, leader) = start(true, &stuck).await;
+    let links = SharedLinks::default();
+    let (cluster, leader) = start(true, &links).await;
     let slow = (leader + 1) % 3;
-    stuck.lock().unwrap().insert(id(slow));
+    links.lock().unwrap().stuck.insert(id(slow));
     burst_is_applied(cluster.node(leader)).await;
     let applied = |place| cluster.node(place).metrics().commands_applied;
     assert!(applied(slow) < COMMANDS as u64);
-    stuck.lock().unwrap().clear();
+    links.lock().unwrap().stuck.clear();
     until("the follower to catch up", || applied(slow) >= COMMANDS as u64).await;
     assert_eq!(cluster.node(leader).metrics().dropped_full, 0);
 }
 
 #[tokio::test]
 async fn commands_are_not_proposed_while_the_lanes_to_a_quorum_are_full() {
-    let stuck = Stuck::default();
-    let (cluster, leader) = start(true, &stuck).await;
+    let links = SharedLinks::default();
+    let (cluster, leader) = start(true, &links).await;
     let node = cluster.node(leader);
-    stuck.lock().unwrap().extend((0..3).map(id));
+    links.lock().unwrap().stuck.extend((0..3).map(id));
     let before = node.metrics().batches_proposed;
     let outcomes = burst(node, Duration::from_millis(200)).await;
     assert_eq!(node.metrics().batches_proposed, before + 1, "the batch that found the lanes full");
     assert!(outcomes.contains(&Err(ClientError::Rejected(Rejection::Busy))), "{outcomes:?}");
-    stuck.lock().unwrap().clear();
+    links.lock().unwrap().stuck.clear();
     burst_is_applied(node).await;
+}
+
+#[tokio::test]
+async fn slow_follower_skips_its_held_accepts_when_the_other_falls_silent() {
+    let links = SharedLinks::default();
+    let (cluster, leader) = start(true, &links).await;
+    let (node, slow, fast) = (cluster.node(leader), id((leader + 1) % 3), id((leader + 2) % 3));
+    links.lock().unwrap().stuck.insert(slow);
+    burst_is_applied(node).await;
+    links.lock().unwrap().silent = Some(fast);
+    until("the silence to be noticed", || node.status().replica.connected_peers == [slow]).await;
+    *links.lock().unwrap() = Links { silent: Some(fast), ..Links::default() };
+    assert_eq!(mark(&node.client(), 1).await, Ok(1));
+    let accepts = links.lock().unwrap().accepts[&slow];
+    assert!(accepts < COMMANDS / 2, "the new command waited behind {accepts} Accepts");
 }

@@ -6,6 +6,7 @@ mod admin;
 mod backpressure;
 mod codec;
 mod command_stream;
+mod commit_delay;
 mod errors;
 mod host_applied;
 mod host_backup;

@@ -12,9 +12,12 @@ use crate::Consistency;
 
 const WRITES: usize = 20;
 
-/// Returns an idle cluster on a calm network, its leader and a follower.
-fn calm() -> (World, usize, usize) {
+/// Returns an idle cluster with this commit delay on a calm network, its leader and a follower.
+fn calm(delay: Duration) -> (World, usize, usize) {
     let mut world = World::new(1);
+    for node in world.nodes.iter_mut().flatten() {
+        node.host.driver.set_commit_delay(delay);
+    }
     world.is_calm = true;
     world.run_for(Duration::from_secs(2));
     let leads = |node: &usize| world.nodes[*node].as_ref().unwrap().host.status().role;
@@ -30,17 +33,26 @@ fn stream(world: &mut World, node: usize) -> usize {
 }
 
 #[test]
+fn without_a_delay_followers_learn_of_each_write_after_one_hop() {
+    let (mut world, leader, follower) = calm(Duration::ZERO);
+    // The first write may also open the node's session.
+    world.add(leader, 1);
+    assert_eq!(stream(&mut world, leader), 2 * WRITES);
+    assert!(world.time_to_commit(follower, world.committed(leader)) <= CALM_DELAY);
+}
+
+#[test]
 fn stream_of_writes_needs_one_commit_at_its_end() {
-    let (mut world, leader, follower) = calm();
+    let (mut world, leader, follower) = calm(COMMIT_DELAY);
     let commits = stream(&mut world, leader);
     assert!(commits <= 4, "{commits} frames for {WRITES} writes");
     let waited = world.time_to_commit(follower, world.committed(leader));
-    assert!(waited > CALM_DELAY && waited <= CALM_DELAY + Duration::from_micros(500), "{waited:?}");
+    assert!(waited > CALM_DELAY && waited <= CALM_DELAY + COMMIT_DELAY, "{waited:?}");
 }
 
 #[test]
 fn isolated_write_is_announced_at_once() {
-    let (mut world, leader, follower) = calm();
+    let (mut world, leader, follower) = calm(COMMIT_DELAY);
     stream(&mut world, leader);
     for _ in 0..3 {
         world.run_for(Duration::from_millis(5));
@@ -51,7 +63,7 @@ fn isolated_write_is_announced_at_once() {
 
 #[test]
 fn forwarded_writes_are_announced_at_once() {
-    let (mut world, _, follower) = calm();
+    let (mut world, _, follower) = calm(COMMIT_DELAY);
     // The first write may also open the node's session.
     world.add(follower, 1);
     assert_eq!(stream(&mut world, follower), 2 * WRITES);
@@ -60,7 +72,7 @@ fn forwarded_writes_are_announced_at_once() {
 #[test]
 fn read_at_a_follower_does_not_wait_for_the_delay() {
     for consistency in [Consistency::Linearizable, Consistency::Quorum] {
-        let (mut world, leader, follower) = calm();
+        let (mut world, leader, follower) = calm(COMMIT_DELAY);
         stream(&mut world, leader);
         // Act as the follower's client, which asks right after the leader has replied.
         let client = world.client(follower);
@@ -77,7 +89,7 @@ fn read_at_a_follower_does_not_wait_for_the_delay() {
 /// Regression: the delayed `Commit` was sent after the leader had promised a higher ballot (P7).
 #[test]
 fn delayed_commit_is_dropped_when_the_leadership_ends() {
-    let (mut world, leader, _) = calm();
+    let (mut world, leader, _) = calm(COMMIT_DELAY);
     stream(&mut world, leader);
     let before = world.commits;
     world.schedule(world.now, leader, HostInput::Campaign);

@@ -25,6 +25,11 @@ pub(super) async fn admit<M: StateMachine>(
         Ok(_) => return unavailable(format!("{address} leads to another node")),
         Err(why) => return unavailable(format!("the leader cannot reach {address}: {why}")),
     }
+    if let Some(screen) = state.screen.get()
+        && holder_of(&node.membership(), address).is_none()
+    {
+        screen(node.client(), address.to_owned()).await.map_err(OperationError::Refused)?;
+    }
     loop {
         let membership = node.membership();
         if membership.members().any(|member| member.keys.contains(&key)) {

@@ -4,7 +4,7 @@ use core::fmt;
 use std::sync::Arc;
 
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::ReplicaId;
+use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::membership::{Change, Membership};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -126,6 +126,11 @@ impl<M: StateMachine> Service<M> {
         self.state.format.get().map(|format| format.replica)
     }
 
+    /// Returns the cluster's id, once this node is a member.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.state.format.get().map(|format| format.cluster)
+    }
+
     /// Returns the leader's id, if one is known. It may have changed by the time it is used.
     pub fn leader(&self) -> Option<ReplicaId> {
         self.node()?.watch().borrow().leader.map(Ballot::leader)
@@ -199,6 +204,21 @@ impl<M: StateMachine> Service<M> {
     /// The error says whether the change may have been made.
     pub async fn reconfigure(&self, change: Change) -> Result<Changed, OperationError> {
         forward::reconfigure(&self.state, change).await
+    }
+
+    /// Sets a check for nodes that ask to join at an address that no member has. Without one, any
+    /// node with the cluster's credentials joins.
+    ///
+    /// The leader calls `screen` with a client and the node's address. An error refuses the node,
+    /// which logs the text and keeps asking. Call this on every node, directly after opening it.
+    /// Further calls do nothing.
+    pub fn screen_joins<F>(&self, screen: impl Fn(Client<M>, String) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = Result<(), String>> + Send + 'static,
+    {
+        self.state
+            .screen
+            .get_or_init(|| Box::new(move |client, address| Box::pin(screen(client, address))));
     }
 
     /// Makes `to` the leader, or the best other voter if it is `None`, and returns the new leader's

@@ -156,6 +156,7 @@ fn new_state<M: StateMachine>(
         clients: OnceLock::new(),
         contacts: Mutex::default(),
         admitting: tokio::sync::Mutex::default(),
+        screen: OnceLock::new(),
         phase: watch::Sender::new(Phase::Waiting("looking for the peers".to_owned())),
         closing: watch::Sender::new(false),
     }

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use futures::future::BoxFuture;
 use paxos_core::ballot::Ballot;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::{ClientLink, Format};
@@ -35,6 +36,10 @@ pub(super) enum Phase {
     Stopped(ServiceError),
 }
 
+/// The check given to [`super::Service::screen_joins`].
+pub(super) type JoinScreen<M> =
+    Box<dyn Fn(Client<M>, String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
 /// The replica, once it runs.
 pub(super) struct Running<M: StateMachine> {
     pub(super) node: Node<M>,
@@ -63,6 +68,7 @@ pub(super) struct State<M: StateMachine> {
     pub(super) contacts: Mutex<BTreeSet<String>>,
     /// Lets the leader add one node at a time.
     pub(super) admitting: tokio::sync::Mutex<()>,
+    pub(super) screen: OnceLock<JoinScreen<M>>,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) closing: watch::Sender<bool>,
 }

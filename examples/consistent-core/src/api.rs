@@ -1,10 +1,12 @@
 //! Routes etcd's gRPC methods to their handlers. Any other method returns `Unimplemented`.
 
+pub(crate) mod alarms;
 pub(crate) mod cluster;
 mod convert;
 pub(crate) mod fault;
 mod keys;
 mod leases;
+mod limits;
 pub(crate) mod messages;
 mod watch;
 
@@ -15,9 +17,8 @@ use futures::stream::BoxStream;
 use http::{HeaderMap, Request, Response};
 use prost::Message;
 use tonic::body::Body;
-use tonic::server::{Grpc, StreamingService, UnaryService};
+use tonic::server::{StreamingService, UnaryService};
 use tonic::{Status, Streaming};
-use tonic_prost::ProstCodec;
 
 use crate::api::watch::Needs;
 use crate::member::Member;
@@ -49,7 +50,7 @@ pub(crate) async fn answer(member: Member, call: Request<Body>) -> Response<Body
         "Lease/LeaseLeases" => unary(member, call, leases::list).await,
         "Cluster/MemberList" => unary(member, call, cluster::members).await,
         "Maintenance/Status" => unary(member, call, cluster::status).await,
-        "Maintenance/Alarm" => unary(member, call, cluster::alarms).await,
+        "Maintenance/Alarm" => unary(member, call, alarms::alarm).await,
         "Maintenance/HashKV" => unary(member, call, cluster::hash).await,
         "Maintenance/MoveLeader" => unary(member, call, cluster::move_leader).await,
         _ => unknown(&path),
@@ -75,8 +76,8 @@ where
     F: Fn(Member, A) -> O + Send,
     O: Future<Output = Result<B, Status>> + Send + 'static,
 {
-    let codec = ProstCodec::<B, A>::default();
-    Grpc::new(codec).unary(Bound { member, answer }, call).await
+    let (mut grpc, call) = limits::guard::<A, B>(&member.options, call);
+    grpc.unary(Bound { member, answer }, call).await
 }
 
 /// Handles a bidirectional streaming call.
@@ -87,8 +88,8 @@ where
     F: Fn(Member, Streaming<A>) -> O + Send,
     O: Future<Output = Result<BoxStream<'static, Result<B, Status>>, Status>> + Send + 'static,
 {
-    let codec = ProstCodec::<B, A>::default();
-    Grpc::new(codec).streaming(Bound { member, answer }, call).await
+    let (mut grpc, call) = limits::guard::<A, B>(&member.options, call);
+    grpc.streaming(Bound { member, answer }, call).await
 }
 
 /// A handler and the member that it runs on, as a tonic service.

@@ -152,7 +152,11 @@ mod tests {
     use super::*;
 
     fn lease(ttl: i64, generation: u64) -> Lease {
-        Lease { ttl, generation: Generation(generation), keys: BTreeSet::new() }
+        Lease {
+            ttl,
+            generation: Generation(generation),
+            keys: rpds::RedBlackTreeSetSync::new_sync(),
+        }
     }
 
     #[test]

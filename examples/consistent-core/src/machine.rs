@@ -3,67 +3,46 @@
 //! The published [`Summary`] always describes the state between two slots, never a partly applied
 //! one.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateMachine, async_trait};
 use tokio::sync::watch;
 
 use crate::clocks::Clocks;
-use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
+use crate::hub::{Hub, StreamId};
+use crate::store::entry::{LeaseId, Revision};
 use crate::store::image::{Reader, Writer};
 use crate::store::leases::Lease;
-use crate::store::span::Span;
-use crate::store::txn::{Previous, Txn, TxnResult};
-use crate::store::{Command, Refusal, Reply, Store};
+use crate::store::txn::{Txn, TxnResult};
+use crate::store::{self, Command, Refusal, Reply, Store};
 
-/// A query stops at the first revision boundary after scanning this many changes, so that it does
-/// not delay applying commands for long.
-const SCAN_CHANGES_MAX: usize = 4096;
-/// A page ends once its keys and values reach this size.
-const PAGE_BYTES: usize = 1 << 20;
-
-/// A read-only request.
+/// A request that leaves the replicated state unchanged.
 #[derive(Debug)]
 pub(crate) enum Query {
     /// A read-only transaction.
     Read(Txn),
-    /// The changes since a revision.
-    Changes(ChangesQuery),
     Lease(LeaseId),
     Leases,
-}
-
-/// Selects the changes to return.
-#[derive(Clone, Debug)]
-pub(crate) struct ChangesQuery {
-    pub(crate) from: Revision,
-    /// A change matches if its key is in any of these spans.
-    pub(crate) spans: Arc<[Span]>,
-    pub(crate) previous: Previous,
+    /// The attributes whose names have this prefix.
+    Attributes(&'static str),
+    /// A copy of the whole store.
+    Store,
+    /// Delivers some history to the watches of a stream that are behind.
+    CatchUp(StreamId),
+    /// Frees some compacted history.
+    Sweep,
 }
 
 #[derive(Debug)]
 pub(crate) enum Answer {
     Read(Result<TxnResult, Refusal>),
-    Changes(Result<Page, Refusal>),
     Lease(Option<Lease>),
     Leases(Vec<LeaseId>),
-}
-
-/// The events of consecutive, complete revisions.
-#[derive(Debug, Default)]
-pub(crate) struct Page {
-    /// The last revision that the page covers.
-    pub(crate) through: Revision,
-    pub(crate) events: Vec<Event>,
-}
-
-/// A change, with the key's previous entry if it was requested and is not compacted.
-#[derive(Clone, Debug)]
-pub(crate) struct Event {
-    pub(crate) change: Change,
-    pub(crate) previous: Option<KeyValue>,
+    Attributes(Vec<(String, Bytes)>),
+    Store(Store),
+    Done,
 }
 
 /// Statistics of the store, readable without a query.
@@ -74,6 +53,12 @@ pub(crate) struct Summary {
     pub(crate) keys: u64,
     /// Total size of keys and values.
     pub(crate) bytes: u64,
+    /// The size of everything retained, history included: etcd's `dbSize`.
+    pub(crate) db_bytes: u64,
+    /// Whether some compacted history has not been freed yet.
+    pub(crate) has_garbage: bool,
+    /// Whether a `NOSPACE` alarm is active.
+    pub(crate) no_space: bool,
     pub(crate) leases: u64,
     /// The last applied slot. `digest` is the state digest after it.
     pub(crate) applied: Slot,
@@ -82,16 +67,20 @@ pub(crate) struct Summary {
 
 #[derive(Debug)]
 pub(crate) struct Machine {
-    store: Store,
+    /// Never contended. The lock lets a query free compacted history when no commands arrive.
+    store: Mutex<Store>,
     summary: watch::Sender<Summary>,
     clocks: Arc<Clocks>,
+    hub: Arc<Hub>,
 }
 
 impl Machine {
     /// Creates an empty store. The node rebuilds it from the latest snapshot and the log.
     pub(crate) fn new(clocks: Arc<Clocks>) -> Self {
-        let machine = Self { store: Store::default(), summary: watch::Sender::default(), clocks };
-        machine.publish(Slot::ZERO);
+        let (store, summary) = (Mutex::default(), watch::Sender::default());
+        let machine = Self { store, summary, clocks, hub: Arc::default() };
+        machine.hub.reset(&machine.store());
+        machine.publish(&machine.store(), Slot::ZERO);
         machine
     }
 
@@ -100,44 +89,29 @@ impl Machine {
         self.summary.subscribe()
     }
 
-    fn publish(&self, applied: Slot) {
-        let (keys, bytes) = self.store.size();
-        self.summary.send_replace(Summary {
-            revision: self.store.revision(),
-            trimmed: self.store.trimmed(),
-            keys,
-            bytes,
-            leases: self.store.leases_len(),
-            applied,
-            digest: self.store.digest(),
-        });
+    /// Returns the hub to which this machine delivers its changes.
+    pub(crate) fn hub(&self) -> Arc<Hub> {
+        Arc::clone(&self.hub)
     }
 
-    fn changes(&self, query: &ChangesQuery) -> Result<Page, Refusal> {
-        let mut page = Page { through: Revision(query.from.0 - 1), events: Vec::new() };
-        let (mut looked, mut bytes) = (0, 0);
-        for (revision, changes) in self.store.changes(query.from)? {
-            if looked >= SCAN_CHANGES_MAX || bytes >= PAGE_BYTES {
-                return Ok(page);
-            }
-            looked += changes.len();
-            for change in changes.iter() {
-                if !query.spans.iter().any(|span| span.contains(change.key())) {
-                    continue;
-                }
-                let previous = match query.previous {
-                    Previous::Wanted => self.store.before(change.key(), revision).cloned(),
-                    Previous::Unwanted => None,
-                };
-                let len = |entry: &KeyValue| entry.key.len() + entry.value.len();
-                bytes += change.entry().map_or(0, len) + previous.as_ref().map_or(0, len);
-                page.events.push(Event { change: change.clone(), previous });
-            }
-            page.through = revision;
-        }
-        // The scan reached the end of the history, so the page is up to date.
-        page.through = page.through.max(self.store.revision());
-        Ok(page)
+    fn store(&self) -> MutexGuard<'_, Store> {
+        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn publish(&self, store: &Store, applied: Slot) {
+        let (keys, bytes) = store.size();
+        self.summary.send_replace(Summary {
+            revision: store.revision(),
+            trimmed: store.trimmed(),
+            keys,
+            bytes,
+            db_bytes: store.db_bytes(),
+            has_garbage: store.has_garbage(),
+            no_space: store.is_out_of_space(),
+            leases: store.leases_len(),
+            applied,
+            digest: store.digest(),
+        });
     }
 }
 
@@ -149,29 +123,55 @@ impl StateMachine for Machine {
     type Answer = Answer;
 
     async fn apply(&mut self, batch: Batch<Command>) -> Vec<Reply> {
+        let mut store = self.store();
         let execute = |command: Command| {
-            let reply = self.store.execute(&command);
+            let reply = store.execute(&command);
             if let Some(id) = command.lease() {
-                self.clocks.update(id, self.store.lease(id));
+                self.clocks.update(id, store.lease(id));
             }
+            self.hub.deliver(&store);
             reply
         };
         let replies = batch.commands.into_iter().map(execute).collect();
-        self.publish(batch.slot);
+        self.publish(&store, batch.slot);
         replies
     }
 
+    fn level(&self) -> u32 {
+        store::LEVEL
+    }
+
+    fn level_of(command: &Command) -> u32 {
+        command.level()
+    }
+
     async fn query(&self, query: Query) -> Answer {
+        let mut store = self.store();
         match query {
-            Query::Read(txn) => Answer::Read(self.store.read(&txn)),
-            Query::Changes(changes) => Answer::Changes(self.changes(&changes)),
-            Query::Lease(id) => Answer::Lease(self.store.lease(id).cloned()),
-            Query::Leases => Answer::Leases(self.store.leases().map(|(id, _)| id).collect()),
+            Query::Read(txn) => Answer::Read(store.read(&txn)),
+            Query::Lease(id) => Answer::Lease(store.lease(id).cloned()),
+            Query::Leases => Answer::Leases(store.leases().map(|(id, _)| id).collect()),
+            Query::Attributes(prefix) => {
+                let found = store.attributes().under(prefix);
+                let found = found.map(|(name, value)| (name.to_owned(), value.clone()));
+                Answer::Attributes(found.collect())
+            }
+            Query::Store => Answer::Store(store.clone()),
+            Query::CatchUp(stream) => {
+                self.hub.catch_up(stream, &store);
+                Answer::Done
+            }
+            Query::Sweep => {
+                store.sweep();
+                let applied = self.summary.borrow().applied;
+                self.publish(&store, applied);
+                Answer::Done
+            }
         }
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
-        Ok(stream::iter(Writer::new(&self.store)).boxed())
+        Ok(stream::iter(Writer::new(&self.store())).boxed())
     }
 
     async fn restore(&mut self, slot: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
@@ -180,20 +180,22 @@ impl StateMachine for Machine {
             let piece = piece.map_err(SnapshotError::Io)?;
             reader.take(&piece).map_err(SnapshotError::Io)?;
         }
-        let store = reader.finish().map_err(SnapshotError::Io)?;
-        let old = std::mem::replace(&mut self.store, store);
+        let restored = reader.finish().map_err(SnapshotError::Io)?;
+        let mut store = self.store();
+        let old = std::mem::replace(&mut *store, restored);
         // Freeing many entries is slow, so do it on another thread.
         std::thread::spawn(move || drop(old));
-        self.clocks.replace(self.store.leases());
-        self.publish(slot);
+        self.clocks.replace(store.leases());
+        self.hub.reset(&store);
+        self.publish(&store, slot);
         Ok(())
     }
 
     fn digest(&self) -> Option<StateDigest> {
-        Some(StateDigest(self.store.digest()))
+        Some(StateDigest(self.store().digest()))
     }
 
     fn skipped(&mut self, through: Slot) {
-        self.publish(through);
+        self.publish(&self.store(), through);
     }
 }

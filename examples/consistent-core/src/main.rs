@@ -4,7 +4,7 @@
 //!
 //!     clients --gRPC--> server -> api -> member -> the library's Client -> log -> machine -> store
 //!                                  ^                                                 |
-//!                                  +------ watches read each new revision <- summary +
+//!                                  +------------ watch events <- hub <---------------+
 //!
 //! The state machine (`machine` and `store`) is independent of the front end (`api`). The front end
 //! makes no decision that must be the same on all members.
@@ -22,15 +22,19 @@ mod console;
 mod descriptors;
 #[path = "../../kv/digest.rs"]
 mod digest;
+mod hub;
 mod layout;
 mod machine;
 mod member;
+mod options;
 mod pages;
+mod quota;
 mod replica;
 mod server;
 mod store;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 #[path = "../../kv/usage.rs"]
 mod usage;
 
@@ -49,6 +53,11 @@ use crate::console::{LogWriter, say};
 use crate::descriptors::Allowance;
 use crate::layout::Layout;
 use crate::replica::Replica;
+
+/// Threads here often free memory that other threads allocated; see
+/// docs/adr/0015-kv-allocator.md.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Exit code for an invalid command line.
 const EXIT_USAGE: u8 = 2;

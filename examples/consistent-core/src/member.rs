@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use bytes::Bytes;
 use paxos::{Ballot, Client, Consistency, Leadership, Node, Slot};
 use tokio::sync::watch;
 use tonic::Status;
@@ -10,8 +11,11 @@ use tonic::Status;
 use crate::api::fault;
 use crate::api::messages::ResponseHeader;
 use crate::clocks::Clocks;
+use crate::hub::Hub;
 use crate::layout::Layout;
 use crate::machine::{Answer, Machine, Query, Summary};
+use crate::options::Options;
+use crate::quota;
 use crate::store::entry::Revision;
 use crate::store::{Command, Reply};
 
@@ -40,6 +44,8 @@ pub(crate) struct Member {
     pub(crate) clocks: Arc<Clocks>,
     pub(crate) summary: watch::Receiver<Summary>,
     pub(crate) layout: Arc<Layout>,
+    pub(crate) options: Arc<Options>,
+    pub(crate) hub: Arc<Hub>,
     /// Number of watches across all clients of this member.
     pub(crate) watches: Arc<AtomicU64>,
 }
@@ -53,6 +59,8 @@ impl Clone for Member {
             clocks: Arc::clone(&self.clocks),
             summary: self.summary.clone(),
             layout: Arc::clone(&self.layout),
+            options: Arc::clone(&self.options),
+            hub: Arc::clone(&self.hub),
             watches: Arc::clone(&self.watches),
         }
     }
@@ -64,8 +72,11 @@ impl Member {
         clocks: Arc<Clocks>,
         summary: watch::Receiver<Summary>,
         layout: Arc<Layout>,
+        hub: Arc<Hub>,
+        options: Options,
     ) -> Self {
-        Self { client: node.client(), node, clocks, summary, layout, watches: Arc::default() }
+        let (options, watches) = (Arc::new(options), Arc::clone(&hub.watches));
+        Self { client: node.client(), node, clocks, summary, layout, options, hub, watches }
     }
 
     /// Returns a handle for a new connection. The node schedules connections fairly.
@@ -75,9 +86,42 @@ impl Member {
         other
     }
 
+    /// Replicates a command if it fits in the quota. A refusal becomes etcd's error for it.
     pub(crate) async fn execute(&self, command: Command) -> Result<Reply, Status> {
-        let reply = self.client.execute(command).await.map_err(fault::client_error)?;
+        if !quota::fits(self, &command) {
+            Box::pin(quota::enforce(self, &command)).await?;
+        }
+        let reply = self.propose(command).await?;
         if let Reply::Refused(why) = reply { Err(fault::refused(why)) } else { Ok(reply) }
+    }
+
+    /// Replicates a command, after raising the log's level if the command needs that.
+    ///
+    /// The level is never raised earlier, because a cluster cannot return to the previous release
+    /// afterwards.
+    pub(crate) async fn propose(&self, command: Command) -> Result<Reply, Status> {
+        let needed = command.level();
+        if needed > 0 && needed > self.level() {
+            Box::pin(self.node.raise_level(needed)).await.map_err(fault::raise_error)?;
+        }
+        self.client.execute(command).await.map_err(fault::client_error)
+    }
+
+    /// Returns the level to which the log has been raised.
+    pub(crate) fn level(&self) -> u32 {
+        self.client.level().machine
+    }
+
+    /// Returns the attributes whose names start with `prefix`, without that prefix.
+    pub(crate) async fn attributes(
+        &self,
+        freshness: Freshness,
+        prefix: &'static str,
+    ) -> Result<Vec<(String, Bytes)>, Status> {
+        match self.ask(freshness, Query::Attributes(prefix)).await? {
+            Answer::Attributes(found) => Ok(found),
+            _ => Err(Status::internal("the answer type does not match the query")),
+        }
     }
 
     pub(crate) async fn ask(&self, freshness: Freshness, query: Query) -> Result<Answer, Status> {

@@ -17,10 +17,9 @@ use crate::descriptors::Allowance;
 use crate::layout::Layout;
 use crate::machine::{Machine, Query};
 use crate::member::Member;
-use crate::server;
+use crate::options::Options;
+use crate::{server, upkeep};
 
-/// Large enough for an etcd request, which can be 1.5 MiB.
-const BATCH_BYTES_MAX: usize = 2 << 20;
 /// Shorter than `etcdctl`'s five-second timeout, so that it receives the reason for a failure.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -30,7 +29,7 @@ pub(crate) struct Replica {
     node: Arc<Node<Machine>>,
     /// The admin endpoint, which closes on drop.
     _admin: Option<AdminServing>,
-    tasks: [JoinHandle<()>; 2],
+    tasks: [JoinHandle<()>; 3],
 }
 
 /// Waits until the state machine has replayed the local log and, if a quorum is reachable, caught
@@ -53,6 +52,17 @@ impl Replica {
         carriers: &[Carrier],
         allowance: Allowance,
     ) -> Result<Self, String> {
+        Self::start_with(layout, carriers, allowance, Options::default()).await
+    }
+
+    /// Starts the member with the given tuning flags.
+    pub(crate) async fn start_with(
+        layout: Layout,
+        carriers: &[Carrier],
+        allowance: Allowance,
+        tuning: Options,
+    ) -> Result<Self, String> {
+        tuning.check()?;
         let layout = Arc::new(layout);
         let (identity, log) = (layout.identity()?, layout.log()?);
         let listener = TcpListener::bind(layout.clients()).await.map_err(|error| {
@@ -68,11 +78,11 @@ impl Replica {
             transport.map_err(|error| format!("cannot start the peer transport: {error}"))?;
         let clocks = Arc::new(Clocks::default());
         let machine = Machine::new(Arc::clone(&clocks));
-        let summary = machine.summary();
+        let (summary, hub) = (machine.summary(), machine.hub());
         let node = Node::builder()
             .storage(log)
             .transport(transport)
-            .config(Config { batch_bytes_max: BATCH_BYTES_MAX, ..Config::default() })
+            .config(Config { batch_bytes_max: tuning.batch_bytes_max(), ..Config::default() })
             .options(NodeOptions { request_timeout: REQUEST_TIMEOUT, ..NodeOptions::default() })
             .start(machine)
             .await
@@ -81,12 +91,14 @@ impl Replica {
         let admin = admin.map_err(|error| tracing::warn!(%error, "no admin socket")).ok();
         let node = Arc::new(node);
         let expiry = clocks::expire_leases(Arc::clone(&clocks), node.client(), node.leadership());
-        let member = Member::new(Arc::clone(&node), clocks, summary, Arc::clone(&layout));
+        let member =
+            Member::new(Arc::clone(&node), clocks, summary, Arc::clone(&layout), hub, tuning);
+        let upkeep = upkeep::run(member.clone());
         let serving = async move {
             catch_up(&member.node).await;
             server::serve(listener, member, allowance.clients).await;
         };
-        let tasks = [tokio::spawn(serving), tokio::spawn(expiry)];
+        let tasks = [tokio::spawn(serving), tokio::spawn(expiry), tokio::spawn(upkeep)];
         Ok(Self { layout, node, _admin: admin, tasks })
     }
 

@@ -6,9 +6,13 @@
 //! - A refused command changes nothing.
 //! - A command that changes keys creates exactly one revision.
 
+pub(crate) mod attributes;
+mod changelog;
 pub(crate) mod entry;
 mod history;
 pub(crate) mod image;
+mod import;
+mod index;
 pub(crate) mod leases;
 pub(crate) mod range;
 pub(crate) mod span;
@@ -18,17 +22,24 @@ pub(crate) mod txn;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::digest;
+use crate::store::attributes::{Attributes, NO_SPACE};
 use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
 use crate::store::history::History;
 use crate::store::leases::{Generation, Lease, Leases};
 use crate::store::range::{Range, number};
 use crate::store::txn::{Delete, Op, Outcome, Previous, Put, Txn, TxnResult};
 
-/// Number of compacted changes freed per command. It is more than a command can add.
+/// Number of compacted changes freed in one step.
 const SWEEP_CHANGES_MAX: usize = 2048;
+/// Approximate memory that a lease needs.
+const LEASE_BYTES: u64 = 256;
+
+/// The highest [`Command::level`].
+pub(crate) const LEVEL: u32 = 1;
 
 /// Maximum size of the keys and values in a command's reply. Every replica keeps the reply in case
 /// the client retries.
@@ -51,13 +62,42 @@ pub(crate) enum Command {
     Revoke(LeaseId),
     /// Ends a timed-out lease, unless it has been renewed since this generation.
     Expire(LeaseId, Generation),
+    /// Sets an attribute, or removes it for `None`.
+    SetAttribute {
+        name: String,
+        value: Option<Bytes>,
+    },
 }
 
 impl Command {
+    /// Returns the level that the log must have been raised to, so that every member knows this
+    /// command.
+    pub(crate) fn level(&self) -> u32 {
+        match self {
+            Self::Txn(_)
+            | Self::Trim(_)
+            | Self::Grant { .. }
+            | Self::Renew(_)
+            | Self::Revoke(_)
+            | Self::Expire(..) => 0,
+            Self::SetAttribute { .. } => 1,
+        }
+    }
+
+    /// Returns the bytes that the command counts against the quota. As in etcd, only puts and
+    /// grants count, so that a full store can be emptied.
+    pub(crate) fn cost(&self) -> u64 {
+        match self {
+            Self::Txn(txn) => txn.cost(),
+            Self::Grant { .. } => LEASE_BYTES,
+            _ => 0,
+        }
+    }
+
     /// Returns the lease that this command acts on.
     pub(crate) fn lease(&self) -> Option<LeaseId> {
         match self {
-            Self::Txn(_) | Self::Trim(_) => None,
+            Self::Txn(_) | Self::Trim(_) | Self::SetAttribute { .. } => None,
             Self::Grant { id, .. } | Self::Renew(id) | Self::Revoke(id) | Self::Expire(id, _) => {
                 Some(*id)
             }
@@ -93,6 +133,8 @@ pub(crate) enum Refusal {
     TtlTooLarge,
     /// The reply would exceed the size limit.
     AnswerTooLarge,
+    /// A `NOSPACE` alarm is active, which is possible from level 1 on.
+    NoSpace,
 }
 
 /// The whole replicated state. Cloning is cheap.
@@ -100,6 +142,7 @@ pub(crate) enum Refusal {
 pub(crate) struct Store {
     history: History,
     leases: Leases,
+    attributes: Attributes,
 }
 
 /// The branches that a transaction takes. All conditions are evaluated on the state before it.
@@ -117,9 +160,12 @@ enum Step<'a> {
 
 impl Store {
     pub(crate) fn execute(&mut self, command: &Command) -> Reply {
-        self.history.sweep(SWEEP_CHANGES_MAX);
+        self.sweep();
+        if self.is_out_of_space() && command.cost() > 0 {
+            return Reply::Refused(Refusal::NoSpace);
+        }
         let outcome = match command {
-            Command::Txn(txn) => self.transact(txn, WRITE_BYTES_MAX).map(Reply::Txn),
+            Command::Txn(txn) => self.transact(txn).map(Reply::Txn),
             Command::Trim(before) => self.history.trim(*before).map(|()| self.plain()),
             Command::Grant { id, ttl } => self.leases.grant(*id, *ttl).map(|ttl| self.leased(ttl)),
             Command::Renew(id) => self.leases.renew(*id).map(|ttl| self.leased(ttl)),
@@ -129,8 +175,22 @@ impl Store {
                 let renewed = lease.is_some_and(|lease| lease.generation != *generation);
                 if renewed { Ok(self.plain()) } else { self.end(*id) }
             }
+            Command::SetAttribute { name, value } => {
+                self.attributes.set(name, value.clone());
+                Ok(self.plain())
+            }
         };
         outcome.unwrap_or_else(Reply::Refused)
+    }
+
+    /// Frees some compacted history. This changes no reply, image or digest.
+    pub(crate) fn sweep(&mut self) {
+        self.history.sweep(SWEEP_CHANGES_MAX);
+    }
+
+    /// Returns whether [`Store::sweep`] has work left.
+    pub(crate) fn has_garbage(&self) -> bool {
+        self.history.has_garbage()
     }
 
     fn plain(&self) -> Reply {
@@ -143,7 +203,7 @@ impl Store {
 
     /// Ends a lease and deletes its keys in one revision.
     fn end(&mut self, id: LeaseId) -> Result<Reply, Refusal> {
-        for key in self.leases.end(id)? {
+        for key in &self.leases.end(id)? {
             self.history.delete(key);
         }
         self.history.finish();
@@ -151,25 +211,43 @@ impl Store {
     }
 
     /// Executes a transaction that has passed [`Txn::check`].
-    fn transact(&mut self, txn: &Txn, mut bytes_max: usize) -> Result<TxnResult, Refusal> {
+    fn transact(&mut self, txn: &Txn) -> Result<TxnResult, Refusal> {
         let chosen = self.choose(txn)?;
-        // The reply's size is known only after execution, so keep a copy to roll back to.
-        let before = txn.returns_data().then(|| self.clone());
-        match self.execute_branches(&chosen, &mut bytes_max) {
-            Ok(mut done) => {
-                done.revision = self.history.finish();
-                Ok(done)
-            }
+        match self.execute_branches(&chosen, &mut { WRITE_BYTES_MAX }) {
+            Ok(done) => Ok(TxnResult { revision: self.history.finish(), ..done }),
+            // The reply's size is known only after execution.
             Err(refusal) => {
-                *self = before.expect("only a reply with data can be too large");
+                self.roll_back();
                 Err(refusal)
             }
         }
     }
 
-    /// Executes a read-only transaction.
+    fn roll_back(&mut self) {
+        let lease = |entry: Option<&KeyValue>| entry.map_or(LeaseId::NONE, |entry| entry.lease);
+        while let Some(change) = self.history.undo() {
+            let restored = lease(self.history.latest(change.key()));
+            self.leases.move_key(change.key(), lease(change.entry()), restored);
+        }
+    }
+
+    /// Executes a transaction that [only reads](Txn::only_reads).
     pub(crate) fn read(&self, txn: &Txn) -> Result<TxnResult, Refusal> {
-        self.clone().transact(txn, READ_BYTES_MAX)
+        self.read_branches(&self.choose(txn)?, &mut { READ_BYTES_MAX })
+    }
+
+    fn read_branches(&self, chosen: &Branches<'_>, left: &mut usize) -> Result<TxnResult, Refusal> {
+        let mut outcomes = Vec::with_capacity(chosen.steps.len());
+        for step in &chosen.steps {
+            let outcome = match step {
+                Step::Range(range) => Outcome::Range(self.history.range(range)),
+                Step::Txn(inner) => Outcome::Txn(self.read_branches(inner, left)?),
+                Step::Put(_) | Step::Delete(_) => unreachable!("a query does not write"),
+            };
+            *left = left.checked_sub(outcome.len()).ok_or(Refusal::AnswerTooLarge)?;
+            outcomes.push(outcome);
+        }
+        Ok(TxnResult { revision: self.history.revision(), held: chosen.held, outcomes })
     }
 
     /// Evaluates all conditions, and refuses the transaction if a selected operation would fail.
@@ -228,22 +306,18 @@ impl Store {
     }
 
     fn put(&mut self, put: &Put) -> Outcome {
-        let previous = self.history.latest(&put.key).cloned();
-        let had = previous.as_ref();
-        let value = put.value.clone();
-        let value = value.or_else(|| Some(had?.value.clone())).unwrap_or_default();
+        let before = self.history.put(&put.key, put.value.clone(), put.lease);
+        let had = before.as_deref().and_then(Change::entry);
         let held = had.map_or(LeaseId::NONE, |had| had.lease);
-        let lease = put.lease.unwrap_or(held);
-        self.history.put(put.key.clone(), value, lease);
-        self.leases.move_key(&put.key, held, lease);
-        let previous = previous.filter(|_| put.previous == Previous::Wanted);
+        self.leases.move_key(&put.key, held, put.lease.unwrap_or(held));
+        let previous = had.filter(|_| put.previous == Previous::Wanted).cloned();
         Outcome::Put { revision: self.history.newest(), previous }
     }
 
     fn delete(&mut self, delete: &Delete) -> Outcome {
         let mut previous: Vec<KeyValue> = self.history.entries(&delete.span).cloned().collect();
         for entry in &previous {
-            self.history.delete(entry.key.clone());
+            self.history.delete(&entry.key);
             self.leases.move_key(&entry.key, entry.lease, LeaseId::NONE);
         }
         let deleted = number(previous.len());
@@ -269,6 +343,25 @@ impl Store {
         (present.keys, present.bytes)
     }
 
+    /// Returns the approximate memory that all versions and leases need, which is etcd's `dbSize`.
+    pub(crate) fn db_bytes(&self) -> u64 {
+        self.history.retained() + self.leases.len() * LEASE_BYTES
+    }
+
+    pub(crate) fn attributes(&self) -> &Attributes {
+        &self.attributes
+    }
+
+    /// Removes all attributes, for a copy of the store that starts a new cluster.
+    pub(crate) fn clear_attributes(&mut self) {
+        self.attributes = Attributes::default();
+    }
+
+    /// Returns whether a `NOSPACE` alarm is active.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.attributes.under(NO_SPACE).next().is_some()
+    }
+
     pub(crate) fn lease(&self, id: LeaseId) -> Option<&Lease> {
         self.leases.get(id)
     }
@@ -281,20 +374,20 @@ impl Store {
         self.leases.iter()
     }
 
-    /// Returns the changes of each revision from `from` on, in order.
-    pub(crate) fn changes(
-        &self,
-        from: Revision,
-    ) -> Result<impl Iterator<Item = (Revision, &Arc<[Change]>)>, Refusal> {
-        if from < self.history.trimmed() {
-            return Err(Refusal::Trimmed(self.history.trimmed()));
-        }
-        Ok(self.history.changes(from))
+    /// Returns the changes of each readable revision from `from` on, in order.
+    pub(crate) fn changes(&self, from: Revision) -> impl Iterator<Item = &[Arc<Change>]> {
+        self.history.changes(from)
     }
 
-    /// Returns a key's entry just before `revision`, unless that state is compacted.
-    pub(crate) fn before(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
-        self.history.before(key, revision)
+    /// Returns the changes of the latest revision.
+    pub(crate) fn latest_changes(&self) -> &[Arc<Change>] {
+        self.history.changes_at(self.revision())
+    }
+
+    /// Returns the put that a change replaced, unless that state is compacted.
+    pub(crate) fn replaced_by(&self, change: &Change) -> Option<&Arc<Change>> {
+        let before = self.history.before(change.key(), change.revision());
+        before.filter(|before| before.entry().is_some())
     }
 
     /// Returns a hash that is equal for equal states.
@@ -302,6 +395,7 @@ impl Store {
         let newest = self.leases.newest().0.cast_signed();
         let numbers = [self.revision().0, self.trimmed().0, newest].map(i64::to_le_bytes).concat();
         let keys = digest::combine([self.history.present().digest, digest::entry(&numbers, &[])]);
-        digest::combine([keys, self.leases.digest()])
+        let digest = digest::combine([keys, self.leases.digest()]);
+        self.attributes.digest().map_or(digest, |more| digest::combine([digest, more]))
     }
 }

@@ -19,11 +19,13 @@ use crate::messages::{
     HashKvResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequestUnion, WatchResponse,
 };
+use crate::options::Options;
 use crate::replica::Replica;
 
 #[path = "../tests/ports/mod.rs"]
 mod ports;
 mod released_data;
+mod semantics;
 
 use ports::free_ports;
 
@@ -39,6 +41,10 @@ struct Core {
 
 impl Core {
     async fn start(running: u16) -> Self {
+        Self::start_with(running, &Options::default()).await
+    }
+
+    async fn start_with(running: u16, options: &Options) -> Self {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(MEMBERS));
         let home = dir.path().join("core");
         layout::init(&home, MEMBERS, port).unwrap();
@@ -46,7 +52,9 @@ impl Core {
         for id in 1..=running {
             let layout = Layout::load(&home.join(id.to_string())).unwrap();
             let allowance = Allowance::of(1024, crate::server::CONNECTIONS_MAX);
-            replicas.push(Replica::start(layout, &[Carrier::default()], allowance).await.unwrap());
+            let carriers = [Carrier::default()];
+            let started = Replica::start_with(layout, &carriers, allowance, options.clone());
+            replicas.push(started.await.unwrap());
         }
         Self { port, replicas, _dir: dir }
     }

@@ -1,20 +1,19 @@
-//! The supported methods of the `Cluster` and `Maintenance` services: member list, status, alarms,
-//! state hash and leadership transfer.
+//! The supported methods of the `Cluster` and `Maintenance` services: member list, status, state
+//! hash and leadership transfer.
 
-use paxos::{Ballot, DiskSpace, ReplicaId};
+use paxos::{Ballot, ReplicaId};
 use tonic::Status;
 
-use crate::api::fault;
 use crate::api::messages::{
-    AlarmMember, AlarmRequest, AlarmResponse, HashKvRequest, HashKvResponse, Member as WireMember,
-    MemberListRequest, MemberListResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
-    StatusResponse,
+    DowngradeInfo, HashKvRequest, HashKvResponse, Member as WireMember, MemberListRequest,
+    MemberListResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
+use crate::api::{alarms, fault};
 use crate::member::Member;
 use crate::store::entry::Revision;
 
 /// The etcd API version that is reported to clients, which check it for compatibility.
-pub(crate) const ETCD_VERSION: &str = "3.4.0";
+pub(crate) const ETCD_VERSION: &str = "3.6.0";
 
 pub(crate) async fn members(
     member: Member,
@@ -43,8 +42,9 @@ pub(crate) async fn status(
 ) -> Result<StatusResponse, Status> {
     let (summary, status) = (*member.summary.borrow(), member.node.status());
     let leader = member.leader();
-    let bytes = i64::try_from(summary.bytes).unwrap_or(i64::MAX);
-    let no_leader = fault::no_leader().message().to_owned();
+    let bytes = i64::try_from(summary.db_bytes).unwrap_or(i64::MAX);
+    let no_leader = leader.is_none().then(|| fault::no_leader().message().to_owned());
+    let errors = no_leader.into_iter().chain(alarms::descriptions(&member).await?).collect();
     let header = member.header(summary.revision);
     let membership = member.node.membership();
     Ok(StatusResponse {
@@ -55,26 +55,14 @@ pub(crate) async fn status(
         raft_index: status.replica.committed.number().max(summary.applied.number()),
         raft_term: header.raft_term,
         raft_applied_index: summary.applied.number(),
-        errors: if leader.is_none() { vec![no_leader] } else { Vec::new() },
+        errors,
         db_size_in_use: bytes,
         is_learner: membership.voter_index(member.layout.replica).is_none(),
+        storage_version: ETCD_VERSION.to_owned(),
+        // Alerts divide by the quota, so its absence is the largest number and not zero.
+        db_size_quota: member.options.quota().map_or(i64::MAX, u64::cast_signed),
+        downgrade_info: Some(DowngradeInfo::default()),
     })
-}
-
-/// Reports a `NOSPACE` alarm while this member's disk is full. Clients cannot raise or clear
-/// alarms.
-pub(crate) async fn alarms(member: Member, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-    const GET: i32 = 0;
-    const NO_SPACE: i32 = 1;
-    if request.action != GET {
-        return Err(Status::unimplemented(
-            "alarms cannot be raised or cleared: they end when their cause does",
-        ));
-    }
-    let full = member.node.status().room == DiskSpace::Full;
-    let alarm = AlarmMember { member_id: member.layout.replica.number().into(), alarm: NO_SPACE };
-    let alarms = full.then_some(alarm).into_iter().collect();
-    Ok(AlarmResponse { header: Some(member.header_now()), alarms })
 }
 
 /// Returns the state digest folded to 32 bits. Only the latest revision has one.

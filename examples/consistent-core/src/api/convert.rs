@@ -1,11 +1,17 @@
 //! Conversions between etcd's messages and the store's types.
 //!
-//! As in etcd, the header of a response inside a transaction carries only the revision.
+//! Requests are validated in the order in which etcd does it, so that one with several faults gets
+//! the same error. As in etcd, the header of a response inside a transaction carries only the
+//! revision.
 
+use bytes::Bytes;
 use tonic::Status;
 
 use crate::api::fault;
 use crate::api::messages::{self as wire, Request, Response, ResponseHeader, TargetUnion};
+use crate::hub::Event;
+use crate::options::Options;
+use crate::store::Refusal;
 use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
 use crate::store::range::{By, Direction, Range, Sort, Wanted, Within};
 use crate::store::span::Span;
@@ -13,11 +19,21 @@ use crate::store::txn::{
     Condition, Delete, Op, Operand, Outcome, Previous, Put, Relation, Txn, TxnResult,
 };
 
-pub(crate) fn previous(wanted: bool) -> Previous {
+fn previous(wanted: bool) -> Previous {
     if wanted { Previous::Wanted } else { Previous::Unwanted }
 }
 
-pub(crate) fn range(request: wire::RangeRequest) -> Range {
+fn key(key: Bytes) -> Result<Bytes, Status> {
+    if key.is_empty() { Err(fault::no_key()) } else { Ok(key) }
+}
+
+pub(crate) fn range(request: wire::RangeRequest, options: &Options) -> Result<Range, Status> {
+    let span = Span::new(key(request.key)?, request.range_end);
+    let is_defined =
+        (0..=2).contains(&request.sort_order) && (0..=4).contains(&request.sort_target);
+    if options.strict_validation && !is_defined {
+        return Err(fault::invalid_sort());
+    }
     let by = match request.sort_target {
         1 => By::Version,
         2 => By::Created,
@@ -26,14 +42,13 @@ pub(crate) fn range(request: wire::RangeRequest) -> Range {
         _ => By::Key,
     };
     let direction = match request.sort_order {
-        1 => Some(Direction::Rising),
         2 => Some(Direction::Falling),
         // Entries are already in key order.
         _ => (by != By::Key).then_some(Direction::Rising),
     };
     let within = |min, max| Within { min: Revision(min), max: Revision(max) };
-    Range {
-        span: Span::new(request.key, request.range_end),
+    Ok(Range {
+        span,
         at: (request.revision > 0).then_some(Revision(request.revision)),
         limit: usize::try_from(request.limit).ok().filter(|limit| *limit > 0),
         sort: direction.map(|direction| Sort { by, direction }),
@@ -44,10 +59,11 @@ pub(crate) fn range(request: wire::RangeRequest) -> Range {
         },
         created: within(request.min_create_revision, request.max_create_revision),
         modified: within(request.min_mod_revision, request.max_mod_revision),
-    }
+    })
 }
 
 pub(crate) fn put(request: wire::PutRequest) -> Result<Put, Status> {
+    let key = key(request.key)?;
     if request.ignore_value && !request.value.is_empty() {
         return Err(fault::value_provided());
     }
@@ -55,61 +71,77 @@ pub(crate) fn put(request: wire::PutRequest) -> Result<Put, Status> {
         return Err(fault::lease_provided());
     }
     Ok(Put {
-        key: request.key,
+        key,
         value: (!request.ignore_value).then_some(request.value),
         lease: (!request.ignore_lease).then_some(LeaseId(request.lease)),
         previous: previous(request.prev_kv),
     })
 }
 
-pub(crate) fn delete(request: wire::DeleteRangeRequest) -> Delete {
-    Delete { span: Span::new(request.key, request.range_end), previous: previous(request.prev_kv) }
+pub(crate) fn delete(request: wire::DeleteRangeRequest) -> Result<Delete, Status> {
+    let span = Span::new(key(request.key)?, request.range_end);
+    Ok(Delete { span, previous: previous(request.prev_kv) })
 }
 
-pub(crate) fn txn(request: wire::TxnRequest) -> Result<Txn, Status> {
-    let ops = |ops: Vec<wire::RequestOp>| ops.into_iter().map(op).collect::<Result<_, _>>();
+pub(crate) fn txn(request: wire::TxnRequest, options: &Options) -> Result<Txn, Status> {
+    let txn = nested(request, options.max_txn_ops, options)?;
+    txn.check().map_err(|_| fault::duplicate_key())?;
+    Ok(txn)
+}
+
+/// Converts a transaction with at most `width_max` comparisons, or operations in one branch. Nested
+/// transactions get the width that it leaves.
+fn nested(request: wire::TxnRequest, width_max: usize, options: &Options) -> Result<Txn, Status> {
+    let width = request.compare.len().max(request.success.len()).max(request.failure.len());
+    let left = width_max.checked_sub(width).ok_or_else(fault::too_many_ops)?;
+    let op = |op: wire::RequestOp| match op.request {
+        Some(Request::RequestRange(request)) => range(request, options).map(Op::Range),
+        Some(Request::RequestPut(request)) => put(request).map(Op::Put),
+        Some(Request::RequestDeleteRange(request)) => delete(request).map(Op::Delete),
+        Some(Request::RequestTxn(request)) => nested(request, left, options).map(Op::Txn),
+        None => Err(fault::refused(Refusal::NoSuchKey)),
+    };
     Ok(Txn {
         conditions: request.compare.into_iter().map(condition).collect::<Result<_, _>>()?,
-        then: ops(request.success)?,
-        otherwise: ops(request.failure)?,
+        then: request.success.into_iter().map(op).collect::<Result<_, _>>()?,
+        otherwise: request.failure.into_iter().map(op).collect::<Result<_, _>>()?,
     })
 }
 
-fn op(op: wire::RequestOp) -> Result<Op, Status> {
-    Ok(match op.request {
-        Some(Request::RequestRange(request)) => Op::Range(range(request)),
-        Some(Request::RequestPut(request)) => Op::Put(put(request)?),
-        Some(Request::RequestDeleteRange(request)) => Op::Delete(delete(request)),
-        Some(Request::RequestTxn(request)) => Op::Txn(txn(request)?),
-        None => return Err(Status::invalid_argument("etcdserver: key not found")),
-    })
-}
-
+/// Converts a comparison. As in etcd, `target` selects the field, and an operand that is missing or
+/// is for another field counts as zero.
 fn condition(compare: wire::Compare) -> Result<Condition, Status> {
+    let span = Span::new(key(compare.key)?, compare.range_end);
+    let operand = match (compare.target, compare.target_union) {
+        (0, Some(TargetUnion::Version(version))) => Some(Operand::Version(version)),
+        (0, _) => Some(Operand::Version(0)),
+        (1, Some(TargetUnion::CreateRevision(at))) => Some(Operand::Created(Revision(at))),
+        (1, _) => Some(Operand::Created(Revision::default())),
+        (2, Some(TargetUnion::ModRevision(at))) => Some(Operand::Modified(Revision(at))),
+        (2, _) => Some(Operand::Modified(Revision::default())),
+        (3, Some(TargetUnion::Value(value))) => Some(Operand::Value(value)),
+        (3, _) => Some(Operand::Value(Bytes::new())),
+        (4, Some(TargetUnion::Lease(lease))) => Some(Operand::Lease(LeaseId(lease))),
+        (4, _) => Some(Operand::Lease(LeaseId::NONE)),
+        _ => None,
+    };
     let relation = match compare.result {
-        0 => Relation::Equal,
-        1 => Relation::Greater,
-        2 => Relation::Less,
-        3 => Relation::NotEqual,
-        other => {
-            let text = format!("etcdserver: unknown comparison result {other}");
-            return Err(Status::invalid_argument(text));
-        }
+        0 => Some(Relation::Equal),
+        1 => Some(Relation::Greater),
+        2 => Some(Relation::Less),
+        3 => Some(Relation::NotEqual),
+        _ => None,
     };
-    // A client may omit an operand that is zero.
-    let operand = match (compare.target_union, compare.target) {
-        (Some(TargetUnion::Version(version)), _) => Operand::Version(version),
-        (Some(TargetUnion::CreateRevision(at)), _) => Operand::Created(Revision(at)),
-        (Some(TargetUnion::ModRevision(at)), _) => Operand::Modified(Revision(at)),
-        (Some(TargetUnion::Value(value)), _) => Operand::Value(value),
-        (Some(TargetUnion::Lease(lease)), _) => Operand::Lease(LeaseId(lease)),
-        (None, 1) => Operand::Created(Revision::default()),
-        (None, 2) => Operand::Modified(Revision::default()),
-        (None, 3) => Operand::Value(bytes::Bytes::new()),
-        (None, 4) => Operand::Lease(LeaseId::NONE),
-        (None, _) => Operand::Version(0),
+    let (relation, operand) = match (relation, operand) {
+        (Some(relation), Some(operand)) => (relation, operand),
+        // In etcd an undefined target compares as equal, and an undefined relation holds, except
+        // for the value of a missing key. Versions express this: they are positive, or else zero
+        // for a missing key.
+        (None, Some(Operand::Value(_))) => (Relation::Greater, Operand::Version(0)),
+        (None | Some(Relation::Equal), _) => (Relation::Greater, Operand::Version(-1)),
+        (Some(_), None) => (Relation::Less, Operand::Version(0)),
     };
-    Ok(Condition { span: Span::new(compare.key, compare.range_end), relation, operand })
+    Ok(Condition { span, relation, operand })
 }
 
 impl From<KeyValue> for wire::KeyValue {
@@ -125,15 +157,16 @@ impl From<KeyValue> for wire::KeyValue {
     }
 }
 
-impl From<crate::machine::Event> for wire::Event {
-    fn from(event: crate::machine::Event) -> Self {
-        let (r#type, kv) = match event.change {
+impl From<&Event> for wire::Event {
+    fn from(event: &Event) -> Self {
+        let (r#type, kv) = match Change::clone(&event.change) {
             Change::Put(entry) => (0, entry.into()),
             Change::Delete { key, at } => {
                 (1, wire::KeyValue { key, mod_revision: at.0, ..wire::KeyValue::default() })
             }
         };
-        Self { r#type, kv: Some(kv), prev_kv: event.previous.map(Into::into) }
+        let previous = event.previous.as_deref().and_then(Change::entry);
+        Self { r#type, kv: Some(kv), prev_kv: previous.cloned().map(Into::into) }
     }
 }
 

@@ -3,11 +3,11 @@
 //! On `Unavailable`, a client retries a read, but retries a write only if it was never sent. That
 //! code is therefore safe for a write whose outcome is unknown.
 
-use paxos::{ClientError, Rejection, TransferError, Uncertainty};
+use paxos::{ClientError, RaiseError, Rejection, TransferError, Uncertainty};
 use tonic::{Code, Status};
 
+use crate::hub::Rejected;
 use crate::store::Refusal;
-use crate::store::txn::Malformed;
 
 pub(crate) fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
@@ -32,12 +32,40 @@ pub(crate) fn lease_provided() -> Status {
     Status::invalid_argument("etcdserver: lease is provided")
 }
 
-pub(crate) fn malformed(why: Malformed) -> Status {
-    Status::invalid_argument(match why {
-        Malformed::NoKey => "etcdserver: key is not provided",
-        Malformed::TooManyOps => "etcdserver: too many operations in txn request",
-        Malformed::DuplicateKey => "etcdserver: duplicate key given in txn request",
-    })
+pub(crate) fn no_key() -> Status {
+    Status::invalid_argument("etcdserver: key is not provided")
+}
+
+pub(crate) fn too_many_ops() -> Status {
+    Status::invalid_argument("etcdserver: too many operations in txn request")
+}
+
+pub(crate) fn duplicate_key() -> Status {
+    Status::invalid_argument("etcdserver: duplicate key given in txn request")
+}
+
+pub(crate) fn invalid_sort() -> Status {
+    Status::invalid_argument("etcdserver: invalid sort option")
+}
+
+pub(crate) fn too_large() -> Status {
+    Status::invalid_argument("etcdserver: request is too large")
+}
+
+/// Returns the error of etcd's gRPC library for a message over the limit.
+pub(crate) fn message_too_large(bytes: usize, bytes_max: usize) -> Status {
+    let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
+    Status::resource_exhausted(text)
+}
+
+/// Returns the `cancel_reason` for a watch that was not created.
+pub(crate) fn watch_rejected(why: Rejected) -> &'static str {
+    match why {
+        Rejected::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream",
+        Rejected::TooMany => "etcdserver: too many watches on one stream",
+        Rejected::EmptyRange => "mvcc: watcher range is empty",
+        Rejected::NegativeRevision => "etcdserver: mvcc: required revision has been compacted",
+    }
 }
 
 pub(crate) fn refused(why: Refusal) -> Status {
@@ -51,7 +79,8 @@ pub(crate) fn refused(why: Refusal) -> Status {
         Refusal::NoSuchKey => (Code::InvalidArgument, "etcdserver: key not found"),
         Refusal::NoSuchLease => (Code::NotFound, "etcdserver: requested lease not found"),
         Refusal::LeaseExists => (Code::FailedPrecondition, "etcdserver: lease already exists"),
-        Refusal::AnswerTooLarge => (Code::InvalidArgument, "etcdserver: request is too large"),
+        Refusal::AnswerTooLarge => return too_large(),
+        Refusal::NoSpace => (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
         Refusal::TtlTooLarge => (Code::OutOfRange, "etcdserver: too large lease TTL"),
     };
     Status::new(code, text)
@@ -69,12 +98,8 @@ pub(crate) fn client_error(error: ClientError) -> Status {
             Rejection::Superseded => Status::unavailable("etcdserver: leader changed"),
             Rejection::Stopped => Status::unavailable("etcdserver: server stopped"),
             Rejection::Busy => Status::resource_exhausted("etcdserver: too many requests"),
-            Rejection::StorageFull => {
-                Status::resource_exhausted("etcdserver: mvcc: database space exceeded")
-            }
-            Rejection::TooLarge { .. } => {
-                Status::invalid_argument("etcdserver: request is too large")
-            }
+            Rejection::StorageFull => refused(Refusal::NoSpace),
+            Rejection::TooLarge { .. } => too_large(),
             other => Status::unavailable(format!("etcdserver: {other}")),
         },
         ClientError::Unknown(Uncertainty::Timeout) => timed_out(),
@@ -82,6 +107,14 @@ pub(crate) fn client_error(error: ClientError) -> Status {
             Status::unavailable("etcdserver: server stopped")
         }
         other => Status::unavailable(format!("etcdserver: {other}")),
+    }
+}
+
+/// Returns the error for a command that some member may not know.
+pub(crate) fn raise_error(error: RaiseError) -> Status {
+    match error {
+        RaiseError::Client(error) => client_error(error),
+        other => Status::failed_precondition(format!("etcdserver: {other}")),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The `Lease` service.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use futures::stream::{BoxStream, StreamExt};
 use tonic::{Code, Status, Streaming};
@@ -101,7 +101,7 @@ pub(crate) async fn time_to_live(
         return Ok(LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..nothing });
     };
     let remaining = member.clocks.remaining(id).unwrap_or_default();
-    let keys = if request.keys { lease.keys.into_iter().collect() } else { Vec::new() };
+    let keys = if request.keys { lease.keys.iter().cloned().collect() } else { Vec::new() };
     let ttl = i64::try_from(remaining.as_secs()).unwrap_or(i64::MAX);
     Ok(LeaseTimeToLiveResponse { header, id: id.0, ttl, granted_ttl: lease.ttl, keys })
 }
@@ -111,7 +111,10 @@ pub(crate) async fn list(
     LeaseLeasesRequest {}: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Status> {
     match member.ask(Freshness::Linearizable, Query::Leases).await? {
-        Answer::Leases(ids) => {
+        Answer::Leases(mut ids) => {
+            // As in etcd, the lease that expires first comes first.
+            let now = Instant::now();
+            ids.sort_by_cached_key(|id| Some(member.clocks.remaining(*id)? + now.elapsed()));
             let leases = ids.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
             Ok(LeaseLeasesResponse { header: Some(member.header_now()), leases })
         }

@@ -439,6 +439,18 @@ pub(crate) struct StatusResponse {
     pub(crate) db_size_in_use: i64,
     #[prost(bool, tag = "10")]
     pub(crate) is_learner: bool,
+    #[prost(string, tag = "11")]
+    pub(crate) storage_version: String,
+    #[prost(int64, tag = "12")]
+    pub(crate) db_size_quota: i64,
+    #[prost(message, optional, tag = "13")]
+    pub(crate) downgrade_info: Option<DowngradeInfo>,
+}
+
+#[derive(Clone, Copy, Message, PartialEq)]
+pub(crate) struct DowngradeInfo {
+    #[prost(bool, tag = "1")]
+    pub(crate) enabled: bool,
 }
 
 #[derive(Clone, Copy, Message, PartialEq)]

@@ -62,6 +62,11 @@ impl Change {
         }
     }
 
+    /// Returns the size of the key and the value.
+    pub(crate) fn len(&self) -> usize {
+        self.key().len() + self.entry().map_or(0, |entry| entry.value.len())
+    }
+
     /// Returns the key's entry after this change.
     pub(crate) fn entry(&self) -> Option<&KeyValue> {
         match self {

@@ -10,29 +10,32 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rpds::RedBlackTreeMapSync;
 
 use crate::digest;
 use crate::store::Refusal;
+use crate::store::changelog::Changelog;
 use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
+use crate::store::index::Index;
 use crate::store::range::{Range, RangeResult};
 use crate::store::span::Span;
 
-/// The retained changes of one key, oldest first.
-type Versions = Vec<Change>;
+/// Approximate memory that a version needs besides its key and value.
+pub(super) const VERSION_OVERHEAD: u64 = 192;
 
 #[derive(Clone, Debug)]
 pub(crate) struct History {
-    keys: RedBlackTreeMapSync<Bytes, Versions>,
-    log: RedBlackTreeMapSync<Revision, Arc<[Change]>>,
+    keys: Index,
+    log: Changelog,
     /// The changes of the transaction in progress.
-    pending: Vec<Change>,
+    pending: Vec<Arc<Change>>,
     revision: Revision,
     /// The oldest readable revision.
     trimmed: Revision,
-    /// Revisions before this one have been freed.
+    /// The last compaction that has been freed completely.
     swept: Revision,
     present: Totals,
+    /// The size of all versions that have not been freed.
+    retained: u64,
 }
 
 /// Totals over the keys that currently exist.
@@ -56,13 +59,14 @@ impl History {
     /// state at that revision.
     pub(crate) fn starting_at(trimmed: Revision) -> Self {
         Self {
-            keys: RedBlackTreeMapSync::new_sync(),
-            log: RedBlackTreeMapSync::new_sync(),
+            keys: Index::default(),
+            log: Changelog::default(),
             pending: Vec::new(),
             revision: trimmed.max(Revision::FIRST),
             trimmed,
             swept: trimmed,
             present: Totals::default(),
+            retained: 0,
         }
     }
 
@@ -85,19 +89,19 @@ impl History {
         self.present
     }
 
+    /// Returns the size of all versions that have not been freed, with their overhead.
+    pub(crate) fn retained(&self) -> u64 {
+        self.retained
+    }
+
     /// Returns a key's current entry, including changes of the transaction in progress.
     pub(crate) fn latest(&self, key: &[u8]) -> Option<&KeyValue> {
-        self.keys.get(key)?.last()?.entry()
+        self.keys.get(key)?.changes.back()?.entry()
     }
 
     /// Returns the current entries in a span, including changes of the transaction in progress.
     pub(crate) fn entries(&self, span: &Span) -> impl Iterator<Item = &KeyValue> {
-        self.entries_at(span, self.revision.next())
-    }
-
-    fn entries_at(&self, span: &Span, at: Revision) -> impl Iterator<Item = &KeyValue> {
-        let within = self.keys.range::<[u8], _>(span.bounds());
-        within.filter_map(move |(_, versions)| version_at(versions, at))
+        self.keys.entries(span.bounds(), self.revision.next())
     }
 
     /// Checks that a revision is neither compacted nor in the future.
@@ -113,45 +117,76 @@ impl History {
     pub(crate) fn range(&self, range: &Range) -> RangeResult {
         let now = self.newest();
         let at = range.at.unwrap_or(now);
-        RangeResult::choose(range, now, self.entries_at(&range.span, at))
+        let bounds = range.span.bounds();
+        RangeResult::choose(range, now, self.keys.entries(bounds, at), || {
+            self.keys.count(bounds, at)
+        })
     }
 
-    /// Sets a key in the transaction in progress.
-    pub(crate) fn put(&mut self, key: Bytes, value: Bytes, lease: LeaseId) {
+    /// Sets a key in the transaction in progress. `None` keeps the current value or lease. Returns
+    /// the key's previous change.
+    pub(crate) fn put(
+        &mut self,
+        key: &Bytes,
+        value: Option<Bytes>,
+        lease: Option<LeaseId>,
+    ) -> Option<Arc<Change>> {
         let modified = self.revision.next();
-        let before = self.latest(&key);
-        let (created, version) =
-            before.map_or((modified, 1), |before| (before.created, before.version + 1));
-        self.push(Change::Put(KeyValue { key, value, created, modified, version, lease }));
+        self.push(key, |key, before| {
+            Change::Put(KeyValue {
+                key,
+                value: value.or_else(|| Some(before?.value.clone())).unwrap_or_default(),
+                created: before.map_or(modified, |before| before.created),
+                modified,
+                version: before.map_or(0, |before| before.version) + 1,
+                lease: lease.or_else(|| Some(before?.lease)).unwrap_or(LeaseId::NONE),
+            })
+        })
     }
 
     /// Deletes an existing key in the transaction in progress.
-    pub(crate) fn delete(&mut self, key: Bytes) {
-        self.push(Change::Delete { key, at: self.revision.next() });
+    pub(crate) fn delete(&mut self, key: &Bytes) {
+        let at = self.revision.next();
+        self.push(key, |key, _| Change::Delete { key, at });
     }
 
-    fn push(&mut self, change: Change) {
-        if let Some(before) = self.latest(change.key()) {
-            let sum = Totals::of(before);
-            self.present = self.present.without(sum);
-        }
-        if let Some(entry) = change.entry() {
-            self.present = self.present.with(Totals::of(entry));
-        }
-        if let Some(versions) = self.keys.get_mut(change.key()) {
-            versions.push(change.clone());
-        } else {
-            self.keys.insert_mut(change.key().clone(), vec![change.clone()]);
-        }
+    /// Appends the change that `make` builds from the current entry, and returns the previous
+    /// change. `make` gets the index's copy of the key, which all versions share.
+    fn push(
+        &mut self,
+        key: &Bytes,
+        make: impl FnOnce(Bytes, Option<&KeyValue>) -> Change,
+    ) -> Option<Arc<Change>> {
+        let (before, change) = self.keys.update(key, |versions| {
+            let before = versions.changes.back().cloned();
+            let entry = before.as_deref().and_then(Change::entry);
+            let change = Arc::new(make(versions.key.clone(), entry));
+            versions.changes.push_back(Arc::clone(&change));
+            (before, change)
+        });
+        self.present = self.present.without(before.as_deref()).with(Some(&change));
+        self.retained += size(&change);
         self.pending.push(change);
+        before
+    }
+
+    /// Takes back the last change of the transaction in progress, and returns it.
+    pub(crate) fn undo(&mut self) -> Option<Arc<Change>> {
+        let change = self.pending.pop()?;
+        let before = self.keys.update(change.key(), |versions| {
+            versions.changes.pop_back();
+            versions.changes.back().cloned()
+        });
+        self.present = self.present.without(Some(&change)).with(before.as_deref());
+        self.retained -= size(&change);
+        Some(change)
     }
 
     /// Finishes the transaction, creating a revision if it changed anything.
     pub(crate) fn finish(&mut self) -> Revision {
         if !self.pending.is_empty() {
             self.revision = self.revision.next();
-            let changes = std::mem::take(&mut self.pending);
-            self.log.insert_mut(self.revision, changes.into());
+            self.log.push(self.pending.drain(..));
         }
         self.revision
     }
@@ -166,102 +201,116 @@ impl History {
         Ok(())
     }
 
+    /// Returns whether some compacted changes have not been freed yet.
+    pub(crate) fn has_garbage(&self) -> bool {
+        self.swept < self.trimmed
+    }
+
     /// Frees about `changes_max` compacted changes, so that compacting a long history causes no
     /// pause.
     pub(crate) fn sweep(&mut self, changes_max: usize) {
         let mut left = changes_max;
-        while self.swept < self.trimmed && left > 0 {
-            let changes = self.log.get(&self.swept).cloned();
-            for change in changes.iter().flat_map(|changes| changes.iter()) {
-                self.sweep_key(change.key());
-                left = left.saturating_sub(1);
+        while left > 0 && self.has_garbage() {
+            let mut changes = self.log.pop(self.trimmed, left);
+            if changes.is_empty() {
+                // The changes of the oldest readable revision stay, but the versions that they
+                // replaced can go.
+                changes = self.log.at(self.trimmed).to_vec();
+                self.swept = self.trimmed;
             }
-            self.log.remove_mut(&self.swept);
-            self.swept = self.swept.next();
+            left = left.saturating_sub(changes.len());
+            changes.iter().for_each(|change| self.sweep_key(change.key()));
         }
     }
 
     fn sweep_key(&mut self, key: &Bytes) {
         let trimmed = self.trimmed;
-        let Some(versions) = self.keys.get_mut(key) else { return };
-        let known = versions.partition_point(|change| change.revision() <= trimmed);
-        // The last of these is the key's state at the oldest readable revision. Keep it unless it
-        // is a delete.
-        let base = known.saturating_sub(1);
-        let needless = versions
-            .get(base)
-            .is_some_and(|base| base.revision() <= trimmed && base.entry().is_none());
-        versions.drain(..base + usize::from(needless));
-        if versions.is_empty() {
-            self.keys.remove_mut(key);
-        }
+        self.retained -= self.keys.update(key, |versions| {
+            let changes = &mut versions.changes;
+            let known = changes.partition_point(|change| change.revision() <= trimmed);
+            // The last of these is the key's state at the oldest readable revision. Keep it unless
+            // it is a delete.
+            let exists = known > 0 && changes[known - 1].entry().is_some();
+            let freed = changes.drain(..known - usize::from(exists));
+            let freed: u64 = freed.map(|change| size(&change)).sum();
+            if changes.capacity() > 4 * changes.len() {
+                changes.shrink_to(2 * changes.len());
+            }
+            freed
+        });
     }
 
-    /// Returns the number of revisions not yet freed.
+    /// Returns the number of changes not yet freed.
     #[cfg(test)]
     pub(crate) fn kept(&self) -> usize {
-        self.log.size()
+        self.log.len()
     }
 
-    /// Returns the changes of each revision from `from` on, in order.
-    pub(crate) fn changes(
-        &self,
-        from: Revision,
-    ) -> impl Iterator<Item = (Revision, &Arc<[Change]>)> {
-        let from = from.max(self.trimmed);
-        self.log.range(from..).map(|(revision, changes)| (*revision, changes))
+    /// Returns the changes of each readable revision from `from` on, in order.
+    pub(crate) fn changes(&self, from: Revision) -> impl Iterator<Item = &[Arc<Change>]> {
+        self.log.since(from.max(self.trimmed))
     }
 
-    /// Returns a key's entry just before `revision`, unless that state is compacted.
-    pub(crate) fn before(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
+    /// Returns the changes of one readable revision.
+    pub(crate) fn changes_at(&self, revision: Revision) -> &[Arc<Change>] {
+        self.log.at(revision)
+    }
+
+    /// Returns a key's last change before `revision`, unless that state is compacted.
+    pub(crate) fn before(&self, key: &[u8], revision: Revision) -> Option<&Arc<Change>> {
         let before = Revision(revision.0 - 1);
         if before < self.trimmed {
             return None;
         }
-        version_at(self.keys.get(key)?, before)
+        self.keys.get(key)?.change_at(before)
     }
 
     /// Returns the first entry after `key` in the state at the oldest readable revision.
     pub(crate) fn base_after(&self, key: &[u8]) -> Option<&KeyValue> {
-        let after = self.keys.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
-        after.into_iter().find_map(|(_, versions)| version_at(versions, self.trimmed))
+        self.keys.entries((Bound::Excluded(key), Bound::Unbounded), self.trimmed).next()
     }
 
     /// Restores one entry of the state at the oldest readable revision.
     pub(crate) fn restore_entry(&mut self, entry: KeyValue) {
-        self.present = self.present.with(Totals::of(&entry));
-        self.keys.insert_mut(entry.key.clone(), vec![Change::Put(entry)]);
+        self.push(&entry.key.clone(), |_, _| Change::Put(entry));
+        self.pending.clear();
     }
 
-    /// Restores the changes of one revision. Returns false if it is not the next revision.
+    /// Restores the changes of one revision, which must have some. Returns false if it is not the
+    /// next revision.
     pub(crate) fn restore_revision(&mut self, revision: Revision, changes: Vec<Change>) -> bool {
         if revision == self.trimmed {
             // The restored entries already include these changes.
-            self.log.insert_mut(revision, changes.into());
+            self.log.push(changes.into_iter().map(Arc::new));
             return true;
         }
         for change in changes {
-            self.push(change);
+            self.push(&change.key().clone(), |key, _| match change {
+                Change::Put(entry) => Change::Put(KeyValue { key, ..entry }),
+                Change::Delete { at, .. } => Change::Delete { key, at },
+            });
         }
         self.finish() == revision
     }
 }
 
-fn version_at(versions: &Versions, at: Revision) -> Option<&KeyValue> {
-    let known = versions.partition_point(|change| change.revision() <= at);
-    versions[..known].last()?.entry()
+fn size(change: &Change) -> u64 {
+    change.len() as u64 + VERSION_OVERHEAD
 }
 
 impl Totals {
-    fn of(entry: &KeyValue) -> Self {
+    /// Returns the totals of the entry that a change leaves, if any.
+    fn of(change: Option<&Change>) -> Self {
+        let Some(entry) = change.and_then(Change::entry) else { return Self::default() };
         let numbers = [entry.created.0, entry.modified.0, entry.version, entry.lease.0];
-        let numbers = numbers.map(i64::to_le_bytes).concat();
-        let parts = [digest::entry(&entry.key, &entry.value), digest::entry(&numbers, &[])];
-        let bytes = (entry.key.len() + entry.value.len()) as u64;
-        Self { keys: 1, bytes, digest: digest::combine(parts) }
+        let numbers = numbers.map(i64::to_le_bytes);
+        let numbers = digest::entry(numbers.as_flattened(), &[]);
+        let digest = digest::combine([digest::entry(&entry.key, &entry.value), numbers]);
+        Self { keys: 1, bytes: (entry.key.len() + entry.value.len()) as u64, digest }
     }
 
-    fn with(self, more: Self) -> Self {
+    fn with(self, change: Option<&Change>) -> Self {
+        let more = Self::of(change);
         Self {
             keys: self.keys + more.keys,
             bytes: self.bytes + more.bytes,
@@ -269,7 +318,8 @@ impl Totals {
         }
     }
 
-    fn without(self, less: Self) -> Self {
+    fn without(self, change: Option<&Change>) -> Self {
+        let less = Self::of(change);
         Self {
             keys: self.keys - less.keys,
             bytes: self.bytes - less.bytes,

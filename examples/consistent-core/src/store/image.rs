@@ -4,7 +4,8 @@
 //! magic "CCIMAGE" u8 x 7 · version u8, 2 · records
 //! each record: length u32, little-endian · a Record encoded with postcard
 //! order: Head · one Lease per lease · one Entry per key at the oldest readable revision
-//!        · one Change per change in that revision and later ones · End
+//!        · one Change per change in that revision and later ones
+//!        · one Attribute per attribute (level 1) · End
 //! ```
 //!
 //! # Invariants
@@ -36,6 +37,7 @@ enum Record {
     Entry(KeyValue),
     Change(Change),
     End { revision: Revision },
+    Attribute { name: String, value: Bytes },
 }
 
 /// The position of the next record to write.
@@ -48,6 +50,8 @@ enum Position {
     Entry(Bytes),
     /// The change at this index in this revision.
     Change(Revision, usize),
+    /// The attribute at this index.
+    Attribute(usize),
     End,
     Over,
 }
@@ -87,17 +91,18 @@ impl Writer {
                     }
                     None => (None, Position::Change(history.trimmed(), 0)),
                 },
-                Position::Change(from, at) => match history.changes(*from).next() {
-                    Some((revision, changes)) => {
-                        // A later revision starts at its first change.
-                        let at = if revision == *from { *at } else { 0 };
-                        match changes.get(at) {
-                            Some(change) => {
-                                let next = Position::Change(revision, at + 1);
-                                (Some(Record::Change(change.clone())), next)
-                            }
-                            None => (None, Position::Change(revision.next(), 0)),
-                        }
+                Position::Change(revision, at) => match history.changes_at(*revision).get(*at) {
+                    Some(change) => {
+                        let record = Record::Change(Change::clone(change));
+                        (Some(record), Position::Change(*revision, at + 1))
+                    }
+                    None if *revision >= history.revision() => (None, Position::Attribute(0)),
+                    None => (None, Position::Change(revision.next(), 0)),
+                },
+                Position::Attribute(at) => match self.store.attributes.under("").nth(*at) {
+                    Some((name, value)) => {
+                        let (name, value) = (name.to_owned(), value.clone());
+                        (Some(Record::Attribute { name, value }), Position::Attribute(at + 1))
                     }
                     None => (None, Position::End),
                 },
@@ -181,7 +186,7 @@ impl Reader {
     }
 
     fn restore(&mut self, record: Record) -> io::Result<()> {
-        let Store { history, leases } = &mut self.store;
+        let Store { history, leases, attributes } = &mut self.store;
         match record {
             _ if self.ended => return Err(invalid("a record follows the end record")),
             Record::Head { trimmed, newest } => {
@@ -199,6 +204,7 @@ impl Reader {
                 }
                 self.changes.push(change);
             }
+            Record::Attribute { name, value } => attributes.set(&name, Some(value)),
             Record::End { revision } => {
                 self.finish_revision()?;
                 if self.store.history.revision() != revision {
@@ -212,7 +218,7 @@ impl Reader {
 
     /// Applies the buffered changes of one revision.
     fn finish_revision(&mut self) -> io::Result<()> {
-        let Store { history, leases } = &mut self.store;
+        let Store { history, leases, .. } = &mut self.store;
         let changes = std::mem::take(&mut self.changes);
         let Some(revision) = changes.first().map(Change::revision) else { return Ok(()) };
         // The `Entry` records already include the changes of the oldest revision.

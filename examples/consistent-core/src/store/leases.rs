@@ -4,11 +4,10 @@
 //!
 //! A lease lists exactly the keys whose current value is attached to it.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use rpds::RedBlackTreeMapSync;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 use crate::digest;
@@ -31,7 +30,7 @@ pub(crate) struct Lease {
     /// Seconds from each renewal until expiry.
     pub(crate) ttl: i64,
     pub(crate) generation: Generation,
-    pub(crate) keys: BTreeSet<Bytes>,
+    pub(crate) keys: RedBlackTreeSetSync<Bytes>,
 }
 
 #[derive(Clone, Debug)]
@@ -107,7 +106,8 @@ impl Leases {
     /// Inserts a lease without keys. [`Leases::move_key`] attaches them.
     pub(crate) fn insert(&mut self, id: LeaseId, ttl: i64, generation: Generation) {
         self.digest = self.digest.wrapping_add(hash(id, ttl, generation));
-        self.granted.insert_mut(id, Lease { ttl, generation, keys: BTreeSet::new() });
+        self.granted
+            .insert_mut(id, Lease { ttl, generation, keys: RedBlackTreeSetSync::new_sync() });
     }
 
     /// Starts a new generation of the lease and returns its TTL.
@@ -125,7 +125,7 @@ impl Leases {
     }
 
     /// Removes a lease and returns its keys.
-    pub(crate) fn end(&mut self, id: LeaseId) -> Result<BTreeSet<Bytes>, Refusal> {
+    pub(crate) fn end(&mut self, id: LeaseId) -> Result<RedBlackTreeSetSync<Bytes>, Refusal> {
         let lease = self.granted.get(&id).ok_or(Refusal::NoSuchLease)?;
         let keys = lease.keys.clone();
         self.digest = self.digest.wrapping_sub(hash(id, lease.ttl, lease.generation));
@@ -139,10 +139,10 @@ impl Leases {
             return;
         }
         if let Some(lease) = self.granted.get_mut(&from) {
-            lease.keys.remove(key);
+            lease.keys.remove_mut(key);
         }
         if let Some(lease) = self.granted.get_mut(&to) {
-            lease.keys.insert(key.clone());
+            lease.keys.insert_mut(key.clone());
         }
     }
 }

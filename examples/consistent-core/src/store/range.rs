@@ -79,31 +79,30 @@ pub(crate) struct RangeResult {
 }
 
 impl RangeResult {
-    /// Builds the result from the span's entries, which must be in key order.
+    /// Builds the result from the span's entries, which must be in key order. `count` returns their
+    /// number, and is called only if they are not all read.
     pub(crate) fn choose<'a>(
         range: &Range,
         revision: Revision,
-        found: impl Iterator<Item = &'a KeyValue>,
+        mut found: impl Iterator<Item = &'a KeyValue>,
+        count: impl FnOnce() -> usize,
     ) -> Self {
         if range.wanted == Wanted::Count {
-            return Self {
-                revision,
-                entries: Vec::new(),
-                more: false,
-                count: number(found.count()),
-            };
+            return Self { revision, entries: Vec::new(), more: false, count: number(count()) };
         }
         // One entry beyond the limit shows that there are more. Sorting needs all entries.
         let limit = range.limit.unwrap_or(usize::MAX);
         let kept = if range.sort.is_some() { usize::MAX } else { limit.saturating_add(1) };
-        let (mut chosen, mut count) = (Vec::new(), 0);
-        for entry in found {
-            count += 1;
-            let wanted = range.created.holds(entry.created) && range.modified.holds(entry.modified);
-            if wanted && chosen.len() < kept {
+        let (mut chosen, mut read) = (Vec::new(), 0);
+        while chosen.len() < kept
+            && let Some(entry) = found.next()
+        {
+            read += 1;
+            if range.created.holds(entry.created) && range.modified.holds(entry.modified) {
                 chosen.push(entry);
             }
         }
+        let count = if chosen.len() < kept { read } else { count() };
         if let Some(sort) = range.sort {
             chosen.sort_by(|one, other| sort.compare(one, other));
         }

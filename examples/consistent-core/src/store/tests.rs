@@ -14,8 +14,10 @@ use proptest::sample::select;
 use super::image::{Reader, Writer};
 use super::range::{By, Direction, RangeResult, Sort, Wanted, Within};
 use super::span::Span;
-use super::txn::{Condition, Malformed, Operand, Relation};
+use super::txn::{Condition, DuplicateKey, Operand, Relation};
 use super::*;
+
+mod scale;
 
 type State = BTreeMap<Bytes, KeyValue>;
 
@@ -80,6 +82,7 @@ impl Naive {
                 Some((_, present)) if *present != generation.0 => Reply::Plain(self.revision()),
                 _ => self.end(*id),
             },
+            Command::SetAttribute { .. } => Reply::Plain(self.revision()),
         }
     }
 
@@ -308,17 +311,18 @@ fn command() -> impl Strategy<Value = Command> {
 fn compare_histories(store: &Store, naive: &Naive) {
     assert_eq!((store.revision(), store.trimmed()), (naive.revision(), naive.trimmed));
     let first = naive.trimmed.max(Revision(2));
-    let told: Vec<_> = store.changes(naive.trimmed).unwrap().collect();
+    let told: Vec<_> =
+        store.changes(naive.trimmed).map(|changes| (changes[0].revision(), changes)).collect();
     let revisions = told.iter().map(|(revision, _)| revision.0);
     assert!(revisions.eq(first.0..=naive.revision().0), "a revision is missing: {told:?}");
     for (revision, changes) in told {
         let at = revision.0.unsigned_abs() as usize;
         let (before, after) = (&naive.states[at - 1], &naive.states[at]);
-        let mut keys: Vec<_> = changes.iter().map(Change::key).collect();
-        for change in changes.iter() {
+        let mut keys: Vec<_> = changes.iter().map(|change| change.key()).collect();
+        for change in changes {
             assert_eq!(change.entry(), after.get(change.key()));
             let had = before.get(change.key()).filter(|_| revision > naive.trimmed);
-            assert_eq!(store.before(change.key(), revision), had);
+            assert_eq!(store.replaced_by(change).and_then(|put| put.entry()), had);
         }
         keys.sort();
         let different = before.keys().chain(after.keys());
@@ -394,7 +398,7 @@ fn all(then: Vec<Op>) -> Txn {
 
 #[test]
 fn transaction_with_conflicting_writes_is_rejected() {
-    let duplicate = Err(Malformed::DuplicateKey);
+    let duplicate = Err(DuplicateKey);
     assert_eq!(all(vec![put("a"), put("b")]).check(), Ok(()));
     assert_eq!(all(vec![put("a"), put("a")]).check(), duplicate);
     assert_eq!(all(vec![put("b"), delete("a", "c")]).check(), duplicate);
@@ -404,22 +408,6 @@ fn transaction_with_conflicting_writes_is_rejected() {
     assert_eq!(either.check(), Ok(()), "only one branch executes");
     assert_eq!(all(vec![Op::Txn(either.clone()), put("b")]).check(), Ok(()));
     assert_eq!(all(vec![Op::Txn(either), put("a")]).check(), duplicate);
-}
-
-#[test]
-fn oversized_transaction_or_empty_key_is_rejected() {
-    let many = |count| vec![delete("a", ""); count];
-    assert_eq!(all(many(128)).check(), Ok(()));
-    assert_eq!(all(many(129)).check(), Err(Malformed::TooManyOps));
-    let mut outer = many(63);
-    outer.push(Op::Txn(all(many(64))));
-    assert_eq!(all(outer.clone()).check(), Ok(()));
-    outer.push(delete("a", ""));
-    assert_eq!(all(outer).check(), Err(Malformed::TooManyOps), "the enclosing transaction counts");
-    let wide = (0..64).map(|_| Op::Txn(all(many(16)))).collect();
-    assert_eq!(all(wide).check(), Err(Malformed::TooManyOps), "together they are too many");
-    assert_eq!(all(vec![put("")]).check(), Err(Malformed::NoKey));
-    assert_eq!(all(vec![Op::Txn(all(vec![delete("", "")]))]).check(), Err(Malformed::NoKey));
 }
 
 #[test]

@@ -6,14 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::store::entry::{KeyValue, LeaseId, Revision};
+use crate::store::history::VERSION_OVERHEAD;
 use crate::store::range::{Range, RangeResult};
 use crate::store::span::Span;
-
-/// Maximum number of conditions, or of operations in one branch. A nested transaction gets what the
-/// enclosing ones leave.
-const WIDTH_MAX: usize = 128;
-/// Maximum total number of conditions and operations, including nested ones.
-const OPS_MAX: usize = 1024;
 
 /// A transaction. All its writes share one revision.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -116,14 +111,9 @@ impl Outcome {
     }
 }
 
-/// The reason why a transaction is invalid in any state.
+/// Two writes to one key could both execute, and at least one is a put.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Malformed {
-    NoKey,
-    TooManyOps,
-    /// Two writes to one key could both execute, and at least one is a put.
-    DuplicateKey,
-}
+pub(crate) struct DuplicateKey;
 
 impl From<Op> for Txn {
     fn from(op: Op) -> Self {
@@ -141,46 +131,26 @@ impl Txn {
         })
     }
 
-    /// Returns whether the reply can contain keys and values.
-    pub(crate) fn returns_data(&self) -> bool {
-        self.then.iter().chain(&self.otherwise).any(|op| match op {
-            Op::Range(_) => true,
-            Op::Put(Put { previous, .. }) | Op::Delete(Delete { previous, .. }) => {
-                *previous == Previous::Wanted
+    /// Returns the most that the transaction can add to the size of the store, not counting
+    /// deletes. It is zero exactly if there is no put.
+    pub(crate) fn cost(&self) -> u64 {
+        let cost = |op: &Op| match op {
+            Op::Range(_) | Op::Delete(_) => 0,
+            Op::Put(Put { key, value, .. }) => {
+                (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64 + VERSION_OVERHEAD
             }
-            Op::Txn(inner) => inner.returns_data(),
-        })
+            Op::Txn(inner) => inner.cost(),
+        };
+        u64::max(self.then.iter().map(cost).sum(), self.otherwise.iter().map(cost).sum())
     }
 
-    /// Checks the size limits, that no key is empty, and that no key can change twice.
-    pub(crate) fn check(&self) -> Result<(), Malformed> {
-        let mut left = OPS_MAX;
-        self.check_form(WIDTH_MAX, &mut left)?;
+    /// Checks that no key can change twice.
+    pub(crate) fn check(&self) -> Result<(), DuplicateKey> {
         self.writes().map(|_| ())
     }
 
-    fn check_form(&self, width_max: usize, left: &mut usize) -> Result<(), Malformed> {
-        let width = self.conditions.len().max(self.then.len()).max(self.otherwise.len());
-        let inner = width_max.checked_sub(width).ok_or(Malformed::TooManyOps)?;
-        let ops = self.conditions.len() + self.then.len() + self.otherwise.len();
-        *left = left.checked_sub(ops).ok_or(Malformed::TooManyOps)?;
-        let mut spans = self.conditions.iter().map(|condition| &condition.span);
-        if spans.any(|span| span.first().is_empty()) {
-            return Err(Malformed::NoKey);
-        }
-        self.then.iter().chain(&self.otherwise).try_for_each(|op| {
-            let key = match op {
-                Op::Txn(txn) => return txn.check_form(inner, left),
-                Op::Range(range) => range.span.first(),
-                Op::Put(put) => &put.key,
-                Op::Delete(delete) => delete.span.first(),
-            };
-            if key.is_empty() { Err(Malformed::NoKey) } else { Ok(()) }
-        })
-    }
-
     /// Returns the possible writes. The branches may overlap, because only one executes.
-    fn writes(&self) -> Result<Writes<'_>, Malformed> {
+    fn writes(&self) -> Result<Writes<'_>, DuplicateKey> {
         let (mut writes, otherwise) = (writes_of(&self.then)?, writes_of(&self.otherwise)?);
         writes.puts.extend(otherwise.puts);
         writes.deletes.extend(otherwise.deletes);
@@ -190,26 +160,26 @@ impl Txn {
 
 #[derive(Debug, Default)]
 struct Writes<'a> {
-    puts: BTreeSet<&'a Bytes>,
+    puts: BTreeSet<&'a [u8]>,
     deletes: Vec<&'a Span>,
 }
 
 /// Returns the possible writes of one branch, or an error if they conflict.
-fn writes_of(ops: &[Op]) -> Result<Writes<'_>, Malformed> {
+fn writes_of(ops: &[Op]) -> Result<Writes<'_>, DuplicateKey> {
     let mut all = Writes::default();
     for op in ops {
         let more = match op {
             Op::Range(_) => continue,
-            Op::Put(put) => Writes { puts: BTreeSet::from([&put.key]), deletes: Vec::new() },
+            Op::Put(put) => Writes { puts: BTreeSet::from([&put.key[..]]), deletes: Vec::new() },
             Op::Delete(delete) => Writes { puts: BTreeSet::new(), deletes: vec![&delete.span] },
             Op::Txn(txn) => txn.writes()?,
         };
-        let hit = |puts: &BTreeSet<&Bytes>, deletes: &[&Span]| {
-            puts.iter().any(|key| deletes.iter().any(|span| span.contains(key)))
+        let hit = |puts: &BTreeSet<&[u8]>, deletes: &[&Span]| {
+            deletes.iter().any(|span| puts.range::<[u8], _>(span.bounds()).next().is_some())
         };
         let twice = !all.puts.is_disjoint(&more.puts);
         if twice || hit(&all.puts, &more.deletes) || hit(&more.puts, &all.deletes) {
-            return Err(Malformed::DuplicateKey);
+            return Err(DuplicateKey);
         }
         all.puts.extend(more.puts);
         all.deletes.extend(more.deletes);

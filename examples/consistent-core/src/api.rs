@@ -1,13 +1,21 @@
 //! Routes etcd's gRPC methods to their handlers. Any other method returns `Unimplemented`.
 
 pub(crate) mod alarms;
+mod auth;
 pub(crate) mod cluster;
 mod convert;
+mod election;
 pub(crate) mod fault;
-mod keys;
+mod health;
+pub(crate) mod keys;
 mod leases;
 mod limits;
+mod lock;
 pub(crate) mod messages;
+pub(crate) mod methods;
+mod queue;
+pub(crate) mod schema;
+mod services;
 mod watch;
 
 use std::future::Future;
@@ -25,13 +33,22 @@ use crate::member::Member;
 
 /// Handles one gRPC call.
 pub(crate) async fn answer(member: Member, call: Request<Body>) -> Response<Body> {
+    let started = member.metrics.start_call(call.uri().path());
+    let response = route(member, call).await;
+    match started {
+        Some(started) => started.finish(response),
+        None => response,
+    }
+}
+
+async fn route(member: Member, call: Request<Body>) -> Response<Body> {
     let needs = needs(call.headers());
     if needs == Needs::Leader && member.leader().is_none() {
         return fault::no_leader().into_http();
     }
     let path = call.uri().path().to_owned();
     let Some(method) = path.strip_prefix("/etcdserverpb.") else {
-        return unknown(&path);
+        return services::route(member, call, needs).await;
     };
     match method {
         "KV/Range" => unary(member, call, keys::range).await,
@@ -53,7 +70,7 @@ pub(crate) async fn answer(member: Member, call: Request<Body>) -> Response<Body
         "Maintenance/Alarm" => unary(member, call, alarms::alarm).await,
         "Maintenance/HashKV" => unary(member, call, cluster::hash).await,
         "Maintenance/MoveLeader" => unary(member, call, cluster::move_leader).await,
-        _ => unknown(&path),
+        _ => services::route(member, call, needs).await,
     }
 }
 

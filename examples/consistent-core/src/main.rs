@@ -12,6 +12,7 @@
 #[path = "../../kv/acceptor.rs"]
 mod acceptor;
 mod api;
+mod authority;
 mod cli;
 #[cfg(test)]
 mod client;
@@ -22,12 +23,15 @@ mod console;
 mod descriptors;
 #[path = "../../kv/digest.rs"]
 mod digest;
+mod gateway;
 mod hub;
 mod layout;
 mod machine;
 mod member;
+mod metrics;
 mod options;
 mod pages;
+mod probes;
 mod quota;
 mod replica;
 mod server;

@@ -14,6 +14,7 @@ use crate::clocks::Clocks;
 use crate::hub::Hub;
 use crate::layout::Layout;
 use crate::machine::{Answer, Machine, Query, Summary};
+use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::quota;
 use crate::store::entry::Revision;
@@ -48,6 +49,7 @@ pub(crate) struct Member {
     pub(crate) hub: Arc<Hub>,
     /// Number of watches across all clients of this member.
     pub(crate) watches: Arc<AtomicU64>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 // A derive would require the state machine to be `Clone`.
@@ -62,6 +64,7 @@ impl Clone for Member {
             options: Arc::clone(&self.options),
             hub: Arc::clone(&self.hub),
             watches: Arc::clone(&self.watches),
+            metrics: Arc::clone(&self.metrics),
         }
     }
 }
@@ -76,7 +79,8 @@ impl Member {
         options: Options,
     ) -> Self {
         let (options, watches) = (Arc::new(options), Arc::clone(&hub.watches));
-        Self { client: node.client(), node, clocks, summary, layout, options, hub, watches }
+        let (client, metrics) = (node.client(), Metrics::start(node.leadership()));
+        Self { node, client, clocks, summary, layout, options, hub, watches, metrics }
     }
 
     /// Returns a handle for a new connection. The node schedules connections fairly.
@@ -104,7 +108,7 @@ impl Member {
         if needed > 0 && needed > self.level() {
             Box::pin(self.node.raise_level(needed)).await.map_err(fault::raise_error)?;
         }
-        self.client.execute(command).await.map_err(fault::client_error)
+        self.metrics.proposal(self.client.execute(command)).await.map_err(fault::client_error)
     }
 
     /// Returns the level to which the log has been raised.
@@ -134,6 +138,11 @@ impl Member {
             Leadership::Leads(ballot) | Leadership::Follows(ballot) => Some(ballot),
             _ => None,
         }
+    }
+
+    /// Returns whether this member has no vote.
+    pub(crate) fn is_learner(&self) -> bool {
+        self.node.membership().voter_index(self.node.status().replica.replica).is_none()
     }
 
     /// Returns the header that every response carries. The ballot's round serves as etcd's term.

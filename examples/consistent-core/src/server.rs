@@ -1,11 +1,12 @@
-//! Accepts client connections. As in etcd, gRPC and the HTTP status pages share one port.
+//! Accepts client connections. As in etcd, gRPC, the JSON gateway and status pages share one port.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, header};
+use futures::FutureExt;
+use http::{Request, Response, StatusCode, Version, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -20,8 +21,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
+use crate::authority::AnyAuthority;
 use crate::member::Member;
-use crate::{api, pages};
+use crate::{api, gateway, pages};
 
 /// Maximum number of clients per member, if the open-file limit allows.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
@@ -69,7 +71,7 @@ pub(crate) async fn serve(listener: TcpListener, member: Member, clients_max: us
     }
 }
 
-fn is_grpc(call: &Request<Incoming>) -> bool {
+fn is_grpc<B>(call: &Request<B>) -> bool {
     let kind = call.headers().get(header::CONTENT_TYPE);
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
@@ -80,13 +82,16 @@ pub(crate) async fn refuse(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 
         if is_grpc(&call) {
             return Ok(Status::unavailable(REFUSAL).into_http());
         }
+        if gateway::strip_prefix(call.uri().path()).is_some() {
+            return Ok(gateway::error_response(&Status::unavailable(REFUSAL)));
+        }
         Response::builder()
             .status(StatusCode::SERVICE_UNAVAILABLE)
             .body(Body::new(Full::new(Bytes::from(format!("{REFUSAL}\n")))))
     });
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http1().keep_alive(false);
-    let serving = server.serve_connection(TokioIo::new(stream), answer);
+    let serving = server.serve_connection(TokioIo::new(AnyAuthority::new(stream)), answer);
     let _ended = timeout(REFUSAL_TIMEOUT, serving).await;
 }
 
@@ -97,15 +102,9 @@ pub(crate) async fn connection(
     scope: Scope,
 ) {
     let answer = service_fn(move |call: Request<Incoming>| {
-        let member = member.clone();
-        async move {
-            Ok::<_, Infallible>(if scope == Scope::Clients && is_grpc(&call) {
-                api::answer(member, call.map(Body::new)).await
-            } else {
-                pages::answer(&member, &call)
-            })
-        }
+        answer(member.clone(), call.map(Body::new), scope).map(Ok::<_, Infallible>)
     });
+    let stream = AnyAuthority::new(stream);
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http1().timer(TokioTimer::new());
     server
@@ -117,5 +116,23 @@ pub(crate) async fn connection(
     // Connection errors are routine, and the client sees the ones that matter.
     if let Err(error) = server.serve_connection(TokioIo::new(stream), answer).await {
         tracing::debug!(%error, "a connection ended");
+    }
+}
+
+async fn answer(member: Member, call: Request<Body>, scope: Scope) -> Response<Body> {
+    if scope == Scope::Clients && is_grpc(&call) {
+        // A page can reach gRPC by DNS rebinding, but only over HTTP/1: browsers use HTTP/2 only
+        // with TLS. Proxies for gRPC-Web use HTTP/2, and forward the `Origin` header.
+        if call.version() != Version::HTTP_2
+            && let Err(status) = gateway::refuse_web_page(&call)
+        {
+            return status.into_http();
+        }
+        api::answer(member, call).await
+    } else if scope == Scope::Clients && gateway::strip_prefix(call.uri().path()).is_some() {
+        // Boxing keeps the future of a gRPC call small.
+        gateway::answer(member, call).boxed().await
+    } else {
+        pages::answer(&member, call.into_parts().0.uri, scope == Scope::Clients).boxed().await
     }
 }

@@ -22,8 +22,13 @@ use crate::messages::{
 use crate::options::Options;
 use crate::replica::Replica;
 
+mod gateway;
+mod http;
+mod json_clients;
+mod monitoring;
 #[path = "../tests/ports/mod.rs"]
 mod ports;
+mod recipes;
 mod released_data;
 mod semantics;
 
@@ -241,7 +246,7 @@ async fn members_report_equal_hashes_and_their_own_ids() {
 async fn unsupported_methods_return_unimplemented() {
     let core = Core::start(1).await;
     let client = core.client(0).await;
-    for method in ["/etcdserverpb.Auth/RoleList", "/v3lockpb.Lock/Lock", "/x"] {
+    for method in ["/etcdserverpb.Auth/RoleAdd", "/etcdserverpb.Maintenance/Downgrade", "/x"] {
         let answer: Result<RangeResponse, _> =
             client.call(method, Request::new(RangeRequest::default())).await;
         assert_eq!(answer.unwrap_err().code(), Code::Unimplemented, "{method}");

@@ -1,0 +1,64 @@
+//! Routes the auxiliary services: locks, elections, health, authentication and defragmentation.
+
+use http::{Request, Response};
+use prost::Message;
+use tonic::body::Body;
+use tonic::{Status, Streaming};
+
+use crate::api::messages::ResponseHeader;
+use crate::api::watch::Needs;
+use crate::api::{auth, election, health, lock, streaming, unary, unknown};
+use crate::member::Member;
+use crate::upkeep;
+
+/// Any response that has only a header.
+#[derive(Clone, Copy, Message, PartialEq)]
+pub(super) struct HeaderOnly {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<ResponseHeader>,
+}
+
+pub(super) async fn route(member: Member, call: Request<Body>, needs: Needs) -> Response<Body> {
+    let path = call.uri().path().to_owned();
+    match path.as_str() {
+        "/v3lockpb.Lock/Lock" => {
+            unary(member, call, move |member, request| lock::lock(member, request, needs)).await
+        }
+        "/v3lockpb.Lock/Unlock" => unary(member, call, lock::unlock).await,
+        "/v3electionpb.Election/Campaign" => {
+            let campaign = move |member, request| election::campaign(member, request, needs);
+            unary(member, call, campaign).await
+        }
+        "/v3electionpb.Election/Proclaim" => unary(member, call, election::proclaim).await,
+        "/v3electionpb.Election/Leader" => unary(member, call, election::leader).await,
+        "/v3electionpb.Election/Observe" => {
+            let observe = move |member, requests| election::observe(member, requests, needs);
+            streaming(member, call, observe).await
+        }
+        "/v3electionpb.Election/Resign" => unary(member, call, election::resign).await,
+        "/grpc.health.v1.Health/Check" => unary(member, call, health::check).await,
+        "/grpc.health.v1.Health/Watch" => streaming(member, call, health::watch).await,
+        "/etcdserverpb.Auth/AuthStatus" => unary(member, call, auth::status).await,
+        "/etcdserverpb.Maintenance/Defragment" => unary(member, call, defragment).await,
+        // Authentication is disabled, and there are no users or roles.
+        "/etcdserverpb.Auth/AuthDisable"
+        | "/etcdserverpb.Auth/UserList"
+        | "/etcdserverpb.Auth/RoleList" => unary(member, call, nothing_to_do).await,
+        _ => auth::refusal(&path).map_or_else(|| unknown(&path), Status::into_http),
+    }
+}
+
+/// There is no database file, so this only waits until compacted history is freed.
+async fn defragment(member: Member, (): ()) -> Result<HeaderOnly, Status> {
+    upkeep::free_compacted(&member).await?;
+    Ok(HeaderOnly { header: Some(member.header_now()) })
+}
+
+async fn nothing_to_do(member: Member, (): ()) -> Result<HeaderOnly, Status> {
+    Ok(HeaderOnly { header: Some(member.header_now()) })
+}
+
+/// Reads the request of a call in which only the server streams.
+pub(super) async fn only_request<A>(mut requests: Streaming<A>) -> Result<A, Status> {
+    requests.message().await?.ok_or_else(|| Status::internal("the call has no request message"))
+}

@@ -146,6 +146,8 @@ pub mod sim;
 mod clock;
 mod driver;
 mod history;
+#[expect(unreachable_pub, reason = "the host is not public yet")]
+mod host;
 mod mailbox;
 mod node;
 mod options;

@@ -9,6 +9,7 @@ pub(crate) use self::apply_queue::{ApplyReceiver, ApplySender, apply_queue};
 pub(crate) use self::source::Source;
 
 use core::fmt;
+use std::sync::mpsc as std_mpsc;
 
 use bytes::Bytes;
 use paxos_core::ballot::Ballot;
@@ -96,7 +97,21 @@ pub(crate) enum WorkerEvent {
     Restored(SnapshotMeta),
     /// The state machine's digest after a slot.
     Digest(SlotDigest),
+    /// The host's log is over its budget, and this group keeps the oldest part from being freed.
+    TrimWanted,
     Failed(StopReason),
+}
+
+/// The sending end of a worker's queue. Dropping it closes the queue.
+pub(crate) trait JobQueue<J>: fmt::Debug + Send + Sync {
+    /// Queues a job. If the worker has ended, it reported why, and the job is dropped.
+    fn push(&self, job: J);
+}
+
+impl<J: Send> JobQueue<J> for std_mpsc::Sender<J> {
+    fn push(&self, job: J) {
+        let _ = self.send(job);
+    }
 }
 
 /// The result of asking the state machine for an image.

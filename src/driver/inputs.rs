@@ -146,6 +146,7 @@ impl<W: Waiter> Driver<W> {
                 WorkerEvent::Snapshot(event) => self.on_snapshot_event(event, now),
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
                 WorkerEvent::Digest(mark) => self.on_own_digest(mark),
+                WorkerEvent::TrimWanted => self.on_trim_wanted(now),
                 WorkerEvent::Failed(reason) => {
                     self.stop = Some(reason);
                     break;

@@ -17,6 +17,7 @@ mod history;
 mod inputs;
 mod leader_loss;
 mod lockout;
+mod log_budget;
 mod log_pages;
 mod log_time;
 mod outputs;

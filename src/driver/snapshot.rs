@@ -157,8 +157,7 @@ impl<W: Waiter> Driver<W> {
 
     pub(super) fn submit_snapshot_job(&mut self, job: SnapshotJob) {
         if let Some(jobs_tx) = &self.snapshots.jobs_tx {
-            // If the thread has ended, it reported why.
-            let _ = jobs_tx.send(job);
+            jobs_tx.push(job);
         }
     }
 
@@ -280,6 +279,7 @@ impl<W: Waiter> Driver<W> {
             self.submit_snapshot_job(SnapshotJob::Read(wanted));
         }
         self.flush_snapshot_chunks();
+        self.advance_pending_trim(now);
         if now.since(self.snapshots.looked_at) >= self.config.election_timeout {
             self.trim_and_prune(now);
         }
@@ -360,12 +360,16 @@ impl<W: Waiter> Driver<W> {
         if !is_asked_for && !snapshots.is_due(applied, &self.options, now) {
             return;
         }
-        let maker = &mut snapshots.maker;
-        maker.since = Some(now);
         if is_asked_for {
-            maker.requests = core::mem::take(&mut maker.next);
+            snapshots.maker.requests = core::mem::take(&mut snapshots.maker.next);
         }
-        let above = snapshots.newest().map_or(Slot::ZERO, |meta| meta.slot);
+        self.begin_snapshot(now);
+    }
+
+    /// Asks the state machine for an image. No snapshot may be in progress.
+    pub(super) fn begin_snapshot(&mut self, now: Time) {
+        self.snapshots.maker.since = Some(now);
+        let above = self.snapshots.newest().map_or(Slot::ZERO, |meta| meta.slot);
         self.apply.send(ApplyMsg::Image { above });
     }
 
@@ -435,7 +439,9 @@ impl<W: Waiter> Driver<W> {
         });
         let look = (snapshots.trimmed < newest || snapshots.known.len() > 1)
             .then(|| snapshots.looked_at.after(self.config.election_timeout));
-        let times = [due, look, snapshots.senders.wake_at(), snapshots.receiver.wake_at()];
+        // The apply task does not wake the driver for every slot, so poll.
+        let trim = snapshots.pending_trim.map(|_| now.after(self.config.heartbeat_interval));
+        let times = [due, look, trim, snapshots.senders.wake_at(), snapshots.receiver.wake_at()];
         // A past deadline is handled in the next step anyway.
         times.into_iter().flatten().filter(|at| *at > now).min()
     }

@@ -9,15 +9,16 @@
 //! - Older snapshots, and the log after them, stay until the state machine includes a newer one.
 
 use core::time::Duration;
-use std::sync::mpsc as std_mpsc;
 
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
-use crate::mailbox::{SnapshotJob, SnapshotRequest};
+use crate::driver::log_budget::PendingTrim;
+use crate::mailbox::{JobQueue, SnapshotJob, SnapshotRequest};
 use crate::options::NodeOptions;
 use crate::snapshot::frame::{CHUNK_HEAD_LEN, Name};
 use crate::snapshot::log_bytes::LogBytes;
+use crate::snapshot::rate_limit::SharedRate;
 use crate::snapshot::receive::Receiver;
 use crate::snapshot::retry::Retry;
 use crate::snapshot::send::Senders;
@@ -76,7 +77,7 @@ fn paced(chunk_bytes: usize, bytes_per_second: u64, shares: usize, patience: Dur
 
 pub(super) struct Snapshots {
     /// The snapshot thread's queue; `None` if snapshots are not supported.
-    pub(super) jobs_tx: Option<std_mpsc::Sender<SnapshotJob>>,
+    pub(super) jobs_tx: Option<Box<dyn JobQueue<SnapshotJob>>>,
     /// Durable snapshots, oldest first.
     pub(super) known: Vec<SnapshotMeta>,
     /// Snapshots that could not be restored at startup.
@@ -96,6 +97,8 @@ pub(super) struct Snapshots {
     pub(super) held_back: Option<Slot>,
     /// The time of the last check for slots to trim and snapshots to remove.
     pub(super) looked_at: Time,
+    /// The trim that the host asked for, until it is done.
+    pub(super) pending_trim: Option<PendingTrim>,
 }
 
 impl Snapshots {
@@ -109,15 +112,21 @@ impl Snapshots {
         let frame_bytes_max = start.frame_bytes_max;
         let most = frame_bytes_max.saturating_sub(CHUNK_HEAD_LEN).max(1);
         let chunk_bytes = options.snapshot_chunk_bytes.min(most);
-        let receive = options.snapshot_receive_bytes_per_second;
+        let rate = |shared: &Option<SharedRate>, own: u64| {
+            shared.as_ref().map_or(own, |shared| shared.bytes_per_second().min(own))
+        };
+        let receive = rate(&start.receive_rate, options.snapshot_receive_bytes_per_second);
         let mut receiver =
             Receiver::new(paced(chunk_bytes, receive, 1, patience), receive, patience);
         if let Some(unfinished) = &unfinished {
             receiver.holds(unfinished);
         }
-        let (send, peers) = (options.snapshot_send_bytes_per_second, options.snapshot_senders_max);
-        let senders =
+        receiver.share_rate(start.receive_rate);
+        let send = rate(&start.send_rate, options.snapshot_send_bytes_per_second);
+        let peers = options.snapshot_senders_max;
+        let mut senders =
             Senders::new(peers, paced(chunk_bytes, send, peers, patience), send, patience);
+        senders.share_rate(start.send_rate);
         Self {
             jobs_tx,
             known,
@@ -132,6 +141,7 @@ impl Snapshots {
             lacks,
             held_back: None,
             looked_at: now,
+            pending_trim: None,
         }
     }
 
@@ -265,7 +275,7 @@ impl Snapshots {
 /// The snapshot state found at startup.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotInit {
-    pub(crate) jobs_tx: Option<std_mpsc::Sender<SnapshotJob>>,
+    pub(crate) jobs_tx: Option<Box<dyn JobQueue<SnapshotJob>>>,
     /// Restorable snapshots, oldest first.
     pub(crate) known: Vec<SnapshotMeta>,
     /// Stored snapshots that could not be restored.
@@ -278,6 +288,9 @@ pub(crate) struct SnapshotInit {
     pub(crate) lacks: Slot,
     pub(crate) frame_bytes_max: usize,
     pub(crate) checkpoints: crate::history::Checkpoints,
+    /// The rate limits that all groups of a host share.
+    pub(crate) send_rate: Option<SharedRate>,
+    pub(crate) receive_rate: Option<SharedRate>,
 }
 
 #[cfg(test)]

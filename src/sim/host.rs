@@ -172,7 +172,7 @@ impl<M: StateMachine> SimHost<M> {
         let (jobs_tx_sender, jobs_tx) = std_mpsc::channel();
         let group = recovered.format.group;
         let shelf_of = store.map(|store| SnapshotWorker::new(store, group, image::Place::Here));
-        let jobs_tx_sender = shelf_of.is_some().then_some(jobs_tx_sender);
+        let jobs_tx_sender = shelf_of.is_some().then(|| Box::new(jobs_tx_sender) as _);
         let (told_sender, told) = mpsc::unbounded_channel();
         let environment = Environment {
             clock: Arc::new(clock.clone()),

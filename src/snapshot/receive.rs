@@ -18,7 +18,7 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::snapshot::frame::{Name, SnapshotFrame};
-use crate::snapshot::rate_limit::RateLimiter;
+use crate::snapshot::rate_limit::{RateLimiter, SharedRate};
 use crate::snapshot::retry::Retry;
 use crate::snapshot::status::Receiving;
 
@@ -121,6 +121,11 @@ impl Receiver {
             retry: Retry::new(patience),
             acts: Vec::new(),
         }
+    }
+
+    /// Also applies a rate limit that other groups share.
+    pub(crate) fn share_rate(&mut self, shared: Option<SharedRate>) {
+        self.pace.share(shared);
     }
 
     /// Records that the store has a partial image of `meta`.
@@ -327,12 +332,19 @@ impl Receiver {
                 ask(*offset, *len);
             }
         }
+        if self.pace.is_booked() && pulling.on_way.is_empty() {
+            // The sender is silent only because other groups are using the rate.
+            pulling.heard = now;
+        }
         while pulling.asked < pulling.meta.bytes
             && pulling.on_way.len() + pulling.early.len() < CHUNKS_MAX
             && self.pace.is_free(now)
         {
             let left = pulling.meta.bytes - pulling.asked;
             let len = left.min(chunk_bytes as u64) as usize;
+            if !self.pace.book(len * weight, now) {
+                break;
+            }
             pulling.on_way.insert(pulling.asked, (len, now));
             ask(pulling.asked, len);
             pulling.asked += len as u64;

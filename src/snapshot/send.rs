@@ -19,7 +19,7 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::snapshot::frame::{Name, SnapshotFrame};
-use crate::snapshot::rate_limit::RateLimiter;
+use crate::snapshot::rate_limit::{RateLimiter, SharedRate};
 use crate::snapshot::status::Sending;
 
 /// Minimum idle time before a peer's session expires. Long enough for the peer to restart.
@@ -81,6 +81,11 @@ impl Senders {
             silence: SILENCE_MIN.max(patience * SILENCES),
             last: ReplicaId::new(0),
         }
+    }
+
+    /// Also applies a rate limit that other groups share.
+    pub(crate) fn share_rate(&mut self, shared: Option<SharedRate>) {
+        self.pace.share(shared);
     }
 
     /// Returns the reply to an `Ask`. `known` lists the finished snapshots in ascending slot order.
@@ -165,6 +170,10 @@ impl Senders {
         let to = next.filter(|(_, session)| waits(session)).map(|(id, _)| *id).next()?;
         let session = self.sessions.get_mut(&to)?;
         let (offset, len) = session.reads.pop_front()?;
+        if !self.pace.book(len, now) {
+            session.reads.push_front((offset, len));
+            return None;
+        }
         session.under_way = true;
         self.pace.pass(len, now);
         self.last = to;

@@ -19,7 +19,7 @@ use paxos_core::port::{Blocking, LoadRange, Recovered, SnapshotStore, Storage};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{StartError, StopReason, panic_message};
-use crate::mailbox::WorkerEvent;
+use crate::mailbox::{JobQueue, WorkerEvent};
 use crate::metrics::Meters;
 use crate::snapshot::log_bytes::STEP_BYTES;
 
@@ -92,6 +92,8 @@ pub(crate) enum Journal {
     Inline(StorageWorker),
     /// Served by a thread or by the simulator.
     Queue { jobs: std_mpsc::Sender<Job>, _shutdown: ShutdownFlag },
+    /// Served by a host, together with its other groups.
+    Shared(Box<dyn JobQueue<Job>>),
 }
 
 /// Sets the flag of [`Storage::watch_shutdown`] when dropped.
@@ -190,6 +192,7 @@ impl Journal {
                     let _ = queue.send(job);
                 }
             }
+            Self::Shared(queue) => jobs.drain(..).for_each(|job| queue.push(job)),
         }
     }
 }

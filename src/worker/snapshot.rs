@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::clock::Clock;
 use crate::error::{StartError, StopReason, panic_message};
 use crate::machine::SnapshotStream;
-use crate::mailbox::{Image, OpenSnapshot, SnapshotEvent, SnapshotJob, WorkerEvent};
+use crate::mailbox::{Image, JobQueue, OpenSnapshot, SnapshotEvent, SnapshotJob, WorkerEvent};
 use crate::snapshot::frame::Name;
 use crate::snapshot::image::{self, Place};
 use crate::snapshot::rate_limit::RateLimiter;
@@ -205,7 +205,7 @@ fn write_by_steps(writer: &mut dyn SnapshotWriter, bytes: &[u8]) -> Result<(), S
 }
 
 /// The thread's queue, and a future that resolves when it ends.
-pub(crate) type Started = (std_mpsc::Sender<SnapshotJob>, oneshot::Receiver<()>);
+pub(crate) type Started = (Box<dyn JobQueue<SnapshotJob>>, oneshot::Receiver<()>);
 
 /// Starts the thread. It ends when its queue closes.
 pub(crate) fn start(
@@ -233,7 +233,7 @@ pub(crate) fn start(
         .name("paxos-snapshots".to_owned())
         .spawn(body)
         .map_err(StartError::Thread)?;
-    Ok((jobs_tx, end))
+    Ok((Box::new(jobs_tx), end))
 }
 
 /// Other jobs run if the state machine's stream yields nothing for this long.

@@ -1,0 +1,62 @@
+//! Trims a group's log early, because the log that it shares with other groups is over its budget.
+//!
+//! The tail that the group would otherwise keep is given up. A snapshot is made only if trimming
+//! through the existing one was not enough.
+
+use paxos_core::ids::{Slot, Time};
+
+use crate::driver::Driver;
+use crate::pipeline::waiters::Waiter;
+
+/// Connected peers get this many election timeouts to fetch the slots that will be trimmed.
+const GRACE_TIMEOUTS: u32 = 2;
+
+/// A trim that the host asked for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PendingTrim {
+    through: Slot,
+    /// The time after which lagging peers no longer delay it.
+    grace_until: Time,
+}
+
+impl<W: Waiter> Driver<W> {
+    /// Handles the host's request to trim. The host repeats it while the group pins the log.
+    pub(super) fn on_trim_wanted(&mut self, now: Time) {
+        let snapshots = &mut self.snapshots;
+        if snapshots.jobs_tx.is_none() || snapshots.pending_trim.is_some() {
+            return;
+        }
+        let held = snapshots.newest_held(self.intake.reported);
+        let through = held.filter(|held| *held > snapshots.trimmed);
+        let through = through.unwrap_or_else(|| self.replica.committed());
+        let grace_until = now.after(self.config.election_timeout * GRACE_TIMEOUTS);
+        snapshots.pending_trim = Some(PendingTrim { through, grace_until });
+    }
+
+    /// Makes the snapshot that the pending trim needs, and then trims.
+    pub(super) fn advance_pending_trim(&mut self, now: Time) {
+        let snapshots = &mut self.snapshots;
+        let Some(PendingTrim { through, grace_until }) = snapshots.pending_trim else { return };
+        snapshots.senders.forget_silent(now);
+        // A peer that downloads a snapshot needs the slots after it, or it would never catch up.
+        if through <= snapshots.trimmed || snapshots.senders.lowest().is_some() {
+            snapshots.pending_trim = None;
+        } else if snapshots.newest_held(self.intake.reported) >= Some(through) {
+            let is_needed = self.replica.peer_prefixes().any(|(_, prefix)| prefix < through);
+            if is_needed && now < grace_until {
+                return;
+            }
+            snapshots.pending_trim = None;
+            if let Err(why) = self.trim_on_request(Some(through)) {
+                tracing::warn!(replica = %self.id, %through, %why, "cannot trim the log");
+            }
+        } else if !snapshots.maker.retry.is_due(now) {
+            snapshots.pending_trim = None;
+        } else if snapshots.maker.since.is_none()
+            && self.intake.reported >= through
+            && snapshots.newest().is_none_or(|newest| newest.slot < through)
+        {
+            self.begin_snapshot(now);
+        }
+    }
+}

@@ -1,0 +1,378 @@
+//! The threads that do the snapshot work of all groups of a host.
+//!
+//! # Invariants
+//!
+//! - A group's jobs run in order, on one thread at a time.
+//! - Groups take short turns on whichever thread is free. An image stream that is not ready takes
+//!   no turn, and one that blocks holds only its own thread.
+//! - A panic stops only the group in whose turn it occurred.
+//! - All local images together are written at the host's rate.
+//! - Streams are polled and dropped outside the lock, because they may call their waker.
+
+use core::fmt;
+use core::task::{Context, Poll, Waker};
+use std::collections::{BTreeMap, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::task::Wake;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use paxos_core::ids::GroupId;
+use paxos_core::port::SnapshotStore;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::lock;
+use crate::clock::Clock;
+use crate::error::{StartError, StopReason, panic_message};
+use crate::mailbox::{JobQueue, SnapshotEvent, SnapshotJob, WorkerEvent};
+use crate::snapshot::image::Place;
+use crate::snapshot::rate_limit::RateLimiter;
+use crate::worker::snapshot::{SnapshotWorker, Started};
+
+/// A turn at writing an image ends after this many bytes or this much time.
+const TURN_BYTES: usize = 256 << 10;
+const TURN_TIME: Duration = Duration::from_millis(10);
+
+/// The two lines in which groups wait. Each has a thread that prefers it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Line {
+    /// For running a job.
+    Jobs,
+    /// For writing part of a local image.
+    Images,
+}
+
+/// Ends the threads when dropped.
+pub(super) struct SnapshotPool {
+    pool: Arc<Pool>,
+    /// Each thread holds a receiver.
+    threads: watch::Sender<()>,
+}
+
+struct Pool {
+    state: Mutex<State>,
+    work: Condvar,
+    clock: Arc<dyn Clock>,
+}
+
+struct State {
+    groups: BTreeMap<GroupId, Group>,
+    lines: [VecDeque<GroupId>; 2],
+    pace: RateLimiter,
+    is_closed: bool,
+}
+
+struct Group {
+    /// `None` during the group's turn.
+    task: Option<Box<Task>>,
+    jobs: VecDeque<SnapshotJob>,
+    /// Whether the driver has dropped its queue.
+    is_closed: bool,
+    /// Whether the image's stream may have more to give.
+    is_woken: bool,
+    is_in_line: [bool; 2],
+}
+
+/// The part of a group that a thread takes for a turn.
+struct Task {
+    worker: SnapshotWorker,
+    /// A `Make` job that has had no turn yet. It opens no file until then.
+    make: Option<SnapshotJob>,
+    waker: Waker,
+    /// The state machine's stream may need its runtime.
+    runtime: Option<Handle>,
+    done: mpsc::UnboundedSender<WorkerEvent>,
+    /// Declared last, so that it is dropped after the store.
+    _ended: oneshot::Sender<()>,
+}
+
+enum Turn {
+    Job(SnapshotJob),
+    Image,
+    End,
+}
+
+/// The effect of a turn on the image being written.
+#[derive(Default)]
+struct Progress {
+    bytes: usize,
+    /// Whether the image needs another turn without being woken.
+    has_more: bool,
+}
+
+impl SnapshotPool {
+    pub(super) fn start(clock: Arc<dyn Clock>, bytes_per_second: u64) -> Result<Self, StartError> {
+        let state = Mutex::new(State {
+            groups: BTreeMap::new(),
+            lines: Default::default(),
+            pace: RateLimiter::new(bytes_per_second),
+            is_closed: false,
+        });
+        let pool = Arc::new(Pool { state, work: Condvar::new(), clock });
+        let started = Self { pool, threads: watch::Sender::new(()) };
+        for order in [[Line::Jobs, Line::Images], [Line::Images, Line::Jobs]] {
+            let (pool, running) = (Arc::clone(&started.pool), started.threads.subscribe());
+            let body = move || {
+                pool.serve(order);
+                drop(running);
+            };
+            let thread = std::thread::Builder::new().name("paxos-snapshots".to_owned());
+            thread.spawn(body).map_err(StartError::Thread)?;
+        }
+        Ok(started)
+    }
+
+    /// Adds a group. Returns its queue, and a future that resolves when `store` is dropped.
+    pub(super) fn add(
+        &self,
+        store: Box<dyn SnapshotStore>,
+        group: GroupId,
+        done: mpsc::UnboundedSender<WorkerEvent>,
+    ) -> Started {
+        let (ended, end) = oneshot::channel();
+        let link = Link { pool: Arc::downgrade(&self.pool), group };
+        let task = Box::new(Task {
+            worker: SnapshotWorker::new(store, group, Place::Aside),
+            make: None,
+            waker: Waker::from(Arc::new(link.clone())),
+            runtime: Handle::try_current().ok(),
+            done,
+            _ended: ended,
+        });
+        let mut state = lock(&self.pool.state);
+        if !state.is_closed {
+            let added = Group {
+                task: Some(task),
+                jobs: VecDeque::new(),
+                is_closed: false,
+                is_woken: false,
+                is_in_line: [false; 2],
+            };
+            state.groups.insert(group, added);
+        }
+        (Box::new(GroupQueue(link)), end)
+    }
+
+    /// Ends each thread after its turn. Unfinished work is dropped.
+    pub(super) fn close(&self) {
+        lock(&self.pool.state).is_closed = true;
+        self.pool.work.notify_all();
+    }
+
+    /// Waits until the threads have ended and dropped every store.
+    pub(super) async fn ended(&self) {
+        self.threads.closed().await;
+    }
+}
+
+impl Drop for SnapshotPool {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl State {
+    /// Puts a group in the lines for the work that it has. Returns whether it joined one.
+    fn schedule(&mut self, id: GroupId) -> bool {
+        let Some(group) = self.groups.get_mut(&id).filter(|group| group.task.is_some()) else {
+            return false;
+        };
+        let has_job = group.is_closed || !group.jobs.is_empty();
+        let mut has_joined = false;
+        for (line, is_due) in [(Line::Jobs, has_job), (Line::Images, group.is_woken)] {
+            if is_due && !core::mem::replace(&mut group.is_in_line[line as usize], true) {
+                self.lines[line as usize].push_back(id);
+                has_joined = true;
+            }
+        }
+        has_joined
+    }
+
+    /// Takes the turn of the first group in a line. A group that is busy rejoins it afterwards.
+    fn take(&mut self, line: Line) -> Option<(GroupId, Box<Task>, Turn)> {
+        loop {
+            let id = self.lines[line as usize].pop_front()?;
+            let Some(group) = self.groups.get_mut(&id) else { continue };
+            group.is_in_line[line as usize] = false;
+            let Some(task) = group.task.take() else { continue };
+            let turn = match line {
+                Line::Jobs => group.jobs.pop_front().map_or(Turn::End, Turn::Job),
+                Line::Images => {
+                    group.is_woken = false;
+                    Turn::Image
+                }
+            };
+            return Some((id, task, turn));
+        }
+    }
+}
+
+impl Pool {
+    fn serve(&self, order: [Line; 2]) {
+        while let Some((id, mut task, turn)) = self.next_turn(order) {
+            let is_end = matches!(turn, Turn::End);
+            match catch_unwind(AssertUnwindSafe(|| task.run(turn))) {
+                Ok(_) if is_end => self.remove(id, task),
+                Ok(progress) => self.give_back(id, task, &progress),
+                Err(panic) => {
+                    let what = format!("the snapshots: {}", panic_message(panic.as_ref()));
+                    // The driver may have stopped already.
+                    let _ = task.done.send(WorkerEvent::Failed(StopReason::Panicked(what)));
+                    self.remove(id, task);
+                }
+            }
+            // Heartbeats must not wait for snapshots on a machine with few cores.
+            std::thread::yield_now();
+        }
+        let groups = core::mem::take(&mut lock(&self.state).groups);
+        groups.into_values().for_each(discard);
+    }
+
+    /// Waits for a turn. Returns `None` once the pool is closed.
+    fn next_turn(&self, order: [Line; 2]) -> Option<(GroupId, Box<Task>, Turn)> {
+        let mut state = lock(&self.state);
+        while !state.is_closed {
+            let now = self.clock.now();
+            for line in order {
+                if (line == Line::Jobs || state.pace.is_free(now))
+                    && let Some(turn) = state.take(line)
+                {
+                    return Some(turn);
+                }
+            }
+            state = if state.lines[Line::Images as usize].is_empty() {
+                self.work.wait(state).unwrap_or_else(PoisonError::into_inner)
+            } else {
+                let wait = state.pace.free_at().since(now);
+                self.work.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0
+            };
+        }
+        None
+    }
+
+    fn give_back(&self, id: GroupId, task: Box<Task>, progress: &Progress) {
+        let mut state = lock(&self.state);
+        state.pace.pass(progress.bytes, self.clock.now());
+        let Some(group) = state.groups.get_mut(&id) else {
+            drop(state);
+            return discard(task);
+        };
+        group.task = Some(task);
+        group.is_woken |= progress.has_more;
+        if state.schedule(id) {
+            self.work.notify_all();
+        }
+    }
+
+    fn remove(&self, id: GroupId, task: Box<Task>) {
+        let group = lock(&self.state).groups.remove(&id);
+        discard((group, task));
+    }
+}
+
+/// Drops a value that may hold a state machine's stream, whose destructor may panic.
+fn discard<T>(value: T) {
+    let _ = catch_unwind(AssertUnwindSafe(move || drop(value)));
+}
+
+impl Task {
+    fn run(&mut self, turn: Turn) -> Progress {
+        let runtime = self.runtime.clone();
+        let _context = runtime.as_ref().map(Handle::enter);
+        match turn {
+            Turn::Job(make @ SnapshotJob::Make { .. }) => {
+                self.make = Some(make);
+                Progress { bytes: 0, has_more: true }
+            }
+            Turn::Job(job) => {
+                let event = self.worker.work(job);
+                self.tell(event);
+                Progress::default()
+            }
+            Turn::Image => self.write_image(),
+            Turn::End => Progress::default(),
+        }
+    }
+
+    fn write_image(&mut self) -> Progress {
+        let begin = Instant::now();
+        let failed = self.make.take().and_then(|make| self.worker.work(make));
+        self.tell(failed);
+        let (mut bytes, mut is_pending) = (0, false);
+        while self.worker.is_making() && !is_pending {
+            let mut cx = Context::from_waker(&self.waker);
+            let event = self.worker.step(|image| match image.poll_next_unpin(&mut cx) {
+                Poll::Ready(piece) => {
+                    bytes += piece.iter().flatten().map(Bytes::len).sum::<usize>();
+                    piece
+                }
+                Poll::Pending => {
+                    is_pending = true;
+                    Some(Ok(Bytes::new()))
+                }
+            });
+            self.tell(event);
+            if bytes >= TURN_BYTES || begin.elapsed() >= TURN_TIME {
+                break;
+            }
+        }
+        Progress { bytes, has_more: self.worker.is_making() && !is_pending }
+    }
+
+    fn tell(&self, event: Option<SnapshotEvent>) {
+        if let Some(event) = event {
+            // The driver may have stopped already.
+            let _ = self.done.send(WorkerEvent::Snapshot(event));
+        }
+    }
+}
+
+/// A reference to one group of the pool. As a waker, it gives the group's image another turn.
+#[derive(Clone)]
+struct Link {
+    pool: Weak<Pool>,
+    group: GroupId,
+}
+
+impl Link {
+    /// Changes the group and schedules it, unless it has been removed.
+    fn update(&self, change: impl FnOnce(&mut Group)) {
+        let Some(pool) = self.pool.upgrade() else { return };
+        let mut state = lock(&pool.state);
+        let Some(group) = state.groups.get_mut(&self.group) else { return };
+        change(group);
+        if state.schedule(self.group) {
+            pool.work.notify_all();
+        }
+    }
+}
+
+impl Wake for Link {
+    fn wake(self: Arc<Self>) {
+        self.update(|group| group.is_woken = true);
+    }
+}
+
+/// A driver's end of the pool.
+struct GroupQueue(Link);
+
+impl fmt::Debug for GroupQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("GroupQueue").field(&self.0.group).finish()
+    }
+}
+
+impl JobQueue<SnapshotJob> for GroupQueue {
+    fn push(&self, job: SnapshotJob) {
+        self.0.update(|group| group.jobs.push_back(job));
+    }
+}
+
+impl Drop for GroupQueue {
+    fn drop(&mut self) {
+        self.0.update(|group| group.is_closed = true);
+    }
+}

@@ -59,6 +59,35 @@ impl SystemClock {
     }
 }
 
+/// The system's clocks with tokio's timer, which all groups of a host share. Its alarms need no
+/// file descriptor, and may be 2 ms late.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CoarseClock(SystemClock);
+
+impl CoarseClock {
+    pub(crate) fn start() -> Self {
+        Self(SystemClock::start())
+    }
+}
+
+impl Clock for CoarseClock {
+    fn now(&self) -> Time {
+        self.0.now()
+    }
+
+    fn wall(&self) -> LogClock {
+        self.0.wall()
+    }
+
+    fn alarm(&self) -> Box<dyn Alarm> {
+        Box::new(alarm::Coarse::new(self.0))
+    }
+
+    fn seed(&self) -> u64 {
+        self.0.seed()
+    }
+}
+
 impl Clock for SystemClock {
     fn now(&self) -> Time {
         Time::ZERO.after(self.origin.elapsed())

@@ -133,6 +133,7 @@ pub mod error;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod host;
 pub mod machine;
 pub mod memory;
 pub mod metrics;
@@ -146,8 +147,6 @@ pub mod sim;
 mod clock;
 mod driver;
 mod history;
-#[expect(unreachable_pub, reason = "the host is not public yet")]
-mod host;
 mod mailbox;
 mod node;
 mod options;
@@ -159,6 +158,7 @@ mod serde_tests;
 mod shared;
 mod snapshot;
 mod status;
+mod switch;
 mod trace;
 mod wire;
 mod worker;

@@ -7,6 +7,7 @@ mod histogram;
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
+use std::sync::Arc;
 
 use paxos_core::output::Counters;
 use paxos_core::port::TransportCounters;
@@ -54,7 +55,7 @@ macro_rules! meters {
         pub(crate) struct Meters {
             $(pub(crate) $cell: Cell,)*
             $(pub(crate) $gauge: Cell,)*
-            $(pub(crate) $histogram: Histogram,)*
+            $(pub(crate) $histogram: Arc<Histogram>,)*
         }
 
         impl Meters {
@@ -62,7 +63,16 @@ macro_rules! meters {
                 Self {
                     $($cell: Cell::default(),)*
                     $($gauge: Cell::default(),)*
-                    $($histogram: Histogram::new($bounds),)*
+                    $($histogram: Arc::new(Histogram::new($bounds)),)*
+                }
+            }
+
+            /// Returns new counters and gauges with the same histograms, for a group of a host.
+            pub(crate) fn sharing_histograms(&self) -> Self {
+                Self {
+                    $($cell: Cell::default(),)*
+                    $($gauge: Cell::default(),)*
+                    $($histogram: Arc::clone(&self.$histogram),)*
                 }
             }
 
@@ -77,7 +87,8 @@ macro_rules! meters {
             }
         }
 
-        /// A copy of a node's metrics. Counters start at zero when the node starts.
+        /// A copy of a node's metrics. Counters start at zero when the node starts. On a
+        /// [`crate::host::Host`], the histograms cover all groups.
         #[derive(Clone, Debug)]
         #[non_exhaustive]
         pub struct Metrics {

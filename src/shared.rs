@@ -270,6 +270,12 @@ impl Shared {
         status
     }
 
+    /// Returns the time at which the status was last known to be current.
+    #[cfg(all(unix, feature = "ctl"))]
+    pub(crate) fn published_at(&self) -> paxos_core::ids::Time {
+        self.published(|status| if status.is_quiescent { self.clock.now() } else { status.at })
+    }
+
     pub(crate) fn metrics(&self) -> Metrics {
         let (core, transport) = self.published(|published| (published.core, published.transport));
         self.meters.snapshot(core, transport)

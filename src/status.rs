@@ -261,6 +261,8 @@ impl serde::Serialize for StateDigest {
 pub(crate) struct Published {
     /// The time of publication.
     pub(crate) at: Time,
+    /// The driver has no timer, and publishes again only when something changes.
+    pub(crate) is_quiescent: bool,
     pub(crate) status: Status,
     pub(crate) room: DiskSpace,
     pub(crate) snapshots: SnapshotStatus,
@@ -283,6 +285,7 @@ impl Published {
         log_repair(status.replica, None, status.repairing);
         Self {
             at: Time::ZERO,
+            is_quiescent: false,
             status,
             room: DiskSpace::Ample,
             membership: replica.membership().clone(),

@@ -110,7 +110,7 @@ impl Handler {
 
     fn status(&self) -> StatusReport {
         let (status, membership) = (self.shared.status(), self.shared.membership());
-        let at = self.shared.published(|published| published.at);
+        let at = self.shared.published_at();
         StatusReport::of(self.place, &status, &membership, at, self.now())
     }
 

@@ -33,7 +33,7 @@ impl<M: StateMachine> Node<M> {
 
 /// Renders all metrics of one node.
 pub(crate) fn text(place: Place, shared: &Shared) -> String {
-    let at = shared.published(|published| published.at);
+    let at = shared.published_at();
     let (status, membership) = (shared.status(), shared.membership());
     let status = &StatusReport::of(place, &status, &membership, at, shared.clock.now());
     let metrics = shared.metrics();

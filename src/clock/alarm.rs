@@ -27,13 +27,13 @@ pub(crate) fn of(clock: SystemClock) -> Box<dyn Alarm> {
 
 /// Tokio's timer.
 #[derive(Debug)]
-struct Coarse {
+pub(super) struct Coarse {
     clock: SystemClock,
     sleep: Pin<Box<Sleep>>,
 }
 
 impl Coarse {
-    fn new(clock: SystemClock) -> Self {
+    pub(super) fn new(clock: SystemClock) -> Self {
         let sleep = Box::pin(tokio::time::sleep_until(clock.instant(Time::ZERO)));
         Self { clock, sleep }
     }

@@ -59,6 +59,7 @@ impl<W: Waiter> Driver<W> {
         let mut unsent = 0;
         while !self.is_quorum_blocked()
             && !self.awaits_fuller_batch()
+            && !self.exceeds_memory_share()
             && let Some(mut proposal) = self.queue.next(now)
         {
             if self.room == DiskSpace::Full {

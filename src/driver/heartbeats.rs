@@ -41,10 +41,9 @@ impl Heartbeats {
 impl<W: Waiter> Driver<W> {
     /// Measures the delay of a heartbeat, and answers it with a clock reading if one is due.
     pub(super) fn record_heartbeat(&mut self, from: ReplicaId, message: &Message, now: Time) {
-        let interval = self.config.heartbeat_interval;
-        if matches!(message.body, Body::Heartbeat(_))
-            && let Some(delay) = self.heartbeats.heard(from, interval, now)
-        {
+        let Body::Heartbeat(heartbeat) = &message.body else { return };
+        self.on_hosted_heartbeat(from, message.origin.incarnation, heartbeat);
+        if let Some(delay) = self.heartbeats.heard(from, self.config.heartbeat_interval, now) {
             self.shared.meters.heartbeat_delay.record_duration(delay);
             self.send_reading(from, now);
         }

@@ -50,6 +50,7 @@ impl<W: Waiter> Driver<W> {
             }
         }
         let mut ready = !intake.events.is_empty();
+        ready |= self.hosted.as_ref().is_some_and(|hosted| hosted.has_notice());
         self.shared.driver.register(cx.waker());
         ready |= self.requests.collect(&mut intake.requests, REQUESTS_MAX);
         ready |= self.done.collect(&mut intake.done, EVENTS_MAX);
@@ -92,11 +93,15 @@ impl<W: Waiter> Driver<W> {
                             self.shared.meters.dropped_undecodable.add(1);
                         }
                     },
+                    Channel::Host if self.on_switch_frame(from, &bytes) => {}
                     Channel::Host => self.on_host_frame(from, bytes, now),
                     Channel::Snapshot => self.on_snapshot_frame(from, bytes, now),
                 },
                 TransportEvent::Up { peer, incarnation } => {
-                    tracing::info!(replica = %self.id, %peer, life = %incarnation, "link up");
+                    // A host logs its links once for all groups.
+                    if self.hosted.is_none() {
+                        tracing::info!(replica = %self.id, %peer, life = %incarnation, "link up");
+                    }
                     self.heartbeats.forget(peer);
                     if self.incarnations.insert(peer, incarnation) != Some(incarnation) {
                         self.on_link_lost(peer);
@@ -105,7 +110,9 @@ impl<W: Waiter> Driver<W> {
                     }
                 }
                 TransportEvent::Down { peer, reason } => {
-                    tracing::info!(replica = %self.id, %peer, reason, "link down");
+                    if self.hosted.is_none() {
+                        tracing::info!(replica = %self.id, %peer, reason, "link down");
+                    }
                     self.incarnations.remove(&peer);
                     self.releases.on_down(peer);
                     self.on_link_lost(peer);

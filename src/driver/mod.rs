@@ -23,6 +23,7 @@ mod log_time;
 mod outputs;
 mod peer_config;
 mod publish;
+mod quiescence;
 mod reads;
 mod reconfigure;
 mod send;
@@ -62,6 +63,7 @@ use crate::driver::heartbeats::Heartbeats;
 use crate::driver::inputs::Inbox;
 use crate::driver::log_pages::Pages;
 use crate::driver::peer_config::PeerConfigs;
+use crate::driver::quiescence::Hosted;
 use crate::driver::reconfigure::Changes;
 use crate::driver::snapshot_state::Snapshots;
 use crate::driver::transfer::Transfers;
@@ -130,6 +132,8 @@ pub(crate) struct Driver<W> {
     intake: Intake<W>,
     timer: Timer,
     stage: Stage,
+    /// Present if this is one of the groups of a host.
+    hosted: Option<Box<Hosted>>,
 }
 
 /// The next step of the driver's loop.
@@ -148,6 +152,7 @@ enum Stage {
 struct Round {
     slot: Slot,
     begin: Time,
+    bytes: usize,
     /// The bytes that each peer contributed by forwarding.
     forwards: Vec<(ReplicaId, usize)>,
 }
@@ -155,7 +160,7 @@ struct Round {
 impl Round {
     pub(crate) fn of<W>(proposal: &PendingBatch<W>, slot: Slot, begin: Time) -> Self {
         let forwards = proposal.forwards.iter().map(|forwarded| (forwarded.from, forwarded.bytes));
-        Self { slot, begin, forwards: forwards.collect() }
+        Self { slot, begin, bytes: proposal.bytes, forwards: forwards.collect() }
     }
 }
 
@@ -269,6 +274,7 @@ impl<W: Waiter> Driver<W> {
 
     /// Handles all collected inputs.
     fn step(&mut self, now: Time) {
+        self.look_at_host(now);
         self.on_events(now);
         self.on_done(now);
         self.flush_backlog(now);
@@ -300,6 +306,7 @@ impl<W: Waiter> Driver<W> {
         self.settle_transfer(now);
         self.follow_members();
         self.tend(now);
+        self.quiesce_if_idle(now);
         self.publish(now);
         self.settle_changes();
     }

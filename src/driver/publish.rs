@@ -27,6 +27,7 @@ impl<W: Waiter> Driver<W> {
         let (disagreeing, repairing) = (status.disagreeing.clone(), status.repairing);
         let before = self.shared.published(|published| {
             (published.at, published.room, published.clock) = (now, self.room, clock);
+            published.is_quiescent = self.is_quiescent();
             published.core = self.replica.counters();
             published.transport = self.transport.counters();
             published.snapshots = self.snapshots.status();

@@ -26,8 +26,11 @@ impl<W: Waiter> Driver<W> {
     /// Sends one of the replica's messages.
     pub(super) fn send(&mut self, to: Recipients, message: &Message, now: Time) {
         match to {
-            Recipients::One(peer) => {
-                self.send_to(peer, Cow::Owned(router::frame(message)), message, now);
+            Recipients::One(peer) => self.send_one(peer, message, now),
+            Recipients::AllPeers
+                if self.hosted.is_some() && matches!(message.body, Body::Heartbeat(_)) =>
+            {
+                self.send_hosted_heartbeat(message, now);
             }
             Recipients::AllPeers if self.commit_delay.holds(message, now) => {}
             Recipients::AllPeers => self.broadcast(message, now),
@@ -54,6 +57,10 @@ impl<W: Waiter> Driver<W> {
 
     fn leads_at(&self, ballot: Ballot) -> bool {
         self.replica.role() == Role::Leader && self.replica.leader() == Some(ballot)
+    }
+
+    pub(super) fn send_one(&mut self, to: ReplicaId, message: &Message, now: Time) {
+        self.send_to(to, Cow::Owned(router::frame(message)), message, now);
     }
 
     fn broadcast(&mut self, message: &Message, now: Time) {

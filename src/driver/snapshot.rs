@@ -425,6 +425,20 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
+    /// Does the periodic work one last time before quiescence. Returns false if a snapshot is being
+    /// made, sent or received.
+    pub(super) fn settle_snapshots(&mut self, now: Time) -> bool {
+        let super::Snapshots { maker, senders, receiver, .. } = &self.snapshots;
+        let is_busy = maker.since.is_some()
+            || !maker.next.is_empty()
+            || senders.wake_at().or(receiver.wake_at()).is_some()
+            || senders.lowest().is_some();
+        if !is_busy && self.snapshots.jobs_tx.is_some() {
+            self.trim_and_prune(now);
+        }
+        !is_busy
+    }
+
     /// Returns the next deadline.
     pub(super) fn snapshots_wake_at(&self, now: Time) -> Option<Time> {
         let snapshots = &self.snapshots;
@@ -437,7 +451,8 @@ impl<W: Waiter> Driver<W> {
         let due = interval.map(|interval| {
             snapshots.maker.last_at.after(interval).max(snapshots.maker.retry.at())
         });
-        let look = (snapshots.trimmed < newest || snapshots.known.len() > 1)
+        let look = (!self.is_quiescent()
+            && (snapshots.trimmed < newest || snapshots.known.len() > 1))
             .then(|| snapshots.looked_at.after(self.config.election_timeout));
         // The apply task does not wake the driver for every slot, so poll.
         let trim = snapshots.pending_trim.map(|_| now.after(self.config.heartbeat_interval));

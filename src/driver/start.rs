@@ -115,6 +115,7 @@ impl<W: Waiter> Driver<W> {
             intake: Intake::new(reached),
             timer: Timer::new(clock.alarm(), Source::new(&shared.driver), now),
             stage: Stage::Act,
+            hosted: None,
             clock_watch: ClockWatch::new(&replica, now),
             shared,
             clock,

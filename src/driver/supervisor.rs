@@ -93,6 +93,7 @@ impl Supervisor {
         let shared = &self.shared;
         shared.close(Closing::AtOnce);
         shared.published(|published| {
+            published.is_quiescent = false;
             let status = &mut published.status;
             if status.role != Role::Observer {
                 status.role = Role::Follower;

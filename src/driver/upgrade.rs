@@ -17,6 +17,7 @@ use paxos_core::value::Level;
 use crate::driver::Driver;
 use crate::pipeline::waiters::Waiter;
 use crate::wire::frame::HostFrame;
+use crate::wire::switch_frame::MULTI_GROUP;
 
 /// State digests are compared.
 pub(crate) const DIGESTS: u64 = 1;
@@ -120,13 +121,18 @@ impl<W: Waiter> Driver<W> {
     /// Repeats the request to peers that have not answered.
     pub(super) fn retry_announcements(&mut self, now: Time) {
         for peer in self.releases.due(now, self.config.election_timeout * PAUSE_MAX) {
+            if self.hosted.as_ref().is_some_and(|hosted| hosted.is_host(peer)) {
+                // It has not started this group yet.
+                self.releases.silent.remove(&peer);
+            }
             self.announce(peer, true);
         }
     }
 
     pub(super) fn announce(&mut self, to: ReplicaId, asks: bool) {
         let known = self.shared.known;
-        let frame = HostFrame::Announce { origin: self.life, features: FEATURES, known, asks };
+        let features = FEATURES | if self.hosted.is_some() { MULTI_GROUP } else { 0 };
+        let frame = HostFrame::Announce { origin: self.life, features, known, asks };
         // A lost request is retried.
         let _ = self.send_frame(to, Lane::Control, &frame);
     }

@@ -1,6 +1,20 @@
-//! Many groups in one process, over one transport and one storage.
+//! Many consensus groups in one process.
+//!
+//! A [`Host`] runs any number of groups over one transport, one log and a fixed number of threads.
+//! Each group is an ordinary [`crate::Node`] with a state machine of its own type. An idle group
+//! becomes *quiescent*: it sends nothing and has no timer, and one heartbeat between each pair of
+//! hosts stands in for all groups. See docs/groups.md.
 
-#![allow(dead_code, reason = "nothing opens a store yet")]
+mod builder;
+mod error;
+mod group;
+mod handle;
+mod isolate;
+mod options;
+mod store;
 
-pub(crate) mod error;
-pub(crate) mod store;
+pub use self::builder::HostBuilder;
+pub use self::error::HostError;
+pub use self::group::GroupBuilder;
+pub use self::handle::{GroupStatus, Host};
+pub use self::options::HostOptions;

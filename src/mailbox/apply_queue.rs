@@ -17,6 +17,8 @@ use crate::mailbox::ApplyMsg;
 struct State<W> {
     messages: Vec<ApplyMsg<W>>,
     waker: Option<Waker>,
+    /// The task has no sweep scheduled, so any message must wake it.
+    wakes_for_all: bool,
     /// Whether either end was dropped.
     closed: bool,
 }
@@ -28,7 +30,12 @@ pub(crate) struct ApplySender<W>(Arc<Mutex<State<W>>>);
 pub(crate) struct ApplyReceiver<W>(Arc<Mutex<State<W>>>);
 
 pub(crate) fn apply_queue<W>() -> (ApplySender<W>, ApplyReceiver<W>) {
-    let state = Arc::new(Mutex::new(State { messages: Vec::new(), waker: None, closed: false }));
+    let state = Arc::new(Mutex::new(State {
+        messages: Vec::new(),
+        waker: None,
+        wakes_for_all: false,
+        closed: false,
+    }));
     (ApplySender(Arc::clone(&state)), ApplyReceiver(state))
 }
 
@@ -43,7 +50,8 @@ impl<W> ApplySender<W> {
         if state.closed {
             return;
         }
-        let waker = state.waker.take_if(|_| !message.is_bookkeeping());
+        let is_urgent = core::mem::take(&mut state.wakes_for_all) || !message.is_bookkeeping();
+        let waker = state.waker.take_if(|_| is_urgent);
         state.messages.push(message);
         drop(state);
         if let Some(waker) = waker {
@@ -65,6 +73,11 @@ impl<W> Drop for ApplySender<W> {
 }
 
 impl<W> ApplyReceiver<W> {
+    /// Makes the next message wake the task, whatever its kind.
+    pub(crate) fn wake_for_next(&self) {
+        lock(&self.0).wakes_for_all = true;
+    }
+
     /// Appends all queued messages to `into`. Ready with `false` once none is left and the sender
     /// is gone.
     pub(crate) fn poll_take(&self, cx: &Context<'_>, into: &mut Vec<ApplyMsg<W>>) -> Poll<bool> {

@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use paxos_core::config::Config;
-use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot, Time};
 use paxos_core::output::RecoverError;
 use paxos_core::port::{Format, Recovered, SnapshotStore, Storage, Transport};
 use paxos_core::quorum::QuorumRule;
@@ -16,7 +16,7 @@ use paxos_core::session::{Bounds, SessionTable};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::trace::Event;
 use paxos_core::value::Level;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::{Clock, SystemClock};
 use crate::codec::{CommandCodec, Postcard};
@@ -137,40 +137,19 @@ impl<M: StateMachine> Builder<M> {
         let (done_sender, done) = mpsc::unbounded_channel();
         let clock = Arc::new(SystemClock::start());
         let nonce = clock.seed() as u32;
-        let Recovery { journal, groups, snapshots, weights, end } =
+        let recovery =
             Journal::start(storage, nonce, Arc::clone(&meters), done_sender.clone()).await?;
-        let mut recovered = one_group(groups)?;
-        if transport.replica() != recovered.format.replica {
-            let (storage, transport) = (recovered.format.replica, transport.replica());
-            return Err(StartError::Replicas { storage, transport });
+        if let [recovered] = &recovery.groups[..] {
+            check_transport(transport.as_ref(), recovered.format.replica, &self.config)?;
         }
-        let (carried, needed) = (transport.frame_bytes_max(), self.config.message_bytes_max());
-        if needed > carried {
-            return Err(StartError::Frames { carried, needed });
-        }
-        let mut ends: Vec<_> = end.into_iter().map(|end| ("journal", end)).collect();
-        let (bounds, stored) = (Bounds::default(), last_stored(&recovered));
-        let Restored { kept, mut shelf, store } =
-            restore_at_startup(snapshots, &mut recovered, &mut machine, bounds, Place::Aside)
-                .await?;
-        check_applied(&machine, stored)?;
-        let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
-        // Later slots are counted when they are replayed.
-        shelf.weights = weights.into_iter().filter(|(slot, _)| *slot <= reached).collect();
-        if let Some(store) = store {
-            let group = recovered.format.group;
-            let pace = RateLimiter::new(self.options.snapshot_write_bytes_per_second);
+        let pace = RateLimiter::new(self.options.snapshot_write_bytes_per_second);
+        let prepared = prepare(recovery, &mut machine, |store, group, shelf| {
             let (jobs_tx, end) =
                 snapshot::start(store, group, (pace, clock.clone()), done_sender.clone())?;
             shelf.jobs_tx = Some(jobs_tx);
-            ends.push(("snapshots", end));
-        } else {
-            tracing::info!(
-                replica = %recovered.format.replica,
-                "no snapshots: the state machine makes none, or the storage keeps none; \
-                 the log is never trimmed"
-            );
-        }
+            Ok(end)
+        });
+        let Prepared { journal, recovered, shelf, kept, ends } = prepared.await?;
         let replica = recovered.format.replica;
         let environment = Environment {
             clock,
@@ -190,6 +169,62 @@ impl<M: StateMachine> Builder<M> {
         tokio::spawn(Supervisor::new(replica, shared, ends).run(driver, applier));
         Ok(node)
     }
+}
+
+/// Checks that a transport belongs to the storage's replica and can carry its messages.
+pub(crate) fn check_transport(
+    transport: &dyn Transport,
+    storage: ReplicaId,
+    config: &Config,
+) -> Result<(), StartError> {
+    if transport.replica() != storage {
+        return Err(StartError::Replicas { storage, transport: transport.replica() });
+    }
+    let (carried, needed) = (transport.frame_bytes_max(), config.message_bytes_max());
+    if needed > carried { Err(StartError::Frames { carried, needed }) } else { Ok(()) }
+}
+
+/// A group whose state machine is restored and whose workers run.
+pub(crate) struct Prepared {
+    pub(crate) journal: Journal,
+    pub(crate) recovered: Recovered,
+    pub(crate) shelf: SnapshotInit,
+    pub(crate) kept: SessionState,
+    /// The name of each worker, and a channel that resolves when it has finished.
+    pub(crate) ends: Vec<(&'static str, oneshot::Receiver<()>)>,
+}
+
+/// Restores the state machine of the one recovered group, and calls `start_snapshots` if both the
+/// machine and the storage support snapshots.
+pub(crate) async fn prepare<M: StateMachine>(
+    recovery: Recovery,
+    machine: &mut M,
+    start_snapshots: impl FnOnce(
+        Box<dyn SnapshotStore>,
+        GroupId,
+        &mut SnapshotInit,
+    ) -> Result<oneshot::Receiver<()>, StartError>,
+) -> Result<Prepared, StartError> {
+    let Recovery { journal, groups, snapshots, weights, end } = recovery;
+    let mut recovered = one_group(groups)?;
+    let mut ends: Vec<_> = end.into_iter().map(|end| ("journal", end)).collect();
+    let (bounds, stored) = (Bounds::default(), last_stored(&recovered));
+    let Restored { kept, mut shelf, store } =
+        restore_at_startup(snapshots, &mut recovered, machine, bounds, Place::Aside).await?;
+    check_applied(machine, stored)?;
+    let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
+    // Later slots are counted when they are replayed.
+    shelf.weights = weights.into_iter().filter(|(slot, _)| *slot <= reached).collect();
+    if let Some(store) = store {
+        ends.push(("snapshots", start_snapshots(store, recovered.format.group, &mut shelf)?));
+    } else {
+        tracing::info!(
+            replica = %recovered.format.replica,
+            "no snapshots: the state machine makes none, or the storage keeps none; \
+             the log is never trimmed"
+        );
+    }
+    Ok(Prepared { journal, recovered, shelf, kept, ends })
 }
 
 /// The parts of a node that differ between production and the simulator.

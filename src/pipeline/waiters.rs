@@ -100,7 +100,6 @@ impl<W: Waiter> Waiters<W> {
         }
     }
 
-    #[cfg(test)]
     pub(crate) fn waiting(&self) -> usize {
         let chunks = self.chunks.values().chain(self.current.as_ref().map(|(_, chunk)| chunk));
         chunks.flat_map(|chunk| chunk.waiting.iter().flatten()).flat_map(Callers::iter).count()

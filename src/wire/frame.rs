@@ -15,7 +15,7 @@ use paxos_core::value::{Batch, Level, Value};
 use crate::history::HistoryFrame;
 use crate::machine::StateDigest;
 
-const VERSION: u8 = 2;
+pub(super) const VERSION: u8 = 2;
 /// A batch of at least this size is sent as a separate chunk instead of being copied.
 const CHUNK_MIN: usize = 1024;
 

@@ -2,6 +2,9 @@
 
 pub(crate) mod backlog;
 pub(crate) mod frame;
+pub(crate) mod liveness;
 pub(crate) mod payload;
+pub(crate) mod quiescence;
 pub(crate) mod replay;
 pub(crate) mod router;
+pub(crate) mod switch_frame;

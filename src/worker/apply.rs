@@ -113,6 +113,16 @@ enum Work {
     Restore(SnapshotMeta, Image),
 }
 
+/// Whether the sweep timer runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Sweeping {
+    Always,
+    /// Until a sweep finds that nobody waits.
+    WhileNeeded,
+    /// Not until the next message.
+    Paused,
+}
+
 /// The state of the apply task.
 pub(crate) struct Applier<M: StateMachine> {
     machine: M,
@@ -151,6 +161,7 @@ struct ApplyInbox<W> {
     turn: Time,
     swept: Time,
     sweeps: u32,
+    sweeping: Sweeping,
     ended: bool,
     shared: Arc<Shared>,
 }
@@ -219,12 +230,18 @@ impl<M: StateMachine> Applier<M> {
                 turn: now,
                 swept: now,
                 sweeps: 0,
+                sweeping: Sweeping::Always,
                 ended: false,
                 shared,
             },
             done,
             finished: Vec::new(),
         }
+    }
+
+    /// Stops the sweep timer whenever no request waits, so that an idle group has no timer.
+    pub(crate) fn sweep_only_while_needed(&mut self) {
+        self.inbox.sweeping = Sweeping::WhileNeeded;
     }
 
     /// Runs until the node stops or the state machine fails. Catches the panics that no individual
@@ -594,7 +611,11 @@ impl<W: Waiter> ApplyInbox<W> {
     fn poll_inputs(&mut self, cx: &Context<'_>) -> Poll<bool> {
         if let Poll::Ready(is_open) = self.items.poll_take(cx, &mut self.taken) {
             self.ended |= !is_open;
-            return Poll::Ready(false);
+            // Restart a paused timer with a sweep.
+            return Poll::Ready(self.sweeping == Sweeping::Paused);
+        }
+        if self.sweeping == Sweeping::Paused {
+            return Poll::Pending;
         }
         self.task.register(cx.waker());
         match self.alarm_source.take_due() {
@@ -644,15 +665,29 @@ impl<W: Waiter> ApplyInbox<W> {
             self.turn = now;
         }
         if due || now.since(self.swept) >= SWEEP_INTERVAL {
-            self.swept = now;
-            self.alarm.set(now.after(SWEEP_INTERVAL));
-            self.alarm_source.mark_due();
-            self.sweeps += 1;
-            let full = self.sweeps.is_multiple_of(SWEEPS_PER_FULL);
-            self.waiters.sweep(now, full);
-            self.sweep_reads(now);
+            self.sweep(now);
         }
         self.release();
+    }
+
+    /// Fails the requests that have timed out, and schedules the next sweep.
+    fn sweep(&mut self, now: Time) {
+        self.swept = now;
+        self.sweeps = self.sweeps.wrapping_add(1);
+        let full = self.sweeps.is_multiple_of(SWEEPS_PER_FULL);
+        self.waiters.sweep(now, full);
+        self.sweep_reads(now);
+        let is_needed = || self.waiters.waiting() > 0 || !self.reads.is_empty();
+        if self.sweeping == Sweeping::WhileNeeded && !is_needed() {
+            self.sweeping = Sweeping::Paused;
+            self.items.wake_for_next();
+            return;
+        }
+        if self.sweeping == Sweeping::Paused {
+            self.sweeping = Sweeping::WhileNeeded;
+        }
+        self.alarm.set(now.after(SWEEP_INTERVAL));
+        self.alarm_source.mark_due();
     }
 
     /// Runs a call of the state machine to completion, handling messages and timeouts meanwhile.

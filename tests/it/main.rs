@@ -32,6 +32,7 @@ mod host_stops;
 mod host_transfer;
 mod host_upgrade;
 mod machine_checks;
+mod multi_group;
 #[path = "../programs/examples.rs"]
 #[allow(dead_code, reason = "other programs are waited for; this one ends")]
 mod programs;

@@ -1,0 +1,278 @@
+//! The driver's part in a host of many groups: quiescence, leader balancing and the memory budget.
+//!
+//! A plain node has none of this. See "Quiescence" in protocol.md.
+//!
+//! # Invariants
+//!
+//! - A quiescent driver resumes, and renews the heartbeats that stand, before it handles any input.
+//! - The driver becomes quiescent only in a step in which its heartbeat was due and unchanged.
+
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::{GroupId, Incarnation, Priority, ReplicaId, Time};
+use paxos_core::membership::Membership;
+use paxos_core::message::{Body, Heartbeat, Message};
+use paxos_core::port::DiskSpace;
+
+use crate::driver::Driver;
+use crate::pipeline::waiters::Waiter;
+use crate::shared::Closing;
+use crate::switch::GroupLink;
+use crate::wire::quiescence::{Agreement, Due, Newest};
+use crate::wire::switch_frame::SwitchFrame;
+
+/// The number of priorities that balancing uses for each configured priority.
+const RANKS: u8 = 16;
+
+/// The state of a group that runs on a host.
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
+pub(crate) struct Hosted {
+    link: GroupLink,
+    balances_leaders: bool,
+    agreements: Vec<(ReplicaId, Agreement)>,
+    own: Option<Newest>,
+    is_quiescent: bool,
+    /// Whether this step has run the replica's timers, and whether that sent a heartbeat.
+    ran_timers: bool,
+    sent_heartbeat: bool,
+    /// The group's share of the host's memory, half for cached values and half for proposals.
+    memory_bytes: usize,
+}
+
+impl Hosted {
+    pub(super) fn has_notice(&self) -> bool {
+        self.link.has_notice()
+    }
+
+    /// Returns whether the peer is a host of many groups, and so certainly not an old release.
+    pub(super) fn is_host(&self, peer: ReplicaId) -> bool {
+        self.agreements.iter().any(|(id, agreement)| *id == peer && agreement.is_host())
+    }
+}
+
+fn find(agreements: &mut [(ReplicaId, Agreement)], peer: ReplicaId) -> Option<&mut Agreement> {
+    agreements.iter_mut().find(|(id, _)| *id == peer).map(|(_, agreement)| agreement)
+}
+
+/// Returns the priority that spreads the leaders of consecutive groups evenly over their voters.
+/// The second choice varies too, so the groups of a host that is down are also spread evenly.
+fn balanced(base: Priority, group: GroupId, own: ReplicaId, membership: &Membership) -> Priority {
+    let mut voters: Vec<_> = membership.voters().iter().map(|voter| voter.id).collect();
+    voters.sort_unstable();
+    let (mut digits, mut rank) = (group.number(), RANKS - 1);
+    while rank > 1 && !voters.is_empty() {
+        let count = voters.len() as u64;
+        if voters.remove((digits % count) as usize) == own {
+            break;
+        }
+        (digits, rank) = (digits / count, rank - 1);
+    }
+    Priority::new(base.number().min(RANKS - 1) * RANKS + rank)
+}
+
+impl<W: Waiter> Driver<W> {
+    /// Makes this the driver of a group on a host. Call it before the first poll.
+    pub(crate) fn attach(&mut self, link: GroupLink, balances_leaders: bool) {
+        self.hosted = Some(Box::new(Hosted {
+            link,
+            balances_leaders,
+            agreements: Vec::new(),
+            own: None,
+            // So that the first step looks at the host.
+            is_quiescent: true,
+            ran_timers: false,
+            sent_heartbeat: false,
+            memory_bytes: 0,
+        }));
+    }
+
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.hosted.as_ref().is_some_and(|hosted| hosted.is_quiescent)
+    }
+
+    /// Brings the replica up to date with its host. The first thing in every step.
+    pub(super) fn look_at_host(&mut self, now: Time) {
+        let Some(hosted) = self.hosted.as_deref_mut() else { return };
+        hosted.ran_timers = self.timer.wake_at.is_none_or(|at| at <= now);
+        hosted.sent_heartbeat = false;
+        let was_quiescent = core::mem::take(&mut hosted.is_quiescent);
+        if was_quiescent {
+            self.replica.resume(now);
+            self.timer.published = None;
+        } else if !hosted.ran_timers && !hosted.has_notice() {
+            return;
+        }
+        let (agreements, mut renewals) = (&mut hosted.agreements, Vec::new());
+        let peers = self.replica.peers();
+        agreements.retain(|(id, _)| peers.contains(id));
+        let host = hosted.link.look(peers, |peer, reach| {
+            if find(agreements, peer).is_none() {
+                agreements.push((peer, Agreement::default()));
+            }
+            let renewal = find(agreements, peer).and_then(|agreement| agreement.on_reach(reach));
+            renewals.extend(renewal.map(|renewal| (peer, renewal)));
+        });
+        for (peer, (incarnation, at)) in renewals {
+            self.replica.renew_heartbeat(peer, incarnation, at, now);
+            if find(agreements, peer).is_some_and(|agreement| agreement.is_complete()) {
+                self.heartbeats.forget(peer);
+            }
+        }
+        hosted.memory_bytes = host.memory_bytes;
+        self.replica.limit_cache(host.memory_bytes / 2);
+        self.replica.set_priority(match (host.is_draining, hosted.balances_leaders) {
+            (true, _) => Priority::new(0),
+            (false, true) => {
+                balanced(self.config.priority, self.group, self.id, self.replica.membership())
+            }
+            (false, false) => Priority::new(self.config.priority.number().saturating_add(1)),
+        });
+    }
+
+    /// Returns whether the group's proposals in flight have used up its share of the host's memory.
+    /// One proposal is always allowed.
+    pub(super) fn exceeds_memory_share(&self) -> bool {
+        self.hosted.as_ref().is_some_and(|hosted| {
+            self.rounds.iter().map(|round| round.bytes).sum::<usize>() > hosted.memory_bytes / 2
+        })
+    }
+
+    /// Sends this replica's heartbeat to the peers that need it, with an offer if it is idle.
+    pub(super) fn send_hosted_heartbeat(&mut self, message: &Message, now: Time) {
+        let (Some(hosted), Body::Heartbeat(heartbeat)) =
+            (self.hosted.as_deref_mut(), &message.body)
+        else {
+            unreachable!("only a hosted group's heartbeat is sent this way");
+        };
+        hosted.sent_heartbeat = true;
+        if Newest::record(&mut hosted.own, heartbeat) {
+            hosted.agreements.iter_mut().for_each(|(_, agreement)| agreement.on_own_change());
+        }
+        let (own, is_idle) = (hosted.own.as_ref(), self.replica.is_idle());
+        let due = self.replica.peers().iter().map(|&peer| {
+            let known = find(&mut hosted.agreements, peer).zip(own);
+            (peer, known.map_or(Due::Heartbeat, |(agreement, own)| agreement.on_due(own, is_idle)))
+        });
+        for (peer, due) in due.collect::<Vec<_>>() {
+            if due != Due::Nothing {
+                self.send_one(peer, message, now);
+            }
+            if let Due::HeartbeatAndOffer(offer) = due {
+                // A lost offer is repeated.
+                let _ =
+                    self.send_host(peer, SwitchFrame::Offer(offer).encode(self.group, self.life));
+            }
+        }
+    }
+
+    pub(super) fn on_hosted_heartbeat(
+        &mut self,
+        from: ReplicaId,
+        incarnation: Incarnation,
+        heartbeat: &Heartbeat,
+    ) {
+        if let Some(hosted) = &mut self.hosted
+            && let Some(agreement) = find(&mut hosted.agreements, from)
+        {
+            agreement.on_heartbeat(incarnation, heartbeat);
+        }
+    }
+
+    /// Handles a frame of the host channel if it belongs to quiescence. Returns whether it did.
+    pub(super) fn on_switch_frame(&mut self, from: ReplicaId, bytes: &[u8]) -> bool {
+        let Some(hosted) = self.hosted.as_deref_mut() else { return false };
+        let Some((origin, frame)) = SwitchFrame::decode(bytes) else { return false };
+        let Some((agreement, own)) = find(&mut hosted.agreements, from).zip(hosted.own.as_ref())
+        else {
+            return true;
+        };
+        match frame {
+            SwitchFrame::Offer(offer) => {
+                agreement.on_offer((origin, offer), self.replica.newest_heartbeat(from), own);
+            }
+            SwitchFrame::Absent { epoch, sequence } => agreement.on_absent(epoch, sequence, own),
+            // The switch handles these.
+            SwitchFrame::Heartbeat(_) => {}
+        }
+        true
+    }
+
+    /// Stops the replica's timers if nothing is left to do. Rule Z2.
+    pub(super) fn quiesce_if_idle(&mut self, now: Time) {
+        let Some(hosted) = self.hosted.as_deref() else { return };
+        if !hosted.ran_timers || !self.are_heartbeats_settled(hosted) || !self.has_no_work() {
+            return;
+        }
+        if !self.settle_snapshots(now) {
+            return;
+        }
+        let Some(hosted) = self.hosted.as_deref_mut() else { return };
+        for (peer, _) in hosted.agreements.iter().filter(|(_, agreement)| agreement.is_gone()) {
+            // The peer announces itself when it starts the group or reconnects.
+            self.releases.on_down(*peer);
+        }
+        hosted.is_quiescent = true;
+        hosted.link.quiesce(self.leader.map(Ballot::leader));
+        self.replica.limit_cache(0);
+        self.timer.published = None;
+    }
+
+    /// Returns whether every peer has this replica's current heartbeat or is gone, and no peer is
+    /// about to time out.
+    fn are_heartbeats_settled(&self, hosted: &Hosted) -> bool {
+        let peers = self.replica.peers();
+        let committed = self.replica.committed();
+        let is_current = |own: &Newest| own.is_stable() && own.heartbeat.held == committed;
+        let is_settled = |(peer, agreement): &(ReplicaId, Agreement)| {
+            agreement.is_complete() || agreement.is_gone() && !self.replica.hears(*peer)
+        };
+        peers.is_empty()
+            || hosted.sent_heartbeat
+                && hosted.own.as_ref().is_some_and(is_current)
+                && hosted.agreements.len() == peers.len()
+                && hosted.agreements.iter().all(is_settled)
+    }
+
+    fn has_no_work(&self) -> bool {
+        let has_requests = self.shared.waiting() > 0
+            || !self.queue.is_empty()
+            || !self.reads.is_empty()
+            || self.forwarder.unanswered() > 0;
+        let is_comparing = self.history_conflict().is_some()
+            || !self.history.is_verified() && self.leader.is_some();
+        !(has_requests || is_comparing)
+            && self.backlog.is_empty()
+            && self.room == DiskSpace::Ample
+            && self.shared.closing() == Closing::No
+            && self.replica.is_idle()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn balancing_spreads_leaders_evenly_with_all_hosts_and_with_one_down() {
+        let ids = [4, 1, 9].map(ReplicaId::new);
+        let membership = Membership::voters_only(ids).expect("valid voters");
+        for up in [&ids[..], &ids[1..], &ids[..2]] {
+            let leaders = (0..600).map(GroupId::new).map(|group| {
+                up.iter().max_by_key(|id| balanced(Priority::new(0), group, **id, &membership))
+            });
+            let leaders: Vec<_> = leaders.flatten().collect();
+            for id in up {
+                assert_eq!(leaders.iter().filter(|leader| **leader == id).count(), 600 / up.len());
+            }
+        }
+    }
+
+    #[test]
+    fn configured_priority_outranks_balancing() {
+        let ids = [1, 2, 3].map(ReplicaId::new);
+        let membership = Membership::voters_only(ids).expect("valid voters");
+        let of = |base, id| balanced(Priority::new(base), GroupId::new(0), id, &membership);
+        assert!(of(0, ids[0]) > of(0, ids[2]) && of(1, ids[2]) > of(0, ids[0]));
+        assert!(of(0, ids[2]) > Priority::new(0) && of(255, ids[0]) == Priority::new(255));
+    }
+}

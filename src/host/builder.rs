@@ -1,0 +1,100 @@
+//! Opens a host: first the storage, then the transport.
+
+use core::fmt;
+use std::sync::Arc;
+
+use paxos_core::config::Config;
+use paxos_core::output::RecoverError;
+use paxos_core::port::{Storage, Transport};
+
+use crate::clock::{Clock, CoarseClock};
+use crate::error::StartError;
+use crate::host::handle::Resources;
+use crate::host::store::Store;
+use crate::host::{Host, HostError, HostOptions};
+use crate::metrics::Meters;
+use crate::node::builder::check_transport;
+use crate::options::NodeOptions;
+use crate::switch::Switch;
+
+/// Collects the parts of a [`Host`]. Created by [`Host::builder`].
+#[derive(Default)]
+#[must_use = "nothing runs before `open`"]
+pub struct HostBuilder {
+    storage: Option<Box<dyn Storage>>,
+    transport: Option<Box<dyn Transport>>,
+    config: Config,
+    node_options: NodeOptions,
+    options: HostOptions,
+}
+
+impl fmt::Debug for HostBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HostBuilder")
+            .field("config", &self.config)
+            .field("options", &self.options)
+            .finish_non_exhaustive()
+    }
+}
+
+impl HostBuilder {
+    /// Sets the storage of all groups. Required. It must hold at least one group, as a newly
+    /// formatted storage and that of a plain node do.
+    pub fn storage(mut self, storage: impl Storage + 'static) -> Self {
+        self.storage = Some(Box::new(storage));
+        self
+    }
+
+    /// Sets the transport to the other hosts. Required.
+    pub fn transport(mut self, transport: impl Transport + 'static) -> Self {
+        self.transport = Some(Box::new(transport));
+        self
+    }
+
+    /// Sets the protocol's settings for all groups. The election timeout must be at least four
+    /// heartbeat intervals.
+    pub fn config(mut self, config: Config) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// Sets each group's default limits and timeouts. Its snapshot rates limit all groups together.
+    pub fn node_options(mut self, options: NodeOptions) -> Self {
+        self.node_options = options;
+        self
+    }
+
+    /// Sets the budgets that the groups share.
+    pub fn options(mut self, options: HostOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Recovers the storage and starts the transport, in the current tokio runtime. No group runs
+    /// until it is started with [`Host::group`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if a part is missing, the settings are invalid, or the storage cannot be read.
+    pub async fn open(self) -> Result<Host, HostError> {
+        let Self { storage, transport, config, node_options, options } = self;
+        config.check().map_err(|error| StartError::Recover(RecoverError::Config(error)))?;
+        node_options.check(&config)?;
+        options.check(&config)?;
+        let storage = storage.ok_or(StartError::Missing("storage"))?;
+        let transport = transport.ok_or(StartError::Missing("transport"))?;
+        let clock: Arc<dyn Clock> = Arc::new(CoarseClock::start());
+        let meters = Arc::new(Meters::new());
+        let (time, counted) = (Arc::clone(&clock), Arc::clone(&meters));
+        let store = Store::open(storage, time, counted, &node_options, options.log_bytes).await?;
+        let (_, replica, incarnation) = store.identity();
+        if let Err(error) = check_transport(transport.as_ref(), replica, &config) {
+            store.close().await;
+            return Err(error.into());
+        }
+        tracing::info!(%replica, life = %incarnation, groups = store.groups().len(), "opened a host");
+        let time = Arc::clone(&clock);
+        let switch = Switch::start(transport, incarnation, time, options.for_switch(&config));
+        Ok(Host::run(Resources { store, switch, clock, meters, config, node_options, options }))
+    }
+}

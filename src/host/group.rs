@@ -1,0 +1,118 @@
+//! Starts one group's node on a host.
+
+use core::fmt;
+use std::sync::Arc;
+
+use paxos_core::ids::{GroupId, Priority};
+use tokio::sync::mpsc;
+use tracing::Instrument as _;
+
+use crate::codec::{CommandCodec, Postcard};
+use crate::driver::Supervisor;
+use crate::host::handle::Resources;
+use crate::host::isolate::isolated;
+use crate::host::{Host, HostError};
+use crate::machine::StateMachine;
+use crate::node::Node;
+use crate::node::builder::{Environment, Parts, Prepared, assemble, prepare};
+use crate::options::NodeOptions;
+
+/// Collects the settings of one group's node. Created by [`Host::group`].
+#[must_use = "nothing runs before `start`"]
+pub struct GroupBuilder<M: StateMachine> {
+    host: Host,
+    group: GroupId,
+    priority: Priority,
+    options: NodeOptions,
+    codec: Arc<dyn CommandCodec<M::Command>>,
+}
+
+impl<M: StateMachine> fmt::Debug for GroupBuilder<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GroupBuilder").field("group", &self.group).finish_non_exhaustive()
+    }
+}
+
+impl<M: StateMachine> GroupBuilder<M> {
+    pub(super) fn new(host: Host, group: GroupId) -> Self {
+        let Resources { config, node_options, .. } = host.resources();
+        let (priority, options) = (config.priority, node_options.clone());
+        Self { host, group, priority, options, codec: Arc::new(Postcard) }
+    }
+
+    /// Replaces the host's default limits and timeouts for this group.
+    pub fn options(mut self, options: NodeOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Replaces the host's [`crate::Config::priority`] for this group. Balancing decides only
+    /// among hosts of the same priority, and treats those above 15 as 15.
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.priority = priority;
+        self
+    }
+
+    /// Sets the command codec. The default is [`Postcard`].
+    pub fn codec(mut self, codec: impl CommandCodec<M::Command>) -> Self {
+        self.codec = Arc::new(codec);
+        self
+    }
+
+    /// Starts the group's node. Waits while [`crate::host::HostOptions::waking_max`] other groups
+    /// are starting. The node's log lines are in a span `group`.
+    ///
+    /// A group starts once in the life of its host. If its node is dropped or stops, the other
+    /// groups keep running, and it can start again after the host has restarted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the group does not exist here or was started before, if the options are invalid, or
+    /// if its snapshot cannot be restored.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future while it restores a snapshot counts as a start.
+    pub async fn start(self, machine: M) -> Result<Node<M>, HostError> {
+        // The level of a span only decides whether it is recorded.
+        let span = tracing::error_span!(parent: None, "group", id = self.group.number());
+        Box::pin(self.start_in_span(machine).instrument(span)).await
+    }
+
+    async fn start_in_span(self, mut machine: M) -> Result<Node<M>, HostError> {
+        let Self { host, group, priority, options, codec } = self;
+        let Resources { store, switch, clock, meters, config, .. } = host.resources();
+        options.check(config)?;
+        switch.admit(group).await.map_err(|_| HostError::Stopped)?;
+        let (done_sender, done) = mpsc::unbounded_channel();
+        let recovery = store.attach(group, done_sender.clone()).await?;
+        let prepared = prepare(recovery, &mut machine, |snapshots, _, init| {
+            Ok(store.start_snapshots(snapshots, group, done_sender.clone(), init))
+        });
+        let Prepared { journal, recovered, shelf, kept, ends } = prepared.await?;
+        let members = recovered.format.membership.members().map(|member| member.id);
+        let (port, link) = switch.connect(group, members);
+        let environment = Environment {
+            clock: Arc::clone(clock),
+            transport: Box::new(port),
+            journal,
+            shelf,
+            kept,
+            meters: Arc::new(meters.sharing_histograms()),
+            done_sender,
+            done,
+            recovered,
+        };
+        let mut config = config.clone();
+        config.priority = priority;
+        let Parts { node, mut driver, mut applier, shared } =
+            assemble(environment, machine, codec, config, options)?;
+        driver.attach(link, host.resources().options.balance_leaders);
+        applier.sweep_only_while_needed();
+        host.register(node.place, Arc::clone(&shared));
+        let applying = isolated(applier.run().in_current_span(), host.slow_threads());
+        let supervisor = Supervisor::new(host.id(), shared, ends);
+        tokio::spawn(supervisor.run(driver, tokio::spawn(applying)).in_current_span());
+        Ok(node)
+    }
+}

@@ -1,0 +1,65 @@
+//! The budgets that a host's groups share.
+
+use paxos_core::config::Config;
+
+use crate::error::StartError;
+use crate::switch::SwitchOptions;
+
+/// The budgets that a host's groups share. Start from [`HostOptions::default`].
+///
+/// The snapshot rates in the host's [`crate::NodeOptions`] are shared by all groups too.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "service", derive(serde::Deserialize, serde::Serialize))]
+#[cfg_attr(feature = "service", serde(default, deny_unknown_fields))]
+#[non_exhaustive]
+pub struct HostOptions {
+    /// Memory for cached log values and for proposals in flight, divided equally among the groups
+    /// that are not quiescent. A group may exceed its share by one batch. State machines and
+    /// queued requests are not counted. Default 512 MiB.
+    pub memory_bytes: usize,
+    /// The size of the log above which the groups that hold its oldest part make a snapshot and
+    /// trim. Default 1 GiB.
+    pub log_bytes: u64,
+    /// The number of groups that may be starting, or reacting to a host that came or went, at once.
+    /// More makes a failover faster until the processors are saturated. A group with a request
+    /// never waits. Default 512.
+    pub waking_max: usize,
+    /// Spreads leaders evenly over each group's voters, among hosts of the same
+    /// [`Config::priority`]. A manual leadership transfer is then undone after four election
+    /// timeouts. Default `true`.
+    pub balance_leaders: bool,
+}
+
+impl Default for HostOptions {
+    fn default() -> Self {
+        Self { memory_bytes: 512 << 20, log_bytes: 1 << 30, waking_max: 512, balance_leaders: true }
+    }
+}
+
+impl HostOptions {
+    pub(crate) fn check(&self, config: &Config) -> Result<(), StartError> {
+        let rules = [
+            (self.memory_bytes > 0, "memory_bytes"),
+            (self.log_bytes > 0, "log_bytes"),
+            (self.waking_max > 0, "waking_max"),
+        ];
+        if let Some((_, field)) = rules.into_iter().find(|(holds, _)| !holds) {
+            return Err(StartError::Options(field));
+        }
+        if config.election_timeout < config.heartbeat_interval.saturating_mul(4) {
+            let why =
+                "a host's election_timeout must be at least four times its heartbeat_interval";
+            return Err(StartError::Unfit(why));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn for_switch(&self, config: &Config) -> SwitchOptions {
+        SwitchOptions {
+            heartbeat_interval: config.heartbeat_interval,
+            election_timeout: config.election_timeout,
+            waking_max: self.waking_max,
+            memory_bytes: self.memory_bytes,
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The switch: lets the groups of a host share one transport.
+//!
+//! It routes received frames by group, serves the groups in turn when a lane is full, exchanges one
+//! heartbeat with each peer host, and wakes quiescent groups when a peer comes or goes. It uses no
+//! runtime, so the simulator can poll it.
+//!
+//! # Invariants
+//!
+//! - A group sees `Up` for a peer before the first frame of that link.
+//! - A group that does not take its frames delays the others only once the frames queued for all
+//!   groups exceed [`QUEUED_BYTES_MAX`].
+//! - Every change of a peer's link or liveness epoch reaches each group that has this peer.
+
+mod lanes;
+mod pacer;
+mod port;
+mod route;
+mod state;
+
+pub(crate) use self::port::{GroupLink, GroupPort};
+
+use core::fmt;
+use core::task::{Context, Poll};
+use core::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
+use paxos_core::membership::Member;
+use paxos_core::port::{Released, Transport, TransportCounters};
+use tokio::sync::oneshot;
+
+use self::state::State;
+use crate::clock::Clock;
+
+/// The transport is not polled while this many received bytes wait for their groups.
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+
+/// The settings of a switch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SwitchOptions {
+    pub(crate) heartbeat_interval: Duration,
+    pub(crate) election_timeout: Duration,
+    /// The number of groups that may be starting, or reacting to a change of peers, at once.
+    pub(crate) waking_max: usize,
+    /// The memory that the active groups share for cached values and proposals in flight.
+    pub(crate) memory_bytes: usize,
+}
+
+/// Counts of a switch's groups.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct GroupCounts {
+    pub(crate) running: usize,
+    pub(crate) quiescent: usize,
+}
+
+/// A handle to a switch. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Switch(Arc<Mutex<State>>);
+
+impl fmt::Debug for Switch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Switch").finish_non_exhaustive()
+    }
+}
+
+impl Switch {
+    /// Starts the transport. The caller must poll [`Switch::poll_run`].
+    pub(crate) fn start(
+        mut transport: Box<dyn Transport>,
+        incarnation: Incarnation,
+        clock: Arc<dyn Clock>,
+        options: SwitchOptions,
+    ) -> Self {
+        transport.start(incarnation);
+        Self(Arc::new(Mutex::new(State::new(transport, incarnation, clock, options))))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Routes frames and runs the timers. Ready when the transport has stopped or was closed.
+    pub(crate) fn poll_run(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.lock().poll_run(cx)
+    }
+
+    /// Resolves when it is the group's turn to start. Fails if the switch closes first.
+    pub(crate) fn admit(&self, group: GroupId) -> oneshot::Receiver<()> {
+        let (sender, turn) = oneshot::channel();
+        let mut state = self.lock();
+        if state.transport.is_some() {
+            state.pacer.queue_start(group, sender);
+            state.pace();
+        }
+        turn
+    }
+
+    /// Connects a group that has these other members. Call it once per group.
+    pub(crate) fn connect(
+        &self,
+        group: GroupId,
+        peers: impl Iterator<Item = ReplicaId>,
+    ) -> (GroupPort, GroupLink) {
+        let notice = self.lock().add_route(group, peers);
+        (GroupPort::new(self.clone(), group), GroupLink::new(self.clone(), group, notice))
+    }
+
+    /// Sets the hosts to keep links with, including this one.
+    pub(crate) fn set_hosts(&self, hosts: &[Member]) {
+        self.lock().set_hosts(hosts);
+    }
+
+    /// Makes every group prefer another leader, or stop doing so.
+    pub(crate) fn set_draining(&self, is_draining: bool) {
+        let mut state = self.lock();
+        if core::mem::replace(&mut state.is_draining, is_draining) != is_draining {
+            state.notify_groups(None);
+        }
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.lock().is_draining
+    }
+
+    pub(crate) fn counts(&self) -> GroupCounts {
+        let state = self.lock();
+        GroupCounts { running: state.routes.len(), quiescent: state.quiescent }
+    }
+
+    pub(crate) fn counters(&self) -> TransportCounters {
+        self.lock().transport.as_ref().map(|transport| transport.counters()).unwrap_or_default()
+    }
+
+    /// Drops the transport, which stops every group. Resolves when its sockets are closed.
+    pub(crate) fn close(&self) -> Released {
+        self.lock().close()
+    }
+}

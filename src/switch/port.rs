@@ -1,0 +1,212 @@
+//! A group's two ends of the switch: its transport, and its view of the host.
+
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::task::{Context, Poll};
+use std::sync::Arc;
+
+use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
+use paxos_core::membership::{FormerMember, Member};
+use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
+
+use crate::switch::Switch;
+use crate::wire::quiescence::Reach;
+
+/// One group's [`Transport`]. Dropping it tells the group's peers that it has stopped here.
+///
+/// The members of group 0 are the hosts: only its addresses and keys reach the shared transport.
+#[derive(Debug)]
+pub(crate) struct GroupPort {
+    switch: Switch,
+    group: GroupId,
+    /// A transport may rely on a poll after each send.
+    has_sent: bool,
+    counters: TransportCounters,
+}
+
+impl GroupPort {
+    pub(super) fn new(switch: Switch, group: GroupId) -> Self {
+        Self { switch, group, has_sent: false, counters: TransportCounters::default() }
+    }
+
+    fn lists_hosts(&self) -> bool {
+        self.group == GroupId::default()
+    }
+}
+
+impl Transport for GroupPort {
+    fn replica(&self) -> ReplicaId {
+        self.switch.lock().replica
+    }
+
+    fn start(&mut self, _: Incarnation) {}
+
+    fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
+        let (bytes, mut guard) = (frame.len() as u64, self.switch.lock());
+        let state = &mut *guard;
+        let sent = match (&mut state.transport, state.peers.get_mut(&to)) {
+            (Some(transport), Some(peer)) if peer.link.is_some() => {
+                peer.lanes.send(transport.as_mut(), (self.group, to), frame)
+            }
+            _ => Sent::Down,
+        };
+        self.has_sent = true;
+        match sent {
+            Sent::Queued => {
+                self.counters.frames_sent += 1;
+                self.counters.bytes_sent += bytes;
+            }
+            Sent::Full => {
+                self.counters.refused_full += 1;
+                state.flush(to);
+            }
+            Sent::Down => self.counters.refused_down += 1,
+            Sent::TooLarge => {}
+        }
+        sent
+    }
+
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
+        let mut state = self.switch.lock();
+        if core::mem::take(&mut self.has_sent) {
+            state.pump();
+        }
+        let event = state.take_event(self.group, cx.waker());
+        if let Some(TransportEvent::Frame { bytes, .. }) = &event {
+            self.counters.frames_received += 1;
+            self.counters.bytes_received += bytes.len() as u64;
+        }
+        if event.is_none() && state.transport.is_some() {
+            Poll::Pending
+        } else {
+            Poll::Ready(event)
+        }
+    }
+
+    fn counters(&self) -> TransportCounters {
+        self.counters
+    }
+
+    fn set_members(&mut self, members: &[Member]) {
+        let mut state = self.switch.lock();
+        let own = state.replica;
+        if let Some(route) = state.routes.get_mut(&self.group) {
+            let others = members.iter().filter(|member| member.id != own);
+            others.for_each(|member| route.add_peer(member.id));
+        }
+        if self.lists_hosts() {
+            state.set_hosts(members);
+        }
+    }
+
+    fn set_former(&mut self, former: &[FormerMember], notice: &Frame) {
+        if let Some(transport) =
+            self.switch.lock().transport.as_mut().filter(|_| self.lists_hosts())
+        {
+            transport.set_former(former, notice);
+        }
+    }
+
+    fn admits(&self, members: &[Member]) -> Result<(), String> {
+        let state = self.switch.lock();
+        if self.lists_hosts() {
+            return state.transport.as_ref().map_or(Ok(()), |transport| transport.admits(members));
+        }
+        let (Some(hosts), Some(route)) = (&state.hosts, state.routes.get(&self.group)) else {
+            return Ok(());
+        };
+        // A current member may be a host that is gone, and about to be replaced.
+        let is_unknown = |id: &ReplicaId| !hosts.contains(id) && route.peer(*id).is_none();
+        let unknown = members.iter().map(|member| member.id).find(is_unknown);
+        unknown
+            .map_or(Ok(()), |id| Err(format!("{id} is not one of the hosts; add the host first")))
+    }
+
+    fn locked_out_by(&self, members: &[Member]) -> Vec<ReplicaId> {
+        let state = self.switch.lock();
+        let transport = state.transport.as_ref().filter(|_| self.lists_hosts());
+        transport.map(|transport| transport.locked_out_by(members)).unwrap_or_default()
+    }
+
+    fn frame_bytes_max(&self) -> usize {
+        self.switch.lock().transport.as_ref().map_or(usize::MAX, |shared| shared.frame_bytes_max())
+    }
+}
+
+impl Drop for GroupPort {
+    fn drop(&mut self) {
+        self.switch.lock().remove_route(self.group);
+    }
+}
+
+/// What a group needs to know of its own host.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct HostView {
+    pub(crate) is_draining: bool,
+    /// The group's share of the host's memory budget.
+    pub(crate) memory_bytes: usize,
+}
+
+/// The driver's handle to the switch, for quiescence.
+#[derive(Debug)]
+pub(crate) struct GroupLink {
+    switch: Switch,
+    group: GroupId,
+    notice: Arc<AtomicBool>,
+}
+
+impl GroupLink {
+    pub(super) fn new(switch: Switch, group: GroupId, notice: Arc<AtomicBool>) -> Self {
+        Self { switch, group, notice }
+    }
+
+    /// Returns whether [`GroupLink::look`] may report a change. Poll the group's transport first,
+    /// which registers the waker.
+    pub(crate) fn has_notice(&self) -> bool {
+        self.notice.load(Ordering::Acquire)
+    }
+
+    /// Marks the group as active, and reports the state of its host and of each of `peers`.
+    pub(crate) fn look(
+        &self,
+        peers: &[ReplicaId],
+        mut report: impl FnMut(ReplicaId, Reach),
+    ) -> HostView {
+        let mut guard = self.switch.lock();
+        let state = &mut *guard;
+        let now = state.clock.now();
+        self.notice.store(false, Ordering::Release);
+        let Some(route) = state.routes.get_mut(&self.group) else { return HostView::default() };
+        if core::mem::take(&mut route.is_quiescent) {
+            state.quiescent -= 1;
+            state.pacer.dequeue(self.group);
+        }
+        for &id in peers {
+            let reach = state.peers.get(&id).map(|peer| {
+                let stopped_in = route.peer(id).and_then(|peer| peer.stopped_in);
+                let liveness = peer.liveness.as_ref();
+                let running = liveness.filter(|_| stopped_in != Some(peer.incarnation));
+                Reach {
+                    is_plain_node: peer.link.is_some() && liveness.is_none(),
+                    epoch: running.and_then(|liveness| liveness.epoch(now)),
+                    alive: liveness.and_then(|of| Some((peer.incarnation, of.alive_at(now)?))),
+                }
+            });
+            report(id, reach.unwrap_or_default());
+        }
+        let memory_bytes = state.options.memory_bytes / (state.routes.len() - state.quiescent);
+        HostView { is_draining: state.is_draining, memory_bytes }
+    }
+
+    /// Marks the group as quiescent. The switch notifies it when a peer's state changes.
+    pub(crate) fn quiesce(&self, leader: Option<ReplicaId>) {
+        let mut guard = self.switch.lock();
+        let state = &mut *guard;
+        if let Some(route) = state.routes.get_mut(&self.group).filter(|route| !route.is_quiescent) {
+            (route.is_quiescent, route.leader) = (true, leader);
+            route.inbox.shrink_to_fit();
+            state.quiescent += 1;
+            state.pacer.end_turn(self.group);
+            state.pace();
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The switch's record of one running group.
+
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::task::Waker;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use paxos_core::ids::{Incarnation, ReplicaId};
+use paxos_core::port::TransportEvent;
+
+/// A link to a peer: the peer's incarnation, and a number that no other link has.
+pub(super) type Link = (Incarnation, u64);
+
+/// One of a group's peers.
+#[derive(Debug)]
+pub(super) struct RoutePeer {
+    pub(super) id: ReplicaId,
+    /// The link that the group was last told of.
+    link: Option<Link>,
+    /// The incarnation of the peer's host in which the group has stopped there.
+    pub(super) stopped_in: Option<Incarnation>,
+}
+
+/// A group's queue of events and its peers.
+#[derive(Debug)]
+pub(super) struct Route {
+    pub(super) inbox: VecDeque<TransportEvent>,
+    /// The waker of the group's driver.
+    pub(super) waker: Waker,
+    /// Set when the driver must look at the state of its host and peers.
+    pub(super) notice: Arc<AtomicBool>,
+    /// The group's other members, and any other replica that has sent it a frame.
+    pub(super) peers: Vec<RoutePeer>,
+    /// The switch's count of link changes when the group was last told of them.
+    pub(super) links_seen: Option<u64>,
+    pub(super) is_quiescent: bool,
+    /// The leader that the group knew when it became quiescent.
+    pub(super) leader: Option<ReplicaId>,
+}
+
+impl Route {
+    pub(super) fn new() -> Self {
+        Self {
+            inbox: VecDeque::new(),
+            waker: Waker::noop().clone(),
+            notice: Arc::default(),
+            peers: Vec::new(),
+            links_seen: None,
+            is_quiescent: false,
+            leader: None,
+        }
+    }
+
+    pub(super) fn peer(&self, id: ReplicaId) -> Option<&RoutePeer> {
+        self.peers.iter().find(|peer| peer.id == id)
+    }
+
+    pub(super) fn add_peer(&mut self, id: ReplicaId) {
+        if self.peer(id).is_none() {
+            self.peers.push(RoutePeer { id, link: None, stopped_in: None });
+            self.links_seen = None;
+        }
+    }
+
+    /// Queues `Down` and `Up` for the links that have changed since the group was last told.
+    /// Queuing them only on demand lets a quiescent group sleep through a link that flaps.
+    pub(super) fn update_links(&mut self, changes: u64, link: impl Fn(ReplicaId) -> Option<Link>) {
+        if self.links_seen.replace(changes) == Some(changes) {
+            return;
+        }
+        for known in &mut self.peers {
+            let (peer, current) = (known.id, link(known.id));
+            let before = core::mem::replace(&mut known.link, current);
+            if before == current {
+                continue;
+            }
+            let down = |_| TransportEvent::Down { peer, reason: "the hosts' link ended".into() };
+            let up = |(incarnation, _)| TransportEvent::Up { peer, incarnation };
+            self.inbox.extend(before.map(down).into_iter().chain(current.map(up)));
+        }
+    }
+
+    pub(super) fn push(&mut self, event: TransportEvent) {
+        self.inbox.push_back(event);
+        self.waker.wake_by_ref();
+    }
+
+    pub(super) fn notify(&self) {
+        self.notice.store(true, Ordering::Release);
+        self.waker.wake_by_ref();
+    }
+}

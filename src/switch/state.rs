@@ -1,0 +1,362 @@
+//! The switch's state, and its handling of transport events and timers.
+
+use core::sync::atomic::AtomicBool;
+use core::task::{Context, Poll, Waker};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Time};
+use paxos_core::membership::Member;
+use paxos_core::port::{Channel, Released, Transport, TransportEvent};
+
+use crate::clock::{Alarm, Clock};
+use crate::switch::lanes::Lanes;
+use crate::switch::pacer::Pacer;
+use crate::switch::route::{Link, Route};
+use crate::switch::{QUEUED_BYTES_MAX, SwitchOptions};
+use crate::wire::liveness::Liveness;
+use crate::wire::switch_frame::{HostHeartbeat, SwitchFrame, announced_host, group_of};
+
+/// The number of events routed before other tasks get the lock and the thread.
+const EVENTS_MAX: usize = 256;
+/// The length of a group's turn in the pacer, in election timeouts.
+const TURN_TIMEOUTS: u32 = 4;
+
+/// Another host, or a plain node.
+#[derive(Debug)]
+pub(super) struct Peer {
+    /// The incarnation of its current or last link.
+    pub(super) incarnation: Incarnation,
+    /// The number of the current link.
+    pub(super) link: Option<u64>,
+    /// Present once this incarnation is known to be a host of many groups.
+    pub(super) liveness: Option<Liveness>,
+    /// The epoch that the groups were last notified of.
+    notified: Option<u64>,
+    pub(super) lanes: Lanes,
+}
+
+/// Everything behind the switch's lock.
+pub(super) struct State {
+    /// `None` once the switch is closed.
+    pub(super) transport: Option<Box<dyn Transport>>,
+    pub(super) replica: ReplicaId,
+    incarnation: Incarnation,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) options: SwitchOptions,
+    pub(super) routes: BTreeMap<GroupId, Route>,
+    pub(super) peers: BTreeMap<ReplicaId, Peer>,
+    /// The ids of all hosts, if they were ever set.
+    pub(super) hosts: Option<Vec<ReplicaId>>,
+    pub(super) pacer: Pacer,
+    /// The number of quiescent routes.
+    pub(super) quiescent: usize,
+    pub(super) is_draining: bool,
+    link_changes: u64,
+    /// The bytes of the frames in all inboxes.
+    queued_bytes: usize,
+    /// The waker of the task that polls the switch.
+    task: Waker,
+    alarm: Box<dyn Alarm>,
+    next_heartbeat: Time,
+}
+
+fn link_of(peers: &BTreeMap<ReplicaId, Peer>, id: ReplicaId) -> Option<Link> {
+    peers.get(&id).and_then(|peer| Some((peer.incarnation, peer.link?)))
+}
+
+impl State {
+    pub(super) fn new(
+        transport: Box<dyn Transport>,
+        incarnation: Incarnation,
+        clock: Arc<dyn Clock>,
+        options: SwitchOptions,
+    ) -> Self {
+        Self {
+            replica: transport.replica(),
+            transport: Some(transport),
+            incarnation,
+            options,
+            routes: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            hosts: None,
+            pacer: Pacer::new(options.waking_max, options.election_timeout * TURN_TIMEOUTS),
+            quiescent: 0,
+            is_draining: false,
+            link_changes: 0,
+            queued_bytes: 0,
+            task: Waker::noop().clone(),
+            alarm: clock.alarm(),
+            next_heartbeat: clock.now(),
+            clock,
+        }
+    }
+
+    pub(super) fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.task.clone_from(cx.waker());
+        // Frames first: an echo that has already arrived keeps its epoch alive.
+        self.pump();
+        if self.transport.is_some() && self.alarm.poll_ring(cx).is_ready() {
+            self.on_alarm();
+            // Poll the new deadline, and the transport after the sends.
+            cx.waker().wake_by_ref();
+        }
+        if self.transport.is_some() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// Routes the transport's events. Any task may call this; later events wake the switch's own.
+    pub(super) fn pump(&mut self) {
+        for _ in 0..EVENTS_MAX {
+            let has_room = self.queued_bytes < QUEUED_BYTES_MAX;
+            let Some(transport) = self.transport.as_mut().filter(|_| has_room) else { return };
+            match transport.poll_event(&mut Context::from_waker(&self.task)) {
+                Poll::Ready(Some(event)) => self.on_event(event),
+                Poll::Ready(None) => drop(self.close()),
+                Poll::Pending => return,
+            }
+        }
+        self.task.wake_by_ref();
+    }
+
+    fn on_event(&mut self, event: TransportEvent) {
+        let replica = self.replica;
+        match event {
+            TransportEvent::Frame { from, channel, bytes } => self.on_frame(from, channel, bytes),
+            TransportEvent::Up { peer, incarnation } => {
+                tracing::info!(%replica, %peer, life = %incarnation, "link up");
+                self.on_up(peer, incarnation);
+            }
+            TransportEvent::Down { peer: id, reason } => {
+                tracing::info!(%replica, peer = %id, reason, "link down");
+                if let Some(peer) = self.peers.get_mut(&id) {
+                    (peer.link, peer.lanes, peer.notified) = (None, Lanes::default(), None);
+                    peer.liveness.iter_mut().for_each(Liveness::end);
+                    self.link_changes += 1;
+                    self.notify_groups(Some(id));
+                }
+            }
+            TransportEvent::Refused { peer, reason } => {
+                let peer = peer.map_or("unknown".to_owned(), |peer| peer.to_string());
+                tracing::warn!(%replica, peer, reason, "link refused");
+            }
+            TransportEvent::Drained { peer, .. } => self.flush(peer),
+        }
+    }
+
+    fn on_up(&mut self, id: ReplicaId, incarnation: Incarnation) {
+        let known = self.peers.remove(&id).filter(|peer| peer.incarnation == incarnation);
+        let lanes = Lanes::default();
+        let new = Peer { incarnation, link: None, liveness: None, notified: None, lanes };
+        let peer = self.peers.entry(id).or_insert(known.unwrap_or(new));
+        if peer.link.is_none() {
+            self.link_changes += 1;
+            peer.link = Some(self.link_changes);
+            self.notify_groups(Some(id));
+        }
+    }
+
+    fn on_frame(&mut self, from: ReplicaId, channel: Channel, bytes: Bytes) {
+        let Some(group) = group_of(channel, &bytes) else { return };
+        if channel == Channel::Host {
+            if let Some(origin) = announced_host(&bytes) {
+                self.liveness_of(from, origin);
+            }
+            match SwitchFrame::decode(&bytes) {
+                Some((origin, SwitchFrame::Heartbeat(heartbeat))) => {
+                    return self.on_heartbeat(from, origin, &heartbeat);
+                }
+                Some((_, SwitchFrame::Offer(offer))) if !self.routes.contains_key(&group) => {
+                    let absent =
+                        SwitchFrame::Absent { epoch: offer.epoch, sequence: offer.sequence };
+                    return self.send_own(from, group, &absent);
+                }
+                Some(_) | None => {}
+            }
+        }
+        // A frame never creates a group.
+        let Some(route) = self.routes.get_mut(&group) else { return };
+        route.add_peer(from);
+        route.update_links(self.link_changes, |id| link_of(&self.peers, id));
+        self.queued_bytes += bytes.len();
+        route.push(TransportEvent::Frame { from, channel, bytes });
+    }
+
+    /// Notes that a linked peer is a host of many groups, and returns the state of its heartbeats.
+    fn liveness_of(&mut self, id: ReplicaId, origin: Incarnation) -> Option<&mut Liveness> {
+        let peer = self.peers.get_mut(&id);
+        let peer = peer.filter(|peer| peer.incarnation == origin && peer.link.is_some())?;
+        let (own, timeout) = (self.incarnation, self.options.election_timeout);
+        let new = || Liveness::new(own, origin, timeout, self.clock.seed());
+        Some(peer.liveness.get_or_insert_with(new))
+    }
+
+    fn on_heartbeat(&mut self, from: ReplicaId, origin: Incarnation, heartbeat: &HostHeartbeat) {
+        let now = self.clock.now();
+        let Some(liveness) = self.liveness_of(from, origin) else { return };
+        liveness.on_heartbeat(heartbeat, now);
+        for group in &heartbeat.stopped {
+            if let Some(route) = self.routes.get_mut(group)
+                && let Some(peer) = route.peers.iter_mut().find(|peer| peer.id == from)
+                && peer.stopped_in.replace(origin) != Some(origin)
+            {
+                Self::notify_route(&mut self.pacer, *group, route, Some(from));
+            }
+        }
+        self.check_epoch(from, now);
+        self.pace();
+    }
+
+    /// Notifies a peer's groups if its epoch has changed.
+    fn check_epoch(&mut self, id: ReplicaId, now: Time) {
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let epoch = peer.liveness.as_ref().and_then(|liveness| liveness.epoch(now));
+        let before = core::mem::replace(&mut peer.notified, epoch);
+        if before == epoch {
+            return;
+        }
+        let replica = self.replica;
+        if epoch.is_none() {
+            tracing::warn!(%replica, peer = %id, "a host has stopped answering heartbeats");
+        } else if before.is_none() {
+            tracing::info!(%replica, peer = %id, "a host answers heartbeats");
+        }
+        self.notify_groups(Some(id));
+    }
+
+    fn on_alarm(&mut self) {
+        let (now, interval) = (self.clock.now(), self.options.heartbeat_interval);
+        let is_beat = self.next_heartbeat <= now;
+        if is_beat {
+            let next = self.next_heartbeat.after(interval);
+            self.next_heartbeat = if next > now { next } else { now.after(interval) };
+            self.pacer.expire(now);
+        }
+        let mut due = self.next_heartbeat;
+        for id in self.peers.keys().copied().collect::<Vec<_>>() {
+            let peer = self.peers.get_mut(&id).filter(|peer| peer.link.is_some());
+            if let Some(liveness) = peer.and_then(|peer| peer.liveness.as_mut()) {
+                liveness.expire(now);
+                due = due.min(liveness.expiry().unwrap_or(due));
+                if is_beat {
+                    let heartbeat = SwitchFrame::Heartbeat(liveness.next_heartbeat(now));
+                    self.send_own(id, GroupId::default(), &heartbeat);
+                }
+            }
+            self.check_epoch(id, now);
+            // A transport need not send `Drained`.
+            self.flush(id);
+        }
+        self.pace();
+        self.alarm.set(due);
+    }
+
+    fn send_own(&mut self, to: ReplicaId, group: GroupId, frame: &SwitchFrame) {
+        if let Some(transport) = &mut self.transport {
+            // Heartbeats and offers are repeated.
+            let _ = transport.send(to, frame.encode(group, self.incarnation));
+        }
+    }
+
+    /// Sends the frames that wait for lanes to `peer`.
+    pub(super) fn flush(&mut self, peer: ReplicaId) {
+        let (Some(transport), Some(known)) = (&mut self.transport, self.peers.get_mut(&peer))
+        else {
+            return;
+        };
+        for (group, lane) in known.lanes.flush(transport.as_mut(), peer) {
+            if let Some(route) = self.routes.get_mut(&group) {
+                route.push(TransportEvent::Drained { peer, lane });
+            }
+        }
+    }
+
+    /// Tells the groups that have this peer, or all groups, to look at their host again.
+    pub(super) fn notify_groups(&mut self, peer: Option<ReplicaId>) {
+        for (group, route) in &self.routes {
+            if peer.is_none_or(|id| route.peer(id).is_some()) {
+                Self::notify_route(&mut self.pacer, *group, route, peer);
+            }
+        }
+        self.pace();
+    }
+
+    fn notify_route(pacer: &mut Pacer, group: GroupId, route: &Route, about: Option<ReplicaId>) {
+        if route.is_quiescent {
+            pacer.queue_wake(group, route.leader.is_none() || route.leader == about);
+        } else {
+            route.notify();
+        }
+    }
+
+    /// Wakes or starts the groups that wait, as far as the pacer allows.
+    pub(super) fn pace(&mut self) {
+        let now = self.clock.now();
+        while let Some(group) = self.pacer.next(now) {
+            self.routes.get(&group).inspect(|route| route.notify());
+        }
+    }
+
+    /// Returns a group's next event.
+    pub(super) fn take_event(&mut self, group: GroupId, waker: &Waker) -> Option<TransportEvent> {
+        let route = self.routes.get_mut(&group)?;
+        route.waker.clone_from(waker);
+        route.update_links(self.link_changes, |id| link_of(&self.peers, id));
+        let event = route.inbox.pop_front()?;
+        self.release(&event);
+        Some(event)
+    }
+
+    /// Accounts for an event that has left an inbox.
+    fn release(&mut self, event: &TransportEvent) {
+        if let TransportEvent::Frame { bytes, .. } = event {
+            if self.queued_bytes >= QUEUED_BYTES_MAX {
+                self.task.wake_by_ref();
+            }
+            self.queued_bytes -= bytes.len();
+        }
+    }
+
+    pub(super) fn add_route(
+        &mut self,
+        group: GroupId,
+        peers: impl Iterator<Item = ReplicaId>,
+    ) -> Arc<AtomicBool> {
+        let mut route = Route::new();
+        peers.filter(|id| *id != self.replica).for_each(|id| route.add_peer(id));
+        let notice = Arc::clone(&route.notice);
+        assert!(self.routes.insert(group, route).is_none(), "a group is connected once");
+        notice
+    }
+
+    /// Removes a group that has stopped, and tells its peers. Rule Z5.
+    pub(super) fn remove_route(&mut self, group: GroupId) {
+        let Some(route) = self.routes.remove(&group) else { return };
+        route.inbox.iter().for_each(|event| self.release(event));
+        self.quiescent -= usize::from(route.is_quiescent);
+        for peer in &route.peers {
+            let liveness = self.peers.get_mut(&peer.id).and_then(|peer| peer.liveness.as_mut());
+            if let Some(liveness) = liveness {
+                liveness.on_group_stopped(group);
+            }
+        }
+        self.pacer.dequeue(group);
+        self.pacer.end_turn(group);
+        self.pace();
+    }
+
+    pub(super) fn set_hosts(&mut self, hosts: &[Member]) {
+        self.hosts = Some(hosts.iter().map(|host| host.id).collect());
+        self.transport.iter_mut().for_each(|transport| transport.set_members(hosts));
+    }
+
+    pub(super) fn close(&mut self) -> Released {
+        self.pacer.close();
+        self.routes.values().for_each(Route::notify);
+        self.task.wake_by_ref();
+        match self.transport.take() {
+            Some(mut transport) => transport.release(),
+            None => Box::pin(core::future::ready(())),
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The frames that only hosts of many groups exchange, and the routing of all frames by group.
+//!
+//! They use the header of [`super::frame`], and are specified in docs/formats/host.md. Decoding
+//! never panics and never allocates by a claimed length.
+
+use bytes::{Buf, BufMut, BytesMut};
+use paxos_core::ids::{GroupId, Incarnation};
+use paxos_core::port::{Channel, CoalesceKey, Frame, Lane};
+
+use crate::wire::frame::VERSION;
+
+/// The feature bit in an announcement that says that its sender is a host of many groups.
+pub(crate) const MULTI_GROUP: u64 = 1 << 8;
+
+const ANNOUNCE: u8 = 8;
+const OFFER: u8 = 32;
+const ABSENT: u8 = 33;
+const HEARTBEAT: u8 = 34;
+
+/// A frame between two hosts.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum SwitchFrame {
+    /// A group's replica offers to stop repeating its heartbeat.
+    Offer(Offer),
+    /// A host's reply to an offer for a group that it does not run.
+    Absent { epoch: u64, sequence: u64 },
+    /// A host's heartbeat, which stands in for those of its quiescent groups.
+    Heartbeat(HostHeartbeat),
+}
+
+/// An offer to stop repeating a heartbeat. Rule Z3.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Offer {
+    /// The liveness epoch of the two hosts. The offer holds only for as long as it does.
+    pub(crate) epoch: u64,
+    /// The sequence number of the heartbeat that is offered.
+    pub(crate) sequence: u64,
+    /// The sequence number of the receiver's heartbeat that the sender has accepted, or zero.
+    pub(crate) accepted: u64,
+    /// The sender still needs the receiver's offer or acceptance.
+    pub(crate) wants_reply: bool,
+}
+
+/// The heartbeat of a host. Rule Z1.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct HostHeartbeat {
+    /// Counts the heartbeats sent to this peer's incarnation, from 1.
+    pub(crate) sequence: u64,
+    /// The receiver's incarnation and the newest of its heartbeats that the sender has, or zero.
+    pub(crate) echo: (Incarnation, u64),
+    /// The sender's half of the liveness epoch.
+    pub(crate) nonce: u64,
+    /// Groups that have stopped on the sender.
+    pub(crate) stopped: Vec<GroupId>,
+}
+
+impl SwitchFrame {
+    /// Encodes the frame. `origin` is the sender's incarnation; a heartbeat ignores `group`.
+    pub(crate) fn encode(&self, group: GroupId, origin: Incarnation) -> Frame {
+        let (kind, sequence) = match self {
+            Self::Offer(offer) => (OFFER, offer.sequence),
+            Self::Absent { sequence, .. } => (ABSENT, *sequence),
+            Self::Heartbeat(heartbeat) => (HEARTBEAT, heartbeat.sequence),
+        };
+        let mut bytes = BytesMut::with_capacity(56);
+        bytes.put_slice(&[VERSION, kind, 0, 0, 0, 0, 0, 0]);
+        for word in [group.number(), origin.bits(), sequence] {
+            bytes.put_u64_le(word);
+        }
+        match self {
+            Self::Offer(offer) => {
+                bytes.put_u64_le(offer.epoch);
+                bytes.put_u64_le(offer.accepted);
+                bytes.put_u8(u8::from(offer.wants_reply));
+            }
+            Self::Absent { epoch, .. } => bytes.put_u64_le(*epoch),
+            Self::Heartbeat(HostHeartbeat { echo, nonce, stopped, .. }) => {
+                let stopped = stopped.iter().map(|group| group.number());
+                for word in [echo.0.bits(), echo.1, *nonce].into_iter().chain(stopped) {
+                    bytes.put_u64_le(word);
+                }
+            }
+        }
+        let key = (kind == HEARTBEAT).then_some(CoalesceKey(u64::MAX));
+        Frame { lane: Lane::Control, key, channel: Channel::Host, chunks: vec![bytes.freeze()] }
+    }
+
+    /// Decodes a frame of the host channel, with its sender's incarnation. `None` if it is
+    /// malformed or of another kind.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(Incarnation, Self)> {
+        let (kind, origin, sequence, mut rest) = header(bytes)?;
+        let frame = match (kind, rest.len()) {
+            (OFFER, 17) if rest[16] <= 1 => {
+                let (epoch, accepted) = (rest.get_u64_le(), rest.get_u64_le());
+                Self::Offer(Offer { epoch, sequence, accepted, wants_reply: rest[0] == 1 })
+            }
+            (ABSENT, 8) => Self::Absent { epoch: rest.get_u64_le(), sequence },
+            (HEARTBEAT, length @ 24..) if length.is_multiple_of(8) => {
+                let echo = (Incarnation::from_bits(rest.get_u64_le()), rest.get_u64_le());
+                let nonce = rest.get_u64_le();
+                let words = rest.as_chunks().0.iter();
+                let stopped = words.map(|word| GroupId::new(u64::from_le_bytes(*word))).collect();
+                Self::Heartbeat(HostHeartbeat { sequence, echo, nonce, stopped })
+            }
+            _ => return None,
+        };
+        Some((origin, frame))
+    }
+}
+
+/// Splits a frame of the host channel into its kind, origin, sequence and remainder.
+fn header(bytes: &[u8]) -> Option<(u8, Incarnation, u64, &[u8])> {
+    let (head, rest) = bytes.split_at_checked(32)?;
+    let [VERSION, kind, 0, 0, 0, 0, 0, 0, ..] = *head else { return None };
+    let mut words = &head[16..];
+    Some((kind, Incarnation::from_bits(words.get_u64_le()), words.get_u64_le(), rest))
+}
+
+/// Returns the sender's incarnation if a frame of the host channel announces [`MULTI_GROUP`].
+pub(crate) fn announced_host(bytes: &[u8]) -> Option<Incarnation> {
+    let (kind, origin, features, _) = header(bytes)?;
+    (kind == ANNOUNCE && features & MULTI_GROUP != 0).then_some(origin)
+}
+
+/// Returns the group of a frame, which every channel has at a fixed offset.
+pub(crate) fn group_of(channel: Channel, bytes: &[u8]) -> Option<GroupId> {
+    let offset = match channel {
+        Channel::Core => 24,
+        Channel::Host | Channel::Snapshot => 8,
+    };
+    Some(GroupId::new(u64::from_le_bytes(*bytes.get(offset..)?.first_chunk()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos_core::ids::Slot;
+    use paxos_core::value::Level;
+
+    use super::*;
+    use crate::snapshot::frame::SnapshotFrame;
+    use crate::wire::frame::HostFrame;
+
+    const GROUP: GroupId = GroupId::new(0x0102_0304_0506_0708);
+
+    #[test]
+    fn frames_round_trip_and_truncated_ones_are_rejected() {
+        let origin = Incarnation::from_bits(77);
+        let offer = Offer { epoch: 1, sequence: 2, accepted: 3, wants_reply: true };
+        let heartbeat = HostHeartbeat { sequence: 4, echo: (origin, 5), nonce: 6, stopped: vec![] };
+        let stopping = HostHeartbeat { stopped: vec![GROUP], ..heartbeat.clone() };
+        for frame in [
+            SwitchFrame::Offer(offer),
+            SwitchFrame::Absent { epoch: 8, sequence: 9 },
+            SwitchFrame::Heartbeat(heartbeat),
+            SwitchFrame::Heartbeat(stopping),
+        ] {
+            let bytes = frame.encode(GROUP, origin).chunks.concat();
+            assert_eq!(group_of(Channel::Host, &bytes), Some(GROUP));
+            for length in 0..bytes.len() {
+                let decoded = SwitchFrame::decode(&bytes[..length]);
+                assert_ne!(decoded.map(|(_, frame)| frame).as_ref(), Some(&frame));
+            }
+            assert_eq!(SwitchFrame::decode(&bytes), Some((origin, frame)));
+        }
+    }
+
+    #[test]
+    fn reads_the_group_and_the_features_of_the_nodes_own_frames() {
+        let origin = Incarnation::from_bits(77);
+        for (features, expected) in [(MULTI_GROUP | 1, Some(origin)), (15, None)] {
+            let announce =
+                HostFrame::Announce { origin, features, known: Level::default(), asks: true };
+            let bytes = crate::wire::frame::encode(GROUP, &announce).concat();
+            assert_eq!(announced_host(&bytes), expected);
+            assert_eq!(group_of(Channel::Host, &bytes), Some(GROUP));
+        }
+        let ask = SnapshotFrame::Nothing { above: Slot::ZERO };
+        let bytes = crate::snapshot::frame::encode(GROUP, &ask).concat();
+        assert_eq!(group_of(Channel::Snapshot, &bytes), Some(GROUP));
+        assert_eq!(group_of(Channel::Core, &[0; 31]), None);
+    }
+}

@@ -1,4 +1,4 @@
-//! Fuzzes host frames (src/wire/frame.rs).
+//! Fuzzes host frames (src/wire/frame.rs and switch_frame.rs).
 //!
 //! A decoded frame must re-encode to the same bytes and be rejected by any other group.
 
@@ -6,15 +6,22 @@ use bytes::Bytes;
 use paxos_core::ballot::Ballot;
 use paxos_core::fuzzing::Seeds;
 use paxos_core::ids::{ClientId, GroupId, Incarnation, LogClock, ReplicaId, RequestNumber, Slot};
+use paxos_core::port::Channel;
 use paxos_core::value::{Batch, Command, Level};
 
 use crate::machine::StateDigest;
 use crate::wire::frame::{self, HostFrame, Refusal};
+use crate::wire::switch_frame::{SwitchFrame, group_of};
 
 const GROUP: GroupId = GroupId::new(0);
 
 /// Runs the target on one input.
 pub fn run(data: &[u8]) {
+    if let Some((origin, decoded)) = SwitchFrame::decode(data) {
+        let group = group_of(Channel::Host, data).expect("the header has a group");
+        let encoded = decoded.encode(group, origin).chunks.concat();
+        assert_eq!(encoded, data, "the encoding is canonical");
+    }
     let bytes = Bytes::copy_from_slice(data);
     let Some(decoded) = frame::decode(GROUP, bytes.clone()) else {
         return;

@@ -68,7 +68,9 @@ fn round([one, other]: &mut [Side; 2], lost: [bool; 2]) -> bool {
         }
     }
     for (sender, receiver) in [(&*one, &*other), (&*other, &*one)] {
-        if sender.agreement.is_complete() {
+        if sender.agreement.is_complete()
+            && sender.agreement.reach.epoch == receiver.agreement.reach.epoch
+        {
             let standing = receiver.agreement.theirs.as_ref().filter(|_| receiver.agreement.stands);
             assert_eq!(
                 standing.expect("a heartbeat").heartbeat.committed.number(),

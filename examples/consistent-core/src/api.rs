@@ -11,11 +11,13 @@ pub(crate) mod keys;
 mod leases;
 mod limits;
 mod lock;
+mod members;
 pub(crate) mod messages;
 pub(crate) mod methods;
 mod queue;
 pub(crate) mod schema;
 mod services;
+mod snapshot;
 mod watch;
 
 use std::future::Future;
@@ -65,7 +67,11 @@ async fn route(member: Member, call: Request<Body>) -> Response<Body> {
         "Lease/LeaseKeepAlive" => streaming(member, call, leases::keep_alive).await,
         "Lease/LeaseTimeToLive" => unary(member, call, leases::time_to_live).await,
         "Lease/LeaseLeases" => unary(member, call, leases::list).await,
-        "Cluster/MemberList" => unary(member, call, cluster::members).await,
+        "Cluster/MemberList" => unary(member, call, members::list).await,
+        "Cluster/MemberAdd" => unary(member, call, members::add).await,
+        "Cluster/MemberRemove" => unary(member, call, members::remove).await,
+        "Cluster/MemberPromote" => unary(member, call, members::promote).await,
+        "Maintenance/Snapshot" => streaming(member, call, snapshot::save).await,
         "Maintenance/Status" => unary(member, call, cluster::status).await,
         "Maintenance/Alarm" => unary(member, call, alarms::alarm).await,
         "Maintenance/HashKV" => unary(member, call, cluster::hash).await,

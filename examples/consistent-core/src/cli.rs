@@ -1,19 +1,25 @@
 //! The command line: subcommands, options and help texts.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Parser, Subcommand};
 use paxos::quic::Carrier;
 
+use crate::flags::{self, Flags};
+use crate::import::Source;
+use crate::options::Options;
+use crate::restore::Target;
 use crate::usage::{self, Parsed};
 
 const AFTER_HELP: &str = "\
-Serves etcd 3.4's KV, Watch and Lease services, and Status, HashKV, MoveLeader and MemberList.
-Everything else returns `Unimplemented`: users and roles, alarms, defragmentation, snapshots over
-gRPC and membership changes (`paxosctl` can remove members; none can be added). Client connections
-have no TLS.";
+Given etcd's flags or ETCD_* variables, or installed under the name `etcd`, the subcommand is `run`.";
 
+const RUN_HELP: &str = "\
+Each flag is also a variable: --data-dir is ETCD_DATA_DIR. etcd's other flags and variables are
+refused. Members talk to each other over UDP.";
+
+const DEMO_DIR: &str = "consistent-core-data";
 const PORT_DEFAULT: u16 = 2379;
 
 /// The highest first port for which the client and peer ports of nine members fit in 16 bits.
@@ -28,11 +34,13 @@ struct Cli {
     #[command(subcommand)]
     command: Option<Invocation>,
     /// Directory that holds the three members
-    #[arg(long, value_name = "DIR", default_value = "consistent-core-data")]
+    #[arg(long, value_name = "DIR", default_value = DEMO_DIR)]
     data: PathBuf,
     /// Clients connect on ports P to P+2, and peers 100 ports higher. Stored on the first start
     #[arg(long, value_name = "P", default_value_t = PORT_DEFAULT, value_parser = up_to(PORT_MAX))]
     port: u16,
+    #[command(flatten)]
+    options: Options,
 }
 
 /// A parsed command line.
@@ -43,8 +51,25 @@ pub(crate) enum Invocation {
     Print(String),
     /// No subcommand: three members in this process.
     #[command(skip)]
-    Demo { data: PathBuf, port: u16 },
-    /// Create the directories of a new cluster, one per member
+    Demo { data: PathBuf, port: u16, options: Options },
+    /// Run one member of a cluster, configured with etcd's flags
+    #[command(after_help = RUN_HELP)]
+    Run(Box<Flags>),
+    /// Create the first member of a new cluster from a backup
+    Restore {
+        /// A file from `etcdctl snapshot save` on this store, or from `paxosctl export`
+        file: PathBuf,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Create the first member of a new cluster from the keys and leases of a running etcd
+    Import {
+        #[command(flatten)]
+        source: Source,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Create a cluster of fixed size on this machine, with one directory per member
     Init {
         /// Where to create DIR/1 to DIR/N
         dir: PathBuf,
@@ -56,7 +81,7 @@ pub(crate) enum Invocation {
         #[arg(value_parser = up_to(PORT_MAX))]
         port: u16,
     },
-    /// Run one member
+    /// Run one member that `init` created
     Serve {
         /// The member's directory, such as DIR/1 after `consistent-core init DIR`
         dir: PathBuf,
@@ -66,17 +91,59 @@ pub(crate) enum Invocation {
         #[arg(long = "transport", value_name = "LIST", default_value = "quic")]
         #[arg(value_delimiter = ',', action = clap::ArgAction::Set)]
         carriers: Vec<Carrier>,
+        #[command(flatten)]
+        options: Options,
     },
 }
 
-/// Parses the arguments that follow the program name. The error is one line.
-pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invocation, String> {
-    Ok(match usage::parse(arguments.into_iter().collect())? {
+/// Parses the arguments that follow the program name, and the environment. The error is one line.
+pub(crate) fn parse(
+    program: &str,
+    arguments: impl IntoIterator<Item = String>,
+    variables: &[(String, String)],
+) -> Result<Invocation, String> {
+    let arguments: Vec<_> = arguments.into_iter().collect();
+    let parsed = match run_arguments(program, &arguments, variables)? {
+        Some(arguments) => usage::parse(arguments)
+            .map_err(|error| error.replace("consistent-core --help", "consistent-core run --help")),
+        None => usage::parse(arguments),
+    };
+    let invocation = match parsed? {
         Parsed::Print(text) => Invocation::Print(text),
-        Parsed::Run(Cli { command, data, port }) => {
-            command.unwrap_or(Invocation::Demo { data, port })
+        Parsed::Run(Cli { command, data, port, options }) => {
+            command.unwrap_or(Invocation::Demo { data, port, options })
         }
-    })
+    };
+    match &invocation {
+        Invocation::Demo { options, .. } | Invocation::Serve { options, .. } => options.check()?,
+        Invocation::Run(flags) => flags.options.check()?,
+        _ => {}
+    }
+    Ok(invocation)
+}
+
+/// Returns the complete command line of `run`, with the variables as flags, if `run` is meant.
+fn run_arguments(
+    program: &str,
+    arguments: &[String],
+    variables: &[(String, String)],
+) -> Result<Option<Vec<String>>, String> {
+    let mut given = flags::normalize(arguments);
+    let inherited = variables.iter().filter_map(|(name, value)| flags::of_variable(name, value));
+    let inherited: Vec<_> = inherited.collect();
+    let is_run = if let Some(&first) = usage::positionals(&given).first() {
+        given.remove(first) == "run"
+    } else {
+        // The three-member demo ignores the environment once it has data here.
+        let is_configured = given.is_empty()
+            && inherited.iter().flatten().any(|flag| flags::implies_run(flag))
+            && !Path::new(DEMO_DIR).exists();
+        is_configured
+            || Path::new(program).ends_with("etcd")
+            || given.iter().any(|flag| flags::implies_run(flag))
+    };
+    let line = [Ok("run".to_owned())].into_iter().chain(inherited).chain(given.into_iter().map(Ok));
+    is_run.then(|| line.collect()).transpose()
 }
 
 fn up_to(max: u16) -> RangedU64ValueParser<u16> {
@@ -88,21 +155,34 @@ mod tests {
     use super::*;
 
     fn parsed(line: &str) -> Result<Invocation, String> {
-        parse(line.split_whitespace().map(ToOwned::to_owned))
+        parse("consistent-core", line.split_whitespace().map(ToOwned::to_owned), &[])
     }
 
     #[test]
     fn parses_each_subcommand_and_its_options() {
-        let demo = Invocation::Demo { data: "x".into(), port: 5000 };
+        let options = Options::default();
+        let demo = Invocation::Demo { data: "x".into(), port: 5000, options: options.clone() };
         assert_eq!(parsed("--data x --port 5000"), Ok(demo));
         let init = Invocation::Init { dir: "x".into(), replicas: 3, port: PORT_DEFAULT };
         assert_eq!(parsed("init x"), Ok(init));
-        let serve =
-            Invocation::Serve { dir: "x/1".into(), carriers: vec![Carrier::Tcp, Carrier::Quic] };
+        let carriers = vec![Carrier::Tcp, Carrier::Quic];
+        let serve = Invocation::Serve { dir: "x/1".into(), carriers, options };
         assert_eq!(parsed("serve x/1 --transport tcp,quic"), Ok(serve));
         assert_eq!(parsed("--port 1 --port 5 init x"), parsed("init x --port 5"));
         let help = parsed("serve x --help");
         assert!(matches!(help, Ok(Invocation::Print(text)) if text.contains("--transport")));
+    }
+
+    #[test]
+    fn only_run_reads_the_variables_of_etcd() {
+        let variables =
+            [("ETCD_NAME", "a"), ("ETCD_WAL_DIR", "b")].map(|(a, b)| (a.into(), b.into()));
+        for line in ["init x", "serve x/1", "--port 5000", "--data-dir d restore f"] {
+            let arguments = line.split_whitespace().map(ToOwned::to_owned);
+            assert_eq!(parse("consistent-core", arguments, &variables), parsed(line));
+            assert!(parsed(line).is_ok(), "{line}");
+        }
+        assert!(matches!(parse("/usr/bin/etcd", [], &[]), Ok(Invocation::Run(_))));
     }
 
     #[test]
@@ -120,6 +200,9 @@ mod tests {
             "init x --data y",
             "--replicas 3",
             "serve x --transport pigeon",
+            "serve x --auto-compaction-retention soon",
+            "restore f",
+            "import --data-dir d",
         ] {
             assert!(parsed(line).is_err(), "{line}");
         }

@@ -105,12 +105,6 @@ impl Layout {
         self.clients_of(self.replica).expect("load checked that this replica is a member")
     }
 
-    /// Returns the cluster id folded to the 64 bits that etcd clients expect.
-    pub(crate) fn cluster_number(&self) -> u64 {
-        let bits = self.format.cluster.bits();
-        bits as u64 ^ (bits >> 64) as u64
-    }
-
     pub(crate) fn identity(&self) -> Result<Identity, String> {
         Identity::load(self.home.join(KEY)).map_err(|error| error.to_string())
     }

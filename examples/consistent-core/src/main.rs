@@ -13,19 +13,24 @@
 mod acceptor;
 mod api;
 mod authority;
+mod backup;
 mod cli;
 #[cfg(test)]
 mod client;
 mod clocks;
 #[path = "../../kv/console.rs"]
 mod console;
+mod deployment;
 #[path = "../../kv/descriptors.rs"]
 mod descriptors;
 #[path = "../../kv/digest.rs"]
 mod digest;
+mod flags;
 mod gateway;
 mod hub;
+mod import;
 mod layout;
+mod listen;
 mod machine;
 mod member;
 mod metrics;
@@ -34,21 +39,30 @@ mod pages;
 mod probes;
 mod quota;
 mod replica;
+mod restore;
+mod roster;
+mod run;
 mod server;
+#[path = "../../kv/signals.rs"]
+mod signals;
 mod store;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod upkeep;
+mod url;
 #[path = "../../kv/usage.rs"]
 mod usage;
 
+use std::env;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use futures::future::{join_all, select_all};
 use paxos::StopReason;
 use paxos::quic::Carrier;
-use tokio::signal::unix::{SignalKind, signal};
+use tracing::Level;
 
 #[cfg(test)]
 use crate::api::messages;
@@ -56,7 +70,9 @@ use crate::cli::Invocation;
 use crate::console::{LogWriter, say};
 use crate::descriptors::Allowance;
 use crate::layout::Layout;
+use crate::options::Options;
 use crate::replica::Replica;
+use crate::signals::interrupted;
 
 /// Threads here often free memory that other threads allocated; see
 /// docs/adr/0015-kv-allocator.md.
@@ -68,14 +84,22 @@ const EXIT_USAGE: u8 = 2;
 const DEMO_REPLICAS: u16 = 3;
 
 fn main() -> ExitCode {
-    let invocation = match cli::parse(std::env::args().skip(1)) {
+    let text = |text: OsString| text.to_string_lossy().into_owned();
+    let variables: Vec<_> = env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
+    let Ok(arguments) = env::args_os().skip(1).map(OsString::into_string).collect() else {
+        print_error("an argument is not UTF-8");
+        return ExitCode::from(EXIT_USAGE);
+    };
+    let arguments: Vec<String> = arguments;
+    let program = env::args_os().next().map_or_else(|| "consistent-core".to_owned(), text);
+    let invocation = match cli::parse(&program, arguments, &variables) {
         Ok(invocation) => invocation,
         Err(error) => {
             print_error(&error);
             return ExitCode::from(EXIT_USAGE);
         }
     };
-    let code = match run(invocation) {
+    let code = match execute(invocation, &program) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&error);
@@ -86,7 +110,7 @@ fn main() -> ExitCode {
     code
 }
 
-fn run(invocation: Invocation) -> Result<(), String> {
+fn execute(invocation: Invocation, program: &str) -> Result<(), String> {
     match invocation {
         Invocation::Print(text) => {
             say(text);
@@ -98,71 +122,71 @@ fn run(invocation: Invocation) -> Result<(), String> {
             say(format_args!("{dir} is laid out for {replicas} members. Start each with:"));
             // Use the name that the program was run under, so that the lines can be pasted into a
             // shell.
-            let program = std::env::args().next().unwrap_or_else(|| "consistent-core".into());
             (1..=replicas).for_each(|id| say(format_args!("  {program} serve {dir}/{id}")));
             Ok(())
         }
-        Invocation::Serve { dir, carriers } => start(&[dir], &carriers),
-        Invocation::Demo { data, port } => {
+        Invocation::Run(flags) => {
+            block_on(flags.log_level.unwrap_or(log_level()), run::run(*flags))
+        }
+        Invocation::Restore { file, target } => {
+            block_on(Level::ERROR, restore::restore(&file, &target))
+        }
+        Invocation::Import { source, target } => {
+            block_on(Level::ERROR, import::import(&source, &target))
+        }
+        Invocation::Serve { dir, carriers, options } => {
+            block_on(log_level(), serve(&[dir], &carriers, &options))
+        }
+        Invocation::Demo { data, port, options } => {
             if layout::is_vacant(&data)? {
                 layout::init(&data, DEMO_REPLICAS, port)?;
             }
             let homes: Vec<_> = (1..=DEMO_REPLICAS).map(|id| data.join(id.to_string())).collect();
-            start(&homes, &[Carrier::default()])
+            block_on(log_level(), serve(&homes, &[Carrier::default()], &options))
         }
     }
 }
 
-/// Runs the members until a signal arrives or one of them stops by itself.
-fn start(homes: &[PathBuf], carriers: &[Carrier]) -> Result<(), String> {
-    console::start()?;
-    let level = std::env::var("CORE_LOG").ok().and_then(|level| level.parse().ok());
-    tracing_subscriber::fmt()
-        .with_max_level(level.unwrap_or(tracing::Level::INFO))
-        .with_writer(|| LogWriter)
-        .init();
-    let runtime = tokio::runtime::Runtime::new()
-        .map_err(|error| format!("cannot start the async runtime: {error}"))?;
-    runtime.block_on(async {
-        let signal = interrupted()?;
-        let allowance = Allowance::claim(homes.len(), server::CONNECTIONS_MAX)?;
-        let mut replicas = Vec::new();
-        for home in homes {
-            let started = Replica::start(Layout::load(home)?, carriers, allowance).await;
-            replicas.push(started.map_err(|error| format!("{}: {error}", home.display()))?);
-        }
-        banner(&replicas, homes);
-        let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
-        let failed = tokio::select! {
-            name = signal => {
-                say(format_args!("consistent-core: {name}, stopping"));
-                None
-            }
-            (reason, at, _) = stopped => Some((replicas[at].layout.replica, reason)),
-        };
-        let reasons = join_all(replicas.into_iter().map(Replica::shutdown)).await;
-        if let Some((id, reason)) = failed {
-            return Err(format!("{id} stopped by itself: {reason}"));
-        }
-        match reasons.into_iter().find(|reason| !matches!(reason, StopReason::Shutdown)) {
-            Some(reason) => Err(format!("a member did not shut down cleanly: {reason}")),
-            None => Ok(()),
-        }
-    })
+fn log_level() -> Level {
+    env::var("CORE_LOG").ok().and_then(|level| level.parse().ok()).unwrap_or(Level::INFO)
 }
 
-/// Installs SIGINT and SIGTERM handlers now, and returns a future for the first signal's
-/// description.
-fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
-    let listen = |kind| signal(kind).map_err(|error| format!("cannot listen for signals: {error}"));
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => "interrupted",
-            _ = terminate.recv() => "terminated",
+/// Sets up logging and the runtime, and runs `work`.
+fn block_on(level: Level, work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    console::start()?;
+    tracing_subscriber::fmt().with_max_level(level).with_writer(|| LogWriter).init();
+    let runtime = tokio::runtime::Runtime::new()
+        .map_err(|error| format!("cannot start the async runtime: {error}"))?;
+    runtime.block_on(work)
+}
+
+/// Runs members that `init` created, until a signal arrives or one of them stops by itself.
+async fn serve(homes: &[PathBuf], carriers: &[Carrier], options: &Options) -> Result<(), String> {
+    let signal = interrupted()?;
+    let allowance = Allowance::claim(homes.len(), server::CONNECTIONS_MAX)?;
+    let mut replicas = Vec::new();
+    for home in homes {
+        let started =
+            Replica::start_with(Layout::load(home)?, carriers, allowance, options.clone()).await;
+        replicas.push(started.map_err(|error| format!("{}: {error}", home.display()))?);
+    }
+    banner(&replicas, homes);
+    let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
+    let failed = tokio::select! {
+        name = signal => {
+            say(format_args!("consistent-core: {name}, stopping"));
+            None
         }
-    })
+        (reason, at, _) = stopped => Some((replicas[at].layout.replica, reason)),
+    };
+    let reasons = join_all(replicas.into_iter().map(Replica::shutdown)).await;
+    if let Some((id, reason)) = failed {
+        return Err(format!("{id} stopped by itself: {reason}"));
+    }
+    match reasons.into_iter().find(|reason| !matches!(reason, StopReason::Shutdown)) {
+        Some(reason) => Err(format!("a member did not shut down cleanly: {reason}")),
+        None => Ok(()),
+    }
 }
 
 fn banner(replicas: &[Replica], homes: &[PathBuf]) {

@@ -1,10 +1,11 @@
 //! The handle through which request handlers reach the node and build response headers.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use paxos::{Ballot, Client, Consistency, Leadership, Node, Slot};
+use paxos::{Ballot, Client, Consistency, Leadership, Node, Service, Slot};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -12,11 +13,11 @@ use crate::api::fault;
 use crate::api::messages::ResponseHeader;
 use crate::clocks::Clocks;
 use crate::hub::Hub;
-use crate::layout::Layout;
 use crate::machine::{Answer, Machine, Query, Summary};
 use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::quota;
+use crate::roster::Roster;
 use crate::store::entry::Revision;
 use crate::store::{Command, Reply};
 
@@ -38,13 +39,50 @@ impl From<Freshness> for Consistency {
     }
 }
 
+/// The node of a member.
+#[derive(Clone)]
+pub(crate) enum NodeHandle {
+    /// Under `serve`.
+    Node(Arc<Node<Machine>>),
+    /// Under `run`, once the service has joined a cluster.
+    Service(Service<Machine>),
+}
+
+impl Deref for NodeHandle {
+    type Target = Node<Machine>;
+
+    fn deref(&self) -> &Node<Machine> {
+        match self {
+            Self::Node(node) => node,
+            Self::Service(service) => service.node().expect("the service has joined"),
+        }
+    }
+}
+
+/// The state that a machine shares with the front end.
+#[derive(Clone)]
+pub(crate) struct Views {
+    clocks: Arc<Clocks>,
+    summary: watch::Receiver<Summary>,
+    hub: Arc<Hub>,
+}
+
+impl Views {
+    /// Creates an empty machine and its views.
+    pub(crate) fn with_machine() -> (Self, Machine) {
+        let clocks = Arc::new(Clocks::default());
+        let machine = Machine::new(Arc::clone(&clocks));
+        (Self { clocks, summary: machine.summary(), hub: machine.hub() }, machine)
+    }
+}
+
 /// A handle to the local member. Clones belong to the same client connection.
 pub(crate) struct Member {
-    pub(crate) node: Arc<Node<Machine>>,
+    pub(crate) node: NodeHandle,
     client: Client<Machine>,
     pub(crate) clocks: Arc<Clocks>,
     pub(crate) summary: watch::Receiver<Summary>,
-    pub(crate) layout: Arc<Layout>,
+    pub(crate) roster: Arc<Roster>,
     pub(crate) options: Arc<Options>,
     pub(crate) hub: Arc<Hub>,
     /// Number of watches across all clients of this member.
@@ -56,11 +94,11 @@ pub(crate) struct Member {
 impl Clone for Member {
     fn clone(&self) -> Self {
         Self {
-            node: Arc::clone(&self.node),
+            node: self.node.clone(),
             client: self.client.clone(),
             clocks: Arc::clone(&self.clocks),
             summary: self.summary.clone(),
-            layout: Arc::clone(&self.layout),
+            roster: Arc::clone(&self.roster),
             options: Arc::clone(&self.options),
             hub: Arc::clone(&self.hub),
             watches: Arc::clone(&self.watches),
@@ -70,17 +108,11 @@ impl Clone for Member {
 }
 
 impl Member {
-    pub(crate) fn new(
-        node: Arc<Node<Machine>>,
-        clocks: Arc<Clocks>,
-        summary: watch::Receiver<Summary>,
-        layout: Arc<Layout>,
-        hub: Arc<Hub>,
-        options: Options,
-    ) -> Self {
+    pub(crate) fn new(node: NodeHandle, views: Views, roster: Roster, options: Options) -> Self {
+        let (Views { clocks, summary, hub }, roster) = (views, Arc::new(roster));
         let (options, watches) = (Arc::new(options), Arc::clone(&hub.watches));
         let (client, metrics) = (node.client(), Metrics::start(node.leadership()));
-        Self { node, client, clocks, summary, layout, options, hub, watches, metrics }
+        Self { node, client, clocks, summary, roster, options, hub, watches, metrics }
     }
 
     /// Returns a handle for a new connection. The node schedules connections fairly.
@@ -122,10 +154,7 @@ impl Member {
         freshness: Freshness,
         prefix: &'static str,
     ) -> Result<Vec<(String, Bytes)>, Status> {
-        match self.ask(freshness, Query::Attributes(prefix)).await? {
-            Answer::Attributes(found) => Ok(found),
-            _ => Err(Status::internal("the answer type does not match the query")),
-        }
+        attributes(&self.client, freshness, prefix).await
     }
 
     pub(crate) async fn ask(&self, freshness: Freshness, query: Query) -> Result<Answer, Status> {
@@ -150,8 +179,8 @@ impl Member {
         let promised = || self.node.status().replica.promised;
         let ballot = self.leader().or_else(promised);
         ResponseHeader {
-            cluster_id: self.layout.cluster_number(),
-            member_id: self.layout.replica.number().into(),
+            cluster_id: self.roster.cluster_number(),
+            member_id: self.roster.id,
             revision: revision.0,
             raft_term: ballot.map_or(0, Ballot::round),
         }
@@ -161,5 +190,18 @@ impl Member {
     pub(crate) fn header_now(&self) -> ResponseHeader {
         let revision = self.summary.borrow().revision;
         self.header(revision)
+    }
+}
+
+/// Like [`Member::attributes`], for a caller that has only a client.
+pub(crate) async fn attributes(
+    client: &Client<Machine>,
+    freshness: Freshness,
+    prefix: &'static str,
+) -> Result<Vec<(String, Bytes)>, Status> {
+    let answer = client.read(freshness.into(), Query::Attributes(prefix)).await;
+    match answer.map_err(fault::client_error)? {
+        Answer::Attributes(found) => Ok(found),
+        _ => Err(Status::internal("the answer type does not match the query")),
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
-use clap::{Args, ValueEnum};
+use clap::{ArgAction, Args, ValueEnum};
 
 /// etcd's default for `--max-request-bytes`.
 const ETCD_REQUEST_BYTES: usize = 3 << 19;
@@ -51,7 +51,8 @@ pub(crate) struct Options {
     #[arg(value_parser = humantime::parse_duration)]
     pub(crate) watch_progress_notify_interval: Duration,
     /// Refuse undefined sort options and negative watch revisions, as etcd 3.6 does
-    #[arg(long)]
+    #[arg(long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(default_value_t = false, default_missing_value = "true")]
     pub(crate) strict_validation: bool,
 }
 

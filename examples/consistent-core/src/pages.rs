@@ -12,9 +12,9 @@ use serde::Serialize;
 use tonic::body::Body;
 
 use crate::api::cluster::ETCD_VERSION;
-use crate::member::Member;
+use crate::member::{Freshness, Member};
 use crate::metrics::{page, process};
-use crate::probes;
+use crate::{probes, roster};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
@@ -25,7 +25,7 @@ pub(crate) async fn answer(member: &Member, uri: Uri, with_status: bool) -> Resp
     let query = uri.query().unwrap_or_default();
     let (status, kind, text) = match uri.path() {
         "/" if with_status => (StatusCode::OK, HTML, include_str!("page.html").to_owned()),
-        "/status" if with_status => (StatusCode::OK, JSON, Status::of(member).json()),
+        "/status" if with_status => (StatusCode::OK, JSON, Status::of(member).await.json()),
         "/health" => {
             let (status, text) = probes::health(member, query).await;
             (status, JSON, text)
@@ -74,16 +74,17 @@ struct Status {
 }
 
 impl Status {
-    fn of(member: &Member) -> Self {
+    async fn of(member: &Member) -> Self {
         let (summary, status) = (*member.summary.borrow(), member.node.status());
-        let (membership, leader) = (member.node.membership(), member.leader());
-        let members = membership.members().filter_map(|one| {
-            let clients = member.layout.clients_of(one.id)?;
-            Some((one.id.number(), clients.to_owned()))
+        let leader = member.leader();
+        let members = roster::list(member, Freshness::Serializable).await.unwrap_or_default();
+        let members = members.into_iter().filter_map(|one| {
+            let (_, address) = one.client_urls.first()?.split_once("://")?;
+            Some((one.replica.id.number(), address.to_owned()))
         });
         Self {
-            cluster: member.layout.format.cluster.to_string(),
-            member: member.layout.replica.number(),
+            cluster: member.roster.cluster.to_string(),
+            member: member.roster.replica.number(),
             members: members.collect(),
             leader: leader.map(|ballot| ballot.leader().number()),
             ballot: leader.as_ref().map(Ballot::to_string),

@@ -1,4 +1,5 @@
-//! Assembles one member from its log, transport, node and gRPC server.
+//! Assembles a member of `serve` from its log, transport, node and client port. `run` shares the
+//! node's settings and the background tasks.
 //!
 //! The log is locked before any port is bound, so a second process on the same directory fails
 //! without disturbing the first.
@@ -10,15 +11,17 @@ use paxos::admin::{AdminOptions, AdminServing};
 use paxos::quic::{Carrier, QuicOptions, QuicTransport};
 use paxos::{Config, Consistency, Node, NodeOptions, StopReason};
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
-use crate::clocks::{self, Clocks};
 use crate::descriptors::Allowance;
 use crate::layout::Layout;
+use crate::listen::{Backend, Listener};
 use crate::machine::{Machine, Query};
-use crate::member::Member;
+use crate::member::{Member, NodeHandle, Views};
 use crate::options::Options;
-use crate::{server, upkeep};
+use crate::roster::Roster;
+use crate::server::Scope;
+use crate::{clocks, upkeep};
 
 /// Shorter than `etcdctl`'s five-second timeout, so that it receives the reason for a failure.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -29,13 +32,28 @@ pub(crate) struct Replica {
     node: Arc<Node<Machine>>,
     /// The admin endpoint, which closes on drop.
     _admin: Option<AdminServing>,
-    tasks: [JoinHandle<()>; 3],
+    tasks: JoinSet<()>,
+}
+
+pub(crate) fn protocol_config(options: &Options) -> Config {
+    Config { batch_bytes_max: options.batch_bytes_max(), ..Config::default() }
+}
+
+pub(crate) fn node_options() -> NodeOptions {
+    NodeOptions { request_timeout: REQUEST_TIMEOUT, ..NodeOptions::default() }
+}
+
+/// Starts a member's background work: lease expiry and compaction.
+pub(crate) fn spawn_duties(member: &Member, tasks: &mut JoinSet<()>) {
+    let (node, clocks) = (&member.node, Arc::clone(&member.clocks));
+    tasks.spawn(clocks::expire_leases(clocks, node.client(), node.leadership()));
+    tasks.spawn(upkeep::run(member.clone()));
 }
 
 /// Waits until the state machine has replayed the local log and, if a quorum is reachable, caught
 /// up with the cluster. Otherwise serializable reads would see an old state, and watches would
 /// report old changes as new.
-async fn catch_up(node: &Node<Machine>) {
+pub(crate) async fn catch_up(node: &Node<Machine>) {
     let own = Consistency::AtLeast(node.status().replica.committed);
     let replayed = node.client().with_timeout(Duration::MAX).read(own, Query::Leases).await;
     // Without a quorum this fails, and the member serves its local state.
@@ -46,7 +64,8 @@ async fn catch_up(node: &Node<Machine>) {
 }
 
 impl Replica {
-    /// Starts the member.
+    /// Starts the member with the default tuning flags.
+    #[cfg(test)]
     pub(crate) async fn start(
         layout: Layout,
         carriers: &[Carrier],
@@ -76,29 +95,27 @@ impl Replica {
         let transport = QuicTransport::new(options.limits(allowance.transport_limits()));
         let transport =
             transport.map_err(|error| format!("cannot start the peer transport: {error}"))?;
-        let clocks = Arc::new(Clocks::default());
-        let machine = Machine::new(Arc::clone(&clocks));
-        let (summary, hub) = (machine.summary(), machine.hub());
+        let (views, machine) = Views::with_machine();
         let node = Node::builder()
             .storage(log)
             .transport(transport)
-            .config(Config { batch_bytes_max: tuning.batch_bytes_max(), ..Config::default() })
-            .options(NodeOptions { request_timeout: REQUEST_TIMEOUT, ..NodeOptions::default() })
+            .config(protocol_config(&tuning))
+            .options(node_options())
             .start(machine)
             .await
             .map_err(|error| error.to_string())?;
         let admin = node.serve_admin(AdminOptions::socket(layout.admin_socket())).await;
         let admin = admin.map_err(|error| tracing::warn!(%error, "no admin socket")).ok();
         let node = Arc::new(node);
-        let expiry = clocks::expire_leases(Arc::clone(&clocks), node.client(), node.leadership());
-        let member =
-            Member::new(Arc::clone(&node), clocks, summary, Arc::clone(&layout), hub, tuning);
-        let upkeep = upkeep::run(member.clone());
-        let serving = async move {
+        let roster = Roster::of_layout(Arc::clone(&layout));
+        let member = Member::new(NodeHandle::Node(Arc::clone(&node)), views, roster, tuning);
+        let mut tasks = JoinSet::new();
+        spawn_duties(&member, &mut tasks);
+        tasks.spawn(async move {
             catch_up(&member.node).await;
-            server::serve(listener, member, allowance.clients).await;
-        };
-        let tasks = [tokio::spawn(serving), tokio::spawn(expiry), tokio::spawn(upkeep)];
+            let backend = move || Backend::Member(member.connect(), Scope::Clients);
+            Listener::plain(listener, allowance.clients).serve(backend).await;
+        });
         Ok(Self { layout, node, _admin: admin, tasks })
     }
 
@@ -108,12 +125,8 @@ impl Replica {
     }
 
     /// Closes the connections, the node and the log.
-    pub(crate) async fn shutdown(self) -> StopReason {
-        for task in self.tasks {
-            task.abort();
-            // The result only reports the abort.
-            let _ended = task.await;
-        }
+    pub(crate) async fn shutdown(mut self) -> StopReason {
+        self.tasks.shutdown().await;
         self.node.begin_shutdown();
         self.node.stopped().await
     }

@@ -1,7 +1,6 @@
-//! Accepts client connections. As in etcd, gRPC, the JSON gateway and status pages share one port.
+//! Serves one client connection. As in etcd, gRPC, the JSON gateway and status pages share a port.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,14 +12,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
+use crate::acceptor::REFUSAL_TIMEOUT;
 use crate::authority::AnyAuthority;
 use crate::member::Member;
 use crate::{api, gateway, pages};
@@ -40,35 +36,7 @@ pub(crate) enum Scope {
     /// All of them.
     Clients,
     /// Only metrics and health checks, which give no access to data.
-    #[allow(dead_code, reason = "no listener has this scope yet")]
     Metrics,
-}
-
-/// Serves up to `clients_max` clients. Dropping the future closes all connections.
-pub(crate) async fn serve(listener: TcpListener, member: Member, clients_max: usize) {
-    let mut acceptor = Acceptor::new(listener, Arc::new(Semaphore::new(clients_max)));
-    let mut connections = JoinSet::new();
-    loop {
-        match acceptor.next().await {
-            Accepted::Admitted(stream, permit) => {
-                // Responses are small and latency-sensitive.
-                let _set = stream.set_nodelay(true);
-                let member = member.connect();
-                connections.spawn(async move {
-                    connection(stream, member, Scope::Clients).await;
-                    drop(permit);
-                });
-            }
-            Accepted::Surplus(stream, Some(permit)) => {
-                connections.spawn(async move {
-                    refuse(stream).await;
-                    drop(permit);
-                });
-            }
-            Accepted::Surplus(_, None) => {}
-        }
-        while connections.try_join_next().is_some() {}
-    }
 }
 
 fn is_grpc<B>(call: &Request<B>) -> bool {

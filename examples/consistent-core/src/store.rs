@@ -31,6 +31,7 @@ use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
 use crate::store::history::History;
 use crate::store::leases::{Generation, Lease, Leases};
 use crate::store::range::{Range, number};
+use crate::store::span::Span;
 use crate::store::txn::{Delete, Op, Outcome, Previous, Put, Txn, TxnResult};
 
 /// Number of compacted changes freed in one step.
@@ -360,6 +361,12 @@ impl Store {
     /// Returns whether a `NOSPACE` alarm is active.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.attributes.under(NO_SPACE).next().is_some()
+    }
+
+    /// Returns the current entries of all keys.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &KeyValue> {
+        static ALL: Span = Span::From(Bytes::new());
+        self.history.entries(&ALL)
     }
 
     pub(crate) fn lease(&self, id: LeaseId) -> Option<&Lease> {

@@ -1,39 +1,17 @@
-//! The supported methods of the `Cluster` and `Maintenance` services: member list, status, state
-//! hash and leadership transfer.
+//! The status, state hash and leadership transfer of the `Maintenance` service.
 
-use paxos::{Ballot, ReplicaId};
+use paxos::Ballot;
 use tonic::Status;
 
 use crate::api::messages::{
-    DowngradeInfo, HashKvRequest, HashKvResponse, Member as WireMember, MemberListRequest,
-    MemberListResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
+    DowngradeInfo, HashKvRequest, HashKvResponse, MoveLeaderRequest, MoveLeaderResponse,
+    StatusRequest, StatusResponse,
 };
-use crate::api::{alarms, fault};
+use crate::api::{alarms, fault, members};
 use crate::member::Member;
-use crate::store::entry::Revision;
 
 /// The etcd API version that is reported to clients, which check it for compatibility.
 pub(crate) const ETCD_VERSION: &str = "3.6.0";
-
-pub(crate) async fn members(
-    member: Member,
-    MemberListRequest {}: MemberListRequest,
-) -> Result<MemberListResponse, Status> {
-    let membership = member.node.membership();
-    let described = membership.members().map(|one| {
-        let clients = member.layout.clients_of(one.id);
-        WireMember {
-            id: one.id.number().into(),
-            name: one.id.to_string().replace(' ', "-"),
-            peer_urls: one.addresses.iter().map(|address| format!("quic://{address}")).collect(),
-            client_urls: clients.map(|address| format!("http://{address}")).into_iter().collect(),
-            is_learner: membership.voter_index(one.id).is_none(),
-        }
-    });
-    let members = described.collect();
-    // The member list has no revision.
-    Ok(MemberListResponse { header: Some(member.header(Revision::default())), members })
-}
 
 /// Returns this member's status. Slots serve as etcd's Raft indexes.
 pub(crate) async fn status(
@@ -47,17 +25,18 @@ pub(crate) async fn status(
     let errors = no_leader.into_iter().chain(alarms::descriptions(&member).await?).collect();
     let header = member.header(summary.revision);
     let membership = member.node.membership();
+    let leading = membership.members().find(|one| Some(one.id) == leader.map(Ballot::leader));
     Ok(StatusResponse {
         header: Some(header),
         version: ETCD_VERSION.to_owned(),
         db_size: bytes,
-        leader: leader.map_or(0, |ballot| ballot.leader().number().into()),
+        leader: leading.map_or(0, |leading| member.roster.id_of(leading)),
         raft_index: status.replica.committed.number().max(summary.applied.number()),
         raft_term: header.raft_term,
         raft_applied_index: summary.applied.number(),
         errors,
         db_size_in_use: bytes,
-        is_learner: membership.voter_index(member.layout.replica).is_none(),
+        is_learner: member.is_learner(),
         storage_version: ETCD_VERSION.to_owned(),
         // Alerts divide by the quota, so its absence is the largest number and not zero.
         db_size_quota: member.options.quota().map_or(i64::MAX, u64::cast_signed),
@@ -80,11 +59,12 @@ pub(crate) async fn move_leader(
     member: Member,
     request: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Status> {
-    if member.leader().map(Ballot::leader) != Some(member.layout.replica) {
+    if member.leader().map(Ballot::leader) != Some(member.roster.replica) {
         return Err(Status::failed_precondition("etcdserver: not leader"));
     }
-    let target = u16::try_from(request.target_id).map(ReplicaId::new);
-    let target = target.map_err(|_| Status::not_found("etcdserver: member not found"))?;
+    let membership = member.node.membership();
+    let target = membership.members().find(|one| member.roster.id_of(one) == request.target_id);
+    let target = target.ok_or_else(members::not_found)?.id;
     member.node.transfer(target).await.map_err(fault::transfer_error)?;
     Ok(MoveLeaderResponse { header: Some(member.header_now()) })
 }

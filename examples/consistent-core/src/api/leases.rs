@@ -26,7 +26,7 @@ fn new_id(member: &Member) -> LeaseId {
     let count = COUNTER.fetch_add(1, Ordering::Relaxed) & 0xff;
     let millis = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let millis = millis as u64 & 0xff_ffff_ffff;
-    let name = u64::from(member.layout.replica.number()) << 48 | millis << 8 | count;
+    let name = u64::from(member.roster.replica.number()) << 48 | millis << 8 | count;
     LeaseId((name & i64::MAX as u64) as i64)
 }
 

@@ -1,0 +1,66 @@
+//! `Maintenance/Snapshot`, which streams a backup to `etcdctl snapshot save`.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, Stream, StreamExt as _};
+use prost::Message;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use crate::api::cluster::ETCD_VERSION;
+use crate::api::messages::ResponseHeader;
+use crate::backup;
+use crate::machine::{Answer, Query};
+use crate::member::{Freshness, Member};
+
+/// Pieces that are encoded ahead of the client.
+const PIECES_AHEAD: usize = 4;
+
+#[derive(Clone, Copy, Message, PartialEq)]
+pub(crate) struct SnapshotRequest {}
+
+#[derive(Clone, Message, PartialEq)]
+pub(crate) struct SnapshotResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+    #[prost(uint64, tag = "2")]
+    remaining_bytes: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    blob: Bytes,
+    #[prost(string, tag = "4")]
+    version: String,
+}
+
+/// Streams the state with every acknowledged write. Without a quorum, streams the local state, as
+/// that may be all that is left.
+pub(crate) async fn save(
+    member: Member,
+    _: impl Stream<Item = Result<SnapshotRequest, Status>> + Send,
+) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Status> {
+    let freshness = if member.leader().is_some() {
+        Freshness::Linearizable
+    } else {
+        tracing::warn!("no leader: the requested snapshot may lack the latest writes");
+        Freshness::Serializable
+    };
+    let Answer::Store(store) = member.ask(freshness, Query::Store).await? else {
+        return Err(Status::internal("the answer type does not match the query"));
+    };
+    let header = Some(member.header(store.revision()));
+    let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
+    // Not in the runtime's pool: a client that stops reading must not delay the process's exit.
+    let encoding = std::thread::Builder::new().name("snapshot-save".to_owned()).spawn(move || {
+        let send = |blob, remaining_bytes| {
+            let piece =
+                SnapshotResponse { header, remaining_bytes, blob, version: ETCD_VERSION.into() };
+            sender.blocking_send(Ok(piece)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        };
+        if let Err(error) = backup::write(&store, send) {
+            // Fails if the client has left.
+            let _sent = sender.blocking_send(Err(Status::internal(error.to_string())));
+        }
+    });
+    encoding.map_err(|error| Status::resource_exhausted(format!("no thread: {error}")))?;
+    Ok(stream::poll_fn(move |context| pieces.poll_recv(context)).boxed())
+}

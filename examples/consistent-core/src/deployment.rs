@@ -1,0 +1,227 @@
+//! Turns etcd's flags into the library's [`Settings`] and the member's ports, and checks that they
+//! fit together.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use paxos::quic::listen_address;
+use paxos::{Credentials, Secret, Settings};
+
+use crate::flags::Flags;
+use crate::tls::TlsFiles;
+use crate::url::{List, Url};
+
+const PEER_DEFAULT: &str = "localhost:2380";
+/// The secret of members with http peer URLs and no secret of their own. As in etcd, such members
+/// accept any peer.
+const PUBLIC_SECRET: &str = "consistent-core: http peers are not authenticated";
+
+/// The configuration of one member under `run`.
+#[derive(Debug)]
+pub(crate) struct Deployment {
+    pub(crate) settings: Settings,
+    pub(crate) client_urls: Vec<Url>,
+    pub(crate) advertised_urls: Vec<Url>,
+    pub(crate) metrics_urls: Vec<Url>,
+    pub(crate) tls: Option<TlsFiles>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Returns whether a directory holds a member of `run`.
+pub(crate) fn holds_member(dir: &Path) -> bool {
+    dir.join("replica").exists()
+}
+
+/// Refuses a directory with data that `run` would silently leave behind.
+fn check_vacant(dir: &Path) -> Result<(), String> {
+    let shown = dir.display();
+    if ["member/wal", "member/snap"].iter().any(|name| dir.join(name).exists()) {
+        return Err(format!(
+            "{shown} holds etcd's data, which this program cannot read. Copy the data from the \
+             running etcd with `consistent-core import`. On the other members, move {shown}/member \
+             away"
+        ));
+    }
+    if ["core.toml", "1/core.toml"].iter().any(|name| dir.join(name).exists()) {
+        return Err(format!(
+            "{shown} was made by `consistent-core init`: start it with `consistent-core serve`, or \
+             restore a snapshot of it into another directory"
+        ));
+    }
+    Ok(())
+}
+
+impl Deployment {
+    /// Combines the flags with `settings`, which they override.
+    pub(crate) fn new(flags: &Flags, settings: Settings) -> Result<Self, String> {
+        let client_urls = flags.listen_client_urls.0.clone();
+        let given = |urls: &Option<List<Url>>| urls.clone().map(|urls| urls.0);
+        let mut deployment = Self {
+            settings,
+            advertised_urls: given(&flags.advertise_client_urls).unwrap_or(client_urls.clone()),
+            metrics_urls: given(&flags.listen_metrics_urls).unwrap_or_default(),
+            client_urls,
+            tls: None,
+            warnings: Vec::new(),
+        };
+        let settings = &mut deployment.settings;
+        let dir = flags.data_dir.clone().or(settings.dir.take());
+        settings.dir = Some(dir.unwrap_or_else(|| PathBuf::from(format!("{}.etcd", flags.name))));
+        if let Some(millis) = flags.heartbeat_interval {
+            settings.config.heartbeat_interval = Duration::from_millis(millis.into());
+        }
+        if let Some(millis) = flags.election_timeout {
+            let timeout = Duration::from_millis(millis.into());
+            (settings.config.election_timeout, settings.config.election_jitter) =
+                (timeout, timeout / 2);
+            settings.config.disk_stall = settings.config.disk_stall.max(timeout * 2);
+            settings.node.request_timeout = settings.node.request_timeout.max(timeout * 2);
+        }
+        deployment.configure_clients(flags)?;
+        let own = deployment.configure_addresses(flags)?;
+        deployment.configure_credentials(flags, own.as_ref())?;
+        deployment.settings.check().map_err(|error| error.to_string())?;
+        if !holds_member(deployment.dir()) {
+            check_vacant(deployment.dir())?;
+            if deployment.settings.peers.is_empty() {
+                return Err(
+                    "--initial-cluster-state is `existing` and the directory is empty, so \
+                            --initial-cluster must list another member to join"
+                        .to_owned(),
+                );
+            }
+        }
+        Ok(deployment)
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        self.settings.dir.as_deref().expect("`new` chooses the directory")
+    }
+
+    /// Returns whether the members authenticate each other by certificates.
+    pub(crate) fn has_https_peers(&self) -> bool {
+        matches!(self.settings.credentials, Some(Credentials::Certificates { .. }))
+    }
+
+    fn configure_clients(&mut self, flags: &Flags) -> Result<(), String> {
+        let given = &flags.clients;
+        let authority = given.trusted_ca_file.clone();
+        if given.client_cert_auth == Some(true) && authority.is_none() {
+            return Err("--client-cert-auth needs --trusted-ca-file".to_owned());
+        }
+        if authority.is_some() {
+            let open = self.client_urls.iter().filter(|url| !url.is_https);
+            let warning = |url| format!("{url} is not https, so its clients need no certificate");
+            self.warnings.extend(open.map(warning));
+        }
+        if let Some(url) = self.client_urls.iter().chain(&self.metrics_urls).find(|at| at.is_https)
+        {
+            let files = given.cert_file.clone().zip(given.key_file.clone());
+            let (certificate, key) =
+                files.ok_or(format!("{url} needs --cert-file and --key-file"))?;
+            self.tls = Some(TlsFiles { certificate, key, authority });
+        }
+        if flags.advertise_client_urls.is_none() {
+            self.advertised_urls.retain(|url| url.check_dialable().is_ok());
+        }
+        if self.advertised_urls.is_empty() {
+            return Err(
+                "--listen-client-urls names no host: add --advertise-client-urls".to_owned()
+            );
+        }
+        Ok(())
+    }
+
+    /// Sets the peers' addresses, and returns this member's peer URL. It is `None` if the library's
+    /// own settings name the peers.
+    fn configure_addresses(&mut self, flags: &Flags) -> Result<Option<Url>, String> {
+        let settings = &mut self.settings;
+        let cluster = flags.initial_cluster.as_ref().map_or(&[][..], |peers| &peers.0);
+        let listening = flags.listen_peer_urls.as_ref().map_or(&[][..], |urls| &urls.0);
+        let named = cluster.iter().filter(|peer| peer.name == flags.name);
+        let named: Vec<_> = named.map(|peer| peer.url.clone()).collect();
+        let advertised = flags.initial_advertise_peer_urls.as_ref().map_or(&named, |urls| &urls.0);
+        let own = match (&advertised[..], &named[..]) {
+            ([], _) if !cluster.is_empty() => {
+                return Err(format!("--initial-cluster does not list --name {}", flags.name));
+            }
+            ([], _) if !settings.peers.is_empty() => None,
+            ([], _) => Some(listening.first().cloned().unwrap_or_else(|| Url::http(PEER_DEFAULT))),
+            ([own], [listed]) if own != listed => {
+                return Err(format!(
+                    "--initial-advertise-peer-urls is {own}, but --initial-cluster has {listed}"
+                ));
+            }
+            ([own], [] | [_]) => Some(own.clone()),
+            _ => return Err("a member can advertise only one peer URL".to_owned()),
+        };
+        let listen = listening.iter().find(|url| Some(*url) == own.as_ref()).or(listening.first());
+        if let Some(listen) = listen {
+            if listening.len() > 1 {
+                self.warnings.push(format!("of --listen-peer-urls, only {listen} is used"));
+            }
+            settings.listen = Some(listen.address.clone());
+        }
+        let Some(own) = own else { return Ok(None) };
+        own.check_dialable().map_err(|why| format!("--initial-advertise-peer-urls: {why}"))?;
+        let mut urls = cluster.iter().map(|peer| &peer.url).chain(listen);
+        if let Some(other) = urls.find(|url| url.is_https != own.is_https) {
+            return Err(format!("the peer URLs {own} and {other} must have the same scheme"));
+        }
+        if !cluster.is_empty() {
+            settings.peers = cluster.iter().map(|peer| peer.url.address.clone()).collect();
+        } else if settings.peers.is_empty() {
+            settings.peers = vec![own.address.clone()];
+        }
+        if flags.initial_cluster_state == "existing" {
+            // A node that is not among its own peers never founds a cluster.
+            settings.peers.retain(|peer| *peer != own.address);
+        }
+        settings.listen.get_or_insert_with(|| listen_address(&own.address));
+        settings.advertise = Some(own.address.clone());
+        Ok(Some(own))
+    }
+
+    fn configure_credentials(&mut self, flags: &Flags, own: Option<&Url>) -> Result<(), String> {
+        let given = flags.peers.clone();
+        if given.peer_client_cert_auth == Some(true) && given.peer_trusted_ca_file.is_none() {
+            return Err("--peer-client-cert-auth needs --peer-trusted-ca-file".to_owned());
+        }
+        if let (Some(authority), Some(certificate), Some(key)) =
+            (given.peer_trusted_ca_file, given.peer_cert_file, given.peer_key_file)
+        {
+            self.settings.credentials =
+                Some(Credentials::Certificates { authority, certificate, key });
+        }
+        match own {
+            Some(own) if own.is_https && !self.has_https_peers() => {
+                return Err(format!(
+                    "{own} needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+                ));
+            }
+            Some(own) if !own.is_https && self.has_https_peers() => {
+                return Err(format!("with peer certificates, {own} must be an https URL"));
+            }
+            Some(_) | None => {}
+        }
+        let settings = &mut self.settings;
+        let public = PUBLIC_SECRET.parse::<Secret>().expect("the text is long and varied enough");
+        if settings.credentials.is_some() {
+            // Lets a cluster that started without a secret get one by a restart.
+            settings.previous_secret.get_or_insert(public);
+            return Ok(());
+        }
+        settings.credentials = Some(public.into());
+        if !settings.listen.as_deref().is_some_and(|listen| Url::http(listen).is_loopback()) {
+            self.warnings.push(
+                "anyone who can reach the peer port can join the cluster: use https peer URLs, or \
+                 set PAXOS_SECRET_FILE"
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+use super::*;
+use crate::cli::{self, Invocation};
+
+/// The flags in the manifest that kubeadm 1.34 writes for a second control plane node.
+const KUBEADM: &str = "--advertise-client-urls=https://10.9.0.2:2379 --cert-file=pki/server.crt \
+    --client-cert-auth=true --data-dir=no/such/dir --feature-gates=InitialCorruptCheck=true \
+    --initial-advertise-peer-urls=https://10.9.0.2:2380 --initial-cluster-state=existing \
+    --initial-cluster=cp1=https://10.9.0.1:2380,cp2=https://10.9.0.2:2380 \
+    --key-file=pki/server.key --listen-client-urls=https://127.0.0.1:2379,https://10.9.0.2:2379 \
+    --listen-metrics-urls=http://127.0.0.1:2381 --listen-peer-urls=https://10.9.0.2:2380 \
+    --name=cp2 --peer-cert-file=pki/peer.crt --peer-client-cert-auth=true \
+    --peer-key-file=pki/peer.key --peer-trusted-ca-file=pki/ca.crt --snapshot-count=10000 \
+    --trusted-ca-file=pki/ca.crt --watch-progress-notify-interval=5s";
+
+fn flags(line: &str, variables: &[(String, String)]) -> Result<Flags, String> {
+    let arguments = line.split_whitespace().map(ToOwned::to_owned);
+    match cli::parse("consistent-core", arguments, variables)? {
+        Invocation::Run(flags) => Ok(*flags),
+        other => panic!("{line} parsed as {other:?}"),
+    }
+}
+
+fn deployment(line: &str) -> Result<Deployment, String> {
+    Deployment::new(&flags(line, &[])?, Settings::default())
+}
+
+fn variables(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
+    pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+}
+
+#[test]
+fn kubeadm_flags_make_a_member_that_joins_and_never_founds() {
+    let member = deployment(KUBEADM).unwrap();
+    assert_eq!(member.settings.peers, ["10.9.0.1:2380"]);
+    assert_eq!(member.settings.advertise.as_deref(), Some("10.9.0.2:2380"));
+    assert!(member.has_https_peers());
+    assert_eq!(member.tls.unwrap().authority, Some("pki/ca.crt".into()));
+    assert_eq!(member.warnings, [""; 0]);
+    let older = "--experimental-initial-corrupt-check=true \
+                 --experimental-watch-progress-notify-interval=5s";
+    deployment(&format!("{KUBEADM} {older}")).unwrap();
+}
+
+#[test]
+fn variables_and_single_dashes_mean_the_same_as_flags() {
+    let variable = |flag: &str| {
+        let (name, value) = flag[2..].split_once('=').unwrap();
+        (format!("ETCD_{}", name.to_uppercase().replace('-', "_")), value.to_owned())
+    };
+    let (expected, mut all) = (flags(KUBEADM, &[]).unwrap(), Vec::new());
+    all.extend(KUBEADM.split_whitespace().map(variable));
+    all.extend(variables(&[("ETCD_PORT", "tcp://10.0.0.1:2379"), ("ETCD_SERVICE_PORT", "2379")]));
+    assert_eq!(flags("", &all).unwrap(), expected);
+    assert_eq!(flags("run --name other", &all).unwrap().name, "other");
+    let go = KUBEADM.replace("-auth=true", "-auth").replace("--name=", "-name ");
+    assert_eq!(flags(&go, &[]).unwrap(), expected);
+}
+
+#[test]
+fn unsupported_flags_and_variables_are_refused_by_name() {
+    for flag in ["--enable-v2", "--client-crl-file", "--force-new-cluster", "--auto-tls"] {
+        let error = flags(&format!("{KUBEADM} {flag}=true"), &[]).unwrap_err();
+        assert!(error.contains(flag), "{error}");
+    }
+    let error = flags("run", &variables(&[("ETCD_WAL_DIR", "x")])).unwrap_err();
+    assert!(error.contains("ETCD_WAL_DIR"), "{error}");
+}
+
+#[test]
+fn flags_that_do_not_fit_together_are_refused() {
+    for (line, expected) in [
+        ("--feature-gates=LeaseCheckpoint=true", "LeaseCheckpoint"),
+        ("--listen-client-urls=https://a:1", "--cert-file"),
+        ("--listen-metrics-urls=https://a:1", "--cert-file"),
+        ("--listen-client-urls=http://0.0.0.0:1", "--advertise-client-urls"),
+        ("--client-cert-auth", "--trusted-ca-file"),
+        ("--peer-client-cert-auth", "--peer-trusted-ca-file"),
+        ("--listen-peer-urls=https://a:1", "--peer-cert-file"),
+        ("--listen-peer-urls=http://0.0.0.0:1", "--initial-advertise-peer-urls"),
+        ("--peer-cert-file=a --peer-key-file=b --peer-trusted-ca-file=c", "https"),
+        ("--name=c --initial-cluster=a=http://a:1", "does not list"),
+        ("--name=a --initial-cluster=a=http://a:1,b=https://b:1", "same scheme"),
+        ("--name=a --initial-cluster=a=http://a:1,a=http://b:1", "only one"),
+        ("--initial-cluster-state=existing", "another member"),
+        ("--heartbeat-interval=400", "heartbeat"),
+    ] {
+        let error = deployment(line).unwrap_err();
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+    deployment("--heartbeat-interval=500 --election-timeout=5000").unwrap();
+}
+
+#[test]
+fn open_peer_port_is_reported_unless_it_is_on_loopback() {
+    assert_eq!(deployment("run").unwrap().warnings, [""; 0]);
+    let open = deployment("--listen-peer-urls=http://10.0.0.1:2380").unwrap();
+    assert!(open.warnings[0].contains("can join"));
+}
+
+#[test]
+fn directory_of_etcd_or_of_init_is_not_taken_for_empty() {
+    for (inside, expected) in [("member/wal", "import"), ("core.toml", "serve")] {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join(inside)).unwrap();
+        let error = deployment(&format!("--data-dir={}", dir.path().display())).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

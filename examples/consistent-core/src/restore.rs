@@ -1,0 +1,171 @@
+//! `consistent-core restore`, and the creation of a cluster's first member from a [`Store`].
+//!
+//! The library creates a member only from one of its own backups, and reads or writes those only
+//! through a node. A single-member node in memory therefore converts between a backup and a store.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use futures::stream::{self, StreamExt as _};
+use paxos::backup::Backup;
+use paxos::storage::{MemoryStorage, private};
+use paxos::{
+    ClusterId, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions, ReplicaId, Slot,
+    StateMachine as _,
+};
+
+use crate::console::say;
+use crate::machine::{Answer, Machine, Query};
+use crate::options::Options;
+use crate::store::entry::{LeaseId, Revision};
+use crate::store::image::Writer;
+use crate::store::{Command, Store};
+use crate::url::Url;
+use crate::{backup, deployment, replica};
+
+const REPLICA: ReplicaId = ReplicaId::new(1);
+/// The library's backup, while it is being turned into a member.
+const STAGED: &str = "restore.backup";
+const EXPORT_MAGIC: &[u8] = b"PAXBAKUP";
+/// The magic number of etcd's database files, and its offset in them.
+const BOLT_MAGIC: (usize, [u8; 4]) = (16, 0xED0C_DAED_u32.to_le_bytes());
+/// Leaves room for any number of later writes in a revision's 63 bits.
+const BUMP_MAX: i64 = 1 << 56;
+/// Time to replay a backup's log.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The first member of the new cluster.
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Target {
+    /// The member's directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// The member's peer URL, as it will be given to `run`
+    #[arg(long, value_name = "URL", default_value = "http://localhost:2380")]
+    initial_advertise_peer_urls: Url,
+    /// Raises the revision by N and drops the history, so that no revision is used twice
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = 0..=BUMP_MAX)]
+    bump_revision: i64,
+}
+
+/// Creates the first member of a new cluster from a backup file.
+pub(crate) async fn restore(file: &Path, target: &Target) -> Result<(), String> {
+    target.check()?;
+    let store = load(file).await;
+    target.create(store.map_err(|why| format!("cannot restore {}: {why}", file.display()))?).await
+}
+
+async fn load(path: &Path) -> Result<Store, String> {
+    let mut file = BufReader::new(File::open(path).map_err(|error| error.to_string())?);
+    let head = file.fill_buf().map_err(|error| error.to_string())?;
+    if head.starts_with(&backup::MAGIC) {
+        backup::read(file).map_err(|error| error.to_string())
+    } else if head.starts_with(EXPORT_MAGIC) {
+        load_export(path).await
+    } else if head.get(BOLT_MAGIC.0..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC.1)) {
+        Err("it is a snapshot of etcd. Restore it with etcd's tools, start etcd on the result, and \
+             use `consistent-core import`"
+            .to_owned())
+    } else {
+        Err("it is not from `etcdctl snapshot save` on this store, or `paxosctl export`".to_owned())
+    }
+}
+
+async fn load_export(path: &Path) -> Result<Store, String> {
+    let backup = Backup::open(path).map_err(|error| error.to_string())?;
+    let storage = memory_storage(ClusterId::new(!backup.info().origin.cluster.bits()));
+    backup.found(&mut storage.clone()).map_err(|error| error.to_string())?;
+    let foreign = |why: String| format!("it is not a backup of consistent-core: {why}");
+    let node = memory_node(storage, Machine::new(Arc::default())).await.map_err(foreign)?;
+    let answer = node.client().with_timeout(REPLAY_TIMEOUT).query(Query::Store).await;
+    let stopped = node.shutdown().await;
+    match answer {
+        Ok(Answer::Store(store)) => Ok(store),
+        _ => Err(foreign(stopped.to_string())),
+    }
+}
+
+fn memory_storage(cluster: ClusterId) -> MemoryStorage {
+    let membership = Membership::voters_only([REPLICA]).expect("one voter is a valid membership");
+    let group = GroupId::default();
+    MemoryStorage::formatted(Format { cluster, group, replica: REPLICA, membership })
+}
+
+async fn memory_node(storage: MemoryStorage, machine: Machine) -> Result<Node<Machine>, String> {
+    let options =
+        NodeOptions { snapshot_write_bytes_per_second: u64::MAX, ..NodeOptions::default() };
+    let builder = Node::builder()
+        .storage(storage)
+        .transport(MemoryNetwork::new().transport(REPLICA))
+        .config(replica::protocol_config(&Options::default()))
+        .options(options);
+    builder.start(machine).await.map_err(|error| error.to_string())
+}
+
+/// Writes a backup of `store` in the library's format.
+async fn export(store: &Store, file: &Path) -> Result<(), String> {
+    let mut machine = Machine::new(Arc::default());
+    let image = stream::iter(Writer::new(store)).boxed();
+    machine.restore(Slot::ZERO, image).await.map_err(|error| error.to_string())?;
+    let node = memory_node(memory_storage(ClusterId::new(1)), machine).await?;
+    // A snapshot needs an applied slot. This command changes nothing.
+    let client = node.client().with_timeout(REPLAY_TIMEOUT);
+    client.execute(Command::Revoke(LeaseId::NONE)).await.map_err(|error| error.to_string())?;
+    let exported = node.export(file).await;
+    node.shutdown().await;
+    exported.map(drop).map_err(|error| error.to_string())
+}
+
+/// Returns the current keys and leases of `store`, at a revision that is higher by `bump`.
+fn bumped(store: &Store, bump: i64) -> Result<Store, String> {
+    let revision = store.revision().0.checked_add(bump).ok_or("--bump-revision is too large")?;
+    let leases = store.leases().map(|(id, lease)| (id, lease.ttl));
+    Store::imported(Revision(revision), leases, store.entries().cloned())
+}
+
+impl Target {
+    /// Checks what can be checked before the data is read.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let dir = &self.data_dir;
+        if deployment::holds_member(dir) {
+            return Err(format!("{} holds a member: move it away first", dir.display()));
+        }
+        self.initial_advertise_peer_urls.check_dialable()
+    }
+
+    /// Creates the member, with `store` as its state.
+    pub(crate) async fn create(&self, mut store: Store) -> Result<(), String> {
+        let (dir, url) = (&self.data_dir, &self.initial_advertise_peer_urls);
+        // The old cluster's members and alarms do not apply to the new one.
+        store.clear_attributes();
+        if self.bump_revision > 0 {
+            store = bumped(&store, self.bump_revision)?;
+        }
+        if !dir.exists() {
+            let created = dir.parent().map_or(Ok(()), fs::create_dir_all);
+            let created = created.and_then(|()| private::create_dir(dir));
+            created.map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+        }
+        let staged = dir.join(STAGED);
+        // Left by an interrupted attempt. If it cannot be removed, the export reports it.
+        let _removed = fs::remove_file(&staged);
+        export(&store, &staged).await?;
+        let backup = Backup::open(&staged).map_err(|error| error.to_string());
+        let restored = backup.and_then(|backup| {
+            paxos::service::restore(&backup, dir, &url.address).map_err(|error| error.to_string())
+        });
+        let _removed = fs::remove_file(&staged);
+        let (cluster, dir) = (restored?, dir.display());
+        let (keys, leases, revision) = (store.size().0, store.leases_len(), store.revision().0);
+        say(format_args!(
+            "{dir} holds {keys} keys and {leases} leases at revision {revision}, as the only member \
+             of cluster {cluster}.\nStart it with the peer URL {url}. Do not repeat this on other \
+             members: start them with empty directories, and they join."
+        ));
+        Ok(())
+    }
+}

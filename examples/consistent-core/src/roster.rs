@@ -1,0 +1,229 @@
+//! The members as etcd's clients see them: ids, names and URLs.
+//!
+//! Under `serve`, these come from the config file, and a member's id is its replica id. Under
+//! `run`, the id is a hash of the peer address, so it stays the same when `member add` is followed
+//! by the first start, or a wiped member gets a new replica id. Each member then publishes its name
+//! and client URLs in a replicated [`Record`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use paxos::{Client, ClusterId, Membership, ReplicaId};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+use tonic::Status;
+
+use crate::layout::Layout;
+use crate::machine::Machine;
+use crate::member::{self, Freshness, Member};
+use crate::store::Command;
+use crate::url::Url;
+
+/// The prefix of the attributes that hold the records, by member id.
+const RECORDS: &str = "member/";
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The local member's identity, and the source of the others'.
+#[derive(Debug)]
+pub(crate) struct Roster {
+    pub(crate) cluster: ClusterId,
+    pub(crate) replica: ReplicaId,
+    /// The local member's id.
+    pub(crate) id: u64,
+    source: Source,
+}
+
+#[derive(Debug)]
+enum Source {
+    File(Arc<Layout>),
+    Records { own: Record, is_https: bool },
+}
+
+/// A member's published name and client URLs.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// The replica that published this. A later one at the same address publishes again.
+    replica: u16,
+    name: String,
+    client_urls: Vec<String>,
+    /// Whether `member remove` was called. A node at this address then needs `member add` to join.
+    is_removed: bool,
+}
+
+/// An entry of the member list.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub(crate) id: u64,
+    /// The newest replica with this id.
+    pub(crate) replica: paxos::Member,
+    /// Empty until the member has started, as in etcd.
+    pub(crate) name: String,
+    pub(crate) peer_urls: Vec<String>,
+    pub(crate) client_urls: Vec<String>,
+    pub(crate) is_learner: bool,
+}
+
+/// Returns the id of the member at a peer address, under `run`.
+pub(crate) fn id_at(address: &str) -> u64 {
+    let hash = digest(&SHA256, address.as_bytes());
+    let first = hash.as_ref().first_chunk().expect("SHA-256 yields 32 bytes");
+    // Zero means "no member".
+    u64::from_be_bytes(*first).max(1)
+}
+
+fn id_by_address(replica: &paxos::Member) -> u64 {
+    id_at(replica.addresses.first().map_or("", String::as_str))
+}
+
+/// Returns whether a replica neither votes nor is about to.
+fn is_learner(membership: &Membership, replica: ReplicaId) -> bool {
+    membership.voter_index(replica).is_none()
+        && membership.joining().iter().all(|joining| joining.id != replica)
+}
+
+impl Roster {
+    pub(crate) fn of_layout(layout: Arc<Layout>) -> Self {
+        let (cluster, replica) = (layout.format.cluster, layout.replica);
+        Self { cluster, replica, id: replica.number().into(), source: Source::File(layout) }
+    }
+
+    /// Creates the roster of a member under `run`. `is_https` is the scheme of all peer URLs.
+    pub(crate) fn of_service(
+        cluster: ClusterId,
+        own: &paxos::Member,
+        (name, client_urls): (&str, &[Url]),
+        is_https: bool,
+    ) -> Self {
+        let client_urls = client_urls.iter().map(Url::to_string).collect();
+        let (replica, name) = (own.id.number(), name.to_owned());
+        let record = Record { replica, name, client_urls, is_removed: false };
+        let source = Source::Records { own: record, is_https };
+        Self { cluster, replica: own.id, id: id_by_address(own), source }
+    }
+
+    /// Returns the cluster id folded to the 64 bits that etcd clients expect.
+    pub(crate) fn cluster_number(&self) -> u64 {
+        let bits = self.cluster.bits();
+        bits as u64 ^ (bits >> 64) as u64
+    }
+
+    pub(crate) fn id_of(&self, replica: &paxos::Member) -> u64 {
+        match self.source {
+            Source::File(_) => replica.id.number().into(),
+            Source::Records { .. } => id_by_address(replica),
+        }
+    }
+
+    /// Returns the scheme of the members' peer URLs.
+    pub(crate) fn peer_scheme(&self) -> &'static str {
+        match self.source {
+            Source::File(_) => "quic",
+            Source::Records { is_https: true, .. } => "https",
+            Source::Records { is_https: false, .. } => "http",
+        }
+    }
+
+    fn entries(&self, membership: &Membership, records: &BTreeMap<u64, Record>) -> Vec<Entry> {
+        let mut replicas: Vec<_> = membership.members().collect();
+        replicas.sort_by_key(|replica| replica.id);
+        let entries = replicas.into_iter().map(|replica| {
+            let id = self.id_of(replica);
+            let (name, client_urls) = match &self.source {
+                Source::File(layout) => {
+                    let url = layout.clients_of(replica.id).map(|at| Url::http(at).to_string());
+                    (replica.id.to_string().replace(' ', "-"), url.into_iter().collect())
+                }
+                Source::Records { own, .. } => {
+                    let mut known = [own].into_iter().chain(records.get(&id));
+                    let record = known.find(|record| record.replica == replica.id.number());
+                    let Record { name, client_urls, .. } = record.cloned().unwrap_or_default();
+                    (name, client_urls)
+                }
+            };
+            let scheme = self.peer_scheme();
+            let peer_urls = replica.addresses.iter().map(|at| format!("{scheme}://{at}")).collect();
+            let is_learner = is_learner(membership, replica.id);
+            (id, Entry { id, replica: replica.clone(), name, peer_urls, client_urls, is_learner })
+        });
+        // While a wiped member is being replaced, the later replica hides the earlier one.
+        entries.collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+}
+
+async fn records(
+    client: &Client<Machine>,
+    freshness: Freshness,
+) -> Result<BTreeMap<u64, Record>, Status> {
+    let attributes = member::attributes(client, freshness, RECORDS).await?;
+    let parse = |(id, value): (String, bytes::Bytes)| {
+        Some((id.parse().ok()?, serde_json::from_slice(&value).ok()?))
+    };
+    Ok(attributes.into_iter().filter_map(parse).collect())
+}
+
+async fn write(member: &Member, id: u64, record: &Record) -> Result<(), Status> {
+    let value = serde_json::to_vec(record).expect("a record serializes to JSON");
+    let name = format!("{RECORDS}{id}");
+    member.execute(Command::SetAttribute { name, value: Some(value.into()) }).await.map(drop)
+}
+
+/// Returns the members, in the order of their ids.
+pub(crate) async fn list(member: &Member, freshness: Freshness) -> Result<Vec<Entry>, Status> {
+    let records = records(&member.node.client(), freshness).await?;
+    if freshness == Freshness::Linearizable {
+        // The node publishes its membership with its status, once per heartbeat.
+        let (applied, deadline) =
+            (member.summary.borrow().applied, Instant::now() + RETRY_PAUSE * 5);
+        while member.node.status().replica.committed < applied && Instant::now() < deadline {
+            sleep(RETRY_PAUSE / 20).await;
+        }
+    }
+    Ok(member.roster.entries(&member.node.membership(), &records))
+}
+
+/// Publishes the local member's record, retrying until that succeeds.
+pub(crate) async fn publish(member: Member) {
+    let Source::Records { own, .. } = &member.roster.source else { return };
+    let attempt = async || {
+        let records = records(&member.node.client(), Freshness::Linearizable).await?;
+        if records.get(&member.roster.id) != Some(own) {
+            write(&member, member.roster.id, own).await?;
+        }
+        Ok::<_, Status>(())
+    };
+    let mut warned = Instant::now();
+    while let Err(error) = attempt().await {
+        if warned.elapsed() >= WARNING_INTERVAL {
+            warned = Instant::now();
+            tracing::warn!("cannot publish this member's name yet: {}", error.message());
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Records that a member is being removed, so that [`screen`] refuses its address afterwards.
+pub(crate) async fn mark_removed(member: &Member, entry: &Entry) -> Result<(), Status> {
+    if matches!(member.roster.source, Source::File(_)) {
+        return Ok(());
+    }
+    let (name, client_urls) = (entry.name.clone(), entry.client_urls.clone());
+    let record = Record { replica: entry.replica.id.number(), name, client_urls, is_removed: true };
+    write(member, entry.id, &record).await
+}
+
+/// Refuses a node that asks to join at a removed member's address.
+///
+/// `kubeadm reset` removes a member and empties its directory while the kubelet still restarts it.
+/// If it joined again, the cluster would be left with a dead voter.
+pub(crate) async fn screen(client: Client<Machine>, address: String) -> Result<(), String> {
+    let records = records(&client, Freshness::Linearizable).await;
+    let records = records.map_err(|error| error.message().to_owned())?;
+    if records.get(&id_at(&address)).is_some_and(|record| record.is_removed) {
+        return Err(format!("the member at {address} was removed; use `etcdctl member add`"));
+    }
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! `consistent-core run`: one member that founds or joins its cluster through [`paxos::service`].
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use paxos::service::{self, Service};
+use paxos::settings::Codec;
+use paxos::{Health, Settings, SettingsError};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::console::say;
+use crate::deployment::{self, Deployment};
+use crate::descriptors::Allowance;
+use crate::flags::Flags;
+use crate::listen::{Backend, Port};
+use crate::machine::Machine;
+use crate::member::{Member, NodeHandle, Views};
+use crate::options::Options;
+use crate::replica;
+use crate::roster::{self, Roster};
+use crate::server::{CONNECTIONS_MAX, Scope};
+use crate::signals::interrupted;
+use crate::tls::TlsFiles;
+use crate::url::Url;
+
+/// Connections to the metrics ports. They have their own limit, so that clients cannot make a
+/// liveness probe fail.
+const METRICS_CONNECTIONS_MAX: usize = 64;
+/// How long a new member tries to publish its name before it serves clients.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+/// Returns the store's defaults, overridden by the `PAXOS_*` variables.
+fn base_settings(options: &Options, allowance: Allowance) -> Result<Settings, SettingsError> {
+    let mut settings = Settings::default();
+    settings.config = replica::protocol_config(options);
+    settings.node = replica::node_options();
+    settings.network = allowance.transport_limits();
+    let mut settings = settings.with_env()?;
+    // Backups of a stopped member hold commands, and `restore` reads them with this codec.
+    settings.codec = Codec::Postcard;
+    Ok(settings)
+}
+
+/// A node that has been opened, and may not be a member yet.
+struct Opened {
+    service: Service<Machine>,
+    views: Views,
+    was_empty: bool,
+}
+
+/// Runs the member until a signal arrives or it stops by itself.
+pub(crate) async fn run(flags: Flags) -> Result<(), String> {
+    let signal = interrupted()?;
+    let allowance = Allowance::claim(1, CONNECTIONS_MAX + METRICS_CONNECTIONS_MAX)?;
+    let settings = base_settings(&flags.options, allowance).map_err(|error| error.to_string())?;
+    let deployment = Deployment::new(&flags, settings)?;
+    for warning in &deployment.warnings {
+        tracing::warn!("{warning}");
+    }
+    // Whatever can fail comes first, so that a node never joins and then exits.
+    let tls = deployment.tls.clone().map(TlsFiles::watch).transpose()?;
+    let client_ports = try_join_all(deployment.client_urls.iter().map(Port::bind)).await?;
+    let metrics_ports = try_join_all(deployment.metrics_urls.iter().map(Port::bind)).await?;
+    let opened = Opened::open(&deployment).await?;
+    let (mut tasks, ready) = (JoinSet::new(), Arc::new(OnceLock::<Member>::new()));
+    let probes = METRICS_CONNECTIONS_MAX.min(allowance.clients / 2);
+    let serve = async {
+        let slots = Arc::new(Semaphore::new(probes));
+        for port in metrics_ports {
+            let (ready, service) = (Arc::clone(&ready), opened.service.clone());
+            let backend = move || match ready.get() {
+                Some(member) => Backend::Member(member.clone(), Scope::Metrics),
+                None => Backend::Starting(service.clone()),
+            };
+            tasks.spawn(port.listen(Arc::clone(&slots), tls.as_ref())?.serve(backend));
+        }
+        let member = opened.member(&flags, &deployment).await?;
+        replica::spawn_duties(&member, &mut tasks);
+        let publish = || roster::publish(member.clone());
+        if !opened.was_empty || timeout(PUBLISH_TIMEOUT, publish()).await.is_err() {
+            tasks.spawn(publish());
+        }
+        let slots = Arc::new(Semaphore::new(allowance.clients - probes));
+        for port in client_ports {
+            let member = member.clone();
+            let backend = move || Backend::Member(member.connect(), Scope::Clients);
+            tasks.spawn(port.listen(Arc::clone(&slots), tls.as_ref())?.serve(backend));
+        }
+        banner(&flags.name, &member.roster, &deployment);
+        ready.get_or_init(|| member);
+        Err(format!("the member stopped: {}", opened.service.stopped().await))
+    };
+    let outcome = tokio::select! {
+        name = signal => {
+            say(format_args!("consistent-core: {name}, stopping"));
+            Ok(())
+        }
+        failed = serve => failed,
+    };
+    tasks.shutdown().await;
+    let stopped = tokio::select! {
+        stopped = opened.service.shutdown() => stopped,
+        name = interrupted()? => return Err(format!("{name} again: no clean shutdown")),
+    };
+    outcome.and(stopped.map_err(|error| format!("the member did not shut down cleanly: {error}")))
+}
+
+impl Opened {
+    async fn open(deployment: &Deployment) -> Result<Self, String> {
+        let was_empty = !deployment::holds_member(deployment.dir());
+        let (views, machine) = Views::with_machine();
+        let service = service::open_machine(deployment.settings.clone(), machine).await;
+        let service = service.map_err(|error| error.to_string())?;
+        service.screen_joins(roster::screen);
+        Ok(Self { service, views, was_empty })
+    }
+
+    /// Waits until the node may serve clients. A restarted member does so even without a quorum,
+    /// from its own state. One that started empty has no state to serve until it has caught up.
+    async fn member(&self, flags: &Flags, deployment: &Deployment) -> Result<Member, String> {
+        let service = &self.service;
+        match service.node().filter(|_| !self.was_empty) {
+            Some(node) => {
+                replica::catch_up(node).await;
+                while service.health() == Health::CatchingUp {
+                    sleep(POLL_PAUSE).await;
+                }
+            }
+            None => service.ready().await.map_err(|error| error.to_string())?,
+        }
+        let (cluster, membership) =
+            service.cluster().zip(service.membership()).expect("the node is a member");
+        let Some(own) = membership.members().find(|own| Some(own.id) == service.id()) else {
+            return Err(format!("the member stopped: {}", service.stopped().await));
+        };
+        let published = (&flags.name[..], &deployment.advertised_urls[..]);
+        let roster = Roster::of_service(cluster, own, published, deployment.has_https_peers());
+        let node = NodeHandle::Service(service.clone());
+        Ok(Member::new(node, self.views.clone(), roster, flags.options.clone()))
+    }
+}
+
+fn banner(name: &str, roster: &Roster, deployment: &Deployment) {
+    let urls: Vec<_> = deployment.client_urls.iter().map(Url::to_string).collect();
+    say(format_args!(
+        "{name} (member {:x}, {}) of cluster {}: clients on {}, data in {}",
+        roster.id,
+        roster.replica,
+        roster.cluster,
+        urls.join(","),
+        deployment.dir().display()
+    ));
+}

@@ -1,0 +1,97 @@
+//! Backups, and the move from etcd.
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::cluster::{CLIENT_TLS, Cluster};
+use crate::process::{find, until};
+
+/// Writes keys with several versions, a lease and a deletion through member 0. Returns the lease.
+fn fill(cluster: &Cluster) -> String {
+    let granted = cluster.ctl(0, "lease grant 3600").unwrap();
+    let lease = granted.split(' ').nth(1).unwrap().to_owned();
+    for line in
+        ["put a 1", "put a 2", "put gone x", &format!("put b 3 --lease={lease}"), "del gone"]
+    {
+        cluster.ctl(0, line).unwrap();
+    }
+    lease
+}
+
+/// Returns the revision and all keys with their metadata.
+fn contents(cluster: &Cluster, at: u16) -> (i64, Value) {
+    let all = cluster.json(at, "get --from-key !");
+    (all["header"]["revision"].as_i64().unwrap(), all["kvs"].clone())
+}
+
+fn assert_revoking_deletes_its_key(cluster: &Cluster, lease: &str) {
+    assert!(cluster.ctl(0, &format!("lease timetolive {lease}")).unwrap().contains("TTL(3600s)"));
+    cluster.ctl(0, &format!("lease revoke {lease}")).unwrap();
+    assert_eq!(cluster.ctl(0, "get b").unwrap(), "");
+}
+
+#[test]
+fn saved_snapshot_and_export_are_restored_as_new_clusters() {
+    let Some(mut cluster) = Cluster::new() else { return };
+    cluster.start(0, 1, "new");
+    cluster.wait_for_voters(1);
+    let lease = fill(&cluster);
+    let (revision, keys) = contents(&cluster, 0);
+    cluster.ctl(0, "snapshot save saved").unwrap();
+    cluster.members[0] = None;
+    let (log, export) = (cluster.dir().join("m0/replica/data"), cluster.dir().join("exported"));
+    assert!(cluster.restore("saved").unwrap_err().contains("holds a member"));
+    // A restart and a clean read make sure that the log records every write as committed.
+    cluster.start(0, 1, "new");
+    assert_eq!(contents(&cluster, 0), (revision, keys.clone()));
+    cluster.ctl(0, "lease grant 3600").unwrap();
+    cluster.members[0] = None;
+    paxos::backup::export_stopped(log, export).unwrap();
+
+    cluster.wipe(0);
+    let saved = fs::read(cluster.dir().join("saved")).unwrap();
+    fs::write(cluster.dir().join("short"), &saved[..saved.len() - 1]).unwrap();
+    assert!(cluster.restore("short").unwrap_err().contains("truncated"));
+    cluster.restore("saved").unwrap();
+    cluster.start_all();
+    assert_eq!(contents(&cluster, 2), (revision, keys.clone()));
+    assert_eq!(cluster.ctl(2, "get a --rev=2").unwrap(), "a\n1\n");
+    assert_revoking_deletes_its_key(&cluster, &lease);
+
+    (0..3).for_each(|at| cluster.wipe(at));
+    cluster.restore("exported --bump-revision=1000").unwrap();
+    cluster.start(0, 1, "new");
+    assert_eq!(contents(&cluster, 0), (revision + 1000, keys));
+    assert!(cluster.ctl(0, &format!("get a --rev={revision}")).unwrap_err().contains("compacted"));
+    assert_revoking_deletes_its_key(&cluster, &lease);
+}
+
+#[test]
+fn import_over_tls_keeps_revisions_versions_and_leases() {
+    let (Some(mut cluster), Some(etcd)) = (Cluster::new(), find("ETCD", "etcd")) else { return };
+    let etcd = cluster.start_etcd(&etcd);
+    let lease = fill(&cluster);
+    // More keys than `import` reads at once.
+    for batch in 0..9 {
+        let puts: Vec<_> = (0..128).map(|n| format!("put many/{batch}/{n} v\n")).collect();
+        let script = cluster.dir().join("txn");
+        fs::write(&script, format!("\n{}\n\n", puts.concat())).unwrap();
+        let mut txn = cluster.etcdctl(0);
+        txn.args(CLIENT_TLS.split_whitespace()).arg("txn").stdin(fs::File::open(script).unwrap());
+        assert!(txn.output().unwrap().status.success());
+    }
+    let (revision, keys) = contents(&cluster, 0);
+    cluster.ctl(0, "snapshot save etcd.db").unwrap();
+    assert!(cluster.restore("etcd.db").unwrap_err().contains("consistent-core import"));
+    assert!(cluster.import("--cacert=pki/etcd/ca.crt").unwrap_err().contains("--cert"));
+    assert!(cluster.import(CLIENT_TLS).unwrap().contains("1154 keys and 1 leases"));
+    drop(etcd);
+
+    cluster.start(0, 1, "new");
+    assert_eq!(contents(&cluster, 0), (revision, keys));
+    until("a write", || cluster.ctl(0, "put a 3"));
+    let entry = &cluster.json(0, "get a")["kvs"][0];
+    assert_eq!((&entry["mod_revision"], &entry["version"]), (&(revision + 1).into(), &3.into()));
+    assert_revoking_deletes_its_key(&cluster, &lease);
+}

@@ -1,0 +1,88 @@
+//! Growing, shrinking and repairing a cluster, and the access control of its ports.
+
+use std::fs;
+
+use crate::cluster::{CLIENT_TLS, Cluster};
+use crate::pki;
+use crate::process::{ensure, output, until};
+
+#[test]
+fn cluster_grows_as_under_kubeadm_and_replaces_its_wiped_first_member() {
+    let Some(mut cluster) = Cluster::new() else { return };
+    cluster.start(0, 1, "new");
+    cluster.wait_for_voters(1);
+    cluster.ctl(0, "put key first").unwrap();
+
+    let add = format!("member add m1 --learner --peer-urls={}", cluster.peer_url(1));
+    cluster.ctl(0, &add).unwrap();
+    assert!(cluster.ctl(0, &add).unwrap_err().contains("Peer URLs already exists"));
+    let id = cluster.id(0, 1);
+    let promote = format!("member promote {id}");
+    assert!(cluster.ctl(0, &promote).unwrap_err().contains("in sync with leader"));
+    cluster.start(1, 2, "existing");
+    until("the learner has caught up", || cluster.ctl(1, "get key"));
+    assert_eq!(cluster.id(1, 1), id);
+    assert_eq!(cluster.entry(0, 1).unwrap()["isLearner"], true);
+    until("the learner is promoted", || cluster.ctl(0, &promote));
+    assert!(cluster.ctl(1, &promote).unwrap_err().contains("only promote a learner"));
+    cluster.join(2);
+
+    // Its own list names only itself, so it must learn from the others that a cluster exists.
+    let first = cluster.id(1, 0);
+    cluster.wipe(0);
+    cluster.start(0, 1, "new");
+    cluster.wait_for_voters(3);
+    assert_eq!(cluster.id(0, 0), first);
+    assert_eq!(cluster.ctl(0, "get key --consistency=s").unwrap(), "key\nfirst\n");
+
+    // The replacement votes, and the ids of the status and of the list agree.
+    cluster.members[1] = None;
+    until("two members take a write", || cluster.ctl(0, "put key second"));
+    let status = &cluster.json(0, "endpoint status")[0]["Status"];
+    let hex = |id: &serde_json::Value| format!("{:x}", id.as_u64().unwrap());
+    assert_eq!(hex(&status["header"]["member_id"]), first);
+    assert!([first, cluster.id(0, 2)].contains(&hex(&status["leader"])));
+}
+
+#[test]
+fn removed_member_stops_and_rejoins_only_after_member_add() {
+    let Some(mut cluster) = Cluster::new() else { return };
+    cluster.start_all();
+    assert!(cluster.ctl(0, "member remove 1234").unwrap_err().contains("member not found"));
+    cluster.ctl(2, &format!("member remove {}", cluster.id(0, 2))).unwrap();
+    until("the removed member exits", || ensure(cluster.member(2).has_exited(), "it runs"));
+
+    cluster.wipe(2);
+    cluster.start(2, 3, "new");
+    cluster.member(2).wait_for_log("was removed");
+    assert!(cluster.probe(2, "GET /livez").unwrap().contains(" 200 "));
+    assert!(cluster.probe(2, "GET /readyz").unwrap().contains(" 503 "));
+    cluster.wait_for_voters(2);
+
+    cluster.ctl(1, &format!("member add m2 --peer-urls={}", cluster.peer_url(2))).unwrap();
+    cluster.wait_for_voters(3);
+}
+
+#[test]
+fn clients_need_a_certificate_and_new_certificates_need_no_restart() {
+    let Some(mut cluster) = Cluster::new() else { return };
+    cluster.start(0, 1, "new");
+    cluster.wait_for_voters(1);
+    pki::generate(&cluster.dir().join("other"));
+    let put = |cluster: &Cluster, flags: &str| {
+        let line = format!("{flags} --command-timeout=500ms put intruder x");
+        output(cluster.etcdctl(0).args(line.split_whitespace()))
+    };
+    put(&cluster, "--cacert=pki/etcd/ca.crt").unwrap_err();
+    put(&cluster, &CLIENT_TLS.replace("pki/etcd/health", "other/health")).unwrap_err();
+    cluster.member(0).wait_for_log("TLS handshake failed");
+    assert_eq!(cluster.ctl(0, "get intruder").unwrap(), "");
+    assert!(cluster.probe(0, "GET /metrics").unwrap().contains("core_revision 1"));
+    assert!(cluster.probe(0, "POST /v3/kv/range").unwrap().contains(" 404 "));
+
+    fs::write(cluster.dir().join("pki/etcd/server.key"), "").unwrap();
+    cluster.member(0).wait_for_log("keeping the previous certificates");
+    cluster.ctl(0, "put old certificates").unwrap();
+    pki::generate(&cluster.dir().join("pki/etcd"));
+    until("the new certificates work", || cluster.ctl(0, "put new certificates"));
+}

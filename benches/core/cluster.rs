@@ -3,12 +3,12 @@
 //! Every replica applies each command individually. `benches/peers` and `tools/instructions.rs`
 //! also include this file.
 
-use std::collections::VecDeque;
 use std::hint::black_box;
 
 use bytes::Bytes;
+use paxos::core::codec;
 use paxos::core::config::Config;
-use paxos::core::durable::Write;
+use paxos::core::durable::{Write, WriteBatch};
 use paxos::core::ids::{
     ClientId, ClusterId, GroupId, Incarnation, LogClock, ReplicaId, RequestNumber, Slot, Time,
 };
@@ -32,7 +32,40 @@ struct Node {
     /// The value of `applied` at the last trim.
     trimmed: u64,
     sum: u64,
-    inbox: VecDeque<(ReplicaId, Message)>,
+    /// Whether the replica has had an input since it was last idle.
+    is_due: bool,
+}
+
+impl Node {
+    fn persist(&mut self, batch: WriteBatch, now: Time) {
+        for write in batch.writes() {
+            if let Write::Accepted { value, .. } | Write::Chosen { value, .. } = write {
+                self.log.push(value.clone());
+            }
+        }
+        self.replica.handle_durable(batch.into_durable(), now);
+    }
+
+    fn apply(&mut self, value: &Value) {
+        if let Value::Batch(batch) = value {
+            for command in batch.commands() {
+                self.sum += u64::from(black_box(&command.payload)[0]);
+                self.applied += 1;
+            }
+        }
+    }
+
+    /// Reports the applied slot to the replica, and trims the log if that is due.
+    fn report(&mut self, applied: Slot, now: Time) {
+        self.replica.handle_applied(applied, now);
+        if self.applied - self.trimmed >= TRIM_EACH {
+            self.trimmed = self.applied;
+            self.log.clear();
+            // A real host also takes a snapshot before it trims.
+            self.replica.handle_snapshot(&snapshot(&self.replica, applied));
+            self.replica.trim(applied).unwrap();
+        }
+    }
 }
 
 /// Returns the metadata of an empty snapshot at `slot`.
@@ -58,6 +91,9 @@ pub(crate) struct Cluster {
     request: u64,
     /// The commands of the next batch.
     entered: Vec<Command>,
+    /// Whether each message is encoded, and each receiver decodes its own copy of the bytes.
+    /// Otherwise the replicas share the leader's batch.
+    pub(crate) uses_codec: bool,
 }
 
 impl Cluster {
@@ -78,11 +114,11 @@ impl Cluster {
             let config = Config { batch_bytes_max: 2 << 20, ..Config::default() };
             let replica =
                 Replica::recover(config, recovered, Slot::ZERO, seed, Time::ZERO).unwrap();
-            let (log, inbox) = (Vec::new(), VecDeque::new());
-            Node { id, replica, log, applied: 0, trimmed: 0, sum: 0, inbox }
+            Node { id, replica, log: Vec::new(), applied: 0, trimmed: 0, sum: 0, is_due: false }
         };
         let (nodes, entered) = (ids.map(node).into(), Vec::new());
-        let mut cluster = Self { nodes, leader: 0, now: Time::ZERO, request: 0, entered };
+        let mut cluster =
+            Self { nodes, leader: 0, now: Time::ZERO, request: 0, entered, uses_codec: false };
         loop {
             let leads = |node: &Node| node.replica.status().role == Role::Leader;
             if let Some(leader) = cluster.nodes.iter().position(leads) {
@@ -92,6 +128,7 @@ impl Cluster {
             cluster.now = cluster.now.after(Config::default().heartbeat_interval);
             for node in &mut cluster.nodes {
                 node.replica.handle_timeout(cluster.now);
+                node.is_due = true;
             }
             cluster.settle();
         }
@@ -108,8 +145,9 @@ impl Cluster {
     pub(crate) fn drain(&mut self) {
         let room = Vec::with_capacity(self.entered.len());
         let batch = std::mem::replace(&mut self.entered, room);
-        let leader = &mut self.nodes[self.leader].replica;
-        leader.propose(batch, LogClock::default(), self.now).unwrap();
+        let leader = &mut self.nodes[self.leader];
+        leader.replica.propose(batch, LogClock::default(), self.now).unwrap();
+        leader.is_due = true;
         self.settle();
     }
 
@@ -120,55 +158,25 @@ impl Cluster {
 
     /// Processes outputs until every replica is idle.
     fn settle(&mut self) {
-        loop {
-            let mut quiet = true;
+        while self.nodes.iter().any(|node| node.is_due) {
             for index in 0..self.nodes.len() {
-                quiet &= !self.process_outputs(index);
-            }
-            if quiet {
-                return;
+                if self.nodes[index].is_due {
+                    self.process_outputs(index);
+                }
             }
         }
     }
 
-    fn process_outputs(&mut self, index: usize) -> bool {
-        let mut busy = false;
-        let now = self.now;
-        while let Some((from, message)) = self.nodes[index].inbox.pop_front() {
-            self.nodes[index].replica.handle_message(from, message, now);
-            busy = true;
-        }
-        let from = self.nodes[index].id;
+    fn process_outputs(&mut self, index: usize) {
         let mut applied = Slot::ZERO;
         loop {
-            match self.nodes[index].replica.poll_output() {
-                Output::Send { to, message } => {
-                    for (other, node) in self.nodes.iter_mut().enumerate() {
-                        if other != index
-                            && [Recipients::AllPeers, Recipients::One(node.id)].contains(&to)
-                        {
-                            node.inbox.push_back((from, message.clone()));
-                        }
-                    }
-                }
-                Output::Persist(batch) => {
-                    let node = &mut self.nodes[index];
-                    for write in batch.writes() {
-                        if let Write::Accepted { value, .. } | Write::Chosen { value, .. } = write {
-                            node.log.push(value.clone());
-                        }
-                    }
-                    node.replica.handle_durable(batch.into_durable(), now);
-                }
-                Output::Apply { slot, value } => {
+            let node = &mut self.nodes[index];
+            match node.replica.poll_output() {
+                Output::Send { to, ref message } => self.send(to, message),
+                Output::Persist(batch) => node.persist(batch, self.now),
+                Output::Apply { slot, ref value } => {
                     applied = slot;
-                    let node = &mut self.nodes[index];
-                    if let Value::Batch(batch) = &value {
-                        for command in batch.commands() {
-                            node.sum += u64::from(black_box(&command.payload)[0]);
-                            node.applied += 1;
-                        }
-                    }
+                    node.apply(value);
                 }
                 Output::Load { .. }
                 | Output::ReadsReady { .. }
@@ -181,19 +189,29 @@ impl Cluster {
                 }
                 Output::Idle { .. } => break,
             }
-            busy = true;
         }
+        let node = &mut self.nodes[index];
+        node.is_due = false;
         if applied > Slot::ZERO {
-            let node = &mut self.nodes[index];
-            node.replica.handle_applied(applied, now);
-            if node.applied - node.trimmed >= TRIM_EACH {
-                node.trimmed = node.applied;
-                node.log.clear();
-                // A real host also takes a snapshot before it trims.
-                node.replica.handle_snapshot(&snapshot(&node.replica, applied));
-                node.replica.trim(applied).unwrap();
+            node.report(applied, self.now);
+        }
+    }
+
+    fn send(&mut self, to: Recipients, message: &Message) {
+        let from = message.origin.replica;
+        let chunks = self.uses_codec.then(|| codec::encode(message));
+        for node in &mut self.nodes {
+            if node.id == from || ![Recipients::AllPeers, Recipients::One(node.id)].contains(&to) {
+                continue;
+            }
+            node.is_due = true;
+            match &chunks {
+                None => node.replica.handle_message(from, message, self.now),
+                Some(chunks) => {
+                    let copy = codec::decode(&chunks.concat().into()).unwrap();
+                    node.replica.handle_message(from, copy, self.now);
+                }
             }
         }
-        busy
     }
 }

@@ -9,10 +9,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use paxos::core::port::{Channel, Frame, Lane, Sent, Transport, TransportEvent};
-use paxos::quic::Carrier;
 use paxos::{Incarnation, MemoryNetwork, ReplicaId};
 
-use crate::cluster::NodeSetup;
+use crate::cluster::{NodeSetup, Plan};
 use crate::sync_time::sync_times;
 
 /// The number of round trips whose median is reported.
@@ -78,8 +77,9 @@ pub(crate) fn commit_limit(dir: &Path, outstanding: usize, payload: usize) -> io
 }
 
 /// Returns the median round-trip time of a frame in microseconds.
-pub(crate) async fn round_trip_us(carrier: Option<Carrier>) -> Result<f64, String> {
-    let setups = NodeSetup::all(2, carrier, None).map_err(|error| error.to_string())?;
+pub(crate) async fn round_trip_us(plan: &Plan) -> Result<f64, String> {
+    let setups = NodeSetup::all(&Plan { replicas: 2, ..plan.clone() });
+    let setups = setups.map_err(|error| error.to_string())?;
     let network = MemoryNetwork::new();
     let mut ends = Vec::new();
     for mut setup in setups {

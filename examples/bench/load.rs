@@ -22,6 +22,16 @@ const UNANSWERED_MAX: u32 = 50_000;
 /// The pause before a client retries after an error.
 const PAUSE: Duration = Duration::from_millis(1);
 
+/// The rate at which closed-loop clients submit their first requests. Encoding a gigabyte of
+/// commands at once would keep the nodes, which share the runtime, from sending heartbeats.
+const RAMP_BYTES_PER_SECOND: f64 = 128e6;
+
+/// Returns the time in which a closed loop starts this many clients.
+pub(crate) fn ramp(clients: usize, mix: &Mix) -> Duration {
+    let bytes = clients * mix.together * mix.payload.len();
+    Duration::from_secs_f64(bytes as f64 / RAMP_BYTES_PER_SECOND)
+}
+
 /// A running load.
 pub(crate) struct Load {
     pub(crate) tally: Arc<Tally>,
@@ -88,6 +98,7 @@ impl Load {
 
 /// Runs one closed-loop client.
 async fn repeat(place: usize, client: Client, mix: Mix, tally: Arc<Tally>, ended: Arc<AtomicBool>) {
+    tokio::time::sleep(ramp(place, &mix)).await;
     let mut begin = Instant::now();
     for number in place as u64.. {
         if ended.load(Ordering::Relaxed) {

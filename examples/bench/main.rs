@@ -44,7 +44,6 @@ use crate::floor::Floor;
 use crate::options::{Options, Scenario, parse};
 use crate::report::{Report, Row};
 use crate::target::{Placement, Target};
-use crate::trial::LoadLevel;
 
 fn main() -> ExitCode {
     let options = parse(std::env::args().skip(1)).unwrap_or_else(|error| error.exit());
@@ -109,17 +108,20 @@ async fn run(mut options: Options) -> Result<(), String> {
     publish(&options, &Report { setting, arguments, floor, rows, dip })
 }
 
-/// Measures each load in turn.
+/// Measures each load with each payload in turn.
 async fn rows(options: &Options, target: &Target) -> Result<Vec<Row>, String> {
     let mut rows = Vec::new();
-    for level in &options.levels {
-        let measured = options.trial.measure(target, *level).await?;
-        let mut row = Row::of(&measured, level.clients, level.rate);
-        if let (Some(disk), None, true) = (&options.plan.disk, level.rate, row.writes.is_some()) {
-            let limit = floor::commit_limit(disk, level.clients, options.trial.mix.payload.len());
-            row.commit_limit = Some(limit.map_err(|error| error.to_string())?);
+    let mut trial = options.trial.clone();
+    for &payload in &options.payloads {
+        trial.mix.payload = vec![7; payload].into();
+        for &level in &options.levels {
+            let mut row = Row::of(&trial.measure(target, level).await?, level, payload);
+            if let (Some(disk), None, Some(_)) = (&options.plan.disk, level.rate, row.writes) {
+                let limit = floor::commit_limit(disk, level.clients, payload);
+                row.commit_limit = Some(limit.map_err(|error| error.to_string())?);
+            }
+            rows.push(row);
         }
-        rows.push(row);
     }
     Ok(rows)
 }
@@ -130,10 +132,10 @@ async fn measure_with_fault(
     target: &mut Target,
     fault: Fault,
 ) -> Result<(Row, Option<Dip>), String> {
-    let (trial, LoadLevel { clients, rate }) = (&options.trial, options.levels[0]);
+    let (trial, level) = (&options.trial, options.levels[0]);
     let third = trial.lasts / 3;
-    let load = trial.warm(target, options.levels[0]).await?;
-    let window = trial.open(&load, target, options.levels[0]);
+    let load = trial.warm(target, level).await?;
+    let window = trial.open(&load, target, level);
     tokio::time::sleep(third).await;
     let struck = Instant::now();
     let cluster = target.cluster_mut().ok_or("--fault needs in-process nodes")?;
@@ -143,7 +145,7 @@ async fn measure_with_fault(
     tokio::time::sleep(third).await;
     let measured = window.close(load, target.cluster()).await?;
     let dip = Dip::of(fault, &measured.samples, struck, mended);
-    Ok((Row::of(&measured, clients, rate), dip))
+    Ok((Row::of(&measured, level, options.payloads[0]), dip))
 }
 
 /// Returns whether a node answers every request from its local state.
@@ -154,7 +156,7 @@ fn is_local(Options { plan, trial, .. }: &Options) -> bool {
 }
 
 async fn floor(options: &Options, disk: Option<&Path>) -> Result<Floor, String> {
-    let round_trip_us = floor::round_trip_us(options.plan.carrier).await?;
+    let round_trip_us = floor::round_trip_us(&options.plan).await?;
     let sync_us = disk.map(sync_us).transpose()?.map(|before| (before, before));
     Ok(Floor { round_trip_us, sync_us })
 }
@@ -174,7 +176,9 @@ fn setting(options: &Options) -> String {
     } else {
         vec![format!("kv at {}", kv.join(", "))]
     };
-    words.push(format!("{} bytes per command", mix.payload.len()));
+    words.extend(plan.round_trip.map(|added| format!("{added:?} added to each round trip")));
+    let payloads: Vec<_> = options.payloads.iter().map(usize::to_string).collect();
+    words.push(format!("{} bytes per command", payloads.join(" / ")));
     if mix.reads > 0 {
         // A `kv` server has its own consistency setting.
         let consistency = kv.is_empty().then(|| format!(", {:?}", mix.consistency).to_lowercase());
@@ -202,6 +206,9 @@ fn publish(options: &Options, report: &Report) -> Result<(), String> {
     }
     if let Some(path) = &options.html {
         write(path, page::html(report).map_err(|error| error.to_string()))?;
+    }
+    if let Some(path) = &options.svg {
+        write(path, page::throughput(report).svg_file().map_err(|error| error.to_string()))?;
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ const EXAMPLES: &str = "\
 Examples:
   bench --clients 1,16,64,256,1024 --storage wal --transport quic --payload 256 --html bench.html
   bench --rate 10000,50000,100000 --storage wal --transport quic
+  bench --clients 16,1024 --payload 256,4096,65536 --transport quic --round-trip 20 --svg bench.svg
   bench --reads 100 --clients 256 --lease 300
   bench --fault kill-leader --transport quic --html fault.html
   bench --kv 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --payload 256 --clients 256";
@@ -30,9 +31,10 @@ const CLIENTS_CLOSED: usize = 1024;
 const CLIENTS_OPEN: usize = 64;
 
 /// Options that apply only to in-process nodes, and so conflict with `--kv`.
-const IN_PROCESS: [&str; 16] = [
+const IN_PROCESS: [&str; 17] = [
     "replicas",
     "transport",
+    "round_trip",
     "storage",
     "dir",
     "lease",
@@ -60,6 +62,9 @@ struct Cli {
     /// Transport between nodes: memory, quic, tcp (both with mutual TLS) or tcp-plain
     #[arg(long, value_name = "NAME", default_value = "memory", value_parser = transport)]
     transport: Transport,
+    /// Add this many milliseconds, up to 50, to each round trip between nodes, by a UDP relay
+    #[arg(long, value_name = "MS", value_parser = within(1..=50_u64))]
+    round_trip: Option<u64>,
     /// Log storage
     #[arg(long, value_name = "NAME", default_value = "memory")]
     storage: Storage,
@@ -86,10 +91,10 @@ struct Cli {
     #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
     #[arg(value_parser = within(1..=10_000_000_usize), help_heading = "Load")]
     rate: Vec<usize>,
-    /// Size of each command
-    #[arg(long, value_name = "BYTES", default_value = "0", help_heading = "Load")]
-    #[arg(value_parser = within(0..=1_usize << 19))]
-    payload: usize,
+    /// Size of each command; a list is run in turn
+    #[arg(long, value_name = "BYTES,...", default_value = "0", help_heading = "Load")]
+    #[arg(value_delimiter = ',', action = ArgAction::Set, value_parser = within(0..=1_usize << 19))]
+    payload: Vec<usize>,
     /// Percentage of requests that are reads
     #[arg(long, value_name = "PERCENT", default_value = "0", help_heading = "Load")]
     #[arg(value_parser = within(0..=100_u64))]
@@ -153,6 +158,9 @@ struct Cli {
     /// Write a page with tables and plots
     #[arg(long, value_name = "FILE", help_heading = "Output")]
     html: Option<PathBuf>,
+    /// Write a plot of the throughput: by payload if there are several, or else by load
+    #[arg(long, value_name = "FILE", conflicts_with = "scenario", help_heading = "Output")]
+    svg: Option<PathBuf>,
     /// Also print the leader's metrics
     #[arg(long, help_heading = "Output")]
     metrics: bool,
@@ -190,10 +198,13 @@ pub(crate) struct Options {
     pub(crate) kv: Vec<String>,
     pub(crate) trial: Trial,
     pub(crate) levels: Vec<LoadLevel>,
+    /// The command sizes. `trial` has the first.
+    pub(crate) payloads: Vec<usize>,
     pub(crate) scenario: Scenario,
     pub(crate) threads: usize,
     pub(crate) json: Option<PathBuf>,
     pub(crate) html: Option<PathBuf>,
+    pub(crate) svg: Option<PathBuf>,
     pub(crate) has_metrics: bool,
     /// The original command line.
     pub(crate) arguments: String,
@@ -209,8 +220,13 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Optio
 impl Cli {
     fn into_options(self, arguments: String) -> Result<Options, &'static str> {
         let (scenario, levels) = (self.scenario()?, self.levels()?);
-        if scenario != Scenario::Nothing && levels.len() > 1 {
-            return Err("a scenario needs a single load: give one value for --clients and --rate");
+        if scenario != Scenario::Nothing && levels.len() * self.payload.len() > 1 {
+            return Err(
+                "a scenario needs a single load: give one value for --clients, --rate and --payload",
+            );
+        }
+        if self.round_trip.is_some() && self.transport != Some(Carrier::Quic) {
+            return Err("--round-trip needs --transport quic");
         }
         if self.consistency.is_some() && self.reads == 0 {
             return Err("--consistency applies only to reads: add --reads PERCENT");
@@ -218,6 +234,7 @@ impl Cli {
         let plan = Plan {
             replicas: self.replicas,
             carrier: self.transport,
+            round_trip: self.round_trip.map(Duration::from_millis),
             disk: None,
             lease: self.lease.map(Duration::from_millis),
             throttled: self.slow_follower || self.fault == Some(Fault::SlowDisk),
@@ -230,10 +247,12 @@ impl Cli {
             is_remote: self.remote,
             kv: self.kv,
             levels,
+            payloads: self.payload,
             scenario,
             threads: self.threads,
             json: self.json,
             html: self.html,
+            svg: self.svg,
             has_metrics: self.metrics,
             arguments,
         })
@@ -241,7 +260,7 @@ impl Cli {
 
     fn trial(&self) -> Trial {
         let mix = Mix {
-            payload: vec![7; self.payload].into(),
+            payload: vec![7; self.payload[0]].into(),
             reads: self.reads,
             consistency: self.consistency.unwrap_or_default(),
             delivery: if self.single { Delivery::AtMostOnce } else { Delivery::default() },
@@ -368,6 +387,8 @@ mod tests {
             ("--remote --spread", "'--remote' cannot be used with '--spread'"),
             ("--flood 3 --json f", "'--flood <N>' cannot be used with '--json"),
             ("--fault loss --clients 1,2", "needs a single load"),
+            ("--fault loss --payload 1,2", "needs a single load"),
+            ("--round-trip 20", "needs --transport quic"),
             ("--rate 10 --clients 1,2", "--rate needs a single value for --clients"),
             ("--consistency quorum", "add --reads"),
             ("--together 4 --single", "cannot be used with '--single'"),

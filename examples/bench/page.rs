@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
-use crate::plot::{Plot, Scale, Series};
+use crate::plot::{AxisKind, Plot, Scale, Series};
 use crate::report::{Report, Row};
 use crate::table::{COLUMNS, cells, notes};
 
@@ -71,25 +71,44 @@ fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
+fn series(name: &str, points: Vec<(f64, f64)>) -> Series {
+    Series { name: name.to_owned(), points }
+}
+
+fn plot(title: &'static str, x: AxisKind, y: AxisKind, series: Vec<Series>) -> Plot {
+    Plot { title, x, y, series, marks: Vec::new(), level: None, has_dots: true }
+}
+
+fn load_axis(rows: &[Row]) -> AxisKind {
+    let is_open = rows.iter().any(|row| row.rate.is_some());
+    (if is_open { "target requests per second" } else { "clients" }, Scale::Logarithmic)
+}
+
+fn over_load(rows: &[Row], of: impl Fn(&Row) -> Option<f64>) -> Vec<(f64, f64)> {
+    let point = |row: &Row| Some((row.rate.unwrap_or(row.clients as f64), of(row)?));
+    rows.iter().filter_map(point).collect()
+}
+
+/// Plots the bytes per second of each load by payload or, with one payload, the answers by load.
+pub(crate) fn throughput(report: &Report) -> Plot {
+    let rows = &report.rows;
+    if !report.has_several_payloads() {
+        let answered = series("answered", over_load(rows, |row| Some(row.answers_per_second)));
+        let y = ("answers per second", Scale::Linear);
+        return plot("Throughput", load_axis(rows), y, vec![answered]);
+    }
+    let line = |first: &Row| {
+        let same = rows.iter().filter(|row| row.level() == first.level());
+        let points = same.map(|row| (row.payload.max(1) as f64, row.megabytes_per_second()));
+        series(&first.level().to_string(), points.collect())
+    };
+    let lines = rows.iter().filter(|row| row.payload == rows[0].payload).map(line).collect();
+    plot("Throughput", ("bytes per command", Scale::Logarithmic), ("MB/s", Scale::Linear), lines)
+}
+
 /// Returns the plots for which the report has data.
 fn plots(report: &Report) -> Vec<Plot> {
     let rows = &report.rows;
-    let is_open = rows.iter().any(|row| row.rate.is_some());
-    let load = if is_open { "target requests per second" } else { "clients" };
-    let over_load = |of: &dyn Fn(&Row) -> Option<f64>| {
-        let point = |row: &Row| Some((row.rate.unwrap_or(row.clients as f64), of(row)?));
-        rows.iter().filter_map(point).collect::<Vec<_>>()
-    };
-    let series = |name: &str, points| Series { name: name.to_owned(), points };
-    let plot = |title, x, y, series| Plot {
-        title,
-        x,
-        y,
-        series,
-        marks: Vec::new(),
-        level: None,
-        has_dots: true,
-    };
     let mut plots = Vec::new();
     if let Some(dip) = &report.dip {
         plots.push(Plot {
@@ -104,14 +123,9 @@ fn plots(report: &Report) -> Vec<Plot> {
         });
     }
     if rows.len() > 1 {
-        plots.push(plot(
-            "Throughput",
-            (load, Scale::Logarithmic),
-            ("answers per second", Scale::Linear),
-            vec![series("answered", over_load(&|row| Some(row.answers_per_second)))],
-        ));
+        plots.push(throughput(report));
     }
-    let curve = |row: &Row| series(&row.level().to_string(), row.curve.clone());
+    let curve = |row: &Row| series(&report.label(row), row.curve.clone());
     plots.push(Plot {
         has_dots: false,
         ..plot(
@@ -122,21 +136,16 @@ fn plots(report: &Report) -> Vec<Plot> {
         )
     });
     let floor = report.floor.as_ref();
-    let above = over_load(&|row| row.above_floor(floor?));
+    let above = over_load(rows, |row| row.above_floor(floor?));
     let mut ratios = vec![series("p50 / (round trip + fsync); about 1 is ideal", above)];
-    let of_limit = over_load(&Row::of_limit);
+    let of_limit = over_load(rows, Row::of_limit);
     if !of_limit.is_empty() {
         ratios.push(series("throughput / limit of one log; about 1 is ideal", of_limit));
     }
-    if rows.len() > 1 && floor.is_some() {
+    if rows.len() > 1 && floor.is_some() && !report.has_several_payloads() {
         plots.push(Plot {
             level: Some(1.0),
-            ..plot(
-                "Distance to the floor",
-                (load, Scale::Logarithmic),
-                ("ratio", Scale::Logarithmic),
-                ratios,
-            )
+            ..plot("Distance to the floor", load_axis(rows), ("ratio", Scale::Logarithmic), ratios)
         });
     }
     plots
@@ -155,6 +164,7 @@ mod tests {
         Row {
             clients,
             rate: None,
+            payload: 1000,
             seconds: 1.0,
             answers_per_second: 1000.0 * clients as f64,
             writes: Some(latency),
@@ -170,6 +180,17 @@ mod tests {
             processor_us: None,
             commit_limit: Some(10_000.0),
         }
+    }
+
+    #[test]
+    fn several_payloads_are_plotted_with_one_line_per_load() {
+        let large = |clients| Row { payload: 4000, ..row(clients) };
+        let rows = vec![row(1), row(8), large(1), large(8)];
+        let (setting, arguments) = (String::new(), String::new());
+        let plot = throughput(&Report { setting, arguments, floor: None, rows, dip: None });
+        let lines: Vec<_> = plot.series.iter().map(|line| line.points.clone()).collect();
+        assert_eq!(lines, [[(1000.0, 1.0), (4000.0, 4.0)], [(1000.0, 8.0), (4000.0, 32.0)]]);
+        assert!(plot.svg_file().expect("the plot renders").contains("8 clients"));
     }
 
     #[test]

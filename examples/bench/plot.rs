@@ -6,7 +6,7 @@ use std::ops::Range;
 use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
 use plotters::prelude::{
     ChartBuilder, Circle, Color, IntoDrawingArea, IntoFont, LineSeries, PathElement, RGBColor,
-    SVGBackend, ShapeStyle,
+    SVGBackend, SeriesLabelPosition, ShapeStyle, WHITE,
 };
 
 /// A colour-blind-safe palette.
@@ -141,11 +141,13 @@ pub(crate) struct Series {
     pub(crate) points: Vec<(f64, f64)>,
 }
 
+/// The label and scale of an axis.
+pub(crate) type AxisKind = (&'static str, Scale);
+
 pub(crate) struct Plot {
     pub(crate) title: &'static str,
-    /// The label and scale of each axis.
-    pub(crate) x: (&'static str, Scale),
-    pub(crate) y: (&'static str, Scale),
+    pub(crate) x: AxisKind,
+    pub(crate) y: AxisKind,
     pub(crate) series: Vec<Series>,
     /// The positions of vertical event markers.
     pub(crate) marks: Vec<f64>,
@@ -162,7 +164,17 @@ impl Plot {
         format!("#{red:02x}{green:02x}{blue:02x}")
     }
 
+    /// Renders the plot for a page that has its own legend.
     pub(crate) fn svg(&self) -> Result<String, Box<dyn Error>> {
+        self.render(false)
+    }
+
+    /// Renders the plot with a background and a legend.
+    pub(crate) fn svg_file(&self) -> Result<String, Box<dyn Error>> {
+        self.render(true)
+    }
+
+    fn render(&self, is_file: bool) -> Result<String, Box<dyn Error>> {
         let ((x_name, x), (y_name, y)) = (self.x, self.y);
         let points = || self.series.iter().flat_map(|series| &series.points);
         let across = x.axis(points().map(|point| x.place(point.0)));
@@ -172,6 +184,10 @@ impl Plot {
         let Range { start: bottom, end: top } = up.ends;
         let mut svg = String::new();
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        if is_file {
+            area.fill(&WHITE)?;
+        }
+        let font = ("sans-serif", TEXT).into_font().color(&INK);
         let mut chart = ChartBuilder::on(&area)
             .margin(12)
             .margin_right(28)
@@ -182,8 +198,8 @@ impl Plot {
             .configure_mesh()
             .axis_style(INK)
             .bold_line_style(GRID)
-            .label_style(("sans-serif", TEXT).into_font().color(&INK))
-            .axis_desc_style(("sans-serif", TEXT).into_font().color(&INK))
+            .label_style(font.clone())
+            .axis_desc_style(font.clone())
             .x_desc(x_name)
             .y_desc(y_name)
             .x_label_formatter(&|place| x.label(*place))
@@ -200,11 +216,18 @@ impl Plot {
             let colour = COLOURS[place % COLOURS.len()];
             let points: Vec<_> =
                 series.points.iter().map(|point| (x.place(point.0), y.place(point.1))).collect();
-            chart.draw_series(LineSeries::new(points.clone(), colour.stroke_width(2)))?;
+            let stroke = colour.stroke_width(2);
+            let line = chart.draw_series(LineSeries::new(points.clone(), stroke))?;
+            let sample = move |(x, y)| PathElement::new([(x, y), (x + 20, y)], stroke);
+            line.label(&series.name).legend(sample);
             if self.has_dots {
                 let dots = points.into_iter().map(|point| Circle::new(point, 3, colour.filled()));
                 chart.draw_series(dots)?;
             }
+        }
+        if is_file {
+            let mut legend = chart.configure_series_labels();
+            legend.position(SeriesLabelPosition::UpperLeft).label_font(font).draw()?;
         }
         area.present()?;
         drop(chart);

@@ -23,12 +23,30 @@ pub(crate) struct Report {
     pub(crate) dip: Option<Dip>,
 }
 
+impl Report {
+    /// Returns whether the rows differ in their command size.
+    pub(crate) fn has_several_payloads(&self) -> bool {
+        self.rows.iter().any(|row| row.payload != self.rows[0].payload)
+    }
+
+    /// Names a row among the others.
+    pub(crate) fn label(&self, row: &Row) -> String {
+        if self.has_several_payloads() {
+            format!("{}, {} bytes", row.level(), row.payload)
+        } else {
+            row.level().to_string()
+        }
+    }
+}
+
 /// The results of one load.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Row {
     pub(crate) clients: usize,
     /// The target requests per second. `None` in a closed loop.
     pub(crate) rate: Option<f64>,
+    /// The size of each command.
+    pub(crate) payload: usize,
     pub(crate) seconds: f64,
     pub(crate) answers_per_second: f64,
     pub(crate) writes: Option<Latency>,
@@ -115,13 +133,14 @@ pub(crate) struct Delays {
 }
 
 impl Row {
-    pub(crate) fn of(measured: &Measured, clients: usize, rate: Option<f64>) -> Self {
+    pub(crate) fn of(measured: &Measured, level: LoadLevel, payload: usize) -> Self {
         let Measured { counted, shares, late, .. } = measured;
         let micros = |late: &Histogram<u64>, at| late.value_at_quantile(at) as f64 / 1e3;
         let answered = measured.answered.max(1) as f64;
         Self {
-            clients,
-            rate,
+            clients: level.clients,
+            rate: level.rate,
+            payload,
             seconds: measured.elapsed.as_secs_f64(),
             answers_per_second: measured.rate(),
             writes: Latency::of(&counted.writes),
@@ -160,10 +179,18 @@ impl Row {
 
     /// Returns the write rate as a fraction of `commit_limit`.
     pub(crate) fn of_limit(&self) -> Option<f64> {
+        self.commit_limit.map(|limit| self.writes_per_second() / limit)
+    }
+
+    /// Returns the payload that was written, in millions of bytes per second.
+    pub(crate) fn megabytes_per_second(&self) -> f64 {
+        self.writes_per_second() * self.payload as f64 / 1e6
+    }
+
+    fn writes_per_second(&self) -> f64 {
         let count = |latency: Option<Latency>| latency.map_or(0.0, |latency| latency.count as f64);
         let (writes, reads) = (count(self.writes), count(self.reads));
-        let share = writes / (writes + reads).max(1.0);
-        self.commit_limit.map(|limit| self.answers_per_second * share / limit)
+        self.answers_per_second * writes / (writes + reads).max(1.0)
     }
 }
 

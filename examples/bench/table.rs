@@ -9,7 +9,7 @@ use crate::report::{Delays, Latency, Report, Row};
 const NOTHING: &str = "-";
 
 /// The name and description of each column. The HTML page uses the same.
-pub(crate) const COLUMNS: [(&str, &str); 15] = [
+pub(crate) const COLUMNS: [(&str, &str); 17] = [
     ("clients", "concurrent clients"),
     ("asked/s", "target requests per second of an open loop"),
     ("answers/s", "requests answered per second"),
@@ -25,6 +25,8 @@ pub(crate) const COLUMNS: [(&str, &str); 15] = [
     ("cpu us", "CPU time of this process per answer"),
     ("x floor", "p50 as a multiple of the minimum: a round trip, plus an fdatasync for writes"),
     ("of limit", "throughput as a fraction of one log's limit at this concurrency"),
+    ("payload", "bytes per command"),
+    ("MB/s", "payload written per second, in millions of bytes"),
 ];
 
 /// Returns the lines of a load: one for writes and one for reads. Shared costs appear only once.
@@ -55,12 +57,14 @@ pub(crate) fn cells(report: &Report, row: &Row) -> Vec<[String; COLUMNS.len()]> 
             number(row.processor_us, 2),
             number(floor, 1),
             number(row.of_limit(), 3),
+            row.payload.to_string(),
+            number(Some(row.megabytes_per_second()), 1),
         ]
     };
     match (row.writes, row.reads) {
         (Some(writes), Some(reads)) => {
             let mut second = line("read", Some(reads));
-            second[COLUMNS.len() - 6..].fill(NOTHING.to_owned());
+            second[COLUMNS.len() - 8..].fill(NOTHING.to_owned());
             vec![line("write", Some(writes)), second]
         }
         (None, Some(reads)) => vec![line("read", Some(reads))],
@@ -101,7 +105,7 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
         notes.push(note);
     }
     for row in &report.rows {
-        let load = row.level();
+        let load = report.label(row);
         if let Some(shares) = &row.processor {
             notes.push(format!("{load}: {shares}"));
         }

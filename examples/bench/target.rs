@@ -5,7 +5,7 @@ use paxos::quic::{ClientKeys, Identity, ListenOptions, QuicConnector, QuicListen
 use paxos::{Member, Node, RemoteClient, RemoteOptions, ServeOptions, Serving};
 
 use crate::client::Client;
-use crate::cluster::{CLUSTER, Cluster, Plan, Sink};
+use crate::cluster::{CLUSTER, Cluster, Plan, REQUEST_TIMEOUT, Sink};
 use crate::kv::Connection;
 
 /// The default number of clients per connection.
@@ -143,6 +143,7 @@ impl ClientPorts {
         let connector = connector.map_err(|error| error.to_string())?;
         let mut options = RemoteOptions::new(CLUSTER);
         options.requests_max = UNANSWERED_MAX;
+        options.request_timeout = REQUEST_TIMEOUT;
         RemoteClient::connect(connector, options).await.map_err(|error| error.to_string())
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::client::Mix;
-use crate::load::Load;
+use crate::load::{Load, ramp};
 use crate::target::{Placement, Target};
 use crate::window::{Measured, Window};
 
@@ -41,11 +41,11 @@ impl Trial {
     pub(crate) async fn warm(&self, target: &Target, level: LoadLevel) -> Result<Load, String> {
         let payload = &self.mix.payload;
         let clients = target.clients(level.clients, self.placement, self.links, payload).await?;
-        let load = match level.rate {
-            None => Load::closed(clients, &self.mix),
-            Some(rate) => Load::open(clients, &self.mix, rate),
+        let (load, ramp) = match level.rate {
+            None => (Load::closed(clients, &self.mix), ramp(level.clients, &self.mix)),
+            Some(rate) => (Load::open(clients, &self.mix, rate), Duration::ZERO),
         };
-        tokio::time::sleep(self.warm_up).await;
+        tokio::time::sleep(ramp + self.warm_up).await;
         Ok(load)
     }
 

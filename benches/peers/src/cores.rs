@@ -2,7 +2,9 @@
 //! call, and trim their in-memory logs every 100,000 commands.
 //!
 //! Each command is submitted separately as its own `Bytes`. The time includes batching, ordering
-//! and applying each command on all three replicas. It excludes codecs and checksums.
+//! and applying each command on all three replicas. It excludes checksums. This library is
+//! measured twice: its replicas share the leader's batch, or each decodes its own copy. The other
+//! libraries have no codec here, and clone each entry's handle for each replica.
 
 use std::time::{Duration, Instant};
 
@@ -48,6 +50,29 @@ impl Replicas for Cluster {
     }
 }
 
+/// This library's replicas, with every message encoded, copied and decoded.
+struct ThroughCodec(Cluster);
+
+impl Replicas for ThroughCodec {
+    fn elected() -> Self {
+        let mut cluster = Cluster::elected();
+        cluster.uses_codec = true;
+        Self(cluster)
+    }
+
+    fn enter(&mut self, command: Bytes) {
+        self.0.enter(command);
+    }
+
+    fn drain(&mut self) {
+        self.0.drain();
+    }
+
+    fn applied(&self) -> [u64; 3] {
+        self.0.applied()
+    }
+}
+
 struct Work {
     payload: Bytes,
     per_drain: u64,
@@ -90,6 +115,12 @@ pub(crate) fn measure(quick: bool) {
     let durability = "no, memory";
     let contenders = [
         Contender { name: "this library", is_peer: true, durability, rate: rate::<Cluster> },
+        Contender {
+            name: "this library, through its codec",
+            is_peer: false,
+            durability,
+            rate: rate::<ThroughCodec>,
+        },
         Contender { name: "omnipaxos 0.2.4", is_peer: true, durability, rate: rate::<omni::Three> },
         Contender { name: "raft 0.7.0", is_peer: true, durability, rate: rate::<raft_rs::Three> },
     ];

@@ -3,7 +3,7 @@
 /// An implementation under comparison.
 pub(crate) struct Contender<W> {
     pub(crate) name: &'static str,
-    /// `false` for a baseline of the machine, which is left out of the ratio.
+    /// `false` for a baseline or a variant of ours, which is left out of the ratio.
     pub(crate) is_peer: bool,
     /// The storage that a command must reach to count as done.
     pub(crate) durability: &'static str,

@@ -1,6 +1,7 @@
 //! An in-process cluster, used by the `bench` example and the `read` and `cluster` benchmarks.
 
 mod machine;
+mod relay;
 mod setup;
 mod throttle;
 
@@ -25,12 +26,17 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Above any load used here, so that no request is rejected and missed by the measurement.
 const REQUESTS_MAX: usize = 1 << 18;
 
+/// Long enough to wait behind 4,096 commands of 256 KiB, which are a gigabyte.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The configuration of a cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) replicas: u16,
     /// The network carrier, or `None` for the in-memory transport.
     pub(crate) carrier: Option<Carrier>,
+    /// The time added to each round trip between nodes, over QUIC.
+    pub(crate) round_trip: Option<Duration>,
     /// The directory of the logs, or `None` for in-memory storage.
     pub(crate) disk: Option<PathBuf>,
     /// The lease duration, if leases are used.
@@ -41,7 +47,14 @@ pub(crate) struct Plan {
 
 impl Default for Plan {
     fn default() -> Self {
-        Self { replicas: 3, carrier: None, disk: None, lease: None, throttled: false }
+        Self {
+            replicas: 3,
+            carrier: None,
+            round_trip: None,
+            disk: None,
+            lease: None,
+            throttled: false,
+        }
     }
 }
 
@@ -57,7 +70,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts the nodes.
     pub(crate) async fn start(plan: &Plan) -> Result<Self, String> {
-        let setups = NodeSetup::all(plan.replicas, plan.carrier, plan.lease).map_err(to_message)?;
+        let setups = NodeSetup::all(plan).map_err(to_message)?;
         let mut cluster =
             Self { nodes: Vec::new(), setups: Vec::new(), network: MemoryNetwork::new() };
         for mut setup in setups {
@@ -130,7 +143,11 @@ async fn start_node(
     throttle: &Throttle,
     transport: impl Transport + 'static,
 ) -> Result<Node<Sink>, String> {
-    let options = NodeOptions { requests_max: REQUESTS_MAX, ..NodeOptions::default() };
+    let options = NodeOptions {
+        requests_max: REQUESTS_MAX,
+        request_timeout: REQUEST_TIMEOUT,
+        ..NodeOptions::default()
+    };
     let builder = Node::builder().transport(transport).options(options);
     let builder = match &plan.disk {
         None => {

@@ -2,11 +2,12 @@
 
 use std::error::Error;
 use std::net::{TcpListener, UdpSocket};
-use std::time::Duration;
 
 use paxos::core::membership::LeaseTerms;
 use paxos::quic::{Carrier, Identity, QuicError, QuicOptions, QuicTransport};
 use paxos::{ClusterId, Format, GroupId, Member, Membership, ReplicaId};
+
+use super::{Plan, relay};
 
 /// The id of every benchmark cluster.
 pub(crate) const CLUSTER: ClusterId = ClusterId::new(0x6265_6e63);
@@ -29,22 +30,18 @@ pub(crate) struct NodeSetup {
 }
 
 impl NodeSetup {
-    /// Creates the setups of `replicas` voters. Without a carrier, no sockets are bound.
-    pub(crate) fn all(
-        replicas: u16,
-        carrier: Option<Carrier>,
-        lease: Option<Duration>,
-    ) -> Result<Vec<Self>, Box<dyn Error>> {
+    /// Creates the setups of a plan's voters. Without a carrier, no sockets are bound.
+    pub(crate) fn all(plan: &Plan) -> Result<Vec<Self>, Box<dyn Error>> {
         let (mut voters, mut own) = (Vec::new(), Vec::new());
-        for number in 1..=replicas {
-            let (listens, addresses) = listen(carrier)?;
+        for number in 1..=plan.replicas {
+            let (listens, addresses) = listen(plan)?;
             let identity = Identity::generate()?;
             let id = ReplicaId::new(number);
             voters.push(Member { id, addresses, keys: vec![identity.pin()] });
             own.push((id, identity, listens));
         }
         let mut membership = Membership::majority(voters)?;
-        if let Some(lease) = lease {
+        if let Some(lease) = plan.lease {
             let terms = LeaseTerms::new(lease, DRIFT_PPM)?;
             membership = membership.with_lease(terms);
         }
@@ -68,14 +65,17 @@ impl NodeSetup {
     }
 }
 
-fn listen(carrier: Option<Carrier>) -> std::io::Result<(Listens, Vec<String>)> {
+fn listen(plan: &Plan) -> std::io::Result<(Listens, Vec<String>)> {
     let any = "127.0.0.1:0";
-    Ok(match carrier {
+    Ok(match plan.carrier {
         None => (Listens::Nowhere, Vec::new()),
         Some(Carrier::Quic) => {
             let socket = UdpSocket::bind(any)?;
-            let address = socket.local_addr()?.to_string();
-            (Listens::Udp(socket), vec![address])
+            let mut address = socket.local_addr()?;
+            if let Some(round_trip) = plan.round_trip {
+                address = relay::start(address, round_trip / 2)?;
+            }
+            (Listens::Udp(socket), vec![address.to_string()])
         }
         Some(carrier) => {
             let listener = TcpListener::bind(any)?;

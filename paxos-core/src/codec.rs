@@ -128,6 +128,9 @@ impl Writer {
     }
 
     fn finish(mut self) -> Vec<Bytes> {
+        if self.chunks.is_empty() {
+            return vec![self.head.into()];
+        }
         if !self.head.is_empty() {
             self.chunks.push(self.head.into());
         }

@@ -354,6 +354,7 @@ impl Time {
 
     /// Adds a duration, saturating at 584 years.
     #[must_use]
+    #[inline]
     pub const fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(whole_nanos(duration)))
     }
@@ -365,12 +366,14 @@ impl Time {
     }
 
     /// Returns the time elapsed since `earlier`, or zero if this time is not later.
+    #[inline]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
 /// Converts a duration to nanoseconds, saturating at `u64::MAX`.
+#[inline]
 const fn whole_nanos(duration: Duration) -> u64 {
     let seconds = duration.as_secs().saturating_mul(1_000_000_000);
     seconds.saturating_add(duration.subsec_nanos() as u64)

@@ -412,23 +412,29 @@ impl Outbox {
         self.own.pop_front().map(Queued::into_body)
     }
 
-    /// Returns the next effect or, if there is none, the open batch.
+    /// Returns the next effect, or else the open batch, or else `Idle` until `wake_at`. An `Output`
+    /// is large, so it is built in place and never wrapped.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Time) -> Option<Output> {
+    pub(crate) fn poll(&mut self, now: Time, wake_at: impl FnOnce() -> Option<Time>) -> Output {
         if self.closed {
-            return self.poll_closed(now);
+            return self.poll_closed(now).unwrap_or(Output::Idle { wake_at: None });
         }
         self.close_acknowledgement();
         // A log read must see earlier writes, so the open batch goes first.
         let reads_log = matches!(self.effects.front(), Some(Effect::Load { .. }));
         if (reads_log || self.effects.is_empty()) && !self.writes.is_empty() {
-            return Some(Output::Persist(self.issue_batch(now)));
+            return Output::Persist(self.issue_batch(now));
         }
-        Some(match self.effects.pop_front()? {
-            Effect::Send { to, body } => Output::Send {
-                to,
-                message: Message { origin: self.origin, body: body.into_body() },
-            },
+        let Some(effect) = self.effects.pop_front() else {
+            return Output::Idle { wake_at: wake_at() };
+        };
+        let origin = self.origin;
+        let send = |to, body| Output::Send { to, message: Message { origin, body } };
+        match effect {
+            Effect::Send { to, body: Queued::Accept(accept) } => send(to, Body::Accept(accept)),
+            Effect::Send { to, body: Queued::Accepted(vote) } => send(to, Body::Accepted(vote)),
+            Effect::Send { to, body: Queued::Commit(commit) } => send(to, Body::Commit(commit)),
+            Effect::Send { to, body: Queued::Other(body) } => send(to, *body),
             Effect::Apply { slot, value } => Output::Apply { slot, value },
             Effect::Load { ticket, range } => Output::Load { ticket, range },
             Effect::ReadsReady { through, point } => Output::ReadsReady { through, point },
@@ -440,7 +446,7 @@ impl Outbox {
                 Output::QuorumReadsLost { through, reason }
             }
             Effect::SnapshotWanted { from, above } => Output::SnapshotWanted { from, above },
-        })
+        }
     }
 
     /// Emits the halt. A refusal is persisted first, because the host may exit as soon as it sees
@@ -519,10 +525,9 @@ mod tests {
     }
 
     fn batch(outbox: &mut Outbox, now: Time) -> WriteBatch {
-        match outbox.poll(now) {
-            Some(Output::Persist(batch)) => batch,
-            other => panic!("expected a batch, got {other:?}"),
-        }
+        let output = outbox.poll(now, || None);
+        let Output::Persist(batch) = output else { panic!("expected a batch, got {output:?}") };
+        batch
     }
 
     /// The leader's disk backpressure and its stall detection both use these counts.
@@ -570,7 +575,8 @@ mod tests {
         ] {
             outbox.acknowledge(ballot, Slot::new(slot));
         }
-        let told: Vec<_> = core::iter::from_fn(|| outbox.poll(Time::ZERO))
+        let told: Vec<_> = core::iter::repeat_with(|| outbox.poll(Time::ZERO, || None))
+            .take_while(|output| !matches!(output, Output::Idle { .. }))
             .map(|output| {
                 let Output::Send { to, message: Message { body, .. } } = output else {
                     panic!("expected a message, got {output:?}")

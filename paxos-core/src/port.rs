@@ -389,6 +389,7 @@ pub struct Frame {
 
 impl Frame {
     /// Returns the total length of the chunks.
+    #[inline]
     pub fn len(&self) -> usize {
         self.chunks.iter().map(Bytes::len).sum()
     }

@@ -379,16 +379,16 @@ impl Replica {
     pub fn poll_output(&mut self) -> Output {
         // Send queued messages first, so that reads and commit notices are batched.
         if !self.halted && !self.outbox.has_message() {
-            self.serve_reads();
+            if self.reads.waiting() > 0 || self.pacemaker.has_leases() {
+                self.serve_reads();
+            }
             self.serve_quorum_reads();
             self.announce_committed();
             if self.outbox.has_writes() {
                 self.record_committed();
             }
         }
-        self.outbox.poll(self.now).unwrap_or_else(|| Output::Idle {
-            wake_at: if self.halted { None } else { self.pacemaker.wake_at() },
-        })
+        self.outbox.poll(self.now, || self.pacemaker.wake_at())
     }
 
     /// Returns the part of the status that any step may change, without allocating.
@@ -562,16 +562,23 @@ impl Replica {
             } else if let Some((peer, held)) =
                 self.incarnations.take_ready(|sequence| self.outbox.is_durable(sequence))
             {
-                for message in &held {
-                    self.route(peer, message);
-                }
+                self.route_held(peer, held);
             } else if !self.may_owe_proposals() || !self.propose_adopted() && !self.fill_window() {
                 break;
             }
         }
         self.notify_transfer_target();
-        self.read_back();
+        if self.is_incomplete() || !self.missing.is_empty() {
+            self.read_back();
+        }
         self.deliver();
+    }
+
+    #[cold]
+    fn route_held(&mut self, from: ReplicaId, held: Vec<Message>) {
+        for message in held {
+            self.route(from, &message);
+        }
     }
 
     /// Returns whether this replica leads and has values to adopt, or slots to fill before a new

@@ -67,7 +67,11 @@ impl<T> SlotRing<T> {
     }
 
     /// Removes and returns a slot's item.
+    #[inline]
     pub(crate) fn remove(&mut self, slot: Slot) -> Option<T> {
+        if self.count == 0 {
+            return None;
+        }
         let index = self.index(slot)?;
         let item = self.items.get_mut(index)?.take()?;
         self.count -= 1;

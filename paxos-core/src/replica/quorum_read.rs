@@ -44,6 +44,7 @@ impl Replica {
         }
     }
 
+    #[inline(never)]
     fn settle_quorum_reads(&mut self) {
         let committed = self.learner.committed();
         if let Some((point, epoch)) = self.quorum_reads.named()
@@ -65,6 +66,7 @@ impl Replica {
         }
     }
 
+    #[inline(never)]
     fn begin_survey(&mut self) {
         let committed = self.learner.committed();
         let asked = self.history.effective_at(committed.next()).clone();

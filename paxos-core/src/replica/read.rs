@@ -15,13 +15,11 @@ use crate::read::Confirmation;
 impl Replica {
     /// Serves pending reads under the lease, or starts a round for them if none is open. Rules R1,
     /// R2 and R7.
+    #[inline(never)]
     pub(super) fn serve_reads(&mut self) {
         let Proposer::Leading(leadership) = &self.proposer else {
             return;
         };
-        if self.reads.waiting() == 0 && !self.pacemaker.has_leases() {
-            return;
-        }
         let (ballot, committed) = (leadership.ballot(), self.learner.committed());
         let here = self.history.effective_at(committed.next());
         let may_renew = here.lease().is_some() && self.reads.is_idle();

@@ -63,6 +63,7 @@ impl Replica {
     }
 
     /// Reloads the intact slots that follow a repaired slot.
+    #[cold]
     pub(super) fn read_back(&mut self) {
         let next = self.learner.committed().next();
         if !self.missing.is_empty() {

@@ -125,6 +125,7 @@ impl Replica {
 
     /// Releases the lease and sends `Transfer`. The target may lead at any moment afterwards, so
     /// this leader must first stop serving reads without a quorum.
+    #[cold]
     fn send_transfer(&mut self, target: ReplicaId) {
         if !self.votes_next(target) {
             // The target stopped being a voter while the in-flight slots drained.

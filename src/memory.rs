@@ -255,6 +255,7 @@ impl fmt::Debug for MemoryTransport {
 impl MemoryTransport {
     /// Fetches all queued events, control lane first, and reports `Drained` to blocked senders.
     /// Returns `false` if this endpoint is not on the network.
+    #[inline(never)]
     fn fetch(&mut self, cx: &Context<'_>) -> bool {
         let mut state = self.network.lock();
         let Some(end) = state.ends.get_mut(&self.replica) else {
@@ -278,13 +279,9 @@ impl MemoryTransport {
             if core::mem::take(&mut queue.refused) {
                 drained.push((*from, *lane));
             }
-            let from = *from;
-            let frames = queue.frames.drain(..);
-            self.arrived.extend(frames.map(|(_, channel, bytes)| TransportEvent::Frame {
-                from,
-                channel,
-                bytes,
-            }));
+            while let Some((_, channel, bytes)) = queue.frames.pop_front() {
+                self.arrived.push_back(TransportEvent::Frame { from: *from, channel, bytes });
+            }
         }
         for (sender, lane) in drained {
             if let Some(sender) = state.ends.get_mut(&sender) {
@@ -332,13 +329,13 @@ impl Transport for MemoryTransport {
         }
     }
 
-    fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
+    fn send(&mut self, to: ReplicaId, mut frame: Frame) -> Sent {
         let len = frame.len();
         if len > FRAME_BYTES_MAX {
             return Sent::TooLarge;
         }
-        let bytes = match frame.chunks.as_slice() {
-            [one] => one.clone(),
+        let bytes = match frame.chunks.as_mut_slice() {
+            [one] => core::mem::take(one),
             many => Bytes::from(many.concat()),
         };
         let mut state = self.network.lock();
@@ -357,8 +354,8 @@ impl Transport for MemoryTransport {
             && let Some(end) = state.ends.get_mut(&to)
         {
             let queue = end.lanes.entry((frame.lane, self.replica)).or_default();
-            for _ in 0..copies {
-                sent = queue.push(&frame, bytes.clone(), &mut counters);
+            for bytes in core::iter::repeat_n(bytes, copies) {
+                sent = queue.push(&frame, bytes, &mut counters);
                 if overtakes && let Some(last) = queue.frames.pop_back() {
                     queue.frames.push_front(last);
                 }

@@ -17,13 +17,16 @@ impl<W: Waiter> Driver<W> {
     /// Sends the reports that are due and acts on the comparisons. Returns whether this call
     /// verified the history, which releases the requests that were held.
     pub(super) fn check_history(&mut self, now: Time) -> bool {
+        let periodic = self.history.tick(now, self.config.heartbeat_interval / 2);
+        if !periodic && self.history.is_quiet() {
+            return false;
+        }
         self.history.catch_up();
         self.judge_conflicts();
         let verified_now = !self.history.is_verified() && self.has_support();
         if verified_now {
             self.history.set_verified();
         }
-        let periodic = self.history.tick(now, self.config.heartbeat_interval / 2);
         let mut unannounced = Vec::new();
         for &peer in self.incarnations.keys() {
             if self.releases.knows(peer, HISTORY) {

@@ -69,6 +69,9 @@ impl<W: Waiter> Driver<W> {
     }
 
     pub(super) fn on_events(&mut self, now: Time) {
+        if self.intake.events.is_empty() {
+            return;
+        }
         let mut events = core::mem::take(&mut self.intake.events);
         for event in events.drain(..) {
             match event {
@@ -77,15 +80,15 @@ impl<W: Waiter> Driver<W> {
                         // Keep the remaining space for promises and trims. To the protocol the
                         // message is lost: other replicas vote, and the value is fetched later. A
                         // full node should not take over leadership either.
-                        Ok(message) if self.room == DiskSpace::Full && needs_space(&message) => {
+                        Ok(ref message) if self.room == DiskSpace::Full && needs_space(message) => {
                             self.shared.meters.dropped_no_room.add(1);
                         }
                         // The core fetches again, from another peer if there is one.
-                        Ok(message) if self.distrusts(from, &message) => {}
-                        Ok(message) => {
-                            self.record_heartbeat(from, &message, now);
-                            self.note_peer_needs(from, &message, now);
-                            self.trace(now, || Event::Received { from, packet: packet(&message) });
+                        Ok(ref message) if self.distrusts(from, message) => {}
+                        Ok(ref message) => {
+                            self.record_heartbeat(from, message, now);
+                            self.note_peer_needs(from, message, now);
+                            self.trace(now, || Event::Received { from, packet: packet(message) });
                             self.replica.handle_message(from, message, now);
                         }
                         Err(error) => {
@@ -129,6 +132,9 @@ impl<W: Waiter> Driver<W> {
     }
 
     pub(super) fn on_done(&mut self, now: Time) {
+        if self.intake.done.is_empty() {
+            return;
+        }
         let mut finished = core::mem::take(&mut self.intake.done);
         for done in finished.drain(..) {
             match done {
@@ -165,6 +171,9 @@ impl<W: Waiter> Driver<W> {
     }
 
     pub(super) fn on_controls(&mut self, now: Time) {
+        if self.intake.controls.is_empty() {
+            return;
+        }
         for control in core::mem::take(&mut self.intake.controls) {
             match control {
                 Control::Transfer(request) => self.start_transfer(request, now),

@@ -18,7 +18,7 @@ impl<W: Waiter> Driver<W> {
         let mut values = Vec::new();
         while self.stop.is_none() {
             match self.replica.poll_output() {
-                Output::Send { to, message } => self.send(to, &message, now),
+                Output::Send { to, ref message } => self.send(to, message, now),
                 Output::Persist(batch) => {
                     self.trace(now, || Event::Persist {
                         sequence: batch.sequence(),

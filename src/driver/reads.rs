@@ -26,6 +26,12 @@ use crate::wire::frame::HostFrame;
 impl<W: Waiter> Driver<W> {
     /// Queues the collected client requests.
     pub(super) fn take_requests(&mut self, now: Time) {
+        if let Some(number) = self.shared.take_opened() {
+            self.queue.session_opened(number);
+        }
+        if self.intake.requests.is_empty() {
+            return;
+        }
         let mut requests = core::mem::take(&mut self.intake.requests);
         for request in requests.drain(..) {
             let (asked, waiting) = request.into_waiting();
@@ -37,9 +43,6 @@ impl<W: Waiter> Driver<W> {
             }
         }
         self.intake.requests = requests;
-        if let Some(number) = self.shared.take_opened() {
-            self.queue.session_opened(number);
-        }
         // Only the client knows whether an earlier attempt may have been applied, so it decides the
         // final outcome.
         let orphaned = self.queue.take_orphaned();

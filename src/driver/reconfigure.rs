@@ -79,6 +79,9 @@ impl<W: Waiter> Driver<W> {
 
     /// Proposes the queued changes.
     pub(super) fn begin_changes(&mut self, now: Time) {
+        if self.changes.busy.is_empty() {
+            return;
+        }
         for (request, until) in core::mem::take(&mut self.changes.busy) {
             self.begin_change(request, until, now);
         }

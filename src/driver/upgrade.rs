@@ -120,6 +120,9 @@ impl<W: Waiter> Driver<W> {
 
     /// Repeats the request to peers that have not answered.
     pub(super) fn retry_announcements(&mut self, now: Time) {
+        if self.releases.questions.is_empty() {
+            return;
+        }
         for peer in self.releases.due(now, self.config.election_timeout * PAUSE_MAX) {
             if self.hosted.as_ref().is_some_and(|hosted| hosted.is_host(peer)) {
                 // It has not started this group yet.

@@ -68,6 +68,11 @@ impl Peer {
     fn is_compatible(&self) -> bool {
         self.examined && self.conflict.is_none()
     }
+
+    /// Returns whether the latest report to the peer had the flags that a new one would have.
+    fn knows_flags(&self, verified: bool) -> bool {
+        self.reported.is_some_and(|(_, flags)| flags == [verified, self.is_compatible()])
+    }
 }
 
 #[derive(Debug)]
@@ -169,9 +174,24 @@ impl HistoryCheck {
         }
     }
 
-    /// Forgets a peer that has restarted or left.
+    /// Starts afresh with a newly connected peer, which is then owed a report.
     pub(crate) fn forget(&mut self, peer: ReplicaId) {
-        self.peers.remove(&peer);
+        self.peers.insert(peer, Peer::default());
+    }
+
+    /// Returns whether there is nothing to compare, report or store before the next tick.
+    pub(crate) fn is_quiet(&self) -> bool {
+        let latest = self.chain.latest().slot;
+        let is_settled = |peer: &Peer| {
+            peer.conflict.is_none()
+                && peer.deferred.is_none_or(|(slot, _)| slot > latest)
+                && peer.knows_flags(self.verified)
+        };
+        self.verified
+            && !self.unsaved
+            && self.outbox.is_empty()
+            && self.new_conflicts.is_empty()
+            && self.peers.values().all(is_settled)
     }
 
     pub(crate) fn on_frame(&mut self, from: ReplicaId, frame: HistoryFrame) {
@@ -323,11 +343,8 @@ impl HistoryCheck {
         if periodic && let Some(slot) = peer.conflict.and_then(Search::next_probe) {
             self.outbox.push((to, HistoryFrame::Probe(slot)));
         }
-        let is_due = peer.reported.is_none_or(|(digest, flags)| {
-            flags != [self.verified, peer.is_compatible()]
-                || periodic && (digest != latest || !self.verified)
-        });
-        if is_due {
+        let has_news = peer.reported.is_some_and(|(digest, _)| digest != latest);
+        if !peer.knows_flags(self.verified) || periodic && (has_news || !self.verified) {
             self.report(to, !self.verified);
         }
     }

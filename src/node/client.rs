@@ -11,6 +11,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::{Either, FutureExt, ready};
 use paxos_core::ids::{RequestNumber, SessionId, SessionTtl, Slot, Time};
 use paxos_core::value::{CommandKind, Level};
 use tokio::sync::{mpsc, oneshot};
@@ -334,13 +335,13 @@ impl<M: StateMachine> Client<M> {
                 None => SessionTag::Next { lost },
             };
             let payload = payload.take().unwrap_or_else(|| spare.payload());
-            let outcome = self.send(stamp, payload, (deadline, attempt), waits).await;
-            let outcome = outcome.map_err(|failed| {
-                retry = failed.retry.or(retry.take());
-                failed.error
-            });
+            let failed = match self.send(stamp, payload, (deadline, attempt), waits).await {
+                Ok(applied) => return Ok(applied),
+                Err(failed) => failed,
+            };
+            retry = failed.retry.or(retry);
             let late = || self.shared.clock.now() >= deadline;
-            match attempt.judge(outcome) {
+            match attempt.judge(Err(failed.error)) {
                 Next::Done(outcome) => return outcome,
                 // Without its number a retry would be a different request.
                 Next::Again(why) if late() || retry.is_none() => {
@@ -368,23 +369,37 @@ impl<M: StateMachine> Client<M> {
         outcome.map_err(|failed| failed.error)
     }
 
-    /// Sends one attempt.
-    async fn send<T>(
+    /// Sends one attempt at once, and returns its outcome. The future holds only the reply channel,
+    /// which keeps those of all callers small.
+    fn send<T>(
+        &self,
+        stamp: SessionTag,
+        payload: Payload,
+        when: (Time, Attempt),
+        waits: fn(Replied<T>) -> ReplyTo<M>,
+    ) -> impl Future<Output = Result<Applied<T>, Failed>> + use<M, T> {
+        let (answer, reply) = oneshot::channel();
+        // The node stopped while it held the request.
+        let stopped = |_| Err(ClientError::Unknown(Uncertainty::Stopped).into());
+        match self.submit(stamp, payload, when, waits(answer)) {
+            Ok(()) => Either::Left(reply.map(move |reply| reply.unwrap_or_else(stopped))),
+            Err(error) => Either::Right(ready(Err(error.into()))),
+        }
+    }
+
+    fn submit(
         &self,
         stamp: SessionTag,
         payload: Payload,
         (deadline, attempt): (Time, Attempt),
-        waits: fn(Replied<T>) -> ReplyTo<M>,
-    ) -> Result<Applied<T>, Failed> {
+        waiter: ReplyTo<M>,
+    ) -> Result<(), ClientError> {
         let bytes = payload::weight(&payload) + stamp.encoded_len();
         let bytes_max = self.shared.command_bytes_max;
         if bytes > bytes_max {
-            return Err(ClientError::Rejected(Rejection::TooLarge { bytes, bytes_max }).into());
+            return Err(ClientError::Rejected(Rejection::TooLarge { bytes, bytes_max }));
         }
-        let (answer, reply) = oneshot::channel();
-        self.ask(RequestKind::Command(stamp, payload), deadline, waits(answer), attempt)?;
-        // The node stopped while it held the request.
-        reply.await.unwrap_or_else(|_| Err(ClientError::Unknown(Uncertainty::Stopped).into()))
+        self.ask(RequestKind::Command(stamp, payload), deadline, waiter, attempt)
     }
 
     /// Runs a linearizable query, which sees every command acknowledged before this call.

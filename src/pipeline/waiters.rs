@@ -10,7 +10,7 @@
 //!   `Superseded`.
 //! - Exactly the requests that a deposed leader may have proposed fail with `LeaderChanged`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use paxos_core::ballot::Ballot;
@@ -78,8 +78,8 @@ pub(crate) struct Waiters<W> {
     chunks: BTreeMap<u64, Chunk<W>>,
     /// The chunk used last, taken out of `chunks`, since a batch's commands are adjacent.
     current: Option<(u64, Chunk<W>)>,
-    /// The requests proposed in slots that are not yet applied.
-    by_slot: BTreeMap<Slot, Vec<Numbers>>,
+    /// The requests proposed in slots that are not yet applied, in slot order.
+    by_slot: VecDeque<(Slot, Numbers)>,
     settled: Slot,
     /// The slot of the last installed snapshot. The values up to it were not all seen.
     skipped: Slot,
@@ -92,7 +92,7 @@ impl<W: Waiter> Waiters<W> {
         Self {
             chunks: BTreeMap::new(),
             current: None,
-            by_slot: BTreeMap::new(),
+            by_slot: VecDeque::new(),
             settled: applied,
             skipped: Slot::ZERO,
             answered: Tally::new(),
@@ -143,7 +143,8 @@ impl<W: Waiter> Waiters<W> {
     /// Records the slot in which these requests were proposed.
     pub(crate) fn proposed(&mut self, numbers: Numbers, slot: Slot) {
         if slot > self.settled {
-            self.by_slot.entry(slot).or_default().push(numbers);
+            let place = self.by_slot.partition_point(|(other, _)| *other <= slot);
+            self.by_slot.insert(place, (slot, numbers));
         } else if slot <= self.skipped {
             self.fail(numbers, &ClientError::Unknown(Uncertainty::Skipped));
         } else {
@@ -177,13 +178,11 @@ impl<W: Waiter> Waiters<W> {
     /// Finishes an applied slot. Requests proposed in it that still wait were superseded.
     pub(crate) fn settle(&mut self, slot: Slot) {
         self.settled = slot;
-        while let Some(entry) = self.by_slot.first_entry() {
-            if *entry.key() > slot {
-                break;
-            }
-            for numbers in entry.remove() {
-                self.fail(numbers, &ClientError::Rejected(Rejection::Superseded));
-            }
+        while let Some(&(proposed, numbers)) = self.by_slot.front()
+            && proposed <= slot
+        {
+            self.by_slot.pop_front();
+            self.fail(numbers, &ClientError::Rejected(Rejection::Superseded));
         }
     }
 
@@ -193,7 +192,7 @@ impl<W: Waiter> Waiters<W> {
         (self.settled, self.skipped) = (slot, slot);
         let unknown = ClientError::Unknown(Uncertainty::Skipped);
         self.fail_chunks(|given| given.is_some(), &unknown);
-        for numbers in core::mem::take(&mut self.by_slot).into_values().flatten() {
+        for (_, numbers) in core::mem::take(&mut self.by_slot) {
             self.fail(numbers, &unknown);
         }
     }

@@ -259,8 +259,8 @@ impl<M: StateMachine> Applier<M> {
         while !self.inbox.ended {
             self.inbox.listen().await;
             let applied = match self.apply_all().await {
-                Ok(()) => self.answer_reads().await,
-                Err(reason) => Err(reason),
+                Ok(()) if !self.inbox.reads.is_empty() => self.answer_reads().await,
+                outcome => outcome,
             };
             if let Err(reason) = applied {
                 self.inbox.stop();
@@ -285,7 +285,9 @@ impl<M: StateMachine> Applier<M> {
             }
             self.inbox.release();
             self.inbox.shared.set_applied(self.applied);
-            self.answer_reads().await?;
+            if !self.inbox.reads.is_empty() {
+                self.answer_reads().await?;
+            }
             if !self.inbox.work.is_empty() {
                 self.inbox.yield_now().await;
             }
@@ -647,8 +649,9 @@ impl<W: Waiter> ApplyInbox<W> {
                     self.reads.entry(point).or_default().extend(waiting);
                 }
                 ApplyMsg::Values { values, wake } => {
-                    self.work
-                        .extend(values.into_iter().map(|(slot, value)| Work::Value(slot, value)));
+                    for (slot, value) in values {
+                        self.work.push_back(Work::Value(slot, value));
+                    }
                     self.wake |= wake;
                 }
                 ApplyMsg::Image { above } => self.work.push_back(Work::Image { above }),

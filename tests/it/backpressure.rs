@@ -171,6 +171,8 @@ async fn slow_follower_skips_its_held_accepts_when_the_other_falls_silent() {
     burst_is_applied(node).await;
     links.lock().unwrap().silent = Some(fast);
     until("the silence to be noticed", || node.status().replica.connected_peers == [slow]).await;
+    // A peer stops counting as connected a little before its heartbeats are overdue.
+    tokio::time::sleep(cluster.config.election_timeout).await;
     *links.lock().unwrap() = Links { silent: Some(fast), ..Links::default() };
     assert_eq!(mark(&node.client(), 1).await, Ok(1));
     let accepts = links.lock().unwrap().accepts[&slow];

@@ -31,9 +31,18 @@ pub(crate) fn damaged_since_start(location: impl Display, why: impl Display) -> 
 
 /// Returns the error for data in another format version.
 pub(crate) fn other_version(what: impl Display, version: u16) -> StorageError {
+    unknown_version(what, version, VERSION)
+}
+
+/// Returns the error for data in a format version other than the `known` ones.
+pub(crate) fn unknown_version(
+    what: impl Display,
+    version: u16,
+    known: impl Display,
+) -> StorageError {
     StorageError::Mismatch {
         what: format!(
-            "{what} has format version {version}, and this release reads {VERSION}: run the release that wrote it"
+            "{what} has format version {version}, and this release reads {known}: run the release that wrote it"
         ),
     }
 }

@@ -17,6 +17,9 @@ use paxos_core::snapshot::EffectiveMembership;
 use crate::layout::{GroupCheckpoint, Progress};
 use crate::locations::{Holds, Location, Locations};
 
+/// Records at most this far apart are read together.
+const RUN_GAP_MAX: u64 = 1024;
+
 /// One group's logged state, with locations in place of values.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
@@ -118,6 +121,36 @@ impl Group {
         let hidden = self.hidden.iter().map(|(slot, location)| (*slot, *location));
         let held = self.locations.from(Slot::ZERO).chain(hidden);
         held.filter(move |(_, location)| location.holds.is_value() && location.sequence <= sequence)
+    }
+
+    /// Returns the locations that keep their segments from being freed.
+    fn live(&self) -> impl Iterator<Item = Location> {
+        let indexed = self.locations.from(Slot::ZERO).map(|(_, location)| location);
+        indexed.chain(self.hidden.values().copied())
+    }
+
+    /// Returns whether the group needs one of the segments up to `sequence`.
+    pub(crate) fn pins(&self, sequence: u64) -> bool {
+        self.live().any(|location| location.sequence <= sequence)
+    }
+
+    /// Gives up all records, because the group is retired.
+    pub(crate) fn release(self, segments: &mut Segments) {
+        self.live().for_each(|location| segments.lose(location));
+    }
+
+    /// Estimates the bytes from `location` to the end of the last of the following slots' records
+    /// that lie close behind it, up to `bytes_max`.
+    pub(crate) fn run_len(&self, slot: Slot, location: Location, bytes_max: u64) -> u64 {
+        let (start, mut end) = (location.offset(), location.offset() + location.bytes());
+        for (_, next) in self.locations.from(slot).filter(|(next, _)| *next > slot) {
+            let is_close = (start..=end + RUN_GAP_MAX).contains(&next.offset());
+            if next.sequence != location.sequence || !is_close || end - start >= bytes_max {
+                break;
+            }
+            end = end.max(next.offset() + next.bytes());
+        }
+        (end - start).min(bytes_max)
     }
 
     /// Returns a slot's live records in replay order: the vote, then the chosen value.
@@ -382,6 +415,16 @@ impl Segments {
     pub(crate) fn oldest_with(&self, bytes: u64) -> u64 {
         let oldest = self.list.front().filter(|segment| segment.live_bytes >= bytes);
         oldest.map_or(self.oldest() + 1, |segment| segment.sequence)
+    }
+
+    /// Returns the newest closed segment that must be freed for the log to fit in `bytes_max`.
+    pub(crate) fn last_excess(&self, bytes_max: u64) -> Option<u64> {
+        let mut newest_first = self.list.iter().rev();
+        let mut bytes = newest_first.next()?.size;
+        newest_first.find_map(|segment| {
+            bytes += segment.size;
+            (bytes > bytes_max).then_some(segment.sequence)
+        })
     }
 
     /// Returns the number of live locations in a segment.

@@ -8,6 +8,7 @@
 //! - Nothing in the directory changes, except that a missing LOCK file is created.
 //! - Data that recovery would reject as corrupt is never shown as intact.
 
+use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -57,6 +58,8 @@ pub struct Inspection<F: FileSystem = ReadOnlyFs> {
     meta: Meta,
     found: Found,
     inventories: BTreeMap<GroupId, Inventory>,
+    /// Each group's position in META.
+    positions: BTreeMap<GroupId, usize>,
     /// The selected group.
     group: GroupId,
     /// The most recently read segment.
@@ -102,14 +105,20 @@ impl<F: FileSystem> Inspection<F> {
         let meta = read_meta(&fs, dir)?.ok_or_else(not_formatted)?;
         let found = replay::look(&fs, &dir.join(LOG_DIR), &meta)?;
         let trimmed = found.trimmed();
-        let inventories = snapshots::read(&fs, &dir.join(SNAPSHOTS_DIR), meta.owner(), &trimmed)?;
+        let inventories = snapshots::read(&fs, &dir.join(SNAPSHOTS_DIR), &meta, &trimmed)?;
         let (dir, group) = (dir.to_owned(), meta.format().group);
-        Ok(Self { fs, dir, meta, found, inventories, group, open: None, _lock: lock })
+        let positions = meta.groups.iter().map(|founded| founded.format.group).zip(0..).collect();
+        Ok(Self { fs, dir, meta, found, inventories, positions, group, open: None, _lock: lock })
     }
 
     /// Returns the directory's groups in the order they were added.
     pub fn groups(&self) -> Vec<GroupId> {
         self.meta.groups.iter().map(|founded| founded.format.group).collect()
+    }
+
+    /// Returns the retired group ids, as ascending ranges.
+    pub fn retired(&self) -> Vec<RangeInclusive<GroupId>> {
+        self.meta.retired.ranges().collect()
     }
 
     /// Selects the group that the other methods report on. Returns `false`, and keeps the
@@ -118,7 +127,7 @@ impl<F: FileSystem> Inspection<F> {
     /// The first group is selected initially. The incarnation, refusal and segments are common to
     /// all groups.
     pub fn turn_to(&mut self, group: GroupId) -> bool {
-        let known = self.groups().contains(&group);
+        let known = self.positions.contains_key(&group);
         if known {
             self.group = group;
         }
@@ -131,9 +140,7 @@ impl<F: FileSystem> Inspection<F> {
     }
 
     fn founded(&self) -> &MetaGroup {
-        let mut groups = self.meta.groups.iter();
-        let founded = groups.find(|founded| founded.format.group == self.group);
-        founded.expect("the selected group is in META")
+        &self.meta.groups[self.positions[&self.group]]
     }
 
     fn inventory(&self) -> &Inventory {

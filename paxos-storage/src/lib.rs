@@ -51,6 +51,7 @@ pub mod fuzzing;
 mod index;
 pub mod inspect;
 mod layout;
+mod lifecycle;
 mod locations;
 mod log;
 mod memory;
@@ -60,6 +61,7 @@ pub mod private;
 mod replay;
 #[cfg(feature = "ctl")]
 pub mod report;
+mod retired;
 mod scan;
 mod shared;
 #[cfg(feature = "sim")]

@@ -10,6 +10,7 @@
 //! - A segment is freed only after a durable Freed record says it is not needed.
 //! - Nothing is written after an error.
 
+mod groups;
 mod rewrite;
 
 use std::collections::BTreeMap;
@@ -74,7 +75,7 @@ pub(crate) struct Moved {
 }
 
 impl Moved {
-    fn group(&self) -> GroupId {
+    pub(crate) fn group(&self) -> GroupId {
         GroupId::new(self.head.group)
     }
 }
@@ -390,6 +391,11 @@ impl<F: FileSystem> Log<F> {
         location: Location,
         chunk: &mut Chunk,
     ) -> Result<(RecordHead, Value), StorageError> {
+        // A value keeps its whole chunk in memory, so do not read the records of other groups.
+        if self.groups.len() > 1 && !chunk.holds(location) {
+            let run = self.groups[&group].run_len(slot, location, CHUNK_LEN as u64);
+            chunk.read_ahead = Some(run as usize);
+        }
         let path = self.segment_path(location);
         let (file, salt) = self.segment(location.sequence)?;
         read_value((file, salt, &path), group, slot, location, chunk)
@@ -593,17 +599,24 @@ pub(crate) struct Chunk {
     sequence: u64,
     offset: u64,
     bytes: Bytes,
+    /// The size of the next read, if not [`CHUNK_LEN`].
+    read_ahead: Option<usize>,
 }
 
 impl Chunk {
+    /// Returns whether the whole record at `location` is cached.
+    fn holds(&self, location: Location) -> bool {
+        let whole = |bytes: &Bytes| claimed_len(bytes).is_some_and(|len| len <= bytes.len());
+        self.sequence == location.sequence && whole(&self.at(location))
+    }
+
     /// Loads the record at `location`, or as much of it as the file holds.
     fn fill(&mut self, file: &impl LogFile, location: Location) -> io::Result<()> {
-        let whole = |bytes: &Bytes| claimed_len(bytes).is_some_and(|len| len <= bytes.len());
-        if self.sequence == location.sequence && whole(&self.at(location)) {
+        if self.holds(location) {
             return Ok(());
         }
         // The read-ahead may hit an unreadable block that this record does not need.
-        let mut bytes = read_up_to(file, location.offset(), CHUNK_LEN)
+        let mut bytes = read_up_to(file, location.offset(), self.read_ahead.unwrap_or(CHUNK_LEN))
             .or_else(|_| read_up_to(file, location.offset(), RECORD_HEADER_LEN))?;
         if let Some(len) = claimed_len(&bytes)
             && len > bytes.len()
@@ -611,8 +624,8 @@ impl Chunk {
             let left = file.size()?.saturating_sub(location.offset());
             bytes = read_up_to(file, location.offset(), len.min(left as usize))?;
         }
-        *self =
-            Self { sequence: location.sequence, offset: location.offset(), bytes: bytes.into() };
+        (self.sequence, self.offset) = (location.sequence, location.offset());
+        self.bytes = bytes.into();
         Ok(())
     }
 

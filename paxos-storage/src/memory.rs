@@ -3,23 +3,26 @@
 //! Values are shared with the replica rather than encoded, and writes are acknowledged immediately.
 //! After [`MemoryStorage::crash`], the old handle can neither write nor read.
 
+mod group;
 mod snapshots;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use paxos_core::ballot::Ballot;
-use paxos_core::durable::{Durable, Write, WriteBatch};
-use paxos_core::ids::{GroupId, Incarnation, LogClock, ReplicaId, Slot};
+use paxos_core::durable::{Durable, WriteBatch};
+use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot};
 use paxos_core::port::{
-    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, RecoveredVote, SnapshotStore, Start,
-    Storage, StorageError,
+    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, SnapshotStore, Start, Storage,
+    StorageError,
 };
-use paxos_core::snapshot::EffectiveMembership;
-use paxos_core::value::Value;
 
-use snapshots::{Images, MemorySnapshots};
+use crate::layout::Owner;
+use crate::lifecycle::{check_new, check_one_left};
+use crate::retired::Retired;
+use group::Group;
+use snapshots::MemorySnapshots;
 
 /// A storage that lasts as long as the process. Clones share the same log.
 ///
@@ -34,34 +37,17 @@ pub struct MemoryStorage {
 
 #[derive(Debug)]
 struct MemoryLog {
-    format: Format,
+    owner: Owner,
     /// Counts recoveries and crashes. A handle from an earlier generation is poisoned.
     generation: u64,
     /// The last incarnation; `None` before the first.
     last: Option<Incarnation>,
+    /// The last refusal in any group, which applies to all and outlasts that group.
     refused: Option<(ReplicaId, Incarnation)>,
     /// If set, the next `persist` stores this many writes and fails.
     lose_after: Option<usize>,
-    promised: Option<Ballot>,
-    committed: Slot,
-    trimmed: Slot,
-    clock: LogClock,
-    peers: BTreeMap<ReplicaId, Incarnation>,
-    governs: Vec<EffectiveMembership>,
-    /// The slots above `trimmed`.
-    slots: VecDeque<Entry>,
-    /// Slots far beyond `slots`, in which a lagging replica may vote.
-    far: BTreeMap<Slot, Entry>,
-    snapshots: Images,
-}
-
-/// A slot further than this past the end of `slots` goes into `far`.
-const STRETCH_MAX: u64 = 65_536;
-
-#[derive(Clone, Debug, Default)]
-struct Entry {
-    accepted: Option<(Ballot, Value)>,
-    chosen: Option<Value>,
+    groups: BTreeMap<GroupId, Group>,
+    retired: Retired,
 }
 
 impl MemoryStorage {
@@ -69,20 +55,13 @@ impl MemoryStorage {
     pub fn formatted(format: Format) -> Self {
         Self {
             log: Arc::new(Mutex::new(MemoryLog {
-                format,
+                owner: Owner { cluster: format.cluster, replica: format.replica },
                 generation: 0,
                 last: None,
                 refused: None,
                 lose_after: None,
-                promised: None,
-                committed: Slot::ZERO,
-                trimmed: Slot::ZERO,
-                clock: LogClock::default(),
-                peers: BTreeMap::new(),
-                governs: Vec::new(),
-                slots: VecDeque::new(),
-                far: BTreeMap::new(),
-                snapshots: Images::default(),
+                groups: BTreeMap::from([(format.group, Group::new(format))]),
+                retired: Retired::default(),
             })),
             generation: 0,
         }
@@ -118,109 +97,14 @@ fn lock(log: &Mutex<MemoryLog>) -> MutexGuard<'_, MemoryLog> {
 }
 
 impl MemoryLog {
-    fn take(&mut self, write: &Write) {
-        match write {
-            Write::Promised(ballot) => self.promised = self.promised.max(Some(*ballot)),
-            Write::Accepted { slot, ballot, value } => {
-                self.promised = self.promised.max(Some(*ballot));
-                self.saw(value);
-                if let Some(entry) = self.entry(*slot) {
-                    entry.accepted = Some((*ballot, value.clone()));
-                }
-            }
-            Write::Chosen { slot, value } => {
-                self.saw(value);
-                if let Some(entry) = self.entry(*slot) {
-                    entry.chosen = Some(value.clone());
-                }
-            }
-            Write::Committed(through) => self.committed = self.committed.max(*through),
-            Write::Governs { from, membership } => {
-                self.governs
-                    .push(EffectiveMembership { from: *from, membership: (**membership).clone() });
-            }
-            Write::Trimmed(through) => self.trim(*through),
-            Write::Peer { peer, incarnation } => {
-                self.peers.insert(*peer, *incarnation);
-            }
-            Write::Refused { by, remembered } => self.refused = Some((*by, *remembered)),
+    /// Stores the first `count` writes of these batches.
+    fn take(&mut self, batches: &[WriteBatch], mut count: usize) {
+        for batch in batches {
+            let Some(group) = self.groups.get_mut(&batch.origin().group) else { continue };
+            batch.writes().iter().take(count).for_each(|write| group.take(write));
+            count = count.saturating_sub(batch.writes().len());
+            self.refused = group.refused.or(self.refused);
         }
-    }
-
-    fn saw(&mut self, value: &Value) {
-        if let Value::Batch(batch) = value {
-            self.clock = self.clock.max(batch.clock());
-        }
-    }
-
-    fn entry(&mut self, slot: Slot) -> Option<&mut Entry> {
-        if slot <= self.trimmed {
-            return None;
-        }
-        let at = slot.distance_from(self.trimmed.next());
-        if at >= self.slots.len() as u64 + STRETCH_MAX {
-            return Some(self.far.entry(slot).or_default());
-        }
-        let at = at as usize;
-        if at >= self.slots.len() {
-            self.slots.resize(at + 1, Entry::default());
-            // Move the far slots that are now in range.
-            let reached = self.trimmed.plus(self.slots.len() as u64);
-            while let Some(far) = self.far.first_entry().filter(|far| *far.key() <= reached) {
-                let at = far.key().distance_from(self.trimmed.next()) as usize;
-                self.slots[at] = far.remove();
-            }
-        }
-        self.slots.get_mut(at)
-    }
-
-    fn trim(&mut self, through: Slot) {
-        let count = through.distance_from(self.trimmed);
-        let count = count.min(self.slots.len() as u64) as usize;
-        self.slots.drain(..count);
-        self.trimmed = self.trimmed.max(through);
-        self.committed = self.committed.max(through);
-        while let Some(far) = self.far.first_entry().filter(|far| *far.key() <= through) {
-            far.remove();
-        }
-    }
-
-    fn find(&self, slot: Slot) -> Option<&Entry> {
-        if slot <= self.trimmed {
-            return None;
-        }
-        let at = usize::try_from(slot.distance_from(self.trimmed.next())).ok()?;
-        self.slots.get(at).or_else(|| self.far.get(&slot))
-    }
-
-    fn recovered(&self, start: Start, incarnation: Incarnation) -> Recovered {
-        let near = (self.trimmed.next().number()..).zip(&self.slots);
-        let near = near.map(|(slot, entry)| (Slot::new(slot), entry));
-        let far = self.far.iter().map(|(slot, entry)| (*slot, entry));
-        let mut recovered = Recovered {
-            format: self.format.clone(),
-            start,
-            incarnation,
-            promised: self.promised,
-            committed: self.committed,
-            trimmed: self.trimmed,
-            votes: Vec::new(),
-            chosen: Vec::new(),
-            lost: Vec::new(),
-            clock: self.clock,
-            peers: self.peers.iter().map(|(p, i)| (*p, *i)).collect(),
-            governs: self.governs.clone(),
-            snapshot: self.snapshots.newest().cloned(),
-        };
-        for (slot, entry) in near.chain(far).filter(|(slot, _)| *slot > self.committed) {
-            if let Some((ballot, value)) = &entry.accepted {
-                recovered.votes.push(RecoveredVote { slot, ballot: *ballot, value: value.clone() });
-            }
-            if let Some(value) = &entry.chosen {
-                recovered.chosen.push((slot, value.clone()));
-            }
-        }
-        recovered
     }
 }
 
@@ -237,17 +121,17 @@ impl Storage for MemoryStorage {
         log.generation += 1;
         log.last = Some(incarnation);
         log.lose_after = None;
-        let (generation, recovered) = (log.generation, log.recovered(start, incarnation));
+        let recovered = log.groups.values().map(|group| group.recovered(start, incarnation));
+        let (generation, recovered) = (log.generation, recovered.collect());
         drop(log);
         self.generation = generation;
-        Ok(vec![recovered])
+        Ok(recovered)
     }
 
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
         let mut log = self.running()?;
-        let writes = batches.iter().flat_map(WriteBatch::writes);
         if let Some(facts) = log.lose_after.take() {
-            writes.take(facts).for_each(|write| log.take(write));
+            log.take(&batches, facts);
             log.generation += 1;
             return Err(StorageError::Io {
                 what: "writing to memory".to_owned(),
@@ -256,9 +140,8 @@ impl Storage for MemoryStorage {
         }
         for batch in &batches {
             let origin = batch.origin();
-            let format = &log.format;
-            let whose = (format.cluster, format.group, format.replica);
-            let ours = (origin.cluster, origin.group, origin.replica) == whose
+            let ours = Owner { cluster: origin.cluster, replica: origin.replica } == log.owner
+                && log.groups.contains_key(&origin.group)
                 && Some(origin.incarnation) == log.last;
             if !ours {
                 log.generation += 1;
@@ -266,18 +149,13 @@ impl Storage for MemoryStorage {
                 return Err(StorageError::Mismatch {
                     what: format!(
                         "a write batch of {}, {}, incarnation {} was given to the log of {}, \
-                         {}, incarnation {}",
-                        origin.replica,
-                        origin.group,
-                        origin.incarnation,
-                        log.format.replica,
-                        log.format.group,
-                        own
+                         incarnation {}",
+                        origin.replica, origin.group, origin.incarnation, log.owner.replica, own
                     ),
                 });
             }
         }
-        writes.for_each(|write| log.take(write));
+        log.take(&batches, usize::MAX);
         drop(log);
         // In memory, a write is durable as soon as it is applied.
         Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
@@ -285,26 +163,8 @@ impl Storage for MemoryStorage {
 
     fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
         let log = self.running()?;
-        let mut loaded = Loaded { values: Vec::new(), trimmed: log.trimmed };
-        let (mut slot, mut bytes) = (range.from, 0);
-        while slot <= range.through {
-            let entry = log.find(slot).filter(|_| range.group == log.format.group);
-            let value = entry.and_then(|entry| {
-                let accepted = entry.accepted.as_ref().map(|(_, value)| value);
-                entry.chosen.as_ref().or(accepted)
-            });
-            let Some(value) = value else { break };
-            bytes += value.encoded_len();
-            if bytes > range.bytes_max && !loaded.values.is_empty() {
-                break;
-            }
-            loaded.values.push(value.clone());
-            if slot == Slot::MAX {
-                break;
-            }
-            slot = slot.next();
-        }
-        Ok(loaded)
+        let empty = || Loaded { values: Vec::new(), trimmed: Slot::ZERO };
+        Ok(log.groups.get(&range.group).map_or_else(empty, |group| group.load(range)))
     }
 
     fn room(&self) -> DiskSpace {
@@ -312,22 +172,7 @@ impl Storage for MemoryStorage {
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
-        let log = self.log();
-        let slots = (log.trimmed.next().number()..).zip(&log.slots).map(|(s, e)| (Slot::new(s), e));
-        let committed = slots.take_while(|(slot, _)| *slot <= log.committed);
-        let (mut marks, mut last, mut bytes) = (Vec::new(), None, 0);
-        for (slot, entry) in committed.filter(|_| group == log.format.group) {
-            let accepted = entry.accepted.as_ref().map(|(_, value)| value);
-            let value = entry.chosen.as_ref().or(accepted);
-            bytes += value.map_or(0, |value| value.encoded_len() as u64);
-            last = Some((slot, bytes));
-            let progress = marks.last().map_or(0, |(_, progress)| *progress);
-            if bytes >= progress + step {
-                marks.extend(last.take());
-            }
-        }
-        marks.extend(last);
-        marks
+        self.log().groups.get(&group).map(|group| group.marks(step)).unwrap_or_default()
     }
 
     fn blocking(&self) -> Blocking {
@@ -338,5 +183,50 @@ impl Storage for MemoryStorage {
         let running = self.running().is_ok();
         let snapshots = MemorySnapshots { log: Arc::clone(&self.log), generation: self.generation };
         running.then(|| Box::new(snapshots) as _)
+    }
+
+    fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
+        let mut log = self.running()?;
+        check_new(formats, log.owner, &log.retired, |group| log.groups.contains_key(&group))?;
+        let incarnation = log.last.expect("a running log was recovered");
+        log.groups.extend(formats.iter().map(|format| (format.group, Group::new(format.clone()))));
+        Ok(formats.iter().map(|format| Recovered::formatted(format.clone(), incarnation)).collect())
+    }
+
+    /// The last group cannot be retired.
+    fn retire_groups(&mut self, groups: &[GroupId]) -> Result<(), StorageError> {
+        let mut log = self.running()?;
+        let existing: BTreeSet<_> =
+            groups.iter().filter(|id| log.groups.contains_key(id)).collect();
+        check_one_left(&existing.into_iter().copied().collect::<Vec<_>>(), log.groups.len())?;
+        for group in groups {
+            log.retired.insert(*group);
+            log.groups.remove(group);
+        }
+        Ok(())
+    }
+
+    fn is_retired(&self, group: GroupId) -> bool {
+        self.log().retired.contains(group)
+    }
+
+    /// No group pins another's memory, so this returns the largest groups that make up the excess.
+    fn groups_to_trim(&self, bytes_max: u64) -> Vec<GroupId> {
+        let log = self.log();
+        let mut total: u64 = log.groups.values().map(|group| group.bytes).sum();
+        if total <= bytes_max {
+            return Vec::new();
+        }
+        let mut sizes: Vec<_> = log.groups.iter().map(|(id, group)| (*id, group.bytes)).collect();
+        sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        let mut groups = Vec::new();
+        for (id, bytes) in sizes {
+            if total <= bytes_max {
+                break;
+            }
+            total -= bytes;
+            groups.push(id);
+        }
+        groups
     }
 }

@@ -1,4 +1,4 @@
-//! The META file, which records a directory's owner, groups and last incarnation
+//! The META file, which records a directory's owner, groups, retired ids and last incarnation
 //! (docs/formats/log.md).
 //!
 //! # Invariants
@@ -6,9 +6,12 @@
 //! - META is replaced atomically.
 //! - A directory is formatted exactly if META exists, and has a group exactly if META lists it.
 //! - An incarnation is durable in META before it writes anything else.
+//! - No group has a retired id, and a retired id stays retired.
+//! - META has the log's format version unless it needs [`EXTENDED_VERSION`].
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Buf;
 use paxos_core::codec::{decode_membership, encode_membership};
@@ -17,14 +20,22 @@ use paxos_core::port::{Format, Start};
 
 use crate::fs::{FileSystem, LogFile, is_full, read_up_to, sync, write_all};
 use crate::layout::{META, Owner, VERSION};
+use crate::retired::Retired;
 
 /// The temporary name of META's replacement.
 pub(crate) const META_TMP: &str = "META.tmp";
 
 const MAGIC: [u8; 8] = *b"PAXOSMET";
-/// The size limit for both copies together, enough for thousands of groups.
-const LEN_MAX: usize = 1 << 20;
+/// The version of a META that has retired ids or exceeds [`PLAIN_LEN_MAX`].
+pub(crate) const EXTENDED_VERSION: u16 = 8;
+/// The size limit for both copies together.
+pub(crate) const LEN_MAX: usize = 8 << 20;
+/// That limit in the log's format version.
+const PLAIN_LEN_MAX: usize = 1 << 20;
 const FIXED_LEN: usize = 48;
+/// The size of a group without its membership, and of a range of retired ids.
+const GROUP_LEN: usize = 16;
+const RANGE_LEN: usize = 16;
 /// Encodes "no incarnation yet". Boot counters start at 1.
 const NEVER_STARTED: Incarnation = Incarnation::new(0, 0);
 
@@ -34,9 +45,16 @@ pub(crate) struct MetaGroup {
     pub(crate) format: Format,
     /// The boot counter of the first incarnation that has this group.
     pub(crate) since: u32,
+    /// The encoded membership, kept because every new segment rewrites META.
+    membership: Vec<u8>,
 }
 
 impl MetaGroup {
+    pub(crate) fn new(format: Format, since: u32) -> Arc<Self> {
+        let membership = encode_membership(&format.membership).to_vec();
+        Arc::new(Self { format, since, membership })
+    }
+
     /// Returns whether the start after `boots` earlier ones is this group's first.
     pub(crate) const fn start(&self, boots: u32) -> Start {
         if boots < self.since { Start::First } else { Start::Again }
@@ -47,7 +65,8 @@ impl MetaGroup {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Meta {
     /// The groups in the order they were added. Never empty, and all have the same owner.
-    pub(crate) groups: Vec<MetaGroup>,
+    pub(crate) groups: Vec<Arc<MetaGroup>>,
+    pub(crate) retired: Retired,
     /// The last incarnation, or `None` if the directory was never started.
     pub(crate) last: Option<Incarnation>,
     /// The newest segment that must exist for the log to be intact. Lags behind the actual newest
@@ -67,7 +86,8 @@ pub(crate) enum MetaError {
 impl Meta {
     /// Returns the META of a newly formatted directory.
     pub(crate) fn formatted(format: &Format) -> Self {
-        Self { groups: vec![MetaGroup { format: format.clone(), since: 1 }], last: None, newest: 1 }
+        let groups = vec![MetaGroup::new(format.clone(), 1)];
+        Self { groups, retired: Retired::default(), last: None, newest: 1 }
     }
 
     /// Returns the format of the first group.
@@ -80,9 +100,21 @@ impl Meta {
         Owner { cluster, replica }
     }
 
-    /// Returns whether the encoding is within the size limit.
-    pub(crate) fn fits(&self) -> bool {
-        self.encode().len() <= LEN_MAX
+    /// Returns the size of one copy without the retired ids.
+    fn plain_len(&self) -> usize {
+        let groups = self.groups.iter().map(|group| GROUP_LEN + group.membership.len());
+        FIXED_LEN + groups.sum::<usize>() + 4
+    }
+
+    /// Returns whether this META needs [`EXTENDED_VERSION`].
+    pub(crate) fn is_extended(&self) -> bool {
+        !self.retired.is_empty() || 2 * self.plain_len() > PLAIN_LEN_MAX
+    }
+
+    /// Returns the size of both copies.
+    pub(crate) fn encoded_len(&self) -> usize {
+        let retired = 4 + RANGE_LEN * self.retired.ranges().len();
+        2 * (self.plain_len() + if self.is_extended() { retired } else { 0 })
     }
 
     /// Encodes both copies.
@@ -94,22 +126,31 @@ impl Meta {
         let Owner { cluster, replica } = self.owner();
         let last = self.last.unwrap_or(NEVER_STARTED);
         let count = u32::try_from(self.groups.len()).expect("groups are bounded by their bytes");
-        let mut out = Vec::with_capacity(FIXED_LEN + 256 * self.groups.len());
+        let version = if self.is_extended() { EXTENDED_VERSION } else { VERSION };
+        let mut out = Vec::with_capacity(self.encoded_len() / 2);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&replica.number().to_le_bytes());
         out.extend_from_slice(&last.boot().to_le_bytes());
         out.extend_from_slice(&cluster.bits().to_le_bytes());
         out.extend_from_slice(&self.newest.to_le_bytes());
         out.extend_from_slice(&last.nonce().to_le_bytes());
         out.extend_from_slice(&count.to_le_bytes());
-        for MetaGroup { format, since } in &self.groups {
-            let membership = encode_membership(&format.membership);
+        for MetaGroup { format, since, membership } in self.groups.iter().map(Arc::as_ref) {
             let len = u32::try_from(membership.len()).expect("a membership is far below 4 GiB");
             out.extend_from_slice(&format.group.number().to_le_bytes());
             out.extend_from_slice(&since.to_le_bytes());
             out.extend_from_slice(&len.to_le_bytes());
-            out.extend_from_slice(&membership);
+            out.extend_from_slice(membership);
+        }
+        if version == EXTENDED_VERSION {
+            let ranges = self.retired.ranges();
+            let count = u32::try_from(ranges.len()).expect("ranges are bounded by their bytes");
+            out.extend_from_slice(&count.to_le_bytes());
+            for range in ranges {
+                out.extend_from_slice(&range.start().number().to_le_bytes());
+                out.extend_from_slice(&range.end().number().to_le_bytes());
+            }
         }
         let crc = crc32c::crc32c(&out);
         out.extend_from_slice(&crc.to_le_bytes());
@@ -151,7 +192,7 @@ impl Meta {
             return Err(damaged("it has the wrong magic number"));
         }
         let version = rest.get_u16_le();
-        if version != VERSION {
+        if version != VERSION && version != EXTENDED_VERSION {
             return Err(MetaError::Version(version));
         }
         let replica = ReplicaId::new(rest.get_u16_le());
@@ -166,13 +207,17 @@ impl Meta {
                 take_group(&mut rest).ok_or_else(|| damaged("its list of groups is truncated"))?;
             let membership = decode_membership(membership)
                 .map_err(|error| MetaError::Damaged(format!("its membership: {error}")))?;
-            groups
-                .push(MetaGroup { format: Format { cluster, group, replica, membership }, since });
+            groups.push(MetaGroup::new(Format { cluster, group, replica, membership }, since));
         }
+        let retired =
+            if version == VERSION { Some(Retired::default()) } else { take_retired(&mut rest) };
+        let retired = retired
+            .filter(|retired| !groups.iter().any(|group| retired.contains(group.format.group)))
+            .ok_or_else(|| damaged("its list of retired ids is invalid"))?;
         if groups.is_empty() || !rest.is_empty() {
             return Err(damaged("its length is wrong"));
         }
-        Ok(Self { groups, last, newest })
+        Ok(Self { groups, retired, last, newest })
     }
 
     /// Reads a directory's META, or returns `None` if it is missing.
@@ -207,7 +252,7 @@ impl Meta {
         if fs.exists(&temporary)? {
             return Ok(());
         }
-        let room = vec![0; self.encode().len()];
+        let room = vec![0; self.encoded_len()];
         let kept = fs.create(&temporary).and_then(|mut file| write_all(&mut file, &room, 0));
         match kept {
             Err(error) if is_full(&error) => match fs.remove(&temporary) {
@@ -229,4 +274,11 @@ fn take_group<'a>(rest: &mut &'a [u8]) -> Option<(GroupId, u32, &'a [u8])> {
     let (membership, after) = rest.split_at_checked(len)?;
     *rest = after;
     Some((group, since, membership))
+}
+
+/// Parses the ranges of retired ids.
+fn take_retired(rest: &mut &[u8]) -> Option<Retired> {
+    let count = rest.try_get_u32_le().ok()?;
+    let range = |_| Some((rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?));
+    Retired::from_ranges((0..count).map(range).collect::<Option<_>>()?)
 }

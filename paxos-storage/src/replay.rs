@@ -103,14 +103,21 @@ pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
         owner: meta.owner(),
         boot: meta.last.map_or(0, Incarnation::boot),
         groups: empty(meta),
+        retired: &meta.retired,
         segments: Segments::default(),
         runs: Vec::new(),
         oldest: 0,
         damage: Damage::default(),
     };
     let sequences = sequences(fs, dir)?;
-    let tail = reading.read_all(&sequences, meta.newest)?;
-    let Reading { groups, segments, runs, .. } = reading;
+    let mut tail = reading.read_all(&sequences, meta.newest)?;
+    let Reading { groups, mut segments, runs, .. } = reading;
+    let (retired, groups): (BTreeMap<_, _>, _) =
+        groups.into_iter().partition(|(id, _)| meta.retired.contains(*id));
+    for group in retired.into_values() {
+        group.release(&mut segments);
+    }
+    tail.moved.retain(|record| groups.contains_key(&record.group()));
     Ok(Found { groups, segments, runs, tail, sequences })
 }
 

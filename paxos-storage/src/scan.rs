@@ -30,6 +30,7 @@ use crate::layout::{
     take_peer, take_record,
 };
 use crate::locations::{Holds, Location};
+use crate::retired::Retired;
 use crate::verdict::Ending;
 
 /// A segment starts with a checkpoint and its copy.
@@ -199,7 +200,9 @@ pub(crate) struct Reading<'a, F> {
     pub(crate) dir: &'a Path,
     pub(crate) owner: Owner,
     pub(crate) boot: u32,
+    /// The groups in META, and the retired ones that have appeared in the log so far.
     pub(crate) groups: BTreeMap<GroupId, Group>,
+    pub(crate) retired: &'a Retired,
     pub(crate) segments: Segments,
     pub(crate) runs: Vec<(SegmentHead, End)>,
     /// The oldest segment still needed, according to the log.
@@ -274,9 +277,17 @@ impl<F: FileSystem> Reading<'_, F> {
         Ok(scan)
     }
 
-    /// Returns each group's committed prefix.
+    /// Returns the committed prefix of each group that can lose something.
     fn prefixes(&self) -> BTreeMap<GroupId, Slot> {
-        self.groups.iter().map(|(id, group)| (*id, group.committed)).collect()
+        let live = self.groups.iter().filter(|(id, _)| !self.retired.contains(**id));
+        live.map(|(id, group)| (*id, group.committed)).collect()
+    }
+
+    /// Follows a retired group like any other, because its record numbers explain gaps.
+    fn track_if_retired(&mut self, id: GroupId) {
+        if self.retired.contains(id) {
+            self.groups.entry(id).or_default();
+        }
     }
 
     /// Handles a missing record. Returns the first record after it, or `None` if the segment ends
@@ -353,6 +364,7 @@ impl<F: FileSystem> Reading<'_, F> {
         record: &Record<'_>,
     ) -> Result<(), StorageError> {
         let id = GroupId::new(record.head.group);
+        self.track_if_retired(id);
         self.damage.count(&record.head);
         self.damage.group = Some(id);
         // A checkpoint reports on all groups in its payload, as of before its first copy.
@@ -524,6 +536,7 @@ impl<F: FileSystem> Reading<'_, F> {
                 let checkpoint = Checkpoint::decode(record.payload)?;
                 self.oldest = self.oldest.max(checkpoint.oldest);
                 for state in &checkpoint.groups {
+                    self.track_if_retired(state.group);
                     self.observe(state.group, state.progress, 0);
                     let group = self.groups.get_mut(&state.group)?;
                     group.restore(state, &mut self.segments);

@@ -10,10 +10,12 @@
 //! - A manifest's removal is durable before its image is removed.
 //! - A snapshot reported as finished was fsynced by this incarnation or checked at its start.
 //! - A superseded writer writes nothing.
+//! - After startup, the cost of a call does not depend on the number of groups.
 
 mod block;
 #[cfg(feature = "ctl")]
 pub(crate) mod check;
+mod cleanup;
 mod inventory;
 mod manifest;
 mod note;
@@ -32,6 +34,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use crate::error::failed;
 use crate::fs::{FileSystem, sync, write_all};
 use crate::layout::Owner;
+use crate::retired::Retired;
 use block::Blocks;
 use manifest::{At, Manifest, Name, State};
 use reader::Reader;
@@ -84,6 +87,7 @@ impl<F: FileSystem> Snapshots<F> {
     pub(crate) fn begin(
         setup: StoreSetup<F>,
         inventories: BTreeMap<GroupId, Inventory>,
+        retired: &Retired,
     ) -> Result<Self, StorageError> {
         let dir = setup.root.join(SNAPSHOTS_DIR);
         let next =
@@ -100,13 +104,32 @@ impl<F: FileSystem> Snapshots<F> {
             compress: setup.compress,
             groups: groups.collect(),
             next,
-            turns: WriterId::default(),
+            turns: 0,
+            suspects: BTreeMap::new(),
             ready: false,
             _lock: setup.lock,
         };
         kept.set_damaged_aside()?;
-        kept.clear()?;
+        kept.sweep(retired)?;
         Ok(Self { kept: Arc::new(Mutex::new(kept)) })
+    }
+
+    /// Adds groups without snapshots.
+    pub(crate) fn add_groups(&self, groups: impl Iterator<Item = GroupId>) {
+        self.kept().groups.extend(groups.map(|group| (group, GroupSnapshots::default())));
+    }
+
+    /// Removes retired groups with their files. Their writers fail from now on.
+    pub(crate) fn remove_groups(&self, groups: &[GroupId]) {
+        let kept = &mut *self.kept();
+        for group in groups {
+            kept.suspect_files_of(*group);
+            kept.suspects.extend(note::names(*group).map(|name| (name, None)));
+            kept.groups.remove(group);
+        }
+        if let Err(error) = kept.clear() {
+            tracing::warn!(%error, "cannot remove the snapshots of a retired group yet");
+        }
     }
 
     fn kept(&self) -> MutexGuard<'_, StoreState<F>> {
@@ -120,15 +143,15 @@ fn lock<F: FileSystem>(kept: &Mutex<StoreState<F>>) -> MutexGuard<'_, StoreState
 
 impl<F: FileSystem> SnapshotStore for Snapshots<F> {
     fn list(&mut self, group: GroupId) -> Result<Vec<SnapshotMeta>, StorageError> {
-        let mut kept = self.kept();
-        Ok(kept.group_state(group)?.finished.iter().map(|manifest| manifest.meta.clone()).collect())
+        let kept = self.kept();
+        Ok(kept.group(group)?.finished.iter().map(|manifest| manifest.meta.clone()).collect())
     }
 
     fn create(&mut self, group: GroupId) -> Result<Box<dyn SnapshotWriter>, StorageError> {
         let kept = &mut *self.kept();
         kept.group_state(group)?.making = None;
         kept.make_ready()?;
-        let (number, turn) = (kept.number(), kept.turn());
+        let (number, turn) = (kept.number(), kept.turn(group));
         kept.group_state(group)?.making = Some((turn, number));
         let created = kept.create(Name::Image(number));
         let file = kept.forget_on_error(turn, created)?;
@@ -139,7 +162,7 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
 
     fn receive(&mut self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotWriter>, StorageError> {
         let mut kept = self.kept();
-        let turn = kept.turn();
+        let turn = kept.turn(meta.group);
         let own = kept.group_state(meta.group)?;
         let same = own.receiving.take().filter(|(_, manifest)| manifest.meta == *meta);
         own.receiving = same.map(|(_, manifest)| (turn, manifest));
@@ -159,16 +182,16 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
     }
 
     fn unfinished(&mut self, group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {
-        let mut kept = self.kept();
-        Ok(kept.group_state(group)?.receiving.as_ref().map(|(_, manifest)| manifest.meta.clone()))
+        let kept = self.kept();
+        Ok(kept.group(group)?.receiving.as_ref().map(|(_, manifest)| manifest.meta.clone()))
     }
 
     fn open(
         &mut self,
         meta: &SnapshotMeta,
     ) -> Result<Option<Box<dyn SnapshotReader>>, StorageError> {
-        let mut kept = self.kept();
-        let finished = &kept.group_state(meta.group)?.finished;
+        let kept = self.kept();
+        let finished = &kept.group(meta.group)?.finished;
         let Some(manifest) = finished.iter().find(|manifest| manifest.meta == *meta).cloned()
         else {
             return Ok(None);
@@ -188,7 +211,7 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
 
     fn save_note(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), StorageError> {
         let mut kept = self.kept();
-        kept.group_state(group)?;
+        kept.group(group)?;
         kept.make_ready()?;
         note::save(&kept.fs, &kept.dir, group, bytes)
     }
@@ -214,10 +237,14 @@ fn open_image<F: FileSystem>(
 
 /// Identifies a writer, so that a superseded one can be rejected.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-struct WriterId(u64);
+struct WriterId {
+    group: GroupId,
+    /// Counts from 1.
+    number: u64,
+}
 
 /// One group's snapshots.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct GroupSnapshots {
     /// Oldest first.
     finished: Vec<Manifest>,
@@ -242,22 +269,21 @@ impl GroupSnapshots {
         making == Some(&turn) || receiving == Some(&turn)
     }
 
-    fn needs(&self, name: Name) -> bool {
-        let finished = || self.finished.iter().map(Manifest::at);
-        let receiving = self.receiving.as_ref().map(|(_, manifest)| manifest.at());
-        match name {
-            Name::Image(number) => {
-                let making = self.making.map(|(_, number)| number);
-                let damaged = self.damaged.iter().copied();
-                making == Some(number)
-                    || finished().chain(receiving).chain(damaged).any(|at| at.number == number)
-            }
-            Name::Manifest { state: State::Making, .. } => false,
-            Name::Manifest { state: State::Receiving, at } => receiving == Some(at),
-            Name::Manifest { state: State::Finished, at } => finished().any(|kept| kept == at),
-            Name::Manifest { state: State::Damaged, at } => self.damaged.contains(&at),
-        }
+    /// Returns the files that the group needs.
+    fn files(&self) -> impl Iterator<Item = Name> {
+        let finished = self.finished.iter().map(|manifest| (State::Finished, manifest.at()));
+        let receiving =
+            self.receiving.iter().map(|(_, manifest)| (State::Receiving, manifest.at()));
+        let damaged = self.damaged.iter().map(|at| (State::Damaged, *at));
+        let manifests = finished.chain(receiving).chain(damaged);
+        let files = manifests
+            .flat_map(|(state, at)| [Name::Manifest { state, at }, Name::Image(at.number)]);
+        files.chain(self.making.map(|(_, number)| Name::Image(number)))
     }
+}
+
+fn no_snapshots(group: GroupId, dir: &Path) -> StorageError {
+    StorageError::Mismatch { what: format!("{group} has no snapshots in {}", dir.display()) }
 }
 
 /// The state shared by all handles and writers.
@@ -272,7 +298,10 @@ struct StoreState<F: FileSystem> {
     groups: BTreeMap<GroupId, GroupSnapshots>,
     /// The number of the next image.
     next: u64,
-    turns: WriterId,
+    /// The number of writers so far.
+    turns: u64,
+    /// The files to check at the next cleanup, each with the group that may still need it.
+    suspects: BTreeMap<String, Option<GroupId>>,
     /// Whether this incarnation has made the directory's entry durable.
     ready: bool,
     /// Declared last, so that the lock is released after every file is closed.
@@ -280,10 +309,14 @@ struct StoreState<F: FileSystem> {
 }
 
 impl<F: FileSystem> StoreState<F> {
+    fn group(&self, group: GroupId) -> Result<&GroupSnapshots, StorageError> {
+        self.groups.get(&group).ok_or_else(|| no_snapshots(group, &self.dir))
+    }
+
+    /// Returns a group's state for a change, after which it may no longer need some of its files.
     fn group_state(&mut self, group: GroupId) -> Result<&mut GroupSnapshots, StorageError> {
-        self.groups.get_mut(&group).ok_or_else(|| StorageError::Mismatch {
-            what: format!("{group} has no snapshots in {}", self.dir.display()),
-        })
+        self.suspect_files_of(group);
+        self.groups.get_mut(&group).ok_or_else(|| no_snapshots(group, &self.dir))
     }
 
     fn path(&self, name: Name) -> PathBuf {
@@ -296,9 +329,9 @@ impl<F: FileSystem> StoreState<F> {
         number
     }
 
-    fn turn(&mut self) -> WriterId {
-        self.turns.0 += 1;
-        self.turns
+    fn turn(&mut self, group: GroupId) -> WriterId {
+        self.turns += 1;
+        WriterId { group, number: self.turns }
     }
 
     /// Creates the directory if necessary, and removes leftovers of earlier writers.
@@ -365,17 +398,22 @@ impl<F: FileSystem> StoreState<F> {
 
     /// Returns whether this writer has not been superseded.
     fn is_current(&self, turn: WriterId) -> bool {
-        self.groups.values().any(|group_state| group_state.is_current(turn))
+        self.group(turn.group).is_ok_and(|group_state| group_state.is_current(turn))
     }
 
     /// Commits a complete, durable image as a snapshot.
     fn commit(&mut self, turn: WriterId, meta: &SnapshotMeta) -> Result<(), StorageError> {
+        if meta.group != turn.group {
+            let what = format!("an image of {} was finished for {}", turn.group, meta.group);
+            return Err(StorageError::Mismatch { what });
+        }
         let own = self.group_state(meta.group)?;
         let making = own.making.filter(|(making, _)| *making == turn);
         let (manifest, state) = match (making, &own.receiving) {
             (Some((_, number)), _) => {
                 let (owner, block_bytes) = (self.owner, self.block_bytes);
                 let manifest = Manifest { owner, number, block_bytes, meta: meta.clone() };
+                self.suspect(meta.group, manifest.name(State::Making));
                 drop(self.create(manifest.name(State::Making))?);
                 self.sync_manifest(&manifest, State::Making)?;
                 (manifest, State::Making)
@@ -383,6 +421,7 @@ impl<F: FileSystem> StoreState<F> {
             (None, Some((_, manifest))) => (manifest.clone(), State::Receiving),
             (None, None) => unreachable!("the caller checked that the writer is current"),
         };
+        self.suspect(meta.group, manifest.name(State::Finished));
         let (from, to) =
             (self.path(manifest.name(state)), self.path(manifest.name(State::Finished)));
         self.fs.rename(&from, &to).map_err(failed("cannot rename a file to", &to))?;
@@ -394,7 +433,7 @@ impl<F: FileSystem> StoreState<F> {
     /// Registers a durable snapshot and drops the images it makes obsolete.
     fn take_finished(&mut self, manifest: Manifest) {
         let (slot, number) = (manifest.meta.slot, manifest.number);
-        if let Some(group_state) = self.groups.get_mut(&manifest.meta.group) {
+        if let Ok(group_state) = self.group_state(manifest.meta.group) {
             group_state.finished.retain(|older| older.meta.slot != slot);
             group_state.finished.push(manifest);
             group_state.finished.sort_unstable_by_key(Manifest::at);
@@ -409,7 +448,7 @@ impl<F: FileSystem> StoreState<F> {
     /// Discards a writer's image.
     fn forget(&mut self, turn: WriterId) {
         self.give_up_making(turn);
-        for group_state in self.groups.values_mut() {
+        if let Ok(group_state) = self.group_state(turn.group) {
             group_state.receiving =
                 group_state.receiving.take().filter(|(receiving, _)| *receiving != turn);
         }
@@ -419,7 +458,7 @@ impl<F: FileSystem> StoreState<F> {
 
     /// Abandons a locally created image, which cannot be resumed.
     fn give_up_making(&mut self, turn: WriterId) {
-        for group_state in self.groups.values_mut() {
+        if let Ok(group_state) = self.group_state(turn.group) {
             group_state.making = group_state.making.filter(|(making, _)| *making != turn);
         }
     }
@@ -450,34 +489,5 @@ impl<F: FileSystem> StoreState<F> {
             }
         }
         Ok(())
-    }
-
-    /// Removes unneeded files. Manifests go first and durably, because a manifest that reappeared
-    /// without its image would look like device damage.
-    fn clear(&self) -> Result<(), StorageError> {
-        if !self.fs.exists(&self.dir).map_err(failed("cannot access", &self.dir))? {
-            return Ok(());
-        }
-        let names = self.fs.list(&self.dir).map_err(failed("cannot list", &self.dir))?;
-        let needless =
-            names.iter().filter_map(|name| Name::parse(name)).filter(|name| !self.needs(*name));
-        let is_image = |name: &Name| matches!(name, Name::Image(_));
-        let (images, manifests): (Vec<_>, Vec<_>) = needless.partition(is_image);
-        for name in &manifests {
-            self.remove(*name)?;
-        }
-        if !manifests.is_empty() {
-            self.fs.sync_dir(&self.dir).map_err(failed("cannot sync", &self.dir))?;
-        }
-        images.into_iter().try_for_each(|name| self.remove(name))
-    }
-
-    fn remove(&self, name: Name) -> Result<(), StorageError> {
-        let path = self.path(name);
-        self.fs.remove(&path).map_err(failed("cannot remove", &path))
-    }
-
-    fn needs(&self, name: Name) -> bool {
-        self.groups.values().any(|group_state| group_state.needs(name))
     }
 }

@@ -6,6 +6,8 @@
 //! - Durability proofs are issued only in `persist`, after the fsync.
 //! - After an error, the log neither writes nor reads.
 
+mod groups;
+
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,11 +22,12 @@ use paxos_core::port::{
 };
 
 use crate::descriptors::{RetryFs, WaitPermit};
-use crate::error::{corrupt, failed};
+use crate::error::{corrupt, failed, unknown_version};
 use crate::fs::{FileSystem, RealFs, is_full};
-use crate::layout::{META, Owner};
+use crate::layout::{META, Owner, VERSION};
+use crate::lifecycle::check_new;
 use crate::log::Log;
-use crate::meta::{META_TMP, Meta, MetaError, MetaGroup};
+use crate::meta::{EXTENDED_VERSION, LEN_MAX, META_TMP, Meta, MetaError, MetaGroup};
 use crate::options::WalOptions;
 use crate::private::parent_of;
 use crate::replay;
@@ -39,12 +42,14 @@ pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// A replica's write-ahead log in a dedicated directory, for one or more groups.
 ///
-/// With one group, pass it to the node directly. With several ([`Wal::add`]), wrap it in a
+/// With one group, pass it to the node directly. With several, pass it to a host, which creates
+/// and retires groups while it runs, or add them with [`Wal::add`] and wrap it in a
 /// [`crate::SharedLog`].
 ///
 /// ```text
 /// DIR/LOCK              locked while the log is open
-/// DIR/META              cluster, replica, groups with initial memberships, last incarnation
+/// DIR/META              cluster, replica, groups with initial memberships, retired ids,
+///                       last incarnation
 /// DIR/wal/*.wal         segments, named by their sequence number in hexadecimal
 /// DIR/wal/spare-*.tmp   preallocated segments
 /// DIR/wal/*.torn        torn writes, saved for debugging
@@ -99,6 +104,7 @@ impl Wal {
     /// Opens an existing log with all its groups.
     ///
     /// Only the member ids in `format` are compared. The rest of the membership comes from the log.
+    /// If the group has been retired, only the owner is compared, and recovery returns the others.
     ///
     /// # Errors
     ///
@@ -217,8 +223,8 @@ impl<F: FileSystem> Wal<F> {
     ///
     /// # Errors
     ///
-    /// Fails with [`StorageError::Mismatch`] if `format` names another cluster or replica, or the
-    /// group exists with other voters or observers.
+    /// Fails with [`StorageError::Mismatch`] if `format` names another cluster or replica, the
+    /// group exists with other voters or observers, or its id is retired.
     pub fn add(&mut self, format: &Format) -> Result<(), StorageError> {
         assert!(
             matches!(self.phase, Phase::Opened),
@@ -229,10 +235,12 @@ impl<F: FileSystem> Wal<F> {
         {
             return check_format(&self.dir, &self.meta, format);
         }
+        check_new(core::slice::from_ref(format), self.meta.owner(), &self.meta.retired, |_| false)?;
         let since = self.meta.last.map_or(0, Incarnation::boot).saturating_add(1);
         let mut meta = self.meta.clone();
-        meta.groups.push(MetaGroup { format: format.clone(), since });
-        if !meta.fits() {
+        meta.groups.push(MetaGroup::new(format.clone(), since));
+        // Adding a group this way never changes the format version.
+        if meta.is_extended() != self.meta.is_extended() || meta.encoded_len() > LEN_MAX {
             let groups = self.meta.groups.len();
             return Err(StorageError::Mismatch {
                 what: format!(
@@ -291,8 +299,7 @@ impl<F: FileSystem> Wal<F> {
             self.fs.make_private(dir).map_err(failed("cannot restrict access to", dir))?;
         }
         let found = replay::read(&self.fs, &log_dir, &self.meta)?;
-        let owner = self.meta.owner();
-        let inventory = snapshots::read(&self.fs, &snapshots_dir, owner, &found.trimmed())?;
+        let inventory = snapshots::read(&self.fs, &snapshots_dir, &self.meta, &found.trimmed())?;
         let incarnation = match self.meta.last {
             None => Incarnation::first(nonce),
             Some(last) if last.boot() == u32::MAX => {
@@ -316,12 +323,13 @@ impl<F: FileSystem> Wal<F> {
         let setup = StoreSetup {
             fs: self.fs.for_snapshots(),
             root: self.dir.clone(),
-            owner,
+            owner: self.meta.owner(),
             block_bytes: self.options.snapshot_block_bytes,
             compress: self.options.compress_snapshots,
             lock: Arc::clone(&self.lock),
         };
-        let (log, snapshots) = (Box::new(log), Snapshots::begin(setup, inventory)?);
+        let snapshots = Snapshots::begin(setup, inventory, &self.meta.retired)?;
+        let log = Box::new(log);
         Ok((Phase::Running { _permit: self.fs.permit_waiting(), log, snapshots }, recovered))
     }
 
@@ -425,6 +433,28 @@ impl<F: FileSystem> Storage for Wal<F> {
             Phase::Poisoned => None,
         }
     }
+
+    /// Also refused while the disk is full, and when META has reached its size limit.
+    fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
+        self.create(formats)
+    }
+
+    /// The last group cannot be retired. The first call raises META's format version to 8.
+    fn retire_groups(&mut self, groups: &[GroupId]) -> Result<(), StorageError> {
+        self.retire(groups)
+    }
+
+    fn is_retired(&self, group: GroupId) -> bool {
+        self.meta.retired.contains(group)
+    }
+
+    /// The log's size is that of its segments, without the spares.
+    fn groups_to_trim(&self, bytes_max: u64) -> Vec<GroupId> {
+        match &self.phase {
+            Phase::Running { log, .. } => log.groups_to_trim(bytes_max),
+            Phase::Opened | Phase::Poisoned => Vec::new(),
+        }
+    }
 }
 
 fn make_dir<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
@@ -499,7 +529,9 @@ fn check_orphaned_log<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageEr
 pub(crate) fn read_meta<F: FileSystem>(fs: &F, dir: &Path) -> Result<Option<Meta>, StorageError> {
     let meta = Meta::read(fs, dir).map_err(|error| match error {
         MetaError::Io(source) => failed("cannot read META in", dir)(source),
-        MetaError::Version(version) => crate::error::other_version(dir.display(), version),
+        MetaError::Version(version) => {
+            unknown_version(dir.display(), version, format!("{VERSION} and {EXTENDED_VERSION}"))
+        }
         MetaError::Damaged(why) => corrupt(dir.join(META).display(), why),
     })?;
     if meta.is_none() {
@@ -538,8 +570,12 @@ fn self_test() -> Result<(), StorageError> {
 }
 
 /// Checks that the directory belongs to this replica and has this group with the same initial
-/// members.
+/// members, or has retired it.
 fn check_format(dir: &Path, meta: &Meta, format: &Format) -> Result<(), StorageError> {
+    let owner = Owner { cluster: format.cluster, replica: format.replica };
+    if owner == meta.owner() && meta.retired.contains(format.group) {
+        return Ok(());
+    }
     let founded = meta.groups.iter().find(|founded| founded.format.group == format.group);
     let found = founded.map_or(meta.format(), |founded| &founded.format);
     let (made_for, named) = (ids_of(&found.membership), ids_of(&format.membership));

@@ -60,6 +60,17 @@ impl Writer {
         self.group
     }
 
+    /// Adds a group that has no records yet.
+    pub(crate) fn add_group(&mut self, group: GroupId) {
+        self.others.insert(group, Progress::default());
+    }
+
+    /// Removes a group other than the current one.
+    pub(crate) fn remove_group(&mut self, group: GroupId) {
+        assert_ne!(group, self.group, "the writer has switched to a group that stays");
+        self.others.remove(&group);
+    }
+
     /// Returns the number of records written for a group.
     pub(crate) fn records(&self, group: GroupId) -> u64 {
         let other = self.others.get(&group);

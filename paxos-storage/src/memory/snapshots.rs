@@ -6,6 +6,7 @@
 //! - A partly received image survives a crash.
 //! - A handle from before a crash cannot write.
 
+use core::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -42,18 +43,15 @@ pub(super) struct MemorySnapshots {
 }
 
 impl MemorySnapshots {
-    fn running(&self, group: GroupId) -> Result<MutexGuard<'_, MemoryLog>, StorageError> {
-        let log = running(&self.log, self.generation)?;
-        if group == log.format.group {
-            return Ok(log);
-        }
-        Err(StorageError::Mismatch { what: format!("{group} has no snapshots in this memory") })
+    fn running(&self, group: GroupId) -> Result<Locked<'_>, StorageError> {
+        running(&self.log, self.generation, group)
     }
 
-    fn writer(&self, turn: u64, offered: Option<SnapshotMeta>) -> MemoryWriter {
+    fn writer(&self, group: GroupId, turn: u64, offered: Option<SnapshotMeta>) -> MemoryWriter {
         MemoryWriter {
             log: Arc::clone(&self.log),
             generation: self.generation,
+            group,
             turn,
             offered,
             made: Vec::new(),
@@ -63,31 +61,59 @@ impl MemorySnapshots {
     }
 }
 
+/// The locked images of a group that exists.
+struct Locked<'a> {
+    log: MutexGuard<'a, MemoryLog>,
+    group: GroupId,
+}
+
+impl Deref for Locked<'_> {
+    type Target = Images;
+
+    fn deref(&self) -> &Images {
+        &self.log.groups[&self.group].snapshots
+    }
+}
+
+impl DerefMut for Locked<'_> {
+    fn deref_mut(&mut self) -> &mut Images {
+        &mut self.log.groups.get_mut(&self.group).expect("the group exists").snapshots
+    }
+}
+
 fn running(
     log: &Mutex<MemoryLog>,
     generation: u64,
-) -> Result<MutexGuard<'_, MemoryLog>, StorageError> {
+    group: GroupId,
+) -> Result<Locked<'_>, StorageError> {
     let log = lock(log);
-    if log.generation == generation { Ok(log) } else { Err(StorageError::Poisoned) }
+    if log.generation != generation {
+        return Err(StorageError::Poisoned);
+    }
+    if !log.groups.contains_key(&group) {
+        let what = format!("{group} has no snapshots in this memory");
+        return Err(StorageError::Mismatch { what });
+    }
+    Ok(Locked { log, group })
 }
 
 impl SnapshotStore for MemorySnapshots {
     fn list(&mut self, group: GroupId) -> Result<Vec<SnapshotMeta>, StorageError> {
         let log = self.running(group)?;
-        Ok(log.snapshots.finished.iter().map(|(meta, _)| meta.clone()).collect())
+        Ok(log.finished.iter().map(|(meta, _)| meta.clone()).collect())
     }
 
     fn create(&mut self, group: GroupId) -> Result<Box<dyn SnapshotWriter>, StorageError> {
         let mut log = self.running(group)?;
-        log.snapshots.making_turn += 1;
-        let turn = log.snapshots.making_turn;
+        log.making_turn += 1;
+        let turn = log.making_turn;
         drop(log);
-        Ok(Box::new(self.writer(turn, None)))
+        Ok(Box::new(self.writer(group, turn, None)))
     }
 
     fn receive(&mut self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotWriter>, StorageError> {
         let mut log = self.running(meta.group)?;
-        let kept = &mut log.snapshots;
+        let kept = &mut *log;
         kept.receiving_turn += 1;
         let turn = kept.receiving_turn;
         let same = kept.receiving.take().filter(|(held, _)| held == meta);
@@ -95,13 +121,13 @@ impl SnapshotStore for MemorySnapshots {
         let mut hasher = ImageHasher::new();
         hasher.update(held);
         drop(log);
-        let writer = self.writer(turn, Some(meta.clone()));
+        let writer = self.writer(meta.group, turn, Some(meta.clone()));
         Ok(Box::new(MemoryWriter { hasher, ..writer }))
     }
 
     fn unfinished(&mut self, group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {
         let log = self.running(group)?;
-        Ok(log.snapshots.receiving.as_ref().map(|(meta, _)| meta.clone()))
+        Ok(log.receiving.as_ref().map(|(meta, _)| meta.clone()))
     }
 
     fn open(
@@ -109,24 +135,24 @@ impl SnapshotStore for MemorySnapshots {
         meta: &SnapshotMeta,
     ) -> Result<Option<Box<dyn SnapshotReader>>, StorageError> {
         let log = self.running(meta.group)?;
-        let found = log.snapshots.finished.iter().find(|(kept, _)| kept == meta);
+        let found = log.finished.iter().find(|(kept, _)| kept == meta);
         Ok(found.map(|(_, image)| Box::new(MemoryReader { image: image.clone() }) as _))
     }
 
     fn remove_below(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
-        let kept = &mut self.running(group)?.snapshots;
+        let kept = &mut *self.running(group)?;
         let through = slot.min(kept.newest().map_or(Slot::ZERO, |meta| meta.slot));
         kept.finished.retain(|(meta, _)| meta.slot >= through);
         Ok(())
     }
 
     fn save_note(&mut self, group: GroupId, note: &[u8]) -> Result<(), StorageError> {
-        self.running(group)?.snapshots.note = Some(Bytes::copy_from_slice(note));
+        self.running(group)?.note = Some(Bytes::copy_from_slice(note));
         Ok(())
     }
 
     fn load_note(&mut self, group: GroupId) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.running(group)?.snapshots.note.clone())
+        Ok(self.running(group)?.note.clone())
     }
 }
 
@@ -134,6 +160,7 @@ impl SnapshotStore for MemorySnapshots {
 struct MemoryWriter {
     log: Arc<Mutex<MemoryLog>>,
     generation: u64,
+    group: GroupId,
     turn: u64,
     /// The metadata that the peer offered, if the image is being received.
     offered: Option<SnapshotMeta>,
@@ -145,12 +172,12 @@ struct MemoryWriter {
 
 impl MemoryWriter {
     /// Locks the log, or fails if a newer writer has superseded this one.
-    fn current(&self) -> Result<MutexGuard<'_, MemoryLog>, StorageError> {
+    fn current(&self) -> Result<Locked<'_>, StorageError> {
         if self.failed {
             return Err(StorageError::Poisoned);
         }
-        let log = running(&self.log, self.generation)?;
-        let kept = &log.snapshots;
+        let log = running(&self.log, self.generation, self.group)?;
+        let kept = &*log;
         let current = match self.offered {
             None => kept.making_turn == self.turn,
             Some(_) => kept.receiving_turn == self.turn && kept.receiving.is_some(),
@@ -169,7 +196,7 @@ impl MemoryWriter {
         let mut log = self.current()?;
         let (bytes, digest) = self.image();
         let expected = self.offered.as_ref().unwrap_or(meta);
-        if meta != expected || meta.group != log.format.group || meta.governs.is_empty() {
+        if meta != expected || meta.group != self.group || meta.governs.is_empty() {
             return Err(StorageError::Mismatch {
                 what: format!(
                     "the snapshot of {} was finished with mismatched metadata",
@@ -186,7 +213,7 @@ impl MemoryWriter {
                 ),
             });
         }
-        let kept = &mut log.snapshots;
+        let kept = &mut *log;
         let received = kept.receiving.take_if(|_| self.offered.is_some());
         let image = received.map_or(made, |(_, held)| Bytes::from(held));
         kept.finished.retain(|(older, _)| older.slot != meta.slot);
@@ -199,7 +226,7 @@ impl MemoryWriter {
     fn forget_on_error(&mut self, result: Result<(), StorageError>) -> Result<(), StorageError> {
         if result.is_err() {
             if let Ok(mut log) = self.current() {
-                log.snapshots.receiving.take_if(|_| self.offered.is_some());
+                log.receiving.take_if(|_| self.offered.is_some());
             }
             self.failed = true;
         }
@@ -223,7 +250,7 @@ impl SnapshotWriter for MemoryWriter {
         }
         let mut log = self.current()?;
         let own = self.offered.is_none();
-        if let Some((_, held)) = log.snapshots.receiving.as_mut().filter(|_| !own) {
+        if let Some((_, held)) = log.receiving.as_mut().filter(|_| !own) {
             held.extend_from_slice(bytes);
         }
         drop(log);

@@ -27,10 +27,18 @@ pub fn inspection<F: FileSystem>(inspection: &mut Inspection<F>) -> Result<Strin
         }
         parts.extend(notes(inspection));
     }
+    let ranges = retired(inspection).into_iter().map(|[first, last]| {
+        if first == last { first.to_string() } else { format!("{first} to {last}") }
+    });
+    let ranges: Vec<_> = ranges.collect();
+    if !ranges.is_empty() {
+        parts.push(format!("retired groups: {}", ranges.join(", ")));
+    }
     Ok(parts.join("\n"))
 }
 
-/// Describes the directory as JSON. Groups other than the first are listed under `others`.
+/// Describes the directory as JSON. Groups other than the first are listed under `others`, and
+/// the first and last id of each range of retired groups under `retired`.
 pub fn inspection_json<F: FileSystem>(
     inspection: &mut Inspection<F>,
 ) -> Result<Value, StorageError> {
@@ -47,7 +55,12 @@ pub fn inspection_json<F: FileSystem>(
     }
     let mut first = groups.remove(0);
     first["others"] = Value::Array(others);
+    first["retired"] = json!(retired(inspection));
     Ok(first)
+}
+
+fn retired<F: FileSystem>(inspection: &Inspection<F>) -> Vec<[u64; 2]> {
+    inspection.retired().iter().map(|ids| [ids.start().number(), ids.end().number()]).collect()
 }
 
 fn text(ballot: Option<Ballot>) -> String {

@@ -19,12 +19,9 @@ use crate::flip;
 use crate::fs::{FileSystem, ReadOnlyFs, read_up_to};
 use crate::inspect::Inspection;
 use crate::layout::{End, Kind, META};
-use crate::meta::Meta;
+use crate::meta::{self, Meta};
 use crate::snapshots::{SNAPSHOTS_DIR, check};
 use crate::wal::{LOG_DIR, lock, read_meta};
-
-/// The size limit of META.
-const META_BYTES_MAX: usize = 1 << 20;
 
 /// Advice for damage that the other replicas can repair.
 const REPAIR: &str = "what to do:\n  \
@@ -173,7 +170,7 @@ impl Verification {
         }
         let file = fs.open(&path).map_err(failed("cannot open", &path))?;
         let mut bytes =
-            read_up_to(&file, 0, META_BYTES_MAX).map_err(failed("cannot read", &path))?;
+            read_up_to(&file, 0, meta::LEN_MAX).map_err(failed("cannot read", &path))?;
         self.count(1, bytes.len() as u64);
         let what = "the directory's owner and boot counter";
         let copy = bytes.len() / 2;

@@ -271,6 +271,24 @@ impl Storage for SimWal {
     fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
         self.running().snapshots()
     }
+
+    fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
+        self.running().create_groups(formats)
+    }
+
+    fn retire_groups(&mut self, groups: &[GroupId]) -> Result<(), StorageError> {
+        self.running().retire_groups(groups)?;
+        self.note_unvouched(false);
+        Ok(())
+    }
+
+    fn is_retired(&self, group: GroupId) -> bool {
+        self.wal.as_ref().is_some_and(|wal| wal.is_retired(group))
+    }
+
+    fn groups_to_trim(&self, bytes_max: u64) -> Vec<GroupId> {
+        self.wal.as_ref().map_or_else(Vec::new, |wal| wal.groups_to_trim(bytes_max))
+    }
 }
 
 impl CrashStorage for SimWal {

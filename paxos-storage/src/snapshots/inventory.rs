@@ -6,7 +6,7 @@
 //! - An older snapshot replaces a damaged one only if the log holds every slot after it.
 //! - The directory is fsynced before its entries are relied on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +19,7 @@ use super::manifest::{At, MANIFEST_BYTES_MAX, Manifest, ManifestError, Name, Sta
 use crate::error::{corrupt, failed};
 use crate::fs::{FileSystem, read_up_to};
 use crate::layout::Owner;
+use crate::meta::Meta;
 
 /// One group's snapshots as found at startup.
 #[derive(Debug, Default)]
@@ -65,14 +66,15 @@ impl Inventory {
     }
 }
 
-/// Reads and checks the snapshots in `dir`, given each group's last trimmed slot.
+/// Reads and checks the snapshots in `dir`, given each group's last trimmed slot. Ignores the files
+/// of retired groups.
 ///
 /// Fails with [`StorageError::Corrupt`] or [`StorageError::Io`] if a snapshot is damaged or
 /// unreadable and no older one reaches the start of the log.
 pub(crate) fn read<F: FileSystem>(
     fs: &F,
     dir: &Path,
-    owner: Owner,
+    meta: &Meta,
     trimmed: &BTreeMap<GroupId, Slot>,
 ) -> Result<BTreeMap<GroupId, Inventory>, StorageError> {
     if !fs.exists(dir).map_err(failed("cannot access", dir))? {
@@ -82,16 +84,26 @@ pub(crate) fn read<F: FileSystem>(
     fs.sync_dir(dir).map_err(failed("cannot sync", dir))?;
     let names = fs.list(dir).map_err(failed("cannot list", dir))?;
     let names: Vec<_> = names.iter().filter_map(|name| Name::parse(name)).collect();
+    let owner = meta.owner();
+    let (mut manifests, mut images) = (BTreeMap::<GroupId, Vec<Name>>::new(), BTreeSet::new());
     for name in &names {
-        if let Name::Manifest { at, .. } = name
-            && !trimmed.contains_key(&at.group)
-        {
-            return Err(foreign(&dir.join(name.to_string()), owner, at.group));
+        match name {
+            Name::Image(number) => drop(images.insert(*number)),
+            Name::Manifest { at, .. } if trimmed.contains_key(&at.group) => {
+                manifests.entry(at.group).or_default().push(*name);
+            }
+            Name::Manifest { at, .. } if meta.retired.contains(at.group) => {}
+            Name::Manifest { at, .. } => {
+                return Err(foreign(&dir.join(name.to_string()), owner, at.group));
+            }
         }
     }
+    let next = names.iter().map(|name| name.number().saturating_add(1)).max().unwrap_or_default();
     let of_group = |(group, trimmed): (&GroupId, &Slot)| {
-        let reading = Reading { fs, dir, owner, group: *group, damage: Vec::new() };
-        Ok((*group, reading.read(&names, *trimmed)?))
+        let reading =
+            Reading { fs, dir, owner, group: *group, images: &images, damage: Vec::new() };
+        let names = manifests.get(group).map(Vec::as_slice).unwrap_or_default();
+        Ok((*group, Inventory { next, ..reading.read(names, *trimmed)? }))
     };
     trimmed.iter().map(of_group).collect()
 }
@@ -128,6 +140,8 @@ struct Reading<'a, F> {
     dir: &'a Path,
     owner: Owner,
     group: GroupId,
+    /// The numbers of all images in the directory.
+    images: &'a BTreeSet<u64>,
     /// The damage found so far.
     damage: Vec<Damage>,
 }
@@ -152,16 +166,14 @@ impl<F: FileSystem> Reading<'_, F> {
     fn read_manifests(&mut self, names: &[Name]) -> Result<Inventory, StorageError> {
         let mut inventory = Inventory::default();
         for name in names {
-            inventory.next = inventory.next.max(name.number().saturating_add(1));
             let Name::Manifest { state, at } = *name else { continue };
             match state {
-                _ if at.group != self.group => {}
                 State::Making => {}
                 State::Damaged => inventory.damaged.push(at),
                 // An unreadable manifest of an unfinished snapshot is simply ignored.
                 State::Receiving => {
                     let manifest = self.read_manifest(*name, at)?;
-                    let has_image = names.contains(&Name::Image(at.number));
+                    let has_image = self.images.contains(&at.number);
                     inventory.receiving =
                         manifest.ok().filter(|_| has_image).or(inventory.receiving);
                 }

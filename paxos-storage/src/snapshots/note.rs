@@ -3,7 +3,7 @@
 //! The file is replaced atomically. Its contents, checksum included, are the node's concern.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use paxos_core::ids::GroupId;
@@ -12,8 +12,15 @@ use paxos_core::port::{NOTE_BYTES_MAX, StorageError};
 use crate::error::failed;
 use crate::fs::{FileSystem, read_up_to, sync, write_all};
 
-fn path(dir: &Path, group: GroupId) -> PathBuf {
-    dir.join(format!("{:016x}.note", group.number()))
+/// Returns the names of a group's note and of its unfinished replacement.
+pub(super) fn names(group: GroupId) -> [String; 2] {
+    ["note", "note.new"].map(|suffix| format!("{:016x}.{suffix}", group.number()))
+}
+
+/// Returns the group that a file belongs to, if it is one of [`names`].
+pub(super) fn group_of(name: &str) -> Option<GroupId> {
+    let group = GroupId::new(u64::from_str_radix(name.get(..16)?, 16).ok()?);
+    names(group).iter().any(|own| own == name).then_some(group)
 }
 
 pub(super) fn load(
@@ -21,7 +28,7 @@ pub(super) fn load(
     dir: &Path,
     group: GroupId,
 ) -> Result<Option<Bytes>, StorageError> {
-    let path = path(dir, group);
+    let [path, _] = names(group).map(|name| dir.join(name));
     if !fs.exists(&path).map_err(failed("cannot access", &path))? {
         return Ok(None);
     }
@@ -36,8 +43,7 @@ pub(super) fn save(
     group: GroupId,
     note: &[u8],
 ) -> Result<(), StorageError> {
-    let path = path(dir, group);
-    let temporary = path.with_extension("note.new");
+    let [path, temporary] = names(group).map(|name| dir.join(name));
     match fs.remove(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(failed("cannot remove", &temporary)(error));

@@ -55,6 +55,15 @@ fn the_bytes_of_a_small_log_are_pinned() {
     pin("log.hex", &found);
 }
 
+#[test]
+fn the_bytes_of_meta_with_retired_ids_are_pinned() {
+    let fs = SimFs::new();
+    let mut log = crate::lifecycle::open(&fs).unwrap();
+    log.create(&[1, 2]).unwrap();
+    log.retire(&[1, 0, 9]).unwrap();
+    pin("retired.hex", &dump("META", &fs.contents("/data/META").unwrap()));
+}
+
 /// Increments the byte at `at` and recomputes the header's checksum.
 fn resealed(mut bytes: Vec<u8>, at: usize, checksum: usize) -> Vec<u8> {
     bytes[at] += 1;
@@ -82,9 +91,10 @@ fn a_newer_version_in_any_header_is_refused() {
     let end = meta.len() - 4;
     let own = u16::from_le_bytes([meta[8], meta[9]]);
     let said = format!("format version {}, and this release reads {own}", own + 1);
-    let error = refusal("/data/META".as_ref(), resealed(meta, 8, end));
+    // META has one version more than the segments.
+    let error = refusal("/data/META".as_ref(), resealed(resealed(meta, 8, end), 8, end));
     assert!(matches!(error, StorageError::Mismatch { .. }), "{error}");
-    assert!(error.to_string().contains(&said), "{error}");
+    assert!(error.to_string().contains("version 9, and this release reads 7 and 8"), "{error}");
 
     let path = newest_segment(&fs);
     let segment = fs.contents(&path).unwrap();

@@ -21,6 +21,8 @@ mod groups;
 mod guards;
 mod inspect;
 mod later;
+mod lifecycle;
+mod many_groups;
 mod memory;
 mod program;
 mod same_round;

@@ -1,0 +1,69 @@
+//! Removes the files that no group needs.
+//!
+//! The directory is listed only at startup. Afterwards the files of a group become suspects before
+//! its state changes, and a cleanup checks only those.
+
+use std::path::Path;
+
+use paxos_core::ids::GroupId;
+use paxos_core::port::StorageError;
+
+use super::manifest::Name;
+use super::{StoreState, note};
+use crate::error::failed;
+use crate::fs::FileSystem;
+use crate::retired::Retired;
+
+impl<F: FileSystem> StoreState<F> {
+    pub(super) fn suspect(&mut self, group: GroupId, name: Name) {
+        self.suspects.insert(name.to_string(), Some(group));
+    }
+
+    pub(super) fn suspect_files_of(&mut self, group: GroupId) {
+        let Some(state) = self.groups.get(&group) else { return };
+        self.suspects.extend(state.files().map(|name| (name.to_string(), Some(group))));
+    }
+
+    /// Removes every unneeded file, including what a crash left of retired groups.
+    pub(super) fn sweep(&mut self, retired: &Retired) -> Result<(), StorageError> {
+        if !self.fs.exists(&self.dir).map_err(failed("cannot access", &self.dir))? {
+            return Ok(());
+        }
+        for name in self.fs.list(&self.dir).map_err(failed("cannot list", &self.dir))? {
+            let is_retired_note = note::group_of(&name).is_some_and(|id| retired.contains(id));
+            if is_retired_note || Name::parse(&name).is_some() {
+                self.suspects.insert(name, None);
+            }
+        }
+        for name in self.groups.values().flat_map(super::GroupSnapshots::files) {
+            self.suspects.remove(&name.to_string());
+        }
+        self.clear()
+    }
+
+    /// Removes the suspects that are not needed. Manifests go first and durably, because a manifest
+    /// that reappeared without its image would look like device damage.
+    pub(super) fn clear(&mut self) -> Result<(), StorageError> {
+        let (mut manifests, mut others) = (Vec::new(), Vec::new());
+        for (file, group) in &self.suspects {
+            let name = Name::parse(file);
+            let state = group.and_then(|group| self.groups.get(&group));
+            if state.is_some_and(|state| state.files().any(|needed| Some(needed) == name)) {
+                continue;
+            }
+            let path = self.dir.join(file);
+            if self.fs.exists(&path).map_err(failed("cannot access", &path))? {
+                let is_manifest = matches!(name, Some(Name::Manifest { .. }));
+                if is_manifest { &mut manifests } else { &mut others }.push(path);
+            }
+        }
+        let remove = |path: &Path| self.fs.remove(path).map_err(failed("cannot remove", path));
+        manifests.iter().try_for_each(|path| remove(path))?;
+        if !manifests.is_empty() {
+            self.fs.sync_dir(&self.dir).map_err(failed("cannot sync", &self.dir))?;
+        }
+        others.iter().try_for_each(|path| remove(path))?;
+        self.suspects.clear();
+        Ok(())
+    }
+}

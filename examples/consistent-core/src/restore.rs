@@ -44,7 +44,7 @@ pub(crate) struct Target {
     /// The member's directory
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The member's peer URL, as it will be given to `run`
+    /// The member's peer URL. `run` replaces it with its own while there is no other member
     #[arg(long, value_name = "URL", default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: Url,
     /// Raises the revision by N and drops the history, so that no revision is used twice
@@ -163,8 +163,8 @@ impl Target {
         let (keys, leases, revision) = (store.size().0, store.leases_len(), store.revision().0);
         say(format_args!(
             "{dir} holds {keys} keys and {leases} leases at revision {revision}, as the only member \
-             of cluster {cluster}.\nStart it with the peer URL {url}. Do not repeat this on other \
-             members: start them with empty directories, and they join."
+             of cluster {cluster}.\nStart it with `consistent-core run`. Do not repeat this on \
+             other members: start them with empty directories, and they join."
         ));
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use paxos::service::{self, Service};
 use paxos::settings::Codec;
-use paxos::{Health, Settings, SettingsError};
+use paxos::{Change, Health, Settings, SettingsError};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -132,6 +132,9 @@ impl Opened {
             }
             None => service.ready().await.map_err(|error| error.to_string())?,
         }
+        if let Some(address) = &deployment.settings.advertise {
+            adopt_address(service, address).await?;
+        }
         let (cluster, membership) =
             service.cluster().zip(service.membership()).expect("the node is a member");
         let Some(own) = membership.members().find(|own| Some(own.id) == service.id()) else {
@@ -142,6 +145,30 @@ impl Opened {
         let node = NodeHandle::Service(service.clone());
         Ok(Member::new(node, self.views.clone(), roster, flags.options.clone()))
     }
+}
+
+/// Moves a cluster's only member to the address in its flags, which may differ from the one given to
+/// `restore`. Others could not join it otherwise. In a larger cluster, only reports the difference.
+async fn adopt_address(service: &Service<Machine>, address: &str) -> Result<(), String> {
+    let membership = service.membership().expect("the node is a member");
+    let own = membership.members().find(|own| Some(own.id) == service.id());
+    let Some(own) = own.filter(|own| own.addresses != [address]) else { return Ok(()) };
+    let known = own.addresses.join(",");
+    if membership.members().count() > 1 {
+        tracing::warn!(
+            "the cluster knows this member as {known}, not {address}: to move it, remove it and \
+             start it with an empty directory"
+        );
+        return Ok(());
+    }
+    let moved = paxos::Member { addresses: vec![address.to_owned()], ..own.clone() };
+    let changed = service.reconfigure(Change::Addresses(moved)).await;
+    let changed = changed.map_err(|why| format!("cannot move from {known} to {address}: {why}"))?;
+    while service.membership().is_some_and(|known| known.epoch() < changed.epoch) {
+        sleep(POLL_PAUSE).await;
+    }
+    tracing::info!("moved this member from {known} to {address}");
+    Ok(())
 }
 
 fn banner(name: &str, roster: &Roster, deployment: &Deployment) {

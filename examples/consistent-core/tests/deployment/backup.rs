@@ -42,9 +42,9 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
     cluster.members[0] = None;
     let (log, export) = (cluster.dir().join("m0/replica/data"), cluster.dir().join("exported"));
     assert!(cluster.restore("saved").unwrap_err().contains("holds a member"));
-    // A restart and a clean read make sure that the log records every write as committed.
     cluster.start(0, 1, "new");
     assert_eq!(contents(&cluster, 0), (revision, keys.clone()));
+    // The log records that a write is committed only with a later one.
     cluster.ctl(0, "lease grant 3600").unwrap();
     cluster.members[0] = None;
     paxos::backup::export_stopped(log, export).unwrap();

@@ -110,7 +110,8 @@ impl Cluster {
 
     /// Restores a backup into the directory of member 0.
     pub(crate) fn restore(&self, arguments: &str) -> Result<String, String> {
-        let peer = self.peer_url(0);
+        // Not the peer URL that the member is started with. It must adopt that one.
+        let peer = self.peer_url(7);
         self.core(&format!(
             "restore {arguments} --data-dir=m0 --initial-advertise-peer-urls={peer}"
         ))

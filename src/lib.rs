@@ -218,7 +218,10 @@ pub use crate::remote::server::options::ServeOptions;
 pub use crate::remote::server::{Serving, ServingStatus};
 pub use crate::request::{Applied, Consistency, Delivery, SessionRequest};
 #[cfg(feature = "service")]
-pub use crate::service::{AppClient, AppNode, Health, Service, ServiceError, connect, open};
+pub use crate::service::{
+    AppClient, AppGroup, AppNode, GroupError, Health, HostService, Kinds, Placement, Service,
+    ServiceError, connect, open, open_host,
+};
 #[cfg(feature = "service")]
 pub use crate::settings::{Credentials, Secret, Settings, SettingsError};
 pub use crate::snapshot::status::{Receiving, Sending, SnapshotInfo, SnapshotStatus};

@@ -3,6 +3,7 @@
 //! Counting costs a few relaxed atomic additions per batch, not per command.
 
 mod histogram;
+mod protocol;
 
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +17,9 @@ use crate::metrics::histogram::{BYTE_BOUNDS, COUNT_BOUNDS, NANOSECOND_BOUNDS};
 
 pub use crate::metrics::histogram::Distribution;
 pub(crate) use crate::metrics::histogram::Histogram;
+#[cfg(all(unix, feature = "ctl"))]
+pub(crate) use crate::metrics::protocol::Counted;
+pub(crate) use crate::metrics::protocol::protocol_counters;
 
 /// The HTTP `Content-Type` for the text of `Node::prometheus` (feature `ctl`).
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -74,6 +78,17 @@ macro_rules! meters {
                     $($gauge: Cell::default(),)*
                     $($histogram: Arc::clone(&self.$histogram),)*
                 }
+            }
+
+            /// Returns the counters' values, in the order of [`Metrics::counters`].
+            pub(crate) fn counts(&self) -> impl Iterator<Item = u64> + use<> {
+                [$(self.$cell.get(),)*].into_iter()
+            }
+
+            /// Returns the gauges' values, in the order of [`Metrics::gauges`].
+            #[cfg(all(unix, feature = "ctl"))]
+            pub(crate) fn levels(&self) -> impl Iterator<Item = u64> + use<> {
+                [$(self.$gauge.get(),)*].into_iter()
             }
 
             pub(crate) fn snapshot(&self, core: Counters, transport: TransportCounters) -> Metrics {

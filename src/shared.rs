@@ -13,7 +13,7 @@ use paxos_core::config::Config;
 use paxos_core::ids::{Epoch, ReplicaId, Slot};
 use paxos_core::membership::{Change, Membership};
 use paxos_core::value::Level;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use crate::clock::Clock;
 use crate::error::{ClientError, ReconfigureError, StopReason, TransferError};
@@ -70,6 +70,8 @@ pub(crate) struct Shared {
     controls: Mutex<Vec<Control>>,
     pub(crate) events: watch::Sender<NodeEventState>,
     pub(crate) leadership: watch::Sender<Leadership>,
+    /// Notifies one task when the leader or the published memberships have changed.
+    pub(crate) roles_changed: Notify,
     pub(crate) stopped: watch::Sender<Option<StopReason>>,
     /// Each receiver is an [`EndGuard`].
     guards: watch::Sender<()>,
@@ -110,6 +112,7 @@ impl Shared {
             controls: Mutex::new(Vec::new()),
             events: watch::Sender::new(events),
             leadership: watch::Sender::new(Leadership::Unknown),
+            roles_changed: Notify::new(),
             stopped: watch::Sender::new(None),
             guards: watch::Sender::new(()),
         })

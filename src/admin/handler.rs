@@ -4,14 +4,16 @@ use core::convert::identity;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::ids::{GroupId, ReplicaId, Slot, Time};
 use paxos_core::membership::Change;
 use paxos_core::value::Level;
 use tokio::sync::watch;
 
 use crate::admin::change::ChangeRequest;
+use crate::admin::groups::{DrainReport, GroupsReport, MoveReport};
 use crate::admin::prometheus;
 use crate::admin::report::{
     ChangeReport, ExportReport, LeadershipReport, MembersReport, RaiseReport, SnapshotReport,
@@ -23,8 +25,10 @@ use crate::error::{
     ClientError, MakeSnapshotError, RaiseError, ReconfigureError, Rejection, TransferError,
     TrimLogError,
 };
-use crate::node::Place;
+use crate::host::Host;
+use crate::machine::StateMachine;
 use crate::node::control::{self, reconfigure, transfer};
+use crate::node::{Node, Place};
 use crate::shared::Shared;
 use crate::status::{Changed, Leadership};
 
@@ -36,6 +40,29 @@ type Raise = Box<dyn Fn(u32) -> BoxFuture<'static, Result<Level, RaiseError>> + 
 pub(crate) trait Forward: Send + Sync {
     fn reconfigure(&self, change: Change) -> BoxFuture<'_, Result<Changed, String>>;
     fn transfer(&self, to: Option<ReplicaId>) -> BoxFuture<'_, Result<Ballot, String>>;
+    /// Returns the other groups, if the node is group 0 of a host.
+    fn groups(&self) -> Option<Arc<dyn GroupAdmin>>;
+}
+
+/// The groups of a host.
+pub(crate) trait GroupAdmin: Send + Sync {
+    fn host(&self) -> &Host;
+    fn report(&self) -> GroupsReport;
+    fn metrics(&self) -> String;
+    fn handler(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<Handler, Fault>>;
+    /// Takes the first host out of a group's voters, adds the second, or both.
+    fn move_replica(
+        self: Arc<Self>,
+        group: GroupId,
+        hosts: (Option<ReplicaId>, Option<ReplicaId>),
+    ) -> BoxFuture<'static, Result<MoveReport, Fault>>;
+}
+
+/// The outcome of [`Handler::route`].
+pub(crate) enum Routed {
+    Answered(Answer),
+    /// The request is for this node, or for the node of that other handler.
+    Node(Request, Option<Handler>),
 }
 
 /// The request handler for one node.
@@ -47,13 +74,61 @@ pub(crate) struct Handler {
 }
 
 impl Handler {
-    pub(crate) fn new(
-        place: Place,
-        shared: Arc<Shared>,
-        raise: Raise,
-        forward: Option<Box<dyn Forward>>,
-    ) -> Self {
-        Self { place, shared, raise, forward }
+    pub(crate) fn new<M: StateMachine>(node: &Node<M>, forward: Option<Box<dyn Forward>>) -> Self {
+        let client = node.client();
+        let raise = move |level| {
+            let client = client.clone();
+            async move { client.raise(level).await }.boxed()
+        };
+        Self { place: node.place, shared: node.shared(), raise: Box::new(raise), forward }
+    }
+
+    fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {
+        self.forward.as_ref()?.groups()
+    }
+
+    /// Finds the node that a request is for, or answers it if it is for a whole host.
+    pub(crate) async fn route(&self, request: Request) -> Routed {
+        Routed::Answered(match (request, self.groups()) {
+            (Request::InGroup { group, request }, _) if group == self.place.group => {
+                return Routed::Node(*request, None);
+            }
+            (Request::InGroup { group, request }, Some(groups)) => {
+                if let Request::Change(change) = *request {
+                    change_group(groups, group, change).await
+                } else {
+                    match groups.handler(group).await {
+                        Ok(handler) => return Routed::Node(*request, Some(handler)),
+                        Err(fault) => Answer::Error(fault),
+                    }
+                }
+            }
+            (Request::InGroup { group, .. }, None) => {
+                let reason = format!("this node runs {}, not {group}", self.place.group);
+                Answer::Error(Fault { code: FaultCode::NoReplica, reason })
+            }
+            (Request::Groups, Some(groups)) => Answer::Groups(groups.report()),
+            (Request::Metrics, Some(groups)) => Answer::Metrics(groups.metrics()),
+            (Request::Drain, Some(groups)) => self.drain(groups.host(), true).await,
+            (Request::Undrain, Some(groups)) => self.drain(groups.host(), false).await,
+            (Request::Export { .. }, Some(_)) => error_answer(
+                false,
+                &"a backup holds one group, and this is a host of many: name one with --group",
+            ),
+            (request, _) => return Routed::Node(request, None),
+        })
+    }
+
+    async fn drain(&self, host: &Host, draining: bool) -> Answer {
+        let started = self.now();
+        let still_leads = if draining {
+            host.drain().await
+        } else {
+            host.undrain();
+            Vec::new()
+        };
+        let took = self.now().since(started);
+        Answer::Drained(DrainReport { replica: host.id(), draining, still_leads, took })
     }
 
     pub(crate) fn replica(&self) -> ReplicaId {
@@ -93,7 +168,7 @@ impl Handler {
                 let report = MembersReport::of(self.place, &status, &membership, &memberships);
                 Answer::Members(Box::new(report))
             }
-            Request::Metrics => Answer::Metrics(self.metrics()),
+            Request::Metrics => Answer::Metrics(prometheus::text(self.place, &self.shared)),
             Request::Watch => self.report(*self.shared.leadership.borrow()),
             Request::Transfer { to } => self.transfer(to).await,
             Request::Snapshot => self.snapshot().await,
@@ -101,11 +176,21 @@ impl Handler {
             Request::Export { file } => self.export(&file).await,
             Request::Change(change) => self.change(change).await,
             Request::Raise { level } => self.raise(level).await,
+            Request::Groups | Request::Drain | Request::Undrain | Request::InGroup { .. } => {
+                let verb = request.verb();
+                error_answer(
+                    false,
+                    &format!(
+                        "{verb} applies to a whole host of `paxos::open_host`, not to one node or group"
+                    ),
+                )
+            }
         }
     }
 
+    /// Renders the metrics of the host, or else of the node.
     pub(crate) fn metrics(&self) -> String {
-        prometheus::text(self.place, &self.shared)
+        self.groups().map_or_else(|| prometheus::text(self.place, &self.shared), |of| of.metrics())
     }
 
     fn status(&self) -> StatusReport {
@@ -195,6 +280,34 @@ impl Handler {
             }
         }
     }
+}
+
+/// Changes the voters of one of a host's groups, through the catalog.
+async fn change_group(
+    groups: Arc<dyn GroupAdmin>,
+    group: GroupId,
+    change: ChangeRequest,
+) -> Answer {
+    let Some(hosts) = moved_hosts(change) else {
+        let rule = "only add, remove and replace apply to it, without addresses or keys";
+        return error_answer(false, &format!("the hosts manage the members of {group}: {rule}"));
+    };
+    groups.move_replica(group, hosts).await.map_or_else(Answer::Error, Answer::Moving)
+}
+
+/// Returns the host that a change takes out of a group and the one that it adds, if that is all.
+fn moved_hosts(change: ChangeRequest) -> Option<(Option<ReplicaId>, Option<ReplicaId>)> {
+    let (from, to, addresses, keys) = match change {
+        ChangeRequest::Remove { id } => return Some((Some(id), None)),
+        ChangeRequest::Add { id, addresses, keys } => (None, id, addresses, keys),
+        ChangeRequest::Replace { old, id, addresses, keys } => (Some(old), id, addresses, keys),
+        ChangeRequest::Observe { .. }
+        | ChangeRequest::Promote { .. }
+        | ChangeRequest::Move { .. }
+        | ChangeRequest::Quorums { .. }
+        | ChangeRequest::Set { .. } => return None,
+    };
+    (addresses.is_empty() && keys.is_empty()).then_some((from, Some(to)))
 }
 
 /// Builds the answer for a failed request.

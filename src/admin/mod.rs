@@ -15,6 +15,7 @@
 
 mod change;
 mod connection;
+mod groups;
 mod handler;
 mod options;
 mod plain;
@@ -27,8 +28,9 @@ mod wire;
 
 pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
+pub use groups::{DrainReport, GroupReport, GroupsReport, MoveReport};
 #[cfg(feature = "service")]
-pub(crate) use handler::Forward;
+pub(crate) use handler::{Forward, GroupAdmin, Handler};
 pub use options::{AdminError, AdminOptions};
 pub use report::{
     ChangeReport, ClockReport, ConflictReport, DisagreementReport, ExportReport, FlowReport,

@@ -1,4 +1,4 @@
-//! Renders a node's metrics in the Prometheus text format, version 0.0.4.
+//! Renders a node's or a host's metrics in the Prometheus text format, version 0.0.4.
 //!
 //! # Invariants
 //!
@@ -8,16 +8,20 @@
 
 use core::fmt::{Display, Write as _};
 use core::time::Duration;
+use std::sync::Arc;
 
+use paxos_core::ids::Time;
 use paxos_core::message::Connectivity;
 use paxos_core::output::{Counters, Role};
 use paxos_core::port::{DiskSpace, TransportCounters};
 
 use crate::admin::report::StatusReport;
+use crate::host::Host;
 use crate::machine::StateMachine;
-use crate::metrics::{Distribution, Histogram, Meters, Metrics};
+use crate::metrics::{Counted, Distribution, Histogram, Meters, Metrics, protocol_counters};
 use crate::node::{Node, Place};
 use crate::shared::Shared;
+use crate::status::Leadership;
 
 const NANOS: u64 = 1_000_000_000;
 
@@ -29,6 +33,70 @@ impl<M: StateMachine> Node<M> {
     pub fn prometheus(&self) -> String {
         text(self.place, &self.shared())
     }
+}
+
+impl Host {
+    /// Renders the host's metrics in the Prometheus text format. Counters and histograms have the
+    /// same names as a node's, and cover all groups, including those that were retired since the host
+    /// started. No sample names a group, so the size does not depend on their number.
+    pub fn prometheus(&self) -> String {
+        let mut page = Page { text: String::new(), replica: self.id().number() };
+        let (groups, mut counts) = self.groups_and_retired_counts();
+        host_gauges(&mut page, self, &groups);
+        let meters = &self.resources().meters;
+        let metrics = meters.snapshot(Counters::default(), self.transport_counters());
+        let (counters, mut gauges) = (metrics.counters(), metrics.gauges());
+        counts.add(meters.counts().chain(protocol_counters(&metrics.core).map(|(.., none)| none)));
+        for group in &groups {
+            counts.add_group(group);
+            for ((name, total, _), value) in gauges.iter_mut().zip(group.meters.levels()) {
+                // The offsets of clocks do not add up.
+                *total =
+                    if name.ends_with("_seconds") { value.max(*total) } else { *total + value };
+            }
+        }
+        let names = counters.into_iter().map(|(name, _, help)| (name, help.trim()));
+        let names =
+            names.chain(protocol_counters(&metrics.core).map(|(name, help, _)| (name, help)));
+        for ((name, help), value) in names.zip(counts.0) {
+            page.counter(name, help, value);
+        }
+        for (name, value, help) in gauges {
+            page.gauge(name, help.trim(), value);
+        }
+        for (name, help, value) in transport(&metrics.transport) {
+            page.counter(&format!("transport_{name}"), help, value);
+        }
+        distributions(&mut page, &metrics, meters);
+        page.text
+    }
+}
+
+fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
+    page.describe("host_info", "gauge", "Always 1. The labels identify the host.");
+    let labels =
+        format!("cluster=\"{}\",release=\"{}\"", host.cluster(), env!("CARGO_PKG_VERSION"));
+    page.value("host_info", &labels, 1);
+    let uptime = host.resources().clock.now().since(Time::ZERO).as_nanos();
+    let uptime = seconds(u64::try_from(uptime).unwrap_or(u64::MAX));
+    page.gauge("uptime_seconds", "Time since the host started.", uptime);
+    page.gauge("draining", "1 while the host avoids leading.", u8::from(host.is_draining()));
+    let running: Vec<_> = groups.iter().filter(|group| group.stopped.borrow().is_none()).collect();
+    page.gauge("groups_running", "Groups that run on this host.", running.len());
+    page.gauge(
+        "groups_stopped",
+        "Groups that have stopped on this host.",
+        groups.len() - running.len(),
+    );
+    let count = |holds: fn(&Shared) -> bool| running.iter().filter(|group| holds(group)).count();
+    let quiescent = count(|group| group.published(|published| published.is_quiescent));
+    page.gauge("groups_quiescent", "Running groups that are idle.", quiescent);
+    let led = count(|group| matches!(*group.leadership.borrow(), Leadership::Leads(_)));
+    page.gauge("groups_led", "Groups that this host leads.", led);
+    let leaderless = count(|group| *group.leadership.borrow() == Leadership::Unknown);
+    page.gauge("groups_leaderless", "Running groups that know no leader.", leaderless);
+    let is_full = count(|group| group.published(|published| published.room == DiskSpace::Full)) > 0;
+    page.gauge("storage_full", "1 while the log has no space for commands.", u8::from(is_full));
 }
 
 /// Renders all metrics of one node.
@@ -46,7 +114,7 @@ pub(crate) fn text(place: Place, shared: &Shared) -> String {
     for (name, value, help) in metrics.gauges() {
         page.gauge(name, help.trim(), value);
     }
-    for (name, help, value) in core(&metrics.core) {
+    for (name, help, value) in protocol_counters(&metrics.core) {
         page.counter(name, help, value);
     }
     for (name, help, value) in transport(&metrics.transport) {
@@ -167,48 +235,6 @@ fn flows(page: &mut Page, status: &StatusReport) {
     }
 }
 
-type Counted = (&'static str, &'static str, u64);
-
-#[rustfmt::skip]
-fn core(counters: &Counters) -> [Counted; 33] {
-    let c = counters;
-    [
-        ("campaigns", "Campaigns started.", c.campaigns),
-        ("elections_won", "Campaigns won.", c.elections_won),
-        ("step_downs", "Times this replica stepped down as leader.", c.step_downs),
-        ("transfers_begun", "Leadership transfers started by this leader.", c.transfers_begun),
-        ("transfers_done", "Leadership transfers in which this leader promised to the target.", c.transfers_done),
-        ("transfers_given_up", "Leadership transfers that timed out.", c.transfers_given_up),
-        ("transfers_ignored", "Transfer messages that did not start a campaign.", c.transfers_ignored),
-        ("transfers_taken", "Campaigns started by a leadership transfer.", c.transfers_taken),
-        ("values_adopted", "Slots in which a new leader adopted a previously accepted value.", c.values_adopted),
-        ("gaps_filled", "Slots that a new leader filled with no-ops.", c.gaps_filled),
-        ("memberships", "Committed memberships that take effect.", c.memberships),
-        ("changes", "Membership changes proposed by this leader.", c.changes),
-        ("promotions", "Membership changes that promote a caught-up observer to voter.", c.promotions),
-        ("slots_filled", "Slots filled with no-ops so that a new membership takes effect sooner.", c.slots_filled),
-        ("retransmissions", "Accept messages retransmitted.", c.retransmissions),
-        ("proposals_held_back", "Proposals to a peer delayed by flow control.", c.proposals_held_back),
-        ("values_fetched", "Values learned by Fetch.", c.values_fetched),
-        ("values_chosen", "Values that this replica, as leader, saw chosen.", c.values_chosen),
-        ("reads_asked", "Reads requested from this replica as leader.", c.reads_asked),
-        ("read_rounds", "Rounds of Confirm, for reads or to renew a lease.", c.read_rounds),
-        ("lease_reads", "Reads served under a lease.", c.lease_reads),
-        ("quorum_reads_asked", "Quorum reads requested from this replica.", c.quorum_reads_asked),
-        ("quorum_reads_lost", "Quorum reads that got no read index in time.", c.quorum_reads_lost),
-        ("surveys", "Rounds of Survey, for quorum reads.", c.surveys),
-        ("snapshots_wanted", "Snapshots requested from a peer because the needed slots were trimmed.", c.snapshots_wanted),
-        ("snapshots_installed", "Snapshots installed in place of a log prefix.", c.snapshots_installed),
-        ("prepares_withheld", "Prepares left unanswered until a lease grant expires.", c.prepares_withheld),
-        ("dropped_foreign", "Messages dropped for a wrong cluster, group or sender.", c.dropped_foreign),
-        ("dropped_disagreeing", "Messages dropped because the sender disagrees about the membership.", c.dropped_disagreeing),
-        ("dropped_stale_life", "Messages dropped because of the sender's incarnation.", c.dropped_stale_life),
-        ("dropped_stale", "Messages dropped for an outdated ballot, and duplicate votes.", c.dropped_stale),
-        ("dropped_absurd", "Invalid messages, which a correct peer never sends.", c.dropped_absurd),
-        ("dropped_beyond_window", "Accept messages dropped for a slot beyond the window.", c.dropped_beyond_window),
-    ]
-}
-
 fn transport(counters: &TransportCounters) -> [Counted; 11] {
     let c = counters;
     [
@@ -324,7 +350,8 @@ mod tests {
 
     #[test]
     fn every_counter_of_the_core_and_the_transport_is_shown() {
-        let shown: BTreeSet<_> = core(&Counters::default()).map(|(name, ..)| name).into();
+        let shown: BTreeSet<_> =
+            protocol_counters(&Counters::default()).map(|(name, ..)| name).into();
         let all = format!("{:?}", Counters::default());
         assert_eq!(shown, fields(&all).into_iter().collect());
         let shown: Vec<_> = transport(&TransportCounters::default()).map(|(name, ..)| name).into();
@@ -345,7 +372,7 @@ mod tests {
             .concat()
             .into_iter()
             .map(|(name, _, help)| (name, help.trim()));
-        let core = core(&metrics.core).map(|(name, help, _)| (name, help));
+        let core = protocol_counters(&metrics.core).map(|(name, help, _)| (name, help));
         let transport = transport(&metrics.transport).map(|(name, help, _)| (name, help));
         for (name, help) in cells.chain(core).chain(transport) {
             let words: Vec<_> = help.split([' ', ',', '.', ':']).map(str::to_lowercase).collect();
@@ -358,7 +385,7 @@ mod tests {
     fn each_metric_reports_its_own_counter() {
         let mut counters = Counters::default();
         (counters.campaigns, counters.dropped_beyond_window) = (3, 5);
-        let shown = core(&counters);
+        let shown = protocol_counters(&counters);
         assert_eq!((shown[0].2, shown[32].2), (3, 5));
         assert_eq!(shown.iter().map(|(.., value)| value).sum::<u64>(), 8);
         let meters = Meters::new();

@@ -10,14 +10,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use futures::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::admin::connection::{AdminConn, Input, Page};
-use crate::admin::handler::{Forward, Handler};
+use crate::admin::handler::{Forward, Handler, Routed};
 use crate::admin::options::{AdminError, AdminOptions};
 use crate::admin::socket::Socket;
 use crate::admin::wire::{Answer, Fault, FaultCode, Request};
@@ -85,12 +84,7 @@ impl<M: StateMachine> Node<M> {
     ) -> Result<AdminServing, AdminError> {
         options.check()?;
         let (socket, listener) = Socket::bind(&options.socket).await?;
-        let client = self.client();
-        let raise = move |level| {
-            let client = client.clone();
-            async move { client.raise(level).await }.boxed()
-        };
-        let handler = Arc::new(Handler::new(self.place, self.shared(), Box::new(raise), forward));
+        let handler = Arc::new(Handler::new(self, forward));
         let task = tokio::spawn(accept_connections(listener, handler, options)).abort_handle();
         Ok(AdminServing { task, socket })
     }
@@ -169,8 +163,16 @@ impl Connection {
                     self.write(http(page, handler).as_bytes()).await?;
                     return self.end().await;
                 }
-                Some(Input::Request(Request::Watch)) => return self.watch(handler).await,
-                Some(Input::Request(request)) => self.send(&handler.answer(request).await).await?,
+                Some(Input::Request(request)) => match handler.route(request).await {
+                    Routed::Answered(answer) => self.send(&answer).await?,
+                    Routed::Node(request, other) => {
+                        let handler = other.as_ref().unwrap_or(handler);
+                        if request == Request::Watch {
+                            return self.watch(handler).await;
+                        }
+                        self.send(&handler.answer(request).await).await?;
+                    }
+                },
                 Some(Input::Fault(fault)) => {
                     let is_last = conn.is_closed() || fault.code == FaultCode::Idle;
                     self.send(&Answer::Error(fault)).await?;

@@ -6,12 +6,13 @@
 //!   effect.
 //! - A line's only newline is its last byte.
 
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::admin::change::ChangeRequest;
+use crate::admin::groups::{DrainReport, GroupsReport, MoveReport};
 use crate::admin::plain;
 use crate::admin::report::{
     ChangeReport, ExportReport, LeadershipReport, MembersReport, RaiseReport, SnapshotReport,
@@ -57,12 +58,26 @@ pub enum Request {
         /// The state machine level to enable.
         level: u32,
     },
+    /// Reports a host's replicas.
+    Groups,
+    /// Transfers the leadership of all groups away from a host, and keeps it away.
+    Drain,
+    /// Ends a drain.
+    Undrain,
+    /// Applies a request to one group. A node that does not run this group refuses it. Without
+    /// this, a host applies requests to group 0, whose members are the hosts.
+    InGroup {
+        /// The group.
+        group: GroupId,
+        /// The request.
+        request: Box<Self>,
+    },
 }
 
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 10] = [
+const VERBS: [(&str, ParseArguments); 13] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("metrics", |rest| no_arguments(rest, Request::Metrics)),
@@ -85,6 +100,9 @@ const VERBS: [(&str, ParseArguments); 10] = [
         let RaiseArguments { level } = arguments(rest)?;
         Ok(Request::Raise { level })
     }),
+    ("groups", |rest| no_arguments(rest, Request::Groups)),
+    ("drain", |rest| no_arguments(rest, Request::Drain)),
+    ("undrain", |rest| no_arguments(rest, Request::Undrain)),
 ];
 
 #[derive(Deserialize)]
@@ -132,7 +150,16 @@ impl Request {
         let mut line = Map::new();
         line.insert("v".to_owned(), VERSION.into());
         line.insert("verb".to_owned(), self.verb().into());
+        self.add_arguments(&mut line);
+        format!("{}\n", Value::Object(line))
+    }
+
+    fn add_arguments(&self, line: &mut Map<String, Value>) {
         match self {
+            Self::InGroup { group, request } => {
+                line.insert("group".to_owned(), group.number().into());
+                request.add_arguments(line);
+            }
             Self::Transfer { to: Some(to) } => {
                 line.insert("to".to_owned(), to.number().into());
             }
@@ -156,9 +183,11 @@ impl Request {
             | Self::Members
             | Self::Metrics
             | Self::Watch
-            | Self::Snapshot => {}
+            | Self::Snapshot
+            | Self::Groups
+            | Self::Drain
+            | Self::Undrain => {}
         }
-        format!("{}\n", Value::Object(line))
     }
 
     /// Returns the request's `verb` field.
@@ -174,6 +203,10 @@ impl Request {
             Self::Export { .. } => "export",
             Self::Change(_) => "change",
             Self::Raise { .. } => "raise",
+            Self::Groups => "groups",
+            Self::Drain => "drain",
+            Self::Undrain => "undrain",
+            Self::InGroup { request, .. } => request.verb(),
         }
     }
 
@@ -213,7 +246,13 @@ impl Request {
             );
             return Err(Fault { code: FaultCode::UnknownVerb, reason });
         };
-        parse(Value::Object(fields)).map_err(|error| malformed(format!("{verb}: {error}")))
+        let invalid = |error| malformed(format!("{verb}: {error}"));
+        let group = fields.remove("group").map(arguments).transpose().map_err(invalid)?;
+        let request = parse(Value::Object(fields)).map_err(invalid)?;
+        Ok(match group.map(GroupId::new) {
+            Some(group) => Self::InGroup { group, request: Box::new(request) },
+            None => request,
+        })
     }
 }
 
@@ -242,6 +281,13 @@ pub enum Answer {
     Changed(ChangeReport),
     /// The answer to [`Request::Raise`], sent once the level is enabled.
     Raised(RaiseReport),
+    /// The answer to [`Request::Groups`].
+    Groups(GroupsReport),
+    /// The answer to [`Request::Drain`], sent once the leaders have moved, and to
+    /// [`Request::Undrain`].
+    Drained(DrainReport),
+    /// The answer to a [`Request::Change`] of one of a host's groups, sent once the catalog has it.
+    Moving(MoveReport),
     /// The request failed, or its outcome is unknown.
     Error(Fault),
 }
@@ -278,6 +324,8 @@ pub enum FaultCode {
     Failed,
     /// The node has stopped.
     Stopped,
+    /// The node runs no replica of the group that the request names.
+    NoReplica,
     /// A code that this release does not know.
     #[serde(other)]
     Other,
@@ -346,6 +394,13 @@ mod tests {
                 quorums: "weights:4=2,5=1,elect=3".parse().expect("it is a rule"),
             }),
             Request::Raise { level: 7 },
+            Request::Groups,
+            Request::Drain,
+            Request::Undrain,
+            Request::InGroup {
+                group: GroupId::new(u64::MAX),
+                request: Box::new(Request::Change(ChangeRequest::Remove { id: ReplicaId::new(4) })),
+            },
             Request::Status,
             Request::Members,
             Request::Metrics,
@@ -404,6 +459,7 @@ mod tests {
                 "unknown field `slot`",
             ),
             ("{\"v\":1,\"verb\":\"trim\",\"through\":-2}", FaultCode::Malformed, "trim: "),
+            ("{\"v\":1,\"verb\":\"trim\",\"group\":null}", FaultCode::Malformed, "expected u64"),
             ("{\"v\":1,\"verb\":\"export\"}", FaultCode::Malformed, "missing field `file`"),
             ("{\"v\":1,\"verb\":\"raise\"}", FaultCode::Malformed, "missing field `level`"),
             (

@@ -60,6 +60,11 @@ impl<A: App> Replicated<A> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the state, for reads that need no request.
+    pub(crate) fn shared_state(&self) -> Arc<RwLock<A>> {
+        Arc::clone(&self.state)
+    }
+
     /// Returns the handler of remote queries.
     pub(crate) fn queries(&self) -> QueryHandler<A> {
         self.queries.clone()

@@ -25,6 +25,7 @@ impl<W: Waiter> Driver<W> {
         let (status, clock) = (self.replica.status(), self.check_clocks());
         self.shared.unapplied.forget_through(status.trimmed);
         let (disagreeing, repairing) = (status.disagreeing.clone(), status.repairing);
+        let (memberships, mut is_reconfigured) = (self.replica.memberships(), false);
         let before = self.shared.published(|published| {
             (published.at, published.room, published.clock) = (now, self.room, clock);
             published.is_quiescent = self.is_quiescent();
@@ -37,7 +38,8 @@ impl<W: Waiter> Driver<W> {
             if published.membership != *self.replica.membership() {
                 published.membership.clone_from(self.replica.membership());
             }
-            published.memberships = self.replica.memberships();
+            is_reconfigured = published.memberships != memberships;
+            published.memberships = memberships;
             core::mem::replace(&mut published.status, status)
         });
         let replica = self.id;
@@ -58,8 +60,9 @@ impl<W: Waiter> Driver<W> {
             Some(ballot) => Leadership::Follows(ballot),
             None => Leadership::Unknown,
         };
-        self.shared
-            .leadership
-            .send_if_modified(|state| core::mem::replace(state, leadership) != leadership);
+        let replace = |state: &mut _| core::mem::replace(state, leadership) != leadership;
+        if self.shared.leadership.send_if_modified(replace) || is_reconfigured {
+            self.shared.roles_changed.notify_one();
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Starts one group's node on a host.
 
 use core::fmt;
+use core::time::Duration;
 use std::sync::Arc;
 
 use paxos_core::ids::{GroupId, Priority};
@@ -24,6 +25,7 @@ pub struct GroupBuilder<M: StateMachine> {
     group: GroupId,
     priority: Priority,
     options: NodeOptions,
+    commit_delay: Duration,
     codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
@@ -37,7 +39,14 @@ impl<M: StateMachine> GroupBuilder<M> {
     pub(super) fn new(host: Host, group: GroupId) -> Self {
         let Resources { config, node_options, .. } = host.resources();
         let (priority, options) = (config.priority, node_options.clone());
-        Self { host, group, priority, options, codec: Arc::new(Postcard) }
+        Self {
+            host,
+            group,
+            priority,
+            options,
+            commit_delay: Duration::ZERO,
+            codec: Arc::new(Postcard),
+        }
     }
 
     /// Replaces the host's default limits and timeouts for this group.
@@ -50,6 +59,12 @@ impl<M: StateMachine> GroupBuilder<M> {
     /// among hosts of the same priority, and treats those above 15 as 15.
     pub fn priority(mut self, priority: Priority) -> Self {
         self.priority = priority;
+        self
+    }
+
+    /// See [`crate::Builder::commit_delay`]. The default is zero.
+    pub fn commit_delay(mut self, limit: Duration) -> Self {
+        self.commit_delay = limit;
         self
     }
 
@@ -80,7 +95,7 @@ impl<M: StateMachine> GroupBuilder<M> {
     }
 
     async fn start_in_span(self, mut machine: M) -> Result<Node<M>, HostError> {
-        let Self { host, group, priority, options, codec } = self;
+        let Self { host, group, priority, options, commit_delay, codec } = self;
         let Resources { store, switch, clock, meters, config, .. } = host.resources();
         options.check(config)?;
         switch.admit(group).await.map_err(|_| HostError::Stopped)?;
@@ -107,6 +122,7 @@ impl<M: StateMachine> GroupBuilder<M> {
         config.priority = priority;
         let Parts { node, mut driver, mut applier, shared } =
             assemble(environment, machine, codec, config, options)?;
+        driver.set_commit_delay(commit_delay);
         driver.attach(link, host.resources().options.balance_leaders);
         applier.sweep_only_while_needed();
         host.register(node.place, Arc::clone(&shared));

@@ -17,6 +17,7 @@ use crate::clock::Clock;
 use crate::error::StopReason;
 use crate::host::isolate::SLOW_THREADS_MAX;
 use crate::host::store::Store;
+use crate::host::totals::Counts;
 use crate::host::{GroupBuilder, HostBuilder, HostError, HostOptions};
 use crate::machine::StateMachine;
 use crate::metrics::Meters;
@@ -46,6 +47,8 @@ struct Inner {
     resources: Resources,
     /// The groups that were started and are not retired, whether or not they still run.
     started: Mutex<BTreeMap<GroupId, (Place, Arc<Shared>)>>,
+    /// The counters of the retired groups. Locked before `started`.
+    retired: Mutex<Counts>,
     slow_threads: Arc<Semaphore>,
     stopped: watch::Receiver<Option<StopReason>>,
     /// Set, or dropped, to stop the host.
@@ -136,7 +139,14 @@ impl Host {
         let parts = (resources.switch.clone(), resources.store.clone());
         tokio::spawn(supervise(parts, stopping, announce));
         let slow_threads = Arc::new(Semaphore::new(SLOW_THREADS_MAX));
-        Self(Arc::new(Inner { resources, started: Mutex::default(), slow_threads, stopped, stop }))
+        Self(Arc::new(Inner {
+            resources,
+            started: Mutex::default(),
+            retired: Mutex::default(),
+            slow_threads,
+            stopped,
+            stop,
+        }))
     }
 
     pub(crate) fn resources(&self) -> &Resources {
@@ -154,6 +164,13 @@ impl Host {
     /// Returns the groups that were started and are not retired, in ascending order.
     pub(crate) fn started(&self) -> Vec<(Place, Arc<Shared>)> {
         self.0.started().values().cloned().collect()
+    }
+
+    /// Returns the started groups and the counters of the retired ones, as of one instant.
+    #[cfg(all(unix, feature = "ctl"))]
+    pub(crate) fn groups_and_retired_counts(&self) -> (Vec<Arc<Shared>>, Counts) {
+        let retired = self.0.retired.lock().unwrap_or_else(PoisonError::into_inner);
+        (self.0.started().values().map(|(_, shared)| Arc::clone(shared)).collect(), retired.clone())
     }
 
     /// Returns this host's replica id.
@@ -214,7 +231,10 @@ impl Host {
             close(&shared, Closing::AtOnce).await;
         }
         self.resources().store.retire(group).await?;
-        self.0.started().remove(&group);
+        let mut retired = self.0.retired.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, shared)) = self.0.started().remove(&group) {
+            retired.add_group(&shared);
+        }
         Ok(())
     }
 
@@ -294,6 +314,13 @@ impl Host {
         groups.for_each_concurrent(self.resources().options.waking_max, stop).await;
         self.0.stop.send_replace(true);
         self.stopped().await
+    }
+
+    /// Stops every group immediately, as dropping the last clone does.
+    #[cfg(feature = "service")]
+    pub(crate) fn abort(&self) {
+        self.0.started().values().for_each(|(_, shared)| shared.close(Closing::AtOnce));
+        self.0.stop.send_replace(true);
     }
 
     /// Resolves when the host has stopped and released its port and directory. It stops by itself

@@ -12,6 +12,7 @@ mod handle;
 mod isolate;
 mod options;
 mod store;
+mod totals;
 
 pub use self::builder::HostBuilder;
 pub use self::error::HostError;

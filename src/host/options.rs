@@ -37,15 +37,18 @@ impl Default for HostOptions {
 }
 
 impl HostOptions {
-    pub(crate) fn check(&self, config: &Config) -> Result<(), StartError> {
+    pub(crate) fn check_budgets(&self) -> Result<(), StartError> {
         let rules = [
             (self.memory_bytes > 0, "memory_bytes"),
             (self.log_bytes > 0, "log_bytes"),
             (self.waking_max > 0, "waking_max"),
         ];
-        if let Some((_, field)) = rules.into_iter().find(|(holds, _)| !holds) {
-            return Err(StartError::Options(field));
-        }
+        let broken = rules.into_iter().find(|(holds, _)| !holds);
+        broken.map_or(Ok(()), |(_, field)| Err(StartError::Options(field)))
+    }
+
+    pub(crate) fn check(&self, config: &Config) -> Result<(), StartError> {
+        self.check_budgets()?;
         if config.election_timeout < config.heartbeat_interval.saturating_mul(4) {
             let why =
                 "a host's election_timeout must be at least four times its heartbeat_interval";

@@ -71,6 +71,15 @@ async fn probe_all<M: StateMachine>(state: &State<M>, planner: &Planner) -> Roun
         if probe.is_err() && planner.advertised() == Some(&address) {
             probe = Ok(state.describe());
         }
+        let probe = probe.and_then(|node| match (node.is_host, state.is_host) {
+            (true, false) => {
+                Err("it is a host of many groups, but this is a single node".to_owned())
+            }
+            (false, true) => {
+                Err("it is a single node, but this is a host of many groups".to_owned())
+            }
+            (true, true) | (false, false) => Ok(node),
+        });
         (address, probe)
     };
     let round: Round = join_all(addresses.into_iter().map(probe)).await.into_iter().collect();

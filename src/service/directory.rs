@@ -44,6 +44,9 @@ pub(super) struct Record {
     pub(super) codec: Option<String>,
     pub(super) listen: Option<String>,
     pub(super) credentials: Option<SavedCredentials>,
+    /// Whether [`super::open_host`] created the directory.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub(super) is_host: bool,
 }
 
 /// Enough to authenticate again. Never the secret.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::error::{StartError, StopReason};
+use crate::host::HostError;
 use crate::settings::SettingsError;
 
 /// A node could not be opened or has stopped, or a remote client could not connect.
@@ -54,6 +55,9 @@ pub enum ServiceError {
     /// The replica could not be started from its directory.
     #[error("{0}")]
     Start(Arc<StartError>),
+    /// The host could not be started from its directory.
+    #[error("{0}")]
+    Host(Arc<HostError>),
     /// The node has stopped.
     #[error("{}{}", .0, rejoining(.0))]
     Stopped(StopReason),
@@ -105,6 +109,12 @@ impl From<QuicError> for ServiceError {
 impl From<StartError> for ServiceError {
     fn from(error: StartError) -> Self {
         Self::Start(Arc::new(error))
+    }
+}
+
+impl From<HostError> for ServiceError {
+    fn from(error: HostError) -> Self {
+        Self::Host(Arc::new(error))
     }
 }
 

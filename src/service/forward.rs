@@ -6,12 +6,12 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::ReplicaId;
+use paxos_core::ids::{Epoch, ReplicaId};
 use paxos_core::membership::{Change, Membership};
 use paxos_core::output::Halt;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::Forward;
+use crate::admin::{Forward, GroupAdmin};
 use crate::error::{ReconfigureError, StopReason, TransferError};
 use crate::machine::StateMachine;
 use crate::node::{Node, control};
@@ -123,7 +123,9 @@ pub(super) async fn execute<M: StateMachine>(
     let operation = async {
         match request {
             Request::Change(change) => {
-                node.reconfigure(change).await.map(Response::Changed).map_err(of_change)
+                let based_on = check_groups(state, node, &change).await?;
+                let changed = control::reconfigure_from(&node.shared(), change, based_on).await;
+                changed.map(Response::Changed).map_err(of_change)
             }
             Request::Transfer(to) => {
                 let own = node.watch().borrow().leader.filter(|_| to == Some(node.place.replica));
@@ -143,6 +145,29 @@ pub(super) async fn execute<M: StateMachine>(
     };
     let late = |_| OperationError::Unknown("timed out; it may still take effect".to_owned());
     timeout(state.operation_timeout, operation).await.map_err(late)?
+}
+
+/// On a host, refuses a change that would cost a group its quorum. Returns the epoch for which that
+/// was checked.
+async fn check_groups<M: StateMachine>(
+    state: &State<M>,
+    node: &Node<M>,
+    change: &Change,
+) -> Result<Option<Epoch>, OperationError> {
+    let Some(groups) = state.groups.get() else { return Ok(None) };
+    let hosts = node.membership();
+    // The driver refuses an invalid change.
+    if let Ok(next) = hosts.changed(change.clone()) {
+        groups.check_removal(&hosts, &next).await.map_err(|error| {
+            let kind = if error.is_retryable() {
+                OperationError::Unavailable
+            } else {
+                OperationError::Refused
+            };
+            kind(error.to_string())
+        })?;
+    }
+    Ok(Some(hosts.epoch()))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
@@ -180,5 +205,9 @@ impl<M: StateMachine> Forward for AdminForward<M> {
 
     fn transfer(&self, to: Option<ReplicaId>) -> BoxFuture<'_, Result<Ballot, String>> {
         transfer(&self.0, to).map(|done| done.map_err(|error| error.to_string())).boxed()
+    }
+
+    fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {
+        self.0.groups.get().map(|groups| Arc::clone(groups) as Arc<dyn GroupAdmin>)
     }
 }

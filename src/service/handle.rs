@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use crate::admin::GroupAdmin as _;
 use crate::error::{ClientError, Rejection, StopReason};
 use crate::machine::StateMachine;
 use crate::node::Node;
@@ -149,11 +150,12 @@ impl<M: StateMachine> Service<M> {
     /// Renders the node's metrics as Prometheus text, to be served as
     /// [`crate::metrics::CONTENT_TYPE`]. Until the node is a member there is only `paxos_ready`.
     pub fn prometheus(&self) -> String {
+        let of_host = self.state.groups.get().map(|groups| groups.metrics());
         format!(
             "# HELP paxos_ready Whether the node serves requests.\n\
              # TYPE paxos_ready gauge\npaxos_ready {}\n{}",
             u8::from(self.health().is_ready()),
-            self.node().map(Node::prometheus).unwrap_or_default()
+            of_host.or_else(|| self.node().map(Node::prometheus)).unwrap_or_default()
         )
     }
 

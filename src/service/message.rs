@@ -61,6 +61,9 @@ pub(super) struct Description {
     /// The key in its directory.
     pub(super) key: KeyPin,
     pub(super) codec: String,
+    /// Whether it is a host of many groups, rather than a single node.
+    #[serde(default)]
+    pub(super) is_host: bool,
     pub(super) standing: Standing,
 }
 

@@ -10,11 +10,14 @@
 //! | is empty | include a member of a cluster | joins under a new id, and replaces the member that had its address |
 //! | is empty | anything else | waits, and logs why |
 //!
+//! [`open_host`] does the same for a host of many groups.
+//!
 //! [`connect`] uses the same settings in a program that runs no replica. docs/deployment.md covers
 //! running a cluster, and docs/protocol.md §20 has the safety argument.
 
 mod admit;
 mod app_client;
+mod app_group;
 mod app_node;
 mod bootstrap;
 mod connector;
@@ -23,8 +26,10 @@ mod credentials;
 mod directory;
 mod error;
 mod forward;
+mod groups;
 mod handle;
 mod health;
+mod host_service;
 mod leading;
 mod message;
 mod plan;
@@ -35,10 +40,13 @@ mod server;
 mod state;
 
 pub use self::app_client::AppClient;
+pub use self::app_group::AppGroup;
 pub use self::app_node::AppNode;
 pub use self::error::{OperationError, ServiceError};
+pub use self::groups::{GroupError, Kinds, Placement};
 pub use self::handle::Service;
 pub use self::health::Health;
+pub use self::host_service::{HostService, open_host};
 pub use self::leading::{LeaderTask, Leading};
 pub use self::restore::restore;
 use crate::app::{App, Replicated};
@@ -105,7 +113,7 @@ pub async fn open_machine<M: StateMachine>(
     settings: Settings,
     machine: M,
 ) -> Result<Service<M>, ServiceError> {
-    let (state, runner) = runner::start(settings, machine).await?;
+    let (state, runner) = runner::start(settings, machine, None).await?;
     Ok(Service::new(state, runner))
 }
 

@@ -8,7 +8,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use futures::FutureExt as _;
-use paxos_core::ids::Epoch;
+use paxos_core::ids::{Epoch, GroupId};
 use paxos_core::port::Format;
 use paxos_storage::Wal;
 use paxos_transport_quic::{
@@ -22,11 +22,13 @@ use tokio::time::{Instant, sleep};
 use crate::admin::{AdminOptions, AdminServing};
 use crate::codec::{Cbor, Postcard};
 use crate::error::{StartError, StopReason, panic_message};
+use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::service::directory::{Directory, Record};
 use crate::service::error::ServiceError;
 use crate::service::forward::AdminForward;
+use crate::service::groups::Groups;
 use crate::service::plan::{Planner, canonical};
 use crate::service::state::{Phase, Running, State};
 use crate::service::{bootstrap, contact, credentials, server};
@@ -40,6 +42,9 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Time for the admin endpoint to report the change that removed this node.
 const LAST_ANSWER: Duration = Duration::from_millis(200);
+
+/// Takes over a host once its group 0 runs.
+pub(super) type StartGroups<M> = Box<dyn FnOnce(Host, &Node<M>) -> Groups + Send + Sync>;
 
 /// The contents of a directory, combined with the settings.
 struct Opened {
@@ -55,6 +60,8 @@ struct Runner<M: StateMachine> {
     state: Arc<State<M>>,
     settings: Settings,
     opened: Opened,
+    /// Present for a host, until it has started.
+    start_groups: Option<StartGroups<M>>,
     admin: Option<AdminServing>,
     tasks: JoinSet<()>,
     /// Declared last, so that the stop is announced after everything else is dropped.
@@ -72,20 +79,25 @@ impl<M: StateMachine> Drop for End<M> {
         if let Some(node) = self.state.node() {
             node.shared().close(Closing::AtOnce);
         }
+        if let Some(groups) = self.state.groups.get() {
+            groups.close();
+            groups.host.abort();
+        }
         self.state.endpoint.close();
         self.state.phase.send_replace(Phase::Stopped(self.error.clone()));
     }
 }
 
 /// Opens the directory and the port, starts the replica if there is one, and spawns the task that
-/// does the rest.
+/// does the rest. With `start_groups`, the replica is group 0 of a host.
 pub(super) async fn start<M: StateMachine>(
     settings: Settings,
     machine: M,
+    start_groups: Option<StartGroups<M>>,
 ) -> Result<(Arc<State<M>>, AbortHandle), ServiceError> {
     settings.check()?;
-    let given = settings.clone();
-    let (opened, credentials) = blocking(move || open_directory(&given)).await?;
+    let (given, is_host) = (settings.clone(), start_groups.is_some());
+    let (opened, credentials) = blocking(move || open_directory(&given, is_host)).await?;
     let (endpoint, listener) = bind(&settings, &opened, &credentials).await?;
     let state = Arc::new(new_state(&settings, &opened, endpoint));
     let mut tasks = JoinSet::new();
@@ -97,8 +109,15 @@ pub(super) async fn start<M: StateMachine>(
     }
     let error = ServiceError::Stopped(StopReason::RuntimeDropped);
     let end = End { state: Arc::clone(&state), error };
-    let mut runner =
-        Runner { state: Arc::clone(&state), settings, opened, admin: None, tasks, end };
+    let mut runner = Runner {
+        state: Arc::clone(&state),
+        settings,
+        opened,
+        start_groups,
+        admin: None,
+        tasks,
+        end,
+    };
     let mut machine = Some(machine);
     if let Some(machine) = machine.take_if(|_| runner.opened.format.is_some()) {
         let (directory, record) =
@@ -146,6 +165,7 @@ fn new_state<M: StateMachine>(
         process: RandomState::new().hash_one(0_u8),
         key: opened.key.pin(),
         codec: settings.codec.name(),
+        is_host: opened.record.is_host,
         founders: founders.into_iter().collect(),
         opened_at: Instant::now(),
         request_timeout: settings.node.request_timeout,
@@ -153,6 +173,7 @@ fn new_state<M: StateMachine>(
         remote: settings.remote.clone(),
         format: opened.format.clone().map_or_else(OnceLock::new, OnceLock::from),
         running: OnceLock::new(),
+        groups: OnceLock::new(),
         clients: OnceLock::new(),
         contacts: Mutex::default(),
         admitting: tokio::sync::Mutex::default(),
@@ -163,10 +184,23 @@ fn new_state<M: StateMachine>(
 }
 
 /// Locks and reads the directory, and checks the settings against it. Blocks on the disk.
-fn open_directory(settings: &Settings) -> Result<(Opened, ClusterCredentials), ServiceError> {
+fn open_directory(
+    settings: &Settings,
+    is_host: bool,
+) -> Result<(Opened, ClusterCredentials), ServiceError> {
     let path = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
     let directory = Directory::lock(path)?;
     let (stored, key, format) = if let Some(record) = directory.record()? {
+        if record.is_host != is_host {
+            let (owner, call) = if is_host {
+                ("a single node", "open")
+            } else {
+                ("a host of many groups", "open_host")
+            };
+            return Err(directory.failed(&format!(
+                "it belongs to {owner}; start it with `paxos::{call}`, or choose an empty directory"
+            )));
+        }
         let (key, format) = directory.replica()?;
         (record, key, Some(format))
     } else if settings.peers.is_empty() {
@@ -192,6 +226,7 @@ fn open_directory(settings: &Settings) -> Result<(Opened, ClusterCredentials), S
         codec: Some(configured.to_owned()),
         listen: Some(listen),
         credentials: Some(saved),
+        is_host,
     };
     Ok((Opened { directory: Arc::new(directory), key, format, record }, credentials))
 }
@@ -232,6 +267,15 @@ impl<M: StateMachine> Runner<M> {
             },
             ServiceError::Stopped,
         );
+        if let Some(groups) = self.state.groups.get() {
+            groups.close();
+            groups.host.abort();
+            // If the host has failed, group 0 knows only that it lost its transport or storage.
+            let reason = groups.host.stopped().await;
+            if !matches!(reason, StopReason::Shutdown) {
+                self.end.error = ServiceError::Stopped(reason);
+            }
+        }
         if let Some(node) = self.state.node() {
             node.begin_shutdown();
             node.stopped().await;
@@ -256,7 +300,13 @@ impl<M: StateMachine> Runner<M> {
         let running = state.started().await?;
         let catching_up = catch_up(&state, running).then(|()| core::future::pending());
         tokio::select! {
-            () = state.closing() => running.node.begin_shutdown(),
+            () = state.closing() => match state.groups.get() {
+                Some(groups) => {
+                    groups.close();
+                    return Ok(groups.host.shutdown().await);
+                }
+                None => running.node.begin_shutdown(),
+            },
             _ = running.node.stopped() => sleep(LAST_ANSWER).await,
             () = catching_up => {}
         }
@@ -281,9 +331,28 @@ impl<M: StateMachine> Runner<M> {
         let open = move || Ok(Wal::open(log, &stored, options).map_err(StartError::Storage)?);
         let storage = blocking(open).await?;
         let links = QuicOptions::new(format, self.opened.key.clone()).control(&self.state.endpoint);
+        let transport = QuicTransport::new(links)?;
+        let node = match self.start_groups.take() {
+            Some(start_groups) => {
+                self.start_host((storage, transport), machine, start_groups).await?
+            }
+            None => self.start_node((storage, transport), machine).await?,
+        };
+        self.admin = self.serve_admin(&node).await?;
+        let running = Running { client: node.client(), node };
+        assert!(self.state.running.set(running).is_ok(), "the replica is started once");
+        self.state.phase.send_replace(Phase::CatchingUp);
+        Ok(())
+    }
+
+    async fn start_node(
+        &self,
+        (storage, transport): (Wal, QuicTransport),
+        machine: M,
+    ) -> Result<Node<M>, StartError> {
         let builder = Node::builder()
             .storage(storage)
-            .transport(QuicTransport::new(links)?)
+            .transport(transport)
             .config(self.settings.config.clone())
             .options(self.settings.node.clone())
             .commit_delay(self.settings.commit_delay);
@@ -291,12 +360,27 @@ impl<M: StateMachine> Runner<M> {
             Codec::Cbor => builder.codec(Cbor),
             Codec::Postcard => builder.codec(Postcard),
         };
-        let node = builder.start(machine).await?;
-        self.admin = self.serve_admin(&node).await?;
-        let running = Running { client: node.client(), node };
-        assert!(self.state.running.set(running).is_ok(), "the replica is started once");
-        self.state.phase.send_replace(Phase::CatchingUp);
-        Ok(())
+        builder.start(machine).await
+    }
+
+    /// Opens a host, and starts its group 0 and the task that starts the others.
+    async fn start_host(
+        &mut self,
+        (storage, transport): (Wal, QuicTransport),
+        catalog: M,
+        start_groups: StartGroups<M>,
+    ) -> Result<Node<M>, ServiceError> {
+        let builder = Host::builder()
+            .storage(storage)
+            .transport(transport)
+            .config(self.settings.config.clone())
+            .node_options(self.settings.node.clone())
+            .options(self.settings.host.clone());
+        let host = builder.open().await?;
+        let node = host.group(GroupId::default()).codec(Cbor).start(catalog).await?;
+        let groups = self.state.groups.get_or_init(|| Arc::new(start_groups(host, &node)));
+        self.tasks.spawn(Arc::clone(groups).run());
+        Ok(node)
     }
 
     /// Opens the admin socket. Only one that the settings name is required.
@@ -319,7 +403,7 @@ impl<M: StateMachine> Runner<M> {
 }
 
 /// Marks the service as serving once its replica has its final role and has applied everything
-/// that was committed before.
+/// that was committed before, and a host has started its other replicas.
 async fn catch_up<M: StateMachine>(state: &State<M>, Running { node, client }: &Running<M>) {
     let own = node.place.replica;
     let is_settled = || match &node.memberships()[..] {
@@ -327,6 +411,11 @@ async fn catch_up<M: StateMachine>(state: &State<M>, Running { node, client }: &
         _ => false,
     };
     while !(is_settled() && client.barrier().await.is_ok() && is_settled()) {
+        sleep(POLL_PAUSE).await;
+    }
+    while let Some(groups) = state.groups.get()
+        && groups.wait_for_replicas().await.is_err()
+    {
         sleep(POLL_PAUSE).await;
     }
     tracing::info!(replica = %own, "ready");

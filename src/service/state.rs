@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures::future::BoxFuture;
 use paxos_core::ballot::Ballot;
@@ -17,6 +17,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::remote::server::options::ServeOptions;
 use crate::service::error::ServiceError;
+use crate::service::groups::Groups;
 use crate::service::message::{Description, Standing, View};
 
 /// How long an empty node allows members to contact it before it agrees to found a cluster
@@ -51,6 +52,8 @@ pub(super) struct State<M: StateMachine> {
     pub(super) process: u64,
     pub(super) key: KeyPin,
     pub(super) codec: &'static str,
+    /// Whether the replica is group 0 of a host.
+    pub(super) is_host: bool,
     /// The configured peers, sorted.
     pub(super) founders: Vec<String>,
     pub(super) opened_at: Instant,
@@ -61,6 +64,8 @@ pub(super) struct State<M: StateMachine> {
     /// Set once the directory holds a replica, and before that replica starts.
     pub(super) format: OnceLock<Format>,
     pub(super) running: OnceLock<Running<M>>,
+    /// A host's other groups. Set before `running`.
+    pub(super) groups: OnceLock<Arc<Groups>>,
     /// Takes the links of remote clients, once they are served.
     pub(super) clients: OnceLock<mpsc::Sender<Box<dyn ClientLink>>>,
     /// The addresses of members that contacted this node while it was empty, and are not among
@@ -130,7 +135,8 @@ impl<M: StateMachine> State<M> {
             },
             Standing::Member,
         );
-        Description { process: self.process, key: self.key, codec: self.codec.to_owned(), standing }
+        let (codec, is_host) = (self.codec.to_owned(), self.is_host);
+        Description { process: self.process, key: self.key, codec, is_host, standing }
     }
 
     /// Returns this member's view of its cluster, or `None` if the directory is empty.

@@ -1,10 +1,20 @@
 //! Validates complete settings, whatever their sources.
 
 use paxos_core::port::StorageError;
+use paxos_core::quorum::VOTERS_MAX;
 use paxos_transport_quic::QuicError;
 
 use super::{Credentials, Settings, SettingsError, address, keys};
 use crate::error::StartError;
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn start_rule(error: StartError) -> String {
+    if let StartError::Options(field) = error {
+        format!("{field} must be above zero")
+    } else {
+        error.to_string()
+    }
+}
 
 impl Settings {
     /// Checks that addresses are well formed and that limits and timeouts are in range and fit
@@ -34,14 +44,13 @@ impl Settings {
         self.check_tunables()
     }
 
+    /// Like [`Settings::check`], with the further rule for a host of many groups.
+    pub(crate) fn check_for_host(&self) -> Result<(), SettingsError> {
+        self.check()?;
+        self.host.check(&self.config).map_err(|error| self.violation("", &start_rule(error)))
+    }
+
     fn check_tunables(&self) -> Result<(), SettingsError> {
-        let start_rule = |error: StartError| {
-            if let StartError::Options(field) = error {
-                format!("{field} must be above zero")
-            } else {
-                error.to_string()
-            }
-        };
         let wal_rule = |error: StorageError| {
             if let StorageError::Mismatch { what } = error { what } else { error.to_string() }
         };
@@ -54,7 +63,11 @@ impl Settings {
             ("wal.", self.wal.check().map_err(wal_rule)),
             ("network.", self.network.check().map_err(network_rule)),
             ("remote.", self.remote.check().map_err(start_rule)),
+            ("host.", self.host.check_budgets().map_err(start_rule)),
         ];
+        if !(1..=VOTERS_MAX).contains(&self.group_replicas) {
+            return Err(self.violation("host.", &format!("replicas must be 1 to {VOTERS_MAX}")));
+        }
         for (table, result) in results {
             result.map_err(|rule| self.violation(table, &rule))?;
         }

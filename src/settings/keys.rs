@@ -8,6 +8,7 @@ use paxos_storage::WalOptions;
 use paxos_transport_quic::Limits;
 
 use super::Settings;
+use crate::host::HostOptions;
 use crate::options::NodeOptions;
 use crate::remote::server::options::ServeOptions;
 
@@ -134,6 +135,7 @@ const BASICS: &[Key] = &[
     Key { name: "codec", kind: Kind::Codec },
     Key { name: "admin", kind: Kind::Admin },
     Key { name: "commit_delay", kind: Kind::Tunable(|all| Field::Time(&mut all.commit_delay)) },
+    Key { name: "host.replicas", kind: Kind::Tunable(|all| Field::Count(&mut all.group_replicas)) },
     Key { name: "preset", kind: Kind::Preset },
 ];
 
@@ -215,6 +217,12 @@ tunables! {
         sessions_per_minute_max: Count,
         greeting_timeout: Time,
         stall_timeout: Time,
+    };
+    host: HostOptions in "host." {
+        memory_bytes: Size,
+        log_bytes: Size,
+        waking_max: Count,
+        balance_leaders: Flag,
     };
 }
 

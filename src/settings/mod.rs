@@ -49,6 +49,7 @@ use paxos_transport_quic::Limits;
 use self::apply::Origins;
 pub use self::error::SettingsError;
 pub use self::secret::Secret;
+use crate::host::HostOptions;
 use crate::options::NodeOptions;
 use crate::remote::server::options::ServeOptions;
 
@@ -89,6 +90,10 @@ pub struct Settings {
     pub network: Limits,
     /// The limits for remote clients.
     pub remote: ServeOptions,
+    /// The budgets that the groups of [`crate::open_host`] share.
+    pub host: HostOptions,
+    /// The number of voters of a group that this host creates, if there are enough hosts. Default 3.
+    pub group_replicas: usize,
     pub(crate) origins: Origins,
 }
 
@@ -173,6 +178,8 @@ impl Default for Settings {
             wal: WalOptions { segment_bytes: 8 << 20, ..WalOptions::default() },
             network: Limits::default(),
             remote: ServeOptions::default(),
+            host: HostOptions::default(),
+            group_replicas: 3,
             origins: Origins::default(),
         }
     }

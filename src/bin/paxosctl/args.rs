@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use paxos::{ReplicaId, Slot};
+use paxos::admin::Request;
+use paxos::{GroupId, ReplicaId, Slot};
 
 const TIMEOUT_SECONDS_MAX: f64 = 3600.0;
 
@@ -11,11 +12,14 @@ const TIMEOUT_SECONDS_MAX: f64 = 3600.0;
 pub(crate) const YES: &str = "--yes-lose-what-only-others-have";
 
 /// The arguments of a verb that contacts one or more nodes.
-#[derive(Args, Debug, Eq, PartialEq)]
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ManyNodes {
     /// Admin sockets, or directories that contain them
     #[arg(value_name = "NODE", required = true)]
     pub(crate) nodes: Vec<String>,
+    /// The group, on a host of many [default: 0, whose members are the hosts]
+    #[arg(long, value_name = "N", value_parser = group)]
+    pub(crate) group: Option<GroupId>,
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,
@@ -29,11 +33,27 @@ pub(crate) struct ManyNodes {
 pub(crate) struct OneNode {
     /// An admin socket, or the directory that contains it
     pub(crate) node: String,
+    /// The group, on a host of many [default: 0, whose members are the hosts]
+    #[arg(long, value_name = "N", value_parser = group)]
+    pub(crate) group: Option<GroupId>,
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,
     /// How long to wait for an answer
     #[arg(long, value_name = "SECONDS", value_parser = timeout, default_value = "5")]
+    pub(crate) timeout: Duration,
+}
+
+/// The arguments of a verb that acts on a whole host.
+#[derive(Args, Debug, Eq, PartialEq)]
+pub(crate) struct OneHost {
+    /// An admin socket, or the directory that contains it
+    pub(crate) host: String,
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// How long to wait for an answer
+    #[arg(long, value_name = "SECONDS", value_parser = timeout, default_value = "120")]
     pub(crate) timeout: Duration,
 }
 
@@ -54,11 +74,23 @@ pub(crate) struct NewMember {
     #[arg(long = "replica", value_name = "N", value_parser = replica)]
     pub(crate) id: ReplicaId,
     /// Its address for peers (repeatable)
-    #[arg(long = "address", value_name = "HOST:PORT", required = true)]
+    #[arg(long = "address", value_name = "HOST:PORT", required_unless_present = "group")]
     pub(crate) addresses: Vec<String>,
     /// The SHA-256 of its public key (repeatable)
-    #[arg(long = "key", value_name = "HEX", required = true)]
+    #[arg(long = "key", value_name = "HEX", required_unless_present = "group")]
     pub(crate) keys: Vec<String>,
+}
+
+/// Addresses a request to the group of `--group`, if there is one.
+pub(crate) fn in_group(group: Option<GroupId>, request: Request) -> Request {
+    match group {
+        Some(group) => Request::InGroup { group, request: Box::new(request) },
+        None => request,
+    }
+}
+
+pub(crate) fn group(text: &str) -> Result<GroupId, &'static str> {
+    text.parse().map(GroupId::new).map_err(|_| "expected a group id, 0 or above")
 }
 
 pub(crate) fn replica(text: &str) -> Result<ReplicaId, &'static str> {

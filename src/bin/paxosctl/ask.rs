@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use paxos::admin::{Answer, Request};
+use paxos::admin::{Answer, FaultCode, Request};
 
 use crate::outcome::Failure;
 
@@ -22,6 +22,9 @@ pub(crate) enum RequestError {
     /// The node denied access, or sent an error or an invalid answer.
     #[error("{0}")]
     Refused(String),
+    /// The node runs no replica of the group.
+    #[error("{0}")]
+    NoReplica(String),
 }
 
 impl RequestError {
@@ -34,6 +37,7 @@ impl RequestError {
         match self {
             Self::NoAnswer(_) => "no_answer",
             Self::Refused(_) => "refused",
+            Self::NoReplica(_) => "no_replica",
         }
     }
 }
@@ -42,7 +46,7 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::NoAnswer(text) => Self::NoAnswer(text),
-            RequestError::Refused(text) => Self::Failed(text),
+            RequestError::Refused(text) | RequestError::NoReplica(text) => Self::Failed(text),
         }
     }
 }
@@ -108,6 +112,9 @@ fn exchange(
     // Read even if the write failed: the node may have sent its reason for closing the connection.
     while lines.read_until(b'\n', &mut line).map_err(|error| lost(&error))? > 0 {
         let answer = match Answer::from_line(&line) {
+            Ok(Answer::Error(fault)) if fault.code == FaultCode::NoReplica => {
+                Err(RequestError::NoReplica(fault.reason))
+            }
             Ok(Answer::Error(fault)) => Err(RequestError::Refused(fault.reason)),
             Ok(answer) => Ok(answer),
             Err(error) => Err(RequestError::Refused(format!("{}: {error}", socket.display()))),
@@ -173,7 +180,8 @@ pub(crate) fn unexpected(socket: &Path) -> RequestError {
 /// Combines the errors of all nodes. The result is `NoAnswer` only if no node answered at all.
 pub(crate) fn combine_errors<T>(answers: Vec<Result<T, RequestError>>) -> Failure {
     let errors: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
-    let texts: Vec<_> = errors.iter().map(ToString::to_string).collect();
+    let mut texts: Vec<_> = errors.iter().map(ToString::to_string).collect();
+    texts.dedup();
     let text = texts.join("; ");
     if errors.iter().all(RequestError::is_no_answer) {
         Failure::NoAnswer(text)

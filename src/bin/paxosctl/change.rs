@@ -1,11 +1,12 @@
 //! Membership changes: `add`, `observe`, `promote`, `remove`, `replace`, `move`, `set` and `quorums`.
 
 use paxos::ReplicaId;
-use paxos::admin::{Answer, ChangeReport, ChangeRequest, Request, RuleRequest};
+use paxos::admin::{Answer, ChangeReport, ChangeRequest, MoveReport, Request, RuleRequest};
 use serde_json::json;
 
-use crate::args::{ManyNodes, NewMember};
+use crate::args::{ManyNodes, NewMember, in_group};
 use crate::ask::{self, RequestError};
+use crate::groups::listed;
 use crate::members::fault_tolerance;
 use crate::outcome::{Failure, print_line};
 use crate::status;
@@ -71,20 +72,32 @@ pub(crate) fn quorums(target: &ManyNodes, quorums: RuleRequest) -> Result<(), Fa
 
 /// Sends `change` to the leader, and prints `note` if it succeeds.
 fn submit(target: &ManyNodes, change: ChangeRequest, note: &str) -> Result<(), Failure> {
-    let (socket, _) = status::find_leader(target)?;
-    match ask::one(&socket, Request::Change(change), target.timeout) {
+    // Any host changes the voters of any group, through the catalog.
+    let (socket, _) = status::find_leader(target).or_else(|error| match target.group {
+        Some(_) => status::find_leader(&ManyNodes { group: None, ..target.clone() }),
+        None => Err(error),
+    })?;
+    match ask::one(&socket, in_group(target.group, Request::Change(change)), target.timeout) {
         Ok(Answer::Changed(report)) if target.json => print_line(json!(report)),
         Ok(Answer::Changed(ChangeReport { epoch, from, took, .. })) => {
             print_line(format_args!("{epoch} is in effect from {from} ({} ms)", took.as_millis()));
             print_line(note);
             // A leader that removed itself no longer answers.
-            if let Ok(Answer::Members(report)) = ask::one(&socket, Request::Members, target.timeout)
+            if let Ok(Answer::Members(report)) =
+                ask::one(&socket, in_group(target.group, Request::Members), target.timeout)
             {
                 print_line(fault_tolerance(&report));
             }
         }
+        Ok(Answer::Moving(report)) if target.json => print_line(json!(report)),
+        Ok(Answer::Moving(MoveReport { group, target, .. })) => {
+            let voters = listed(&target.iter().map(|id| id.number()).collect::<Vec<_>>());
+            print_line(format_args!(
+                "{group} is moving to the voters {voters}: check paxosctl groups"
+            ));
+        }
         Ok(_) => return Err(ask::unexpected(&socket).into()),
-        Err(RequestError::Refused(reason)) => {
+        Err(RequestError::Refused(reason) | RequestError::NoReplica(reason)) => {
             return Err(Failure::Failed(format!("{reason}; see paxosctl members")));
         }
         Err(RequestError::NoAnswer(why)) => {

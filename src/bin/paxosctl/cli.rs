@@ -12,6 +12,7 @@ const EXAMPLES: &str = "\
 paxosctl status c
 paxosctl status c/1 c/2 c/3
 paxosctl status --json c
+paxosctl status --group 7 c
 paxosctl members c
 paxosctl members --json c/1
 paxosctl add --replica 4 --address 10.0.0.4:7104 --key HEX c
@@ -19,6 +20,7 @@ paxosctl observe --replica 4 --address 10.0.0.4:7104 --key HEX c
 paxosctl promote --replica 4 c
 paxosctl remove --replica 3 c
 paxosctl replace --old 3 --replica 4 --address 10.0.0.4:7104 --key HEX c
+paxosctl replace --group 7 --old 3 --replica 4 c
 paxosctl move --replica 3 --address 10.0.1.3:7103 c
 paxosctl set --voters 4,5,6 c
 paxosctl set --voters 1,2,3,4 --observers 5 --quorums accepting:2 c
@@ -32,6 +34,11 @@ paxosctl transfer-leader --to 2 c
 paxosctl watch c/1
 paxosctl watch --json --changes 2 c/1
 paxosctl metrics c/1
+paxosctl groups c
+paxosctl groups --state leaderless c
+paxosctl groups --json --kind counter --leader 2 c
+paxosctl drain c/1
+paxosctl undrain c/1
 paxosctl snapshot c/1
 paxosctl trim c/1
 paxosctl trim --slot 120000 c/1
@@ -160,11 +167,21 @@ mod tests {
     }
 
     fn many(seconds: u64) -> ManyNodes {
-        ManyNodes { nodes: vec!["x".into()], json: false, timeout: Duration::from_secs(seconds) }
+        ManyNodes {
+            nodes: vec!["x".into()],
+            group: None,
+            json: false,
+            timeout: Duration::from_secs(seconds),
+        }
     }
 
     fn one(seconds: u64) -> OneNode {
-        OneNode { node: "x".into(), json: false, timeout: Duration::from_secs(seconds) }
+        OneNode {
+            node: "x".into(),
+            group: None,
+            json: false,
+            timeout: Duration::from_secs(seconds),
+        }
     }
 
     #[test]
@@ -190,7 +207,7 @@ mod tests {
     fn parses_options_with_and_without_an_equals_sign() {
         let id = ReplicaId::new;
         let (nodes, timeout) = (vec!["a".into(), "b".into()], Duration::from_millis(500));
-        let target = ManyNodes { nodes, json: true, timeout };
+        let target = ManyNodes { nodes, group: None, json: true, timeout };
         let given = verb("transfer-leader --to=2 a --timeout 0.5 b --json");
         assert_eq!(given, Verb::TransferLeader { to: Some(id(2)), target });
         let (addresses, keys) = (vec!["a:1".into(), "b:2".into()], vec!["ab".into()]);
@@ -250,6 +267,8 @@ mod tests {
             ("status --timeout 0 c", "invalid value '0'"),
             ("status --timeout inf c", "invalid value 'inf'"),
             ("status --timeout NaN c", "invalid value 'NaN'"),
+            ("status --group x c", "expected a group id"),
+            ("drain --group 1 c", "unexpected argument '--group'"),
             ("watch --changes no c", "invalid value 'no'"),
             ("help explode", "unrecognized subcommand 'explode'"),
             ("log", "'paxosctl log' requires a subcommand"),

@@ -9,7 +9,7 @@ use paxos::core::port::StorageError;
 use paxos::storage::report::directory;
 use serde_json::json;
 
-use crate::args::OneNode;
+use crate::args::{OneNode, in_group};
 use crate::ask;
 use crate::nodes;
 use crate::outcome::{Failure, print_line};
@@ -18,7 +18,7 @@ use crate::snapshot;
 pub(crate) fn run(target: &OneNode, file: &str) -> Result<(), Failure> {
     let node = &target.node;
     let exported = nodes::one("export", node).and_then(|socket| {
-        let request = Request::Export { file: absolute(file)? };
+        let request = in_group(target.group, Request::Export { file: absolute(file)? });
         match ask::one(&socket, request, target.timeout) {
             Ok(Answer::Exported(report)) => Ok(report),
             Ok(_) => Err(ask::unexpected(&socket).into()),
@@ -28,6 +28,11 @@ pub(crate) fn run(target: &OneNode, file: &str) -> Result<(), Failure> {
     });
     let report = match exported {
         // The replica is probably stopped. If it is not, it still holds the directory's lock.
+        Err(Failure::NoAnswer(why)) if target.group.is_some() || nodes::is_host_directory(node) => {
+            return Err(Failure::NoAnswer(format!(
+                "{why}; a group is exported only from a running host"
+            )));
+        }
         Err(Failure::NoAnswer(why)) if directory::is_data(node) => {
             match export_directory(node, file) {
                 Err(BackupError::Storage(StorageError::AlreadyOpen { .. })) => {

@@ -7,7 +7,9 @@ mod args;
 mod ask;
 mod change;
 mod cli;
+mod drain;
 mod export;
+mod groups;
 mod log;
 mod members;
 mod metrics;
@@ -25,6 +27,8 @@ mod verbs;
 mod watch;
 
 use std::process::ExitCode;
+
+use paxos::admin::Request;
 
 use crate::cli::Invocation;
 use crate::outcome::{Failure, print_error, print_line};
@@ -66,7 +70,10 @@ fn run() -> Result<(), Failure> {
         Verb::Raise { level, target } => raise::run(&target, level),
         Verb::TransferLeader { to, target } => transfer::run(&target, to),
         Verb::Watch { changes, target } => watch::run(&target, changes),
-        Verb::Metrics { node, timeout } => metrics::run(&node, timeout),
+        Verb::Metrics { node, group, timeout } => metrics::run(&node, group, timeout),
+        Verb::Groups { filter, target } => groups::run(&target, &filter),
+        Verb::Drain(target) => drain::run(&target, Request::Drain),
+        Verb::Undrain(target) => drain::run(&target, Request::Undrain),
         Verb::Snapshot(target) => snapshot::run(&target),
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Export { target, file } => export::run(&target, &file),

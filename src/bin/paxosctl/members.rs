@@ -5,14 +5,14 @@ use paxos::admin::{Answer, JoiningReport, MemberReport, MembersReport, Request};
 use paxos::storage::report::Table;
 use serde_json::json;
 
-use crate::args::ManyNodes;
+use crate::args::{ManyNodes, in_group};
 use crate::ask;
 use crate::nodes;
 use crate::outcome::{Failure, print_line};
 
 pub(crate) fn run(target: &ManyNodes) -> Result<(), Failure> {
     let sockets = nodes::sockets(&target.nodes)?;
-    let answers = ask::all(&sockets, &Request::Members, target.timeout);
+    let answers = ask::all(&sockets, &in_group(target.group, Request::Members), target.timeout);
     let of = |(socket, answer)| match answer {
         Ok(Answer::Members(report)) => Ok(*report),
         Ok(_) => Err(ask::unexpected(socket)),

@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use paxos::GroupId;
 use paxos::admin::{Answer, Request};
 
+use crate::args::in_group;
 use crate::ask;
 use crate::nodes;
 use crate::outcome::{Failure, print_line};
 
-pub(crate) fn run(node: &str, timeout: Duration) -> Result<(), Failure> {
+pub(crate) fn run(node: &str, group: Option<GroupId>, timeout: Duration) -> Result<(), Failure> {
     let socket = nodes::one("metrics", node)?;
-    let Answer::Metrics(text) = ask::one(&socket, Request::Metrics, timeout)? else {
+    let Answer::Metrics(text) = ask::one(&socket, in_group(group, Request::Metrics), timeout)?
+    else {
         return Err(ask::unexpected(&socket).into());
     };
     print_line(text.trim_end());

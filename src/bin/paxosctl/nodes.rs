@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
+use paxos::storage::report::directory;
+
 use crate::outcome::Failure;
 
 /// The name of the socket in a node's directory.
@@ -30,6 +32,13 @@ pub(crate) fn one(verb: &str, node: &str) -> Result<PathBuf, Failure> {
             Err(Failure::Usage(format!("{verb} takes one node, not {}", sockets.len())))
         }
     }
+}
+
+/// Returns whether `paxos::open_host` created this directory. See docs/formats/control.md.
+pub(crate) fn is_host_directory(node: &str) -> bool {
+    let record = fs::read(directory::data(node).join("../node.json")).unwrap_or_default();
+    serde_json::from_slice::<serde_json::Value>(&record)
+        .is_ok_and(|record| record["is_host"] == true)
 }
 
 /// Returns the sockets of `node`. If there are none, returns the expected path, so that connecting

@@ -3,14 +3,14 @@
 use paxos::admin::{Answer, RaiseReport, Request};
 use serde_json::json;
 
-use crate::args::OneNode;
+use crate::args::{OneNode, in_group};
 use crate::ask::{self, RequestError};
 use crate::nodes;
 use crate::outcome::{Failure, print_line};
 
 pub(crate) fn run(target: &OneNode, level: u32) -> Result<(), Failure> {
     let socket = nodes::one("raise", &target.node)?;
-    match ask::one(&socket, Request::Raise { level }, target.timeout) {
+    match ask::one(&socket, in_group(target.group, Request::Raise { level }), target.timeout) {
         Ok(Answer::Raised(report)) => {
             if target.json {
                 print_line(json!(report));

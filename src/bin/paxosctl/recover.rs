@@ -8,6 +8,7 @@ use paxos::storage::report::directory;
 use serde_json::{Value, json};
 
 use crate::args::{Directory, YES};
+use crate::nodes;
 use crate::outcome::{Failure, print_line};
 
 /// Returns options with small segments. The node later opens the directory with its own options.
@@ -23,6 +24,12 @@ fn failed(error: &RecoveryError) -> Failure {
 
 pub(crate) fn run(target: &Directory, yes: bool) -> Result<(), Failure> {
     let path = &target.dir;
+    if nodes::is_host_directory(path) {
+        return Err(Failure::Failed(format!(
+            "{path} belongs to a host of many groups, and recovery would keep only their catalog; \
+             nothing was changed. Bring a majority of the hosts back"
+        )));
+    }
     let dir = directory::data(path);
     if yes && let Some(ended) = Recovery::resume(&dir).map_err(|error| failed(&error))? {
         print_recovery(&ended, target.json);

@@ -3,14 +3,16 @@
 use paxos::admin::{Answer, Request, SnapshotReport};
 use serde_json::json;
 
-use crate::args::OneNode;
+use crate::args::{OneNode, in_group};
 use crate::ask;
 use crate::nodes;
 use crate::outcome::{Failure, print_line};
 
 pub(crate) fn run(target: &OneNode) -> Result<(), Failure> {
     let socket = nodes::one("snapshot", &target.node)?;
-    let Answer::Snapshot(report) = ask::one(&socket, Request::Snapshot, target.timeout)? else {
+    let Answer::Snapshot(report) =
+        ask::one(&socket, in_group(target.group, Request::Snapshot), target.timeout)?
+    else {
         return Err(ask::unexpected(&socket).into());
     };
     if target.json {

@@ -11,7 +11,7 @@ use paxos::storage::report::Table;
 use paxos::{Ballot, ReplicaId, Role, Slot};
 use serde_json::json;
 
-use crate::args::ManyNodes;
+use crate::args::{ManyNodes, in_group};
 use crate::ask::{self, RequestError};
 use crate::nodes;
 use crate::outcome::{Failure, print_line};
@@ -25,8 +25,10 @@ struct NodeAnswer {
     report: Result<Box<StatusReport>, RequestError>,
 }
 
-fn ask_all(sockets: Vec<PathBuf>, timeout: Duration) -> Vec<NodeAnswer> {
-    let answers = ask::all(&sockets, &Request::Status, timeout);
+/// Asks the nodes for their status. Leaves out those that do not run the group, unless none does.
+fn ask_all(target: &ManyNodes) -> Result<Vec<NodeAnswer>, Failure> {
+    let sockets = nodes::sockets(&target.nodes)?;
+    let answers = ask::all(&sockets, &in_group(target.group, Request::Status), target.timeout);
     let of = |(socket, answer): (PathBuf, Result<Answer, RequestError>)| {
         let report = answer.and_then(|answer| {
             let Answer::Status(report) = answer else {
@@ -36,11 +38,15 @@ fn ask_all(sockets: Vec<PathBuf>, timeout: Duration) -> Vec<NodeAnswer> {
         });
         NodeAnswer { socket, report }
     };
-    sockets.into_iter().zip(answers).map(of).collect()
+    let mut answered: Vec<_> = sockets.into_iter().zip(answers).map(of).collect();
+    if answered.iter().any(|one| one.report.is_ok()) {
+        answered.retain(|one| !matches!(one.report, Err(RequestError::NoReplica(_))));
+    }
+    Ok(answered)
 }
 
 pub(crate) fn run(target: &ManyNodes) -> Result<(), Failure> {
-    let answered = ask_all(nodes::sockets(&target.nodes)?, target.timeout);
+    let answered = ask_all(target)?;
     let reports: Vec<_> = answered.iter().filter_map(|one| one.report.as_ref().ok()).collect();
     if target.json {
         print_line(json!({ "nodes": answered.iter().map(as_json).collect::<Vec<_>>() }));
@@ -77,7 +83,7 @@ fn as_json(one: &NodeAnswer) -> serde_json::Value {
 /// Queries the given nodes, and returns the socket and status of the leader, or else of a node that
 /// forwards requests to it.
 pub(crate) fn find_leader(target: &ManyNodes) -> Result<(PathBuf, StatusReport), Failure> {
-    let answered = ask_all(nodes::sockets(&target.nodes)?, target.timeout);
+    let answered = ask_all(target)?;
     if answered.iter().all(|one| one.report.is_err()) {
         return Err(ask::combine_errors(answered.into_iter().map(|one| one.report).collect()));
     }

@@ -4,7 +4,7 @@ use paxos::ReplicaId;
 use paxos::admin::{Answer, Request, TransferReport};
 use serde_json::json;
 
-use crate::args::ManyNodes;
+use crate::args::{ManyNodes, in_group};
 use crate::ask::{self, RequestError};
 use crate::outcome::{Failure, print_line};
 use crate::status;
@@ -21,15 +21,17 @@ pub(crate) fn run(target: &ManyNodes, to: Option<ReplicaId>) -> Result<(), Failu
         }
         return Ok(());
     }
-    match ask::one(&socket, Request::Transfer { to }, target.timeout) {
+    match ask::one(&socket, in_group(target.group, Request::Transfer { to }), target.timeout) {
         Ok(Answer::Transferred(report)) => {
             print_report(&report, target.json);
             Ok(())
         }
         Ok(_) => Err(ask::unexpected(&socket).into()),
-        Err(RequestError::Refused(reason)) => Err(Failure::Failed(format!(
-            "{reason}; paxosctl status and paxosctl members show the candidates"
-        ))),
+        Err(RequestError::Refused(reason) | RequestError::NoReplica(reason)) => {
+            Err(Failure::Failed(format!(
+                "{reason}; paxosctl status and paxosctl members show the candidates"
+            )))
+        }
         Err(RequestError::NoAnswer(why)) => Err(Failure::NoAnswer(format!(
             "{why}; the transfer may still complete: check paxosctl status"
         ))),

@@ -4,14 +4,14 @@ use paxos::Slot;
 use paxos::admin::{Answer, Request, TrimReport};
 use serde_json::json;
 
-use crate::args::OneNode;
+use crate::args::{OneNode, in_group};
 use crate::ask::{self, RequestError};
 use crate::nodes;
 use crate::outcome::{Failure, print_line};
 
 pub(crate) fn run(target: &OneNode, through: Option<Slot>) -> Result<(), Failure> {
     let socket = nodes::one("trim", &target.node)?;
-    match ask::one(&socket, Request::Trim { through }, target.timeout) {
+    match ask::one(&socket, in_group(target.group, Request::Trim { through }), target.timeout) {
         Ok(Answer::Trimmed(report)) => {
             if target.json {
                 print_line(json!(report));

@@ -4,15 +4,18 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgGroup, Parser, Subcommand};
 use paxos::admin::RuleRequest;
-use paxos::{ReplicaId, Slot};
+use paxos::{GroupId, ReplicaId, Slot};
 
-use crate::args::{self, Directory, ManyNodes, NewMember, OneNode};
+use crate::args::{self, Directory, ManyNodes, NewMember, OneHost, OneNode};
+use crate::groups::Filter;
 
 /// Inspect and administer the nodes of a cluster
 ///
 /// A NODE is an admin socket, a directory that contains admin.sock, or a directory of such
 /// directories. `kv` creates its socket at DIR/I/admin.sock. To change the membership or to
 /// transfer leadership, include the leader's socket.
+///
+/// On hosts of many groups, --group N selects a group. Without it, the members are the hosts.
 ///
 /// Exit codes:
 ///   0  success
@@ -212,10 +215,37 @@ pub(crate) enum Verb {
     Metrics {
         /// An admin socket, or the directory that contains it
         node: String,
+        /// Print the metrics of one of a host's groups, instead of the sums over all
+        #[arg(long, value_name = "N", value_parser = args::group)]
+        group: Option<GroupId>,
         /// How long to wait for an answer
         #[arg(long, value_name = "SECONDS", value_parser = args::timeout, default_value = "5")]
         timeout: Duration,
     },
+
+    /// Show the groups of a cluster of hosts: their states, leaders and voters
+    ///
+    /// Groups with problems are listed first. A group is `unreported` if none of its hosts answered.
+    /// To change a group's voters, use `add`, `remove` or `replace` with --group and --replica; they
+    /// need no address or key then. The exit code is 1 if some hosts do not answer, and 3 if none does.
+    #[command(verbatim_doc_comment, mut_arg("group", |group| group.help("List only this group")))]
+    Groups {
+        #[command(flatten)]
+        filter: Filter,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
+    /// Move every leader off a host before a planned stop, and wait for that
+    ///
+    /// The host keeps voting and serving. Until `undrain` or a restart, it leads a group only while
+    /// no other voter can. The exit code is 1 if it still leads a group.
+    #[command(verbatim_doc_comment)]
+    Drain(OneHost),
+
+    /// End a drain, so that the host gets its share of the leaders again
+    #[command(mut_arg("timeout", default("5")))]
+    Undrain(OneHost),
 
     /// Take a snapshot on a node, and wait until it is durable
     ///

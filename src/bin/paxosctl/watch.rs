@@ -5,7 +5,7 @@ use std::time::Instant;
 use paxos::admin::{Answer, LeadershipReport, Request};
 use serde_json::json;
 
-use crate::args::OneNode;
+use crate::args::{OneNode, in_group};
 use crate::ask;
 use crate::nodes;
 use crate::outcome::{Failure, try_print_line};
@@ -13,7 +13,7 @@ use crate::outcome::{Failure, try_print_line};
 pub(crate) fn run(target: &OneNode, changes: Option<u64>) -> Result<(), Failure> {
     let socket = nodes::one("watch", &target.node)?;
     let began = Instant::now();
-    let answers = ask::send(&socket, Request::Watch);
+    let answers = ask::send(&socket, in_group(target.group, Request::Watch));
     let mut until = Some(began + target.timeout);
     let mut left = changes;
     while left != Some(0) {

@@ -11,7 +11,13 @@ const PEERS: [&str; 3] = ["a:1", "b:1", "c:1"];
 fn empty_listing(key: u8, peers: &[&str]) -> Description {
     let founders = peers.iter().map(|peer| (*peer).to_owned()).collect();
     let standing = Standing::Empty { founders, has_waited: true, contact: None };
-    Description { process: key.into(), key: [key; 32], codec: "cbor".into(), standing }
+    Description {
+        process: key.into(),
+        key: [key; 32],
+        codec: "cbor".into(),
+        is_host: false,
+        standing,
+    }
 }
 
 fn empty(key: u8) -> Description {

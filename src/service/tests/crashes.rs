@@ -36,7 +36,8 @@ fn announce(site: &Site, key: &Identity) -> (ControlEndpoint, tokio::task::JoinH
     let mut founders = site.addresses[..3].to_vec();
     founders.sort();
     let standing = Standing::Empty { founders, has_waited: true, contact: None };
-    let own = Description { process: 0, key: key.pin(), codec: "cbor".into(), standing };
+    let own =
+        Description { process: 0, key: key.pin(), codec: "cbor".into(), is_host: false, standing };
     let answering = tokio::spawn(async move {
         while let Some(mut stream) = listener.accept().await {
             if message::read::<Request>(&mut *stream.link).await.is_ok() {

@@ -4,6 +4,7 @@
 mod bootstrap;
 mod crashes;
 mod credentials;
+mod groups;
 mod handles;
 
 use core::time::Duration;

@@ -1,0 +1,89 @@
+//! The [`AppGroup`] handle.
+
+use core::fmt;
+use std::sync::Arc;
+
+use crate::app::{self, App, Replicated};
+use crate::error::ClientError;
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::request::Consistency;
+
+/// This host's replica of a group that runs an [`App`], returned by [`super::HostService::app`].
+/// Cheap to clone. Its methods behave like those of [`super::AppNode`].
+///
+/// Once the group is retired or has moved away, requests fail with [`crate::Rejection::Stopped`].
+pub struct AppGroup<A: App> {
+    node: Arc<Node<Replicated<A>>>,
+    client: Client<Replicated<A>>,
+}
+
+impl<A: App> Clone for AppGroup<A> {
+    fn clone(&self) -> Self {
+        Self { node: Arc::clone(&self.node), client: self.client.clone() }
+    }
+}
+
+impl<A: App> fmt::Debug for AppGroup<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("AppGroup").field(&self.node.place.group).finish()
+    }
+}
+
+impl<A: App> AppGroup<A> {
+    pub(super) fn new(node: Arc<Node<Replicated<A>>>) -> Self {
+        Self { client: node.client(), node }
+    }
+
+    /// Replicates `command`, applies it exactly once and returns the reply.
+    ///
+    /// # Errors
+    ///
+    /// As [`super::AppNode::execute`].
+    pub async fn execute(&self, command: A::Command) -> Result<A::Reply, ClientError> {
+        self.client.execute(command).await.map(app::Reply::into_inner)
+    }
+
+    /// Applies several commands in order, with no other command between them.
+    ///
+    /// # Errors
+    ///
+    /// As [`super::AppNode::execute`], for all commands together.
+    pub async fn execute_all(
+        &self,
+        commands: Vec<A::Command>,
+    ) -> Result<Vec<A::Reply>, ClientError> {
+        let replies = self.client.execute_all(commands).await?;
+        Ok(replies.into_iter().map(app::Reply::into_inner).collect())
+    }
+
+    /// Runs `read` on this replica's state, once that includes every acknowledged command.
+    ///
+    /// # Errors
+    ///
+    /// As [`super::AppNode::read`].
+    pub async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&A) -> T + Send + 'static,
+    ) -> Result<T, ClientError> {
+        self.read_with(Consistency::Linearizable, read).await
+    }
+
+    /// Like [`AppGroup::read`], with a choice of consistency.
+    ///
+    /// # Errors
+    ///
+    /// As [`super::AppNode::read`].
+    pub async fn read_with<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        read: impl FnOnce(&A) -> T + Send + 'static,
+    ) -> Result<T, ClientError> {
+        app::read_with(&self.client, consistency, read).await
+    }
+
+    /// Returns the low-level node, for sessions, streams, leadership, snapshots and levels.
+    pub fn node(&self) -> &Node<Replicated<A>> {
+        &self.node
+    }
+}

@@ -1,0 +1,105 @@
+//! A host's answers to the admin requests about its groups.
+
+use core::fmt::Write as _;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use paxos_core::ids::{GroupId, ReplicaId, Slot};
+
+use crate::admin::{Fault, FaultCode, GroupAdmin, GroupReport, GroupsReport, Handler, MoveReport};
+use crate::host::Host;
+use crate::service::groups::replicas::Started;
+use crate::service::groups::{Command, GroupError, Groups, Placement};
+
+fn fault(error: &GroupError) -> Fault {
+    let is_elsewhere = matches!(error, GroupError::NotHere { .. });
+    let code = if is_elsewhere { FaultCode::NoReplica } else { FaultCode::Failed };
+    Fault { code, reason: error.to_string() }
+}
+
+/// `node` is `None` while the replica is starting.
+fn report(placement: Placement, node: Option<Started>) -> GroupReport {
+    let Placement { group, kind, voters, target, is_moving } = placement;
+    let mut report = GroupReport {
+        group,
+        kind,
+        voters,
+        moving_to: is_moving.then_some(target),
+        ballot: None,
+        applied: Slot::ZERO,
+        quiescent: false,
+        stopped: None,
+    };
+    match node.map(|node| node.map(|node| node.shared())) {
+        Some(Ok(shared)) => {
+            report.ballot = shared.events.borrow().leader;
+            report.applied = shared.applied();
+            report.quiescent = shared.published(|published| published.is_quiescent);
+            report.stopped = shared.stopped.borrow().as_ref().map(ToString::to_string);
+        }
+        Some(Err(error)) => report.stopped = Some(error.to_string()),
+        None => {}
+    }
+    report
+}
+
+impl GroupAdmin for Groups {
+    fn host(&self) -> &Host {
+        &self.host
+    }
+
+    fn report(&self) -> GroupsReport {
+        let describe = |(group, node)| {
+            let placement = self.catalog().entry(group).ok()?.placement(group);
+            Some(report(placement, node))
+        };
+        let groups = self.replicas().into_iter().filter_map(describe).collect();
+        let total = self.catalog().entries().len();
+        GroupsReport { replica: self.host.id(), draining: self.host.is_draining(), total, groups }
+    }
+
+    fn metrics(&self) -> String {
+        let is_failed = |(_, node): &(_, _)| matches!(node, Some(Err(GroupError::Failed { .. })));
+        let failed = self.replicas().into_iter().filter(is_failed).count();
+        let (total, moving) = {
+            let catalog = self.catalog();
+            (catalog.entries().len(), catalog.entries().filter(|(_, of)| of.is_moving()).count())
+        };
+        let (mut text, replica) = (self.host.prometheus(), self.host.id().number());
+        for (name, help, value) in [
+            ("catalog_groups", "Groups in the cluster, on any host.", total),
+            (
+                "catalog_groups_moving",
+                "Groups in the cluster whose voters are being changed.",
+                moving,
+            ),
+            ("groups_failed", "Groups that could not start on this host.", failed),
+        ] {
+            writeln!(
+                text,
+                "# HELP paxos_{name} {help}\n# TYPE paxos_{name} gauge\n\
+                 paxos_{name}{{replica=\"{replica}\"}} {value}"
+            )
+            .expect("writing to a string does not fail");
+        }
+        text
+    }
+
+    fn handler(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<Handler, Fault>> {
+        async move { Ok(self.node(group).await.map_err(|error| fault(&error))?.handler()) }.boxed()
+    }
+
+    fn move_replica(
+        self: Arc<Self>,
+        group: GroupId,
+        (from, to): (Option<ReplicaId>, Option<ReplicaId>),
+    ) -> BoxFuture<'static, Result<MoveReport, Fault>> {
+        let moving = async move {
+            self.execute(Command::Move { group, from, to }).await?;
+            let target = self.catalog().entry(group)?.placement(group).target;
+            Ok(MoveReport { group, target })
+        };
+        moving.map(|moved| moved.map_err(|error| fault(&error))).boxed()
+    }
+}

@@ -1,0 +1,194 @@
+//! Keeps the catalog and the memberships in step: reports the hosts and each group's members to the
+//! catalog, and changes a group's members toward its target. A group's leader does both.
+//!
+//! # Invariants
+//!
+//! - A membership is reported only once no earlier one is needed (M6), so the replicas that it
+//!   dropped can be deleted.
+//! - A change is made only from the membership that the catalog lists.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_core::membership::{Change, Member, Membership};
+use tokio::time::{sleep, timeout};
+
+use crate::node::control::reconfigure_from;
+use crate::service::groups::{Command, GroupError, Groups};
+use crate::shared::Shared;
+use crate::status::Leadership;
+
+/// The pause after a failed step. It doubles this many times, and then the failure is logged.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const DOUBLINGS: u32 = 5;
+
+/// The next thing that a group's leader does.
+enum Step {
+    Report,
+    Change(Change),
+}
+
+/// Returns a node's membership, if it is in effect and no earlier one is needed.
+fn settled(node: &Shared) -> Option<Arc<Membership>> {
+    node.published(|published| match &published.memberships[..] {
+        [(Some(_), only)] => Some(Arc::clone(only)),
+        _ => None,
+    })
+}
+
+fn leads(node: &Shared) -> bool {
+    matches!(*node.leadership.borrow(), Leadership::Leads(_))
+}
+
+/// Returns the next change toward `target`. There is none while a wanted voter is catching up.
+fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>) -> Option<Change> {
+    let mut joining = membership.joining().iter().map(|joining| joining.id).peekable();
+    if joining.peek().is_some() {
+        return joining.find(|id| !target.contains(id)).map(Change::Remove);
+    }
+    let old = membership.voters().iter().map(|voter| voter.id).find(|id| !target.contains(id));
+    let new = target.iter().find(|id| membership.voter_index(**id).is_none());
+    match (old, new.copied().map(Member::new)) {
+        (Some(old), Some(new)) => Some(Change::Replace { old, new }),
+        (None, new) => new.map(Change::AddVoter),
+        (Some(old), None) => Some(Change::Remove(old)),
+    }
+}
+
+fn has_quorum(membership: &Membership, counts: impl Fn(ReplicaId) -> bool) -> bool {
+    let (voters, quorums) = (membership.voters_where(counts), membership.quorums());
+    quorums.is_prepare_quorum(voters) && quorums.is_accept_quorum(voters)
+}
+
+impl Groups {
+    /// Reports each change of the hosts while this one leads group 0. Runs until it is cancelled.
+    pub(super) async fn keep_hosts_listed(self: &Arc<Self>) {
+        loop {
+            while leads(&self.hosts) && self.report_hosts().await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+            self.hosts.roles_changed.notified().await;
+        }
+    }
+
+    /// Tells the catalog of the hosts, unless it knows them already.
+    pub(super) async fn report_hosts(self: &Arc<Self>) -> Result<(), GroupError> {
+        let listed = self.catalog().hosts_epoch;
+        let Some(membership) = settled(&self.hosts).filter(|new| Some(new.epoch()) > listed) else {
+            return Ok(());
+        };
+        let is_joining = |id: &ReplicaId| membership.joining().iter().any(|new| new.id == *id);
+        let hosts = membership.members().map(|host| host.id).filter(|id| !is_joining(id)).collect();
+        self.execute(Command::Hosts { epoch: membership.epoch(), hosts }).await
+    }
+
+    pub(super) fn unreachable_hosts(&self) -> Vec<ReplicaId> {
+        self.hosts.published(|published| {
+            let status = &published.status;
+            let hosts = published.membership.members().map(|host| host.id);
+            hosts
+                .filter(|id| *id != status.replica && !status.connected_peers.contains(id))
+                .collect()
+        })
+    }
+
+    /// Does the next step for a group, if this host leads it and one is due. Retries until then.
+    pub(super) async fn steer(self: &Arc<Self>, group: GroupId, node: &Shared) {
+        let mut failures = 0;
+        while self.next_step(group, node).is_some() {
+            let Err(error) = self.try_step(group, node).await else { return };
+            if failures == DOUBLINGS {
+                tracing::warn!(error, "cannot move the replicas of {group} yet; retrying");
+            }
+            sleep(RETRY_PAUSE * (1 << failures.min(DOUBLINGS))).await;
+            failures += 1;
+        }
+    }
+
+    fn next_step(&self, group: GroupId, node: &Shared) -> Option<(Arc<Membership>, Step)> {
+        let membership = settled(node).filter(|_| leads(node))?;
+        let catalog = self.catalog();
+        let entry = catalog.entry(group).ok()?;
+        let step = match membership.epoch().cmp(&entry.membership.epoch()) {
+            core::cmp::Ordering::Greater => Step::Report,
+            core::cmp::Ordering::Equal => Step::Change(next_change(&membership, &entry.target)?),
+            core::cmp::Ordering::Less => return None,
+        };
+        Some((membership, step))
+    }
+
+    async fn try_step(self: &Arc<Self>, group: GroupId, node: &Shared) -> Result<(), String> {
+        let _turn = self.moves.acquire().await;
+        match self.next_step(group, node) {
+            None => Ok(()),
+            Some((membership, Step::Report)) => {
+                let report = Command::Report { group, membership: Membership::clone(&membership) };
+                self.execute(report).await.map_err(|error| error.to_string())
+            }
+            Some((membership, Step::Change(change))) => {
+                let changing = reconfigure_from(node, change, Some(membership.epoch()));
+                let changed = timeout(self.settings.node.request_timeout, changing).await;
+                changed.map_err(|_| "timed out")?.map(drop).map_err(|error| error.to_string())
+            }
+        }
+    }
+
+    /// Refuses to go from `hosts` to `next` if that would cost a group its quorum. A removed host
+    /// loses its links at once, and its replicas are rebuilt from the other voters.
+    pub(in crate::service) async fn check_removal(
+        self: &Arc<Self>,
+        hosts: &Membership,
+        next: &Membership,
+    ) -> Result<(), GroupError> {
+        let stays =
+            |id| next.contains(id) && next.joining().iter().all(|new| new.replaces != Some(id));
+        if hosts.members().all(|host| stays(host.id)) {
+            return Ok(());
+        }
+        self.refresh().await?;
+        let unreachable = self.unreachable_hosts();
+        let is_up = |id| hosts.contains(id) && !unreachable.contains(&id);
+        let is_endangered = |of: &Membership| {
+            has_quorum(of, |id| hosts.contains(id)) && !has_quorum(of, stays)
+                || has_quorum(of, is_up) && !has_quorum(of, |id| is_up(id) && stays(id))
+        };
+        let catalog = self.catalog();
+        let mut endangered =
+            catalog.entries().filter(|(_, entry)| is_endangered(&entry.membership));
+        let Some((first, _)) = endangered.next() else { return Ok(()) };
+        Err(GroupError::Refused(format!(
+            "{first} and {} other groups would lose their quorum; nothing has changed. Start the \
+             hosts that are down and wait until `paxosctl groups` shows none moving, or move or \
+             retire these groups first",
+            endangered.count()
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_lead_to_any_target_and_drop_an_unwanted_joiner() {
+        let ids =
+            |numbers: &[u16]| numbers.iter().copied().map(ReplicaId::new).collect::<BTreeSet<_>>();
+        let first = Membership::voters_only(ids(&[1, 2, 3])).expect("three voters");
+        let joined = first.changed(Change::AddVoter(Member::new(ReplicaId::new(9)))).expect("new");
+        assert_eq!(next_change(&joined, &ids(&[1, 2, 9])), None);
+        for (target, count) in [(&[1, 2, 3][..], 1), (&[2], 3), (&[4, 5, 6], 4), (&[1, 2, 4, 5], 3)]
+        {
+            let (target, mut membership, mut changes) = (ids(target), joined.clone(), 0);
+            while let Some(change) = next_change(&membership, &target) {
+                (membership, changes) = (membership.changed(change).expect("valid"), changes + 1);
+                if let Some(joining) = membership.joining().first() {
+                    membership = membership.promoted(*joining).expect("valid");
+                }
+            }
+            assert_eq!(membership.members().map(|voter| voter.id).collect::<BTreeSet<_>>(), target);
+            assert_eq!(changes, count);
+        }
+    }
+}

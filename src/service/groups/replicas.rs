@@ -1,0 +1,273 @@
+//! Creates, starts and retires a host's replicas as the catalog says.
+//!
+//! Each replica has a task, which sleeps until its entry, its leader or its members change. The
+//! host's copy of the catalog may be old: after a restart it even goes back to its last snapshot.
+//!
+//! # Invariants
+//!
+//! - A replica is created only with a membership from the catalog that includes this host. The
+//!   storage refuses an id that it holds or has retired, so a replica that has voted is never
+//!   replaced by an empty one.
+//! - A replica is retired only if the catalog calls it obsolete, never because it is not listed.
+
+use core::ops::Deref;
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use futures::FutureExt as _;
+use paxos_core::ids::GroupId;
+use tokio::sync::{Notify, Semaphore, SetOnce};
+use tokio::task::JoinSet;
+
+use crate::app::Replicated;
+use crate::error::panic_message;
+use crate::host::{Host, HostError};
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::service::groups::catalog::Entry;
+use crate::service::groups::kinds::AnyNode;
+use crate::service::groups::{Catalog, Command, GroupError, Kinds};
+use crate::settings::Settings;
+use crate::shared::Shared;
+
+/// The number of replicas that restore their state at once. Each may use a thread for that.
+const STARTS_MAX: usize = 32;
+/// The number of membership changes that a host runs at once.
+const MOVES_MAX: usize = 64;
+
+/// A replica's node, or the reason why it could not start.
+pub(super) type Started = Result<Arc<dyn AnyNode>, GroupError>;
+
+/// A replica that this host should have.
+#[derive(Default)]
+struct Replica {
+    node: SetOnce<Started>,
+    entry_changed: Notify,
+}
+
+struct Local {
+    /// The number of the last change of the catalog that was acted on.
+    seen: u64,
+    /// The groups that the storage held at startup, until they have a task.
+    stored: BTreeSet<GroupId>,
+    replicas: BTreeMap<GroupId, Arc<Replica>>,
+    /// `None` once the host is stopping.
+    tasks: Option<JoinSet<()>>,
+}
+
+/// A running host, with its copy of the catalog and its replicas.
+pub(in crate::service) struct Groups {
+    pub(in crate::service) host: Host,
+    pub(super) settings: Settings,
+    /// The node of group 0.
+    pub(super) hosts: Arc<Shared>,
+    pub(super) moves: Semaphore,
+    kinds: Kinds,
+    client: Client<Replicated<Catalog>>,
+    catalog: Arc<RwLock<Catalog>>,
+    local: Mutex<Local>,
+    starts: Semaphore,
+}
+
+impl Groups {
+    /// `catalog` is the state of `node`, which runs group 0 on `host`.
+    pub(in crate::service) fn new(
+        host: Host,
+        node: &Node<Replicated<Catalog>>,
+        catalog: Arc<RwLock<Catalog>>,
+        kinds: Kinds,
+        settings: Settings,
+    ) -> Self {
+        let stored = host.groups().into_iter().collect();
+        let local =
+            Local { seen: 0, stored, replicas: BTreeMap::new(), tasks: Some(JoinSet::new()) };
+        Self {
+            host,
+            settings,
+            hosts: node.shared(),
+            moves: Semaphore::new(MOVES_MAX),
+            kinds,
+            client: node.client(),
+            catalog,
+            local: Mutex::new(local),
+            starts: Semaphore::new(STARTS_MAX),
+        }
+    }
+
+    /// Borrows this host's copy of the catalog. Its commands wait meanwhile.
+    pub(in crate::service) fn catalog(&self) -> impl Deref<Target = Catalog> {
+        self.catalog.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn local(&self) -> MutexGuard<'_, Local> {
+        self.local.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Follows the catalog until it is cancelled.
+    pub(in crate::service) async fn run(self: Arc<Self>) {
+        let mut applied = self.hosts.events.subscribe();
+        let follow = async {
+            self.act_on_changes();
+            while applied.changed().await.is_ok() {
+                self.act_on_changes();
+            }
+        };
+        futures::join!(follow, self.keep_hosts_listed());
+    }
+
+    /// Stops following the catalog. The replicas keep running.
+    pub(in crate::service) fn close(&self) {
+        let tasks = self.local().tasks.take();
+        drop(tasks);
+    }
+
+    /// Changes the catalog. This host acts on the change before the call returns.
+    pub(in crate::service) async fn execute(
+        self: &Arc<Self>,
+        command: Command,
+    ) -> Result<(), GroupError> {
+        let reply = self.client.execute(command).await.map_err(GroupError::unavailable)?;
+        self.act_on_changes();
+        reply.into_inner()
+    }
+
+    /// Waits until this host's copy of the catalog has every change made before the call.
+    pub(in crate::service) async fn refresh(self: &Arc<Self>) -> Result<(), GroupError> {
+        self.client.barrier().await.map_err(GroupError::unavailable)?;
+        self.act_on_changes();
+        Ok(())
+    }
+
+    pub(in crate::service) async fn create(
+        self: &Arc<Self>,
+        group: GroupId,
+        kind: &str,
+    ) -> Result<(), GroupError> {
+        self.kinds.find(kind).map_err(GroupError::Refused)?;
+        self.report_hosts().await?;
+        let (kind, replicas) = (kind.to_owned(), self.settings.group_replicas);
+        self.execute(Command::Create { group, kind, replicas, avoid: self.unreachable_hosts() })
+            .await
+    }
+
+    /// Returns this host's node of a group, once it has started.
+    pub(in crate::service) async fn node(
+        self: &Arc<Self>,
+        group: GroupId,
+    ) -> Result<Arc<dyn AnyNode>, GroupError> {
+        let find = || self.local().replicas.get(&group).cloned();
+        let mut replica = find();
+        if replica.is_none() {
+            if !self.catalog().is_obsolete(group, self.host.id()) {
+                self.refresh().await?;
+            }
+            replica = find();
+        }
+        let Some(replica) = replica else { return Err(self.absence(group)) };
+        tokio::select! {
+            biased;
+            node = replica.node.wait() => node.clone(),
+            reason = self.host.stopped() => {
+                Err(GroupError::Failed { group, reason: format!("the host has stopped: {reason}") })
+            }
+        }
+    }
+
+    /// Returns this host's replicas in ascending order, with `None` for those that are starting.
+    pub(super) fn replicas(&self) -> Vec<(GroupId, Option<Started>)> {
+        self.local().replicas.iter().map(|(group, of)| (*group, of.node.get().cloned())).collect()
+    }
+
+    /// Explains why this host has no replica of a group.
+    fn absence(&self, group: GroupId) -> GroupError {
+        let hosts = self.catalog().entry(group).map(Entry::voters);
+        hosts.map_or_else(|error| error, |hosts| GroupError::NotHere { group, hosts })
+    }
+
+    /// Waits until the catalog lists this host, and each of its replicas has started or failed to.
+    pub(in crate::service) async fn wait_for_replicas(self: &Arc<Self>) -> Result<(), GroupError> {
+        self.report_hosts().await?;
+        self.act_on_changes();
+        let replicas: Vec<_> = self.local().replicas.values().cloned().collect();
+        for replica in replicas {
+            replica.node.wait().await;
+        }
+        Ok(())
+    }
+
+    /// Starts or wakes the task of each local replica whose entry has changed.
+    fn act_on_changes(self: &Arc<Self>) {
+        let mut local = self.local();
+        let Local { seen, stored, replicas, tasks: Some(tasks) } = &mut *local else { return };
+        while tasks.try_join_next().is_some() {}
+        let (catalog, own) = (self.catalog(), self.host.id());
+        for (version, group) in catalog.changes_after(*seen) {
+            *seen = version;
+            let is_obsolete = catalog.is_obsolete(group, own);
+            let known =
+                if is_obsolete { replicas.remove(&group) } else { replicas.get(&group).cloned() };
+            if let Some(replica) = known {
+                replica.entry_changed.notify_one();
+            } else if is_obsolete {
+                if stored.remove(&group) {
+                    tasks.spawn(Arc::clone(self).retire(group));
+                }
+            } else if catalog.entry(group).is_ok_and(|entry| entry.membership.contains(own)) {
+                let replica = Arc::clone(replicas.entry(group).or_default());
+                tasks.spawn(Arc::clone(self).keep(group, replica, stored.remove(&group)));
+            }
+        }
+    }
+
+    /// Runs one replica from its start to its retirement.
+    async fn keep(self: Arc<Self>, group: GroupId, replica: Arc<Replica>, is_stored: bool) {
+        let node = Box::pin(self.start(group, is_stored)).await;
+        if let Err(error @ GroupError::Failed { .. }) = &node {
+            tracing::error!("{error}");
+        }
+        let shared = node.as_ref().ok().map(|node| node.shared());
+        assert!(replica.node.set(node).is_ok(), "a replica has one task");
+        while !self.catalog().is_obsolete(group, self.host.id()) {
+            let Some(shared) = &shared else {
+                replica.entry_changed.notified().await;
+                continue;
+            };
+            Box::pin(self.steer(group, shared)).await;
+            tokio::select! {
+                () = replica.entry_changed.notified() => {}
+                () = shared.roles_changed.notified() => {}
+            }
+        }
+        Box::pin(self.retire(group)).await;
+    }
+
+    async fn start(&self, group: GroupId, is_stored: bool) -> Started {
+        let failed = |reason| GroupError::Failed { group, reason };
+        let entry = self.catalog().entry(group)?.clone();
+        let start = self.kinds.find(&entry.kind).map_err(failed)?;
+        if !is_stored {
+            match self.host.create(group, entry.membership).await {
+                Ok(()) => {}
+                // The replica is obsolete, and this copy of the catalog is yet to say so.
+                Err(HostError::Retired(_) | HostError::NotAMember(_)) => {
+                    return Err(GroupError::Unavailable("this host's copy is behind".to_owned()));
+                }
+                Err(error) => return Err(failed(error.to_string())),
+            }
+        }
+        let _turn = self.starts.acquire().await;
+        let starting = AssertUnwindSafe(async { start(&self.host, group, &self.settings).await });
+        let panicked = |panic: Box<_>| Err(format!("it panicked: {}", panic_message(&*panic)));
+        starting.catch_unwind().await.unwrap_or_else(panicked).map_err(failed)
+    }
+
+    async fn retire(self: Arc<Self>, group: GroupId) {
+        match self.host.retire(group).await {
+            Ok(()) => tracing::info!("retired this host's replica of {group}"),
+            Err(error) => {
+                tracing::error!(%error, "cannot retire {group}; this is tried again after a restart");
+            }
+        }
+    }
+}

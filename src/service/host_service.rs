@@ -1,0 +1,266 @@
+//! [`open_host`] and the [`HostService`] handle.
+
+use core::any::{Any, type_name};
+use core::fmt;
+use std::sync::Arc;
+
+use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_core::membership::{Change, Membership};
+use tokio::time::timeout;
+
+use crate::app::{App, Replicated};
+use crate::host::Host;
+use crate::machine::StateMachine;
+use crate::node::Node;
+use crate::service::app_group::AppGroup;
+use crate::service::error::{OperationError, ServiceError};
+use crate::service::groups::{Catalog, Command, GroupError, Groups, Kinds, Placement};
+use crate::service::handle::Service;
+use crate::service::health::Health;
+use crate::service::runner::{self, StartGroups};
+use crate::service::state::State;
+use crate::settings::Settings;
+
+/// The room in a peer's control lane for each group that is waking: its heartbeats, its offer to
+/// quiesce and an election, at under 200 bytes a frame.
+const CONTROL_FRAMES_PER_GROUP: usize = 16;
+const CONTROL_BYTES_PER_GROUP: usize = 4 << 10;
+
+/// Starts a host of many groups, each with its own log order, leader and state machine.
+///
+/// Hosts found a cluster, join one and replace a wiped host exactly as the nodes of [`super::open`]
+/// do, from the same settings. This does not wait for other hosts: use [`HostService::ready`] for
+/// that. See docs/groups.md.
+///
+/// # Example
+///
+/// ```no_run
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Counter(u64);
+/// # impl paxos::App for Counter {
+/// #     type Command = u64;
+/// #     type Reply = ();
+/// #     fn apply(&mut self, _: &paxos::Context, amount: u64) { self.0 += amount }
+/// # }
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// use paxos::{GroupId, Kinds, Settings};
+///
+/// let kinds = Kinds::new().app("counter", |_| Counter::default());
+/// let host = paxos::open_host(Settings::from_env()?, kinds).await?;
+/// host.ready().await?;
+/// host.create(GroupId::new(7), "counter").await?;
+/// host.app::<Counter>(GroupId::new(7)).await?.execute(1).await?;
+/// host.shutdown().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// As [`super::open`], and if the directory is that of a single node.
+pub async fn open_host(mut settings: Settings, kinds: Kinds) -> Result<HostService, ServiceError> {
+    settings.check_for_host()?;
+    let (waking, limits) = (settings.host.waking_max, &mut settings.network);
+    limits.control_bytes_max =
+        limits.control_bytes_max.max(waking.saturating_mul(CONTROL_BYTES_PER_GROUP));
+    limits.lane_frames_max =
+        limits.lane_frames_max.max(waking.saturating_mul(CONTROL_FRAMES_PER_GROUP));
+    let machine = Replicated::new(Catalog::default());
+    let (catalog, kept) = (machine.shared_state(), settings.clone());
+    let start: StartGroups<_> =
+        Box::new(|host, node| Groups::new(host, node, catalog, kinds, kept));
+    let (state, runner) = runner::start(settings, machine, Some(start)).await?;
+    Ok(HostService { service: Service::new(Arc::clone(&state), runner), state })
+}
+
+/// A host started by [`open_host`]. Cheap to clone.
+///
+/// Dropping the last clone stops all its groups immediately, like a crash; prefer
+/// [`HostService::shutdown`].
+#[derive(Clone)]
+pub struct HostService {
+    /// The node of group 0.
+    service: Service<Replicated<Catalog>>,
+    state: Arc<State<Replicated<Catalog>>>,
+}
+
+impl fmt::Debug for HostService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HostService")
+            .field("id", &self.id())
+            .field("health", &self.health())
+            .finish()
+    }
+}
+
+impl HostService {
+    /// Waits until this host is a member, has a current catalog and has started its replicas. Their
+    /// groups may still be electing leaders. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the host stops first.
+    pub async fn ready(&self) -> Result<(), ServiceError> {
+        self.service.ready().await
+    }
+
+    /// Returns whether this host is [ready](HostService::ready), and if not, why. Never waits.
+    pub fn health(&self) -> Health {
+        self.service.health()
+    }
+
+    /// Creates a group of a registered kind on the least loaded hosts, with
+    /// [`Settings::group_replicas`] voters. Does nothing if it exists with this kind.
+    ///
+    /// Returns once the catalog has stored the group durably. Concurrent calls share their writes,
+    /// so create many groups concurrently.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the id is 0, is retired or has another kind, or if this host lacks the kind.
+    ///
+    /// # Cancel safety
+    ///
+    /// The group may be created even if the future is dropped.
+    pub async fn create(&self, group: GroupId, kind: &str) -> Result<(), GroupError> {
+        self.groups().await?.create(group, kind).await
+    }
+
+    /// Retires a group for good: every host deletes its replica, and the id can never be used
+    /// again, even if it did not exist. Does nothing if it is already retired.
+    ///
+    /// Returns once the catalog has stored that durably. Each replica serves until its host learns
+    /// of it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the id is 0.
+    ///
+    /// # Cancel safety
+    ///
+    /// The group may be retired even if the future is dropped.
+    pub async fn retire(&self, group: GroupId) -> Result<(), GroupError> {
+        self.groups().await?.execute(Command::Retire(group)).await
+    }
+
+    /// Starts to move one of a group's replicas to another host. The old one votes until the new one
+    /// has caught up; [`Placement::is_moving`] shows when that is done.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `from` is not one of the group's voters, or if `to` is not a host or was in the group
+    /// before. Repeating a move is not an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// The move may start even if the future is dropped.
+    pub async fn move_replica(
+        &self,
+        group: GroupId,
+        from: ReplicaId,
+        to: ReplicaId,
+    ) -> Result<(), GroupError> {
+        self.groups().await?.execute(Command::Move { group, from: Some(from), to: Some(to) }).await
+    }
+
+    /// Returns this host's replica of a group whose kind was registered with [`Kinds::app`].
+    ///
+    /// # Errors
+    ///
+    /// As [`HostService::node`].
+    pub async fn app<A: App>(&self, group: GroupId) -> Result<AppGroup<A>, GroupError> {
+        self.node(group).await.map(AppGroup::new)
+    }
+
+    /// Returns this host's node of a group, and waits if it is still starting. It finds every group
+    /// whose creation has returned, on any host. Cancel safe.
+    ///
+    /// Change the group's voters with [`HostService::move_replica`]: the host undoes what
+    /// [`Node::reconfigure`] does to them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the group has no replica here, if that could not start, or if `M` is not the state
+    /// machine of its kind.
+    pub async fn node<M: StateMachine>(&self, group: GroupId) -> Result<Arc<Node<M>>, GroupError> {
+        let node: Arc<dyn Any + Send + Sync> = self.groups().await?.node(group).await?;
+        node.downcast().map_err(|_| {
+            let kind = self.placement(group).map(|found| found.kind).unwrap_or_default();
+            let wanted = type_name::<M>();
+            GroupError::Refused(format!(
+                "{group} has the kind {kind:?}, which does not run {wanted}"
+            ))
+        })
+    }
+
+    /// Returns where a group runs, according to this host's copy of the catalog.
+    pub fn placement(&self, group: GroupId) -> Option<Placement> {
+        let catalog = self.state.groups.get()?.catalog();
+        Some(catalog.entry(group).ok()?.placement(group))
+    }
+
+    /// Returns all groups of the cluster in ascending order, according to this host's copy of the
+    /// catalog.
+    pub fn placements(&self) -> Vec<Placement> {
+        let Some(catalog) = self.state.groups.get().map(|groups| groups.catalog()) else {
+            return Vec::new();
+        };
+        catalog.entries().map(|(group, entry)| entry.placement(group)).collect()
+    }
+
+    /// Returns this host's id, which is its replica id in every group, once it is a member.
+    pub fn id(&self) -> Option<ReplicaId> {
+        self.service.id()
+    }
+
+    /// Returns the ids and addresses of all hosts, once this one is a member.
+    pub fn hosts(&self) -> Option<Membership> {
+        self.service.membership()
+    }
+
+    /// Removes a host from the cluster. It stops, and its replicas are rebuilt on the others in the
+    /// background.
+    ///
+    /// # Errors
+    ///
+    /// Refused if a group would lose its quorum. The error says whether the host may be removed.
+    pub async fn remove_host(&self, host: ReplicaId) -> Result<(), OperationError> {
+        self.service.reconfigure(Change::Remove(host)).await.map(drop)
+    }
+
+    /// Returns the low-level host, for [`Host::drain`] and [`Host::status`], once this one is a
+    /// member. Leave creating, starting and retiring groups to this handle.
+    pub fn host(&self) -> Option<&Host> {
+        self.state.groups.get().map(|groups| &groups.host)
+    }
+
+    /// Renders the host's metrics as Prometheus text, to be served as
+    /// [`crate::metrics::CONTENT_TYPE`]. Its size does not depend on the number of groups.
+    pub fn prometheus(&self) -> String {
+        self.service.prometheus()
+    }
+
+    /// Stops all groups gracefully: leaders first transfer leadership. When it returns, the
+    /// directory and the port are free. Any clone may call it, more than once.
+    ///
+    /// # Errors
+    ///
+    /// Returns the cause if the host had stopped for another reason.
+    pub async fn shutdown(&self) -> Result<(), ServiceError> {
+        self.service.shutdown().await
+    }
+
+    /// Waits until the host has stopped, and returns why. It stops by itself if its disk fails or it
+    /// is removed from the cluster, but not if one of the application's groups stops. Cancel safe.
+    pub async fn stopped(&self) -> ServiceError {
+        self.service.stopped().await
+    }
+
+    /// Waits until this host is a member, for at most the request timeout.
+    async fn groups(&self) -> Result<&Arc<Groups>, GroupError> {
+        if self.state.groups.get().is_none() {
+            drop(timeout(self.state.request_timeout, self.state.started()).await);
+        }
+        self.state.groups.get().ok_or_else(|| GroupError::Unavailable(self.health().to_string()))
+    }
+}

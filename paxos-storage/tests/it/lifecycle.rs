@@ -329,3 +329,43 @@ fn creation_of_many_groups_is_one_write() {
     fs.crash_keeping(|_| false);
     assert_eq!(open(&fs).unwrap().groups().len(), 101);
 }
+
+#[test]
+fn any_damaged_record_among_created_and_retired_groups_costs_at_most_its_slot() {
+    let fs = SimFs::new();
+    let mut log = open(&fs).unwrap();
+    for round in 1..=4 {
+        let (kept, brief) = (round, 10 + round);
+        log.create(&[kept, brief]).unwrap();
+        log.write(&[brief, kept, brief], &[accepted(1, 1, value(kept, 10))]).unwrap();
+        log.write(&[brief], &[accepted(2, 1, value(0, 30_000))]).unwrap();
+        log.retire(&[brief]).unwrap();
+        if round == 2 {
+            fs.kill();
+            log = open(&fs).unwrap();
+        }
+    }
+    drop(log);
+    let mut damaged = 0;
+    for path in fs.files().iter().filter(|path| path.extension().is_some_and(|it| it == "wal")) {
+        let (bytes, mut at) = (fs.contents(path).unwrap(), 4096);
+        while bytes.get(at + 8).is_some_and(|kind| *kind != 0) {
+            let copy = fs.fork();
+            copy.rot(path, at + 40, 0);
+            for _ in 0..2 {
+                let mut log = open(&copy).unwrap();
+                assert_eq!(log.groups(), [0, 1, 2, 3, 4]);
+                let owner = u64::from(bytes[at + 32]);
+                for group in 1..=4 {
+                    let is_lost = group == owner && log.recovered[&group].lost == [Slot::FIRST];
+                    assert!(is_lost || log.values(group) == [value(group, 10)], "{at}: {group}");
+                    assert_eq!(log.recovered[&group].promised, Some(ballot(1)));
+                }
+            }
+            let len = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().unwrap());
+            at += (104 + len as usize).next_multiple_of(8);
+            damaged += 1;
+        }
+    }
+    assert!(damaged > 30, "{damaged}");
+}

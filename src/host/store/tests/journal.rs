@@ -4,6 +4,10 @@ use core::pin::pin;
 
 use futures::FutureExt;
 use futures::future::join_all;
+use paxos_core::config::Config;
+use paxos_core::ids::Time;
+use paxos_core::output::Output;
+use paxos_core::replica::Replica;
 use paxos_storage::MemoryStorage;
 
 use super::super::queues::WRITE_BYTES_MAX;
@@ -39,6 +43,33 @@ async fn large_backlog_delays_another_group_by_one_bounded_write() {
     gate.release();
     assert_eq!(gate.pass().await, Call::Persist(vec![2, 1, 1]));
     assert_eq!(small.proofs().await, [(2, 1)]);
+}
+
+/// Returns the read with which a restarted replica replays its log.
+fn replay(group: u64) -> Job {
+    let recovered = Recovered { committed: Slot::FIRST, ..recovered(&format(group)) };
+    let replica = Replica::recover(Config::default(), recovered, Slot::ZERO, 1, Time::ZERO);
+    let mut replica = replica.unwrap();
+    let load = (0..100).find_map(|_| {
+        let Output::Load { ticket, range } = replica.poll_output() else { return None };
+        Some(Job::Load(ticket, range))
+    });
+    load.unwrap()
+}
+
+#[tokio::test]
+async fn reads_alternate_with_writes_of_other_groups_and_keep_their_own_order() {
+    let (store, mut gate) = Gate::open(u64::MAX).await;
+    let (mut reader, mut writer) = (Attached::to(&store, 1).await, Attached::to(&store, 2).await);
+    reader.journal.submit(&mut vec![replay(1), replay(1)], &mut Vec::new());
+    reader.write(1);
+    assert_eq!(gate.blocked().await, Call::Load(1));
+    writer.write(1);
+    gate.release();
+    for call in [Call::Persist(vec![2]), Call::Load(1), Call::Persist(vec![1])] {
+        assert_eq!(gate.pass().await, call);
+    }
+    assert!(matches!(next(&mut reader.events).await, WorkerEvent::Loaded(..)));
 }
 
 #[tokio::test]

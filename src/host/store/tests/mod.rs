@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod budget;
 mod journal;
 mod snapshots;
 
@@ -46,6 +47,7 @@ async fn next<T>(channel: &mut mpsc::UnboundedReceiver<T>) -> T {
 #[derive(Debug, Eq, PartialEq)]
 enum Call {
     Persist(Vec<u64>),
+    Load(u64),
     Create(Vec<u64>),
     Retire(Vec<u64>),
 }
@@ -104,6 +106,12 @@ impl Gated {
     }
 }
 
+fn value(bytes: usize) -> Value {
+    let payload = Bytes::from(vec![0; bytes]);
+    let command = Command::apply(ClientId::new(1), RequestNumber::default(), payload);
+    Value::Batch(Batch::new(LogClock::default(), vec![command]))
+}
+
 fn recovered(format: &Format) -> Recovered {
     Recovered::formatted(format.clone(), Incarnation::first(1))
 }
@@ -118,8 +126,9 @@ impl Storage for Gated {
         Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
     }
 
-    fn load(&mut self, _: LoadRange) -> Result<Loaded, StorageError> {
-        Ok(Loaded { values: Vec::new(), trimmed: Slot::ZERO })
+    fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
+        self.wait(Call::Load(range.group.number()))?;
+        Ok(Loaded { values: vec![value(1 << 20)], trimmed: Slot::ZERO })
     }
 
     fn room(&self) -> DiskSpace {
@@ -185,10 +194,7 @@ impl Attached {
 
     /// Submits a batch with a value of this size.
     fn write(&mut self, bytes: usize) {
-        let payload = Bytes::from(vec![0; bytes]);
-        let command = Command::apply(ClientId::new(1), RequestNumber::default(), payload);
-        let value = Value::Batch(Batch::new(LogClock::default(), vec![command]));
-        self.submit(Write::Chosen { slot: Slot::FIRST, value });
+        self.submit(Write::Chosen { slot: Slot::FIRST, value: value(bytes) });
     }
 
     /// Returns the group and batch number of each proof in the next event.

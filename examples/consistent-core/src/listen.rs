@@ -14,6 +14,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use paxos::Service;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::sync::Semaphore;
@@ -29,6 +30,8 @@ use crate::url::Url;
 
 const BACKLOG: u32 = 1024;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// HTTP/1 has no pings, so only TCP keep-alive ends an idle watch whose client has vanished.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(30));
 /// The least time between two warnings about failed handshakes on one port.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -111,6 +114,7 @@ impl Listener {
             };
             // Responses are small and latency-sensitive.
             let _set = stream.set_nodelay(true);
+            let _set = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
             let handshakes = self.handshakes.clone();
             connections.spawn(async move {
                 match handshakes {

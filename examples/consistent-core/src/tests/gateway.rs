@@ -70,10 +70,7 @@ async fn every_path_reaches_its_method_unless_documented_as_unsupported() {
         "lock/lock" | "election/campaign" => json!({ "name": super::http::base64(path) }),
         _ => json!({ "ID": 999 }),
     };
-    for method in METHODS
-        .iter()
-        .filter(|method| !method.grpc.contains("/Member") && !method.grpc.ends_with("/Snapshot"))
-    {
+    for method in METHODS {
         for path in method.paths {
             let request = request("POST", &format!("/v3/{path}"), body(path).to_string());
             let code = send(core.port, request).await.unwrap().status().as_u16();

@@ -18,6 +18,7 @@ mod cli;
 #[cfg(test)]
 mod client;
 mod clocks;
+mod coalesce;
 #[path = "../../kv/console.rs"]
 mod console;
 mod deployment;

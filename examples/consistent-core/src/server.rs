@@ -18,6 +18,7 @@ use tonic::body::Body;
 
 use crate::acceptor::REFUSAL_TIMEOUT;
 use crate::authority::AnyAuthority;
+use crate::coalesce::coalesced;
 use crate::member::Member;
 use crate::{api, gateway, pages};
 
@@ -82,7 +83,7 @@ pub(crate) async fn connection(
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
     // Connection errors are routine, and the client sees the ones that matter.
-    if let Err(error) = server.serve_connection(TokioIo::new(stream), answer).await {
+    if let Err(error) = coalesced(server.serve_connection(TokioIo::new(stream), answer)).await {
         tracing::debug!(%error, "a connection ended");
     }
 }

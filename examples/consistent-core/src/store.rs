@@ -34,7 +34,9 @@ use crate::store::range::{Range, number};
 use crate::store::span::Span;
 use crate::store::txn::{Delete, Op, Outcome, Previous, Put, Txn, TxnResult};
 
-/// Number of compacted changes freed in one step.
+/// Number of compacted changes freed before each command. It is more than most commands add.
+const SWEEP_PER_COMMAND: usize = 256;
+/// Number of compacted changes that [`Store::sweep`] frees.
 const SWEEP_CHANGES_MAX: usize = 2048;
 /// Approximate memory that a lease needs.
 const LEASE_BYTES: u64 = 256;
@@ -161,7 +163,7 @@ enum Step<'a> {
 
 impl Store {
     pub(crate) fn execute(&mut self, command: &Command) -> Reply {
-        self.sweep();
+        self.history.sweep(SWEEP_PER_COMMAND);
         if self.is_out_of_space() && command.cost() > 0 {
             return Reply::Refused(Refusal::NoSpace);
         }

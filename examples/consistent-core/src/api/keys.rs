@@ -11,7 +11,7 @@ use crate::api::messages::{
 use crate::api::{convert, fault};
 use crate::machine::{Answer, Query};
 use crate::member::{Freshness, Member};
-use crate::store::entry::Revision;
+use crate::store::entry::{LeaseId, Revision};
 use crate::store::txn::{Op, Txn, TxnResult};
 use crate::store::{Command, Refusal, Reply};
 use crate::upkeep;
@@ -64,10 +64,20 @@ pub(crate) async fn range(member: Member, request: RangeRequest) -> Result<Range
 }
 
 pub(crate) async fn put(member: Member, request: PutRequest) -> Result<PutResponse, Status> {
-    let bytes = request.encoded_len();
+    let (bytes, lease) = (request.encoded_len(), LeaseId(request.lease));
     let op = Op::Put(convert::put(request)?);
     check_size(&member, bytes)?;
-    match single(&member, op, Freshness::Linearizable).await? {
+    let done = single(&member, op, Freshness::Linearizable).await;
+    // Outside a transaction, etcd reports a missing lease before a missing key.
+    if let Err(status) = &done
+        && lease != LeaseId::NONE
+        && status.message() == fault::refused(Refusal::NoSuchKey).message()
+        && let Answer::Lease(None) =
+            member.ask(Freshness::Serializable, Query::Lease(lease)).await?
+    {
+        return Err(fault::refused(Refusal::NoSuchLease));
+    }
+    match done? {
         Response::ResponsePut(answer) => {
             let revision = answer.header.map_or(0, |header| header.revision);
             Ok(PutResponse { header: Some(member.header(Revision(revision))), ..answer })

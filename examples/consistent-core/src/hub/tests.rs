@@ -151,7 +151,9 @@ proptest! {
             match step {
                 Step::Put(keys, len) => bench.put(&keys, len),
                 Step::Restore(keys) => {
-                    keys.iter().for_each(|key| bench.write(&[*key], 1));
+                    for key in keys {
+                        bench.write(&[key], 1);
+                    }
                     bench.hub.reset(&bench.store);
                 }
                 Step::Watch(key, start) => {

@@ -219,7 +219,9 @@ impl History {
                 self.swept = self.trimmed;
             }
             left = left.saturating_sub(changes.len());
-            changes.iter().for_each(|change| self.sweep_key(change.key()));
+            for change in &changes {
+                self.sweep_key(change.key());
+            }
         }
     }
 

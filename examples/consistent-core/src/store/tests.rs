@@ -470,7 +470,7 @@ fn compacted_history_is_freed_incrementally() {
     store.execute(&Command::Trim(store.revision()));
     let image = bytes_of(&store);
     assert!(store.history.kept() > 9_000, "compaction frees nothing synchronously");
-    for _ in 0..6 {
+    for _ in 0..=10_000 / SWEEP_PER_COMMAND {
         store.execute(&Command::Renew(LeaseId(1)));
     }
     assert_eq!(store.history.kept(), 1);

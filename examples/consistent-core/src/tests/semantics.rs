@@ -63,7 +63,7 @@ async fn alarm(client: &Client, action: i32, member_id: u64) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transactions_are_validated_as_in_etcd() {
+async fn requests_are_validated_as_in_etcd() {
     let core = Core::start(2).await;
     let client = core.client(0).await;
     client.put("k", "v").await.unwrap();
@@ -96,10 +96,14 @@ async fn transactions_are_validated_as_in_etcd() {
         (0, 9, TargetUnion::Version(9), true),
     ] {
         let (key, target_union) = ("k".into(), Some(operand));
-        let compare = vec![Compare { target, result, key, target_union, ..Compare::default() }];
+        let compare = vec![Compare { result, target, key, target_union, ..Compare::default() }];
         let done = txn(&client, TxnRequest { compare, ..TxnRequest::default() }).await.unwrap();
         assert_eq!(done.succeeded, holds, "target {target}, result {result}");
     }
+    let neither =
+        PutRequest { key: "no".into(), ignore_value: true, lease: 7, ..Default::default() };
+    let refused = client.call::<_, ()>("/etcdserverpb.KV/Put", Request::new(neither)).await;
+    assert_eq!(refused.unwrap_err().code(), Code::NotFound);
     compact(&client, 0).await.unwrap();
     compact(&client, 1).await.unwrap();
     assert_eq!(compact(&client, 0).await.unwrap_err().code(), Code::OutOfRange);

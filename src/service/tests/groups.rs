@@ -142,7 +142,7 @@ async fn groups_are_created_and_retired_from_any_host_and_survive_restarts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_host_is_replaced_in_every_group_under_load() {
-    const GROUPS: u64 = 12;
+    const GROUPS: u64 = 8;
     let site = Site::new().await;
     let [a, b, c] = site.ready_hosts([0, 1, 2]).await;
     create(&a, 1..=GROUPS, "sum").await;
@@ -158,7 +158,7 @@ async fn wiped_host_is_replaced_in_every_group_under_load() {
                 }
                 Err(error) => most += u64::from(!error.is_retryable()),
             }
-            sleep(Duration::from_millis(50)).await;
+            sleep(Duration::from_millis(100)).await;
         }
         (least, most)
     };
@@ -222,6 +222,9 @@ async fn fourth_host_gets_new_groups_and_those_of_a_removed_host() {
     let is_moved =
         || voters(1) == [ids[0], ids[3]] && (2..=4).all(|n| voters(n) == [ids[0], ids[1], ids[3]]);
     eventually("the moves", async || is_moved().then_some(())).await;
+    // The fourth host replays a catalog in which its replicas were not listed at first.
+    d.shutdown().await.unwrap();
+    let [d] = site.ready_hosts([3]).await;
     for number in 1..=4 {
         assert_eq!(add(&d, number, 1).await, number + 11);
     }

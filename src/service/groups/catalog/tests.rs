@@ -107,6 +107,7 @@ fn replacement_takes_over_all_replicas_and_a_removal_spreads_them() {
 fn replica_is_obsolete_only_after_a_report_and_its_host_never_returns() {
     let mut catalog = Catalog::of(&[1, 2, 3], 1);
     catalog.hosts(2, &[1, 2, 3, 4]);
+    assert!(!catalog.is_obsolete(ONE, id(4)), "it may have joined since");
     let first = catalog.entry(ONE).unwrap().membership.clone();
     let joined = first.changed(Change::Replace { old: id(3), new: Member::new(id(4)) }).unwrap();
     let promoted = joined.promoted(joined.joining()[0]).unwrap();

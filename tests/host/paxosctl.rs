@@ -1,0 +1,156 @@
+//! `paxosctl` and the metrics, against running hosts.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use paxos::GroupId;
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use super::{Counter, create, eventually, settings, start};
+
+/// Runs `paxosctl` in a directory of hosts.
+struct Operator<'a>(&'a Path);
+
+impl Operator<'_> {
+    /// Returns the exit code and all output.
+    async fn run(&self, line: &str) -> (i32, String) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_paxosctl"));
+        let output = command.args(line.split(' ')).current_dir(self.0).output().await.unwrap();
+        (
+            output.status.code().unwrap(),
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        )
+    }
+
+    /// Repeats a command until it succeeds and prints `expected`.
+    async fn prints(&self, line: &str, expected: &str) -> String {
+        let run = async || {
+            let (code, text) = self.run(line).await;
+            (code == 0 && text.contains(expected)).then_some(text)
+        };
+        eventually(&format!("`{line}` to print {expected:?}"), run).await
+    }
+
+    async fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.prints(&format!("{line} --json"), "{").await).unwrap()
+    }
+
+    async fn refuses(&self, line: &str, expected: &str) {
+        let (code, text) = self.run(line).await;
+        assert!(code != 0 && text.contains(expected), "{line}: {code}, {text}");
+    }
+
+    /// Returns the ids of the groups that pass these filters.
+    async fn listed(&self, filters: &str) -> Vec<u64> {
+        let all = self.json(&format!("groups {filters} .")).await;
+        let rows = all["groups"].as_array().unwrap();
+        let mut ids: Vec<_> = rows.iter().map(|row| row["group"].as_u64().unwrap()).collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    async fn lists(&self, filters: &str, expected: &[u64]) {
+        eventually(filters, async || (self.listed(filters).await == expected).then_some(())).await;
+    }
+}
+
+fn samples(text: &str) -> BTreeMap<&str, f64> {
+    let samples = text.lines().filter(|line| !line.starts_with('#'));
+    samples
+        .map(|line| {
+            line.rsplit_once(' ').map(|(name, value)| (name, value.parse().unwrap())).unwrap()
+        })
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
+    let dir = tempfile::tempdir().unwrap();
+    let (settings, operator) = (settings(dir.path(), 4, 3), Operator(dir.path()));
+    let mut hosts = start(&settings[..3]).await;
+    create(&hosts[0], 1..=5, "counter").await;
+    create(&hosts[0], 6..=6, "spare").await;
+    operator.prints("groups --limit 2 .", "6 groups, 6 quiescent").await;
+    operator.prints("groups --limit 2 .", "4 more").await;
+    operator.lists("--leader 2", &[1, 4]).await;
+    assert_eq!(operator.listed("--kind spare").await, [6]);
+    assert_eq!(operator.listed("--group 3").await, [3]);
+    assert_eq!(operator.json("groups .").await["summary"]["total"], 6);
+
+    operator.prints("drain 2", "replica 2 leads no group").await;
+    assert_eq!(operator.json("groups 2").await["hosts"][0]["draining"], true);
+    operator.lists("--leader 2", &[]).await;
+    operator.prints("undrain 2", "takes its share").await;
+    operator.lists("--leader 2", &[1, 4]).await;
+
+    // A verb acts on the group that it names, and on no other.
+    assert_eq!(operator.json("status --group 5 .").await["nodes"][2]["status"]["group"], 5);
+    assert_eq!(operator.json("status .").await["nodes"][2]["status"]["group"], 0);
+    operator.prints("snapshot --group 5 1", "snapshot of").await;
+    let has_snapshot =
+        |of: &paxos::host::GroupStatus| of.node.as_ref().unwrap().snapshots.last.is_some();
+    let groups = hosts[0].host().unwrap().status().into_iter().filter(has_snapshot);
+    assert_eq!(groups.map(|of| of.group.number()).collect::<Vec<_>>(), [5]);
+    operator.prints("watch --changes 1 --group 4 1", "replica 2 leads").await;
+    operator.prints("transfer-leader --group 4 --to 3 .", "replica 3 leads").await;
+    operator.prints("metrics --group 4 1", "group=\"4\"").await;
+    operator.refuses("status --group 99 .", "group 99 does not exist").await;
+    operator.refuses("export 1 all.backup", "name one with --group").await;
+    operator
+        .refuses("quorums --group 1 --quorums majority .", "only add, remove and replace")
+        .await;
+    operator.refuses("add --group 0 --replica 9 .", "replica 9").await;
+
+    hosts.extend(start(&settings[3..]).await);
+    operator.refuses("snapshot --group 1 4", "use one of the hosts 1, 2, 3").await;
+    operator.prints("replace --group 1 --old 3 --replica 4 4", "moving to the voters 1,2,4").await;
+    operator.lists("--replica 4", &[1]).await;
+    operator.lists("--state moving", &[]).await;
+    assert_eq!(operator.json("status --group 1 .").await["nodes"].as_array().unwrap().len(), 3);
+    operator.refuses("add --group 1 --replica 3 .", "cannot rejoin").await;
+    operator.prints("remove --replica 3 1", "replica 3 was removed").await;
+    hosts.remove(2).stopped().await;
+    operator.lists("--replica 4", &[1, 2, 3, 4, 5, 6]).await;
+    assert_eq!(operator.json("groups --group 6 .").await["groups"][0]["voters"], json!([1, 2, 4]));
+    operator.refuses("recover 3", "belongs to a host of many groups").await;
+    operator.refuses("export 3 stopped.backup", "only from a running host").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metrics_do_not_grow_with_groups_and_a_groups_backup_restores_as_a_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let (settings, operator) = (settings(dir.path(), 2, 1), Operator(dir.path()));
+    let host = start(&settings[..1]).await.remove(0);
+    let empty = host.prometheus();
+    create(&host, 1..=20, "counter").await;
+    let panicking = host.app::<Counter>(GroupId::new(20)).await.unwrap();
+    assert!(panicking.execute(u64::MAX).await.is_err());
+    operator.prints("groups --state stopped 1", "! group 20 has stopped on replica 1").await;
+    operator.prints("metrics 1", "paxos_groups_quiescent{replica=\"1\"} 20\n").await;
+    let before = host.prometheus();
+    for group in 2..=20 {
+        host.retire(GroupId::new(group)).await.unwrap();
+    }
+    eventually("the retirements", async || (host.host()?.groups().len() == 2).then_some(())).await;
+    operator.prints("metrics 1", "paxos_groups_running{replica=\"1\"} 2\n").await;
+    let after = host.prometheus();
+    let [empty, before, after] = [&empty, &before, &after].map(|text| samples(text));
+    assert!(empty.keys().eq(before.keys()));
+    assert!(before["paxos_elections_won_total{replica=\"1\"}"] >= 21.0);
+    assert!(before["paxos_commands_applied_total{replica=\"1\"}"] >= 40.0);
+    for (name, value) in before.iter().filter(|(name, _)| name.contains("_total")) {
+        assert!(after[name] >= *value, "{name} fell from {value} to {}", after[name]);
+    }
+    operator.refuses("drain 1", "still leads group 0 and 1 other groups").await;
+
+    operator.prints("export --group 1 1 one.backup", "backup of cluster").await;
+    let mut alone = settings[1].clone();
+    let address = alone.listen.clone().unwrap();
+    operator.prints(&format!("restore one.backup 2 --address {address}"), "cluster").await;
+    alone.peers = vec![address];
+    let node = paxos::open(alone, Counter(0)).await.unwrap();
+    assert!(eventually("a read", async || node.read(|counter| counter.0).await.ok()).await >= 1);
+    operator.refuses("snapshot --group 1 2", "this node runs group 0, not group 1").await;
+    operator.refuses("groups 2", "applies to a whole host").await;
+}

@@ -120,7 +120,7 @@ impl Costs {
     }
 }
 
-/// The usual causes of slow answers, over the in-process nodes.
+/// The usual causes of slow answers, over the in-process nodes, including the warm-up.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Delays {
     pub(crate) frames_dropped: u64,
@@ -151,7 +151,7 @@ impl Row {
             unsent: counted.unsent,
             late_us: late.as_ref().map(|late| (micros(late, 0.5), micros(late, 0.99))),
             costs: measured.counts.and_then(Costs::of),
-            delays: measured.counts.map(|counts| Delays {
+            delays: measured.whole_counts.map(|counts| Delays {
                 frames_dropped: counts.dropped,
                 frames_held: counts.held,
                 retransmissions: counts.retransmissions,

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::client::Mix;
+use crate::cluster::Cluster;
 use crate::load::{Load, ramp};
 use crate::target::{Placement, Target};
 use crate::window::{Measured, Window};
@@ -59,9 +60,13 @@ impl Trial {
         target: &Target,
         level: LoadLevel,
     ) -> Result<Measured, String> {
+        let counts = || target.cluster().map(Cluster::counts);
+        let before = counts();
         let load = self.warm(target, level).await?;
         let window = self.open(&load, target, level);
         tokio::time::sleep(self.lasts).await;
-        window.close(load, target.cluster()).await
+        let measured = window.close(load, target.cluster()).await?;
+        let whole_counts = counts().zip(before).map(|(after, before)| after - before);
+        Ok(Measured { whole_counts, ..measured })
     }
 }

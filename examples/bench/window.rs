@@ -25,6 +25,8 @@ pub(crate) struct Measured {
     pub(crate) counted: Counted,
     /// The counters of the in-process nodes, if all of them survived the window.
     pub(crate) counts: Option<Counts>,
+    /// The same from the start of the warm-up to the last answer, unless there was a fault.
+    pub(crate) whole_counts: Option<Counts>,
     /// Each in-process node's longest sync since it started, in nanoseconds.
     pub(crate) longest_syncs: Vec<u64>,
     pub(crate) shares: Option<Shares>,
@@ -71,7 +73,17 @@ impl Window {
         let late = load.end().await?;
         counted.join(tally.take());
         let longest_syncs = cluster.map(Cluster::longest_syncs).unwrap_or_default();
-        Ok(Measured { elapsed, answered, counted, counts, longest_syncs, shares, samples, late })
+        Ok(Measured {
+            elapsed,
+            answered,
+            counted,
+            counts,
+            whole_counts: counts,
+            longest_syncs,
+            shares,
+            samples,
+            late,
+        })
     }
 }
 

@@ -92,8 +92,8 @@ impl Drop for Patroni {
     fn drop(&mut self) {
         self.process = None;
         let pid_file = fs::read_to_string(self.dir.path().join("data/postmaster.pid"));
-        if let Some(pid) = pid_file.unwrap_or_default().lines().next() {
-            let _stopped = Command::new("kill").args(["-QUIT", pid]).status();
+        if let Some(server) = pid_file.unwrap_or_default().lines().next() {
+            let _stopped = Command::new("kill").args(["-QUIT", server]).status();
         }
         if std::thread::panicking() {
             eprintln!("{}", fs::read_to_string(self.dir.path().join("log")).unwrap_or_default());

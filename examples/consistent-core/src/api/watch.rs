@@ -176,7 +176,7 @@ fn interest(request: &WatchCreateRequest, is_strict: bool) -> Result<Interest, R
     // An empty key means `\0`, the smallest valid key. Copying frees the receive buffer.
     let key = if request.key.is_empty() { &[0] } else { &request.key[..] };
     let span = Span::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end));
-    if !span.contains(key) {
+    if is_strict && !span.contains(key) {
         return Err(Rejected::EmptyRange);
     }
     Ok(Interest {

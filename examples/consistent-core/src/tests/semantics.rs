@@ -144,7 +144,9 @@ async fn limits_are_stricter_only_when_set() {
         let mut watching = client.watch().await.unwrap();
         assert_eq!(create(&mut watching, prefix("k", "", -1)).await.canceled, is_strict);
         let empty = create(&mut watching, prefix("k", "k", 0)).await;
-        assert_eq!((empty.watch_id, &*empty.cancel_reason), (-1, "mvcc: watcher range is empty"));
+        let reason = if is_strict { "mvcc: watcher range is empty" } else { "" };
+        assert_eq!((empty.canceled, &*empty.cancel_reason), (is_strict, reason));
+        client.put("k", "v").await.unwrap();
     }
     default.end().await;
     strict.end().await;

@@ -45,7 +45,7 @@ async fn responses_match_those_of_etcd() {
     for line in include_str!("../../tests/gateway.txt").lines().filter(|l| !l.starts_with('#')) {
         let (path, body) = line.split_once(' ').unwrap();
         let body = serde_json::from_str(body).unwrap();
-        let (code, actual) = post(core.port, path, &body).await;
+        let (status, actual) = post(core.port, path, &body).await;
         let (their_code, mut expected) = post(theirs, path, &body).await;
         if their_code != 200 {
             // Only some versions of etcd send this field.
@@ -53,7 +53,7 @@ async fn responses_match_those_of_etcd() {
         }
         assert_eq!(comparable(actual), comparable(expected), "{line}");
         // etcd 3.4 has 412 where later versions have 400.
-        assert_eq!(code, if their_code == 412 { 400 } else { their_code }, "{line}");
+        assert_eq!(status, if their_code == 412 { 400 } else { their_code }, "{line}");
     }
     core.end().await;
 }
@@ -63,7 +63,7 @@ async fn every_path_reaches_its_method_unless_documented_as_unsupported() {
     let core = Core::start(MEMBERS).await;
     core.client(0).await.put("/1", "a leader for election/observe").await.unwrap();
     let (_, unsupported) = include_str!("../../docs/api.md").split_once("## Unsupported").unwrap();
-    let (unsupported, _) = unsupported.split_once("\n## ").unwrap();
+    let (unsupported, _) = unsupported.split_once("Also absent:").unwrap();
     // The name keeps the lock and the election apart, and `ID` names no member.
     let body = |path: &str| match path {
         "watch" => json!({ "create_request": { "key": "YQ==" } }),
@@ -73,9 +73,13 @@ async fn every_path_reaches_its_method_unless_documented_as_unsupported() {
     for method in METHODS {
         for path in method.paths {
             let request = request("POST", &format!("/v3/{path}"), body(path).to_string());
-            let code = send(core.port, request).await.unwrap().status().as_u16();
+            let status = send(core.port, request).await.unwrap().status().as_u16();
             let (_, name) = method.grpc.rsplit_once('/').unwrap();
-            assert_eq!(code == 501, unsupported.contains(&format!("`{name}`")), "{path}: {code}");
+            assert_eq!(
+                status == 501,
+                unsupported.contains(&format!("`{name}`")),
+                "{path}: {status}"
+            );
         }
     }
     let members = call(core.port, "cluster/member/list", json!({})).await;
@@ -126,7 +130,7 @@ async fn refusals_have_http_error_codes() {
     let core = Core::start(1).await;
     let large = |bytes| format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(bytes));
     let compares = format!(r#"{{"compare":[{}{{}}]}}"#, "{},".repeat(100_000));
-    for (method, path, body, code, message) in [
+    for (method, path, body, status, message) in [
         ("POST", "kv/nothing", String::new(), 404, "Not Found"),
         ("GET", "kv/range", String::new(), 405, "Method Not Allowed"),
         ("POST", "kv/put", "{".to_owned(), 400, "invalid JSON request"),
@@ -140,12 +144,12 @@ async fn refusals_have_http_error_codes() {
     ] {
         let (actual, text) =
             text(core.port, request(method, &format!("/v3/{path}"), body)).await.unwrap();
-        assert!(actual == code && text.contains(message), "{path}: {actual} {text}");
+        assert!(actual == status && text.contains(message), "{path}: {actual} {text}");
     }
     let mut range = request("POST", "/v3/kv/range", r#"{"key":"YQ==","serializable":true}"#);
     range.headers_mut().insert("grpc-metadata-hasleader", "true".parse().unwrap());
-    let (code, text) = text(core.port, range).await.unwrap();
-    assert!(code == 503 && text.contains("no leader"), "{text}");
+    let (status, text) = text(core.port, range).await.unwrap();
+    assert!(status == 503 && text.contains("no leader"), "{text}");
     core.end().await;
 }
 

@@ -11,10 +11,10 @@ use serde_json::json;
 use super::http::{Process, base64, call, program, request, run, text, wait_until};
 use super::{Core, MEMBERS, free_ports};
 
-/// PostgreSQL refuses to run as root.
+/// Postgres refuses to run as root.
 const NOBODY: u32 = 65_534;
 
-/// Returns the directory of PostgreSQL's programs, as Debian installs them.
+/// Returns the directory of Postgres's programs, as Debian installs them.
 fn postgres_programs() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let found =
@@ -25,10 +25,10 @@ fn postgres_programs() -> Option<PathBuf> {
     found
 }
 
-/// Patroni with its PostgreSQL server. Dropping it kills both, so it cannot release its lease.
+/// Patroni with its Postgres server. Dropping it kills both, so it cannot release its lease.
 struct Patroni {
     process: Option<Process>,
-    /// The port of its REST API. PostgreSQL has the next one.
+    /// The port of its REST API. Postgres has the next one.
     port: u16,
     programs: PathBuf,
     dir: tempfile::TempDir,

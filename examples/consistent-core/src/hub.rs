@@ -4,6 +4,8 @@
 //! match, so a write costs nothing for the others. Their events go into the queue of their stream.
 //! When that queue is full, a watch falls behind: it becomes a cursor into the history, and catches
 //! up as its client reads. A slow client therefore holds little memory and delays nobody.
+//! Watches also fall behind on a large revision that many of them match, so that other commands can
+//! run between their reads.
 //!
 //! # Invariants
 //!
@@ -16,7 +18,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -26,7 +28,11 @@ use crate::hub::spans::SpanIndex;
 use crate::hub::stream::Stream;
 pub(crate) use crate::hub::stream::{Event, Interest, Kind, Next, Notice, Rejected, WatchId};
 use crate::store::Store;
-use crate::store::entry::Revision;
+use crate::store::entry::{Change, Revision};
+
+/// Delivering a revision may scan each of its changes this many times, plus [`SCANS_EXTRA`].
+const SCANS_PER_CHANGE: usize = 4;
+const SCANS_EXTRA: usize = 1 << 16;
 
 /// Identifies a stream among those of this member.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -47,6 +53,26 @@ struct State {
     streams: BTreeMap<StreamId, Stream>,
     spans: SpanIndex<(StreamId, WatchId)>,
     last_stream: StreamId,
+}
+
+impl State {
+    /// Returns, for each watch, the first and the last change that it matches, or `None` if
+    /// scanning all those ranges would take too long.
+    fn matches(
+        &self,
+        changes: &[Arc<Change>],
+    ) -> Option<BTreeMap<(StreamId, WatchId), (usize, usize)>> {
+        let mut budget = changes.len() * SCANS_PER_CHANGE + SCANS_EXTRA;
+        let mut matched = BTreeMap::new();
+        for (at, change) in changes.iter().enumerate() {
+            for watch in self.spans.containing(change.key()) {
+                let (_, last) = matched.entry(watch).or_insert((at, at));
+                budget = budget.checked_sub(at - *last)?;
+                *last = at;
+            }
+        }
+        Some(matched)
+    }
 }
 
 impl Hub {
@@ -71,13 +97,11 @@ impl Hub {
             return;
         }
         let changes = store.latest_changes();
-        // For each watch, the first and the last change that it matches.
-        let mut matched = BTreeMap::new();
-        for (at, change) in changes.iter().enumerate() {
-            for watch in state.spans.containing(change.key()) {
-                matched.entry(watch).or_insert((at, at)).1 = at;
-            }
-        }
+        let Some(matched) = state.matches(changes) else {
+            let keys: BTreeSet<_> = changes.iter().map(|change| &change.key()[..]).collect();
+            state.streams.values_mut().for_each(|stream| stream.defer(&keys, store.revision()));
+            return;
+        };
         for ((stream, id), (first, last)) in matched {
             if let Some(stream) = state.streams.get_mut(&stream) {
                 stream.offer(id, &changes[first..=last], store);

@@ -254,6 +254,21 @@ impl Stream {
         }
     }
 
+    /// Leaves the latest revision, which changed `keys`, for the watches that match to read from
+    /// the history.
+    pub(super) fn defer(&mut self, keys: &BTreeSet<&[u8]>, now: Revision) {
+        for (id, watch) in &mut self.watches {
+            if watch.next <= now
+                && !self.behind.contains(&(watch.next, *id))
+                && keys.range::<[u8], _>(watch.interest.span.bounds()).next().is_some()
+            {
+                watch.next = now;
+                self.behind.insert((now, *id));
+                self.wake.notify_one();
+            }
+        }
+    }
+
     /// Records that the revisions after `before`, up to `now`, were not offered.
     pub(super) fn skip(&mut self, before: Revision, now: Revision) {
         for (id, watch) in &mut self.watches {

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -14,6 +15,18 @@ use crate::store::span::Span;
 use crate::store::txn::{Op, Previous, Put, Txn};
 
 static VALUE: [u8; 400_000] = [0; 400_000];
+
+fn interest(span: Span, start: Option<i64>) -> Interest {
+    Interest {
+        span,
+        start: start.map(Revision),
+        puts: true,
+        deletes: true,
+        previous: true,
+        progress: true,
+        fragment: false,
+    }
+}
 
 /// A store with one stream of watches.
 struct Bench {
@@ -50,16 +63,7 @@ impl Bench {
     }
 
     fn watch(&self, key: u8, start: Option<i64>) {
-        let interest = Interest {
-            span: Span::One(vec![key].into()),
-            start: start.map(Revision),
-            puts: true,
-            deletes: true,
-            previous: true,
-            progress: true,
-            fragment: false,
-        };
-        self.stream.create(None, interest);
+        self.stream.create(None, interest(Span::One(vec![key].into()), start));
     }
 
     fn read(&self) -> Option<Notice> {
@@ -206,4 +210,31 @@ fn compaction_ends_only_watches_that_are_behind() {
     drop(bench.stream);
     assert_eq!(bench.hub.watches.load(Ordering::Relaxed), 0);
     assert!(bench.hub.state().spans.is_empty());
+}
+
+#[test]
+fn large_revision_under_many_watches_is_read_from_the_history() {
+    let mut bench = Bench::new();
+    let span = Span::From(vec![1].into());
+    (0..500).for_each(|_| bench.stream.create(None, interest(span.clone(), None)));
+    bench.drain();
+    // This stream has one watch that matches, and one that does not.
+    let busy = std::mem::replace(&mut bench.stream, bench.hub.subscribe());
+    bench.watch(0, None);
+    bench.watch(7, None);
+    bench.drain();
+    bench.stream.changed().now_or_never();
+
+    bench.put(&(1..=255).rev().collect::<Vec<_>>(), 1);
+    assert!(matches!(busy.next(), Next::CatchUp), "the command selected events");
+    assert!(bench.stream.changed().now_or_never().is_some(), "the stream was not woken");
+    let notices = bench.drain();
+    assert!(matches!(notices[..], [Notice { watch: WatchId(1), kind: Kind::Events { .. }, .. }]));
+    let other = std::mem::replace(&mut bench.stream, busy);
+    let is_whole =
+        |it: &&Notice| matches!(&it.kind, Kind::Events { events, .. } if events.len() == 255);
+    assert_eq!(bench.drain().iter().filter(is_whole).count(), 500);
+
+    bench.put(&(8..=255).collect::<Vec<_>>(), 1);
+    assert!(matches!(other.next(), Next::Idle), "a watch that does not match fell behind");
 }

@@ -17,7 +17,7 @@ pub(crate) mod methods;
 mod queue;
 pub(crate) mod schema;
 mod services;
-mod snapshot;
+pub(crate) mod snapshot;
 mod watch;
 
 use std::future::Future;

@@ -1,6 +1,7 @@
 //! `consistent-core import`: copies the current keys and leases of a running etcd.
 //!
-//! All keys are read at one revision. The source is only read.
+//! All keys are read at one revision. The copy starts at the next one, so that a watch of any
+//! revision that etcd wrote ends as compacted. The source is only read.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -61,14 +62,14 @@ pub(crate) async fn import(source: &Source, target: &Target) -> Result<(), Strin
     let (url, etcd) = source.connect().await?;
     let failed = |status: Status| format!("cannot copy from {url}: {}", reason(&status));
     let mut attempts = 1..=ATTEMPTS;
-    let store = loop {
+    let (copied, store) = loop {
         let is_last = attempts.next() == Some(ATTEMPTS);
         match etcd.copy().await {
             Err(status) if status.code() == Code::OutOfRange && !is_last => {}
             copied => break copied.map_err(failed)?,
         }
     };
-    let later = etcd.revision().await.map_err(failed)? - store.revision().0;
+    let later = etcd.revision().await.map_err(failed)? - copied;
     target.create(store).await?;
     if later > 0 {
         console::error_line(&format!(
@@ -160,7 +161,8 @@ impl Etcd {
         Ok(header.ok_or_else(|| Status::internal("a response has no header"))?.revision)
     }
 
-    async fn copy(&self) -> Result<Store, Status> {
+    /// Returns the revision that was read, and the new store.
+    async fn copy(&self) -> Result<(i64, Store), Status> {
         let revision = self.revision().await?;
         let entries = self.entries(revision).await?;
         let listed: LeaseLeasesResponse =
@@ -170,7 +172,8 @@ impl Etcd {
             attached.chain(listed.leases.iter().map(|it| LeaseId(it.id))).collect();
         let leases = stream::iter(ids).map(|id| self.lease(id)).buffered(LEASES_IN_FLIGHT);
         let leases: Vec<_> = leases.try_collect().await?;
-        Store::imported(Revision(revision), leases, entries).map_err(Status::internal)
+        let store = Store::imported(Revision(revision).next(), leases, entries);
+        Ok((revision, store.map_err(Status::internal)?))
     }
 
     async fn entries(&self, revision: i64) -> Result<Vec<KeyValue>, Status> {

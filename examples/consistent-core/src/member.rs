@@ -6,11 +6,11 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use paxos::{Ballot, Client, Consistency, Leadership, Node, Service, Slot};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 
-use crate::api::fault;
 use crate::api::messages::ResponseHeader;
+use crate::api::{fault, snapshot};
 use crate::clocks::Clocks;
 use crate::hub::Hub;
 use crate::machine::{Answer, Machine, Query, Summary};
@@ -74,6 +74,11 @@ impl Views {
         let machine = Machine::new(Arc::clone(&clocks));
         (Self { clocks, summary: machine.summary(), hub: machine.hub() }, machine)
     }
+
+    /// Returns the last slot that the machine has applied.
+    pub(crate) fn applied(&self) -> Slot {
+        self.summary.borrow().applied
+    }
 }
 
 /// A handle to the local member. Clones belong to the same client connection.
@@ -87,6 +92,8 @@ pub(crate) struct Member {
     pub(crate) hub: Arc<Hub>,
     /// Number of watches across all clients of this member.
     pub(crate) watches: Arc<AtomicU64>,
+    /// One permit for each `Snapshot` call that may start.
+    pub(crate) snapshots: Arc<Semaphore>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -102,6 +109,7 @@ impl Clone for Member {
             options: Arc::clone(&self.options),
             hub: Arc::clone(&self.hub),
             watches: Arc::clone(&self.watches),
+            snapshots: Arc::clone(&self.snapshots),
             metrics: Arc::clone(&self.metrics),
         }
     }
@@ -112,7 +120,8 @@ impl Member {
         let (Views { clocks, summary, hub }, roster) = (views, Arc::new(roster));
         let (options, watches) = (Arc::new(options), Arc::clone(&hub.watches));
         let (client, metrics) = (node.client(), Metrics::start(node.leadership()));
-        Self { node, client, clocks, summary, roster, options, hub, watches, metrics }
+        let snapshots = Arc::new(Semaphore::new(snapshot::CALLS_MAX));
+        Self { node, client, clocks, summary, roster, options, hub, watches, snapshots, metrics }
     }
 
     /// Returns a handle for a new connection. The node schedules connections fairly.

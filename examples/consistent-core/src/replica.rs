@@ -59,7 +59,7 @@ pub(crate) async fn catch_up(node: &Node<Machine>) {
     // Without a quorum this fails, and the member serves its local state.
     let caught_up = node.client().query(Query::Leases).await;
     if let Err(error) = replayed.and(caught_up) {
-        tracing::info!(%error, "cannot catch up with the cluster; serving the local state");
+        tracing::info!(%error, "cannot catch up with the cluster");
     }
 }
 

@@ -164,7 +164,8 @@ impl Target {
         say(format_args!(
             "{dir} holds {keys} keys and {leases} leases at revision {revision}, as the only member \
              of cluster {cluster}.\nStart it with `consistent-core run`. Do not repeat this on \
-             other members: start them with empty directories, and they join."
+             other members: start them with empty directories, and they join. Each must list this \
+             member in --initial-cluster."
         ));
         Ok(())
     }

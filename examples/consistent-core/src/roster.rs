@@ -23,6 +23,9 @@ use crate::url::Url;
 
 /// The prefix of the attributes that hold the records, by member id.
 const RECORDS: &str = "member/";
+/// The prefix of the attributes that mark removed members, by member id. These are not part of the
+/// records, because `member add` clears one while the new member may be publishing its record.
+const REMOVED: &str = "removed/";
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -50,8 +53,6 @@ pub(crate) struct Record {
     replica: u16,
     name: String,
     client_urls: Vec<String>,
-    /// Whether `member remove` was called. A node at this address then needs `member add` to join.
-    is_removed: bool,
 }
 
 /// An entry of the member list.
@@ -100,7 +101,7 @@ impl Roster {
     ) -> Self {
         let client_urls = client_urls.iter().map(Url::to_string).collect();
         let (replica, name) = (own.id.number(), name.to_owned());
-        let record = Record { replica, name, client_urls, is_removed: false };
+        let record = Record { replica, name, client_urls };
         let source = Source::Records { own: record, is_https };
         Self { cluster, replica: own.id, id: id_by_address(own), source }
     }
@@ -205,14 +206,20 @@ pub(crate) async fn publish(member: Member) {
     }
 }
 
-/// Records that a member is being removed, so that [`screen`] refuses its address afterwards.
-pub(crate) async fn mark_removed(member: &Member, entry: &Entry) -> Result<(), Status> {
-    if matches!(member.roster.source, Source::File(_)) {
+async fn is_removed(client: &Client<Machine>, id: u64) -> Result<bool, Status> {
+    let removed = member::attributes(client, Freshness::Linearizable, REMOVED).await?;
+    Ok(removed.iter().any(|(name, _)| name.parse() == Ok(id)))
+}
+
+/// Records whether [`screen`] refuses a member's address once no replica has it.
+pub(crate) async fn set_removed(member: &Member, id: u64, removed: bool) -> Result<(), Status> {
+    if matches!(member.roster.source, Source::File(_))
+        || is_removed(&member.node.client(), id).await? == removed
+    {
         return Ok(());
     }
-    let (name, client_urls) = (entry.name.clone(), entry.client_urls.clone());
-    let record = Record { replica: entry.replica.id.number(), name, client_urls, is_removed: true };
-    write(member, entry.id, &record).await
+    let (name, value) = (format!("{REMOVED}{id}"), removed.then(bytes::Bytes::new));
+    member.execute(Command::SetAttribute { name, value }).await.map(drop)
 }
 
 /// Refuses a node that asks to join at a removed member's address.
@@ -220,9 +227,7 @@ pub(crate) async fn mark_removed(member: &Member, entry: &Entry) -> Result<(), S
 /// `kubeadm reset` removes a member and empties its directory while the kubelet still restarts it.
 /// If it joined again, the cluster would be left with a dead voter.
 pub(crate) async fn screen(client: Client<Machine>, address: String) -> Result<(), String> {
-    let records = records(&client, Freshness::Linearizable).await;
-    let records = records.map_err(|error| error.message().to_owned())?;
-    if records.get(&id_at(&address)).is_some_and(|record| record.is_removed) {
+    if is_removed(&client, id_at(&address)).await.map_err(|error| error.message().to_owned())? {
         return Err(format!("the member at {address} was removed; use `etcdctl member add`"));
     }
     Ok(())

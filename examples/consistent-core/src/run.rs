@@ -1,12 +1,13 @@
 //! `consistent-core run`: one member that founds or joins its cluster through [`paxos::service`].
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use paxos::service::{self, Service};
 use paxos::settings::Codec;
-use paxos::{Change, Health, Settings, SettingsError};
+use paxos::{Change, Epoch, Health, Settings, SettingsError, Slot};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -50,6 +51,8 @@ struct Opened {
     service: Service<Machine>,
     views: Views,
     was_empty: bool,
+    /// Set after [`adopt_address`], which cannot move a member once another has joined.
+    admits_joins: Arc<AtomicBool>,
 }
 
 /// Runs the member until a signal arrives or it stops by itself.
@@ -115,28 +118,59 @@ impl Opened {
         let (views, machine) = Views::with_machine();
         let service = service::open_machine(deployment.settings.clone(), machine).await;
         let service = service.map_err(|error| error.to_string())?;
-        service.screen_joins(roster::screen);
-        Ok(Self { service, views, was_empty })
+        let admits_joins = Arc::new(AtomicBool::new(false));
+        let admits = Arc::clone(&admits_joins);
+        service.screen_joins(move |client, address| {
+            let admits = admits.load(Ordering::Acquire);
+            async move {
+                if !admits {
+                    return Err("the leader is still starting".to_owned());
+                }
+                roster::screen(client, address).await
+            }
+        });
+        Ok(Self { service, views, was_empty, admits_joins })
+    }
+
+    /// Returns whether the member was stopped before it had caught up for the first time.
+    fn lacks_state(&self) -> bool {
+        let membership = self.service.membership().expect("the node is a member");
+        let is_joining = membership.joining().iter().any(|own| Some(own.id) == self.service.id());
+        is_joining || self.views.applied() == Slot::ZERO
     }
 
     /// Waits until the node may serve clients. A restarted member does so even without a quorum,
-    /// from its own state. One that started empty has no state to serve until it has caught up.
+    /// from its own state. A new one has no state to serve until it has caught up.
     async fn member(&self, flags: &Flags, deployment: &Deployment) -> Result<Member, String> {
         let service = &self.service;
-        match service.node().filter(|_| !self.was_empty) {
-            Some(node) => {
-                replica::catch_up(node).await;
-                while service.health() == Health::CatchingUp {
-                    sleep(POLL_PAUSE).await;
-                }
+        let mut is_new = true;
+        if let Some(node) = service.node().filter(|_| !self.was_empty) {
+            replica::catch_up(node).await;
+            while service.health() == Health::CatchingUp {
+                sleep(POLL_PAUSE).await;
             }
-            None => service.ready().await.map_err(|error| error.to_string())?,
+            is_new = !service.health().is_ready() && self.lacks_state();
+            if is_new {
+                tracing::warn!("this member has no state to serve yet: waiting for a leader");
+            }
+        }
+        if is_new {
+            service.ready().await.map_err(|error| error.to_string())?;
         }
         if let Some(address) = &deployment.settings.advertise {
             adopt_address(service, address).await?;
         }
         let (cluster, membership) =
             service.cluster().zip(service.membership()).expect("the node is a member");
+        self.admits_joins.store(true, Ordering::Release);
+        if self.was_empty && membership.epoch() == Epoch::FIRST && membership.voters().len() == 1 {
+            tracing::warn!(
+                "founded a new, empty cluster, because {} was empty and no other member is listed. \
+                 If this member belongs to an existing cluster, stop it, empty that directory, and \
+                 list all members in --initial-cluster",
+                deployment.dir().display()
+            );
+        }
         let Some(own) = membership.members().find(|own| Some(own.id) == service.id()) else {
             return Err(format!("the member stopped: {}", service.stopped().await));
         };

@@ -45,9 +45,10 @@ const LEASE_BYTES: u64 = 256;
 pub(crate) const LEVEL: u32 = 1;
 
 /// Maximum size of the keys and values in a command's reply. Every replica keeps the reply in case
-/// the client retries.
+/// the client retries. How this is counted decides whether a logged command has an effect, so it
+/// cannot change without a new level.
 const WRITE_BYTES_MAX: usize = 16 << 20;
-/// Maximum size of the keys and values in a query's answer.
+/// Maximum memory that the entries in a query's answer need.
 const READ_BYTES_MAX: usize = 1 << 30;
 
 /// A command in the replicated log. New variants go at the end.
@@ -247,7 +248,9 @@ impl Store {
                 Step::Txn(inner) => Outcome::Txn(self.read_branches(inner, left)?),
                 Step::Put(_) | Step::Delete(_) => unreachable!("a query does not write"),
             };
-            *left = left.checked_sub(outcome.len()).ok_or(Refusal::AnswerTooLarge)?;
+            *left = left
+                .checked_sub(outcome.len() + outcome.overhead())
+                .ok_or(Refusal::AnswerTooLarge)?;
             outcomes.push(outcome);
         }
         Ok(TxnResult { revision: self.history.revision(), held: chosen.held, outcomes })

@@ -31,6 +31,7 @@ mod ports;
 mod recipes;
 mod released_data;
 mod semantics;
+mod snapshots;
 
 use ports::free_ports;
 

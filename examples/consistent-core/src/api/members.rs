@@ -159,6 +159,9 @@ pub(crate) async fn add(
     let placeholder = paxos::Member { id: ReplicaId::new(number), addresses, keys };
     let change = if request.is_learner { Change::AddObserver } else { Change::AddVoter };
     reconfigure(&member, change(placeholder)).await?;
+    // A join first removes the placeholder, so a new leader may screen the node afterwards. Any
+    // earlier, a node that is already asking could join as a voter instead of a learner.
+    roster::set_removed(&member, id, false).await?;
     let MemberListResponse { header, members } = local_list(&member).await?;
     let added = members.iter().find(|one| one.id == id).cloned().ok_or_else(fault::timed_out)?;
     Ok(MemberAddResponse { header, member: Some(added), members })
@@ -195,7 +198,10 @@ pub(crate) async fn remove(
     // Read first: a member that removes itself answers no query afterwards.
     let entries = roster::list(&member, Freshness::Linearizable).await?;
     let (removed, others): (Vec<_>, _) = entries.into_iter().partition(|entry| entry.id == id);
-    roster::mark_removed(&member, removed.first().ok_or_else(not_found)?).await?;
+    if removed.is_empty() {
+        return Err(not_found());
+    }
+    roster::set_removed(&member, id, true).await?;
     // While a wiped member is being replaced, two replicas have its id.
     let membership = member.node.membership();
     for replica in membership.observers().iter().chain(membership.voters()) {

@@ -1,6 +1,7 @@
 //! `Maintenance/Snapshot`, which streams a backup to `etcdctl snapshot save`.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
@@ -14,6 +15,8 @@ use crate::backup;
 use crate::machine::{Answer, Query};
 use crate::member::{Freshness, Member};
 
+/// Maximum number of calls in progress. Each has a thread, and keeps its state from being freed.
+pub(crate) const CALLS_MAX: usize = 4;
 /// Pieces that are encoded ahead of the client.
 const PIECES_AHEAD: usize = 4;
 
@@ -38,6 +41,11 @@ pub(crate) async fn save(
     member: Member,
     _: impl Stream<Item = Result<SnapshotRequest, Status>> + Send,
 ) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Status> {
+    let permit = Arc::clone(&member.snapshots).try_acquire_owned().map_err(|_| {
+        Status::resource_exhausted(format!(
+            "this member is already sending {CALLS_MAX} snapshots: retry when one has finished"
+        ))
+    })?;
     let freshness = if member.leader().is_some() {
         Freshness::Linearizable
     } else {
@@ -60,6 +68,7 @@ pub(crate) async fn save(
             // Fails if the client has left.
             let _sent = sender.blocking_send(Err(Status::internal(error.to_string())));
         }
+        drop((store, permit));
     });
     encoding.map_err(|error| Status::resource_exhausted(format!("no thread: {error}")))?;
     Ok(stream::poll_fn(move |context| pieces.poll_recv(context)).boxed())

@@ -109,6 +109,11 @@ impl Outcome {
             Self::Txn(_) => 0,
         }
     }
+
+    /// Returns the memory that the entries of a range need besides their keys and values.
+    pub(crate) fn overhead(&self) -> usize {
+        if let Self::Range(ranged) = self { size_of_val(&ranged.entries[..]) } else { 0 }
+    }
 }
 
 /// Two writes to one key could both execute, and at least one is a put.

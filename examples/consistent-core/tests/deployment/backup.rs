@@ -1,6 +1,7 @@
 //! Backups, and the move from etcd.
 
 use std::fs;
+use std::net::TcpStream;
 
 use serde_json::Value;
 
@@ -89,9 +90,43 @@ fn import_over_tls_keeps_revisions_versions_and_leases() {
     drop(etcd);
 
     cluster.start(0, 1, "new");
-    assert_eq!(contents(&cluster, 0), (revision, keys));
+    assert_eq!(contents(&cluster, 0), (revision + 1, keys));
+    // The events of etcd's last revision were not copied.
+    assert!(
+        cluster.ctl(0, &format!("watch a --rev={revision}")).unwrap_err().contains("compacted")
+    );
     until("a write", || cluster.ctl(0, "put a 3"));
     let entry = &cluster.json(0, "get a")["kvs"][0];
-    assert_eq!((&entry["mod_revision"], &entry["version"]), (&(revision + 1).into(), &3.into()));
+    assert_eq!((&entry["mod_revision"], &entry["version"]), (&(revision + 2).into(), &3.into()));
     assert_revoking_deletes_its_key(&cluster, &lease);
+}
+
+#[test]
+fn member_restarted_before_it_has_any_state_serves_no_clients() {
+    let Some(mut cluster) = Cluster::new() else { return };
+    cluster.start(0, 1, "new");
+    cluster.wait_for_voters(1);
+    cluster.ctl(0, &format!("put large {}", "x".repeat(100_000))).unwrap();
+    cluster.ctl(0, "snapshot save saved").unwrap();
+    cluster.wipe(0);
+    cluster.restore("saved").unwrap();
+    // The restored state is in a snapshot, which now takes minutes to send.
+    cluster.variables = vec![
+        ("PAXOS_SNAPSHOT_SEND_BYTES_PER_SECOND", "100"),
+        ("PAXOS_SNAPSHOT_CHUNK_BYTES", "4096"),
+    ];
+    cluster.start(0, 1, "new");
+    cluster.start(1, 2, "existing");
+    cluster.member(1).wait_for_log("joined cluster");
+    cluster.members = [None, None, None];
+
+    cluster.variables.clear();
+    cluster.start(1, 2, "existing");
+    cluster.member(1).wait_for_log("has no state to serve yet");
+    let address = cluster.client_url(1).replace("https://", "");
+    TcpStream::connect(address).unwrap_err();
+    cluster.start(0, 1, "new");
+    cluster.wait_for_voters(2);
+    assert_eq!(cluster.ctl(1, "get large --keys-only --consistency=s").unwrap().trim(), "large");
+    assert!(!cluster.member(0).log().contains("new, empty cluster"));
 }

@@ -25,6 +25,8 @@ pub(crate) struct Cluster {
     pub(crate) members: [Option<Process>; 3],
     /// Flags that come before each member's own, which override them.
     pub(crate) flags: Vec<String>,
+    /// The environment of the members.
+    pub(crate) variables: Vec<(&'static str, &'static str)>,
     port: u16,
     etcdctl: PathBuf,
     dir: tempfile::TempDir,
@@ -36,7 +38,8 @@ impl Cluster {
         let (etcdctl, dir) = (find("ETCDCTL", "etcdctl")?, tempfile::tempdir().unwrap());
         pki::generate(&dir.path().join("pki/etcd"));
         let flags = SERVER_TLS.split_whitespace().map(ToOwned::to_owned).collect();
-        Some(Self { members: [None, None, None], flags, port: free_ports(8), etcdctl, dir })
+        let (variables, port) = (Vec::new(), free_ports(8));
+        Some(Self { members: [None, None, None], flags, variables, port, etcdctl, dir })
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -74,7 +77,7 @@ impl Cluster {
             listed.join(",")
         );
         let mut core = command(CORE, self.dir());
-        core.args(&self.flags).args(line.split_whitespace());
+        core.envs(self.variables.clone()).args(&self.flags).args(line.split_whitespace());
         let log = self.dir().join(format!("m{at}.log"));
         self.members[usize::from(at)] = Some(Process::spawn(&mut core, log));
     }

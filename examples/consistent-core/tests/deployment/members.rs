@@ -11,6 +11,7 @@ fn cluster_grows_as_under_kubeadm_and_replaces_its_wiped_first_member() {
     let Some(mut cluster) = Cluster::new() else { return };
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(1);
+    cluster.member(0).wait_for_log("founded a new, empty cluster");
     cluster.ctl(0, "put key first").unwrap();
 
     let add = format!("member add m1 --learner --peer-urls={}", cluster.peer_url(1));
@@ -58,9 +59,17 @@ fn removed_member_stops_and_rejoins_only_after_member_add() {
     assert!(cluster.probe(2, "GET /livez").unwrap().contains(" 200 "));
     assert!(cluster.probe(2, "GET /readyz").unwrap().contains(" 503 "));
     cluster.wait_for_voters(2);
+    assert!(records_a_removal(&cluster));
 
     cluster.ctl(1, &format!("member add m2 --peer-urls={}", cluster.peer_url(2))).unwrap();
+    // Otherwise a new leader would refuse the node once its placeholder is gone.
+    assert!(!records_a_removal(&cluster));
     cluster.wait_for_voters(3);
+}
+
+fn records_a_removal(cluster: &Cluster) -> bool {
+    cluster.ctl(0, "snapshot save state").unwrap();
+    String::from_utf8_lossy(&fs::read(cluster.dir().join("state")).unwrap()).contains("removed/")
 }
 
 #[test]

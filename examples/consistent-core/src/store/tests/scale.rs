@@ -173,13 +173,26 @@ fn imported_store_keeps_revisions_and_leases() {
     };
     let import =
         |entries: &[_]| Store::imported(Revision(90), [(LeaseId(7), 60)], entries.to_vec());
-    let entries = [entry("a", 8, 0), entry("b", 90, 7)];
+    let entries = [entry("a", 8, 0), entry("b", 89, 7)];
     let mut store = restored(&bytes_of(&import(&entries).unwrap()), 64);
     assert_eq!((store.revision(), store.trimmed()), (Revision(90), Revision(90)));
     assert!(store.history.entries(&Span::From("a".into())).eq(&entries));
     assert_eq!(store.execute(&Command::Revoke(LeaseId(7))), Reply::Plain(Revision(91)));
     assert_eq!(store.size().0, 1);
-    for bad in [entry("a", 8, 0), entry("c", 91, 0), entry("c", 8, 1), entry("", 8, 0)] {
+    for bad in [entry("a", 8, 0), entry("c", 90, 0), entry("c", 8, 1), entry("", 8, 0)] {
         assert!(import(&[entry("a", 8, 0), bad]).is_err());
     }
+}
+
+#[test]
+fn read_limit_counts_the_overhead_of_each_entry() {
+    let mut store = Store::default();
+    store.execute(&Command::Txn(all((0..100)
+        .map(|n| put_of(numbered(n), 0, LeaseId::NONE))
+        .collect())));
+    let txn = all(vec![Op::Range(page(Span::From(Bytes::new()), None, 100)); 10]);
+    let read = |mut limit| store.read_branches(&store.choose(&txn).unwrap(), &mut limit).map(drop);
+    // The keys of the 1,000 entries have 6,000 bytes.
+    assert_eq!(read(60_000), Err(Refusal::AnswerTooLarge));
+    assert_eq!(read(120_000), Ok(()));
 }

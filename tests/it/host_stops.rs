@@ -235,7 +235,8 @@ async fn clean_shutdown_persists_committed_prefix() {
     }
     let follower = (leader + 1) % 3;
     let committed = |cluster: &Cluster, place| cluster.node(place).status().replica.committed;
-    let last = committed(&cluster, leader);
+    // The leader's status may be a heartbeat old, and name a slot that a later write has recorded.
+    let last = cluster.node(leader).client().execute_at(Op::Mark(5)).await.unwrap().slot;
     until("the follower to know", || committed(&cluster, follower) >= last).await;
     let node = cluster.nodes[follower].take().unwrap();
     assert!(matches!(soon("the node to stop", node.shutdown()).await, StopReason::Shutdown));

@@ -21,9 +21,9 @@ use paxos::{
 };
 
 /// Clients, commands per client, and the instruction limit per command over all three nodes. Each
-/// limit is 10 % above the count on x86-64 in the gate's build. That build does not optimise
+/// limit is 5 % above the count on x86-64 in the gate's build. That build does not optimise
 /// tokio, so a release build counts far less. Lower a limit after an optimisation.
-const LOADS: [(u64, u64, u64); 2] = [(1, 1000, 116_000), (1024, 20, 8400)];
+const LOADS: [(u64, u64, u64); 2] = [(1, 1000, 111_500), (1024, 20, 7750)];
 
 /// Counts commands.
 struct Counter(u64);

@@ -22,10 +22,10 @@ use crate::cluster::Cluster;
 mod cluster;
 
 /// Commands per batch, batches to count, and the instruction limit per command over all three
-/// replicas. Each limit is about 10 % above the count on x86-64 in the gate's build. Lower it
+/// replicas. Each limit is about 5 % above the count on x86-64 in the gate's build. Lower it
 /// after an optimisation.
 const WORKS: [(u64, u64, u64); 4] =
-    [(1, 2000, 21_500), (16, 2000, 1620), (64, 1000, 640), (1024, 100, 285)];
+    [(1, 2000, 14_900), (16, 2000, 1175), (64, 1000, 500), (1024, 100, 275)];
 
 fn main() -> ExitCode {
     let mut numbers = env::args().skip(1).map(|word| word.parse().expect("expected a number"));

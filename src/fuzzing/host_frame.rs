@@ -19,8 +19,8 @@ const GROUP: GroupId = GroupId::new(0);
 pub fn run(data: &[u8]) {
     if let Some((origin, decoded)) = SwitchFrame::decode(data) {
         let group = group_of(Channel::Host, data).expect("the header has a group");
-        let encoded = decoded.encode(group, origin).chunks.concat();
-        assert_eq!(encoded, data, "the encoding is canonical");
+        let chunks = decoded.encode(group, origin).chunks;
+        assert_eq!(chunks.concat(), data, "the encoding is canonical");
     }
     let bytes = Bytes::copy_from_slice(data);
     let Some(decoded) = frame::decode(GROUP, bytes.clone()) else {

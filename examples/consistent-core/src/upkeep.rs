@@ -30,12 +30,12 @@ pub(crate) async fn run(member: Member) {
             let _freed = free_compacted(&member).await;
         }
     };
-    let compact = async {
+    let compaction = async {
         if let Ok(Some(retention)) = member.options.retention() {
-            compact(&member, retention).await;
+            auto_compact(&member, retention).await;
         }
     };
-    tokio::join!(sweep, compact);
+    tokio::join!(sweep, compaction);
 }
 
 /// Waits until this member has freed all compacted history. Commands are applied meanwhile.
@@ -48,7 +48,7 @@ pub(crate) async fn free_compacted(member: &Member) -> Result<(), Status> {
 
 /// Proposes compactions while this member leads. Followers keep the schedule too, so that a leader
 /// change does not restart the period.
-async fn compact(member: &Member, retention: Retention) {
+async fn auto_compact(member: &Member, retention: Retention) {
     let mut schedule = Schedule { retention, samples: VecDeque::new() };
     loop {
         let summary = *member.summary.borrow();

@@ -57,7 +57,7 @@ impl Bench {
         self.hub.deliver(&self.store);
     }
 
-    fn compact(&mut self) {
+    fn compact_all(&mut self) {
         self.store.execute(&Command::Trim(self.store.revision()));
         self.hub.deliver(&self.store);
     }
@@ -194,13 +194,13 @@ fn compaction_ends_only_watches_that_are_behind() {
     bench.drain();
     bench.put(&[1], 1);
     bench.put(&[1], 1);
-    bench.compact();
+    bench.compact_all();
     let [Notice { kind: Kind::Events { events, .. }, .. }] = &bench.drain()[..] else { panic!() };
     assert_eq!(events[1].previous, Some(Arc::clone(&events[0].change)));
 
     // The client stops reading.
     (0..10).for_each(|_| bench.put(&[1], VALUE.len()));
-    bench.compact();
+    bench.compact_all();
     let notices = bench.drain();
     assert!(notices.len() <= 3, "the queue is bounded");
     assert!(matches!(notices.last().unwrap().kind, Kind::Compacted(Revision(13))));

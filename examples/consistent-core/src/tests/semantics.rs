@@ -46,7 +46,7 @@ async fn delete_all(client: &Client) -> i64 {
     revision(done.map(|done: DeleteRangeResponse| done.header).unwrap())
 }
 
-async fn compact(client: &Client, revision: i64) -> Result<CompactionResponse, Status> {
+async fn compact_to(client: &Client, revision: i64) -> Result<CompactionResponse, Status> {
     let request = Request::new(CompactionRequest { revision, physical: false });
     client.call("/etcdserverpb.KV/Compact", request).await
 }
@@ -104,9 +104,9 @@ async fn requests_are_validated_as_in_etcd() {
         PutRequest { key: "no".into(), ignore_value: true, lease: 7, ..Default::default() };
     let refused = client.call::<_, ()>("/etcdserverpb.KV/Put", Request::new(neither)).await;
     assert_eq!(refused.unwrap_err().code(), Code::NotFound);
-    compact(&client, 0).await.unwrap();
-    compact(&client, 1).await.unwrap();
-    assert_eq!(compact(&client, 0).await.unwrap_err().code(), Code::OutOfRange);
+    compact_to(&client, 0).await.unwrap();
+    compact_to(&client, 1).await.unwrap();
+    assert_eq!(compact_to(&client, 0).await.unwrap_err().code(), Code::OutOfRange);
     core.end().await;
 }
 
@@ -204,7 +204,7 @@ async fn quota_raises_an_alarm_that_stops_puts_on_all_members_until_it_is_cleare
     assert_eq!(alarm(&other, 0, 0).await, [id]);
     assert_eq!(status(&other).await.errors, [format!("memberID:{id} alarm:NOSPACE ")]);
 
-    compact(&other, delete_all(&other).await).await.unwrap();
+    compact_to(&other, delete_all(&other).await).await.unwrap();
     assert_eq!(client.put("small", "").await.unwrap_err().message(), NO_SPACE);
     assert_eq!(alarm(&other, 2, id).await, [id]);
     assert!(alarm(&other, 2, id).await.is_empty());

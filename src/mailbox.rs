@@ -99,6 +99,8 @@ pub(crate) enum WorkerEvent {
     Digest(SlotDigest),
     /// The host's log is over its budget, and this group keeps the oldest part from being freed.
     TrimWanted,
+    /// The group is first in line for a permit to make or receive a snapshot, and should ask again.
+    PermitDue,
     Failed(StopReason),
 }
 

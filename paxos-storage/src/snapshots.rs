@@ -20,6 +20,7 @@ mod inventory;
 mod manifest;
 mod note;
 mod reader;
+mod removal;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -38,6 +39,7 @@ use crate::retired::Retired;
 use block::Blocks;
 use manifest::{At, Manifest, Name, State};
 use reader::Reader;
+use removal::Removal;
 use writer::Writer;
 
 pub(crate) use inventory::{Inventory, read};
@@ -106,6 +108,7 @@ impl<F: FileSystem> Snapshots<F> {
             next,
             turns: 0,
             suspects: BTreeMap::new(),
+            removal: Removal::default(),
             ready: false,
             _lock: setup.lock,
         };
@@ -119,16 +122,23 @@ impl<F: FileSystem> Snapshots<F> {
         self.kept().groups.extend(groups.map(|group| (group, GroupSnapshots::default())));
     }
 
-    /// Removes retired groups with their files. Their writers fail from now on.
+    /// Removes retired groups now, and their files in the background. Their writers fail from now
+    /// on.
     pub(crate) fn remove_groups(&self, groups: &[GroupId]) {
         let kept = &mut *self.kept();
+        let mut files = Vec::new();
         for group in groups {
             kept.suspect_files_of(*group);
-            kept.suspects.extend(note::names(*group).map(|name| (name, None)));
+            files.extend(note::names(*group));
             kept.groups.remove(group);
         }
-        if let Err(error) = kept.clear() {
-            tracing::warn!(%error, "cannot remove the snapshots of a retired group yet");
+        kept.suspects.retain(|file, group| {
+            let is_retired = group.is_some_and(|group| !kept.groups.contains_key(&group));
+            files.extend(is_retired.then(|| file.clone()));
+            !is_retired
+        });
+        if !files.is_empty() {
+            kept.removal.add(&kept.fs, &kept.dir, files);
         }
     }
 
@@ -304,6 +314,8 @@ struct StoreState<F: FileSystem> {
     suspects: BTreeMap<String, Option<GroupId>>,
     /// Whether this incarnation has made the directory's entry durable.
     ready: bool,
+    /// Declared before the lock, so that it is dropped first.
+    removal: Removal,
     /// Declared last, so that the lock is released after every file is closed.
     _lock: Arc<F::Lock>,
 }

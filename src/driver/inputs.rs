@@ -160,6 +160,8 @@ impl<W: Waiter> Driver<W> {
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
                 WorkerEvent::Digest(mark) => self.on_own_digest(mark),
                 WorkerEvent::TrimWanted => self.on_trim_wanted(now),
+                // Every step asks for the permits that it needs.
+                WorkerEvent::PermitDue => {}
                 WorkerEvent::Failed(reason) => {
                     self.stop = Some(reason);
                     break;

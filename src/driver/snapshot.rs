@@ -20,6 +20,7 @@ use crate::mailbox::{
 };
 use crate::pipeline::waiters::Waiter;
 use crate::snapshot::frame::{self, Name, SnapshotFrame};
+use crate::snapshot::permits::Permit;
 use crate::snapshot::receive::Act;
 use crate::snapshot::status::SnapshotInfo;
 
@@ -73,7 +74,9 @@ impl<W: Waiter> Driver<W> {
                         false
                     }
                 };
-                if snapshots.jobs_tx.is_some() {
+                // An offer may come so late that the permit has been returned.
+                let may_receive = snapshots.receive_permit.as_ref().is_none_or(Permit::is_held);
+                if snapshots.jobs_tx.is_some() && may_receive {
                     snapshots.receiver.offered(from, meta, is_welcome, now);
                 }
                 None
@@ -113,7 +116,7 @@ impl<W: Waiter> Driver<W> {
     /// Starts fetching a snapshot, because no peer's log has the missing slots.
     pub(super) fn on_snapshot_wanted(&mut self, from: ReplicaId, above: Slot, now: Time) {
         if self.snapshots.jobs_tx.is_some() {
-            self.snapshots.receiver.wanted(from, above, now);
+            self.snapshots.fetch(from, above, now);
         } else {
             tracing::warn!(
                 replica = %self.id, %above,
@@ -260,6 +263,11 @@ impl<W: Waiter> Driver<W> {
             return;
         }
         let (committed, applied) = (self.replica.committed(), self.shared.applied());
+        if let Some((from, above)) = self.snapshots.deferred.take()
+            && committed <= above
+        {
+            self.snapshots.fetch(from, above, now);
+        }
         self.snapshots.receiver.tend(committed, applied, now);
         for act in self.snapshots.receiver.take_acts() {
             match act {
@@ -280,6 +288,7 @@ impl<W: Waiter> Driver<W> {
         }
         self.flush_snapshot_chunks();
         self.advance_pending_trim(now);
+        self.snapshots.settle_permits(now);
         if now.since(self.snapshots.looked_at) >= self.config.election_timeout {
             self.trim_and_prune(now);
         }
@@ -360,13 +369,17 @@ impl<W: Waiter> Driver<W> {
         if !is_asked_for && !snapshots.is_due(applied, &self.options, now) {
             return;
         }
+        if !snapshots.may_make(now) {
+            return;
+        }
         if is_asked_for {
             snapshots.maker.requests = core::mem::take(&mut snapshots.maker.next);
         }
         self.begin_snapshot(now);
     }
 
-    /// Asks the state machine for an image. No snapshot may be in progress.
+    /// Asks the state machine for an image. No snapshot may be in progress, and `may_make` must
+    /// have allowed it.
     pub(super) fn begin_snapshot(&mut self, now: Time) {
         self.snapshots.maker.since = Some(now);
         let above = self.snapshots.newest().map_or(Slot::ZERO, |meta| meta.slot);
@@ -375,6 +388,7 @@ impl<W: Waiter> Driver<W> {
 
     /// Records the outcome of making a snapshot and answers the requests for it.
     fn finish_snapshot(&mut self, made: &Result<SnapshotInfo, MakeSnapshotError>, now: Time) {
+        self.snapshots.make_permit.iter_mut().for_each(Permit::release);
         let maker = &mut self.snapshots.maker;
         let began = maker.since.take().unwrap_or(now);
         match made {
@@ -428,9 +442,10 @@ impl<W: Waiter> Driver<W> {
     /// Does the periodic work one last time before quiescence. Returns false if a snapshot is being
     /// made, sent or received.
     pub(super) fn settle_snapshots(&mut self, now: Time) -> bool {
-        let super::Snapshots { maker, senders, receiver, .. } = &self.snapshots;
+        let super::Snapshots { maker, senders, receiver, receive_permit, .. } = &self.snapshots;
         let is_busy = maker.since.is_some()
             || !maker.next.is_empty()
+            || receive_permit.as_ref().is_some_and(Permit::is_held)
             || senders.wake_at().or(receiver.wake_at()).is_some()
             || senders.lowest().is_some();
         if !is_busy && self.snapshots.jobs_tx.is_some() {
@@ -455,10 +470,13 @@ impl<W: Waiter> Driver<W> {
             && (snapshots.trimmed < newest || snapshots.known.len() > 1))
             .then(|| snapshots.looked_at.after(self.config.election_timeout));
         // The apply task does not wake the driver for every slot, so poll.
-        let trim = snapshots.pending_trim.map(|_| now.after(self.config.heartbeat_interval));
+        let is_in_line = snapshots.make_permit.as_ref().is_some_and(Permit::is_waiting);
+        let trim = snapshots.pending_trim.filter(|_| !is_in_line);
+        let trim = trim.map(|_| now.after(self.config.heartbeat_interval));
+        let permits = snapshots.make_permit.iter().chain(&snapshots.receive_permit);
         let times = [due, look, trim, snapshots.senders.wake_at(), snapshots.receiver.wake_at()];
         // A past deadline is handled in the next step anyway.
-        times.into_iter().flatten().filter(|at| *at > now).min()
+        times.into_iter().chain(permits.map(Permit::wake_at)).flatten().filter(|at| *at > now).min()
     }
 }
 

@@ -18,6 +18,7 @@ use crate::mailbox::{JobQueue, SnapshotJob, SnapshotRequest};
 use crate::options::NodeOptions;
 use crate::snapshot::frame::{CHUNK_HEAD_LEN, Name};
 use crate::snapshot::log_bytes::LogBytes;
+use crate::snapshot::permits::Permit;
 use crate::snapshot::rate_limit::SharedRate;
 use crate::snapshot::receive::Receiver;
 use crate::snapshot::retry::Retry;
@@ -99,6 +100,11 @@ pub(super) struct Snapshots {
     pub(super) looked_at: Time,
     /// The trim that the host asked for, until it is done.
     pub(super) pending_trim: Option<PendingTrim>,
+    /// The host's limits on snapshots in progress. A plain node has none.
+    pub(super) make_permit: Option<Permit>,
+    pub(super) receive_permit: Option<Permit>,
+    /// The peer and slot of the replica's latest request for a snapshot, while it lacks a permit.
+    pub(super) deferred: Option<(ReplicaId, Slot)>,
 }
 
 impl Snapshots {
@@ -142,6 +148,35 @@ impl Snapshots {
             held_back: None,
             looked_at: now,
             pending_trim: None,
+            make_permit: start.make_permit,
+            receive_permit: start.receive_permit,
+            deferred: None,
+        }
+    }
+
+    /// Returns whether the host lets this group make a snapshot now. If not, the group is woken
+    /// when it should ask again.
+    pub(super) fn may_make(&mut self, now: Time) -> bool {
+        self.make_permit.as_mut().is_none_or(|permit| permit.acquire(now))
+    }
+
+    /// Asks `from` for a snapshot, as soon as the host lets this group receive one.
+    pub(super) fn fetch(&mut self, from: ReplicaId, above: Slot, now: Time) {
+        if self.receive_permit.as_mut().is_none_or(|permit| permit.acquire(now)) {
+            self.deferred = None;
+            self.receiver.wanted(from, above, now);
+        } else {
+            self.deferred = Some((from, above));
+        }
+    }
+
+    /// Gives up the permits, and the places in line, that this step had no use for.
+    pub(super) fn settle_permits(&mut self, now: Time) {
+        if let Some(permit) = &mut self.make_permit {
+            permit.settle(self.maker.since.is_some());
+        }
+        if let Some(permit) = &mut self.receive_permit {
+            permit.settle(self.receiver.is_active(now));
         }
     }
 
@@ -291,6 +326,9 @@ pub(crate) struct SnapshotInit {
     /// The rate limits that all groups of a host share.
     pub(crate) send_rate: Option<SharedRate>,
     pub(crate) receive_rate: Option<SharedRate>,
+    /// The group's handles to the host's limits on snapshots in progress.
+    pub(crate) make_permit: Option<Permit>,
+    pub(crate) receive_permit: Option<Permit>,
 }
 
 #[cfg(test)]

@@ -213,7 +213,8 @@ impl Host {
     }
 
     /// Stops this host's replica of a group and deletes its log and snapshots, durably and for
-    /// good: the id can never be created here again. Does nothing if it is already retired.
+    /// good: the id can never be created here again. Does nothing if it is already retired. The
+    /// files may be removed after the call has returned.
     ///
     /// To keep the group running on other hosts, remove this one from its members first.
     ///

@@ -26,8 +26,13 @@ use crate::host::error::HostError;
 use crate::mailbox::{JobQueue, WorkerEvent};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
+use crate::snapshot::permits::Permits;
 use crate::snapshot::rate_limit::SharedRate;
 use crate::worker::journal::{Job, Journal, Recovery};
+
+/// The number of groups that make a snapshot at once, that receive one, and that keep one open for
+/// peers. Each uses a file descriptor, and may hold a copy of its state.
+const SNAPSHOTS_MAX: usize = 32;
 
 /// A recovered storage that many groups share. Clones are cheap.
 ///
@@ -41,6 +46,8 @@ struct Inner {
     snapshots: SnapshotPool,
     send_rate: SharedRate,
     receive_rate: SharedRate,
+    making: Permits,
+    receiving: Permits,
 }
 
 type Identity = (ClusterId, ReplicaId, Incarnation);
@@ -79,6 +86,8 @@ impl Store {
             snapshots,
             send_rate: SharedRate::new(options.snapshot_send_bytes_per_second),
             receive_rate: SharedRate::new(options.snapshot_receive_bytes_per_second),
+            making: Permits::new(SNAPSHOTS_MAX),
+            receiving: Permits::new(SNAPSHOTS_MAX),
         })))
     }
 
@@ -147,7 +156,7 @@ impl Store {
         })
     }
 
-    /// Serves a group's snapshot jobs on the shared threads, within the host's rate limits. The
+    /// Serves a group's snapshot jobs on the shared threads, within the host's limits. The
     /// result resolves when the group's driver has ended and `store` is dropped.
     pub(crate) fn start_snapshots(
         &self,
@@ -156,6 +165,8 @@ impl Store {
         done: mpsc::UnboundedSender<WorkerEvent>,
         init: &mut SnapshotInit,
     ) -> oneshot::Receiver<()> {
+        init.make_permit = Some(self.0.making.handle(group, done.clone()));
+        init.receive_permit = Some(self.0.receiving.handle(group, done.clone()));
         let (jobs, end) = self.0.snapshots.add(store, group, done);
         init.jobs_tx = Some(jobs);
         init.send_rate = Some(self.0.send_rate.clone());

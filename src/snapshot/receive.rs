@@ -426,6 +426,11 @@ impl Receiver {
         again.into_iter().chain(next).min()
     }
 
+    /// Returns whether a snapshot is being downloaded or installed, or an offer is expected.
+    pub(crate) fn is_active(&self, now: Time) -> bool {
+        matches!(self.state, State::Asking { until, .. } if now < until) || self.status().is_some()
+    }
+
     /// Returns the progress of the download, if there is one.
     pub(crate) fn status(&self) -> Option<Receiving> {
         let (from, meta, held) = match &self.state {

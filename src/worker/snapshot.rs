@@ -164,6 +164,16 @@ impl SnapshotWorker {
         self.store.list(self.group)
     }
 
+    /// Returns whether an image is open for a peer.
+    pub(crate) fn has_readers(&self) -> bool {
+        !self.readers.is_empty()
+    }
+
+    /// Closes the images that are open for peers. The next read opens its image again.
+    pub(crate) fn close_readers(&mut self) {
+        self.readers.clear();
+    }
+
     /// Returns whether an image is being made.
     pub(crate) fn is_making(&self) -> bool {
         self.making.is_some()

@@ -41,29 +41,38 @@ impl<F: FileSystem> StoreState<F> {
         self.clear()
     }
 
-    /// Removes the suspects that are not needed. Manifests go first and durably, because a manifest
-    /// that reappeared without its image would look like device damage.
+    /// Removes the suspects that are not needed.
     pub(super) fn clear(&mut self) -> Result<(), StorageError> {
-        let (mut manifests, mut others) = (Vec::new(), Vec::new());
-        for (file, group) in &self.suspects {
+        let unneeded = self.suspects.iter().filter(|(file, group)| {
             let name = Name::parse(file);
             let state = group.and_then(|group| self.groups.get(&group));
-            if state.is_some_and(|state| state.files().any(|needed| Some(needed) == name)) {
-                continue;
-            }
-            let path = self.dir.join(file);
-            if self.fs.exists(&path).map_err(failed("cannot access", &path))? {
-                let is_manifest = matches!(name, Some(Name::Manifest { .. }));
-                if is_manifest { &mut manifests } else { &mut others }.push(path);
-            }
-        }
-        let remove = |path: &Path| self.fs.remove(path).map_err(failed("cannot remove", path));
-        manifests.iter().try_for_each(|path| remove(path))?;
-        if !manifests.is_empty() {
-            self.fs.sync_dir(&self.dir).map_err(failed("cannot sync", &self.dir))?;
-        }
-        others.iter().try_for_each(|path| remove(path))?;
+            !state.is_some_and(|state| state.files().any(|needed| Some(needed) == name))
+        });
+        remove_files(&self.fs, &self.dir, unneeded.map(|(file, _)| file))?;
         self.suspects.clear();
         Ok(())
     }
+}
+
+/// Removes those of the files that exist. Manifests go first and durably, because a manifest that
+/// reappeared without its image would look like device damage.
+pub(super) fn remove_files<'a>(
+    fs: &impl FileSystem,
+    dir: &Path,
+    files: impl Iterator<Item = &'a String>,
+) -> Result<(), StorageError> {
+    let (mut manifests, mut others) = (Vec::new(), Vec::new());
+    for file in files {
+        let path = dir.join(file);
+        if fs.exists(&path).map_err(failed("cannot access", &path))? {
+            let is_manifest = matches!(Name::parse(file), Some(Name::Manifest { .. }));
+            if is_manifest { &mut manifests } else { &mut others }.push(path);
+        }
+    }
+    let remove = |path: &Path| fs.remove(path).map_err(failed("cannot remove", path));
+    manifests.iter().try_for_each(|path| remove(path))?;
+    if !manifests.is_empty() {
+        fs.sync_dir(dir).map_err(failed("cannot sync", dir))?;
+    }
+    others.iter().try_for_each(|path| remove(path))
 }

@@ -7,6 +7,7 @@
 //!   no turn, and one that blocks holds only its own thread.
 //! - A panic stops only the group in whose turn it occurred.
 //! - All local images together are written at the host's rate.
+//! - At most [`SNAPSHOTS_MAX`] groups keep images open for peers. Others open one for each read.
 //! - Streams are polled and dropped outside the lock, because they may call their waker.
 
 use core::fmt;
@@ -22,9 +23,9 @@ use futures::StreamExt;
 use paxos_core::ids::GroupId;
 use paxos_core::port::SnapshotStore;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
-use super::lock;
+use super::{SNAPSHOTS_MAX, lock};
 use crate::clock::Clock;
 use crate::error::{StartError, StopReason, panic_message};
 use crate::mailbox::{JobQueue, SnapshotEvent, SnapshotJob, WorkerEvent};
@@ -50,6 +51,7 @@ pub(super) struct SnapshotPool {
     pool: Arc<Pool>,
     /// Each thread holds a receiver.
     threads: watch::Sender<()>,
+    readers: Arc<Semaphore>,
 }
 
 struct Pool {
@@ -81,6 +83,9 @@ struct Task {
     worker: SnapshotWorker,
     /// A `Make` job that has had no turn yet. It opens no file until then.
     make: Option<SnapshotJob>,
+    readers: Arc<Semaphore>,
+    /// Held while the worker keeps images open for peers.
+    reading: Option<OwnedSemaphorePermit>,
     waker: Waker,
     /// The state machine's stream may need its runtime.
     runtime: Option<Handle>,
@@ -112,7 +117,8 @@ impl SnapshotPool {
             is_closed: false,
         });
         let pool = Arc::new(Pool { state, work: Condvar::new(), clock });
-        let started = Self { pool, threads: watch::Sender::new(()) };
+        let readers = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
+        let started = Self { pool, threads: watch::Sender::new(()), readers };
         for order in [[Line::Jobs, Line::Images], [Line::Images, Line::Jobs]] {
             let (pool, running) = (Arc::clone(&started.pool), started.threads.subscribe());
             let body = move || {
@@ -137,6 +143,8 @@ impl SnapshotPool {
         let task = Box::new(Task {
             worker: SnapshotWorker::new(store, group, Place::Aside),
             make: None,
+            readers: Arc::clone(&self.readers),
+            reading: None,
             waker: Waker::from(Arc::new(link.clone())),
             runtime: Handle::try_current().ok(),
             done,
@@ -289,11 +297,23 @@ impl Task {
             }
             Turn::Job(job) => {
                 let event = self.worker.work(job);
+                self.limit_readers();
                 self.tell(event);
                 Progress::default()
             }
             Turn::Image => self.write_image(),
             Turn::End => Progress::default(),
+        }
+    }
+
+    fn limit_readers(&mut self) {
+        if !self.worker.has_readers() {
+            self.reading = None;
+        } else if self.reading.is_none() {
+            self.reading = Arc::clone(&self.readers).try_acquire_owned().ok();
+            if self.reading.is_none() {
+                self.worker.close_readers();
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 
 mod budget;
 mod journal;
+mod permits;
 mod snapshots;
 
 use std::collections::BTreeSet;

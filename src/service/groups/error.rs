@@ -23,7 +23,8 @@ pub enum GroupError {
         /// The hosts of its voters.
         hosts: Vec<ReplicaId>,
     },
-    /// This host's replica could not be started. It is tried again when the host restarts.
+    /// This host's replica could not be started. It is tried again when the host restarts, or with
+    /// backoff if the storage refused to create it, as it does on a full disk.
     #[error("{group} cannot start on this host: {reason}")]
     Failed {
         /// The group.

@@ -57,6 +57,19 @@ fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>) -> Option<
     }
 }
 
+/// Returns `listed`, and the memberships that follow it on the way to `target`. The group may have
+/// reached one of them without the catalog knowing yet.
+fn memberships_ahead(listed: &Membership, target: &BTreeSet<ReplicaId>) -> Vec<Membership> {
+    let promoted = |of: &Membership| of.promoted(*of.joining().first()?).ok();
+    let next = |of: &Membership| match next_change(of, target) {
+        Some(change) => of.changed(change).ok(),
+        None => promoted(of),
+    };
+    // A joiner that is no longer wanted may be promoted before it is removed.
+    let starts = [Some(listed.clone()), promoted(listed)];
+    starts.into_iter().flat_map(|start| core::iter::successors(start, next)).collect()
+}
+
 fn has_quorum(membership: &Membership, counts: impl Fn(ReplicaId) -> bool) -> bool {
     let (voters, quorums) = (membership.voters_where(counts), membership.quorums());
     quorums.is_prepare_quorum(voters) && quorums.is_accept_quorum(voters)
@@ -135,8 +148,9 @@ impl Groups {
         }
     }
 
-    /// Refuses to go from `hosts` to `next` if that would cost a group its quorum. A removed host
-    /// loses its links at once, and its replicas are rebuilt from the other voters.
+    /// Refuses to go from `hosts` to `next` if that would cost a group its quorum, now or during a
+    /// move. A removed host loses its links at once, and its replicas are rebuilt from the other
+    /// voters. A group that is created or moved after this check is not protected.
     pub(in crate::service) async fn check_removal(
         self: &Arc<Self>,
         hosts: &Membership,
@@ -155,8 +169,9 @@ impl Groups {
                 || has_quorum(of, is_up) && !has_quorum(of, |id| is_up(id) && stays(id))
         };
         let catalog = self.catalog();
-        let mut endangered =
-            catalog.entries().filter(|(_, entry)| is_endangered(&entry.membership));
+        let mut endangered = catalog.entries().filter(|(_, entry)| {
+            memberships_ahead(&entry.membership, &entry.target).iter().any(is_endangered)
+        });
         let Some((first, _)) = endangered.next() else { return Ok(()) };
         Err(GroupError::Refused(format!(
             "{first} and {} other groups would lose their quorum; nothing has changed. Start the \
@@ -170,6 +185,19 @@ impl Groups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn destination_of_a_move_counts_before_it_is_a_listed_voter() {
+        let [old, new] = [1, 2].map(ReplicaId::new);
+        let needs_new = |listed: &Membership, target| {
+            let ahead = memberships_ahead(listed, &BTreeSet::from([target]));
+            ahead.iter().any(|of| !has_quorum(of, |id| id != new))
+        };
+        let alone = Membership::voters_only([old]).expect("one voter");
+        let joining = alone.changed(Change::Replace { old, new: Member::new(new) }).expect("new");
+        assert!(!needs_new(&alone, old));
+        assert!(needs_new(&alone, new) && needs_new(&joining, new) && needs_new(&joining, old));
+    }
 
     #[test]
     fn changes_lead_to_any_target_and_drop_an_unwanted_joiner() {

@@ -11,14 +11,17 @@
 //! - A replica is retired only if the catalog calls it obsolete, never because it is not listed.
 
 use core::ops::Deref;
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use futures::FutureExt as _;
 use paxos_core::ids::GroupId;
-use tokio::sync::{Notify, Semaphore, SetOnce};
+use paxos_core::port::StorageError;
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::app::Replicated;
 use crate::error::panic_message;
@@ -35,6 +38,9 @@ use crate::shared::Shared;
 const STARTS_MAX: usize = 32;
 /// The number of membership changes that a host runs at once.
 const MOVES_MAX: usize = 64;
+/// The first and the longest pause before a creation that the storage refused is tried again.
+const CREATE_PAUSE_MIN: Duration = Duration::from_millis(500);
+const CREATE_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A replica's node, or the reason why it could not start.
 pub(super) type Started = Result<Arc<dyn AnyNode>, GroupError>;
@@ -42,8 +48,17 @@ pub(super) type Started = Result<Arc<dyn AnyNode>, GroupError>;
 /// A replica that this host should have.
 #[derive(Default)]
 struct Replica {
-    node: SetOnce<Started>,
+    /// `None` until the first attempt to start it has ended.
+    node: watch::Sender<Option<Started>>,
     entry_changed: Notify,
+}
+
+impl Replica {
+    async fn started(&self) -> Started {
+        let mut node = self.node.subscribe();
+        let started = node.wait_for(Option::is_some).await.ok().and_then(|node| node.clone());
+        started.expect("the replica holds the sender")
+    }
 }
 
 struct Local {
@@ -167,7 +182,7 @@ impl Groups {
         let Some(replica) = replica else { return Err(self.absence(group)) };
         tokio::select! {
             biased;
-            node = replica.node.wait() => node.clone(),
+            node = replica.started() => node,
             reason = self.host.stopped() => {
                 Err(GroupError::Failed { group, reason: format!("the host has stopped: {reason}") })
             }
@@ -176,7 +191,7 @@ impl Groups {
 
     /// Returns this host's replicas in ascending order, with `None` for those that are starting.
     pub(super) fn replicas(&self) -> Vec<(GroupId, Option<Started>)> {
-        self.local().replicas.iter().map(|(group, of)| (*group, of.node.get().cloned())).collect()
+        self.local().replicas.iter().map(|(group, of)| (*group, of.node.borrow().clone())).collect()
     }
 
     /// Explains why this host has no replica of a group.
@@ -191,7 +206,7 @@ impl Groups {
         self.act_on_changes();
         let replicas: Vec<_> = self.local().replicas.values().cloned().collect();
         for replica in replicas {
-            replica.node.wait().await;
+            drop(replica.started().await);
         }
         Ok(())
     }
@@ -222,12 +237,12 @@ impl Groups {
 
     /// Runs one replica from its start to its retirement.
     async fn keep(self: Arc<Self>, group: GroupId, replica: Arc<Replica>, is_stored: bool) {
-        let node = Box::pin(self.start(group, is_stored)).await;
+        let node = Box::pin(self.start(group, &replica, is_stored)).await;
         if let Err(error @ GroupError::Failed { .. }) = &node {
             tracing::error!("{error}");
         }
         let shared = node.as_ref().ok().map(|node| node.shared());
-        assert!(replica.node.set(node).is_ok(), "a replica has one task");
+        replica.node.send_replace(Some(node));
         while !self.catalog().is_obsolete(group, self.host.id()) {
             let Some(shared) = &shared else {
                 replica.entry_changed.notified().await;
@@ -242,19 +257,41 @@ impl Groups {
         Box::pin(self.retire(group)).await;
     }
 
-    async fn start(&self, group: GroupId, is_stored: bool) -> Started {
+    /// Creates this host's replica. While the storage refuses, as it does on a full disk, the
+    /// replica counts as failed and its creation is retried.
+    async fn create_replica(&self, group: GroupId, replica: &Replica) -> Result<(), GroupError> {
         let failed = |reason| GroupError::Failed { group, reason };
-        let entry = self.catalog().entry(group)?.clone();
-        let start = self.kinds.find(&entry.kind).map_err(failed)?;
-        if !is_stored {
-            match self.host.create(group, entry.membership).await {
-                Ok(()) => {}
-                // The replica is obsolete, and this copy of the catalog is yet to say so.
+        let mut pause = CREATE_PAUSE_MIN;
+        loop {
+            let membership = self.catalog().entry(group)?.membership.clone();
+            let refusal = match self.host.create(group, membership).await {
+                Ok(()) => return Ok(()),
+                // The replica is obsolete, and this copy of the catalog may be yet to say so.
                 Err(HostError::Retired(_) | HostError::NotAMember(_)) => {
                     return Err(GroupError::Unavailable("this host's copy is behind".to_owned()));
                 }
+                Err(HostError::Storage(error))
+                    if matches!(*error, StorageError::Mismatch { .. }) =>
+                {
+                    failed(error.to_string())
+                }
                 Err(error) => return Err(failed(error.to_string())),
+            };
+            if replica.node.send_replace(Some(Err(refusal.clone()))).is_none() {
+                tracing::error!("{refusal}; retrying");
             }
+            // A changed entry ends the pause, because the replica may no longer be wanted.
+            let _ = timeout(pause, replica.entry_changed.notified()).await;
+            pause = (pause * 2).min(CREATE_PAUSE_MAX);
+        }
+    }
+
+    async fn start(&self, group: GroupId, replica: &Replica, is_stored: bool) -> Started {
+        let failed = |reason| GroupError::Failed { group, reason };
+        let kind = self.catalog().entry(group)?.kind.clone();
+        let start = self.kinds.find(&kind).map_err(failed)?;
+        if !is_stored {
+            self.create_replica(group, replica).await?;
         }
         let _turn = self.starts.acquire().await;
         let starting = AssertUnwindSafe(async { start(&self.host, group, &self.settings).await });

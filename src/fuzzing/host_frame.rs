@@ -1,4 +1,4 @@
-//! Fuzzes host frames (src/wire/frame.rs and switch_frame.rs).
+//! Fuzzes host frames (`src/wire/frame.rs` and `switch_frame.rs`).
 //!
 //! A decoded frame must re-encode to the same bytes and be rejected by any other group.
 

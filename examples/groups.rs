@@ -1,4 +1,4 @@
-//! Many groups: three hosts in one process run a hundred counters and a guest list, each with its
+//! Many groups: three hosts in one process run ten counters and a guest list, each with its
 //! own log and leader. See docs/groups.md.
 
 use paxos::{App, Context, GroupId, Kinds, Secret, Settings};
@@ -46,7 +46,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 
     // Any host creates groups for the whole cluster. On a second run they exist already.
-    let (counters, guests) = (|| (1..=100).map(GroupId::new), GroupId::new(1000));
+    let (counters, guests) = (|| (1..=10).map(GroupId::new), GroupId::new(100));
     futures::future::try_join_all(counters().map(|id| hosts[0].create(id, "counter"))).await?;
     hosts[0].create(guests, "guests").await?;
 

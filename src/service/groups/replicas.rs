@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::app::Replicated;
-use crate::error::panic_message;
+use crate::error::{ClientError, panic_message};
 use crate::host::{Host, HostError};
 use crate::node::Node;
 use crate::node::client::Client;
@@ -41,6 +41,8 @@ const MOVES_MAX: usize = 64;
 /// The first and the longest pause before a creation that the storage refused is tried again.
 const CREATE_PAUSE_MIN: Duration = Duration::from_millis(500);
 const CREATE_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How often a command is sent to the catalog while its outcome is unknown.
+const ATTEMPTS_MAX: u32 = 3;
 
 /// A replica's node, or the reason why it could not start.
 pub(super) type Started = Result<Arc<dyn AnyNode>, GroupError>;
@@ -137,12 +139,19 @@ impl Groups {
         drop(tasks);
     }
 
-    /// Changes the catalog. This host acts on the change before the call returns.
+    /// Changes the catalog. This host acts on the change before the call returns. Every command may
+    /// be repeated, so one with an unknown outcome is sent again.
     pub(in crate::service) async fn execute(
         self: &Arc<Self>,
         command: Command,
     ) -> Result<(), GroupError> {
-        let reply = self.client.execute(command).await.map_err(GroupError::unavailable)?;
+        let mut attempts = 1;
+        let reply = loop {
+            match self.client.execute(command.clone()).await {
+                Err(ClientError::Unknown(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+                outcome => break outcome.map_err(GroupError::unavailable)?,
+            }
+        };
         self.act_on_changes();
         reply.into_inner()
     }

@@ -77,6 +77,13 @@ impl Deployment {
             settings.config.disk_stall = settings.config.disk_stall.max(timeout * 2);
             settings.node.request_timeout = settings.node.request_timeout.max(timeout * 2);
         }
+        let (interval, timeout) =
+            (settings.config.heartbeat_interval, settings.config.election_timeout);
+        if timeout < interval * 3 {
+            return Err(format!(
+                "--election-timeout ({timeout:?}) must be at least three times --heartbeat-interval ({interval:?})"
+            ));
+        }
         deployment.configure_clients(flags)?;
         let own = deployment.configure_addresses(flags)?;
         deployment.configure_credentials(flags, own.as_ref())?;

@@ -17,13 +17,15 @@ mod tests;
 mod to_json;
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures::stream::{self, StreamExt};
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::{Full, StreamBody};
+use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::Frame;
 use serde_json::json;
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
@@ -33,6 +35,9 @@ use crate::api::methods::{Kind, METHODS, Method};
 use crate::member::Member;
 
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
+/// Limits on reading the body of a request that is refused.
+const REFUSED_BYTES_MAX: usize = 64 << 10;
+const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the rest of a path that belongs to the gateway.
 pub(crate) fn strip_prefix(path: &str) -> Option<&str> {
@@ -56,17 +61,17 @@ pub(crate) fn refuse_web_page<B>(request: &Request<B>) -> Result<(), Status> {
 /// Handles a request whose path belongs to the gateway.
 pub(crate) async fn answer(member: Member, request: Request<Body>) -> Response<Body> {
     if let Err(status) = refuse_web_page(&request) {
-        return error_response(&status);
+        return refuse(request, error_response(&status)).await;
     }
     let path = strip_prefix(request.uri().path()).unwrap_or_default();
     let Some(method) = METHODS.iter().find(|method| method.paths.contains(&path)) else {
-        return error_response(&Status::not_found("Not Found"));
+        return refuse(request, error_response(&Status::not_found("Not Found"))).await;
     };
     if request.method() != http::Method::POST {
         let mut response = error_response(&Status::unimplemented("Method Not Allowed"));
         *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
         response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
-        return response;
+        return refuse(request, response).await;
     }
     let mut messages = match call(member, method, request).await {
         Ok(messages) => messages,
@@ -89,6 +94,14 @@ pub(crate) async fn answer(member: Member, request: Request<Body>) -> Response<B
             response(StatusCode::OK, Body::new(StreamBody::new(lines)))
         }
     }
+}
+
+/// Returns `response` once a small request body has arrived. An earlier reply resets the HTTP/2
+/// stream, and curl then reports that instead of the reply.
+async fn refuse(request: Request<Body>, response: Response<Body>) -> Response<Body> {
+    let body = Limited::new(request.into_body(), REFUSED_BYTES_MAX).collect();
+    let _discarded = timeout(REFUSED_TIMEOUT, body).await;
+    response
 }
 
 /// Makes the gRPC call. Returns its responses as JSON.

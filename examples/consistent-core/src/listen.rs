@@ -140,6 +140,12 @@ impl Handshakes {
                 if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                     *warned = Some(Instant::now());
                     let remote = remote.map(|at| at.to_string());
+                    let error = match error.to_string() {
+                        text if text.contains("UnsupportedCertVersion") => {
+                            "its certificate must be X.509 version 3".to_owned()
+                        }
+                        text => text,
+                    };
                     tracing::warn!(remote, %error, "a client's TLS handshake failed");
                 }
             }

@@ -156,7 +156,8 @@ impl<M: StateMachine> SimHost<M> {
         common: &Common<M>,
     ) -> (Self, Client<Watched<M>>, Arc<Shared>) {
         let HostInit { mut recovered, config, seed, moment, snapshots } = birth;
-        let id = recovered.format.replica;
+        let Recovered { ref format, .. } = recovered;
+        let id: ReplicaId = format.replica;
         let mut rng = Rng::new(seed);
         let clock = SimClock::new(moment, rng.bits());
         let (wire, transport) = Wire::new(id, clock.clone(), rng.fork(), Arc::clone(&common.full));
